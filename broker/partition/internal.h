@@ -117,6 +117,11 @@ void brk_epochs_save(struct brk_partition *part, struct sti_storage_partition *s
  * @return STI_OK, or an error of storage's `blob_put`; the log must then not be changed
  * @thread strand, with the log held */
 int brk_compacted_truncate(struct brk_partition *part, int64_t offset, struct sti_err *err);
+/* Call this before the log is truncated at `offset`. Unless that removes only the last moments
+ * before a failover, log the records and copy them aside. @thread strand, with the log held */
+void brk_discarded_keep(struct brk_partition *part, int64_t offset);
+/* Delete the copies of discarded records that are older than a day. Blocks. */
+void brk_discarded_expire(struct broker *broker, int64_t now_ms);
 /* The ticker function that writes the watermark checkpoint. */
 uint64_t brk_checkpoint_run(void *ctx);
 /* Set the append time of a batch if the topic uses LogAppendTime, or correct its max timestamp. */

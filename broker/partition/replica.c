@@ -320,13 +320,6 @@ static int find_truncation_offset(struct brk_partition *part, const struct sti_r
                            "records below %lld are acknowledged",
                            part->topic, part->index, (long long)*end, (long long)high);
     }
-    int64_t written = atomic_load(&part->offsets.written_end);
-    if (loss && *end < written) {
-        sti_log(part->broker->host, STI_LOG_WARN | STI_LOG_EVERY, "records_discarded",
-                "a leader was elected that lacks these records, so this replica deletes them",
-                STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index),
-                STI_F_INT("offset", *end), STI_F_INT("end_offset", written));
-    }
     return STI_OK;
 }
 
@@ -404,6 +397,9 @@ static void truncate_run(struct sti_task *task)
     int64_t end;
     free(job);
     int rc = find_truncation_offset(part, op, &end, &err);
+    if (rc == STI_OK) {
+        brk_discarded_keep(part, end);
+    }
     bool restarts = rc == STI_OK && keeps_nothing(part, op, end);
     if (restarts) {
         rc = restart_log(part, leader_start_of(op), &err);

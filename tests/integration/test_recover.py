@@ -10,6 +10,7 @@ sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), ".."
 
 import cluster  # noqa: E402
 import harness  # noqa: E402
+import record_batch  # noqa: E402
 
 
 class Recover(cluster.ClusterCase):
@@ -99,7 +100,7 @@ class Recover(cluster.ClusterCase):
         self.keeps_the_longest_log("alter-topic", "t", "--config", "unclean.leader.election.enable=true")
 
     def test_a_replica_names_the_records_that_an_unclean_election_has_lost(self):
-        nodes = self.cluster().start()
+        nodes = self.cluster(sets=["broker.retention_check_interval_ms=100"]).start()
         harness.until("all nodes vote", lambda: all(node["voter"] for node in nodes.wait_formed()["nodes"]))
         self.cli(nodes[1], "create-topic", "t", "--replication", "2", "--config", "unclean.leader.election.enable=true")
         ahead, behind = (nodes[i] for i in nodes.wait_in_sync("t")[0]["replicas"])
@@ -111,6 +112,10 @@ class Recover(cluster.ClusterCase):
         harness.until("the other replica leads", lambda: [row["leader"] for row in nodes.partitions("t")] == [behind.id])
         line = ahead.start().wait_log("records_discarded")
         self.assertEqual([line[key] for key in ("topic", "partition", "offset", "end_offset")], ["t", 0, 1, 3])
+        self.assertEqual(line["kept_offset"], 3)
+        self.assertEqual([record.value for batch in record_batch.decode_all(harness.read(line["file"])) for record in batch.records], [b"b", b"c"])
+        os.utime(line["file"], (0, 0))
+        harness.until("an old copy is deleted", lambda: not os.path.exists(line["file"]))
         nodes.wait_in_sync("t")
         self.assertEqual(self.consume(nodes, "t"), ["a"])
 
