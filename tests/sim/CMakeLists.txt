@@ -10,8 +10,8 @@ list(APPEND plugins storage_memory storage_mmap peer_sim coordinator_sticky)
 list(TRANSFORM plugins APPEND _linked)
 
 function(sim_program name)
-  add_executable(${name} main.c client.c disk.c faults.c gray.c group.c history.c members.c node.c ${ARGN})
-  target_link_libraries(${name} PRIVATE streamit_flags ${plugins} streamit_broker streamit_kernel streamit_batch
+  add_executable(${name} main.c client.c disk.c faults.c gray.c group.c history.c members.c node.c restore.c ${ARGN})
+  target_link_libraries(${name} PRIVATE streamit_flags ${plugins} streamit_broker streamit_kernel streamit_batch streamit_engine
     streamit_test_host streamit_virtual_host)
   target_compile_definitions(${name} PRIVATE SIM_CLUSTER=${SIM_CLUSTER})
   set_target_properties(${name} PROPERTIES RUNTIME_OUTPUT_DIRECTORY "${STREAMIT_TEST_DIR}")
@@ -29,6 +29,8 @@ streamit_test(sim_deletions LABELS sim COMMAND sim_cluster --deletions --seeds 1
 streamit_test(sim_members LABELS sim COMMAND sim_cluster --members --seeds 1-18)
 streamit_test(sim_gray LABELS sim COMMAND sim_cluster --gray --seeds 1-12)
 streamit_test(sim_gray_full LABELS sim full TIMEOUT 1800 COMMAND sim_cluster --gray --seeds 13-90)
+streamit_test(sim_restore LABELS sim COMMAND sim_cluster --restore --seeds 1-30)
+streamit_test(sim_recover LABELS sim COMMAND sim_cluster --recover --seeds 1-30)
 streamit_test(sim_replay LABELS sim COMMAND sim_cluster --seeds 301-310 --replay)
 
 if(SIM_CLUSTER)
@@ -36,7 +38,7 @@ if(SIM_CLUSTER)
   set(mutated)
   foreach(file plugins/replication_isr/leader.c broker/partition/replica.c broker/partition/idempotence.c broker/partition/role.c
       lib/peer/connection.c broker/partition/retention.c
-      broker/catalog/elections.c broker/catalog/nodes.c
+      broker/catalog/elections.c broker/catalog/nodes.c broker/cluster/restart_election.c
       plugins/metadata_raft/voters.c plugins/metadata_raft/restored.c plugins/metadata_raft/message.c
       broker/cluster/controller.c broker/partition/stall.c
       broker/groups/group.c broker/groups/shard.c broker/groups/writer.c broker/groups/load.c)
@@ -62,6 +64,11 @@ if(SIM_CLUSTER)
   endforeach()
   foreach(mutant RANGE 21 24)
     streamit_test(sim_mutant_${mutant} LABELS sim full TIMEOUT 1800 COMMAND sim_mutants --members --mutant ${mutant} --seeds 1-2000)
+    set_tests_properties(sim_mutant_${mutant} PROPERTIES FIXTURES_REQUIRED sim_mutants)
+  endforeach()
+  foreach(mutant RANGE 25 28)
+    streamit_test(sim_mutant_${mutant} LABELS sim full TIMEOUT 1800
+      COMMAND sim_mutants $<IF:$<EQUAL:${mutant},26>,--recover,--restore> --mutant ${mutant} --seeds 1-2000)
     set_tests_properties(sim_mutant_${mutant} PROPERTIES FIXTURES_REQUIRED sim_mutants)
   endforeach()
   foreach(mutant RANGE 33 36)

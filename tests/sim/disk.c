@@ -13,6 +13,7 @@
 #include <time.h>
 
 #include "sim.h"
+#include "streamit/engine.h"
 
 extern const struct sti_plugin sti_plugin_storage_memory, sti_plugin_storage_mmap;
 
@@ -47,7 +48,9 @@ struct log {
     /* The partition of storage_memory; also the caller's handle. */
     struct sti_storage_partition *part;
     char topic[64];
+    uint8_t topic_id[16];
     int32_t partition;
+    struct sti_storage_settings settings; /* as given to storage_memory */
     int64_t synced_end;
     unsigned cuts;         /* number of truncations and resets */
     int64_t bad_from, bad; /* the corrupt offsets are [bad_from, bad) */
@@ -159,6 +162,7 @@ static struct log *log_new(struct sim_disk *disk, const struct sti_partition_id 
     log->disk = disk;
     log->part = part;
     log->partition = id->partition;
+    memcpy(log->topic_id, id->topic_id, sizeof log->topic_id);
     (void)snprintf(log->topic, sizeof log->topic, "%s", id->topic);
     if (log_count == sizeof all_logs / sizeof all_logs[0]) {
         abort();
@@ -204,6 +208,7 @@ static int on_open(void *self, const struct sti_storage_open *args,
                          .host = disk->host,
                          .commit = args->settings->flush_policy == STI_FLUSH_COMMIT};
     log->opened = o;
+    log->settings = settings;
     state->synced_end = log->synced_end;
     want_sync(o);
     return log->bad > log->bad_from ? sti_err_set(err, STI_E_DATA_LOSS, "damaged") : STI_OK;
@@ -616,6 +621,73 @@ void sim_disk_crash(struct sim_disk *disk, bool power)
             log->synced_end = written_end(log);
         }
     }
+}
+
+/* Append the batch that contains `offset` to another log. Returns the offset after it. */
+static int64_t copy_batch(const struct log *from, const struct log *to, int64_t offset)
+{
+    struct sti_slice slice;
+    struct sti_batch_header header;
+    struct sti_err err;
+    struct sti_storage_read read = {.struct_size = sizeof read,
+                                    .flags = STI_READ_MEMORY,
+                                    .offset = offset,
+                                    .end_offset = offset + 1,
+                                    .max_bytes = 1,
+                                    .slices = &slice,
+                                    .slice_max = 1};
+    if (sti_storage_read_wait(MEMORY->read, from->part, &read, &err) != STI_OK ||
+        sti_batch_header_decode(slice.data, slice.len, &header, &err) != STI_OK) {
+        abort();
+    }
+    struct sti_slice rest =
+        sti_slice_borrow(slice.data + STI_BATCH_PATCH_LEN, header.total_len - STI_BATCH_PATCH_LEN);
+    struct sti_append_batch batch = {.struct_size = sizeof batch,
+                                     .slice_count = 1,
+                                     .slices = &rest,
+                                     .len = header.total_len,
+                                     .base_offset = header.base_offset,
+                                     .last_offset = sti_batch_last_offset(&header),
+                                     .max_timestamp = header.max_timestamp,
+                                     .leader_epoch = header.leader_epoch};
+    struct sti_append_batch *batches = &batch;
+    struct sti_storage_append append = {
+        .struct_size = sizeof append, .batch_count = 1, .batches = &batches};
+    memcpy(batch.head, slice.data, sizeof batch.head);
+    if (sti_storage_append_wait(MEMORY->append, to->part, &append, &err) != STI_OK) {
+        abort();
+    }
+    sti_slice_release(&slice);
+    return batch.last_offset + 1;
+}
+
+struct sim_disk *sim_disk_copy(const struct sim_disk *disk)
+{
+    static const struct sti_storage_events events = {.struct_size = sizeof events};
+    struct sim_disk *copy = sim_disk_new(disk->sim);
+    for (const struct log *log = disk->logs; log != NULL && !disk->sim->files; log = log->next) {
+        struct sti_partition_id id = {
+            .struct_size = sizeof id, .partition = log->partition, .topic = log->topic};
+        const struct sti_storage_open args = {.struct_size = sizeof args,
+                                              .flags = STI_STORAGE_CREATE,
+                                              .id = &id,
+                                              .settings = &log->settings,
+                                              .events = &events};
+        struct sti_storage_state state = {.struct_size = sizeof state};
+        struct sti_storage_partition *part;
+        struct sti_err err;
+        memcpy(id.topic_id, log->topic_id, sizeof id.topic_id);
+        if (MEMORY->open(copy->store, &args, &part, &state, &err) != STI_OK) {
+            abort();
+        }
+        struct log *to = log_new(copy, &id, part);
+        to->settings = log->settings;
+        while (to->synced_end < written_end(log)) { /* no log of the simulation is ever trimmed */
+            to->synced_end = copy_batch(log, to, to->synced_end);
+        }
+        (void)MEMORY->close(part, &err);
+    }
+    return copy;
 }
 
 struct sti_storage_partition *sim_disk_find(struct sim_disk *disk, int32_t partition)

@@ -7,6 +7,8 @@
  *     --deletions    a client deletes old records; in some seeds the links are slow, and stay so
  *     --members      replace a node repeatedly, or restore its metadata; no other faults
  *     --gray         the only fault is a hung disk, a firewall, or a leader without followers
+ *     --restore      start machines from copies of their disks
+ *     --recover      continue with the old metadata of one machine
  *     --replay       run each seed twice, with different heap layouts; fail if the runs differ
  *     -v             log every event to stderr
  *     --mutant N     (sim_mutants) enable a known bug, and stop at the first seed that finds it
@@ -37,6 +39,7 @@ enum {
 static bool deletions;
 int sim_mutant; /* see mutants.py */
 static bool files, controllers, members, gray;
+static void (*scenario)(struct sim *sim); /* takes the place of the random faults; may be NULL */
 
 void *sim_alloc(size_t size)
 {
@@ -161,6 +164,8 @@ static uint64_t sim_run(uint64_t seed)
         sim_faults_members(sim);
     } else if (gray) {
         sim_gray_run(sim, (enum sim_gray)(seed % SIM_GRAY_KINDS));
+    } else if (scenario != NULL) {
+        scenario(sim);
     } else {
         sim_faults_start(sim);
         virtual_host_run(sim->vh, (uint64_t)FAULTS_S * 1000000u);
@@ -224,7 +229,7 @@ static bool run_apart(uint64_t seed, bool scattered, uint64_t *hash)
 static int usage(void)
 {
     fputs("usage: sim_cluster [--seed N | --seeds A-B] [--files] [--controllers] [--replay] "
-          "[--members] [--deletions] [--gray] [--mutant N] [-v]\n",
+          "[--members | --restore | --recover] [--deletions] [--gray] [--mutant N] [-v]\n",
           stderr);
     return 2;
 }
@@ -258,6 +263,11 @@ int main(int argc, char **argv)
         }
         if (strcmp(argv[i], "--gray") == 0) {
             gray = SIM_CLUSTER;
+            continue;
+        }
+        if (SIM_CLUSTER &&
+            (strcmp(argv[i], "--restore") == 0 || strcmp(argv[i], "--recover") == 0)) {
+            scenario = strcmp(argv[i], "--restore") == 0 ? sim_faults_restore : sim_faults_recover;
             continue;
         }
         if (strcmp(argv[i], "--replay") == 0) {

@@ -18,6 +18,7 @@ ROLES = "broker/partition/replica.c"
 ROLE = "broker/partition/role.c"
 ELECTIONS = "broker/catalog/elections.c"
 NODES = "broker/catalog/nodes.c"
+RESTART = "broker/cluster/restart_election.c"
 SEQUENCES = "broker/partition/idempotence.c"
 GROUP = "broker/groups/group.c"
 GROUPS = "broker/groups/shard.c"
@@ -86,6 +87,15 @@ MUTANTS = [
     (23, RESTORED, "if (number > mra->starts.previous &&", "if (!MUTANT(23) && number > mra->starts.previous &&"),
     # A leader forgets the acknowledgements of a follower that has lost entries.
     (24, MESSAGES, "if (result->rejected == 0 ||", "if (MUTANT(24) || result->rejected == 0 ||"),
+    # A replica whose node has crashed leads only after the logs were compared.
+    (25, NODES, "p->restarted |= 1u << replica;", "p->restarted |= MUTANT(25) ? 0 : 1u << replica;"),
+    # After `cluster recover` every replica is doubtful.
+    (26, NODES, "start.recovered = image->recovered &&", "start.recovered = !MUTANT(26) && image->recovered &&"),
+    # The log of one restarted replica proves nothing.
+    (27, RESTART, "(complete & online) >= 2", "(complete & online) >= (MUTANT(27) ? 1 : 2)"),
+    # The longest log leads after a restart.
+    (28, RESTART, "if (best < 0 || brk_replica_end_compare(&ends[i], &ends[best]) > 0) {",
+     "if (best < 0 || (!MUTANT(28) && brk_replica_end_compare(&ends[i], &ends[best]) > 0)) {"),
     # The following need --deletions. A call times out only when nothing arrives.
     (33, PEER, "uint64_t arriving_us = c->phase == UP ?", "uint64_t arriving_us = c->phase == UP && !MUTANT(33) ?"),
     # A deletion is confirmed when the in-sync replicas have it.

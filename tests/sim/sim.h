@@ -94,6 +94,8 @@ void sim_disk_files(struct sim_disk *disk, struct virtual_node *process, void *s
 void sim_disk_crash(struct sim_disk *disk, bool power);
 /* Make appends, syncs and truncations block until this time. Has no effect with sim->files. */
 void sim_disk_hang(struct sim_disk *disk, uint64_t until_us);
+/* Return a new disk with the records that this one has now, as a snapshot would. */
+struct sim_disk *sim_disk_copy(const struct sim_disk *disk);
 /* Corrupt a batch of an open log, and report it as a scrub would. */
 void sim_disk_damage(struct sim_disk *disk, int32_t partition);
 bool sim_disk_damaged(const struct sim_disk *disk);
@@ -201,5 +203,12 @@ void sim_gray_hang(struct sim_node *node, uint64_t us);
 /* Instead of random faults, inject one that lasts. The other nodes must take over while it does.
  * SIM_GRAY_FOLLOWERS needs one dedicated controller. */
 void sim_gray_run(struct sim *sim, enum sim_gray kind);
+
+/* ---- restore.c: each scenario takes the place of the random faults */
+
+/* Copy the disk of a machine, and later start the machine from that copy. */
+void sim_faults_restore(struct sim *sim);
+/* Continue with the old metadata of one machine, as `streamit cluster recover` does. */
+void sim_faults_recover(struct sim *sim);
 
 #endif /* STREAMIT_TESTS_SIM_H */
