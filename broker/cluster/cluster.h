@@ -209,7 +209,7 @@ struct brk_replica_end {
     bool failed;   /* the replica is offline: it is damaged, or its disk has failed or is full */
     bool damaged;  /* the replica is offline because its log is corrupted or missing */
     int32_t epoch; /* the leader epoch of the last record; -1: none */
-    int64_t end, high_watermark;
+    int64_t start, end, high_watermark;
     int64_t compacted_end, purged_end; /* see struct brk_compacted */
     int32_t partition_epoch;           /* the partition epoch of the replica's current role */
 };

@@ -103,6 +103,7 @@ static void serve_ends(struct broker *broker, const struct sti_peer *peer,
             m.rows[i]->failed = end.failed;
             m.rows[i]->damaged = end.damaged;
             m.rows[i]->epoch = end.epoch;
+            m.rows[i]->start = end.start;
             m.rows[i]->end = end.end;
             m.rows[i]->high_watermark = end.high_watermark;
             m.rows[i]->compacted_end = end.compacted_end;

@@ -68,7 +68,9 @@ static int choose(const struct brk_restart *restart, uint32_t online, uint32_t f
     if (other < 0 || brk_replica_end_compare(&ends[other], &ends[best]) <= 0) {
         return best;
     }
-    if (ends[other].epoch == ends[best].epoch || ends[other].high_watermark > ends[best].end) {
+    /* A replica outside the ISR may also have missed a deletion of records. */
+    bool contains = ends[other].epoch == ends[best].epoch && ends[other].start >= ends[best].start;
+    if (contains || ends[other].high_watermark > ends[best].end) {
         return other;
     }
     return (complete & ~restart->up) != 0 && !restart->unclean ? -1 : best;

@@ -151,6 +151,7 @@ static void on_response(struct sti_peer_call *call, int status, const struct sti
                                             .failed = m->rows[i]->failed,
                                             .damaged = m->rows[i]->damaged,
                                             .epoch = m->rows[i]->epoch,
+                                            .start = m->rows[i]->start,
                                             .end = m->rows[i]->end,
                                             .high_watermark = m->rows[i]->high_watermark};
         record_end(round, &round->partitions[i], query->node, &end);
