@@ -65,7 +65,7 @@ class Recover(cluster.ClusterCase):
         self.offline(nodes[1], "recover")
         self.offline(nodes[1], "recover")  # again: the same cluster
         nodes.start(1)
-        nodes.wait_formed()
+        harness.until("t waits for its other replicas", lambda: [row["leader"] for row in nodes.partitions("t")] == [-1] * 3)
         self.offline(nodes[2], "recover", "--join", nodes[1].server)
         nodes.start(2, 3)  # one with its old partitions, one with a new disk
         nodes.wait_formed()
@@ -118,6 +118,63 @@ class Recover(cluster.ClusterCase):
         harness.until("an old copy is deleted", lambda: not os.path.exists(line["file"]))
         nodes.wait_in_sync("t")
         self.assertEqual(self.consume(nodes, "t"), ["a"])
+
+    def with_a_record(self):
+        nodes = self.cluster().start()
+        harness.until("all nodes vote", lambda: [node["voter"] for node in nodes.wait_formed()["nodes"]] == [True] * 3)
+        self.cli(nodes[1], "create-topic", "t", "--partitions", "3", "--replication", "3")
+        nodes.wait_in_sync("t")
+        self.produce(nodes, "a")
+        return nodes
+
+    def produce(self, nodes, value):
+        for partition in range(3):
+            self.cli(nodes.servers, "produce", "t", "--partition", partition, data=f"{value}\n".encode())
+
+    def restore(self, nodes, *ids):
+        """All nodes die, and some get their backups."""
+        for node in nodes.running:
+            node.pause()
+        for node in nodes.running:
+            node.kill()
+        for node_id in ids:
+            nodes[node_id].restore()
+
+    def test_a_snapshot_of_one_node(self):
+        nodes = self.with_a_record()
+        nodes[2].back_up()
+        self.produce(nodes, "b")
+        self.restore(nodes, 2)
+        nodes.start(1, 3, 2).wait_in_sync("t")
+        self.assertEqual(self.consume(nodes, "t"), list("aaabbb"))
+
+    def test_a_backup_of_the_stopped_cluster(self):
+        nodes = self.with_a_record()
+        for node in nodes.running:
+            node.stop()
+            node.back_up()
+        nodes.start().wait_in_sync("t")
+        self.produce(nodes, "b")
+        self.restore(nodes, 1, 2, 3)
+        nodes.start().wait_in_sync("t")
+        self.assertEqual(self.consume(nodes, "t"), list("aaa"))
+
+    def test_backups_of_different_times(self):
+        """The newest records are kept, also if the cluster continues with the oldest backup."""
+        nodes = self.with_a_record()
+        for node, value in zip(nodes.running, "bcd"):
+            node.stop()
+            node.back_up()
+            node.start()
+            nodes.wait_in_sync("t")
+            self.produce(nodes, value)
+        self.restore(nodes, 1, 2, 3)
+        self.offline(nodes[1], "recover")
+        nodes.start(1)
+        for node_id in (2, 3):
+            self.offline(nodes[node_id], "recover", "--join", nodes[1].server)
+        nodes.start(2, 3).wait_in_sync("t")
+        self.assertEqual(self.consume(nodes, "t"), list("aaabbbccc"))
 
     def test_a_backup_of_the_metadata(self):
         nodes = self.cluster().start()

@@ -172,6 +172,24 @@ class Faults:
         self._wait(1)
         self._start(node)
 
+    def restore_disk(self):
+        """A node is copied while it runs or is stopped, and later starts from that copy; perhaps after all nodes have died."""
+        self.whole()
+        node = self._any()
+        if self.rng.random() < 0.3:
+            node.stop()
+        node.back_up()
+        if node.process is None:
+            self._start(node)
+        self._wait(3)
+        self.whole()
+        nodes = self.rng.choice([[node], self.cluster.running])
+        for other in nodes:
+            other.kill()
+        node.restore()
+        self._start(*nodes)
+        self.whole()
+
     def flip_bit(self):
         """Somewhere in the records that a node has stored. It is found, and others have what was there."""
         self.whole()
