@@ -270,7 +270,10 @@ static void drop_group(struct grp_shard *shard, struct grp_group *group)
 static void apply_call(struct grp_shard *shard, const struct sti_group_call *call, bool stored)
 {
     struct grp_group *group = grp_find(&shard->groups, call->group);
-    if (group != NULL && call->operation == STI_GROUP_DELETE) {
+    if (group == NULL) {
+        return;
+    }
+    if (call->operation == STI_GROUP_DELETE) {
         group->deleting = false;
         if (stored) {
             drop_group(shard, group);

@@ -76,8 +76,8 @@ void brk_budget_leave(struct brk_budget *budget, const struct sti_request *reque
     for (int row = 0; row < BRK_SHARE_ROWS; row++) {
         atomic_fetch_sub_explicit(counter(budget, request, row), amount, memory_order_relaxed);
     }
-    uint64_t used = atomic_fetch_sub(&budget->used, amount);
-    STI_ASSERT(used >= amount);
+    STI_ASSERT(atomic_load(&budget->used) >= amount);
+    atomic_fetch_sub(&budget->used, amount);
     sti_metric_sub(budget->gauge, amount);
 }
 

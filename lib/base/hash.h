@@ -37,6 +37,7 @@ static inline uint32_t hash32_bytes(uint32_t hash, const void *data, size_t len)
 static inline uint64_t hash64_bytes(uint64_t hash, const void *data, size_t len)
 {
     for (size_t i = 0; i < len; i++) {
+        /* NOLINTNEXTLINE(clang-analyzer-core.CallAndMessage): it misreads the bytes of integers */
         hash = hash64_step(hash, ((const uint8_t *)data)[i]);
     }
     return hash;

@@ -224,7 +224,8 @@ static void build_group(struct mra *mra, struct list *from, uint64_t term, struc
 /* Merge a group into `sent`, by number. @param fresh  the group has the highest numbers */
 static void add_sent(struct list *sent, struct list *group, bool fresh)
 {
-    struct list_node *at = fresh && !list_is_empty(sent) ? list_last(sent) : list_sentinel(sent);
+    struct list_node *last = fresh ? list_last(sent) : NULL;
+    struct list_node *at = last != NULL ? last : list_sentinel(sent);
     for (struct list_node *node; (node = list_pop_front(group)) != NULL; at = node) {
         while (list_next(sent, at) != NULL &&
                pending_of(list_next(sent, at))->number < pending_of(node)->number) {

@@ -55,7 +55,7 @@ static void enforce_limits(struct mpr_connections *all, const struct mpr_connect
             oldest = at;
         }
     }
-    if (same > all->conf->connections_per_ip_max) {
+    if (oldest != NULL && same > all->conf->connections_per_ip_max) {
         cut(all, oldest);
     } else if (all->count > (uint64_t)all->conf->connections_max) {
         cut(all, longest_idle(all));
