@@ -390,7 +390,7 @@ static struct smm_file *attach(struct sti_storage_partition *part, struct smm_se
     struct smm_file *now = seg == NULL         ? NULL
                            : seg->file != NULL ? smm_file_ref(seg->file)
                                                : smm_file_ref(file);
-    if (now == file) {
+    if (seg != NULL && now == file) {
         seg->file = smm_file_ref(file);
         file->seg = seg;
     }
