@@ -91,8 +91,8 @@ include(hardening)
 if(STREAMIT_SANITIZED)
   # These builds run once, so the time to compile counts. -g1 is enough for stack traces with lines.
   set(CMAKE_C_FLAGS_RELWITHDEBINFO "-O1 -g1")
-  # At -O1 gcc knows less about the ranges of values, and reports truncations that cannot happen.
-  target_compile_options(streamit_flags INTERFACE -Wno-format-truncation)
+  # At -O1 gcc knows less about the ranges of values, and warns of things that cannot happen.
+  target_compile_options(streamit_flags INTERFACE "$<$<C_COMPILER_ID:GNU>:-Wno-format-truncation;-Wno-maybe-uninitialized>")
   target_compile_definitions(streamit_flags INTERFACE STREAMIT_SANITIZED=1)
 else()
   target_compile_definitions(streamit_flags INTERFACE STREAMIT_SANITIZED=0)
