@@ -266,9 +266,8 @@ void grp_metrics_start(struct broker *broker)
         "Rebalances: times that partitions of a consumer group were given to other members");
     groups->commits = brk_metric(broker, STI_METRIC_COUNTER, "streamit_group_commits_total", NULL,
                                  "Offsets committed by consumer groups");
-    groups->skipped =
-        brk_metric(broker, STI_METRIC_COUNTER, "streamit_group_records_skipped_total", NULL,
-                   "Records deleted before a consumer group had read them");
+    groups->skipped = brk_metric(broker, STI_METRIC_COUNTER, "streamit_group_records_skipped_total",
+                                 NULL, "Records deleted before a consumer group had read them");
     groups->rebalance_us = host->histogram(
         host->ctx, "streamit_group_rebalance_seconds", NULL,
         "Duration of a rebalance, until every partition of the group had its member");
