@@ -55,9 +55,9 @@ static void report_skipped(struct grp_shard *shard, const struct grp_log_offset 
     p->skipped_to = row->start;
     sti_metric_add(shard->broker->groups->skipped, (uint64_t)skipped);
     sti_log(shard->broker->host, STI_LOG_WARN, "group_records_skipped",
-            "records were deleted before the group had read them",
-            STI_F_STR("group", row->group), STI_F_STR("topic", row->topic),
-            STI_F_INT("partition", row->partition), STI_F_INT("records", skipped));
+            "records were deleted before the group had read them", STI_F_STR("group", row->group),
+            STI_F_STR("topic", row->topic), STI_F_INT("partition", row->partition),
+            STI_F_INT("records", skipped));
 }
 
 /* Add a partition to the row of its group and topic. The partitions of a row must be consecutive.
@@ -266,9 +266,8 @@ void grp_metrics_start(struct broker *broker)
         "Rebalances: times that partitions of a consumer group were given to other members");
     groups->commits = brk_metric(broker, STI_METRIC_COUNTER, "streamit_group_commits_total", NULL,
                                  "Offsets committed by consumer groups");
-    groups->skipped =
-        brk_metric(broker, STI_METRIC_COUNTER, "streamit_group_records_skipped_total", NULL,
-                   "Records deleted before a consumer group had read them");
+    groups->skipped = brk_metric(broker, STI_METRIC_COUNTER, "streamit_group_records_skipped_total",
+                                 NULL, "Records deleted before a consumer group had read them");
     groups->rebalance_us = host->histogram(
         host->ctx, "streamit_group_rebalance_seconds", NULL,
         "Duration of a rebalance, until every partition of the group had its member");
