@@ -161,7 +161,8 @@ static void on_closed(struct h2_call *call, const struct h2_status *status)
     free(user);
 }
 
-static const struct h2_events events = {on_begin, on_received, on_sent, on_closed, NULL};
+static const struct h2_events events = {
+    .begin = on_begin, .received = on_received, .sent = on_sent, .closed = on_closed};
 
 /* ---- the other side -------------------------------------------------------------------------- */
 
