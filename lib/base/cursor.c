@@ -40,6 +40,11 @@ bool cursor_copy(struct cursor *cur, void *out, uint64_t len)
     if (!require(cur, len)) {
         return false;
     }
+    if (out == NULL && len > 0 && len <= (uint64_t)(cur->end - cur->at)) {
+        cur->at += len; /* most skips stay in one slice */
+        cur->left -= len;
+        return true;
+    }
     for (uint64_t done = 0, piece; done < len; done += piece) {
         piece = len - done;
         const uint8_t *at = consume(cur, &piece);

@@ -38,7 +38,7 @@ void h2_headers_add(struct headers *headers, const uint8_t *name, size_t name_le
 const char *h2_headers_find(const struct headers *headers, const char *name)
 {
     for (size_t i = 0; i < headers->count; i++) {
-        if (strcmp(headers->rows[i].name, name) == 0) {
+        if (headers->rows[i].name[0] == name[0] && strcmp(headers->rows[i].name, name) == 0) {
             return headers->rows[i].value;
         }
     }
