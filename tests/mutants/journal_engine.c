@@ -279,7 +279,7 @@ static int j_start(void *self, struct sti_err *err)
     }
     if (rc != STI_OK) {
         (void)close(journal);
-        (void)real_plugin->life->stop(self, 0, NULL);
+        (void)real_plugin->life->stop(self, 30000, NULL); /* destroy follows: no task may be left */
     }
     return rc;
 }
