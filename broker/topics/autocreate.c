@@ -42,7 +42,7 @@ static void auto_done(struct sti_topic_change *call)
     list_remove(&entry->node);
     broker->topics->auto_count--;
     pthread_mutex_unlock(&broker->admin_mu);
-    /* Report the result only now, so that whoever sees it can start another creation. */
+    /* Report the result only now, so that the caller can start another creation. */
     if (call->status == STI_OK) {
         sti_metric_add(broker->metrics.auto_created, 1);
         sti_log(broker->host, STI_LOG_INFO, "topic_auto_created", "created a topic on first use",

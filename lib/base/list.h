@@ -94,6 +94,7 @@ static inline struct list_node *list_sentinel(struct list *list)
 static inline void list_insert_after(struct list_node *position, struct list_node *node)
 {
     STI_ASSERT(list_is_linked(position) && !list_is_linked(node));
+    /* NOLINTNEXTLINE(clang-analyzer-core.NullDereference): a ring has no NULL links */
     APR_RING_INSERT_AFTER(position, node, ring);
 }
 

@@ -390,12 +390,13 @@ static struct smm_file *attach(struct sti_storage_partition *part, struct smm_se
     struct smm_file *now = seg == NULL         ? NULL
                            : seg->file != NULL ? smm_file_ref(seg->file)
                                                : smm_file_ref(file);
-    if (seg != NULL && now == file) {
+    bool attached = seg != NULL && now == file;
+    if (attached) {
         seg->file = smm_file_ref(file);
         file->seg = seg;
     }
     pthread_mutex_unlock(&part->mu);
-    if (now != file) {
+    if (!attached) {
         pthread_mutex_unlock(&store->files_mu);
         return now;
     }
