@@ -60,7 +60,8 @@ void isr_queue_update(struct isr_replica *r, enum isr_update what, struct isr_de
         isr_move_to(&responder->watermarks, &r->link);
     }
     r->urgent = r->urgent || what != ISR_WATERMARK;
-    if (r->urgent && responder->waiting != NULL && !responder->responding && !responder->posted) {
+    if (r->urgent && deferred != NULL && responder->waiting != NULL && !responder->responding &&
+        !responder->posted) {
         responder->posted = true;
         responder->deferred_next = deferred->responder;
         deferred->responder = responder;

@@ -234,6 +234,29 @@ static int usage(void)
     return 2;
 }
 
+/* Apply an option that selects storage or faults. @return false if it is another option */
+static bool set_mode(const char *option)
+{
+    if (strcmp(option, "--files") == 0) {
+        files = true;
+    } else if (strcmp(option, "--members") == 0) {
+        members = SIM_CLUSTER;
+    } else if (strcmp(option, "--controllers") == 0) {
+        controllers = SIM_CLUSTER;
+    } else if (strcmp(option, "--deletions") == 0) {
+        deletions = true;
+    } else if (strcmp(option, "--gray") == 0) {
+        gray = SIM_CLUSTER;
+    } else if (SIM_CLUSTER && strcmp(option, "--restore") == 0) {
+        scenario = sim_faults_restore;
+    } else if (SIM_CLUSTER && strcmp(option, "--recover") == 0) {
+        scenario = sim_faults_recover;
+    } else {
+        return false;
+    }
+    return true;
+}
+
 int main(int argc, char **argv)
 {
     uint64_t first = 1, last = 1, failed = 0;
@@ -245,29 +268,7 @@ int main(int argc, char **argv)
             verbose = true;
             continue;
         }
-        if (strcmp(argv[i], "--files") == 0) {
-            files = true;
-            continue;
-        }
-        if (strcmp(argv[i], "--members") == 0) {
-            members = SIM_CLUSTER;
-            continue;
-        }
-        if (strcmp(argv[i], "--controllers") == 0) {
-            controllers = SIM_CLUSTER;
-            continue;
-        }
-        if (strcmp(argv[i], "--deletions") == 0) {
-            deletions = true;
-            continue;
-        }
-        if (strcmp(argv[i], "--gray") == 0) {
-            gray = SIM_CLUSTER;
-            continue;
-        }
-        if (SIM_CLUSTER &&
-            (strcmp(argv[i], "--restore") == 0 || strcmp(argv[i], "--recover") == 0)) {
-            scenario = strcmp(argv[i], "--restore") == 0 ? sim_faults_restore : sim_faults_recover;
+        if (set_mode(argv[i])) {
             continue;
         }
         if (strcmp(argv[i], "--replay") == 0) {
