@@ -310,7 +310,8 @@ static void *consumer_main(void *arg)
         if (rc == STI_OK) {
             take(c, &records);
             last_us = cli_now_us();
-        } else if (rc != STI_E_WOULD_BLOCK) {
+        } else if (rc != STI_E_WOULD_BLOCK &&
+                   (rc != STI_E_THROTTLED || (records.flags & STI_RECORDS_IN_LINE) == 0)) {
             fail(run, rc, &err);
         } else if ((run->bench->kind == BENCH_CONSUME || atomic_load(&run->produced)) &&
                    cli_now_us() > last_us + (uint64_t)run->bench->cli->timeout_ms * 1000u) {

@@ -283,8 +283,9 @@ static void handle(struct reader *r, const struct sti_records *records)
         warn_lost(r, records);
     }
     if (c->until_end) {
-        /* Ignore records that were written after the command started. */
-        while (count > 0 && records->records[count - 1].offset >= c->ends[records->partition]) {
+        /* Ignore records and partitions that were added after the command started. */
+        int64_t end = records->partition < c->partition_count ? c->ends[records->partition] : 0;
+        while (count > 0 && records->records[count - 1].offset >= end) {
             count--;
         }
     }
@@ -320,6 +321,7 @@ static void assign_added(struct reader *r)
                                      .partition = r->next_partition,
                                      .offset = STI_START_BEGINNING,
                                      .timestamp_ms = -1};
+        output(r); /* the assignment can wait for a leader */
         int rc = sti_consumer_assign(r->consumer, &added, 1, &err);
         if (rc != STI_OK) {
             failed(r->all, rc, &err);
