@@ -151,6 +151,7 @@ struct brk_partitions {
     struct brk_checkpoint checkpoint;
     struct brk_verify verify;
     struct brk_clock clock;
+    _Atomic uint64_t checks_without_read; /* runs of stall.c since a follower last read */
     _Atomic uint32_t offline;
     pthread_mutex_t offline_mu;
     struct list offline_list; /* starts with the earliest failure. @locks offline_mu */

@@ -41,6 +41,9 @@ static int read_prepare(struct brk_partition *part, struct sti_replica_read *op)
     pthread_mutex_lock(&part->mu);
     int rc = brk_role_check_leader(part, op->leader_epoch, &err);
     part->stall.alone = 0; /* a follower reaches this node */
+    if (atomic_load(&part->broker->partitions->checks_without_read) != 0) {
+        atomic_store(&part->broker->partitions->checks_without_read, 0);
+    }
     op->high_watermark = atomic_load(&part->offsets.high_watermark);
     op->log_start = atomic_load(&part->offsets.log_start);
     op->diverging_offset = op->diverging_epoch = -1;

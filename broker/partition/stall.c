@@ -18,8 +18,9 @@
 enum {
     HUNG_CHECKS = 2 * BRK_STALL_CHECKS_PER_SESSION,
     ALONE_CHECKS = 3 * BRK_STALL_CHECKS_PER_SESSION / 2,
-    /* A follower that has restarted must open its log before it can fetch. */
-    RESTARTED_CHECKS = 15 * BRK_STALL_CHECKS_PER_SESSION,
+    /* A follower that has restarted must open its log before it can fetch. One that fetches other
+     * partitions may only be slow. */
+    PATIENT_CHECKS = 15 * BRK_STALL_CHECKS_PER_SESSION,
     HANDOVERS_MAX = 1000 /* in one check */
 };
 
@@ -32,6 +33,7 @@ struct handover {
 
 struct check {
     const struct cat_image *image;
+    bool followers_read; /* a follower has read some partition within ALONE_CHECKS */
     struct brk_stalls found;
     struct buffer handovers;
 };
@@ -82,10 +84,12 @@ static void check_followers(struct brk_partition *part, struct check *check)
             restarted = restarted || node->changed > part->stall.alone_index;
         }
     }
-    struct handover handover = {.topic = topic, .index = part->index, .heirs = up & p->eligible};
+    /* A restarted replica may come from a snapshot. It leads only after a comparison of the logs. */
+    struct handover handover = {
+        .topic = topic, .index = part->index, .heirs = up & p->eligible & ~p->restarted};
     bool helps = handover.heirs != 0 && (uint32_t)__builtin_popcount(up) >= p->min_insync;
     part->stall.alone = count_if(helps, part->stall.alone);
-    if (part->stall.alone > (restarted ? RESTARTED_CHECKS : ALONE_CHECKS) &&
+    if (part->stall.alone > (restarted || check->followers_read ? PATIENT_CHECKS : ALONE_CHECKS) &&
         check->found.handed_over < HANDOVERS_MAX) {
         part->stall.alone = 0;
         check->found.handed_over++;
@@ -100,7 +104,8 @@ static void check_partition(struct brk_partition *part, struct check *check)
         check->found.hung++;
         check->found.replicated = check->found.replicated || part->role->replica_count > 1;
     }
-    if (part->leads && part->role->isr_count < (uint32_t)part->role->min_insync) {
+    if (part->leads && part->state == BRK_PART_ONLINE &&
+        part->role->isr_count < (uint32_t)part->role->min_insync) {
         check_followers(part, check);
     } else {
         part->stall.alone = 0;
@@ -165,7 +170,9 @@ static void hand_over(struct broker *broker, const struct handover *handover)
 
 struct brk_stalls brk_stall_check(struct broker *broker)
 {
-    struct check check = {.image = cat_get(broker->catalog)};
+    uint64_t unread = atomic_fetch_add(&broker->partitions->checks_without_read, 1);
+    struct check check = {.image = cat_get(broker->catalog),
+                          .followers_read = unread < ALONE_CHECKS};
     /* brk_table_visit would sort the topics, which takes too long for an urgent task. */
     for (int i = 0; i < BRK_SHARDS; i++) {
         struct brk_table_shard *shard = &broker->partitions->table[i];

@@ -110,7 +110,7 @@ MUTANTS = [
     # A node whose disk hangs is fenced.
     (38, CONTROLLER, "member->stalled = answer->stalled;", "member->stalled = answer->stalled && !MUTANT(38);"),
     # A leader without followers gives its partition to eligible replicas only.
-    (39, STALL, ".heirs = up & p->eligible}", ".heirs = MUTANT(39) ? up : up & p->eligible}"),
+    (39, STALL, ".heirs = up & p->eligible & ~p->restarted}", ".heirs = MUTANT(39) ? up : up & p->eligible & ~p->restarted}"),
     # And it does not keep the partition.
     (40, STALL, "bool helps = handover.heirs != 0", "bool helps = !MUTANT(40) && handover.heirs != 0"),
 ]
