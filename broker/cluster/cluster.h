@@ -100,7 +100,7 @@ struct brk_member {
     uint64_t incarnation;   /* from the last answer, like the next three fields */
     uint64_t applied;       /* the node's applied index; 0: no answer in this term */
     int64_t clock_ms;       /* the node's wall clock minus the local wall clock */
-    bool stopping, stalled;
+    bool stopping, stalled, deposed;
     bool pinging, deciding;
     bool refused;   /* the last attempt to connect was refused */
     bool hangs;     /* the node is stalled, or has stopped applying commands */

@@ -114,6 +114,7 @@ static void ping_done(struct sti_peer_call *call, int status, const struct sti_e
     if (answer != NULL) {
         member->heard_us = now;
         member->answered_us = member->sent_us; /* not `now`: this process may have been paused */
+        member->deposed = answer->deposed;
         member->remote_now_us = answer->now_us;
         member->incarnation = answer->incarnation;
         member->applying_us = answer->applied > member->applied ? now : member->applying_us;
@@ -340,7 +341,9 @@ static struct brk_member *members_check(struct broker *broker, const struct cat_
             decided = member;
         }
         stuck = stuck || is_stuck(member, now);
-        answered = MAX(answered, member->answered_us);
+        if (!member->deposed) { /* a deposed controller may have missed its own fencing */
+            answered = MAX(answered, member->answered_us);
+        }
         alone = alone &&
                 (member->id == broker->host->node->node_id || !cat_node_is_up(image, member->id));
     }

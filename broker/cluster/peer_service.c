@@ -70,6 +70,7 @@ static void serve_ping(struct broker *broker, struct sti_peer_incoming *incoming
         brk_clock_compare(
             broker, request->clock_ms == 0 ? 0 : sti_now_ms(broker->host) - request->clock_ms);
     }
+    m.deposed = request != NULL && request->term < term;
     streamit__internal__ping__free_unpacked(request, NULL);
     m.applied = image->index;
     cat_unref(image);
