@@ -33,6 +33,7 @@ static struct {
     int status;  /* of those */
     int strange; /* checksums still to falsify */
     unsigned asked, asked_digests, replaced;
+    int32_t asked_epoch; /* the highest leader epoch of a request */
 } test = {.mu = PTHREAD_MUTEX_INITIALIZER};
 
 static unsigned get(const unsigned *counter)
@@ -216,11 +217,13 @@ static int on_fetch_part(struct sti_replication_partition *part, int32_t leader,
                          int32_t leader_epoch, struct sti_replica_part *op)
 {
     struct answer *answer = calloc(1, sizeof *answer);
-    uint8_t id[16];
     (void)part;
     assert_non_null(answer);
     assert_int_equal(leader, SECOND);
-    assert_true(leader_epoch <= cl_agreed(test.fix, id).leader_epoch);
+    /* A partition gets its role before the image is published, so teardown checks the epoch. */
+    pthread_mutex_lock(&test.mu);
+    test.asked_epoch = leader_epoch > test.asked_epoch ? leader_epoch : test.asked_epoch;
+    pthread_mutex_unlock(&test.mu);
     answer->task.run = answer_run;
     answer->op = op;
     test.fix->host.post(test.fix->host.ctx, &answer->task);
@@ -301,7 +304,11 @@ static int setup_compared(void **state)
 
 static int teardown(void **state)
 {
+    uint8_t id[16];
+    int32_t epoch = cl_agreed(*state, id).leader_epoch;
     int rc = fix_teardown(state);
+    assert_true(test.asked_epoch <= epoch);
+    test.asked_epoch = 0;
     for (uint32_t i = 0; i < test.copy_count; i++) {
         sti_slice_release(&test.copy[i]);
     }

@@ -154,6 +154,8 @@ static void *conf_of(const struct sti_plugin *plugin, const char *const *sets)
             char *end;
             int64_t value = strtoll(text, &end, 10) * (*end == 'M' ? 1 << 20 : 1);
             memcpy(conf + (*opt)->offset, &value, sizeof value);
+        } else if ((*opt)->type == STI_OPT_BOOL) {
+            conf[(*opt)->offset] = strcmp(text, "true") == 0;
         } else {
             memcpy(conf + (*opt)->offset, &text, sizeof text);
         }
