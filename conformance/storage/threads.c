@@ -25,6 +25,7 @@ struct shared {
     struct cs_part *p;
     _Atomic int64_t written; /* number of batches appended so far */
     _Atomic bool over;
+    _Atomic unsigned blob_writers; /* that have not ended */
     int64_t until;
     bool trims; /* the log is trimmed and truncated during the reads */
 };
@@ -169,45 +170,72 @@ static void *watch(void *arg)
     return NULL;
 }
 
-/* A blob must come from a single write, which its length and every byte identify. */
-static void *blob_both(void *arg)
+enum { BLOB_BYTES_MAX = 5000, BLOB_KINDS = 250, BLOB_WRITES_MIN = 25 };
+
+/* All bytes of a blob are equal, and determine its length. */
+static size_t blob_len(uint8_t byte)
+{
+    return 10 + (size_t)byte * 19;
+}
+
+/* Check that the blob comes from a single write. Returns false if it does not exist. */
+static bool check_blob(struct shared *s)
+{
+    uint8_t *got;
+    size_t len;
+    int rc = cs_blob_get(s->p, "checkpoint", (void **)&got, &len);
+    if (rc == STI_E_NOT_FOUND) {
+        return false;
+    }
+    CFM_STATUS(rc, STI_OK);
+    for (size_t i = 0; i < len; i++) {
+        CFM_EXPECT(got[i] == got[0], "a blob mixes two writes");
+    }
+    CFM_EXPECT(len > 0 && len == blob_len(got[0]), "a blob has the length of another write");
+    free(got);
+    return true;
+}
+
+static void *write_blobs(void *arg)
 {
     struct worker *w = arg;
-    static const size_t longest = 5000;
-    uint8_t *data = malloc(longest);
-    CFM_CHECK(data != NULL);
-    /* Run at least 100 iterations, even if the appends finish sooner. */
-    while (!atomic_load(&w->s->over) || w->done < 100) {
-        uint8_t *got;
-        size_t len;
-        uint32_t byte = dice(w, 250);
-        memset(data, (int)byte, longest);
-        if (w->done == 0 || byte % 4 == 0) { /* a writer reads its own blob */
-            CFM_STATUS(cs_blob_put(w->s->p, "checkpoint", data, 10 + byte * 19), STI_OK);
-        }
-        CFM_STATUS(cs_blob_get(w->s->p, "checkpoint", (void **)&got, &len), STI_OK);
-        for (size_t i = 0; i < len; i++) {
-            CFM_EXPECT(got[i] == got[0], "a blob mixes two writings");
-        }
-        CFM_EXPECT(len == 10 + (size_t)got[0] * 19, "a blob has the length of another writing");
-        free(got);
+    uint8_t data[BLOB_BYTES_MAX];
+    while (!atomic_load(&w->s->over) || w->done < BLOB_WRITES_MIN) {
+        uint8_t byte = (uint8_t)dice(w, BLOB_KINDS);
+        memset(data, byte, sizeof data);
+        CFM_STATUS(cs_blob_put(w->s->p, "checkpoint", data, blob_len(byte)), STI_OK);
+        CFM_EXPECT(check_blob(w->s), "a blob is missing after it was written");
         w->done++;
     }
-    free(data);
+    w->s->blob_writers--;
+    return NULL;
+}
+
+/* Writers spend their time in writes, so only a thread that never writes reads during each one. */
+static void *read_blobs(void *arg)
+{
+    struct worker *w = arg;
+    bool existed = false;
+    while (atomic_load(&w->s->blob_writers) > 0) {
+        bool exists = check_blob(w->s);
+        CFM_EXPECT(exists || !existed, "a blob is missing while it is replaced");
+        existed = exists;
+        w->done++;
+    }
     return NULL;
 }
 
 void cs_case_beside_appends(struct cfm *cfm)
 {
     struct cs cs;
-    struct worker workers[THREADS_MAX];
-    static void *(*const runs[])(void *) = {chase, chase,      seek,      sync_often,
-                                            watch, sync_often, blob_both, blob_both};
-    unsigned count = (cfm->caps & STI_STORAGE_BLOBS) != 0 ? 8 : 6;
+    static void *(*const runs[])(void *) = {chase,      chase,       seek,        sync_often, watch,
+                                            sync_often, write_blobs, write_blobs, read_blobs};
+    struct worker workers[sizeof runs / sizeof runs[0]];
+    unsigned count = (cfm->caps & STI_STORAGE_BLOBS) != 0 ? 9 : 6;
     cs_start(&cs, cfm);
     for (uint32_t round = 0; round < cfm->rounds; round++) {
         cs.settings.flush_policy = cs_durable(&cs) ? (int32_t)(round % 3) : 0;
-        struct shared s = {.cs = &cs, .p = cs_created(&cs, "t"), .until = 400};
+        struct shared s = {.cs = &cs, .p = cs_created(&cs, "t"), .blob_writers = 2, .until = 400};
         for (unsigned i = 0; i < count; i++) {
             start(&workers[i], &s, cfm_below(cfm, UINT32_MAX), runs[i]);
         }

@@ -627,16 +627,26 @@ static int m_list(void *self, int (*visit)(void *arg, const struct sti_partition
 
 /* ---- blobs ---------------------------------------------------------------------------------- */
 
+static _Atomic unsigned blob_reads;
+
+/* Wait for a few reads, so that the bug shows however the threads are scheduled. A case without a
+ * second thread goes on after a second. */
+static void wait_for_blob_readers(void)
+{
+    unsigned before = atomic_load(&blob_reads);
+    for (unsigned ms = 0; ms < 1000 && atomic_load(&blob_reads) - before < 4; ms++) {
+        (void)usleep(1000);
+    }
+}
+
 static int m_blob_put(struct sti_storage_partition *part, const char *name, const void *data,
                       size_t len, struct sti_err *err)
 {
-    static _Atomic unsigned halves;
     void *old;
     size_t old_len;
     if (IS(blob_put_in_two_steps)) {
         (void)real->blob_put(part->real, name, data, len / 2, NULL);
-        /* Each time for another while, so that two writers do not keep in step. */
-        (void)usleep(500u * (1 + atomic_fetch_add(&halves, 1) % 7u));
+        wait_for_blob_readers();
     }
     if (IS(blob_not_replaced) && real->blob_get(part->real, name, &old, &old_len, NULL) == STI_OK) {
         free(old);
@@ -648,6 +658,7 @@ static int m_blob_put(struct sti_storage_partition *part, const char *name, cons
 static int m_blob_get(struct sti_storage_partition *part, const char *name, void **data,
                       size_t *len, struct sti_err *err)
 {
+    blob_reads++;
     return real->blob_get(part->real, name, data, len, err);
 }
 

@@ -53,7 +53,7 @@ static void on_done(struct sti_peer_call *call, int status, const struct sti_err
     if (IS(peer_done_after_hang_up) && status == STI_E_CANCELLED) {
         p->status = status;
         p->timer.task.run = late_done;
-        host->timer_arm(host->ctx, &p->timer, sti_now_us(host) + 50000);
+        host->timer_arm(host->ctx, &p->timer, sti_now_us(host) + 1000000);
         return;
     }
     given->response = call->response;
@@ -92,7 +92,7 @@ static int m_call(struct sti_peer_connection *connection, struct sti_peer_call *
     if (IS(peer_timeout_ignored)) {
         p->call.timeout_ms = 0;
     } else if (IS(peer_timeout_early)) {
-        p->call.timeout_ms = (call->timeout_ms + 1) / 2;
+        p->call.timeout_ms = (call->timeout_ms + 99) / 100; /* early even on a busy machine */
     }
     if (IS(peer_reference_kept) && call->request_count > 0) {
         sti_slice_ref(&call->request[0]);

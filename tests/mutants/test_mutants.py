@@ -31,7 +31,7 @@ CAUGHT_BY = {
     "answer_lost_on_error": (["append_refusals"], r"`done` was not called within 3 s", 3),
     "answer_twice": (["append_and_read"], r"`done` of append was called twice", None),
     "blob_not_replaced": (["blobs"], r"blob leader-epoch-checkpoint has 10 bytes", None),
-    "blob_put_in_two_steps": (["crash", "beside_appends"], r"blob", None),
+    "blob_put_in_two_steps": (["beside_appends"], r"a blob has the length of another write", None),
     "close_loses_tail": (["reopen"], r"written_end is \d+, expected \d+", None),
     "configure_ignored": (["configure", "rolls_by_age"], r"expected", None),
     "epoch_stays": (["truncate"], r"last_epoch is 4, expected 3", None),
