@@ -11,6 +11,8 @@ list(TRANSFORM plugins APPEND _linked)
 
 function(sim_program name)
   add_executable(${name} main.c client.c disk.c faults.c gray.c group.c history.c members.c node.c restore.c ${ARGN})
+  target_sources(${name} PRIVATE machine.c)
+  target_link_options(${name} PRIVATE LINKER:--wrap=fstatvfs64,--wrap=mincore,--wrap=preadv64v2)
   target_link_libraries(${name} PRIVATE streamit_flags ${plugins} streamit_broker streamit_kernel streamit_batch streamit_engine
     streamit_test_host streamit_virtual_host)
   target_compile_definitions(${name} PRIVATE SIM_CLUSTER=${SIM_CLUSTER})

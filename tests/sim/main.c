@@ -92,6 +92,7 @@ static void sim_init(struct sim *sim, uint64_t seed)
     sim->files = files;
     sim->deletions = deletions;
     sim->vh = virtual_host_new(seed);
+    sim_machine_init(sim);
     sim->outside = virtual_node_new(sim->vh, &(struct sti_node){.node_id = 0}, "");
     sim->host = virtual_node_host(sim->outside, "outside");
     sim->dir = test_dir_new("sim");

@@ -103,6 +103,11 @@ bool sim_disk_damaged(const struct sim_disk *disk);
 struct sti_storage_partition *sim_disk_find(struct sim_disk *disk, int32_t partition);
 extern const struct sti_storage *sim_disk_storage;
 
+/* ---- machine.c */
+
+/* From now on, the seed of this simulation decides what is in the page cache. */
+void sim_machine_init(const struct sim *sim);
+
 /* ---- node.c: processes of a machine */
 
 void sim_node_init(struct sim *sim, struct sim_node *node, int32_t id);

@@ -1,0 +1,51 @@
+/* machine.c -- hides the state of the real machine, so that a seed gives the same run everywhere.
+ *
+ * Real files would otherwise bring in the free disk space and the contents of the page cache, which
+ * other programs change. The linker redirects these calls to this file (--wrap).
+ */
+#include <errno.h>
+#include <string.h>
+#include <sys/statvfs.h>
+#include <sys/uio.h>
+#include <unistd.h>
+
+#include "sim.h"
+
+enum { CACHE_MISS_ODDS = 8, BLOCK_LEN = 4096, DISK_BLOCKS = 1 << 26 };
+
+#define WRAP(result, name, ...)                                                                    \
+    extern result __wrap_##name(__VA_ARGS__);                                                      \
+    result __wrap_##name(__VA_ARGS__)
+
+static const struct sim *current;
+
+void sim_machine_init(const struct sim *sim)
+{
+    current = sim;
+}
+
+WRAP(int, fstatvfs64, int fd, struct statvfs *out)
+{
+    (void)fd;
+    *out =
+        (struct statvfs){.f_frsize = BLOCK_LEN, .f_blocks = DISK_BLOCKS, .f_bavail = DISK_BLOCKS};
+    return 0;
+}
+
+/* The seed decides whether pages are in the cache. */
+WRAP(int, mincore, void *start, size_t len, unsigned char *resident)
+{
+    size_t page = (size_t)sysconf(_SC_PAGESIZE);
+    (void)start;
+    memset(resident, !sim_chance(current, CACHE_MISS_ODDS), (len + page - 1) / page);
+    return 0;
+}
+
+WRAP(ssize_t, preadv64v2, int fd, const struct iovec *iov, int count, off_t pos, int flags)
+{
+    if ((flags & RWF_NOWAIT) != 0 && sim_chance(current, CACHE_MISS_ODDS)) {
+        errno = EAGAIN;
+        return -1;
+    }
+    return preadv(fd, iov, count, pos);
+}
