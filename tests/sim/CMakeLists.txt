@@ -11,7 +11,7 @@ list(TRANSFORM plugins APPEND _linked)
 
 function(sim_program name)
   add_executable(${name} main.c client.c disk.c faults.c gray.c group.c history.c members.c node.c restore.c ${ARGN})
-  target_sources(${name} PRIVATE machine.c)
+  target_sources(${name} PRIVATE machine.c mixed.c)
   target_link_options(${name} PRIVATE LINKER:--wrap=fstatvfs64,--wrap=mincore,--wrap=preadv64v2)
   target_link_libraries(${name} PRIVATE streamit_flags ${plugins} streamit_broker streamit_kernel streamit_batch streamit_engine
     streamit_test_host streamit_virtual_host)
@@ -30,10 +30,14 @@ streamit_test(sim_controllers LABELS sim COMMAND sim_cluster --controllers --see
 streamit_test(sim_deletions LABELS sim COMMAND sim_cluster --deletions --seeds 1-50)
 streamit_test(sim_members LABELS sim COMMAND sim_cluster --members --seeds 1-18)
 streamit_test(sim_gray LABELS sim COMMAND sim_cluster --gray --seeds 1-12)
-streamit_test(sim_gray_full LABELS sim full TIMEOUT 1800 COMMAND sim_cluster --gray --seeds 13-90)
+streamit_test(sim_gray_full LABELS sim full TIMEOUT 1800 COMMAND sim_cluster --gray --seeds 13-400)
 streamit_test(sim_restore LABELS sim COMMAND sim_cluster --restore --seeds 1-30)
 streamit_test(sim_recover LABELS sim COMMAND sim_cluster --recover --seeds 1-30)
 streamit_test(sim_replay LABELS sim COMMAND sim_cluster --seeds 301-310 --replay)
+streamit_test(sim_mixed LABELS sim COMMAND sim_cluster --mixed --seeds 1-12)
+foreach(mode restore recover members deletions mixed)
+  streamit_test(sim_${mode}_full LABELS sim full TIMEOUT 3600 COMMAND sim_cluster --${mode} --seeds 1-400)
+endforeach()
 
 if(SIM_CLUSTER)
   # The same with known bugs. Their objects are linked in place of those of the libraries.

@@ -661,6 +661,29 @@ static int64_t copy_batch(const struct log *from, const struct log *to, int64_t 
     return batch.last_offset + 1;
 }
 
+/* Fill an empty log. The log start may be in the middle of the first batch. */
+static void copy_records(const struct log *from, struct log *to)
+{
+    struct sti_storage_state state;
+    struct sti_err err;
+    MEMORY->state(from->part, &state);
+    int64_t start = state.log_start;
+    to->synced_end = start;
+    if (start < state.written_end &&
+        MEMORY->headers(from->part, start, start + 1, note_base, &to->synced_end, &err) != STI_OK) {
+        abort();
+    }
+    if (start > 0 && MEMORY->reset(to->part, to->synced_end, &err) != STI_OK) {
+        abort();
+    }
+    while (to->synced_end < state.written_end) {
+        to->synced_end = copy_batch(from, to, to->synced_end > start ? to->synced_end : start);
+    }
+    if (start > 0 && MEMORY->trim(to->part, start, &err) != STI_OK) {
+        abort();
+    }
+}
+
 struct sim_disk *sim_disk_copy(const struct sim_disk *disk)
 {
     static const struct sti_storage_events events = {.struct_size = sizeof events};
@@ -682,9 +705,7 @@ struct sim_disk *sim_disk_copy(const struct sim_disk *disk)
         }
         struct log *to = log_new(copy, &id, part);
         to->settings = log->settings;
-        while (to->synced_end < written_end(log)) { /* no log of the simulation is ever trimmed */
-            to->synced_end = copy_batch(log, to, to->synced_end);
-        }
+        copy_records(log, to);
         (void)MEMORY->close(part, &err);
     }
     return copy;

@@ -272,7 +272,9 @@ static void on_logged(void *arg, int32_t node_id, const char *event)
 
 void sim_faults_start(struct sim *sim)
 {
-    struct sim_faults *faults = sim->faults = sim_alloc(sizeof *faults);
+    struct sim_faults *faults = sim_alloc(sizeof *faults);
+    faults->lost = sim->faults != NULL; /* an earlier fault may not be repaired yet */
+    sim->faults = faults;
     faults->sim = sim;
     for (int32_t i = 0; i < sim->node_count; i++) {
         faults->machines[i].node = faults->cuts[i].node = &sim->nodes[i];

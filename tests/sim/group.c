@@ -432,9 +432,32 @@ int64_t sim_group_committed(const struct sim *sim, int32_t partition)
     return sim->group->committed[partition];
 }
 
+/* True if every member has joined, and they share all partitions evenly. */
+static bool all_read(const struct sim *sim, bool tell)
+{
+    int32_t readers[SIM_PARTITIONS_MAX] = {0};
+    bool all = true;
+    for (unsigned i = 0; i < MEMBERS; i++) {
+        const struct member *member = &sim->group->members[i];
+        int32_t count = 0;
+        for (int32_t p = 0; p < sim->partition_count; p++) {
+            count += member->reads[p];
+            readers[p] += member->reads[p];
+        }
+        all = all && member->id[0] != '\0' && count >= sim->partition_count / MEMBERS;
+        if (tell) {
+            sim_note(sim, "member %u has the id '%s' and %d partitions", i, member->id, (int)count);
+        }
+    }
+    for (int32_t p = 0; p < sim->partition_count; p++) {
+        all = all && readers[p] == 1;
+    }
+    return all;
+}
+
 bool sim_group_done(const struct sim *sim, bool tell)
 {
-    bool done = true;
+    bool done = all_read(sim, tell);
     for (int32_t p = 0; p < sim->partition_count; p++) {
         int64_t end = sim_history_end(sim, p);
         if (sim->group->committed[p] < end) {

@@ -9,6 +9,7 @@
  *     --gray         the only fault is a hung disk, a firewall, or a leader without followers
  *     --restore      start machines from copies of their disks
  *     --recover      continue with the old metadata of one machine
+ *     --mixed        run two of the four scenarios above, with random faults and deletions
  *     --replay       run each seed twice, with different heap layouts; fail if the runs differ
  *     -v             log every event to stderr
  *     --mutant N     (sim_mutants) enable a known bug, and stop at the first seed that finds it
@@ -90,7 +91,7 @@ static void sim_init(struct sim *sim, uint64_t seed)
     static const char *addresses[SIM_NODES_MAX];
     sim->seed = seed;
     sim->files = files;
-    sim->deletions = deletions;
+    sim->deletions = deletions || (scenario == sim_faults_mixed && seed % 2 == 1);
     sim->vh = virtual_host_new(seed);
     sim_machine_init(sim);
     sim->outside = virtual_node_new(sim->vh, &(struct sti_node){.node_id = 0}, "");
@@ -129,20 +130,20 @@ static void sim_settle(struct sim *sim)
 {
     for (int i = 0; i < SETTLE_S * 10; i++) {
         if (sim_clients_done(sim) && sim_group_done(sim, false) &&
-            sim_history_settled(sim, false)) {
+            sim_history_settled(sim, false) && sim_nodes_problem(sim) == NULL) {
             return;
         }
         virtual_host_run(sim->vh, 100000);
     }
     (void)sim_history_settled(sim, true);
-    bool group_waits = sim_clients_done(sim) && !sim_group_done(sim, true);
+    const char *problem = !sim_clients_done(sim)       ? "clients still wait"
+                          : !sim_group_done(sim, true) ? "the consumer group is not done"
+                                                       : sim_nodes_problem(sim);
     if (getenv("STREAMIT_TEST_LOG") != NULL) {
         virtual_host_tell_waits(sim->vh);
     }
     sim_fail(sim, "%d s after the last fault %s", SETTLE_S,
-             group_waits             ? "the consumer group is not done"
-             : sim_clients_done(sim) ? "the replicas still differ"
-                                     : "clients still wait");
+             problem != NULL ? problem : "the replicas still differ");
 }
 
 /* Simulate one seed. @return a hash of all events */
@@ -229,9 +230,10 @@ static bool run_apart(uint64_t seed, bool scattered, uint64_t *hash)
 
 static int usage(void)
 {
-    fputs("usage: sim_cluster [--seed N | --seeds A-B] [--files] [--controllers] [--replay] "
-          "[--members | --restore | --recover] [--deletions] [--gray] [--mutant N] [-v]\n",
-          stderr);
+    fputs(
+        "usage: sim_cluster [--seed N | --seeds A-B] [--files] [--controllers] [--replay] "
+        "[--members | --restore | --recover | --mixed] [--deletions] [--gray] [--mutant N] [-v]\n",
+        stderr);
     return 2;
 }
 
@@ -240,6 +242,8 @@ static bool set_mode(const char *option)
 {
     if (strcmp(option, "--files") == 0) {
         files = true;
+    } else if (SIM_CLUSTER && strcmp(option, "--mixed") == 0) {
+        scenario = sim_faults_mixed;
     } else if (strcmp(option, "--members") == 0) {
         members = SIM_CLUSTER;
     } else if (strcmp(option, "--controllers") == 0) {

@@ -288,6 +288,27 @@ uint32_t sim_node_voters(const struct sim_node *node)
     return count;
 }
 
+const char *sim_nodes_problem(const struct sim *sim)
+{
+    uint32_t voters = sim->controllers > 0 ? (uint32_t)sim->controllers : (uint32_t)sim->node_count;
+    bool all_vote = !SIM_CLUSTER;
+    for (int32_t i = 0; i < sim->node_count; i++) {
+        const struct sim_node *node = &sim->nodes[i];
+        if (node->broker == NULL || node->stopping) {
+            return "a node does not serve";
+        }
+        if (!sim_node_all_in_sync(node)) {
+            return "a replica is not in sync";
+        }
+        if (sim_disk_damaged(node->disk)) {
+            return "a log is not repaired";
+        }
+        /* Only the leader's count is current. */
+        all_vote = all_vote || sim_node_voters(node) >= voters;
+    }
+    return all_vote ? NULL : "a voter is missing";
+}
+
 /* Update the state of a machine after its process has ended. */
 static void process_ended(struct sim_node *node, int32_t last_end)
 {
@@ -305,7 +326,7 @@ static void process_ended(struct sim_node *node, int32_t last_end)
     }
     node->process = NULL;
     node->broker = node->peer = NULL;
-    node->paused = false;
+    node->paused = node->stopping = false;
 }
 
 void sim_node_kill(struct sim_node *node, bool power)
@@ -362,6 +383,7 @@ void sim_node_stop(struct sim_node *node, void (*stopped)(struct sim_node *node)
     struct boot *boot = node->boot;
     const struct sti_host *host = virtual_node_host(node->process, "main");
     sim_note(node->sim, "node %d stops", (int)node->id);
+    node->stopping = true;
     boot->stopped = stopped;
     boot->stopped_timer.task.run = on_stopped;
     boot->task.run = stop_run;

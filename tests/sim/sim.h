@@ -37,7 +37,7 @@ struct sim_node {
     void *peer;                   /* the process's instance of peer_sim */
     void *broker;                 /* NULL until the broker has started */
     struct boot *boot;            /* the plugins of the process */
-    bool paused;
+    bool paused, stopping;
 };
 
 struct sim {
@@ -129,10 +129,12 @@ bool sim_node_all_in_sync(const struct sim_node *node);
 uint32_t sim_node_isr(const struct sim_node *node, int32_t partition);
 /* The number of metadata voters, according to this node. */
 uint32_t sim_node_voters(const struct sim_node *node);
+/* Say why the machines are not healthy. @return NULL if they are */
+const char *sim_nodes_problem(const struct sim *sim);
 /* Cut or restore the network from one node to another, in that direction only. */
 void sim_network_cut(struct sim *sim, const struct sim_node *from, const struct sim_node *to,
                      bool cut);
-/* Limit every connection between nodes to this many bytes per second. */
+/* Limit every connection between nodes to this many bytes per second; 0 removes the limit. */
 void sim_network_limit(struct sim *sim, uint64_t bytes_per_second);
 /* Give the machine an empty disk. No process may be running. */
 void sim_node_replace_disk(struct sim_node *node);
@@ -160,7 +162,8 @@ void sim_group_doubt(struct sim *sim);
 void sim_group_finish(struct sim *sim);
 /* The offset below which the group has committed all records of a partition. */
 int64_t sim_group_committed(const struct sim *sim, int32_t partition);
-/* True if the group has processed and committed every record. With `tell`, log what is missing. */
+/* True if the group has processed and committed every record, and every member reads its share of
+ * the partitions. With `tell`, log what is missing. */
 bool sim_group_done(const struct sim *sim, bool tell);
 
 /* ---- history.c: records what the clients observe, and checks it */
@@ -189,6 +192,11 @@ static inline uint64_t sim_value(uint32_t producer, uint32_t number)
 
 /* Instead of random faults, replace a machine repeatedly, or restore its metadata. */
 void sim_faults_members(struct sim *sim);
+
+/* ---- mixed.c */
+
+/* Run some of the other scenarios in random order, each followed by random faults. */
+void sim_faults_mixed(struct sim *sim);
 
 /* ---- faults.c */
 
