@@ -12,8 +12,8 @@
  *
  * A plan changes the replica lists of existing partitions. First, each list gets the required
  * number of usable nodes. To balance, steps are then repeated until none changes anything. This
- * ends, because each step lowers the sum of the squared counts in a topic, or else that of the
- * totals. A reassignment in progress counts as complete.
+ * ends, because each step lowers a sum of squared counts in a topic, or else one of the totals.
+ * A reassignment in progress counts as complete.
  */
 #include <stdlib.h>
 #include <string.h>
@@ -297,29 +297,49 @@ static bool spread_replicas(struct placer *placer, struct planned *list, uint32_
     return changed;
 }
 
-/* Find a node that should lead a partition more instead of `from`. The two may share no partition:
- * then `from` hands one to a third node, which hands on another. Returns NULL if there is none. */
-static struct candidate *find_chain(struct placer *placer, struct planned *list, uint32_t count,
-                                    const struct candidate *from)
+/* True if it is better that `to` leads a partition of `from`. @param failed  as for hand_along */
+static bool leads_too_much(const struct placer *placer, const struct candidate *from,
+                           const struct candidate *to, const struct candidate *failed)
 {
+    const uint32_t of_from[SCOPES] = {leads_without(placer, from, failed, TOPIC),
+                                      leads_without(placer, from, failed, TOTAL)};
+    const uint32_t of_to[SCOPES] = {leads_without(placer, to, failed, TOPIC),
+                                    leads_without(placer, to, failed, TOTAL)};
+    return to != failed && improves(placer, of_from, of_to);
+}
+
+/* True if a step may change the leader. With two replicas that also changes the successor, so only
+ * reverse_pairs does it for the totals. */
+static bool may_change_leader(const struct placer *placer, const struct planned *p)
+{
+    return placer->topics_only || p->count != 2;
+}
+
+/* Find the end of a chain for hand_along. Returns NULL if there is none. */
+static struct candidate *find_chain(struct placer *placer, struct planned *list, uint32_t count,
+                                    const struct candidate *from, const struct candidate *failed)
+{
+    uint32_t at = failed == NULL ? 0 : 1;
     bool grown = false;
     for (size_t i = 0; i < placer->count; i++) {
         placer->all[i].via = NULL;
-        grown = grown || improves(placer, from->leads, placer->all[i].leads);
+        grown = grown || leads_too_much(placer, from, &placer->all[i], failed);
     }
     while (grown) {
         grown = false;
         for (struct planned *p = list; p < list + count; p++) {
-            const struct candidate *leader = candidate_of(placer, p->replicas[0]);
+            bool usable = failed == NULL ? may_change_leader(placer, p)
+                                         : p->count > 2 && p->replicas[0] == failed->node->id;
+            const struct candidate *leader = usable ? candidate_of(placer, p->replicas[at]) : NULL;
             bool reached = leader != NULL && (leader == from || leader->via != NULL);
-            for (uint32_t i = 1; reached && i < p->count; i++) {
+            for (uint32_t i = at + 1; reached && i < p->count; i++) {
                 struct candidate *c = candidate_of(placer, p->replicas[i]);
                 if (c == NULL || c == from || c->via != NULL || cat_node_avoids_leading(c->node)) {
                     continue;
                 }
                 c->via = p;
                 grown = true;
-                if (improves(placer, from->leads, c->leads)) {
+                if (leads_too_much(placer, from, c, failed)) {
                     return c;
                 }
             }
@@ -328,13 +348,32 @@ static struct candidate *find_chain(struct placer *placer, struct planned *list,
     return NULL;
 }
 
+/* Let a node that leads fewer partitions lead one instead of `from`. The two may share none: then
+ * `from` hands one to a third node, which hands on another. Returns false if there is no such node.
+ * @param failed  NULL: change preferred leaders. Otherwise change the successors of this node. */
+static bool hand_along(struct placer *placer, struct planned *list, uint32_t count,
+                       const struct candidate *from, const struct candidate *failed)
+{
+    uint32_t at = failed == NULL ? 0 : 1;
+    uint32_t has =
+        failed == NULL ? from->leads[TOPIC] : from->inherits[failed - placer->all][TOPIC];
+    const struct candidate *to = has == 0 ? NULL : find_chain(placer, list, count, from, failed);
+    bool found = to != NULL;
+    while (to != NULL && to != from) {
+        const struct candidate *previous = candidate_of(placer, to->via->replicas[at]);
+        set_replica(placer, to->via, at, to->node->id);
+        to = previous;
+    }
+    return found;
+}
+
 /* Give partitions to followers that lead fewer. Chains are the last resort, because they change
  * more leaders. */
 static bool spread_leaders(struct placer *placer, struct planned *list, uint32_t count)
 {
     bool changed = false;
     for (struct planned *p = list; p < list + count; p++) {
-        for (uint32_t i = 1; i < p->count; i++) {
+        for (uint32_t i = 1; may_change_leader(placer, p) && i < p->count; i++) {
             const struct candidate *from = candidate_of(placer, p->replicas[0]);
             const struct candidate *to = candidate_of(placer, p->replicas[i]);
             if (from != NULL && to != NULL && !cat_node_avoids_leading(to->node) &&
@@ -345,15 +384,7 @@ static bool spread_leaders(struct placer *placer, struct planned *list, uint32_t
         }
     }
     for (size_t i = 0; !changed && i < placer->count; i++) {
-        const struct candidate *from = &placer->all[i];
-        const struct candidate *to =
-            from->leads[TOPIC] == 0 ? NULL : find_chain(placer, list, count, from);
-        while (to != NULL && to != from) {
-            const struct candidate *previous = candidate_of(placer, to->via->replicas[0]);
-            set_replica(placer, to->via, 0, to->node->id);
-            to = previous;
-            changed = true;
-        }
+        changed = hand_along(placer, list, count, &placer->all[i], NULL);
     }
     return changed;
 }
@@ -366,14 +397,7 @@ static bool choose_successor(struct placer *placer, struct planned *p)
     for (uint32_t i = 2; leader != NULL && i < p->count; i++) {
         const struct candidate *a = candidate_of(placer, p->replicas[1]);
         const struct candidate *b = candidate_of(placer, p->replicas[i]);
-        if (a == NULL || b == NULL) {
-            continue;
-        }
-        const uint32_t from[SCOPES] = {leads_without(placer, a, leader, TOPIC),
-                                       leads_without(placer, a, leader, TOTAL)};
-        const uint32_t to[SCOPES] = {leads_without(placer, b, leader, TOPIC),
-                                     leads_without(placer, b, leader, TOTAL)};
-        if (improves(placer, from, to)) {
+        if (a != NULL && b != NULL && leads_too_much(placer, a, b, leader)) {
             set_replica(placer, p, 1, b->node->id);
             changed = true;
         }
@@ -386,6 +410,73 @@ static bool spread_successors(struct placer *placer, struct planned *list, uint3
     bool changed = false;
     for (uint32_t i = 0; i < count; i++) {
         changed = choose_successor(placer, &list[i]) || changed;
+    }
+    for (size_t i = 0; !changed && i < placer->count; i++) {
+        for (size_t k = 0; placer->all[i].leads[TOPIC] > 1 && k < placer->count; k++) {
+            changed = hand_along(placer, list, count, &placer->all[k], &placer->all[i]) || changed;
+        }
+    }
+    return changed;
+}
+
+/* True if `c` can replace the replica at index `at`, and no rack is lost by that. */
+static bool can_replace(struct placer *placer, const struct planned *p, uint32_t at,
+                        const struct candidate *c)
+{
+    mark_used(placer, p, at);
+    const struct candidate *old = candidate_of(placer, p->replicas[at]);
+    return !c->used && (!c->rack_used || (old != NULL && old->rack_used));
+}
+
+/* How many more replicas must be copied if `to` gets the replica of `from`: -1, 0 or 1. */
+static int more_copies(const struct planned *p, const struct candidate *from,
+                       const struct candidate *to)
+{
+    return p->now == NULL ? 0
+                          : (cat_replica_index(p->now, to->node->id) < 0) -
+                                (cat_replica_index(p->now, from->node->id) < 0);
+}
+
+/* Give `to` a replica that `from` has as a follower, without making any failover less even.
+ * Returns false if there is none. @param copies_max  the limit for more_copies */
+static bool give_follower(struct placer *placer, struct planned *list, uint32_t count,
+                          const struct candidate *from, const struct candidate *to, int copies_max)
+{
+    for (struct planned *p = list; p < list + count; p++) {
+        for (uint32_t i = 1; i < p->count; i++) {
+            if (p->replicas[i] != from->node->id || more_copies(p, from, to) > copies_max) {
+                continue;
+            }
+            const struct candidate *leader = candidate_of(placer, p->replicas[0]);
+            if ((i > 1 || leads_without(placer, from, leader, TOPIC) >
+                              leads_without(placer, to, leader, TOPIC)) &&
+                can_replace(placer, p, i, to)) {
+                set_replica(placer, p, i, to->node->id);
+                return true;
+            }
+        }
+    }
+    return false;
+}
+
+/* Replace successors by nodes that have no replica of their partition. Such a node gives another
+ * replica in return, so that no more data is copied. In a new topic it need not if it has fewer. */
+static bool trade_successors(struct placer *placer, struct planned *list, uint32_t count)
+{
+    bool changed = false;
+    for (struct planned *p = list; p < list + count; p++) {
+        const struct candidate *leader = candidate_of(placer, p->replicas[0]);
+        const struct candidate *from = p->count > 1 ? candidate_of(placer, p->replicas[1]) : NULL;
+        for (size_t i = 0; leader != NULL && from != NULL && i < placer->count; i++) {
+            const struct candidate *to = &placer->all[i];
+            if (leads_too_much(placer, from, to, leader) && can_replace(placer, p, 1, to) &&
+                ((p->now == NULL && from->replicas[TOPIC] > to->replicas[TOPIC]) ||
+                 give_follower(placer, list, count, to, from, -more_copies(p, from, to)))) {
+                set_replica(placer, p, 1, to->node->id);
+                changed = true;
+                break;
+            }
+        }
     }
     return changed;
 }
@@ -402,38 +493,71 @@ static struct planned *find_pair(struct planned *list, uint32_t count, int32_t l
     return NULL;
 }
 
-/* How many more partitions `b` takes over from `a` than `a` from `b`. */
-static int64_t surplus(const struct placer *placer, const struct candidate *a,
-                       const struct candidate *b)
+enum { CHAIN_MAX = 3, UNEVEN_COSTS = 3 };
+
+/* Measure how uneven the load of these nodes is, as sums of squares in order of weight: the leaders
+ * of the topic, its leaders after each failure, and all leaders. */
+static void unevenness(const struct placer *placer, const struct candidate *const nodes[CHAIN_MAX],
+                       int64_t sign, int64_t sums[UNEVEN_COSTS])
 {
-    return (int64_t)b->inherits[a - placer->all][TOPIC] - a->inherits[b - placer->all][TOPIC];
+    for (size_t i = 0; i < CHAIN_MAX && nodes[i] != NULL; i++) {
+        const struct candidate *c = nodes[i];
+        sums[0] += sign * c->leads[TOPIC] * c->leads[TOPIC];
+        sums[2] += sign * c->leads[TOTAL] * c->leads[TOTAL];
+        for (const struct candidate *f = placer->all; f < placer->all + placer->count; f++) {
+            int64_t leads = f == c ? 0 : leads_without(placer, c, f, TOPIC);
+            sums[1] += sign * leads * leads;
+        }
+    }
 }
 
-/* With two replicas the successor changes only together with the leader. So reverse three lists
- * a,b and b,c and c,a at once: each node then leads as many partitions as before. */
-static bool reverse_triangles(struct placer *placer, struct planned *list, uint32_t count)
+/* Reverse the first `length` of these lists, if that makes the load of their nodes more even. */
+static bool try_reversal(struct placer *placer, struct planned *const chain[CHAIN_MAX],
+                         size_t length, const struct candidate *const nodes[CHAIN_MAX])
+{
+    int64_t change[UNEVEN_COSTS] = {0};
+    unevenness(placer, nodes, -1, change);
+    for (size_t i = 0; i < length; i++) {
+        set_replica(placer, chain[i], 0, chain[i]->replicas[1]);
+    }
+    unevenness(placer, nodes, 1, change);
+    bool better = change[0] != 0   ? change[0] < 0
+                  : change[1] != 0 ? change[1] < 0
+                                   : change[2] < 0 && !placer->topics_only;
+    for (size_t i = 0; !better && i < length; i++) {
+        set_replica(placer, chain[i], 0, chain[i]->replicas[1]);
+    }
+    return better;
+}
+
+/* With two replicas the successor changes only together with the leader. So try to reverse a list
+ * a,b alone, then with b,c, and then also with c,a. */
+static bool reverse_pairs(struct placer *placer, struct planned *list, uint32_t count)
 {
     bool changed = false;
     for (struct planned *p = list; p < list + count; p++) {
         const struct candidate *a = p->count == 2 ? candidate_of(placer, p->replicas[0]) : NULL;
         const struct candidate *b = a == NULL ? NULL : candidate_of(placer, p->replicas[1]);
-        for (size_t i = 0; b != NULL && i < placer->count; i++) {
-            const struct candidate *c = &placer->all[i];
-            /* Each surplus falls by 2, so their squares fall only if the sum is above 3. */
-            if (surplus(placer, a, b) < 2 || surplus(placer, b, c) < 1 ||
-                surplus(placer, c, a) < 1) {
+        if (b == NULL || cat_node_avoids_leading(b->node) ||
+            find_pair(list, count, a->node->id, b->node->id) != p) {
+            continue; /* of equal lists, only the first is tried */
+        }
+        struct planned *chain[CHAIN_MAX] = {p};
+        const struct candidate *nodes[CHAIN_MAX] = {a, b};
+        bool done = try_reversal(placer, chain, 1, nodes);
+        for (size_t i = 0; !done && i < placer->count; i++) {
+            const struct candidate *c = nodes[2] = &placer->all[i];
+            if (c == a || c->inherits[b - placer->all][TOPIC] == 0 ||
+                cat_node_avoids_leading(c->node)) {
                 continue;
             }
-            struct planned *q = find_pair(list, count, b->node->id, c->node->id);
-            struct planned *r = find_pair(list, count, c->node->id, a->node->id);
-            if (q != NULL && r != NULL) {
-                set_replica(placer, p, 0, b->node->id);
-                set_replica(placer, q, 0, c->node->id);
-                set_replica(placer, r, 0, a->node->id);
-                changed = true;
-                break;
-            }
+            chain[1] = find_pair(list, count, b->node->id, c->node->id);
+            chain[2] = find_pair(list, count, c->node->id, a->node->id);
+            done =
+                chain[1] != NULL && (try_reversal(placer, chain, 2, nodes) ||
+                                     (chain[2] != NULL && try_reversal(placer, chain, 3, nodes)));
         }
+        changed = changed || done;
     }
     return changed;
 }
@@ -456,13 +580,15 @@ static void repeat(struct placer *placer, struct planned *list, uint32_t count, 
 
 static void balance(struct placer *placer, struct planned *list, uint32_t count)
 {
-    static step_fn *const steps[] = {spread_replicas, spread_leaders, reverse_triangles,
-                                     spread_successors};
+    /* A trade changes the nodes of partitions, so the steps that order them run again after it. */
+    static step_fn *const steps[] = {spread_replicas,   spread_leaders,   reverse_pairs,
+                                     spread_successors, trade_successors, spread_leaders,
+                                     reverse_pairs,     spread_successors};
     for (size_t i = 0; i < sizeof steps / sizeof steps[0]; i++) {
         /* Even topics make the totals nearly even, so this order saves moves. */
         placer->topics_only = true;
         repeat(placer, list, count, steps[i]);
-        placer->topics_only = false;
+        placer->topics_only = steps[i] == trade_successors;
         repeat(placer, list, count, steps[i]);
     }
 }
@@ -506,6 +632,8 @@ static void place_new(struct placer *placer, struct planned *list, uint32_t coun
     focus(placer, list, count, -1);
     placer->topics_only = true; /* a move for the totals could undo the choice of a successor */
     repeat(placer, list, count, spread_replicas);
+    repeat(placer, list, count, spread_successors);
+    repeat(placer, list, count, trade_successors);
     placer->topics_only = false;
     repeat(placer, list, count, spread_successors);
 }

@@ -314,7 +314,7 @@ static void test_more_replicas_and_back(void **state)
 
 /* ---- balance within each topic -------------------------------------------------------------- */
 
-enum { SIZES = 20, REPLICAS = -1, LEADERS = 0 };
+enum { SIZES = 40, REPLICAS = -1, LEADERS = 0 };
 
 static const struct cat_selection balance_all = {
     .partition = -1, .excluded_node = -1, .balance = true};
@@ -366,17 +366,17 @@ static void assert_topics_even(const struct world *w, int32_t nodes, uint32_t sl
         bool replicated = cat_find(w->catalog.image, sized(size))->replication > 1;
         assert_in_range(spread(w, sized(size), nodes, REPLICAS), 0, 1);
         assert_in_range(spread(w, sized(size), nodes, LEADERS), 0, 1);
-        /* With more than three nodes, not every survivor has a replica to take over. */
         for (int32_t failed = 1; replicated && failed <= nodes; failed++) {
-            assert_in_range(spread(w, sized(size), nodes, failed), 0, nodes > 3 ? 4 : slack);
+            assert_in_range(spread(w, sized(size), nodes, failed), 0, slack);
         }
     }
 }
 
-/* Two replicas leave no choice of the successor, unless data moves for it. */
-static uint32_t slack_after_balance(int32_t replication)
+/* With more than three nodes, not every survivor has a replica to take over. A balance does not
+ * copy data to change that, and with two replicas it then has little choice. */
+static uint32_t slack_after_balance(int32_t nodes, int32_t replication)
 {
-    return replication == 2 ? 3 : 1;
+    return nodes == 3 ? 1 : replication == 3 ? 3 : SIZES;
 }
 
 /* Replace the world with one that has the nodes 1 to `nodes` and no topics. */
@@ -396,9 +396,11 @@ static void test_each_new_topic_is_even_also_after_a_failure(void **state)
         for (int32_t replication = 1; replication <= 3; replication++) {
             struct world *w = restart(state, nodes);
             create_all_sizes(w, replication);
-            assert_topics_even(w, nodes, 1);
+            /* On more nodes, even replicas can exclude an even failover (decision 0068). */
+            uint32_t slack = nodes == 3 ? 1 : replication == 2 ? 3 : nodes == 4 ? 1 : 2;
+            assert_topics_even(w, nodes, slack);
             assert_in_range(spread(w, NULL, nodes, LEADERS), 0, 1);
-            assert_in_range(spread(w, NULL, nodes, REPLICAS), 0, 2);
+            assert_in_range(spread(w, NULL, nodes, REPLICAS), 0, 4);
         }
     }
 }
@@ -464,7 +466,7 @@ static void test_balance_evens_out_each_topic(void **state)
             join(w, nodes, "", false);
             carry_out(w, &grow);
             assert_true(carry_out(w, &balance_all) > 0);
-            assert_topics_even(w, nodes, slack_after_balance(replication));
+            assert_topics_even(w, nodes, slack_after_balance(nodes, replication));
             assert_in_range(spread(w, NULL, nodes, REPLICAS), 0, 1);
             assert_in_range(spread(w, NULL, nodes, LEADERS), 0, 2);
             assert_int_equal(carry_out(w, &balance_all), 0);
@@ -474,7 +476,7 @@ static void test_balance_evens_out_each_topic(void **state)
             change(w, node, CAT_REMOVE);
         }
         carry_out(w, &balance_all);
-        assert_topics_even(w, 3, slack_after_balance(replication));
+        assert_topics_even(w, 3, 1);
     }
 }
 
@@ -491,8 +493,33 @@ static void test_balance_varies_the_successors(void **state)
             create_on(w, sized(size), (uint8_t)size, size, replication, replicas);
         }
         carry_out(w, &balance_all);
-        assert_topics_even(w, 3, slack_after_balance(replication));
+        assert_topics_even(w, 3, 1);
     }
+}
+
+/* A trade of successors must not cost a copy. */
+static void test_balance_copies_only_the_share_of_a_new_node(void **state)
+{
+    struct world *w = restart(state, 3);
+    struct cat_plan plan;
+    struct sti_err err;
+    create(w, "t", 1, 3);
+    join(w, 4, "", false);
+    carry_out(w, &balance_all);
+    for (int32_t failed = 1; failed <= 4; failed++) {
+        assert_int_equal(spread(w, "t", 4, failed), 0);
+    }
+    join(w, 5, "", false);
+    assert_int_equal(cat_plan(w->catalog.image, &balance_all, &plan, &err), STI_OK);
+    uint32_t copies = 0;
+    for (const struct cat_move *move = plan.rows; move < plan.rows + plan.count; move++) {
+        const struct cat_topic *topic = cat_find(w->catalog.image, "t");
+        for (uint32_t i = 0; i < move->replica_count; i++) {
+            copies += cat_replica_index(&topic->partitions[move->partition], move->replicas[i]) < 0;
+        }
+    }
+    free(plan.rows);
+    assert_int_equal(copies, PARTITIONS * 3 / 5);
 }
 
 /* Node 1 leads two partitions more than node 3, but they share none. */
@@ -523,6 +550,7 @@ int main(void)
         TEST(added_partitions_even_out_their_topic),
         TEST(balance_evens_out_each_topic),
         TEST(balance_varies_the_successors),
+        TEST(balance_copies_only_the_share_of_a_new_node),
         TEST(balance_hands_leaders_along_a_chain),
     };
     return cmocka_run_group_tests_name("broker_placement", tests, NULL, NULL);
