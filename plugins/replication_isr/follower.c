@@ -31,6 +31,7 @@ struct isr_job {
     struct isr_partition *part; /* holds a reference */
     uint32_t generation;        /* the partition's generation at the start */
     struct isr_row row;
+    uint8_t *joined; /* the batch, if it has arrived in pieces; the only slice borrows it */
     uint32_t slice_count;
     struct sti_slice slices[]; /* the records; each slice holds a reference */
 };
@@ -115,6 +116,13 @@ static void set_stopped(struct isr_partition *part, bool stopped)
     }
 }
 
+static void pieces_drop(struct isr_partition *part)
+{
+    STI_ASSERT_LOCKED(&part->mu);
+    free(part->pieces.data);
+    part->pieces = (struct buffer){.data = NULL};
+}
+
 void isr_follow(struct isr_partition *part, struct isr_fetcher *fetcher, bool newer)
 {
     STI_ASSERT_LOCKED(&part->mu);
@@ -127,6 +135,7 @@ void isr_follow(struct isr_partition *part, struct isr_fetcher *fetcher, bool ne
     if (newer || fetcher == NULL) {
         set_stopped(part, false);
     }
+    pieces_drop(part);
     part->fetcher = fetcher;
     part->validate = true;
     part->requested = false;
@@ -436,6 +445,7 @@ static void job_end(struct isr_job *job, bool failed)
     for (uint32_t i = 0; i < job->slice_count; i++) {
         sti_slice_release(&job->slices[i]);
     }
+    free(job->joined);
     free(job);
     isr_unref(part);
 }
@@ -549,9 +559,23 @@ static void job_begin(struct isr_job *job)
 /* What a follower does with a row. ROW_OFFSETS only reports high watermark and log start. */
 enum action { ROW_IGNORE, ROW_OFFSETS, ROW_REFUSED, ROW_CHANGE_LOG };
 
+/* Store a piece of a batch. @return false if it does not continue the others, or memory has run out
+ * @param records  points to the piece @locks part->mu held */
+static bool piece_add(struct isr_partition *part, const struct isr_row *row, struct cursor records)
+{
+    if (row->piece_position == 0) {
+        pieces_drop(part);
+    }
+    bool continues = row->request_id != 0 && row->piece_position == (int64_t)part->pieces.len &&
+                     part->pieces.len + row->bytes <= row->batch_bytes;
+    uint8_t *piece = continues ? buffer_extend(&part->pieces, row->bytes) : NULL;
+    return piece != NULL && cursor_copy(&records, piece, row->bytes);
+}
+
 /* Classify a row, and update the partition's state for it. @locks part->mu held */
 static enum action row_action(struct isr_partition *part, const struct isr_fetcher *fetcher,
-                              uint64_t session, const struct isr_row *row)
+                              uint64_t session, const struct isr_row *row,
+                              const struct cursor *records)
 {
     STI_ASSERT_LOCKED(&part->mu);
     if (part->fetcher != fetcher || part->session != session ||
@@ -562,6 +586,18 @@ static enum action row_action(struct isr_partition *part, const struct isr_fetch
     }
     if (row->request_id != 0) {
         part->requested = false;
+    }
+    if (row->status == STI_E_MESSAGE_TOO_LARGE && row->bytes > 0 &&
+        piece_add(part, row, *records)) {
+        if (part->pieces.len < row->batch_bytes) {
+            queue_position(part, false);
+            return ROW_IGNORE;
+        }
+        part->busy = true;
+        return ROW_CHANGE_LOG;
+    }
+    if (row->request_id != 0) {
+        pieces_drop(part);
     }
     if (row->status != STI_OK) {
         part->validate = true;
@@ -580,20 +616,24 @@ static void process_row(struct isr_fetcher *fetcher, uint64_t session, const str
                         struct cursor *records)
 {
     struct isr_partition *part = isr_find(fetcher->node->isr, row->topic_id, row->partition);
-    uint32_t pieces = (uint32_t)cursor_count_slices(records, row->bytes);
+    uint32_t slices = (uint32_t)cursor_count_slices(records, row->bytes);
     enum action action = ROW_IGNORE;
     struct isr_job *job = NULL;
+    uint8_t *joined = NULL;
     uint32_t generation = 0;
     if (part != NULL) {
         pthread_mutex_lock(&part->mu);
-        action = row_action(part, fetcher, session, row);
+        action = row_action(part, fetcher, session, row, records);
         generation = part->generation;
         if (action == ROW_CHANGE_LOG) {
-            job = malloc(sizeof *job + pieces * sizeof(struct sti_slice));
+            job = malloc(sizeof *job + slices * sizeof(struct sti_slice));
             if (job == NULL) { /* retry later, as after a refusal */
                 part->busy = false;
                 part->validate = true;
                 queue_position(part, true);
+            } else if (row->status != STI_OK) { /* the last piece */
+                joined = part->pieces.data;
+                part->pieces = (struct buffer){.data = NULL};
             }
         }
         pthread_mutex_unlock(&part->mu);
@@ -613,8 +653,16 @@ static void process_row(struct isr_fetcher *fetcher, uint64_t session, const str
     job->part = part;
     job->generation = generation;
     job->row = *row;
-    job->slice_count = pieces;
-    (void)cursor_get_slices(records, row->bytes, true, job->slices, pieces);
+    job->joined = joined;
+    if (joined != NULL) {
+        (void)cursor_copy(records, NULL, row->bytes);
+        job->row.bytes = row->batch_bytes;
+        job->slices[0] = sti_slice_borrow(joined, row->batch_bytes);
+        job->slice_count = 1;
+    } else {
+        job->slice_count =
+            (uint32_t)cursor_get_slices(records, row->bytes, true, job->slices, slices);
+    }
     job_begin(job);
 }
 

@@ -13,6 +13,7 @@
 #include <stdatomic.h>
 #include <sys/param.h>
 
+#include "lib/base/buffer.h"
 #include "lib/base/cursor.h"
 #include "lib/base/list.h"
 #include "streamit/peer.h"
@@ -67,10 +68,11 @@ struct isr_replica {
     int32_t out_since;         /* the partition epoch from which it is out of the ISR */
     uint64_t next_incarnation; /* its incarnation in the pending change; a retry keeps it */
     int64_t written_end, synced_end;
-    int64_t log_start;     /* INT64_MAX: an older version, which does not report it */
-    int64_t lag_target;    /* a past end of this log that it has not reached; -1: none */
-    struct list_node link; /* responder->mu: in `updates` or `watermarks` */
-    bool urgent;           /* responder->mu: it is in `updates` */
+    int64_t log_start;       /* INT64_MAX: an older version, which does not report it */
+    uint64_t piece_position; /* the bytes of the batch at written_end that were sent in pieces */
+    int64_t lag_target;      /* a past end of this log that it has not reached; -1: none */
+    struct list_node link;   /* responder->mu: in `updates` or `watermarks` */
+    bool urgent;             /* responder->mu: it is in `updates` */
 };
 
 /* A proposed change of the ISR. */
@@ -117,6 +119,7 @@ struct isr_partition {
     bool requested;          /* request_id has no response yet */
     bool busy;               /* an append or a truncation is running */
     bool stopped;            /* the leader lacks committed records of this log */
+    struct buffer pieces;    /* the beginning of a batch that arrives in pieces */
     struct list_node member; /* fetcher->mu: in `members` */
     struct list_node link;   /* fetcher->mu: in `changed`, `retry` or `after_fetch` */
     char topic[];

@@ -537,6 +537,9 @@ int isr_lead_position(struct isr_partition *part, struct isr_responder *responde
         r->reported_epoch = position->partition_epoch;
         r->written_end = r->synced_end = r->log_start = 0;
     }
+    if (validate || position->written_end > r->written_end) {
+        r->piece_position = 0;
+    }
     r->written_end = MAX(r->written_end, position->written_end);
     r->synced_end = MAX(r->synced_end, position->synced_end);
     r->log_start = MAX(r->log_start, log_start);

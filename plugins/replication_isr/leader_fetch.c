@@ -203,6 +203,42 @@ static bool response_next_read(struct isr_response *resp)
     return false;
 }
 
+/* Reduce the slices of a read to `len` bytes from `position` on, and release the others. */
+static void read_narrow(struct sti_storage_read *read, uint64_t position, uint64_t len)
+{
+    uint32_t kept = 0;
+    for (uint32_t i = 0; i < read->slice_count; i++) {
+        struct sti_slice slice = read->slices[i];
+        uint64_t skipped = MIN(position, slice.len), taken = MIN(len, slice.len - skipped);
+        position -= skipped;
+        len -= taken;
+        if (taken > 0) {
+            slice.data += skipped;
+            slice.file_pos += skipped;
+            slice.len = taken;
+            read->slices[kept++] = slice;
+        } else {
+            sti_slice_release(&slice);
+        }
+    }
+    read->slice_count = kept;
+}
+
+/* Make `row` the next piece of the batch that was read. @return its length @locks part->mu held */
+static uint64_t piece_fill(struct isr_response *resp, struct isr_replica *r, struct isr_row *row)
+{
+    STI_ASSERT_LOCKED(&r->part->mu);
+    uint64_t batch_bytes = resp->read.read.bytes;
+    uint64_t position = r->piece_position < batch_bytes ? r->piece_position : 0;
+    uint64_t len = MIN(batch_bytes - position, resp->bytes_max);
+    read_narrow(&resp->read.read, position, len);
+    r->piece_position = position + len;
+    row->status = STI_E_MESSAGE_TOO_LARGE;
+    row->piece_position = (int64_t)position;
+    row->batch_bytes = (uint32_t)batch_bytes;
+    return len;
+}
+
 /* Add the row for a completed read. @return false if its records do not fit @locks part->mu held */
 static bool response_add_read(struct isr_response *resp, struct isr_replica *r,
                               struct isr_deferred *deferred)
@@ -211,17 +247,8 @@ static bool response_add_read(struct isr_response *resp, struct isr_replica *r,
     const struct sti_storage_read *read = &resp->read.read;
     bool diverges = resp->status == STI_OK && resp->read.diverging_offset >= 0;
     uint64_t bytes = resp->status == STI_OK && !diverges ? read->bytes : 0;
-    if (resp->bytes + bytes > resp->bytes_max) {
-        if (resp->bytes > 0) {
-            return false;
-        }
-        resp->status = STI_E_MESSAGE_TOO_LARGE;
-        sti_log(r->node->isr->host, STI_LOG_ERROR, "batch_not_replicated",
-                "a record batch is too large for a message between nodes: raise message_bytes_max "
-                "of the peer plugin on all nodes",
-                STI_F_STR("topic", r->part->topic), STI_F_INT("partition", r->part->index),
-                STI_F_INT("offset", read->offset), STI_F_UINT("bytes", bytes));
-        bytes = 0;
+    if (resp->bytes > 0 && resp->bytes + bytes > resp->bytes_max) {
+        return false;
     }
     bool completes = resp->status != STI_OK || diverges || bytes > 0;
     if (resp->status == STI_OK && !diverges && r->validate) {
@@ -232,6 +259,8 @@ static bool response_add_read(struct isr_response *resp, struct isr_replica *r,
     if (diverges) {
         row->diverging_offset = resp->read.diverging_offset;
         row->diverging_epoch = resp->read.diverging_epoch;
+    } else if (bytes > resp->bytes_max) { /* a read exceeds its limit only for a single batch */
+        bytes = piece_fill(resp, r, row);
     }
     row->log_start = MAX(row->log_start, resp->read.log_start);
     row->bytes = (uint32_t)bytes;

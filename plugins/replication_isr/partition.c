@@ -103,6 +103,7 @@ void isr_unref(struct isr_partition *part)
         part->replicas = next;
     }
     pthread_mutex_destroy(&part->mu);
+    free(part->pieces.data);
     free(part);
 }
 

@@ -19,6 +19,10 @@
  * A request with the version ISR_WIRE_STARTS ends with the follower's log start for each position,
  * as int64_t. An older leader refuses it with STI_E_INVALID_ARGUMENT, and the follower then uses
  * ISR_WIRE_VERSION until it reconnects.
+ *
+ * A batch that does not fit into a response is sent in pieces, one for each request of its offset.
+ * The row of a piece has the status STI_E_MESSAGE_TOO_LARGE, so an older follower ignores its
+ * bytes. A validation starts again with the first piece.
  */
 #ifndef REPLICATION_ISR_WIRE_H
 #define REPLICATION_ISR_WIRE_H
@@ -61,10 +65,16 @@ struct isr_row {
     int32_t partition;
     int32_t leader_epoch;
     uint32_t request_id;
-    int32_t status;           /* STI_OK, or the error of the position or of the read */
-    int64_t diverging_offset; /* -1, or where the logs diverge (struct sti_replica_read) */
+    int32_t status; /* STI_OK, or the error of the position or of the read */
+    union {
+        int64_t diverging_offset; /* -1, or where the logs diverge (struct sti_replica_read) */
+        int64_t piece_position;   /* a piece: the bytes of the batch before it */
+    };
     int64_t high_watermark, log_start;
-    int32_t diverging_epoch;
+    union {
+        int32_t diverging_epoch;
+        uint32_t batch_bytes; /* a piece: the length of the whole batch */
+    };
     uint32_t bytes; /* the length of its records */
 };
 

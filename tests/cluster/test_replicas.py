@@ -92,6 +92,25 @@ class Replicas(LoadCase):
         refused = self.cli(cluster.servers, "produce", "big", "--whole-file", data=os.urandom(300000), status=1)
         self.assertIn("message_bytes_max", refused.err)
 
+    def test_a_batch_above_a_lowered_limit_is_copied(self):
+        cluster = self.cluster()
+        cluster.start()
+        cluster.wait_formed()
+        self.cli(cluster.servers, "create-topic", "big", "--replication", 1)
+        self.cli(cluster.servers, "reassign", "big", "--replicas", 1)
+        harness.until("the replica has moved", lambda: cluster.partitions("big")[0]["replicas"] == [1])
+        records = [b"first", os.urandom(500000).hex().encode(), os.urandom(200000).hex().encode(), b"last"]
+        for record in records:
+            self.cli(cluster.servers, "produce", "big", "--whole-file", data=record)
+        self.assertEqual(cluster[3].stop(), 0)
+        cluster[3].sets.append("plugins.peer_grpc.message_bytes_max=256k")
+        cluster[3].start()
+        cluster.wait_formed()
+        self.cli(cluster.servers, "reassign", "big", "--replicas", 3)
+        harness.until("only node 3 has the records", lambda: cluster.partitions("big")[0]["replicas"] == [3])
+        found = self.cli(cluster.servers, "consume", "big", "--from", "beginning", "--until-end").out_bytes
+        self.assertTrue(found.splitlines() == records)
+
     def spoil(self, spoil, failure=None):
         """The files of a replica are changed while its node is down. What is missing is copied again."""
         cluster, load = self.loaded()
