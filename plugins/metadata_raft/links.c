@@ -25,7 +25,7 @@
 enum {
     PART_FIRST = 1,
     PART_LAST = 2,
-    PART_BYTES = 1024 * 1024,
+    PART_BYTES = 120 * 1024, /* replication accepts a message_bytes_max of 128 KiB */
     PARTS_MAX = 1 << 30,
     NAMED_US = 10000000,
     MESSAGE_TIMEOUT_FACTOR = 10 /* a part of a snapshot may take long */
@@ -442,7 +442,8 @@ struct state_change {
 };
 
 /* Schedule an election if the process that has ended at `link` was the leader. The voters start at
- * intervals of 50 ms, so that their votes do not split. */
+ * intervals of 50 ms, so that their votes do not split. The voter after the leader is first, so the
+ * role does not return to a node that keeps failing while others have not had it. */
 static void schedule_election(struct mra *mra, const struct mra_link *link)
 {
     raft_id leader = 0;
@@ -456,8 +457,16 @@ static void schedule_election(struct mra *mra, const struct mra_link *link)
         return;
     }
     const struct raft_configuration *conf = &mra->raft.configuration;
-    for (unsigned i = 0; i < conf->n && conf->servers[i].id != mra->self.raft_id; i++) {
-        rank += conf->servers[i].role == RAFT_VOTER && conf->servers[i].id != leader;
+    unsigned at = 0;
+    while (at < conf->n && conf->servers[at].id != leader) {
+        at++;
+    }
+    for (unsigned i = 1; i <= conf->n; i++) {
+        const struct raft_server *server = &conf->servers[(at + i) % conf->n];
+        if (server->id == mra->self.raft_id) {
+            break;
+        }
+        rank += server->role == RAFT_VOTER && server->id != leader;
     }
     mra->lost_leader = leader;
     mra->election_us = sti_now_us(mra->host) + 10000u + 50000u * rank;

@@ -202,6 +202,7 @@ void node_start(struct node *node)
                                 "detect_ms=300",
                                 "reconnect_max_ms=200",
                                 "connect_timeout_ms=500",
+                                "message_bytes_max=131072", /* the least that replication allows */
                                 NULL};
     node->peer = instance_start(node, &sti_plugin_peer_sim, "peer", sets);
     node->metadata = instance_start(node, &sti_plugin_metadata_raft, "metadata", cluster->sets);

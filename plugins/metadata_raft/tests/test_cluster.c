@@ -363,6 +363,43 @@ static void test_fast_failover(void **state)
     cluster_free(cluster);
 }
 
+/* The role does not return to the first voters while others have not had it. */
+static void test_the_voters_lead_in_turn(void **state)
+{
+    (void)state;
+    struct cluster *cluster = formed(5, 3, 5);
+    unsigned led = 0;
+    for (int i = 0; i < 5; i++) {
+        cluster_run(cluster, 1000);
+        struct node *leader = cluster_leader(cluster);
+        assert_non_null(leader);
+        led |= 1u << leader->id;
+        node_kill(leader);
+        cluster_run(cluster, 200);
+        node_start(leader);
+    }
+    assert_int_equal(__builtin_popcount(led), 5);
+    cluster_free(cluster);
+}
+
+/* The entries that a node has missed exceed message_bytes_max. */
+static void test_a_long_message_is_split(void **state)
+{
+    (void)state;
+    struct cluster *cluster = formed(3, 3, 3);
+    struct node *leader = cluster_leader(cluster), *other = &cluster->nodes[leader->id % 3];
+    node_kill(other);
+    for (int i = 0; i < 3000; i++) {
+        node_propose(leader);
+    }
+    cluster_settle(cluster, 5000);
+    cluster_commit(cluster, 1, 5000);
+    node_start(other);
+    cluster_settle(cluster, 5000);
+    assert_int_equal(other->machine.index, cluster->index_max);
+    cluster_free(cluster);
+}
+
 static bool all_up(const struct cluster *cluster)
 {
     unsigned up = 0;
@@ -507,6 +544,8 @@ int main(int argc, char **argv)
         cmocka_unit_test(test_new_disks),
         cmocka_unit_test(test_resign),
         cmocka_unit_test(test_fast_failover),
+        cmocka_unit_test(test_the_voters_lead_in_turn),
+        cmocka_unit_test(test_a_long_message_is_split),
         cmocka_unit_test(test_replaced_twice),
         cmocka_unit_test(test_two_of_five_replaced),
         cmocka_unit_test(test_removal_outlasts_a_timeout),
