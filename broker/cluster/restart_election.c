@@ -34,13 +34,26 @@ int brk_replica_end_compare(const struct brk_replica_end *a, const struct brk_re
     return (int)b->damaged - (int)a->damaged;
 }
 
-/* Returns the first replica in `set` that has the best log, or -1 if the set is empty. */
-static int longest(const struct brk_replica_end *ends, uint32_t set)
+/* True if both logs end with the same records, and `b` has missed a deletion that `a` has made.
+ * After a loss, the offsets of an empty log may have been given to other records. */
+static bool has_deleted_more(const struct cat_partition *p, const struct brk_replica_end *a,
+                             const struct brk_replica_end *b)
 {
+    return a->known && b->known && a->end == b->end && a->start > b->start &&
+           (is_empty(a) ? p->loss_epoch < 0 : a->epoch == b->epoch);
+}
+
+/* Returns the first replica in `set` that has the best log, or -1 if the set is empty. */
+static int longest(const struct brk_restart *restart, uint32_t set)
+{
+    const struct cat_partition *p = restart->partition;
+    const struct brk_replica_end *ends = restart->ends;
     int best = -1;
     for (; set != 0; set &= set - 1) {
         int i = __builtin_ctz(set);
-        if (best < 0 || brk_replica_end_compare(&ends[i], &ends[best]) > 0) {
+        if (best < 0 || has_deleted_more(p, &ends[i], &ends[best]) ||
+            (!has_deleted_more(p, &ends[best], &ends[i]) &&
+             brk_replica_end_compare(&ends[i], &ends[best]) > 0)) {
             best = i;
         }
     }
@@ -54,7 +67,7 @@ static int choose(const struct brk_restart *restart, uint32_t online, uint32_t f
     const struct cat_partition *p = restart->partition;
     const struct brk_replica_end *ends = restart->ends;
     uint32_t complete = p->isr | p->eligible, silent = restart->up & ~(online | failed);
-    int best = longest(ends, complete & online), other = longest(ends, online & ~complete);
+    int best = longest(restart, complete & online), other = longest(restart, online & ~complete);
     if (__builtin_popcount(complete & online) >= 2) {
         return best;
     }
@@ -63,7 +76,7 @@ static int choose(const struct brk_restart *restart, uint32_t online, uint32_t f
         return -1;
     }
     if (best < 0) {
-        return longest(ends, complete & failed); /* it serves what it can read */
+        return longest(restart, complete & failed); /* it serves what it can read */
     }
     if (other < 0 || brk_replica_end_compare(&ends[other], &ends[best]) <= 0) {
         return best;

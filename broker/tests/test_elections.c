@@ -666,6 +666,20 @@ static void test_the_last_member_is_a_snapshot(void **state_at)
     assert_int_equal(part(w)->restarted, 0);
 }
 
+/* A snapshot from before a deletion ends like the other log. */
+static void test_a_snapshot_has_deleted_records(void **state_at)
+{
+    struct world *w = begin_restarted(state_at);
+    const struct brk_replica_end all = LOG(0, 100, 0),
+                                 some = {.known = true, .start = 50, .end = 100},
+                                 none = {.known = true, .epoch = -1, .start = 100, .end = 100};
+    restart(w, 3, CAT_END_KILLED);
+    assert_int_equal(COMPARE(w, 0, {0}, all, some).leader, 3);
+    assert_int_equal(COMPARE(w, 0, {0}, all, none).leader, 3);
+    assert_int_equal(COMPARE(w, 0, {0}, none, all).leader, 2);
+    assert_int_equal(COMPARE(w, 0, {0}, LOG(0, 101, 0), none).leader, 2);
+}
+
 static void test_one_complete_replica_is_back(void **state_at)
 {
     struct world *w = begin_restarted(state_at);
@@ -740,6 +754,7 @@ int main(void)
         TEST(more_and_fewer_replicas),
         TEST(old_controller),
         TEST(the_last_member_is_a_snapshot),
+        TEST(a_snapshot_has_deleted_records),
         TEST(one_complete_replica_is_back),
         TEST(no_snapshot_is_possible),
         TEST(recovered),
