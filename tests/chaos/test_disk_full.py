@@ -378,5 +378,42 @@ class OtherWriters(DiskTest):
         self.zero_bytes("ext4")
 
 
+class Groups(DiskTest):
+    """Consumers make progress while producers are refused."""
+
+    def commits(self, kind, first_commit_before):
+        self.make_disk(kind, 64)
+        node = self.node_on_disk().start()
+        lines = [b"%d\n" % i for i in range(8)]
+        self.create(node, "t")
+        self.produce(node, "t", b"".join(lines))
+
+        def read_next(group, offset):
+            self.assertEqual(self.cli(node, "consume", "--topic", "t", "--group", group, "--from", "beginning", "--count", 1).out_bytes,
+                             lines[offset])
+
+        if first_commit_before:
+            read_next("early", 0)
+        self.fill("other", leave=self.total() // 20 - 100000)
+        harness.until("the refusal", lambda: self.level(node) == 2)
+        groups = [f"g{i}" for i in range(4)]  # their offsets go to several partitions
+        for offset in range(3):
+            if offset == 2:
+                node.kill()
+                node.start()
+            for group in groups:
+                read_next(group, offset)
+        self.assert_refused(self.produce(node, "t", b"not this\n", status=1))
+
+    def test_commit_on_tmpfs(self):
+        self.commits("tmpfs", first_commit_before=True)
+
+    def test_first_commit_on_tmpfs(self):
+        self.commits("tmpfs", first_commit_before=False)
+
+    def test_first_commit_on_ext4(self):
+        self.commits("ext4", first_commit_before=False)
+
+
 if __name__ == "__main__":
     harness.main(mounts=True)
