@@ -202,6 +202,14 @@ int cli_connect(struct cli *cli);
 /* Parse the global options of a command that has no options of its own, and connect. Returns false
  * if the command must return *status. */
 bool cli_begin(struct cli *cli, int argc, char **argv, int *status);
+/* The partitions of a topic that have no leader, by what they wait for. */
+struct cli_offline {
+    int node_down; /* the node of a replica is down, and may have all records */
+    int nodes_up;  /* all nodes are up: if no election follows, an operator must accept a loss */
+};
+/* Count the partitions of a topic that have no leader. */
+struct cli_offline cli_count_offline(const struct sti_admin_cluster *cluster,
+                                     const struct sti_admin_description *topic);
 enum { CLI_ADDRESS_SIZE = 288 };
 /* Write a node's address for clients as HOST:PORT, or "" if it has none. */
 void cli_node_address(const struct sti_admin_node *node, char out[CLI_ADDRESS_SIZE]);

@@ -117,6 +117,79 @@ static int run_cluster(struct cli *cli, int argc, char **argv)
     return CLI_OK;
 }
 
+/* ---- partitions without a leader ---- */
+
+static bool node_is_up(const struct sti_admin_cluster *cluster, int32_t node)
+{
+    for (size_t i = 0; i < cluster->node_count; i++) {
+        if (cluster->nodes[i].node_id == node) {
+            return strcmp(cluster->nodes[i].state, "fenced") != 0;
+        }
+    }
+    return false;
+}
+
+struct cli_offline cli_count_offline(const struct sti_admin_cluster *cluster,
+                                     const struct sti_admin_description *topic)
+{
+    struct cli_offline offline = {0};
+    for (size_t i = 0; i < topic->partition_count; i++) {
+        const struct sti_admin_partition *p = &topic->partitions[i];
+        bool all_up = true;
+        for (uint32_t r = 0; r < p->replica_count; r++) {
+            all_up = all_up && node_is_up(cluster, p->replicas[r]);
+        }
+        offline.nodes_up += p->leader < 0 && all_up;
+        offline.node_down += p->leader < 0 && !all_up;
+    }
+    return offline;
+}
+
+static void warn_offline_topic(struct cli *cli, const struct sti_admin_cluster *cluster,
+                               const char *name)
+{
+    struct sti_admin_description *topic;
+    if (sti_admin_describe_topic(cli->client, name, &topic, NULL) != STI_OK) {
+        return;
+    }
+    struct cli_offline offline = cli_count_offline(cluster, topic);
+    sti_admin_description_free(topic);
+    if (offline.node_down > 0) {
+        fprintf(stderr,
+                "warning: topic %s has %d partition%s without a leader, with replicas on nodes "
+                "that are down. Start them: `streamit describe-topic %s` lists the replicas.\n",
+                name, offline.node_down, offline.node_down == 1 ? "" : "s", name);
+    }
+    if (offline.nodes_up > 0) {
+        fprintf(stderr,
+                "warning: topic %s has %d partition%s without a leader, although the nodes are up: "
+                "no replica is known to have all records. If this lasts, accept the loss with "
+                "`streamit elect-leaders --topic %s --allow-data-loss`.\n",
+                name, offline.nodes_up, offline.nodes_up == 1 ? "" : "s", name);
+    }
+}
+
+/* Say why partitions of `only` (NULL: all topics) have no leader. Errors are ignored, because the
+ * command itself has succeeded. */
+static void warn_offline(struct cli *cli, const char *only)
+{
+    struct sti_admin_cluster *cluster;
+    struct sti_admin_topics *topics;
+    if (sti_admin_describe_cluster(cli->client, &cluster, NULL) != STI_OK) {
+        return;
+    }
+    if (cluster->offline > 0 && only != NULL) {
+        warn_offline_topic(cli, cluster, only);
+    } else if (cluster->offline > 0 &&
+               sti_admin_list_topics(cli->client, &topics, NULL) == STI_OK) {
+        for (size_t i = 0; i < topics->count; i++) {
+            warn_offline_topic(cli, cluster, topics->topics[i].name);
+        }
+        sti_admin_topics_free(topics);
+    }
+    sti_admin_cluster_free(cluster);
+}
+
 /* ---- changes ---- */
 
 /* Make a change, and print how many partitions it affects. */
@@ -124,7 +197,6 @@ static int change(struct cli *cli, const struct sti_admin_change *request)
 {
     /* The effect of each operation on the affected partitions. */
     static const char *const what[] = {[STI_ADMIN_DRAIN] = "get another leader",
-                                       [STI_ADMIN_UNDRAIN] = "get another leader",
                                        [STI_ADMIN_REMOVE] = "move to other nodes",
                                        [STI_ADMIN_ELECT] = "get another leader",
                                        [STI_ADMIN_MOVE] = "move",
@@ -141,9 +213,16 @@ static int change(struct cli *cli, const struct sti_admin_change *request)
     }
     if (cli->json) {
         cli_print_json(json_pack("{s:i,s:b}", "changed", changed, "dry_run", (int)dry_run));
+    } else if (request->operation == STI_ADMIN_UNDRAIN) {
+        printf("node %d %s lead partitions again\n", request->node, dry_run ? "would" : "may");
     } else {
         printf("partitions that %s%s: %d\n", dry_run ? "would " : "", what[request->operation],
                changed);
+    }
+    /* After a forced election, the node that answers next may not know the new leaders yet. */
+    bool forced = (request->flags & STI_ADMIN_ACCEPT_LOSS) != 0 && changed > 0;
+    if (request->operation == STI_ADMIN_ELECT && !forced) {
+        warn_offline(cli, request->topic);
     }
     return CLI_OK;
 }
@@ -460,13 +539,16 @@ const struct cli_command cli_drain = {
     "drain", CLUSTER, "move leaders away from a node before maintenance",
     "  NODE                  the id of the node\n" DRY_RUN
     "The node keeps its replicas. It leads nothing until `undrain`, also after a restart. The\n"
-    "command fails if the node still leads partitions that no other replica can take over.\n\n"
+    "command fails if the node still leads partitions that no other replica can take over.\n"
+    "The node is drained all the same.\n\n"
     "Example:\n"
     "  streamit drain 1\n",
     run_drain};
 const struct cli_command cli_undrain = {
     "undrain", CLUSTER, "let a node lead partitions again after `drain`",
-    "  NODE                  the id of the node\n" DRY_RUN "Example:\n"
+    "  NODE                  the id of the node\n" DRY_RUN
+    "Its leaders return within a minute, or at once with `streamit elect-leaders`.\n\n"
+    "Example:\n"
     "  streamit undrain 1\n",
     run_undrain};
 const struct cli_command cli_remove_broker = {
@@ -483,7 +565,8 @@ const struct cli_command cli_elect_leaders = {
     "  --topic T             only this topic, also as the argument (default: all topics)\n"
     "  --allow-data-loss     a replica that lacks acknowledged records may lead, if no other can;\n"
     "                        needs --topic\n" DRY_RUN
-    "The preferred leader of a partition is its first replica.\n"
+    "The preferred leader of a partition is its first replica. A warning names each topic that\n"
+    "still has partitions without a leader, and says why.\n"
     "With --allow-data-loss the replica with the newest records leads, among those\n"
     "whose nodes are up. So first start every node that still has data.\n\n"
     "Example:\n"

@@ -33,7 +33,8 @@ enum {
 struct advice {
     const char *name;
     bool problem; /* it fails now or will fail under load; false: a risk */
-    const char *why, *remedy;
+    const char *why;
+    const char *remedy; /* " T " stands for a topic */
 };
 
 /* The rows "condition" and "risk" cover node conditions that have no row of their own. */
@@ -45,6 +46,11 @@ static const struct advice advice[] = {
     {"no_leader", true, "These partitions can be neither written nor read.",
      "Start the nodes that have their replicas. `streamit describe-topic` names them. If they are "
      "lost permanently, replace or remove them, and give up the missing records with "
+     "`streamit elect-leaders --topic T --allow-data-loss`."},
+    {"no_complete_replica", true,
+     "These partitions can be neither written nor read. No replica is known to have all records, "
+     "for example after a node was restored or replaced.",
+     "If this lasts, accept the loss of the missing records with "
      "`streamit elect-leaders --topic T --allow-data-loss`."},
     {"cluster", true, "The node does not serve clients.",
      "Start the other nodes, and check the network between the nodes (plugins.peer_grpc.port)."},
@@ -63,7 +69,8 @@ static const struct advice advice[] = {
     {"disk_full", true, "The node refuses records.",
      "Enlarge the disk, or lower retention.ms or retention.bytes of large topics."},
     {"below_min_insync", true, "These partitions refuse records that are sent with acks=quorum.",
-     "Start the nodes that are down, or wait until their replicas have caught up."},
+     "First repair partitions without a leader, if any. Start the nodes that are down, or wait "
+     "until their replicas have caught up."},
     {"users_ignored", true, "Everybody who can connect to this node bypasses the rules.",
      "Set broker.auth and its plugin as on the other nodes, and restart the node."},
     {"tls", true, "New TLS connections fail once the certificate in use has expired.",
@@ -90,6 +97,7 @@ static const struct advice advice[] = {
     {"disk_low", true, "The node slows down producers, and will refuse records soon.",
      "Enlarge the disk, or lower retention.ms or retention.bytes of large topics."},
     {"under_replicated", true, "Fewer copies exist than the topic asks for.",
+     "First repair partitions without a leader, if any. "
      "Start the nodes that are down. If none is, look at the disk and the network of the slowest. "
      "Its limits must be above the rate of new records: `streamit reassign --rate` during a "
      "move, and plugins.replication_isr.catch_up_bytes_per_second."},
@@ -110,6 +118,8 @@ static const struct advice advice[] = {
      "Add a replica, or lower min.insync.replicas."},
     {"not_synced", false, "A power failure can lose the newest acknowledged records.",
      "streamit alter-topic T --config flush.policy=commit, or use a cluster with 3 replicas."},
+    {"node_drained", false, "It takes no leaders, so the other nodes do its work.",
+     "Unless it is being removed, run `streamit undrain` with its id after the maintenance."},
     {"data_in_container", false, "All records are lost when the container is removed.",
      "Mount a volume at node.data_dir."},
     {"data_on_network", false, "The node waits for the network at each write, and may hang.",
@@ -321,6 +331,9 @@ static void check_nodes(struct doctor *d, const struct sti_admin_cluster *c)
     for (size_t i = 0; clocks != NULL && i < c->node_count; i++) {
         const struct sti_admin_node *node = &c->nodes[i];
         d->node = node->node_id;
+        if (strcmp(node->state, "draining") == 0) {
+            (void)add(d, "node_drained", "the node is drained");
+        }
         if (strcmp(node->state, "fenced") == 0) {
             check_fenced(d, node);
         } else if (node->port > 0) {
@@ -364,21 +377,28 @@ static void check_members(struct doctor *d, const struct sti_admin_cluster *c)
     }
 }
 
+static const char *partitions_have(int32_t count)
+{
+    return count == 1 ? "partition has" : "partitions have";
+}
+
+/* Call this after check_topics, whose findings name the topics that have no leader. */
 static void check_partitions(struct doctor *d, const struct sti_admin_cluster *c)
 {
     if (c->controller < 0) {
         (void)add(d, "no_controller", "the cluster has no controller");
     }
-    if (c->offline > 0) {
-        (void)add(d, "no_leader", "%d partitions have no leader", c->offline);
+    if (c->offline > 0 && d->found[row_of("no_leader")] == NULL &&
+        d->found[row_of("no_complete_replica")] == NULL) {
+        (void)add(d, "no_leader", "%d %s no leader", c->offline, partitions_have(c->offline));
     }
     if (c->below_min_insync > 0) {
-        (void)add(d, "below_min_insync", "%d partitions have too few replicas in sync",
-                  c->below_min_insync);
+        (void)add(d, "below_min_insync", "%d %s too few replicas in sync", c->below_min_insync,
+                  partitions_have(c->below_min_insync));
     }
     if (c->under_replicated > 0) {
-        (void)add(d, "under_replicated", "%d partitions have replicas that are not in sync",
-                  c->under_replicated);
+        (void)add(d, "under_replicated", "%d %s replicas that are not in sync", c->under_replicated,
+                  partitions_have(c->under_replicated));
     }
 }
 
@@ -386,11 +406,14 @@ static void check_partitions(struct doctor *d, const struct sti_admin_cluster *c
 
 static const struct {
     const char *name, *what;
-} topic_risks[] = {{"unclean_elections", "unclean.leader.election.enable is on"},
-                   {"one_replica", "there is only one replica"},
-                   {"one_in_sync", "min.insync.replicas is 1"},
-                   {"no_spare_replica", "min.insync.replicas needs all replicas"},
-                   {"not_synced", "flush.policy is not commit, and there is only one replica"}};
+} topic_risks[] = {
+    {"no_leader", "partitions have no leader"},
+    {"no_complete_replica", "partitions have no leader, although their nodes are up"},
+    {"unclean_elections", "unclean.leader.election.enable is on"},
+    {"one_replica", "there is only one replica"},
+    {"one_in_sync", "min.insync.replicas is 1"},
+    {"no_spare_replica", "min.insync.replicas needs all replicas"},
+    {"not_synced", "flush.policy is not commit, and there is only one replica"}};
 enum { TOPIC_RISKS = sizeof topic_risks / sizeof *topic_risks };
 
 static bool setting_is(const struct sti_admin_description *t, const char *key, const char *value)
@@ -402,12 +425,16 @@ static bool setting_is(const struct sti_admin_description *t, const char *key, c
     return i < t->config_count && strcmp(t->config[i].value, value) == 0;
 }
 
-static void check_topic(const struct sti_admin_description *t, bool alone,
+static void check_topic(const struct sti_admin_cluster *c, const struct sti_admin_description *t,
                         json_t *lists[TOPIC_RISKS])
 {
+    const struct cli_offline offline = cli_count_offline(c, t);
+    bool alone = c->node_count == 1;
     char all[16];
     snprintf(all, sizeof all, "%d", t->replication);
     const bool risks[TOPIC_RISKS] = {
+        offline.node_down > 0,
+        offline.nodes_up > 0,
         t->replication > 1 && setting_is(t, "unclean.leader.election.enable", "true"),
         t->replication == 1 && !alone,
         t->replication > 2 && setting_is(t, "min.insync.replicas", "1"),
@@ -417,6 +444,20 @@ static void check_topic(const struct sti_admin_description *t, bool alone,
         if (risks[i]) {
             json_array_append_new(lists[i], json_string(t->name));
         }
+    }
+}
+
+/* Put the first of `topics` into the remedy of a finding, so that its command can be copied. */
+static void name_topic(json_t *finding, const json_t *topics)
+{
+    const char *remedy = json_string_value(json_object_get(finding, "remedy"));
+    const char *at = remedy == NULL ? NULL : strstr(remedy, " T ");
+    if (at != NULL) {
+        json_object_set_new(
+            finding, "remedy",
+            json_sprintf("%.*s %s %s%s", (int)(at - remedy), remedy,
+                         json_string_value(json_array_get(topics, 0)), at + strlen(" T "),
+                         json_array_size(topics) > 1 ? " (Likewise for the other topics.)" : ""));
     }
 }
 
@@ -433,12 +474,13 @@ static void add_topics(struct doctor *d, size_t risk, json_t *topics)
     if (shown < count) {
         snprintf(more, sizeof more, " and %zu more", count - shown);
     }
-    json_object_set(add(d, topic_risks[risk].name, "topic%s %s%s: %s", count == 1 ? "" : "s", names,
-                        more, topic_risks[risk].what),
-                    "topics", topics);
+    json_t *finding = add(d, topic_risks[risk].name, "topic%s %s%s: %s", count == 1 ? "" : "s",
+                          names, more, topic_risks[risk].what);
+    json_object_set(finding, "topics", topics);
+    name_topic(finding, topics);
 }
 
-static int check_topics(struct doctor *d)
+static int check_topics(struct doctor *d, const struct sti_admin_cluster *c)
 {
     struct sti_admin_topics *topics;
     struct sti_err err;
@@ -454,7 +496,7 @@ static int check_topics(struct doctor *d)
         struct sti_admin_description *t;
         rc = sti_admin_describe_topic(d->cli->client, topics->topics[i].name, &t, &err);
         if (rc == STI_OK) {
-            check_topic(t, d->nodes == 1, lists);
+            check_topic(c, t, lists);
             sti_admin_description_free(t);
         }
         if (rc == STI_E_UNKNOWN_TOPIC) { /* it was deleted meanwhile */
@@ -485,16 +527,17 @@ static int check_cluster(struct doctor *d)
     if (rc != STI_OK) {
         return cli_error(rc, &err);
     }
-    check_partitions(d, cluster);
     check_members(d, cluster);
     check_nodes(d, cluster);
     /* Skip the topics if nodes are unreachable: each topic would wait for its leaders. */
     bool answers = cluster->controller >= 0 && d->found[row_of("node_unreachable")] == NULL;
-    sti_admin_cluster_free(cluster);
     if (!answers) {
         fprintf(stderr, "warning: topics are not checked while nodes do not answer\n");
     }
-    return answers ? check_topics(d) : CLI_OK;
+    int status = answers ? check_topics(d, cluster) : CLI_OK;
+    check_partitions(d, cluster);
+    sti_admin_cluster_free(cluster);
+    return status;
 }
 
 /* Check this machine for a node that is not running. */
@@ -542,8 +585,10 @@ static void print_findings(const json_t *findings, const struct advice *a)
                  node, json_string_value(json_object_get(f, "what")));
         cli_print_wrapped(text, INDENT);
     }
-    char text[600];
-    snprintf(text, sizeof text, "%*s%s\n%*sFix: %s\n\n", INDENT, "", a->why, INDENT, "", a->remedy);
+    const char *remedy = json_string_value(json_object_get(json_array_get(findings, 0), "remedy"));
+    char text[1024];
+    snprintf(text, sizeof text, "%*s%s\n%*sFix: %s\n\n", INDENT, "", a->why, INDENT, "",
+             remedy != NULL ? remedy : a->remedy);
     cli_print_wrapped(text, INDENT);
 }
 

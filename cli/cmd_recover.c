@@ -297,14 +297,18 @@ static int run_init(struct cli *cli, int argc, char **argv)
 #define CONFIG "  --config FILE         the configuration of the node, which must be stopped\n"
 
 const struct cli_command cli_cluster_recover = {
-    "cluster recover", "Cluster", "continue after most voters are lost permanently",
+    "cluster recover", "Cluster", "continue after a loss of most voters, or from backups",
     CONFIG
     "  --join HOST:PORT      join the cluster that another node has continued, and keep this "
     "node's\n"
     "                        partitions; HOST:PORT is a client listener of that cluster\n\n"
-    "Without --join the node becomes the only voter of a new cluster. Use it only when the lost\n"
-    "nodes will never come back: changes of topics that they alone had are gone. Choose the node\n"
-    "whose metadata is newest.\n\n"
+    "Without --join the node becomes the only voter of a new cluster. Use it when most voters are\n"
+    "lost permanently, after all nodes were restored from backups of different times, or after "
+    "the\n"
+    "metadata was lost or has diverged. Choose the node whose metadata is newest: changes of "
+    "topics\n"
+    "that only other nodes had are gone. Nodes that keep their data come back only with --join.\n"
+    "Take new backups afterwards: the new cluster refuses a node with an earlier one.\n\n"
     "Example:\n"
     "  streamit cluster recover --config /etc/streamit/broker1.cfg\n",
     run_recover};

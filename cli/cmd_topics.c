@@ -484,6 +484,9 @@ const struct cli_command cli_delete_records = {
     "  --partition P         only this partition (default: all)\n"
     "  --before W            the first record that stays: an offset, a time as for `consume\n"
     "                        --from`, or end, which deletes all records\n\n"
+    "Without --partition, an offset applies to every partition. The command fails at the first "
+    "one\n"
+    "that ends before the offset, and leaves that one and the following ones unchanged.\n"
     "Consumer groups continue at the first record that is left.\n\n"
     "Example:\n"
     "  streamit delete-records orders --before -7d\n",

@@ -138,16 +138,16 @@ static int check_outcome(struct broker *broker, const struct sti_cluster_change 
     }
     if (name != NULL && call->operation == STI_CLUSTER_DRAIN) {
         sti_err_set(err, STI_E_PRECONDITION,
-                    "node %d keeps leading %d partitions, for example of topic %.60s: no other "
-                    "replica can take over. Add replicas or wait until they are in sync, and drain "
-                    "again",
-                    call->node_id, count, name);
+                    "node %d keeps leading %d partition%s of topic %.60s: no other "
+                    "replica can take over. Add replicas with `reassign` or wait until they are in "
+                    "sync, and drain again; or undrain it",
+                    call->node_id, count, count == 1 ? "" : "s, for example", name);
     } else if (name != NULL) {
         sti_err_set(err, STI_E_PRECONDITION,
-                    "the removal cannot end: only node %d has the records of %d partitions. Start "
+                    "the removal cannot end: only node %d has the records of %d partition%s. Start "
                     "it, or give them up with `streamit elect-leaders --topic %.80s "
                     "--allow-data-loss`",
-                    call->node_id, count, name);
+                    call->node_id, count, count == 1 ? "" : "s", name);
     }
     cat_unref(image);
     return name == NULL ? STI_OK : STI_E_PRECONDITION;

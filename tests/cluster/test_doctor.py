@@ -36,6 +36,7 @@ class Doctor(ClusterCase):
         found = self.doctor(node)
         self.assertEqual(set(found) - HERE, {"not_synced"})
         self.assertEqual(found["not_synced"]["topics"], ["orders"])
+        self.assertIn("alter-topic orders --config", found["not_synced"]["remedy"])
         self.assertIn("warning  topic orders: ", self.cli(node, "doctor", status=None).out)
 
     def test_low_limits(self):
@@ -105,6 +106,34 @@ class Doctor(ClusterCase):
         cluster[1].kill()
         found = harness.until("there is no controller", lambda: (lambda f: "no_controller" in f and f)(self.doctor(cluster.servers)))
         self.assertEqual(found["node_unreachable"]["node"], 1)
+
+    def test_the_only_replica_of_a_partition(self):
+        """Its node is drained, then down, then replaced."""
+        cluster = self.cluster().start()
+        harness.until("all nodes vote", lambda: [node["voter"] for node in cluster.wait_formed()["nodes"]] == [True] * 3)
+        self.cli(cluster.servers, "create-topic", "one", "--replication", 1)
+        node = cluster[cluster.wait_in_sync("one")[0]["leader"]]
+        other = cluster[node.id % 3 + 1].server
+
+        def finding(name):
+            return harness.until(f"doctor finds {name}", lambda: self.doctor(other).get(name))
+
+        def warns(text):
+            harness.until(f"elect-leaders says {text}", lambda: text in self.cli(other, "elect-leaders", status=None).err)
+
+        self.assertIn("keeps leading 1 partition of topic one:", self.cli(node, "drain", node.id, status=1).err)
+        self.assertEqual(finding("node_drained")["node"], node.id)
+        self.cli(node, "undrain", node.id)
+        node.kill()
+        harness.until("doctor names the topic", lambda: self.doctor(other).get("no_leader", {}).get("topics") == ["one"])
+        warns("topic one has 1 partition without a leader, with replicas on nodes that are down")
+        node.wipe()
+        node.start()
+        remedy = "`streamit elect-leaders --topic one --allow-data-loss`"
+        self.assertIn(remedy, finding("no_complete_replica")["remedy"])
+        warns(remedy)
+        harness.until("the loss is accepted", lambda: self.cli(other, *remedy.strip("`").split()[1:], status=None).status == 0)
+        cluster.wait_in_sync("one")
 
 
 if __name__ == "__main__":

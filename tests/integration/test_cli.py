@@ -443,7 +443,8 @@ class Cluster(harness.TestCase):
         ]
         for args, expected in cases:
             with self.subTest(args=args):
-                self.assertRegex(self.cli(self.server, *args).out, "^partitions that (would )?[a-z ]+: 7\n$")
+                out = "^node 2 may lead partitions again\n$" if args[0] == "undrain" else "^partitions that (would )?[a-z ]+: 7\n$"
+                self.assertRegex(self.cli(self.server, *args).out, out)
                 request = self.fake.nodes[2].changes.pop()
                 request.timeout_ms = 0
                 self.assertEqual(request, expected)
