@@ -213,6 +213,8 @@ struct cli_offline cli_count_offline(const struct sti_admin_cluster *cluster,
 enum { CLI_ADDRESS_SIZE = 288 };
 /* Write a node's address for clients as HOST:PORT, or "" if it has none. */
 void cli_node_address(const struct sti_admin_node *node, char out[CLI_ADDRESS_SIZE]);
+/* Return the highest feature level that every node supports, or 0 if there are no nodes. */
+int32_t cli_common_level(const struct sti_admin_cluster *c);
 /* Print one JSON document and free it. */
 void cli_print_json(json_t *document);
 /* Format a topic id as a UUID. */

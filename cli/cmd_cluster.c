@@ -30,10 +30,9 @@ void cli_node_address(const struct sti_admin_node *n, char out[CLI_ADDRESS_SIZE]
     }
 }
 
-/* Return the highest feature level that every node supports. */
-static int32_t common_level(const struct sti_admin_cluster *c)
+int32_t cli_common_level(const struct sti_admin_cluster *c)
 {
-    int32_t level = INT32_MAX;
+    int32_t level = c->node_count > 0 ? INT32_MAX : 0;
     for (size_t i = 0; i < c->node_count; i++) {
         level = MIN(level, c->nodes[i].feature_level);
     }
@@ -60,11 +59,11 @@ static void cluster_text(const struct sti_admin_cluster *c, const json_t *nodes)
     printf("\n%d partitions: %d offline, %d under-replicated,\n"
            "%d below min.insync.replicas, %d being moved\n",
            c->partitions, c->offline, c->under_replicated, c->below_min_insync, c->moving);
-    if (c->node_count > 0 && common_level(c) > c->feature_level) {
+    if (cli_common_level(c) > c->feature_level) {
         printf(
             "\nEvery node supports feature level %d: `streamit cluster finalize-upgrade` enables\n"
             "it. After that, the old version cannot be started any more.\n",
-            common_level(c));
+            cli_common_level(c));
     }
     if (c->controller < 0) {
         printf(

@@ -130,6 +130,11 @@ static const struct advice advice[] = {
      "Put the nodes of node.cluster into different racks."},
     {"versions", false, "New features are off, and mixed versions are tested for upgrades only.",
      "Upgrade the other nodes, then run `streamit cluster finalize-upgrade`."},
+    {"not_finalized", false,
+     "New features are off. Below level 3, a node that starts from a snapshot of its disk can make "
+     "the others delete acknowledged records.",
+     "Run `streamit cluster finalize-upgrade` when you no longer want to go back to the old "
+     "version."},
     {"no_authentication", false, "Everybody who can connect may read, write and delete topics.",
      "Set broker.auth for clients and plugins.peer_grpc.tls = \"require\" for peers, or allow the "
      "ports only for trusted machines (firewall)."},
@@ -374,6 +379,10 @@ static void check_members(struct doctor *d, const struct sti_admin_cluster *c)
     }
     if (versions) {
         (void)add(d, "versions", "the nodes have different versions");
+    }
+    if (cli_common_level(c) > c->feature_level) {
+        (void)add(d, "not_finalized", "the feature level is %d, but every node supports %d",
+                  c->feature_level, cli_common_level(c));
     }
 }
 

@@ -256,7 +256,9 @@ static int apply_epoch_bump(const struct cat_image *image, struct cat_image *nex
                             Streamit__Internal__RaiseEpochs *c, struct sti_err *err)
 {
     bool ok = c->n_topic_ids > 0 || cat_change_all(image, next, bump_change, c);
-    next->recovered = next->recovered || (c->n_topic_ids == 0 && c->recovered_by > 0);
+    if (c->n_topic_ids == 0 && c->recovered_by > 0) {
+        next->recovered = cat_level_finalized(image, CAT_LEVEL_COMPARE_LOGS);
+    }
     for (size_t i = 0; ok && i < c->n_topic_ids; i++) {
         const struct cat_topic *topic = cat_find_id_bytes(next, &c->topic_ids[i]);
         ok = topic == NULL || cat_change_topic(next, topic, -1, bump_change, c);

@@ -15,9 +15,18 @@ struct ProtobufCMessage;
 
 /* Feature levels (decision 0055). A release raises CAT_LEVEL when it writes a command, a file or a
  * peer call that the previous release cannot read. It uses the new format only after the cluster
- * has finalized that level (cat_image.level). The `version` of a command is the level that it
+ * has finalized that level (cat_level_finalized). The `version` of a command is the level that it
  * needs; every node refuses the command until that level is finalized. */
-enum { CAT_LEVEL = 2 /* the highest level that this release supports */ };
+enum {
+    CAT_LEVEL_COMPARE_LOGS = 3, /* the rules for data folders that may be copies (decision 0063) */
+    CAT_LEVEL = 3               /* the highest level that this release supports */
+};
+
+/* True if the cluster has finalized `level`, so that its formats and rules may be used. */
+static inline bool cat_level_finalized(const struct cat_image *image, uint32_t level)
+{
+    return image->level >= level;
+}
 
 /* Returns CAT_LEVEL. In a build with fault points, the environment variable STREAMIT_FEATURE_LEVEL
  * overrides it, so that tests can simulate a newer release. */
@@ -128,8 +137,6 @@ struct cat_register {
     const uint8_t *const *empty; /* IDs of topics whose storage is not durable */
     enum cat_node_end end;       /* how the previous process ended */
     uint64_t seen;               /* index of the image on which the registration is based */
-    /* Apply the rules for data folders that may be copies. Every node must support them. */
-    bool compare_logs;
 };
 
 /* Register a node. */

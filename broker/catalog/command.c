@@ -71,7 +71,6 @@ Streamit__Internal__Listener **cat_node_message(const struct cat_node *node,
     m->controller_only = node->controller_only;
     m->secured = node->secured;
     m->refuses = node->refuses;
-    m->compares_logs = node->compares_logs;
     m->fenced = node->fenced;
     m->draining = node->draining;
     m->leaving = node->leaving;
@@ -215,7 +214,6 @@ uint8_t *cat_encode_register(const struct cat_register *reg, size_t *len)
         m.known = (uint64_t *)(uintptr_t)reg->known;
         m.end = (Streamit__Internal__NodeEnd)reg->end;
         m.seen = reg->seen;
-        m.compare_logs = reg->compare_logs;
         m.n_empty = reg->empty_count;
         m.empty = empty;
         data = pack(KIND(REGISTER_NODE), &m, 0, len);

@@ -366,6 +366,7 @@ struct cat_image *cat_image_copy(const struct cat_image *from, uint64_t index)
     image->level = CAT_LEVEL_FIRST;
     if (from != NULL) {
         image->level = from->level;
+        image->lowest_level = from->lowest_level;
         image->topic_count = from->topic_count;
         image->partition_count = from->partition_count;
         image->leaderless = from->leaderless;

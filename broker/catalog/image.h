@@ -24,7 +24,7 @@ enum {
     CAT_REPLICATION_MAX = 32, /* the most replicas of a partition */
     CAT_PAGES = 256,
     CAT_DELETED_MAX = 1000,
-    CAT_LEVEL_FIRST = 2,          /* the feature level of a new cluster */
+    CAT_LEVEL_FIRST = 2,          /* the feature level of an empty metadata log */
     CAT_RECOVERED_EPOCHS = 100000 /* more than the elections that lost nodes can have held */
 };
 
@@ -81,7 +81,6 @@ struct cat_node {
     bool controller_only; /* the node gets no partitions */
     bool secured;         /* anonymous clients may not alter the cluster through this node */
     bool refuses; /* the node refuses clients: it has no auth plugin, but another node is secured */
-    bool compares_logs; /* its version supports cat_register.compare_logs */
     uint8_t disk_id[16];
     uint64_t incarnation; /* identifies the current process of the node */
     uint64_t changed;     /* index of the last command that registered, fenced or unfenced it */
@@ -142,6 +141,9 @@ struct cat_access {
 struct cat_image {
     _Atomic uint32_t refs;
     uint32_t level; /* finalized feature level */
+    /* The lowest level that a node has ever registered with; 0 if the cluster may have run an older
+     * version. It is not in snapshots, so commands must not depend on it. */
+    uint32_t lowest_level;
     uint32_t topic_count;
     uint32_t partition_count; /* sum over all topics */
     uint32_t leaderless;      /* number of partitions without a leader */

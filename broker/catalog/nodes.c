@@ -7,6 +7,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "broker/catalog/internal.h"
 
@@ -25,7 +26,6 @@ static struct cat_listener *node_from_message(const Streamit__Internal__Node *m,
                              .controller_only = m->controller_only,
                              .secured = m->secured,
                              .refuses = m->refuses,
-                             .compares_logs = m->compares_logs,
                              .incarnation = m->incarnation,
                              .changed = m->changed,
                              .level = m->level,
@@ -66,7 +66,8 @@ struct start {
     const Streamit__Internal__RegisterNode *c;
     bool unknown; /* a new disk or an old copy of the data folder: all its replicas are lost */
     bool same_disk;
-    bool recovered; /* this is the first registration after `streamit cluster recover` */
+    bool compare_logs; /* the cluster has finalized CAT_LEVEL_COMPARE_LOGS */
+    bool recovered;    /* this is the first registration after `streamit cluster recover` */
 };
 
 static Streamit__Internal__ReplicaState start_state(const struct start *start,
@@ -76,7 +77,7 @@ static Streamit__Internal__ReplicaState start_state(const struct start *start,
     if (start->unknown) {
         /* An election that waits for this replica must still see its log. */
         bool awaited =
-            start->c->compare_logs && start->same_disk && (p->doubtful >> replica & 1u) != 0;
+            start->compare_logs && start->same_disk && (p->doubtful >> replica & 1u) != 0;
         return awaited ? STREAMIT__INTERNAL__REPLICA_STATE__DOUBTFUL
                        : STREAMIT__INTERNAL__REPLICA_STATE__LOST;
     }
@@ -96,7 +97,7 @@ static Streamit__Internal__ReplicaState start_state(const struct start *start,
  * not if that process has stopped cleanly on it, and no other process has used it since. */
 static bool may_be_snapshot(const Streamit__Internal__RegisterNode *c)
 {
-    return c->compare_logs && (c->end != STREAMIT__INTERNAL__NODE_END__STOPPED || c->n_known > 2);
+    return c->end != STREAMIT__INTERNAL__NODE_END__STOPPED || c->n_known > 2;
 }
 
 static bool start_change(void *ctx, const struct cat_image *image, struct cat_topic *topic,
@@ -114,7 +115,7 @@ static bool start_change(void *ctx, const struct cat_image *image, struct cat_to
     }
     if (replica >= 0) {
         cat_demote(image, p, &rules, replica, start_state(start, topic, p, replica));
-        if (may_be_snapshot(start->c) && p->replica_count > 1) {
+        if (start->compare_logs && may_be_snapshot(start->c) && p->replica_count > 1) {
             p->restarted |= 1u << replica;
         }
         if (p->leader == node) { /* a new process must lead in a new leader epoch */
@@ -124,7 +125,7 @@ static bool start_change(void *ctx, const struct cat_image *image, struct cat_to
         cat_finish_change(image, topic, p);
     }
     /* A new partition epoch rejects an election that has compared the log of the last process. */
-    return replica >= 0 && start->c->compare_logs && p->leader < 0;
+    return replica >= 0 && start->compare_logs && p->leader < 0;
 }
 
 static bool handover_change(void *ctx, const struct cat_image *image, struct cat_topic *topic,
@@ -206,7 +207,11 @@ int cat_apply_register(const struct cat_image *image, struct cat_image *next,
         start.unknown = start.unknown && c->known[i] != old->incarnation;
     }
     start.same_disk = same;
-    start.recovered = image->recovered && c->compare_logs;
+    start.compare_logs = cat_level_finalized(image, CAT_LEVEL_COMPARE_LOGS);
+    start.recovered = image->recovered;
+    /* Topics that are older than the first registration come from a standalone node. */
+    bool first = image->nodes == NULL && image->topic_count == 0;
+    next->lowest_level = first ? node.level : MIN(image->lowest_level, node.level);
     next->recovered = image->recovered && same_process;
     node.fenced = same_process && old->fenced;
     node.draining = old != NULL && old->draining;

@@ -60,6 +60,9 @@ int brk_cluster_start(struct broker *broker, struct sti_err *err)
     if (rc == STI_OK) {
         brk_cluster_stats_start(broker);
     }
+    if (!broker->clustered) {
+        brk_finalize_new_standalone(broker);
+    }
     if (broker->clustered && rc == STI_OK) {
         atomic_store(&broker->cluster->started, true);
         brk_ticker_schedule(&broker->cluster->controller.connections, sti_now_us(broker->host));

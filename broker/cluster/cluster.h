@@ -225,6 +225,8 @@ bool brk_membership_init(struct broker *broker); /* false: out of memory */
 void brk_membership_fini(struct broker *broker);
 void brk_membership_start(struct broker *broker);
 uint64_t brk_membership_run(void *ctx);
+/* Finalize this version's feature level if the data folder is new, and wait for that. */
+void brk_finalize_new_standalone(struct broker *broker);
 /* Implements sti_broker.listener. @return STI_OK, STI_E_NO_MEMORY */
 int brk_listener(void *self, const char *instance, const char *host, int32_t port,
                  struct sti_err *err);

@@ -8,6 +8,10 @@
  * registration is applied. If the cluster knows none of them, the data folder is new or a restored
  * copy, and its replicas count as lost (catalog/nodes.c).
  *
+ * A new cluster has no older version to go back to. When all nodes of node.cluster have registered,
+ * it finalizes the highest feature level that they all support. The last node joins after that. A
+ * new standalone node finalizes its level at its first start.
+ *
  * To stop cleanly, the node proposes to be fenced, so that other nodes lead its partitions. It then
  * resigns as metadata leader, if it is one.
  *
@@ -26,8 +30,9 @@ enum {
     CHECK_US = 100000, /* the interval between checks of contact and registration */
     FAST_CHECK_US = 5000,
     RETRY_US = 250000,
-    RESIGN_US = 500000, /* the time allowed for one attempt to resign as metadata leader */
-    KNOWN_MAX = 1000    /* the most incarnations in the note */
+    RESIGN_US = 500000,  /* the time allowed for one attempt to resign as metadata leader */
+    FINALIZE_MS = 10000, /* how long the first start of a standalone node waits for its level */
+    KNOWN_MAX = 1000     /* the most incarnations in the note */
 };
 
 static const char note_name[] = "registration";
@@ -133,16 +138,6 @@ static bool command_begin(struct brk_membership *m, uint64_t now)
     return begin;
 }
 
-/* True if all other nodes would apply a registration with `compare_logs` as this node does. */
-static bool others_compare_logs(const struct cat_image *image, int32_t self)
-{
-    bool all = true;
-    for (uint32_t i = 0; image->nodes != NULL && i < image->nodes->count; i++) {
-        all = all && (image->nodes->rows[i]->compares_logs || image->nodes->rows[i]->id == self);
-    }
-    return all;
-}
-
 /* Encode the registration of this process. Returns NULL if out of memory. */
 static uint8_t *registration_encode(struct broker *broker, const struct cat_image *image,
                                     size_t *len)
@@ -160,7 +155,6 @@ static uint8_t *registration_encode(struct broker *broker, const struct cat_imag
     struct cat_node row = {.id = node->node_id,
                            .controller_only = cluster->conf->controller_only,
                            .secured = brk_is_secured(broker),
-                           .compares_logs = true,
                            .refuses = brk_check_auth_plugin(broker, NULL) != STI_OK,
                            .incarnation = node->incarnation,
                            .level = cat_level(),
@@ -172,7 +166,6 @@ static uint8_t *registration_encode(struct broker *broker, const struct cat_imag
                                .known = m->known,
                                .known_count = m->known_count,
                                .seen = image->index,
-                               .compare_logs = others_compare_logs(image, node->node_id),
                                .empty = empty,
                                .empty_count = empty_count,
                                .end = m->power_lost                       ? CAT_END_POWER_LOST
@@ -246,6 +239,47 @@ int brk_listener(void *self, const char *instance, const char *host, int32_t por
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
     return STI_OK;
+}
+
+/* ---- the feature level of a new cluster ------------------------------------------------------ */
+
+/* True if all configured nodes have registered, and no node has ever lacked a higher level. */
+static bool should_finalize(const struct cat_image *image, const struct sti_node *self)
+{
+    return !cat_level_finalized(image, image->lowest_level) &&
+           image->nodes->count >= self->cluster_count;
+}
+
+static void propose_level(struct broker *broker, uint32_t level)
+{
+    size_t len = 0;
+    uint8_t *command = cat_encode_level(level, &len);
+    brk_propose(broker, &broker->cluster->membership.proposal, STI_PROPOSAL_FREES_SPACE, command,
+                len);
+}
+
+static void standalone_level_done(struct brk_proposal *proposal, int status,
+                                  const struct sti_err *err)
+{
+    struct broker *broker = proposal->broker;
+    if (status != STI_OK) { /* the node works at the first level too */
+        sti_log(broker->host, STI_LOG_WARN, "level_not_finalized", err->msg,
+                STI_F_STR("code", sti_status_name(status)));
+    }
+    sti_work_end(broker->pending);
+}
+
+void brk_finalize_new_standalone(struct broker *broker)
+{
+    const struct cat_image *image = cat_get(broker->catalog);
+    bool is_new = image->index == 0 && broker->host->node->last_end == STI_END_UNCLEAN;
+    cat_unref(image);
+    if (is_new) {
+        broker->cluster->membership.proposal.done = standalone_level_done;
+        sti_work_begin(broker->pending);
+        propose_level(broker, cat_level());
+        (void)sti_work_wait(broker->pending, FINALIZE_MS, NULL);
+    }
 }
 
 /* ---- leaving -------------------------------------------------------------------------------- */
@@ -433,12 +467,17 @@ uint64_t brk_membership_run(void *ctx)
     bool current = registered && listeners_current && node->secured == brk_is_secured(broker) &&
                    node->refuses == (brk_check_auth_plugin(broker, NULL) != STI_OK);
     bool leaving = atomic_load(&m->leaving);
+    bool finalize = should_finalize(image, host->node);
     if (leaving && !m->handed_over) {
         leave_run(broker, image, now);
     } else if (!leaving && (registered ? !current : !m->joined)) {
         node_register(broker, image, now);
+    } else if (!leaving && current && finalize && command_begin(m, now)) {
+        m->proposal.done = command_done;
+        propose_level(broker, image->lowest_level);
     }
     cat_unref(image);
+    registered = registered && (m->joined || !finalize);
     contact_check(broker, registered);
     if (registered && !m->joined && !atomic_load(&m->leaving)) {
         join(broker);

@@ -595,7 +595,7 @@ static void test_versions_and_shapes(void **state)
     size_t len = streamit__internal__command__pack(&c, bytes);
     assert_int_equal(apply_bytes(m, bytes, len, &verdict, &err), STI_E_UNSUPPORTED);
     assert_non_null(strstr(err.msg, "by an earlier development build"));
-    c.version = CAT_LEVEL; /* a kind that is not known */
+    c.version = CAT_LEVEL_FIRST; /* a kind that is not known */
     len = streamit__internal__command__pack(&c, bytes);
     assert_int_equal(apply_bytes(m, bytes, len, &verdict, &err), STI_E_UNSUPPORTED);
     assert_string_equal(err.msg, "this version does not support a cluster command of feature level "
@@ -604,7 +604,7 @@ static void test_versions_and_shapes(void **state)
     len = streamit__internal__command__pack(&c, bytes);
     assert_int_equal(apply_bytes(m, bytes, len, &verdict, &err), STI_OK);
     assert_int_equal(verdict, STI_E_UNSUPPORTED);
-    c.version = CAT_LEVEL;
+    c.version = CAT_LEVEL_FIRST;
     c.command_case = STREAMIT__INTERNAL__COMMAND__COMMAND_CREATE_TOPIC;
     c.create_topic = &topic;
     topic.name = name;
@@ -624,7 +624,7 @@ static void test_versions_and_shapes(void **state)
         assert_string_equal(err.msg, "topic x: malformed creation");
     }
     struct cat_image *old = cat_image_copy(m->image, 0);
-    old->level = CAT_LEVEL - 1; /* as if this level were new */
+    old->level = CAT_LEVEL_FIRST - 1; /* as if this level were new */
     take(m, old);
     assert_int_equal(apply_bytes(m, bytes, len, &verdict, &err), STI_OK);
     assert_int_equal(verdict, STI_E_UNSUPPORTED);
@@ -665,8 +665,9 @@ static void test_levels(void **state)
     assert_int_equal(join(m, 2, CAT_LEVEL, &err), STI_OK);
     assert_int_equal(join(m, 3, CAT_LEVEL, &err), STI_OK);
     assert_int_equal(finalize(m, NEXT, &err), STI_E_PRECONDITION);
-    assert_string_equal(err.msg, "not every node supports feature level 3: upgrade or remove "
+    assert_string_equal(err.msg, "not every node supports feature level 4: upgrade or remove "
                                  "node 2, node 3 first");
+    assert_int_equal(finalize(m, CAT_LEVEL, &err), STI_OK);
     assert_int_equal(finalize(m, CAT_LEVEL, &err), STI_OK); /* as it is */
     assert_int_equal(finalize(m, CAT_LEVEL - 1, &err), STI_E_PRECONDITION);
     assert_int_equal(join(m, 1, CAT_LEVEL, &err), STI_OK); /* it goes back */
@@ -676,8 +677,8 @@ static void test_levels(void **state)
     uint64_t index = m->index;
     assert_int_equal(finalize(m, NEXT, &err), STI_E_UNSUPPORTED); /* fatal: see the index */
     assert_int_equal(m->index, index);
-    assert_string_equal(err.msg, "the cluster uses feature level 3, but this version supports only "
-                                 "levels up to 2: upgrade StreamIt");
+    assert_string_equal(err.msg, "the cluster uses feature level 4, but this version supports only "
+                                 "levels up to 3: upgrade StreamIt");
     struct cat_image *next = cat_image_copy(m->image, 0);
     next->level = NEXT; /* as newer nodes go on */
     take(m, next);

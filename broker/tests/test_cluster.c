@@ -113,6 +113,43 @@ static void test_serves_after_registration(void **state)
     fix_free(fix);
 }
 
+static bool is_finalized(const struct cat_image *image)
+{
+    return cat_level_finalized(image, CAT_LEVEL);
+}
+
+static bool is_finalized_now(struct fixture *fix)
+{
+    const struct cat_image *image = cat_get(((struct broker *)fix->self)->catalog);
+    bool finalized = is_finalized(image);
+    cat_unref(image);
+    return finalized;
+}
+
+static void test_a_new_cluster_finalizes_its_level(void **state)
+{
+    struct fixture *fix = cluster_new();
+    (void)state;
+    fix->node.cluster_count = 2;
+    fix_start(fix);
+    fix_wait_serving(fix);
+    assert_false(is_finalized_now(fix)); /* the other node may be older */
+    assert_int_equal(other_registers(fix, OTHER, 7, 9), STI_OK);
+    wait_image(fix, is_finalized);
+    fix_free(fix);
+}
+
+static void test_the_last_node_of_a_new_cluster_waits_for_the_level(void **state)
+{
+    struct fixture *fix = cluster_new();
+    (void)state;
+    fix->node.cluster_count = 1;
+    fix_start(fix);
+    fix_wait_serving(fix);
+    assert_true(is_finalized_now(fix));
+    fix_free(fix);
+}
+
 static bool self_is_fenced(const struct cat_image *image)
 {
     return cat_node(image, SELF) != NULL && cat_node(image, SELF)->fenced;
@@ -935,6 +972,8 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_serves_after_registration),
+        cmocka_unit_test(test_a_new_cluster_finalizes_its_level),
+        cmocka_unit_test(test_the_last_node_of_a_new_cluster_waits_for_the_level),
         cmocka_unit_test(test_id_in_use),
         cmocka_unit_test(test_a_secured_minority_does_not_stop_an_open_cluster),
         cmocka_unit_test(test_new_nodes_do_not_open_a_secured_cluster),

@@ -17,7 +17,6 @@ struct world {
     struct catalog catalog;
     uint64_t index;
     uint64_t incarnations[NODES]; /* of the processes, 0: none was started */
-    bool compare_logs;            /* of all registrations */
     char text[128];
 };
 
@@ -48,12 +47,8 @@ static int join(struct world *w, int32_t id, enum cat_node_end end, uint8_t disk
                             .address = "",
                             .rack = "",
                             .version = ""};
-    const struct cat_register reg = {.node = &node,
-                                     .known = &known,
-                                     .known_count = 1,
-                                     .end = end,
-                                     .seen = seen,
-                                     .compare_logs = w->compare_logs};
+    const struct cat_register reg = {
+        .node = &node, .known = &known, .known_count = 1, .end = end, .seen = seen};
     size_t len;
     uint8_t *command = cat_encode_register(&reg, &len);
     return apply(w, command, len);
@@ -638,11 +633,40 @@ static int propose(struct world *w, struct cat_elect row)
     return apply(w, command, len);
 }
 
+static void finalize(struct world *w)
+{
+    size_t len;
+    uint8_t *command = cat_encode_level(CAT_LEVEL_COMPARE_LOGS, &len);
+    assert_int_equal(apply(w, command, len), STI_OK);
+}
+
+static void recover(struct world *w)
+{
+    size_t len;
+    uint8_t *command = cat_encode_recovery_bump(NULL, CAT_RECOVERED_EPOCHS, &len);
+    assert_int_equal(apply(w, command, len), STI_OK);
+}
+
+/* Every node supports the comparison, but may still go back to a version that elects at once. */
+static void test_no_comparison_before_its_level(void **state_at)
+{
+    struct world *w = begin(state_at, 3, NULL, NULL);
+    restart(w, 1, CAT_END_KILLED);
+    restart(w, 2, CAT_END_KILLED);
+    restart(w, 3, CAT_END_KILLED);
+    EXPECT(w, "3 isr 3 eligible 2 doubtful");
+    assert_int_equal(part(w)->restarted, 0);
+    recover(w);
+    finalize(w);
+    restart(w, 4, CAT_END_KILLED);
+    EXPECT(w, "3 isr 3 eligible 2 doubtful");
+}
+
 /* All nodes have crashed. Nodes 1 and 2 are back. */
 static struct world *begin_restarted(void **state_at)
 {
     struct world *w = begin(state_at, 3, NULL, NULL);
-    w->compare_logs = true;
+    finalize(w);
     restart(w, 1, CAT_END_KILLED);
     restart(w, 2, CAT_END_KILLED);
     change(w, 3, CAT_FENCE);
@@ -711,10 +735,8 @@ static void test_no_snapshot_is_possible(void **state_at)
 static void test_recovered(void **state_at)
 {
     struct world *w = begin(state_at, 3, NULL, NULL);
-    size_t len;
-    uint8_t *command = cat_encode_recovery_bump(NULL, CAT_RECOVERED_EPOCHS, &len);
-    assert_int_equal(apply(w, command, len), STI_OK);
-    w->compare_logs = true;
+    finalize(w);
+    recover(w);
     restart(w, 1, CAT_END_STOPPED);
     EXPECT(w, "-1 isr eligible doubtful 1,2,3");
     change(w, 3, CAT_FENCE);
@@ -753,6 +775,7 @@ int main(void)
         TEST(move),
         TEST(more_and_fewer_replicas),
         TEST(old_controller),
+        TEST(no_comparison_before_its_level),
         TEST(the_last_member_is_a_snapshot),
         TEST(a_snapshot_has_deleted_records),
         TEST(one_complete_replica_is_back),

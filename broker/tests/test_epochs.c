@@ -186,7 +186,7 @@ static void test_one_command(void **state)
 {
     struct fixture *fix = *state;
     crash(fix, -1);
-    assert_int_equal(fix->fm->proposals, 0); /* without topics */
+    assert_int_equal(fix->fm->proposals, 1); /* only the feature level of an empty folder */
     assert_int_equal(fix_create(fix, "t", 3, NULL, NULL), STI_OK);
     assert_int_equal(fix_create(fix, "u", 2, NULL, NULL), STI_OK);
     unsigned before = fix->fm->proposals;

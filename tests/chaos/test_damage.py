@@ -653,7 +653,7 @@ class NodeFiles(Case):
         """A cut between two frames looks like a shorter log: only the folders can tell."""
         node = self.fresh("stopped")
         path = self.metadata(node, "log-")[-1]
-        os.truncate(path, 512 + 512)  # the header, and the command that made the first topic
+        os.truncate(path, 3 * 512)  # the header, the feature level, and the command that made the first topic
         node.start()
         self.visible(node, "the metadata has lost topics")
         named = {line["topic"] for line in node.logs() if line["event"] == "topic_orphaned"}

@@ -90,7 +90,7 @@ MUTANTS = [
     # A replica whose node has crashed leads only after the logs were compared.
     (25, NODES, "p->restarted |= 1u << replica;", "p->restarted |= MUTANT(25) ? 0 : 1u << replica;"),
     # After `cluster recover` every replica is doubtful.
-    (26, NODES, "start.recovered = image->recovered &&", "start.recovered = !MUTANT(26) && image->recovered &&"),
+    (26, NODES, "start.recovered = image->recovered;", "start.recovered = !MUTANT(26) && image->recovered;"),
     # The log of one restarted replica proves nothing.
     (27, RESTART, "(complete & online) >= 2", "(complete & online) >= (MUTANT(27) ? 1 : 2)"),
     # The longest log leads after a restart.

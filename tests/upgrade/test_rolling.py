@@ -51,13 +51,34 @@ class Upgrade(LoadCase):
             if node.daemon == harness.FAULT_DAEMON:
                 self.assertIn(f"not every node supports feature level {self.new}: upgrade or remove {old} first", error)
 
+    def level(self, node):
+        return self.cli(node, "cluster", options=["--json"]).json["feature_level"]
+
+    def not_finalized(self, node):
+        return "not_finalized" in [finding["name"] for finding in self.cli(node, "doctor", options=["--json"], status=None).json["findings"]]
+
+    def test_a_new_node_has_the_highest_level(self):
+        node = self.install(self.node(), 9).start()
+        self.assertEqual(self.level(node), 9)
+
+    def test_a_new_cluster_has_the_highest_level_of_all_nodes(self):
+        nodes = self.cluster()
+        for node, level in zip(nodes.nodes.values(), (9, 9, 8)):
+            self.install(node, level)
+        nodes.start().wait_formed()
+        harness.until("every node has the level", lambda: all(self.level(node) == 8 for node in nodes.running))
+        self.install(nodes[3], 9).start()
+        self.assertEqual(self.level(nodes[3]), 8)
+
     def test_standalone(self):
         node = self.node().start()
-        old = self.cli(node, "cluster", options=["--json"]).json["feature_level"]
+        old = self.level(node)
         for level in (old + 1, None, old + 1):
             self.install(node, level).start()
             self.cli(node, "create-topic", f"t{node.starts}")
+        self.assertTrue(self.not_finalized(node))
         self.finalize(node)
+        self.assertFalse(self.not_finalized(node))
         self.too_old(node, old)
         self.install(node, old + 1).start()
         self.assertEqual([topic["name"] for topic in self.cli(node, "list-topics", options=["--json"]).json["topics"]], ["t2", "t3", "t4"])
