@@ -713,8 +713,14 @@ struct sim_disk *sim_disk_copy(const struct sim_disk *disk)
 
 struct sti_storage_partition *sim_disk_find(struct sim_disk *disk, int32_t partition)
 {
+    return sim_disk_find_topic(disk, SIM_TOPIC, partition);
+}
+
+struct sti_storage_partition *sim_disk_find_topic(struct sim_disk *disk, const char *topic,
+                                                  int32_t partition)
+{
     for (struct log *log = disk->logs; log != NULL; log = log->next) {
-        if (log->partition == partition && strcmp(log->topic, SIM_TOPIC) == 0) {
+        if (log->partition == partition && strcmp(log->topic, topic) == 0) {
             return log->part;
         }
     }

@@ -8,6 +8,7 @@
  *     --members      replace a node repeatedly, or restore its metadata; no other faults
  *     --gray         the only fault is a hung disk, a firewall, or a leader without followers
  *     --restore      start machines from copies of their disks
+ *     --tombstones   start a machine from a copy that has deleted keys of a compacted topic
  *     --recover      continue with the old metadata of one machine
  *     --mixed        run two of the four scenarios above, with random faults and deletions
  *     --replay       run each seed twice, with different heap layouts; fail if the runs differ
@@ -91,6 +92,7 @@ static void sim_init(struct sim *sim, uint64_t seed)
     static const char *addresses[SIM_NODES_MAX];
     sim->seed = seed;
     sim->files = files;
+    sim->compacts = scenario == sim_faults_tombstones;
     sim->deletions = deletions || (scenario == sim_faults_mixed && seed % 2 == 1);
     sim->vh = virtual_host_new(seed);
     sim_machine_init(sim);
@@ -230,10 +232,10 @@ static bool run_apart(uint64_t seed, bool scattered, uint64_t *hash)
 
 static int usage(void)
 {
-    fputs(
-        "usage: sim_cluster [--seed N | --seeds A-B] [--files] [--controllers] [--replay] "
-        "[--members | --restore | --recover | --mixed] [--deletions] [--gray] [--mutant N] [-v]\n",
-        stderr);
+    fputs("usage: sim_cluster [--seed N | --seeds A-B] [--files] [--controllers] [--replay] "
+          "[--members | --restore | --recover | --tombstones | --mixed] [--deletions] [--gray] "
+          "[--mutant N] [-v]\n",
+          stderr);
     return 2;
 }
 
@@ -254,6 +256,8 @@ static bool set_mode(const char *option)
         gray = SIM_CLUSTER;
     } else if (SIM_CLUSTER && strcmp(option, "--restore") == 0) {
         scenario = sim_faults_restore;
+    } else if (SIM_CLUSTER && strcmp(option, "--tombstones") == 0) {
+        scenario = sim_faults_tombstones;
     } else if (SIM_CLUSTER && strcmp(option, "--recover") == 0) {
         scenario = sim_faults_recover;
     } else {

@@ -45,6 +45,7 @@ MUTANTS = [
     (5, ROLES, "if (!diverges) {", "if (!diverges || MUTANT(5)) {"),
     # A node with another disk leaves every ISR and list of eligible replicas.
     (6, NODES, "start.unknown = old != NULL;", "start.unknown = old != NULL && !MUTANT(6);"),
+    (6, NODES, "&& may_be_snapshot(start->c) &&", "&& may_be_snapshot(start->c) && (start->same_disk || !MUTANT(6)) &&"),
     # A replica whose node lost power is doubtful.
     (7, NODES, "NODE_END__POWER_LOST && !synced", "NODE_END__POWER_LOST && !synced && !MUTANT(7)"),
     # Each election raises the leader epoch.
@@ -96,6 +97,8 @@ MUTANTS = [
     # The longest log leads after a restart.
     (28, RESTART, "if (best < 0 || brk_replica_end_compare(&ends[i], &ends[best]) > 0) {",
      "if (best < 0 || (!MUTANT(28) && brk_replica_end_compare(&ends[i], &ends[best]) > 0)) {"),
+    # A replica that is older than the removal of tombstones copies the log again. This bug needs --tombstones.
+    (29, ROLES, "bool stale = behind &&", "bool stale = !MUTANT(29) && behind &&"),
     # The following need --deletions. A call times out only when nothing arrives.
     (33, PEER, "uint64_t arriving_us = c->phase == UP ?", "uint64_t arriving_us = c->phase == UP && !MUTANT(33) ?"),
     # A deletion is confirmed when the in-sync replicas have it.

@@ -167,6 +167,7 @@ void sim_node_boot(struct sim_node *node)
         &sti_broker_plugin,
         "broker",
         {"storage=storage", "replica_compare_interval_ms=1000", "offsets_partitions=2",
+         sim->compacts ? "compaction_interval_ms=100" : "compaction_interval_ms=15000",
          "opening_parallel=3", /* the default depends on the number of cores */
          node->id <= sim->controllers ? "controller_only=true" : NULL, NULL}};
     sim_broker = (const struct sti_broker *)(const void *)sti_broker_plugin.provides[0];

@@ -161,6 +161,64 @@ void sim_faults_restore(struct sim *sim)
     }
 }
 
+/* ---- a copy with deleted keys -------------------------------------------------------------- */
+
+/* Run until all machines have the same end of the compacted topic, and check their keys. */
+static void expect_keys(struct sim *sim, uint32_t live)
+{
+    for (int step = 0, same = 0; same < sim->node_count; step++) {
+        if (step == STEPS_MAX) {
+            sim_fail(sim, "the replicas of the compacted topic do not catch up");
+        }
+        virtual_host_run(sim->vh, STEP_US);
+        int64_t end = sim_keys_stored(&sim->nodes[0]).end;
+        for (same = 1; same < sim->node_count && sim_keys_stored(&sim->nodes[same]).end == end;) {
+            same++;
+        }
+    }
+    for (int32_t i = 0; i < sim->node_count; i++) {
+        uint32_t stored = sim_keys_stored(&sim->nodes[i]).live;
+        if (stored != live) {
+            sim_fail(sim, "node %d has the keys %08x instead of %08x", (int)sim->nodes[i].id,
+                     (unsigned)stored, (unsigned)live);
+        }
+    }
+}
+
+void sim_faults_tombstones(struct sim *sim)
+{
+    uint32_t deleted = (uint32_t)sim_random(sim, UINT16_MAX) + 1, mentioned = deleted;
+    struct sim_node *node = any_node(sim);
+    wait_whole(sim);
+    sim_keys_create(sim);
+    sim_keys_write(sim, UINT32_MAX, false);
+    expect_keys(sim, UINT32_MAX);
+    const struct sim_node copy = copy_of(node, 0);
+    sim_keys_write(sim, deleted, true);
+    /* Other records close the segments, until compaction has removed the tombstones. */
+    for (int step = 0; (mentioned & deleted) != 0; step++) {
+        if (step == STEPS_MAX) {
+            sim_fail(sim, "compaction does not remove the tombstones");
+        }
+        sim_keys_write(sim, ~deleted, false);
+        virtual_host_run(sim->vh, STEP_US);
+        mentioned = 0;
+        for (int32_t i = 0; i < sim->node_count; i++) {
+            mentioned |= sim_keys_stored(&sim->nodes[i]).mentioned;
+        }
+    }
+    wait_whole(sim);
+    for (int32_t i = 0; i < sim->node_count; i++) {
+        if (&sim->nodes[i] == node || sim_chance(sim, 2)) {
+            sim_node_kill(&sim->nodes[i], false);
+        }
+    }
+    restore(node, &copy);
+    boot_all(sim);
+    wait_whole(sim);
+    expect_keys(sim, ~deleted);
+}
+
 /* ---- a lost majority ----------------------------------------------------------------------- */
 
 /* Do to a data folder what `streamit cluster recover` does, with or without `--join`. */

@@ -50,6 +50,7 @@ struct sim {
     int32_t controllers; /* number of dedicated controllers, which are the first nodes; may be 0 */
     int32_t flush_policy;
     bool deletions;      /* a client deletes records, and links may be slow */
+    bool compacts;       /* compaction runs often */
     bool files;          /* the logs are real files, which never lose data */
     char weather[4][48]; /* options of the simulated network */
     bool cuts_refuse;    /* a cut of the network refuses connections instead of dropping packets */
@@ -101,6 +102,9 @@ void sim_disk_damage(struct sim_disk *disk, int32_t partition);
 bool sim_disk_damaged(const struct sim_disk *disk);
 /* The log of a partition, or NULL. It can be read through sim_disk_storage at any time. */
 struct sti_storage_partition *sim_disk_find(struct sim_disk *disk, int32_t partition);
+/* The same for another topic than SIM_TOPIC. */
+struct sti_storage_partition *sim_disk_find_topic(struct sim_disk *disk, const char *topic,
+                                                  int32_t partition);
 extern const struct sti_storage *sim_disk_storage;
 
 /* ---- machine.c */
@@ -217,10 +221,26 @@ void sim_gray_hang(struct sim_node *node, uint64_t us);
  * SIM_GRAY_FOLLOWERS needs one dedicated controller. */
 void sim_gray_run(struct sim *sim, enum sim_gray kind);
 
+/* ---- keys.c: a compacted topic; in a set of keys, bit i stands for key i */
+
+/* What the log of one machine has. */
+struct sim_keys {
+    uint32_t mentioned; /* keys with any record */
+    uint32_t live;      /* keys whose last record is not a tombstone */
+    int64_t end;
+};
+
+void sim_keys_create(struct sim *sim);
+/* Write a value or a tombstone for each key, and wait for the acknowledgement. */
+void sim_keys_write(struct sim *sim, uint32_t keys, bool tombstones);
+struct sim_keys sim_keys_stored(const struct sim_node *node);
+
 /* ---- restore.c: each scenario takes the place of the random faults */
 
 /* Copy the disk of a machine, and later start the machine from that copy. */
 void sim_faults_restore(struct sim *sim);
+/* The same with a copy that has keys whose tombstones were removed since. */
+void sim_faults_tombstones(struct sim *sim);
 /* Continue with the old metadata of one machine, as `streamit cluster recover` does. */
 void sim_faults_recover(struct sim *sim);
 
