@@ -433,6 +433,49 @@ static void test_unfences_what_has_caught_up(void **state)
     fix_free(fix);
 }
 
+/* Make the controller ping the other node, and wait for the end of that check. */
+static void cause_ping(struct fixture *fix)
+{
+    const struct timespec moment = {.tv_nsec = 1000000};
+    bool held = false;
+    fp_state(fix->fp, OTHER, STI_PEER_UP, 7);
+    for (int i = 0; !held && i < FIX_PATIENCE_S * 1000; i++) {
+        pthread_mutex_lock(&fix->fp->mu);
+        held = fix->fp->nodes[OTHER].held[true] != NULL;
+        pthread_mutex_unlock(&fix->fp->mu);
+        nanosleep(&moment, NULL);
+    }
+    assert_true(held);
+    struct brk_controller *c = &((struct broker *)fix->self)->cluster->controller;
+    pthread_mutex_lock(&c->mu);
+    pthread_mutex_unlock(&c->mu);
+}
+
+/* A controller wakes after a pause. The next one may have fenced it meanwhile. */
+static void test_a_deposed_controller_has_no_contact(void **state)
+{
+    struct fixture *fix = controller_new();
+    struct broker *broker = fix->self;
+    Streamit__Internal__PingAnswer m = STREAMIT__INTERNAL__PING_ANSWER__INIT;
+    uint8_t data[64];
+    (void)state;
+    lead(fix, true, 5);
+    cause_ping(fix);
+    atomic_store(&broker->contact_until_us, 1);
+    m.incarnation = 7;
+    m.applied = 1000;
+    m.deposed = true;
+    size_t len = streamit__internal__ping_answer__pack(&m, data);
+    assert_true(fp_answer(fix->fp, OTHER, true, STI_OK, data, len));
+    cause_ping(fix);
+    uint64_t later_us = brk_session_us(broker) + 2; /* only a new contact lasts that long */
+    assert_true(brk_is_cut_off(broker, later_us));
+    answer_ping(fix, OTHER, 7, 1000, false);
+    cause_ping(fix);
+    assert_false(brk_is_cut_off(broker, later_us));
+    fix_free(fix);
+}
+
 static void test_fences_what_is_silent(void **state)
 {
     struct fixture *fix = cluster_new();
@@ -498,6 +541,7 @@ static void test_answers_pings(void **state)
     assert_int_equal(m->incarnation, 100);
     assert_true(m->applied >= 1);
     assert_false(m->stopping);
+    assert_true(m->deposed); /* the ping has term 0, and this node knows term 1 */
     streamit__internal__ping_answer__free_unpacked(m, NULL);
     assert_int_equal(fp_ask(fix->fp, "nonsense", "", 0, out, &len), STI_E_UNSUPPORTED);
     fix_free(fix);
@@ -983,6 +1027,7 @@ int main(void)
         cmocka_unit_test(test_fences_what_was_replaced_before_it_was_known),
         cmocka_unit_test(test_the_controller_has_a_new_disk),
         cmocka_unit_test(test_unfences_what_has_caught_up),
+        cmocka_unit_test(test_a_deposed_controller_has_no_contact),
         cmocka_unit_test(test_fences_what_is_silent),
         cmocka_unit_test(test_answers_pings),
         cmocka_unit_test(test_a_clock_differs),
