@@ -33,6 +33,7 @@
     X(no_wait_needs_nobody, 0, 0, "reads without waiting and state answer on any thread")          \
     X(rolls_by_size, 0, 0, "a segment is closed before it would pass segment_bytes")               \
     X(rolls_by_age, 0, 0, "a segment is closed when its first batch is older than segment_ms")     \
+    X(roll, 0, 0, "roll closes an old segment without an append, and leaves a young one")          \
     X(configure, 0, 0, "new settings hold from the next append on")                                \
     X(time, 0, 0, "a timestamp leads to the first batch that reaches it")                          \
     X(time_disorder, 0, 0, "the same when timestamps go back and forth")                           \

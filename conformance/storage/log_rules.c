@@ -521,6 +521,34 @@ void cs_case_rolls_by_age(struct cfm *cfm)
     cs_stop(&cs);
 }
 
+void cs_case_roll(struct cfm *cfm)
+{
+    struct cs cs;
+    cs_start(&cs, cfm);
+    if (!STI_IFACE_HAS(cs.api, roll)) {
+        cfm_skip("the plugin is older than storage 0.8, or does not offer it");
+    }
+    cs.settings.segment_ms = 3600000;
+    struct cs_part *p = cs_created(&cs, "t");
+    CFM_STATUS(cs_append_like(p, 0, 2, 100, timespec_now_ms(CLOCK_REALTIME), 1, 0), STI_OK);
+    CFM_STATUS(cs_roll(p), STI_OK);
+    CFM_EQ(cs_state(p).segment_count, 1);
+    struct sti_storage_settings settings = cs.settings;
+    settings.segment_ms = 20;
+    CFM_STATUS(cs_configure(p, &settings), STI_OK);
+    for (int i = 0; i < 2; i++) { /* the second call finds an empty segment, and leaves it */
+        wait_ms(40);
+        CFM_STATUS(cs_roll(p), STI_OK);
+        CFM_EQ(cs_state(p).segment_count, 2);
+        CFM_EQ(cs_state(p).written_end, 2);
+    }
+    CFM_STATUS(cs_append_like(p, 2, 1, 100, timespec_now_ms(CLOCK_REALTIME), 1, 0), STI_OK);
+    CFM_EQ(cs_state(p).segment_count, 2);
+    CFM_EQ(cs_state(p).written_end, 3);
+    cs_closed(p);
+    cs_stop(&cs);
+}
+
 void cs_case_configure(struct cfm *cfm)
 {
     struct cs cs;

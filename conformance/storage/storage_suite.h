@@ -179,6 +179,7 @@ int cs_headers(struct cs_part *p, int64_t offset, int64_t end_offset,
                int (*visit)(void *arg, const struct sti_batch_header *header), void *arg);
 int cs_truncate(struct cs_part *p, int64_t offset);
 int cs_reset(struct cs_part *p, int64_t offset);
+int cs_roll(struct cs_part *p);
 struct cs_model;
 /* Rewrite the closed segments that hold `from` to `to`, like compaction: their first half becomes
  * one gap. On success the model `m` is updated too.

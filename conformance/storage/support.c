@@ -540,6 +540,20 @@ int cs_reset(struct cs_part *p, int64_t offset)
                          STI_E_INVALID_ARGUMENT, STI_E_RESOURCE_EXHAUSTED);
 }
 
+static void roll_run(void *arg)
+{
+    struct plain_call *call = arg;
+    call->rc = call->p->cs->api->roll(call->p->part, &call->err);
+}
+
+int cs_roll(struct cs_part *p)
+{
+    struct plain_call call = {.p = p};
+    cs_run(p->cs, &p->strand, roll_run, &call);
+    return CS_DOCUMENTED("roll", cs_agree("roll", call.rc, &call.err), STI_E_IO, STI_E_DISK_FULL,
+                         STI_E_RESOURCE_EXHAUSTED, STI_E_NO_MEMORY);
+}
+
 struct stage_call {
     struct cs_part *p;
     int64_t from, to;
