@@ -116,7 +116,7 @@ class Compacted(ClusterCase):
             r.key in GONE for other in cluster.running for r in self.stored(other)))
         node.kill()
         node.restore()
-        node.start().wait_log("stale_log_renewed")
+        self.visible(node.start(), "a replica from a backup is older than removed tombstones")
         for _ in range(2):
             cluster.wait_in_sync("t")
             self.assertEqual({r.key for r in self.stored(node)}, {*KEYS, b"other"} - GONE)

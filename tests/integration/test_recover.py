@@ -117,6 +117,7 @@ class Recover(cluster.ClusterCase):
         os.utime(line["file"], (0, 0))
         harness.until("an old copy is deleted", lambda: not os.path.exists(line["file"]))
         nodes.wait_in_sync("t")
+        self.visible(ahead, "a leader was elected that lacks records of this replica")
         self.assertEqual(self.consume(nodes, "t"), ["a"])
 
     def with_a_record(self):
