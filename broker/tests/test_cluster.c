@@ -113,43 +113,6 @@ static void test_serves_after_registration(void **state)
     fix_free(fix);
 }
 
-static bool is_finalized(const struct cat_image *image)
-{
-    return cat_level_finalized(image, CAT_LEVEL);
-}
-
-static bool is_finalized_now(struct fixture *fix)
-{
-    const struct cat_image *image = cat_get(((struct broker *)fix->self)->catalog);
-    bool finalized = is_finalized(image);
-    cat_unref(image);
-    return finalized;
-}
-
-static void test_a_new_cluster_finalizes_its_level(void **state)
-{
-    struct fixture *fix = cluster_new();
-    (void)state;
-    fix->node.cluster_count = 2;
-    fix_start(fix);
-    fix_wait_serving(fix);
-    assert_false(is_finalized_now(fix)); /* the other node may be older */
-    assert_int_equal(other_registers(fix, OTHER, 7, 9), STI_OK);
-    wait_image(fix, is_finalized);
-    fix_free(fix);
-}
-
-static void test_the_last_node_of_a_new_cluster_waits_for_the_level(void **state)
-{
-    struct fixture *fix = cluster_new();
-    (void)state;
-    fix->node.cluster_count = 1;
-    fix_start(fix);
-    fix_wait_serving(fix);
-    assert_true(is_finalized_now(fix));
-    fix_free(fix);
-}
-
 static bool self_is_fenced(const struct cat_image *image)
 {
     return cat_node(image, SELF) != NULL && cat_node(image, SELF)->fenced;
@@ -430,49 +393,6 @@ static void test_unfences_what_has_caught_up(void **state)
     fp_state(fix->fp, OTHER, STI_PEER_UP, 7);
     answer_ping(fix, OTHER, 7, changed, false);
     wait_image(fix, other_is_up);
-    fix_free(fix);
-}
-
-/* Make the controller ping the other node, and wait for the end of that check. */
-static void cause_ping(struct fixture *fix)
-{
-    const struct timespec moment = {.tv_nsec = 1000000};
-    bool held = false;
-    fp_state(fix->fp, OTHER, STI_PEER_UP, 7);
-    for (int i = 0; !held && i < FIX_PATIENCE_S * 1000; i++) {
-        pthread_mutex_lock(&fix->fp->mu);
-        held = fix->fp->nodes[OTHER].held[true] != NULL;
-        pthread_mutex_unlock(&fix->fp->mu);
-        nanosleep(&moment, NULL);
-    }
-    assert_true(held);
-    struct brk_controller *c = &((struct broker *)fix->self)->cluster->controller;
-    pthread_mutex_lock(&c->mu);
-    pthread_mutex_unlock(&c->mu);
-}
-
-/* A controller wakes after a pause. The next one may have fenced it meanwhile. */
-static void test_a_deposed_controller_has_no_contact(void **state)
-{
-    struct fixture *fix = controller_new();
-    struct broker *broker = fix->self;
-    Streamit__Internal__PingAnswer m = STREAMIT__INTERNAL__PING_ANSWER__INIT;
-    uint8_t data[64];
-    (void)state;
-    lead(fix, true, 5);
-    cause_ping(fix);
-    atomic_store(&broker->contact_until_us, 1);
-    m.incarnation = 7;
-    m.applied = 1000;
-    m.deposed = true;
-    size_t len = streamit__internal__ping_answer__pack(&m, data);
-    assert_true(fp_answer(fix->fp, OTHER, true, STI_OK, data, len));
-    cause_ping(fix);
-    uint64_t later_us = brk_session_us(broker) + 2; /* only a new contact lasts that long */
-    assert_true(brk_is_cut_off(broker, later_us));
-    answer_ping(fix, OTHER, 7, 1000, false);
-    cause_ping(fix);
-    assert_false(brk_is_cut_off(broker, later_us));
     fix_free(fix);
 }
 
@@ -1016,8 +936,6 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_serves_after_registration),
-        cmocka_unit_test(test_a_new_cluster_finalizes_its_level),
-        cmocka_unit_test(test_the_last_node_of_a_new_cluster_waits_for_the_level),
         cmocka_unit_test(test_id_in_use),
         cmocka_unit_test(test_a_secured_minority_does_not_stop_an_open_cluster),
         cmocka_unit_test(test_new_nodes_do_not_open_a_secured_cluster),
@@ -1027,7 +945,6 @@ int main(void)
         cmocka_unit_test(test_fences_what_was_replaced_before_it_was_known),
         cmocka_unit_test(test_the_controller_has_a_new_disk),
         cmocka_unit_test(test_unfences_what_has_caught_up),
-        cmocka_unit_test(test_a_deposed_controller_has_no_contact),
         cmocka_unit_test(test_fences_what_is_silent),
         cmocka_unit_test(test_answers_pings),
         cmocka_unit_test(test_a_clock_differs),

@@ -189,7 +189,7 @@ class Real(Dumping):
         self.assertGreaterEqual(len(frames), 5)
         self.assertEqual(self.damaged(log), {})
         saved = harness.read(log)
-        for pos, sentence in [(3, "command log"), (62, "checksum"), (512 + 40, "sound ones behind"),
+        for pos, sentence in [(3, "command log"), (62, "checksum"), (512 + 34, "sound ones behind"),
                               (frames[-1]["position"] + 40, "checksum")]:
             flip(log, pos)
             found = self.damaged(node.data_dir)

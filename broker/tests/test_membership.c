@@ -1,0 +1,111 @@
+/* test_membership.c -- the feature level of a new cluster, and the contact of a controller. */
+#include <time.h>
+
+#include "broker/cluster/cluster.h"
+#include "cluster_fixture.h"
+#include "streamit/internal/control.pb-c.h"
+
+static const struct timespec moment = {.tv_nsec = 1000000};
+
+/* Start the first node of a new cluster with `count` configured nodes. */
+static struct fixture *first_of(uint32_t count)
+{
+    struct fixture *fix = fix_new();
+    fix->fm->vtable.iface.caps |= STI_METADATA_REPLICATED;
+    fix->conf.cluster.session_timeout_ms = 600000;
+    fix->node.incarnation = 100 + SELF;
+    fix->node.cluster_count = count;
+    fix_start(fix);
+    fix_wait_serving(fix);
+    return fix;
+}
+
+static bool is_finalized(struct fixture *fix)
+{
+    const struct cat_image *image = cat_get(((struct broker *)fix->self)->catalog);
+    bool finalized = cat_level_finalized(image, CAT_LEVEL);
+    cat_unref(image);
+    return finalized;
+}
+
+static void test_a_new_cluster_finalizes_its_level(void **state)
+{
+    struct fixture *fix = first_of(2);
+    (void)state;
+    assert_false(is_finalized(fix)); /* the other node may be older */
+    cl_join(fix, SECOND);
+    for (int i = 0; !is_finalized(fix); i++) {
+        assert_true(i < FIX_PATIENCE_S * 1000);
+        nanosleep(&moment, NULL);
+    }
+    fix_free(fix);
+}
+
+static void test_the_last_node_serves_after_that(void **state)
+{
+    struct fixture *fix = first_of(1);
+    (void)state;
+    assert_true(is_finalized(fix));
+    fix_free(fix);
+}
+
+/* Make the controller ping the second node, and wait for the end of that check. */
+static void cause_ping(struct fixture *fix)
+{
+    struct brk_controller *c = &((struct broker *)fix->self)->cluster->controller;
+    bool dialed = false, held = false, told = false;
+    for (int i = 0; !held; i++) {
+        assert_true(i < FIX_PATIENCE_S * 1000);
+        if (dialed && !told) {
+            fp_state(fix->fp, SECOND, STI_PEER_UP, 100 + SECOND); /* it is pinged at once */
+            told = true;
+        }
+        nanosleep(&moment, NULL);
+        pthread_mutex_lock(&fix->fp->mu);
+        dialed = fix->fp->nodes[SECOND].dialed;
+        held = fix->fp->nodes[SECOND].held[true] != NULL;
+        pthread_mutex_unlock(&fix->fp->mu);
+    }
+    pthread_mutex_lock(&c->mu); /* the check holds this lock */
+    pthread_mutex_unlock(&c->mu);
+}
+
+static void answer_ping(struct fixture *fix, bool deposed)
+{
+    Streamit__Internal__PingAnswer m = STREAMIT__INTERNAL__PING_ANSWER__INIT;
+    uint8_t data[64];
+    m.incarnation = 100 + SECOND;
+    m.applied = 1000;
+    m.deposed = deposed;
+    size_t len = streamit__internal__ping_answer__pack(&m, data);
+    assert_true(fp_answer(fix->fp, SECOND, true, STI_OK, data, len));
+    cause_ping(fix);
+}
+
+/* A controller wakes after a pause. The next one may have fenced it meanwhile. */
+static void test_a_deposed_controller_has_no_contact(void **state)
+{
+    struct fixture *fix = first_of(2);
+    struct broker *broker = fix->self;
+    uint64_t later_us = brk_session_us(broker) + 2; /* only a new contact lasts that long */
+    (void)state;
+    cl_join(fix, SECOND);
+    fix->fm->fsm->leadership(fix->fm->fsm_ctx, true, 5);
+    cause_ping(fix);
+    atomic_store(&broker->contact_until_us, 1);
+    answer_ping(fix, true);
+    assert_true(brk_is_cut_off(broker, later_us));
+    answer_ping(fix, false);
+    assert_false(brk_is_cut_off(broker, later_us));
+    fix_free(fix);
+}
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test(test_a_new_cluster_finalizes_its_level),
+        cmocka_unit_test(test_the_last_node_serves_after_that),
+        cmocka_unit_test(test_a_deposed_controller_has_no_contact),
+    };
+    return cmocka_run_group_tests_name("broker_membership", tests, NULL, NULL);
+}
