@@ -540,6 +540,11 @@ static int m_reset(struct sti_storage_partition *part, int64_t offset, struct st
                                  : real->reset(part->real, offset, err);
 }
 
+static int m_roll(struct sti_storage_partition *part, struct sti_err *err)
+{
+    return real->roll(part->real, err);
+}
+
 static int m_stage(struct sti_storage_partition *part, int64_t *from, int64_t *to,
                    struct sti_storage_partition **staged, struct sti_err *err)
 {
@@ -707,6 +712,7 @@ static void wrap(void)
     own_vtable.blob_get = m_blob_get;
     own_vtable.headers = m_headers;
     own_vtable.reset = m_reset;
+    own_vtable.roll = m_roll;
     own_vtable.stage = m_stage;
     own_vtable.replace = m_replace;
 }
