@@ -94,6 +94,7 @@ struct brk_member {
     uint64_t heard_us;      /* time of the last answer, or the start of the session */
     uint64_t registered;    /* the incarnation to which the session belongs */
     uint64_t registered_us; /* when that incarnation was first seen */
+    uint64_t unfenced_us;   /* when the node was last seen unfenced, or the sessions restarted */
     uint64_t up_us;         /* when the connection was established; 0 if it is down */
     uint64_t applying_us;   /* when the node last applied a command, or had applied all */
     uint64_t dead;          /* the incarnation of a process that seems to have ended; 0: none */
@@ -255,6 +256,8 @@ int brk_check_metadata_current(struct broker *broker, struct sti_err *err);
 int brk_check_last_known(struct broker *broker, struct sti_err *err);
 /* Returns how long this node, as the controller, has known the current process of a node. */
 uint64_t brk_registered_for_us(struct broker *broker, const struct cat_node *node);
+/* True if this node, as the controller, has not yet seen a node fenced for a whole session. */
+bool brk_is_newly_down(struct broker *broker, int32_t id);
 /* True if at least one other node is connected. */
 bool brk_any_peer_connected(struct broker *broker);
 /* True if this node is the controller. `term` receives the term. */
@@ -276,6 +279,7 @@ struct brk_restart {
     const struct brk_replica_end *ends; /* one for each replica; all zero without an answer */
     uint32_t up;                        /* the set of replicas whose nodes are up */
     uint64_t sessions;                  /* session timeouts since the last restart */
+    bool newly_down;                    /* a replica has been down for less than a session */
     bool unclean;                       /* the topic has unclean.leader.election.enable */
 };
 /* Set `leader`, `compared` and `shorter` of a row, or nothing if the election must wait. */

@@ -284,7 +284,7 @@ static void sessions_restart(struct brk_controller *c, uint64_t now)
 {
     STI_ASSERT_LOCKED(&c->mu);
     for (struct brk_member *member = c->members; member != NULL; member = member->next) {
-        member->heard_us = member->applying_us = now;
+        member->heard_us = member->applying_us = member->unfenced_us = now;
         member->pinged_us = 0;
     }
 }
@@ -307,6 +307,9 @@ static bool member_check(struct brk_controller *c, struct brk_member *member,
     struct broker *broker = member->broker;
     const struct cat_node *node = cat_node(image, member->id);
     uint64_t session = brk_session_us(broker), interval = session / PINGS_PER_SESSION;
+    if (node != NULL && !node->fenced) {
+        member->unfenced_us = now;
+    }
     if (member->id == broker->host->node->node_id) {
         update_self(member, image, now);
     } else if (is_ping_due(member, now, interval)) {
@@ -451,7 +454,7 @@ static void member_add(struct broker *broker, const struct cat_node *node)
     atomic_init(&member->refs, 1);
     member->broker = broker;
     member->id = node->id;
-    member->heard_us = sti_now_us(broker->host);
+    member->heard_us = member->unfenced_us = sti_now_us(broker->host);
     memcpy(member->address, node->address, len);
     const struct sti_peer_dial dial = {.struct_size = sizeof dial,
                                        .node_id = node->id,
@@ -627,6 +630,18 @@ uint64_t brk_registered_for_us(struct broker *broker, const struct cat_node *nod
     uint64_t passed_us = seen ? sti_now_us(broker->host) - member->registered_us : 0;
     pthread_mutex_unlock(&c->mu);
     return passed_us;
+}
+
+bool brk_is_newly_down(struct broker *broker, int32_t id)
+{
+    struct brk_controller *c = &broker->cluster->controller;
+    pthread_mutex_lock(&c->mu);
+    const struct brk_member *member = member_find(c, id);
+    /* If the monitor is overdue, this process was paused, and that time does not count. */
+    uint64_t watched_us = MIN(sti_now_us(broker->host), c->due_us);
+    bool newly = member != NULL && watched_us < member->unfenced_us + brk_session_us(broker);
+    pthread_mutex_unlock(&c->mu);
+    return newly;
 }
 
 bool brk_any_peer_connected(struct broker *broker)

@@ -5,10 +5,11 @@
  * the longer log of two has every acknowledged record.
  *
  * If only one complete replica is up, the election waits a session timeout for the other replicas.
- * A replica that has left the ISR is then elected if its log has more than the complete one. Its
- * log may also end with records of a newer epoch that were never acknowledged, and lack older ones
- * that were acknowledged later. If the answers allow both readings, the election waits for a second
- * complete replica.
+ * The wait begins again when one of them goes down, and with each new controller. A replica that
+ * has left the ISR is then elected if its log has more than the complete one. Its log may also end
+ * with records of a newer epoch that were never acknowledged, and lack older ones that were
+ * acknowledged later. If the answers allow both readings, the election waits for a second complete
+ * replica.
  *
  * Everything here is a pure function. unclean_recovery.c collects the answers.
  */
@@ -71,7 +72,8 @@ static int choose(const struct brk_restart *restart, uint32_t online, uint32_t f
     if (__builtin_popcount(complete & online) >= 2) {
         return best;
     }
-    if ((silent & complete) != 0 || (silent != 0 && restart->sessions < SILENT_SESSIONS_MAX) ||
+    if (restart->newly_down || (silent & complete) != 0 ||
+        (silent != 0 && restart->sessions < SILENT_SESSIONS_MAX) ||
         (restart->up != cat_replica_mask(p->replica_count) && restart->sessions < 1)) {
         return -1;
     }

@@ -70,9 +70,15 @@ static void decide_restart(const struct round *round, const struct undecided *un
         uint64_t passed_us = brk_registered_for_us(round->broker, node);
         waited_us = MIN(waited_us, passed_us);
     }
+    uint32_t up = brk_replicas_up(image, p);
+    bool newly_down = false;
+    for (uint32_t set = cat_replica_mask(p->replica_count) & ~up; set != 0; set &= set - 1) {
+        newly_down |= brk_is_newly_down(round->broker, p->replicas[__builtin_ctz(set)]);
+    }
     const struct brk_restart restart = {.partition = p,
                                         .ends = undecided->ends,
-                                        .up = brk_replicas_up(image, p),
+                                        .up = up,
+                                        .newly_down = newly_down,
                                         .sessions = waited_us / brk_session_us(round->broker),
                                         .unclean = undecided->unclean};
     brk_restart_elect(&restart, undecided->elect);

@@ -626,6 +626,19 @@ static struct cat_elect compare(struct world *w, uint64_t sessions,
 #define COMPARE(w, sessions, ...)                                                                  \
     compare((w), (sessions), (const struct brk_replica_end[3]){__VA_ARGS__})
 
+/* Returns the leader that the controller proposes just after it has fenced a replica. */
+static int32_t compare_after_fence(struct world *w, const struct brk_replica_end ends[3])
+{
+    const struct brk_restart restart = {.partition = part(w),
+                                        .ends = ends,
+                                        .up = brk_replicas_up(w->catalog.image, part(w)),
+                                        .sessions = 99,
+                                        .newly_down = true};
+    struct cat_elect row = {.leader = -1};
+    brk_restart_elect(&restart, &row);
+    return row.leader;
+}
+
 static int propose(struct world *w, struct cat_elect row)
 {
     size_t len;
@@ -710,6 +723,8 @@ static void test_one_complete_replica_is_back(void **state_at)
     assert_int_equal(COMPARE(w, 0, LOG(0, 200, 0), LOG(0, 100, 0)).leader, -1);
     assert_int_equal(COMPARE(w, 1, {0}, LOG(0, 100, 0)).leader, -1);
     assert_int_equal(COMPARE(w, 99, {0}, LOG(0, 100, 0)).leader, 2);
+    assert_int_equal(compare_after_fence(w, (const struct brk_replica_end[3]){{0}, LOG(0, 100, 0)}),
+                     -1);
     assert_int_equal(COMPARE(w, 1, LOG(0, 100, 0), LOG(0, 100, 0)).leader, 2);
     assert_int_equal(COMPARE(w, 1, LOG(0, 200, 0), LOG(0, 100, 0)).leader, 1);
     assert_int_equal(COMPARE(w, 1, LOG(0, 200, 0), LOG(-1, 300, 300)).leader, 2);
