@@ -17,6 +17,7 @@ enum {
     PAUSE_US_MAX = 5000000,
     CUT_US_MAX = 5000000,
     HANG_US_MAX = 8000000,
+    REPAIR_US = 5000000,
     CLOCK_US_MAX = 120000000
 };
 
@@ -34,7 +35,8 @@ struct sim_faults {
     struct sti_timer timer; /* starts the next fault */
     struct sim *sim;
     struct lasting machines[SIM_NODES_MAX], cuts[SIM_NODES_MAX];
-    bool lost; /* a machine has lost records, and may not have caught up yet */
+    bool lost;     /* a machine has lost records, and may not have caught up yet */
+    bool lossless; /* no machine may lose records */
     bool over;
 };
 
@@ -135,7 +137,7 @@ static bool may_lose(struct sim *sim, const struct sim_node *node)
         may = may && sim_node_covered(other, running);
     }
     faults->lost = faults->lost && !all;
-    may = may && running != 0 && !faults->lost && sim->replication > 2;
+    may = may && running != 0 && !faults->lost && !faults->lossless && sim->replication > 2;
     return may;
 }
 
@@ -282,6 +284,25 @@ void sim_faults_start(struct sim *sim)
     faults->timer.task.run = on_next;
     virtual_host_watch(sim->vh, on_logged, sim);
     arm(sim, &faults->timer, sim_random(sim, QUIET_US_MAX));
+}
+
+void sim_faults_during_repair(struct sim *sim)
+{
+    if (sim->seed % 2 == 1) {
+        return;
+    }
+    for (int32_t i = 0; i < sim->node_count; i++) {
+        if (sim->nodes[i].process == NULL) {
+            sim_node_boot(&sim->nodes[i]);
+        }
+    }
+    virtual_host_run(sim->vh, sim_random(sim, AT_ONCE_US_MAX));
+    sim_faults_start(sim);
+    sim->faults->lossless = true;
+    (void)sim->host->timer_cancel(sim->host->ctx, &sim->faults->timer);
+    arm(sim, &sim->faults->timer, sim_random(sim, SOON_US_MAX));
+    virtual_host_run(sim->vh, REPAIR_US);
+    sim_faults_heal(sim);
 }
 
 void sim_faults_controllers(struct sim *sim)

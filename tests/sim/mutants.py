@@ -99,6 +99,8 @@ MUTANTS = [
      "if (best < 0 || (!MUTANT(28) && brk_replica_end_compare(&ends[i], &ends[best]) > 0)) {"),
     # A replica that is older than the removal of tombstones copies the log again. This bug needs --tombstones.
     (29, ROLES, "bool stale = behind &&", "bool stale = !MUTANT(29) && behind &&"),
+    # An election after a restart waits until each missing replica has been down for a session.
+    (60, RESTART, "if (restart->newly_down ||", "if ((restart->newly_down && !MUTANT(60)) ||"),
     # The following need --deletions. A call times out only when nothing arrives.
     (33, PEER, "uint64_t arriving_us = c->phase == UP ?", "uint64_t arriving_us = c->phase == UP && !MUTANT(33) ?"),
     # A deletion is confirmed when the in-sync replicas have it.

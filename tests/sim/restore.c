@@ -156,6 +156,7 @@ void sim_faults_restore(struct sim *sim)
         if (strcmp(node->disk_id, copy.disk_id) == 0) {
             restore(node, &copy);
         }
+        sim_faults_during_repair(sim);
         boot_all(sim);
         wait_whole(sim);
     }
@@ -260,5 +261,6 @@ void sim_faults_recover(struct sim *sim)
     }
     sim_node_boot(survivor);
     pass_time(sim);
+    sim_faults_during_repair(sim);
     boot_all(sim);
 }

@@ -205,6 +205,9 @@ void sim_faults_mixed(struct sim *sim);
 /* ---- faults.c */
 
 void sim_faults_start(struct sim *sim);
+/* If the seed is even, start the machines that are down, and disturb their repair for some seconds
+ * with random faults that lose no records. */
+void sim_faults_during_repair(struct sim *sim);
 /* Instead of random faults, kill a majority of the dedicated controllers, and check that every
  * partition is still served. */
 void sim_faults_controllers(struct sim *sim);
