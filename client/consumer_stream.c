@@ -19,7 +19,6 @@
 
 enum {
     IMMEDIATE_RETRIES_MAX = 3, /* retries at a new leader without backoff; hints can form a loop */
-    BACKOFF_STEPS_ALL = 32,    /* enough doublings to reach backoff_max_ms */
     TURN_US = 100000,          /* the most that is added to the wait for a quota */
     SILENCE_US = 1000000       /* after max_wait_ms plus this time, look up the leader */
 };
@@ -92,8 +91,6 @@ static bool should_stop(const struct sti_consumer *c, const struct sti_err *err)
         return false;
     }
     switch (err->code) {
-    case STI_E_UNAUTHENTICATED:
-        return true;
     case STI_E_UNKNOWN_TOPIC:
     case STI_E_UNKNOWN_PARTITION:
     case STI_E_OFFSET_OUT_OF_RANGE:
@@ -144,7 +141,7 @@ static uint64_t retry_wait_us(const struct sti_client *client, const struct cl_f
 {
     uint32_t asked_ms = failure->retry_after_ms;
     if (!cl_may_retry(failure->err.traits, true) || asked_ms > client->config.backoff_max_ms) {
-        return cl_backoff_us(client, BACKOFF_STEPS_ALL, 0);
+        return cl_backoff_us(client, CL_BACKOFF_STEPS_ALL, 0);
     }
     if (failure->err.code == STI_E_THROTTLED && asked_ms >= client->config.backoff_min_ms) {
         /* Consumers that share a quota take turns: the one that was refused most often is first. */

@@ -58,6 +58,7 @@ uint64_t cl_due_us(uint32_t timeout_ms);
  * up to backoff_max_ms; up to half is subtracted at random. The result is at least the server's
  * `retry_after_ms`. */
 uint64_t cl_backoff_us(const struct sti_client *client, uint32_t failures, uint32_t retry_after_ms);
+#define CL_BACKOFF_STEPS_ALL 32u /* enough failures to reach backoff_max_ms */
 /* A new leader is often the last node to learn of its election. So the backoff after NOT_LEADER is
  * divided by this number, if no other leader is known. */
 #define CL_ELECTION_BACKOFF_DIVISOR 4u

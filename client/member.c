@@ -129,17 +129,42 @@ static void notify_poll(struct member *m)
     pthread_cond_broadcast(&m->consumer->cond);
 }
 
-/* Handle the member's removal from the group: its partitions are lost, and it cannot commit. */
-static void member_lost(struct member *m)
+/* Give up all partitions. With epoch 0, the next response has the complete assignment. */
+static void assignment_lost(struct member *m)
 {
     cl_assignment_remove(&m->assignment, ENTRY_ASSIGNED);
     if (m->assignment.count > 0) { /* `lost` is empty: a poll drops it before it starts to read */
         m->lost = m->assignment;
         m->assignment = (struct cl_assignment){.count = 0};
     }
-    m->id[0] = '\0';
     m->epoch = 0;
     notify_poll(m);
+}
+
+/* Handle the member's removal from the group: its partitions are lost, and it cannot commit. */
+static void member_lost(struct member *m)
+{
+    assignment_lost(m);
+    m->id[0] = '\0';
+}
+
+/* Handle a refusal that is not temporary. An operator can remove its cause, so the member keeps
+ * calling. It keeps its id: under a new one, it would wait until its old session has expired. Only
+ * a fenced member ends, because it would otherwise fence its successor in turn. */
+static void on_refusal(struct member *m, const struct sti_err *err, uint64_t now)
+{
+    if (m->reported != err->code ||
+        now - m->failing_since_us >= (uint64_t)m->consumer->config.timeout_ms * 1000u) {
+        m->reported = err->code;
+        m->failure = *err;
+        m->failing_since_us = now;
+    }
+    if (err->code == STI_E_FENCED) {
+        m->ended = true;
+        member_lost(m);
+    } else {
+        assignment_lost(m);
+    }
 }
 
 /* Handle a failed call. Returns the time of the next call. */
@@ -165,14 +190,15 @@ static uint64_t on_failure(struct member *m, const struct cl_failure *failure, u
     if (m->failures++ == 0) {
         m->failing_since_us = now;
         m->refusal.from = NULL;
+        m->reported = STI_OK;
     }
     struct sti_err reason = cl_refusal_update(&m->refusal, m->call.connect.conn, failure);
     if (final) {
-        m->failure = failure->err;
-        m->ended = true;
-        member_lost(m);
-    } else if (now - m->failing_since_us >= (uint64_t)c->config.timeout_ms * 1000u ||
-               cl_all_servers_refuse(c->client, m->failing_since_us, &all_refuse)) {
+        on_refusal(m, &failure->err, now);
+        return now + cl_backoff_us(c->client, CL_BACKOFF_STEPS_ALL, 0);
+    }
+    if (now - m->failing_since_us >= (uint64_t)c->config.timeout_ms * 1000u ||
+        cl_all_servers_refuse(c->client, m->failing_since_us, &all_refuse)) {
         m->failure = all_refuse.code != STI_OK ? all_refuse : reason;
         m->failing_since_us = now;
         notify_poll(m);

@@ -34,13 +34,14 @@ struct member {
     bool busy;                 /* the application's thread is applying an assignment */
     bool missed;               /* a response was dropped while `busy` was set */
     bool poll_expired;         /* max_poll_interval_ms has passed; the next poll rejoins */
-    bool ended; /* the member is closed or permanently refused, and makes no more calls */
+    bool ended;                /* the member is closed or fenced, and makes no more calls */
     bool calling, armed;
     bool stale; /* the call in progress is outdated, so its response is ignored */
     struct cl_call call;
     struct cl_timer poll_timer; /* starts the next PollAssignment call */
     uint64_t called_us, failing_since_us;
     uint32_t failures;
+    int reported; /* the refusal that was last reported since `failures` was 0; STI_OK: none */
     struct cl_refusal refusal;
     struct sti_err failure; /* the error for the next poll; STI_OK: none */
     /* Supervision of max_poll_interval_ms. */

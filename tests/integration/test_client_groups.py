@@ -175,13 +175,29 @@ class Groups(unittest.TestCase):
         self.assertEqual(len(driver.of("removed")), 1)
         driver.end()
 
-    def test_refused_for_good(self):
+    def test_a_fenced_member_ends(self):
         cluster = self.cluster()
-        cluster.groups.on_poll = lambda request: (pb.PERMISSION_DENIED, {"message": "group g: not for you"})
-        driver = self.member(cluster)
+        cluster.groups.on_poll = lambda request: (pb.FENCED, {"message": "group g: replaced"})
+        driver = self.member(cluster, timeout_ms=HOUR_MS)
         for _ in range(3):
             driver.start("poll", 30000)
-            self.assertEqual(" ".join(driver.answer()), "PERMISSION_DENIED group g: not for you")
+            self.assertEqual(" ".join(driver.answer()), "FENCED group g: replaced")
+            cluster.groups.on_poll = None
+        driver.end()
+        self.assertEqual(cluster.groups.polls, [])
+
+    def test_a_refused_member_goes_on_under_its_id(self):
+        cluster = self.cluster()
+        driver = self.member(cluster, timeout_ms=HOUR_MS, session_timeout_ms=harness.EXPIRY_MS)
+        driver.poll_until(self.reads, "it has joined")
+        refused, members = [], set(cluster.groups.members)
+        cluster.groups.on_poll = lambda request: refused.append(request) or (pb.PERMISSION_DENIED, {"message": "not for you"})
+        self.assertEqual(driver("poll", 60000), "PERMISSION_DENIED")
+        self.assertEqual(self.reads(driver), set())
+        driver.poll_until(lambda _: len(refused) >= 3, "more calls, and no more errors")
+        cluster.groups.on_poll = None
+        driver.poll_until(lambda d: len(self.reads(d)) == 4, "it has its partitions again")
+        self.assertEqual(set(cluster.groups.members), members)
         driver.end()
 
     def test_nobody_answers(self):

@@ -232,7 +232,7 @@ class Applications(Case):
         for command in ["produce", "--size", 10, "--rate", 100], ["consume"]:
             self.refused("UNAUTHENTICATED", node, *command, "t", env=dict(os.environ, STREAMIT_TOKEN=self.cli(node, "login").out.strip()))
 
-    def test_the_clients_of_a_deleted_user_stop(self):
+    def test_the_clients_of_a_deleted_user_stop_until_it_is_back(self):
         node = self.start()
         self.prepare(node)
         producer, member = self.producer(node.server, delivery_timeout_ms=600000), self.member(node.server, timeout_ms=600000)
@@ -244,6 +244,10 @@ class Applications(Case):
         producer.ok("flush", 30000)
         self.assertEqual([report[:2] for _, report in sorted(producer.reports().items())], [("OK", 0)] + [("UNAUTHENTICATED", 0)] * 10)
         self.assertEqual(member("poll", 30000), "UNAUTHENTICATED")
+        self.cli(node, "user", "create", "reader", "--new-password-file", self.password_file)
+        self.cli(node, "acl", "add", "--principal", "reader", "--topic", "t", "--allow", "read", "--group", "g*")
+        self.cli(node, "produce", "t", data=b"again\n")
+        harness.until("the member reads again", lambda: member("poll", 50) and "again" in member.values())
 
     def test_a_missing_right_is_reported_at_once(self):
         node = self.start()

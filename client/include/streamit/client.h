@@ -442,10 +442,10 @@ STI_CLIENT_API int32_t sti_consumer_topic_partitions(struct sti_consumer *c, con
  * An error of a partition comes after the records before it; `out->topic` and `out->partition` name
  * the partition. The consumer keeps trying, and repeats the error every timeout_ms until the cause
  * is gone. A temporary error is first returned after timeout_ms, or at once if the server asks for
- * a longer wait. These errors are returned once, and stop the partition until a seek:
- * STI_E_UNAUTHENTICATED; outside a group also STI_E_DATA_LOSS, STI_E_OFFSET_OUT_OF_RANGE,
- * STI_E_MESSAGE_TOO_LARGE, STI_E_INVALID_ARGUMENT, STI_E_UNKNOWN_PARTITION and STI_E_UNKNOWN_TOPIC.
- * A deleted topic is unknown even if a new topic has its name: assign the new topic to read it.
+ * a longer wait. Outside a group, these errors are returned once, and stop the partition until a
+ * seek: STI_E_DATA_LOSS, STI_E_OFFSET_OUT_OF_RANGE, STI_E_MESSAGE_TOO_LARGE,
+ * STI_E_INVALID_ARGUMENT, STI_E_UNKNOWN_PARTITION and STI_E_UNKNOWN_TOPIC. A deleted topic is
+ * unknown even if a new topic has its name: assign the new topic to read it.
  *
  * A server that loses power may lose records that it had not synced. A consumer that had read them
  * continues at the first lost offset: see `lost_from`.
@@ -538,8 +538,8 @@ STI_CLIENT_API void sti_subscription_init(struct sti_subscription *subscription)
  *
  * If the coordinator fails, the consumer finds the new one and keeps its partitions. If no server
  * can be reached for the consumer's timeout_ms, sti_consumer_poll returns an error and the consumer
- * keeps trying. After a permanent refusal, such as STI_E_PERMISSION_DENIED or STI_E_FENCED, every
- * poll returns that error.
+ * keeps trying. A refusal, such as STI_E_PERMISSION_DENIED, is returned at once and retried too,
+ * but the partitions are lost. Only STI_E_FENCED ends the member: every poll then returns it.
  *
  * @return STI_OK; STI_E_INVALID_ARGUMENT (struct_size; no group or no topics; session_timeout_ms or
  * max_poll_interval_ms is 0); STI_E_PRECONDITION (partitions are assigned, or the consumer is in
