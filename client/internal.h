@@ -330,7 +330,7 @@ struct cl_request {
     struct cl_coordinator *coordinator; /* send to this group's coordinator; NULL: no group */
     bool fixed;                         /* send only to `conn` */
     bool once;                          /* never retry */
-    bool lookup;                        /* it is the lookup of a cached topic */
+    bool lookup;                        /* it looks up a topic whose id is known */
     bool secret; /* request and response are overwritten before they are freed */
     /* Parse the response. Returns STI_OK, or an error, which is retried if its traits allow it. */
     int (*parse)(struct cl_request *req, const uint8_t *data, size_t len,

@@ -328,7 +328,7 @@ static void refresh_begin(struct cl_topic *topic, uint64_t due_us)
     r->req = (struct cl_request){.method = CL_DESCRIBE_TOPIC,
                                  .message = &request.base,
                                  .conn = last_server,
-                                 .lookup = true,
+                                 .lookup = atomic_load(&topic->count) > 0,
                                  .idempotent = true,
                                  .due_us = due_us,
                                  .parse = describe_parse,

@@ -266,18 +266,22 @@ class Recovered(ClusterCase):
         nodes.wait_formed()
         self.cli(nodes[1], "create-topic", "t", "--replication", "3")
         nodes.wait_in_sync("t")
-        driver = Driver(nodes.servers, timeout_ms=600000)
-        self.addCleanup(driver.kill)
-        driver.ok("producer")
-        driver.ok("topic", "t")
+        drivers = [Driver(nodes.servers, timeout_ms=600000) for _ in range(2)]
+        for driver in drivers:
+            self.addCleanup(driver.kill)
+            driver.ok("producer")
+            driver.ok("topic", "t")
         for node in list(nodes.running):
             node.kill()
         with open(self.path("offline.cfg"), "w", encoding="utf-8") as file:
             file.write(f'node: {{ node_id = 1; data_dir = "{nodes[1].data_dir}"; }};\n')
         self.cli(None, "cluster", "recover", "--config", file.name)
         nodes[1].start()
-        driver.ok("describe", "t")
-        driver.end()
+        drivers[0].ok("describe", "t")
+        self.cli(nodes[1], "create-topic", "new", "--replication", "1")
+        drivers[1].ok("topic", "new")
+        for driver in drivers:
+            driver.end()
 
 
 if __name__ == "__main__":
