@@ -215,7 +215,7 @@ static int current_wait(struct sti_consumer *c, uint64_t due_us, struct sti_err 
         r->head = r->head->next;
         if (c->current->notice) {
             r->notice_queued = false;
-            if (r->report_due_us == 0) { /* the partition has recovered meanwhile */
+            if (r->fetching.since_us == 0) { /* the partition has recovered meanwhile */
                 sti_err_clear(&c->current->err);
             }
         }
@@ -340,18 +340,20 @@ static int batch_decode(struct sti_consumer *c, struct ready *ready, size_t *cou
 
 static void reader_begin(struct reader *r, int64_t offset, int32_t epoch);
 
-/* Handle an error in the current row. A group member fetches a batch that it cannot read again
- * later: nobody else reads the partition, so the error must recur until its cause is gone. */
-static void current_fail(struct sti_consumer *c)
+/* Handle an error in the current row. A group member keeps fetching a batch that it cannot read,
+ * because nobody else reads the partition. Returns true if the poll must return the error. */
+static bool current_fail(struct sti_consumer *c, int code)
 {
     struct reader *r = c->current->reader;
+    bool report = true;
     if (c->current->notice) {
-        return;
+        return report;
     }
     pthread_mutex_lock(&c->mu);
     if (c->member != NULL && c->current->err.code == STI_OK) {
         reader_begin(r, r->next_offset, r->read_epoch);
-        consumer_retry(r, (uint64_t)c->config.timeout_ms * 1000u, true);
+        consumer_retry(r, cl_backoff_us(c->client, CL_BACKOFF_STEPS_ALL, 0), true);
+        report = consumer_outage_add(c, &r->decoding, code, true);
     } else {
         r->stopped = true;
         ready_drop(r);
@@ -360,6 +362,36 @@ static void current_fail(struct sti_consumer *c)
     consumer_receive(c);
     consumer_route(c);
     pthread_mutex_unlock(&c->mu);
+    return report;
+}
+
+/* Take the next step in the current row: apply a marker, or decode records; *count may be 0.
+ * @return STI_OK, STI_E_DATA_LOSS, STI_E_NO_MEMORY, or the error that the row carries */
+static int current_read(struct sti_consumer *c, size_t *count, struct sti_err *err)
+{
+    struct ready *ready = c->current;
+    struct reader *r = ready->reader;
+    if (ready->diverging) {
+        diverge(r, ready);
+    } else if (ready->skipping) {
+        skip(r, ready);
+    }
+    int rc = ready->err.code;
+    if (rc != STI_OK) {
+        *err = ready->err;
+    }
+    if (rc == STI_OK && !c->decoding && ready->batches.left > 0) {
+        rc = batch_open(c, ready, err);
+    }
+    if (rc == STI_OK && c->decoding) {
+        rc = batch_decode(c, ready, count, err);
+    }
+    if (rc == STI_OK && !ready->notice && r->decoding.since_us != 0) {
+        pthread_mutex_lock(&c->mu);
+        r->decoding = (struct outage){.since_us = 0};
+        pthread_mutex_unlock(&c->mu);
+    }
+    return rc;
 }
 
 /* Mark offsets as processed that yielded no records, such as those of control batches. */
@@ -404,23 +436,15 @@ static int records_poll(struct sti_consumer *c, uint64_t due, struct sti_records
                                     .lost_from = -1,
                                     .lost_end = -1,
                                     .high_watermark = ready->high_watermark};
-        if (ready->diverging) {
-            diverge(r, ready);
-        } else if (ready->skipping) {
-            skip(r, ready);
-        }
-        rc = ready->err.code;
-        if (rc != STI_OK && err != NULL) {
-            *err = ready->err;
-        }
-        if (rc == STI_OK && !c->decoding && ready->batches.left > 0) {
-            rc = batch_open(c, ready, err);
-        }
-        if (rc == STI_OK && c->decoding) {
-            rc = batch_decode(c, ready, &count, err);
+        struct sti_err cause;
+        rc = current_read(c, &count, &cause);
+        if (rc != STI_OK && !current_fail(c, rc)) {
+            continue;
         }
         if (rc != STI_OK) {
-            current_fail(c);
+            if (err != NULL) {
+                *err = cause;
+            }
             return rc;
         }
         if (count > 0) {
@@ -534,7 +558,7 @@ static void reader_begin(struct reader *r, int64_t offset, int32_t epoch)
     r->fetched_epoch = r->first_epoch = r->read_epoch = epoch;
     r->stopped = false;
     r->failures = 0;
-    r->report_due_us = 0;
+    r->fetching = (struct outage){.since_us = 0};
 }
 
 /* Move a partition to a position that the application has chosen.
@@ -551,6 +575,7 @@ static void reader_place(struct reader *r, const struct sti_assigned *to, int64_
     /* With an epoch, the application has also read the earlier records. */
     r->first_offset = r->read_epoch >= 0 ? 0 : offset;
     r->lost_from = r->lost_end = -1;
+    r->decoding = (struct outage){.since_us = 0};
     r->done = offset;
     r->done_epoch = r->read_epoch;
 }

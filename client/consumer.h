@@ -46,6 +46,13 @@ struct ready {
     struct sti_err err;
 };
 
+/* A run of failures of a partition; all zero if there is none. */
+struct outage {
+    uint64_t since_us;
+    uint64_t report_due_us; /* when the application gets the error next */
+    int code, reported;     /* the latest error, and the one that was last reported */
+};
+
 /* An assigned partition. */
 struct reader {
     struct sti_consumer *consumer;
@@ -64,15 +71,14 @@ struct reader {
     int64_t lost_from, lost_end; /* to report with the next records; -1: none; caller only */
     bool skipped; /* the lost records were deleted before they were read; caller only */
     /* Only in a group: */
-    int64_t done;         /* the records below this offset are processed */
-    int64_t committed;    /* the offset in the last commit; caller only */
-    int32_t done_epoch;   /* epoch of the record before `done`; -1: not known */
-    bool recommit;        /* a commit has failed, so `committed` may not be stored */
-    uint8_t topic_id[16]; /* id of the topic when it was assigned */
-    /* Failures since a server last served the partition, whichever servers they came from: */
-    uint32_t failures;      /* of its own rows */
-    uint64_t report_due_us; /* when they are reported next; 0: there are none */
-    int reported;           /* the code that was last reported */
+    int64_t done;           /* the records below this offset are processed */
+    int64_t committed;      /* the offset in the last commit; caller only */
+    int32_t done_epoch;     /* epoch of the record before `done`; -1: not known */
+    bool recommit;          /* a commit has failed, so `committed` may not be stored */
+    uint8_t topic_id[16];   /* id of the topic when it was assigned */
+    struct outage fetching; /* since a server last served the partition, at whichever servers */
+    struct outage decoding; /* of the batch at `next_offset`; only the caller changes it */
+    uint32_t failures;      /* of its own rows, during `fetching` */
     bool notice_queued;
     struct cl_timer retry;
     struct ready *head, *tail; /* the queue of rows to return */
@@ -93,7 +99,8 @@ struct fstream {
     bool has_status, receiving, overdue;
     bool answered; /* the current call has delivered a message */
     uint32_t failures;
-    uint64_t recv_since_us; /* start of the current receive */
+    uint64_t recv_since_us;   /* start of the current receive */
+    uint64_t silent_since_us; /* when it was found to take too long; 0: it was not */
     struct cl_timer retry, watch;
     bool backing_off, watching;
     struct cl_connect connect;
@@ -176,6 +183,10 @@ void consumer_receive(struct sti_consumer *c);
 /* Remove a partition from the call that fetches it, if there is one.
  * @param by_server  the server has already dropped it, so the call can stay open */
 void consumer_drop(struct reader *r, bool by_server);
+/* Record a failure. Returns true if the application must get it: every timeout_ms, and at once if
+ * it is `urgent` and differs from the last report. */
+bool consumer_outage_add(const struct sti_consumer *c, struct outage *outage, int code,
+                         bool urgent);
 /* Fetch a partition again after `wait_us`, unless a retry is already scheduled.
  * @param awaits_leader  a new leader ends the wait */
 void consumer_retry(struct reader *r, uint64_t wait_us, bool awaits_leader);

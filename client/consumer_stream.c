@@ -5,8 +5,8 @@
  *
  * The server pushes new batches of all partitions of the call. The consumer receives only while
  * less than prefetch_bytes is buffered, so flow control slows a server that is faster than the
- * application. A message without rows is a heartbeat. The call fails if no message arrives for
- * max_wait_ms plus timeout_ms.
+ * application. A message without rows is a heartbeat. A server that is silent for max_wait_ms
+ * plus a second counts as failing, and the call is cancelled timeout_ms later.
  *
  * A partition that fails is retried without limit, and the application gets its error every
  * timeout_ms. Only the errors of should_stop end the retries (decision 0064).
@@ -103,6 +103,21 @@ static bool should_stop(const struct sti_consumer *c, const struct sti_err *err)
     }
 }
 
+bool consumer_outage_add(const struct sti_consumer *c, struct outage *outage, int code, bool urgent)
+{
+    uint64_t now = cl_now_us(), next = now + (uint64_t)c->config.timeout_ms * 1000u;
+    if (outage->since_us == 0) {
+        *outage = (struct outage){.since_us = now, .report_due_us = next};
+    }
+    outage->code = code;
+    bool due = (urgent && outage->reported != code) || now >= outage->report_due_us;
+    if (due) {
+        outage->report_due_us = next;
+        outage->reported = code;
+    }
+    return due;
+}
+
 /* Report a failure to the application every timeout_ms. The first report comes at once if the
  * failure is not temporary, or if the server asks for a longer wait than that. Returns false if the
  * failure has stopped the partition. */
@@ -113,15 +128,9 @@ static bool reader_report(struct reader *r, const struct cl_failure *failure)
         consumer_stop(r, &failure->err);
         return false;
     }
-    if (r->report_due_us == 0) {
-        r->report_due_us = cl_due_us(c->config.timeout_ms);
-        r->reported = STI_OK;
-    }
     bool long_wait = failure->retry_after_ms >= c->config.timeout_ms;
     bool urgent = long_wait || !cl_may_retry(failure->err.traits, true);
-    if ((urgent && r->reported != failure->err.code) || cl_now_us() >= r->report_due_us) {
-        r->report_due_us = cl_due_us(c->config.timeout_ms);
-        r->reported = failure->err.code;
+    if (consumer_outage_add(c, &r->fetching, failure->err.code, urgent)) {
         consumer_notice(r, &failure->err, !long_wait && failure->err.code == STI_E_THROTTLED);
     }
     return true;
@@ -130,7 +139,7 @@ static bool reader_report(struct reader *r, const struct cl_failure *failure)
 static void reader_recovered(struct reader *r)
 {
     r->failures = 0;
-    r->report_due_us = 0;
+    r->fetching = (struct outage){.since_us = 0};
 }
 
 /* Return the delay before the next fetch. A wait that the server asks for is limited to
@@ -221,7 +230,7 @@ static void stream_failed(struct fstream *s, const struct cl_failure *failure)
         if (r->stream != s || !should_fetch(r)) {
             continue;
         }
-        if (r->report_due_us == 0) {
+        if (r->fetching.since_us == 0) {
             s->failures = 0; /* its earlier failures belong to another outage */
         }
         if (reader_report(r, failure) && r->topic != refreshed) {
@@ -336,12 +345,14 @@ static void message_take(struct fstream *s, grpc_byte_buffer *buffer)
             cl_decode_fetch(cl_cursor_make(slices->slices, slices->count), row_take, &row_context);
     }
     /* The first message has the errors, so the partitions that remain in the call are served. */
-    for (size_t i = 0; good && !s->answered && i < s->call_reader_count; i++) {
+    bool resumed = !s->answered || s->silent_since_us != 0;
+    for (size_t i = 0; good && resumed && i < s->call_reader_count; i++) {
         if (s->call_readers[i] != NULL) {
             reader_recovered(s->call_readers[i]);
         }
     }
     s->answered = true;
+    s->silent_since_us = 0;
     if (!good) {
         s->state = FSTREAM_ENDING;
         (void)grpc_call_cancel_with_status(s->call, GRPC_STATUS_INTERNAL,
@@ -391,6 +402,14 @@ static bool calls_shrink(const struct fstream *s, const struct sti_err *err)
     return true;
 }
 
+static struct cl_failure silence_failure(const struct fstream *s)
+{
+    struct cl_failure failure = {.retry_after_ms = 0};
+    sti_err_set(&failure.err, STI_E_TIMED_OUT, "%.100s: the server does not answer",
+                s->conn->address);
+    return failure;
+}
+
 static void stream_ended(struct fstream *s)
 {
     struct cl_failure failure = {.retry_after_ms = 0};
@@ -398,9 +417,7 @@ static void stream_ended(struct fstream *s)
     const uint8_t *trailer = cl_trailer(&s->trailing, &trailer_len);
     bool ours = s->dirty || s->consumer->closing;
     if (s->overdue) {
-        sti_err_set(&failure.err, STI_E_TIMED_OUT, "%.100s: no word from the server for %u ms",
-                    s->conn->address,
-                    s->consumer->config.max_wait_ms + s->consumer->config.timeout_ms);
+        failure = silence_failure(s);
     } else {
         cl_failure_from_status(&failure, s->conn->address, s->status,
                                (const char *)GRPC_SLICE_START_PTR(s->details),
@@ -495,11 +512,33 @@ static bool leader_moved(const struct fstream *s, bool silent)
     return false;
 }
 
+/* Return how long a server may take to accept a connection or to send a message. */
+static uint64_t silence_max_us(const struct sti_consumer *c)
+{
+    return (uint64_t)c->config.max_wait_ms * 1000u + SILENCE_US;
+}
+
+/* Count the silence of a server as a failure of its partitions. */
+static void stream_silent(struct fstream *s)
+{
+    struct cl_failure failure = silence_failure(s);
+    cl_conn_record_status(s->conn, failure.err.code);
+    for (size_t i = 0; i < s->call_reader_count; i++) {
+        if (s->call_readers[i] != NULL) {
+            (void)reader_report(s->call_readers[i], &failure);
+        }
+    }
+    uint64_t now = cl_now_us();
+    if (s->silent_since_us == 0) {
+        s->silent_since_us = now;
+    }
+    s->overdue = now - s->silent_since_us >= (uint64_t)s->consumer->config.timeout_ms * 1000u;
+}
+
 static void watch_arm(struct fstream *s, uint64_t now_us)
 {
     struct sti_consumer *c = s->consumer;
-    uint64_t wait_us = (uint64_t)c->config.max_wait_ms * 1000u + SILENCE_US;
-    uint64_t due = (s->receiving ? s->recv_since_us : now_us) + wait_us;
+    uint64_t due = (s->receiving ? s->recv_since_us : now_us) + silence_max_us(c);
     s->watching = true;
     s->watch.awaits_leader = true;
     consumer_timer_start(c, &s->watch, due > now_us ? due : now_us + SILENCE_US / 4);
@@ -510,17 +549,15 @@ static void watch_fire(struct cl_timer *timer, bool cancelled)
 {
     struct fstream *s = STI_CONTAINER_OF(timer, struct fstream, watch);
     struct sti_consumer *c = s->consumer;
-    uint64_t wait_us = (uint64_t)c->config.max_wait_ms * 1000u, now = cl_now_us();
+    uint64_t now = cl_now_us();
     (void)cancelled;
     pthread_mutex_lock(&c->mu);
     s->watching = false;
     if (!c->closing && s->state == FSTREAM_OPEN) {
-        uint64_t silent_us = s->receiving && now > s->recv_since_us ? now - s->recv_since_us : 0;
-        bool silent = silent_us >= wait_us + SILENCE_US;
+        bool silent = s->receiving && now >= s->recv_since_us + silence_max_us(c);
         if (silent) {
-            cl_conn_record_status(s->conn, STI_E_TIMED_OUT);
+            stream_silent(s);
         }
-        s->overdue = silent_us >= wait_us + (uint64_t)c->config.timeout_ms * 1000u;
         if (s->overdue || leader_moved(s, silent)) {
             s->dirty = s->dirty || !s->overdue;
             s->state = FSTREAM_ENDING;
@@ -596,6 +633,7 @@ static void stream_start(struct fstream *s)
     }
     s->state = FSTREAM_OPEN;
     s->has_status = s->overdue = s->answered = false;
+    s->silent_since_us = 0;
     s->in = NULL;
     s->details = grpc_empty_slice();
     s->status = GRPC_STATUS_UNKNOWN;
@@ -650,7 +688,8 @@ static void stream_update(struct fstream *s)
         s->state = FSTREAM_CONNECTING;
         c->pending++;
         pthread_mutex_unlock(&c->mu);
-        cl_connect_start(&s->connect, s->conn, cl_due_us(c->config.timeout_ms));
+        cl_connect_start(&s->connect, s->conn,
+                         MIN(cl_due_us(c->config.timeout_ms), cl_now_us() + silence_max_us(c)));
         pthread_mutex_lock(&c->mu);
     }
 }

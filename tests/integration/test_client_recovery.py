@@ -116,7 +116,7 @@ class Consuming(Case):
 
     def test_a_member_fetches_a_damaged_batch_again(self):
         cluster = self.cluster(1)
-        driver = self.reader(cluster, member=True)
+        driver = self.reader(cluster, member=True, timeout_ms=3600000)
         driver.ok("pause", "t", 0)
         self.send(self.writer)
         batches = cluster.nodes[1].logs[0].batches
@@ -124,8 +124,26 @@ class Consuming(Case):
         batches[1] = (base, last, batch[:-2] + bytes([batch[-2] ^ 1]) + batch[-1:])
         driver.ok("resume", "t", 0)
         self.assertEqual(driver("poll", 60000), "DATA_LOSS")
+        fetches = cluster.nodes[1].fetches
+        enough = len(fetches) + 3
+        driver.poll_until(lambda _: len(fetches) >= enough, "more fetches, and no more errors")
         batches[1] = (base, last, batch)
-        driver.poll_until(lambda d: len(d.values()) == 2, "the repaired batch", also="DATA_LOSS")
+        driver.poll_until(lambda d: len(d.values()) == 2, "the repaired batch")
+        driver.end()
+
+    def test_a_hung_server_is_reported_when_its_first_call_ends(self):
+        cluster = self.cluster(1)
+
+        def hang(_server, _request, context):
+            cluster.nodes[1].on_fetch = refuse(pb.PERMISSION_DENIED)  # for a second call
+            while context.is_active():
+                time.sleep(0.01)
+            yield from ()
+        cluster.nodes[1].on_fetch = hang
+        driver = self.driver(cluster.addresses)
+        driver.ok("consumer", max_wait_ms=100, timeout_ms=harness.EXPIRY_MS)
+        driver.ok("assign", "t", 0, 0)
+        self.assertEqual(driver("poll", 60000), "TIMED_OUT")
         driver.end()
 
     def test_the_command_waits_for_its_turn_at_a_quota(self):

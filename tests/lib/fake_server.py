@@ -294,6 +294,7 @@ class FakeServer(GroupCalls, streamit_pb2_grpc.StreamItServicer):
             return
         self.fetches.append(request)
         at = {(r.topic, r.partition): r.offset for r in request.partitions}
+        sent = time.monotonic()
         while context.is_active() and at:
             self._pause(context)
             response = pb.FetchResponse()
@@ -314,9 +315,10 @@ class FakeServer(GroupCalls, streamit_pb2_grpc.StreamItServicer):
                         at[topic, partition] = len(log.values)
                         response.partitions.add(topic=topic, partition=partition, high_watermark=len(log.values),
                                                 next_offset=len(log.values), batches=data)
-                if not response.partitions:
+                if not response.partitions and time.monotonic() < sent + request.max_wait_ms / 2000:  # then a heartbeat
                     self.lock.wait(0.1)
                     continue
+            sent = time.monotonic()
             yield response
 
 
