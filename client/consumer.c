@@ -352,7 +352,7 @@ static bool current_fail(struct sti_consumer *c, int code)
     pthread_mutex_lock(&c->mu);
     if (c->member != NULL && c->current->err.code == STI_OK) {
         reader_begin(r, r->next_offset, r->read_epoch);
-        consumer_retry(r, cl_backoff_us(c->client, CL_BACKOFF_STEPS_ALL, 0), true);
+        consumer_retry(r, cl_now_us() + cl_backoff_us(c->client, CL_BACKOFF_STEPS_ALL, 0), true);
         report = consumer_outage_add(c, &r->decoding, code, true);
     } else {
         r->stopped = true;

@@ -128,7 +128,10 @@ struct sti_consumer {
     size_t stream_readers_max; /* partitions in one call; it falls if a server allows fewer */
     struct reader *ready_head, *ready_tail;
     uint64_t buffered_bytes;
-    uint32_t pending; /* completions, connection attempts and timers in progress */
+    uint32_t pending;      /* completions, connection attempts and timers in progress */
+    uint64_t retry_due_us; /* the latest retry time that failing partitions can share */
+    struct cl_timer route; /* calls consumer_route once for all retries that were due together */
+    bool routing;          /* `route` is armed */
     bool closing, woken;
     bool member_update;    /* `member` has an update for the next poll */
     struct member *member; /* NULL: partitions are assigned manually */
@@ -187,9 +190,9 @@ void consumer_drop(struct reader *r, bool by_server);
  * it is `urgent` and differs from the last report. */
 bool consumer_outage_add(const struct sti_consumer *c, struct outage *outage, int code,
                          bool urgent);
-/* Fetch a partition again after `wait_us`, unless a retry is already scheduled.
+/* Fetch a partition again at `due_us`, unless a retry is already scheduled.
  * @param awaits_leader  a new leader ends the wait */
-void consumer_retry(struct reader *r, uint64_t wait_us, bool awaits_leader);
+void consumer_retry(struct reader *r, uint64_t due_us, bool awaits_leader);
 /* Cancel all calls and timers, wait until they have ended, and free the streams. */
 void consumer_streams_close(struct sti_consumer *c);
 /* Decrement `pending` and release the lock. A close may then free the consumer. */

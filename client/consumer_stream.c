@@ -58,6 +58,16 @@ void consumer_drop(struct reader *r, bool by_server)
 
 /* ---- failures ------------------------------------------------------------------------------ */
 
+static void route_fire(struct cl_timer *timer, bool cancelled)
+{
+    struct sti_consumer *c = STI_CONTAINER_OF(timer, struct sti_consumer, route);
+    (void)cancelled;
+    pthread_mutex_lock(&c->mu);
+    c->routing = false;
+    consumer_route(c);
+    consumer_pending_end(c);
+}
+
 static void reader_retry_fire(struct cl_timer *timer, bool cancelled)
 {
     struct reader *r = STI_CONTAINER_OF(timer, struct reader, retry);
@@ -67,19 +77,21 @@ static void reader_retry_fire(struct cl_timer *timer, bool cancelled)
     r->backing_off = false;
     if (r->removed) {
         free(r);
-    } else {
-        consumer_route(c);
+    } else if (!c->routing) {
+        c->routing = true;
+        c->route.fire = route_fire;
+        consumer_timer_start(c, &c->route, cl_now_us());
     }
     consumer_pending_end(c);
 }
 
-void consumer_retry(struct reader *r, uint64_t wait_us, bool awaits_leader)
+void consumer_retry(struct reader *r, uint64_t due_us, bool awaits_leader)
 {
     if (!r->backing_off) {
         r->retry.fire = reader_retry_fire;
         r->retry.awaits_leader = awaits_leader;
         r->backing_off = true;
-        consumer_timer_start(r->consumer, &r->retry, cl_now_us() + wait_us);
+        consumer_timer_start(r->consumer, &r->retry, due_us);
     }
 }
 
@@ -160,6 +172,22 @@ static uint64_t retry_wait_us(const struct sti_client *client, const struct cl_f
            (failure->err.code == STI_E_NOT_LEADER ? CL_ELECTION_BACKOFF_DIVISOR : 1u);
 }
 
+/* Return the time for the retry of a partition. Each retry reopens a call with all its partitions,
+ * so partitions with a similar backoff share one time. A turn at a quota is not moved. */
+static uint64_t retry_due_us(const struct reader *r, const struct cl_failure *failure)
+{
+    struct sti_consumer *c = r->consumer;
+    uint64_t now = cl_now_us(), wait_us = retry_wait_us(c->client, failure, r->failures);
+    bool honoured = failure->retry_after_ms <= c->client->config.backoff_max_ms;
+    if (honoured && failure->err.code == STI_E_THROTTLED) {
+        return now + wait_us;
+    }
+    if (c->retry_due_us < now + wait_us / 3 || c->retry_due_us > now + wait_us * 3) {
+        c->retry_due_us = now + wait_us;
+    }
+    return c->retry_due_us;
+}
+
 /* Handle an error in a partition's row: retry the partition, or stop it. */
 static void reader_failed(struct reader *r, const struct cl_failure *failure)
 {
@@ -183,7 +211,7 @@ static void reader_failed(struct reader *r, const struct cl_failure *failure)
     bool refresh = (failure->err.traits & STI_TRAIT_REFRESH) != 0;
     bool moved = refresh && cl_topic_leader_moved(r->topic, r->partition, r->stream->conn, failure);
     bool at_once = moved && r->failures <= IMMEDIATE_RETRIES_MAX;
-    consumer_retry(r, at_once ? 0 : retry_wait_us(c->client, &effective, r->failures), refresh);
+    consumer_retry(r, at_once ? 0 : retry_due_us(r, &effective), refresh);
 }
 
 /* Handle OFFSET_OUT_OF_RANGE in a group. If unread records were deleted, continue at the start of

@@ -159,6 +159,21 @@ class Consuming(Case):
 
 
 class Wide(Case):
+    def test_failing_partitions_are_retried_together(self):
+        cluster, calls = self.cluster(1, partitions=100), []
+
+        def on_fetch(server, request, context):
+            calls.append(len(request.partitions))
+            yield from refuse(pb.UNAVAILABLE, retriable=True)(server, request, context)
+        cluster.nodes[1].on_fetch = on_fetch
+        with open(self.path("out"), "wb") as out:
+            command = harness.spawn([harness.CLI, "--server", cluster.addresses, "--timeout-ms", "1h", "consume", "t", "--from", "0"],
+                                    stdout=out, stderr=out)
+        self.addCleanup(command.wait)
+        self.addCleanup(command.kill)
+        harness.until("each partition was fetched eight times", lambda: sum(calls) >= 800)
+        self.assertLess(len(calls), 40, calls)
+
     def test_more_partitions_than_a_node_allows_in_a_call(self):
         node = self.node(sets=["plugins.transport_grpc.partitions_per_call_max=3"]).start()
         self.cli(node, "create-topic", "t", "--partitions", 11)
