@@ -124,6 +124,15 @@ static void describe_text(const struct sti_admin_group_description *g, const jso
         putchar('\n');
         cli_print_table(partitions, of_partitions);
     }
+    const char *gap = "\n";
+    for (size_t i = 0; i < g->offset_count; i++) {
+        const struct sti_admin_group_offset *p = &g->offsets[i];
+        if (p->read_status != STI_OK) {
+            printf("%sthe member cannot read %s-%d: %s\n", gap, p->topic, p->partition,
+                   sti_status_name(p->read_status));
+            gap = "";
+        }
+    }
 }
 
 static void describe_print(const struct cli *cli, const struct sti_admin_group_description *g)
@@ -138,12 +147,14 @@ static void describe_print(const struct cli *cli, const struct sti_admin_group_d
     }
     for (size_t i = 0; i < g->offset_count; i++) {
         const struct sti_admin_group_offset *p = &g->offsets[i];
+        const char *error = p->read_status == STI_OK ? NULL : sti_status_name(p->read_status);
         json_array_append_new(
             partitions,
-            json_pack("{s:s,s:i,s:o,s:o,s:o,s:o,s:o}", "topic", p->topic, "partition", p->partition,
-                      "committed", known(p->committed), "end", known(p->end), "lag", known(p->lag),
-                      "lag_s", seconds(p->lag_ms), "member",
-                      p->member_id[0] == '\0' ? json_null() : json_string(p->member_id)));
+            json_pack("{s:s,s:i,s:o,s:o,s:o,s:o,s:o,s:s*}", "topic", p->topic, "partition",
+                      p->partition, "committed", known(p->committed), "end", known(p->end), "lag",
+                      known(p->lag), "lag_s", seconds(p->lag_ms), "member",
+                      p->member_id[0] == '\0' ? json_null() : json_string(p->member_id), "error",
+                      error));
     }
     if (cli->json) {
         cli_print_json(json_pack("{s:s,s:s,s:i,s:O,s:O}", "group", g->name, "state", g->state,
@@ -304,7 +315,9 @@ const struct cli_command cli_describe_group = {
     "\n"
     "LAG counts the records that are not committed, LAG_S is the age of the first of them in "
     "seconds.\n"
-    "Unknown values are \"-\", and null in JSON.\n\n"
+    "Unknown values are \"-\", and null in JSON.\n"
+    "A group is stalled if a member cannot read a partition; in JSON that partition has "
+    "\"error\".\n\n"
     "Example:\n"
     "  streamit describe-group billing\n",
     run_describe};

@@ -10,8 +10,8 @@ enum { NODE_WAIT_MS = 5000 /* timeout for one node; then the listing starts agai
 
 static const char *state_word(Streamit__V1__GroupState state)
 {
-    static const char *const words[] = {"empty", "stable", "rebalancing"};
-    return (unsigned)state > 2 ? "unknown" : words[(unsigned)state];
+    static const char *const words[] = {"empty", "stable", "rebalancing", "stalled"};
+    return (unsigned)state > 3 ? "unknown" : words[(unsigned)state];
 }
 
 static int malformed(struct cl_failure *failure, const char *what, bool parsed)
@@ -262,6 +262,7 @@ static int describe_parse(struct cl_request *req, const uint8_t *data, size_t le
         *row = offset_of(m->partitions[i]->committed);
         row->member_id = m->partitions[i]->member_id;
         row->end = m->partitions[i]->end;
+        row->read_status = -(int)m->partitions[i]->read_error;
         row->lag_ms = m->partitions[i]->lag_ms;
         if (row->end >= 0 && row->committed >= 0) {
             int64_t start = m->partitions[i]->log_start;

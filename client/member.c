@@ -54,21 +54,42 @@ static void start_fill(Streamit__V1__PollAssignmentRequest *request,
     }
 }
 
+/* Return the error of a partition that has been unreadable for a heartbeat interval, or STI_OK. A
+ * shorter failure, such as a leader change, is not worth an operator's attention. */
+static int read_status(const struct member *m, const struct reader *r, uint64_t now)
+{
+    if (r == NULL || r->paused) {
+        return STI_OK;
+    }
+    const struct outage *outage = r->decoding.since_us != 0 ? &r->decoding : &r->fetching;
+    return outage->since_us + heartbeat_us(m) <= now ? outage->code : STI_OK;
+}
+
 /* Build the PollAssignment request. Returns NULL if memory runs out. */
 static grpc_byte_buffer *request_make(const struct member *m)
 {
     const struct sti_subscription *config = &m->config;
     Streamit__V1__PollAssignmentRequest request = STREAMIT__V1__POLL_ASSIGNMENT_REQUEST__INIT;
     size_t count = m->assignment.count;
-    Streamit__V1__GroupPartition *rows = calloc(count + 1, sizeof *rows);
+    uint64_t now = cl_now_us();
+    struct {
+        Streamit__V1__GroupPartition partition;
+        Streamit__V1__Error error;
+    } *rows = calloc(count + 1, sizeof *rows);
     request.owned = calloc(count + 1, sizeof(void *));
     grpc_byte_buffer *out = NULL;
     if (rows != NULL && request.owned != NULL) {
         for (size_t i = 0; i < count; i++) {
-            streamit__v1__group_partition__init(&rows[i]);
-            rows[i].topic = (char *)(uintptr_t)m->assignment.rows[i].topic;
-            rows[i].partition = m->assignment.rows[i].partition;
-            request.owned[i] = &rows[i];
+            Streamit__V1__GroupPartition *row = request.owned[i] = &rows[i].partition;
+            streamit__v1__group_partition__init(row);
+            row->topic = (char *)(uintptr_t)m->assignment.rows[i].topic;
+            row->partition = m->assignment.rows[i].partition;
+            int status = read_status(m, m->assignment.rows[i].reader, now);
+            if (status != STI_OK) {
+                row->error = &rows[i].error;
+                streamit__v1__error__init(row->error);
+                row->error->code = (Streamit__V1__ErrorCode)-status;
+            }
         }
         request.n_owned = count;
         request.group = (char *)(uintptr_t)config->group;

@@ -13,6 +13,7 @@
 static int32_t state_of(const struct grp_group *group)
 {
     return group->member_count == 0            ? STI_GROUP_EMPTY
+           : grp_is_stalled(group)             ? STI_GROUP_STALLED
            : group->moving > 0 || group->stale ? STI_GROUP_REBALANCING
                                                : STI_GROUP_STABLE;
 }
@@ -45,7 +46,8 @@ static uint32_t rows_fill(const struct grp_offset_query *query, const struct grp
             .member_id = p->assignee == NULL ? NULL : p->assignee->id,
             .end = from->status == STI_OK ? from->end : -1,
             .lag_ms = grp_lag_ms(from, now_ms),
-            .start = from->status == STI_OK ? from->start : 0};
+            .start = from->status == STI_OK ? from->start : 0,
+            .read_status = p->read_status};
         memcpy(row->topic_id, from->topic_id, sizeof row->topic_id);
         pointers[count++] = row;
     }

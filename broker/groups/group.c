@@ -298,10 +298,49 @@ struct grp_member *grp_add_member(struct grp_group *group, const char *id, const
     return member;
 }
 
+static void read_status_set(struct grp_partition *p, int32_t status)
+{
+    p->assignee->unreadable -= p->read_status != STI_OK;
+    p->assignee->unreadable += status != STI_OK;
+    p->read_status = status;
+}
+
+/* Replace the read errors of a member's partitions by those in its poll. */
+static void read_statuses_update(struct grp_group *group, const struct grp_member *member,
+                                 const struct sti_group_poll *call)
+{
+    for (uint32_t t = 0; member->unreadable > 0 && t < group->topic_count; t++) {
+        for (int32_t i = 0; i < group->topics[t]->count; i++) {
+            if (group->topics[t]->partitions[i].assignee == member) {
+                read_status_set(&group->topics[t]->partitions[i], STI_OK);
+            }
+        }
+    }
+    for (uint32_t i = 0; i < call->owned_count; i++) {
+        const struct sti_group_row *row = call->owned[i];
+        const struct grp_topic *topic =
+            row->status == STI_OK ? NULL : grp_find_topic(group, row->topic);
+        if (topic != NULL && row->partition >= 0 && row->partition < topic->count &&
+            topic->partitions[row->partition].assignee == member) {
+            read_status_set(&topic->partitions[row->partition], row->status);
+        }
+    }
+}
+
+bool grp_is_stalled(const struct grp_group *group)
+{
+    bool stalled = false;
+    for (uint32_t i = 0; !stalled && i < group->member_count; i++) {
+        stalled = group->members[i]->unreadable > 0;
+    }
+    return stalled;
+}
+
 /* Take a partition from its assignee. */
 static void release(struct grp_partition *p)
 {
     struct grp_member *member = p->assignee;
+    read_status_set(p, STI_OK);
     STI_ASSERT(p->revoke_epoch == 0 || member->revoking > 0);
     if (p->revoke_epoch != 0 && --member->revoking == 0) {
         member->revoke_due_us = GRP_NEVER;
@@ -426,6 +465,7 @@ int grp_poll(struct grp_group *group, const struct sti_group_poll *call,
         release_revoked(group, member, call->member_epoch);
         mark_reported(group, call, false);
     }
+    read_statuses_update(group, member, call);
     member->session_ms = times->session_ms;
     member->rebalance_ms = times->rebalance_ms;
     member->session_due_us = times->now_us + times->session_ms * UINT64_C(1000);

@@ -52,6 +52,7 @@ struct grp_member {
     int32_t epoch;          /* the epoch in which its assignment last changed */
     int32_t notified_epoch; /* the epoch of the last assignment sent to the member */
     uint32_t revoking;      /* number of partitions that the member must release */
+    uint32_t unreadable;    /* number of its partitions with a `read_status` */
     uint32_t session_ms, rebalance_ms;
     struct grp_subscription *subscription;
     uint64_t session_due_us; /* deadline for the next poll */
@@ -73,8 +74,9 @@ struct grp_partition {
     int32_t last_epoch;          /* leader epoch of the record before `offset`; -1: not known */
     int64_t offset;              /* the committed offset; -1: none */
     char *metadata;              /* the metadata of the commit, or NULL */
-    int64_t skipped_to; /* the log start offset at the last warning about skipped records */
-    bool reported;      /* the poll that is being processed lists it as owned */
+    int64_t skipped_to;  /* the log start offset at the last warning about skipped records */
+    int32_t read_status; /* why the assignee cannot read it, as of its last poll; not stored */
+    bool reported;       /* the poll that is being processed lists it as owned */
 };
 
 struct grp_topic {
@@ -203,6 +205,8 @@ void grp_reconcile(struct grp_group *group, uint64_t now_us);
 /* Store a copy of the commit metadata of a partition. NULL or "" removes it. */
 void grp_set_metadata(struct grp_group *group, struct grp_partition *partition,
                       const char *metadata);
+/* True if a member has reported that it cannot read one of its partitions. */
+bool grp_is_stalled(const struct grp_group *group);
 /* True if the member is the assignee of the partition, and already was in `epoch`. */
 bool grp_is_assignee(const struct grp_partition *partition, const struct grp_member *member,
                      int32_t epoch);

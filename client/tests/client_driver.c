@@ -13,7 +13,8 @@
  *     sequence PARTITION N                 the next record has this sequence number
  *     threads N COUNT PARTITION            N threads send COUNT records each, values THREAD:NUMBER
  *     blocked N PARTITION                  N threads send until they wait for room; then close
- *     consumer [KEY=N ...]                 prefetch_bytes fetch_bytes max_wait_ms timeout_ms
+ *     consumer [KEY=N ...]                 prefetch_bytes fetch_bytes batch_bytes_max max_wait_ms
+ *                                          timeout_ms
  *     assign|seek TOPIC PARTITION OFFSET [EPOCH] | unassign|pause|resume|position TOPIC PARTITION
  *     poll MS | drain MS COUNT | wakeup | closec
  *     subscribe TOPIC,TOPIC [KEY=N ...]    group "g": session_timeout_ms rebalance_timeout_ms
@@ -205,6 +206,7 @@ static int consumer_make(char **words, struct sti_err *err)
     sti_consumer_config_init(&config);
     config.prefetch_bytes = number(words, "prefetch_bytes", config.prefetch_bytes);
     config.fetch_bytes = (uint32_t)number(words, "fetch_bytes", config.fetch_bytes);
+    config.batch_bytes_max = number(words, "batch_bytes_max", config.batch_bytes_max);
     config.max_wait_ms = (uint32_t)number(words, "max_wait_ms", config.max_wait_ms);
     config.timeout_ms = (uint32_t)number(words, "timeout_ms", config.timeout_ms);
     return sti_consumer_new(&d.consumer, d.client, &config, NULL, 0, err);

@@ -11,9 +11,10 @@ struct groups {
 
 static const char *state_of(const struct sti_group_info *group)
 {
-    return group->state == STI_GROUP_EMPTY    ? "empty"
-           : group->state == STI_GROUP_STABLE ? "stable"
-                                              : "rebalancing";
+    return group->state == STI_GROUP_EMPTY     ? "empty"
+           : group->state == STI_GROUP_STABLE  ? "stable"
+           : group->state == STI_GROUP_STALLED ? "stalled"
+                                               : "rebalancing";
 }
 
 /* Collect the lag of a group from the metrics, where the broker updates it every few seconds. */

@@ -177,7 +177,7 @@ LAYOUT_VALUE(STI_CONFIG_NODE, 1);
 LAYOUT_VALUE(STI_CONFIG_TOPIC, 2);
 LAYOUT_VALUE(STI_CONFIG_CLUSTER, 3);
 LAYOUT_VALUE(STI_BROKER_MAJOR, 0);
-LAYOUT_VALUE(STI_BROKER_MINOR, 13);
+LAYOUT_VALUE(STI_BROKER_MINOR, 14);
 LAYOUT_VALUE(STI_TOPIC_NAME_MAX, 249);
 LAYOUT_VALUE(STI_FETCH_SLICES_MAX, 16);
 LAYOUT_VALUE(STI_FETCH_MEMORY, 1);
@@ -434,7 +434,7 @@ LAYOUT_FIELD(sti_cluster_change, done, 320, 8);
 LAYOUT_FIELD(sti_cluster_change, user, 328, 8);
 LAYOUT_FIELD(sti_cluster_change, state, 336, 16);
 
-LAYOUT_SIZE(sti_group_row, 96);
+LAYOUT_SIZE(sti_group_row, 104);
 LAYOUT_FIELD(sti_group_row, struct_size, 0, 4);
 LAYOUT_FIELD(sti_group_row, partition, 4, 4);
 LAYOUT_FIELD(sti_group_row, topic, 8, 8);
@@ -448,6 +448,8 @@ LAYOUT_FIELD(sti_group_row, member_id, 64, 8);
 LAYOUT_FIELD(sti_group_row, end, 72, 8);
 LAYOUT_FIELD(sti_group_row, lag_ms, 80, 8);
 LAYOUT_FIELD(sti_group_row, start, 88, 8);
+LAYOUT_FIELD(sti_group_row, read_status, 96, 4);
+LAYOUT_FIELD(sti_group_row, reserved, 100, 4);
 
 LAYOUT_SIZE(sti_group_poll, 432);
 LAYOUT_FIELD(sti_group_poll, struct_size, 0, 4);

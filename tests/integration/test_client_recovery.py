@@ -207,6 +207,27 @@ class Reasons(Case):
         driver.end()
 
 
+class Stalled(Case):
+    def test_an_operator_sees_a_member_that_cannot_read(self):
+        node = self.node().start()
+        self.cli(node, "create-topic", "t", "--partitions", 2)
+        self.cli(node, "produce", "t", "--partition", 1, "--compression", "gzip", data=b"x" * 10000)
+        driver = self.driver(node.server)
+        driver.ok("consumer", batch_bytes_max=100)
+        driver.ok("subscribe", "t", start=1, session_timeout_ms=harness.EXPIRY_MS)
+
+        def shows(state, errors):
+            driver("poll", 50)
+            out = self.cli(node, "--json", "describe-group", "g", status=None)
+            return out.status == 0 and (out.json["state"], [p.get("error") for p in out.json["partitions"]]) == (state, errors)
+        harness.until("the group is stalled", lambda: shows("stalled", [None, "DATA_LOSS"]))
+        harness.until("the text says why", lambda: shows("stalled", [None, "DATA_LOSS"]) and
+                      "the member cannot read t-1: DATA_LOSS" in self.cli(node, "describe-group", "g").out)
+        self.cli(node, "delete-records", "t", "--partition", 1, "--before", "end")
+        harness.until("the group is stable", lambda: shows("stable", [None, None]))
+        driver.end()
+
+
 class Topics(Case):
     def test_a_topic_is_created_again_with_fewer_partitions(self):
         node = self.node().start()

@@ -436,8 +436,7 @@ STI_CLIENT_API int sti_consumer_position(struct sti_consumer *consumer, const ch
 STI_CLIENT_API int32_t sti_consumer_topic_partitions(struct sti_consumer *c, const char *topic);
 
 /* Get the next records of any partition. Waits at most `timeout_ms`, and not at all on the poll
- * thread. Partitions that have records take turns. The checksum of a batch is verified before its
- * first record is returned.
+ * thread. Partitions take turns. A batch's checksum is verified before its records are returned.
  *
  * An error of a partition comes after the records before it; `out->topic` and `out->partition` name
  * the partition. The consumer keeps trying, and repeats the error every timeout_ms until the cause
@@ -826,7 +825,7 @@ STI_CLIENT_API int sti_admin_change_cluster(struct sti_client *client,
 
 struct sti_admin_group {
     const char *name;
-    const char *state; /* "empty" (it has no members), "stable", "rebalancing" */
+    const char *state; /* "empty" (it has no members), "stable", "rebalancing", "stalled" */
     int32_t members;
 };
 
@@ -853,6 +852,7 @@ struct sti_admin_group_offset {
     const char *topic;
     const char *member_id; /* the member that reads the partition; "": none */
     int32_t partition;
+    int read_status;   /* STI_OK, or why the member cannot read it; the group is then "stalled" */
     int64_t committed; /* offset of the record to read next; -1: none */
     int64_t end;       /* the high watermark; -1: not known */
     int64_t lag;       /* existing records after the committed offset; -1: not known */

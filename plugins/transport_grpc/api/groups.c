@@ -353,6 +353,10 @@ static struct waiting_member *member_new(struct gsv_rpc *rpc,
     if (owned == NULL || member == NULL) {
         return NULL;
     }
+    for (size_t i = 0; i < request->n_owned; i++) {
+        const Streamit__V1__Error *error = request->owned[i]->error;
+        owned[i]->status = error != NULL && (int)error->code > 0 ? -(int)error->code : STI_OK;
+    }
     member->call = (struct sti_group_poll){
         .struct_size = sizeof member->call,
         .member_epoch = request->member_epoch,
@@ -505,6 +509,7 @@ static bool offsets_out(struct gsv_rpc *rpc, const struct sti_group_info *from,
         offsets[i].committed = committed[i];
         offsets[i].end = from->rows[i]->end;
         offsets[i].log_start = from->rows[i]->start;
+        offsets[i].read_error = (Streamit__V1__ErrorCode)-from->rows[i]->read_status;
         offsets[i].lag_ms = from->rows[i]->lag_ms;
         offsets[i].member_id = text(from->rows[i]->member_id);
         response->partitions[i] = &offsets[i];

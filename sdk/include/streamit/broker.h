@@ -60,7 +60,7 @@ extern "C" {
 
 #define STI_BROKER_ID    "streamit.broker"
 #define STI_BROKER_MAJOR 0
-#define STI_BROKER_MINOR 13
+#define STI_BROKER_MINOR 14
 
 #define STI_TOPIC_NAME_MAX 249u
 
@@ -455,6 +455,8 @@ struct sti_group_row {
     int64_t lag_ms; /* age of the first record that is not committed, by its timestamp; 0: there
                        is none; -1: not known */
     int64_t start;  /* since 0.13: the log start offset; records before it are no lag */
+    int32_t read_status; /* since 0.14: the `status` with which the member lists it as owned */
+    uint32_t reserved;
 };
 
 /* Where a group begins to read. */
@@ -469,7 +471,8 @@ struct sti_group_start {
  *
  * `assigned` lists all partitions that the member may read from then on. If a partition is no
  * longer listed, the member stops reading it, commits its offset, and leaves it out of `owned` in
- * the next call. Only then does another member get the partition. */
+ * the next call. Only then does another member get the partition. Since 0.14, the `status` of a row
+ * in `owned` says why the member cannot read that partition. */
 struct sti_group_poll {
     uint32_t struct_size;
     int32_t member_epoch; /* from the last response; 0 to join */
@@ -519,7 +522,12 @@ enum sti_group_operation {
     STI_GROUP_DELETE_OFFSETS = 9
 };
 
-enum sti_group_state { STI_GROUP_EMPTY = 0, STI_GROUP_STABLE = 1, STI_GROUP_REBALANCING = 2 };
+enum sti_group_state {
+    STI_GROUP_EMPTY = 0,
+    STI_GROUP_STABLE = 1,
+    STI_GROUP_REBALANCING = 2,
+    STI_GROUP_STALLED = 3 /* since 0.14: a member cannot read one of its partitions */
+};
 
 struct sti_group_member {
     uint32_t struct_size;
