@@ -7,6 +7,8 @@
  * --until-end gets the end offsets once, before reading. A partition is finished when it reaches
  * its end offset. Without it, the readers also take the partitions that are added later.
  *
+ * Without --until-end and --count, the command outlives an outage: temporary errors are warnings.
+ *
  * With --group, each reader is a group member. It commits every second, when a partition is
  * revoked, and at the end, always after writing the records. --until-end then waits until the group
  * has committed the end offsets.
@@ -34,7 +36,8 @@ enum {
     FLUSH_BYTES = 1 << 18,
     POLL_MS = 200,
     REFRESH_MS = 2000,
-    COMMIT_US = 1000000
+    COMMIT_US = 1000000,
+    WARNING_US = 1000000 /* a reader warns at most this often, however many partitions fail */
 };
 
 struct consume {
@@ -70,6 +73,9 @@ struct reader {
     size_t left; /* partitions that have not reached their end */
     bool *finished;
     uint64_t committed_us; /* in a group: time of the last commit */
+    uint64_t warned_us;
+    bool connected; /* a server has answered, so its address is right */
+    bool ending;    /* there will be no retry */
 };
 
 static bool stopping(struct consume *c)
@@ -173,6 +179,35 @@ static void failed(struct consume *c, int rc, const struct sti_err *err)
     pthread_mutex_unlock(&c->mu);
 }
 
+static void warn_waiting(struct reader *r, const char *topic, int32_t partition,
+                         const struct sti_err *err)
+{
+    uint64_t now = cli_now_us();
+    if (r->warned_us != 0 && now - r->warned_us < WARNING_US) {
+        return;
+    }
+    r->warned_us = now;
+    if (topic != NULL) {
+        fprintf(stderr, "warning: %s-%d: still waiting: %s\n", topic, partition, err->msg);
+    } else {
+        fprintf(stderr, "warning: still waiting: %s\n", err->msg);
+    }
+}
+
+/* Warn of a temporary error if the command has no end. Otherwise end the command.
+ * @param topic  NULL: the error belongs to no partition */
+static void warn_or_fail(struct reader *r, const char *topic, int32_t partition,
+                         const struct sti_err *err)
+{
+    struct consume *c = r->all;
+    if (!c->until_end && c->count < 0 && r->connected && !r->ending &&
+        (err->traits & STI_TRAIT_RETRIABLE) != 0) {
+        warn_waiting(r, topic, partition, err);
+    } else {
+        failed(c, err->code, err);
+    }
+}
+
 /* Pause the partition and seek back to its first unprinted record, so that it is not committed. */
 static void rewind_unread(struct reader *r, const struct sti_records *records, size_t count)
 {
@@ -201,7 +236,7 @@ static void commit(struct reader *r)
     pthread_mutex_unlock(&r->all->mu);
     int rc = written ? sti_consumer_commit(r->consumer, NULL, 0, &err) : STI_OK;
     if (rc != STI_OK && rc != STI_E_FENCED && rc != STI_E_UNKNOWN_MEMBER) {
-        failed(r->all, rc, &err);
+        warn_or_fail(r, NULL, -1, &err);
     }
     r->committed_us = cli_now_us();
 }
@@ -210,6 +245,7 @@ static void on_rebalance(void *arg, enum sti_rebalance what, const struct sti_as
                          size_t count)
 {
     struct reader *r = arg;
+    r->connected = true;
     if (what == STI_REBALANCE_REVOKED) {
         commit(r);
     }
@@ -324,7 +360,8 @@ static void assign_added(struct reader *r)
         output(r); /* the assignment can wait for a leader */
         int rc = sti_consumer_assign(r->consumer, &added, 1, &err);
         if (rc != STI_OK) {
-            failed(r->all, rc, &err);
+            warn_or_fail(r, added.topic, added.partition, &err);
+            return;
         }
     }
 }
@@ -350,11 +387,10 @@ static void *reader_main(void *arg)
         if (rc == STI_OK) {
             handle(r, &records);
         } else if (rc == STI_E_THROTTLED && (records.flags & STI_RECORDS_IN_LINE) != 0) {
-            fprintf(stderr, "warning: %s-%d: still waiting: %s\n", records.topic, records.partition,
-                    err.msg);
+            warn_waiting(r, records.topic, records.partition, &err);
         } else if (rc != STI_E_WOULD_BLOCK) {
             output(r);
-            failed(c, rc, &err);
+            warn_or_fail(r, records.topic, records.partition, &err);
         }
         if (c->group != NULL && cli_now_us() - r->committed_us > COMMIT_US) {
             commit(r);
@@ -364,6 +400,7 @@ static void *reader_main(void *arg)
         }
     }
     output(r);
+    r->ending = true;
     if (c->group != NULL) {
         commit(r);
     }
@@ -440,6 +477,7 @@ static int reader_open(struct consume *c, struct reader *r, int32_t index, int32
     struct sti_consumer_config config;
     int rc = STI_OK;
     r->all = c;
+    r->connected = c->partition_count > 0; /* a pattern is not looked up */
     r->assigned = calloc((size_t)c->partition_count, sizeof *r->assigned);
     r->finished = calloc((size_t)c->partition_count, sizeof *r->finished);
     if (r->assigned == NULL || r->finished == NULL) {
@@ -674,6 +712,8 @@ const struct cli_command cli_consume = {
     "--format and --delimiter accept the escapes \\n, \\t, \\r, \\0, \\xHH and \\\\. In JSON a key "
     "or\n"
     "value that is not UTF-8 becomes key_base64 or value_base64.\n"
+    "With --count or --until-end, an outage of --timeout-ms is an error. Otherwise the command\n"
+    "warns and keeps trying.\n"
     "A summary follows on standard error; with --json it is the last line of standard output.\n"
     "Its latency is the time from a record's timestamp to its receipt.\n\n"
     "Example:\n"

@@ -146,6 +146,25 @@ class Consuming(Case):
         self.assertEqual(driver("poll", 60000), "TIMED_OUT")
         driver.end()
 
+    def test_only_a_command_without_an_end_outlives_an_outage(self):
+        cluster = self.cluster(1)
+        self.send(self.producer(cluster.addresses))
+        cluster.nodes[1].on_fetch = refuse(pb.UNAVAILABLE, retriable=True)
+        commands = {}
+        for name, *args in ("alone",), ("member", "--group", "g"), ("count", "--count", "1"), ("end", "--until-end"):
+            with open(self.path(name), "wb") as out:
+                commands[name] = harness.spawn([harness.CLI, "--server", cluster.addresses, "--timeout-ms", harness.EXPIRY_MS,
+                                                "consume", "t", "--from", "0", *args], stdout=out, stderr=out)
+            self.addCleanup(commands[name].wait)
+            self.addCleanup(commands[name].kill)
+
+        def both_print(text):
+            return all(text in harness.read(self.path(name)) for name in ("alone", "member"))
+        self.assertEqual([commands[name].wait(harness.WAIT_S) for name in ("count", "end")], [1, 1])
+        harness.until("the warnings", lambda: both_print(b"warning: t-0: still waiting: not now"))
+        cluster.nodes[1].on_fetch = None
+        harness.until("the record", lambda: both_print(b"v0\n"))
+
     def test_the_command_waits_for_its_turn_at_a_quota(self):
         cluster = self.cluster(1)
         self.send(self.producer(cluster.addresses))
