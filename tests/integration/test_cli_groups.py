@@ -98,6 +98,20 @@ class Groups(harness.TestCase):
         whole = {int(line) for line in self.printed[:self.printed.rfind(b"\n")].split()}
         self.assertEqual(set(range(100000)) - whole - set(self.read()), set())
 
+    def test_until_end_leaves_partitions_that_are_added(self):
+        """The command is held by a full pipe while the topic grows."""
+        self.cli(self.server, "produce", "--topic", "t", "--partition", 0, data=(b"0" * 999 + b"\n") * 2000)
+        member = harness.spawn([harness.CLI, "--server", self.server.server, "consume", "t", "--group", "g", "--from", "beginning",
+                                "--until-end"], stdout=subprocess.PIPE, stderr=subprocess.PIPE, stdin=subprocess.DEVNULL, bufsize=0)
+        self.addCleanup(member.kill)
+        first = member.stdout.read(1)
+        self.cli(self.server, "alter-topic", "t", "--partitions", 6)
+        self.cli(self.server, "produce", "--topic", "t", "--partition", 5, data=b"5\n")
+        harness.until("the member has the new partitions", lambda: [len(m["partitions"]) for m in self.describe()["members"]] == [6])
+        out, err = member.communicate(timeout=harness.WAIT_S)
+        self.assertEqual((member.returncode, [int(line) for line in (first + out).split()]), (0, [0] * 2000), err)
+        self.assertEqual(self.read(), [5])
+
     def test_count_leaves_the_rest(self):
         self.produce(0, 400)
         first = [int(line) for line in self.consume("--from", "beginning", "--count", 10).out.split()]
