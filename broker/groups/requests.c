@@ -494,7 +494,8 @@ static int delete_offsets_begin(struct grp_shard *shard, struct sti_group_call *
                            name);
     }
     if (topic == NULL || !grp_has_offsets(topic)) {
-        return sti_err_set(err, STI_E_NOT_FOUND, "group %.80s has no offsets in topic %.80s",
+        return sti_err_set(err, STI_E_NOT_FOUND,
+                           "group %.80s has no offsets in topic %.80s, or they have expired",
                            call->group, name);
     }
     struct sti_group_call *tombstones = grp_tombstones(group, topic, offsets_deleted);
