@@ -18,8 +18,9 @@ struct ProtobufCMessage;
  * has finalized that level (cat_level_finalized). The `version` of a command is the level that it
  * needs; every node refuses the command until that level is finalized. */
 enum {
-    CAT_LEVEL_COMPARE_LOGS = 3, /* the rules for data folders that may be copies (decision 0063) */
-    CAT_LEVEL = 3               /* the highest level that this release supports */
+    CAT_LEVEL_COMPARE_LOGS = 3,    /* rules for data folders that may be copies (decision 0063) */
+    CAT_LEVEL_SPREAD_FAILOVER = 3, /* elections even out the leaders of a topic (decision 0068) */
+    CAT_LEVEL = 3                  /* the highest level that this release supports */
 };
 
 /* True if the cluster has finalized `level`, so that its formats and rules may be used. */

@@ -15,6 +15,9 @@
  * or a loss must be accepted. The cluster state does not say which of the other logs is longest, so
  * an unclean election is a separate command (cluster/unclean_recovery.c).
  *
+ * When a node gives up all its partitions, a later in-sync replica is elected instead of the first
+ * if that evens out the leaders of the topic (cat_spread_failover).
+ *
  * A node that has crashed may have started from a snapshot of its disk. Its replicas stay in their
  * sets, but are marked as `restarted`, and the rules above skip them. If no other replica can lead,
  * the controller compares the logs (cluster/restart_election.c).
@@ -176,6 +179,76 @@ void cat_finish_change(const struct cat_image *image, const struct cat_topic *to
         p->eligible = p->doubtful = 0;
     }
     p->restarted &= p->isr | p->eligible;
+}
+
+/* ---- spreading a failover ------------------------------------------------------------------- */
+
+/* The counter of a node in `leads`, which has one for each row of nodes, and one for no node. */
+static uint32_t *leads_of(const struct cat_image *image, uint32_t *leads, int32_t node)
+{
+    uint32_t row = 0;
+    while (row < image->nodes->count && image->nodes->rows[row]->id != node) {
+        row++;
+    }
+    return &leads[row];
+}
+
+/* Replace a leader that this command has elected by an in-sync replica that leads at least two
+ * partitions fewer. The epochs stay, because they are not published yet. Returns true if it has. */
+static bool elect_less_busy(struct cat_image *next, const struct cat_topic *topic, int32_t index,
+                            uint32_t *leads)
+{
+    struct cat_partition p = topic->partitions[index];
+    uint32_t *from = leads_of(next, leads, p.leader);
+    for (uint32_t set = p.isr & ~p.restarted; set != 0; set &= set - 1) {
+        const struct cat_node *node = cat_node(next, p.replicas[__builtin_ctz(set)]);
+        if (node == NULL || node->fenced || cat_node_avoids_leading(node)) {
+            continue;
+        }
+        uint32_t *to = leads_of(next, leads, node->id);
+        if (*from >= *to + 2u) {
+            (*from)--;
+            (*to)++;
+            p.leader = node->id;
+            cat_image_set(next, topic, index, &p);
+            next->elections--; /* the first choice was counted already */
+            return true;
+        }
+    }
+    return false;
+}
+
+bool cat_spread_failover(const struct cat_image *image, struct cat_image *next, int32_t node)
+{
+    struct cat_cursor at = {0};
+    const struct cat_topic *old;
+    if (!cat_level_finalized(image, CAT_LEVEL_SPREAD_FAILOVER)) {
+        return true;
+    }
+    size_t size = (next->nodes->count + 1u) * sizeof(uint32_t);
+    uint32_t *leads = malloc(size);
+    if (leads == NULL) {
+        return false;
+    }
+    while ((old = cat_next(image, &at)) != NULL) {
+        const struct cat_topic *topic = cat_find_id(next, old->id);
+        bool changed = topic != old;
+        memset(leads, 0, size);
+        for (int32_t i = 0; changed && i < topic->partition_count; i++) {
+            (*leads_of(next, leads, topic->partitions[i].leader))++;
+        }
+        while (changed) { /* this ends, because each change lowers the sum of the squared counts */
+            changed = false;
+            for (int32_t i = 0; i < topic->partition_count; i++) {
+                int32_t leader = topic->partitions[i].leader;
+                if (old->partitions[i].leader == node && leader != node && leader >= 0) {
+                    changed = elect_less_busy(next, topic, i, leads) || changed;
+                }
+            }
+        }
+    }
+    free(leads);
+    return true;
 }
 
 /* ---- commands about partitions -------------------------------------------------------------- */

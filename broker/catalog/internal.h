@@ -73,6 +73,9 @@ void cat_demote(const struct cat_image *image, struct cat_partition *p,
  * sync, update min_insync, and clear `eligible` and `doubtful` if the ISR is large enough. */
 void cat_finish_change(const struct cat_image *image, const struct cat_topic *topic,
                        struct cat_partition *p);
+/* After a command has elected new leaders for the partitions of `node`, spread these over the
+ * in-sync replicas, for each topic by itself. Returns false if out of memory. */
+bool cat_spread_failover(const struct cat_image *image, struct cat_image *next, int32_t node);
 
 /* Each cat_apply_* function applies one kind of command to `next`, the successor of `image`. It
  * returns the verdict (see cat_apply), or STI_E_NO_MEMORY. */

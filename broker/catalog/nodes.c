@@ -220,7 +220,8 @@ int cat_apply_register(const struct cat_image *image, struct cat_image *next,
     bool ok =
         listeners != NULL && cat_image_put_node(next, old, &node) &&
         (same_process || cat_change_all(image, next, start_change, &start)) &&
-        (!same_process || !node.refuses || cat_change_all(image, next, handover_change, &start));
+        (!same_process || !node.refuses || cat_change_all(image, next, handover_change, &start)) &&
+        cat_spread_failover(image, next, node.id);
     free(listeners);
     return ok ? STI_OK : cat_no_memory(err);
 }
@@ -285,7 +286,8 @@ int cat_apply_node(const struct cat_image *image, struct cat_image *next,
         return STI_OK; /* nothing changes */
     }
     return cat_image_put_node(next, old, &node) &&
-                   cat_change_all(image, next, node_change, (void *)(uintptr_t)c)
+                   cat_change_all(image, next, node_change, (void *)(uintptr_t)c) &&
+                   cat_spread_failover(image, next, node.id)
                ? STI_OK
                : cat_no_memory(err);
 }

@@ -418,6 +418,58 @@ static void test_the_survivors_share_the_leaders_of_a_fenced_node(void **state)
     assert_int_equal(leads[3], PARTITIONS / 2);
 }
 
+/* Every list has the same successor, as an older version has placed them. */
+static void test_elections_spread_a_failover_from_their_level_on(void **state)
+{
+    int32_t replicas[SIZES * 3];
+    for (int32_t i = 0; i < SIZES * 3; i++) {
+        replicas[i] = 1 + (i / 3 + i % 3) % 3;
+    }
+    for (int run = 0; run < 12; run++) {
+        bool finalized = run % 2 == 1;
+        int32_t failed = 1 + run / 2 % 3;
+        struct world *w = restart(state, 3);
+        size_t len;
+        if (finalized) {
+            uint8_t *command = cat_encode_level(CAT_LEVEL_SPREAD_FAILOVER, &len);
+            assert_int_equal(apply(w, command, len), STI_OK);
+        }
+        for (int32_t size = 1; size <= SIZES; size++) {
+            create_on(w, sized(size), (uint8_t)size, size, 3, replicas);
+        }
+        uint64_t elections = w->catalog.image->elections;
+        change(w, failed, run < 6 ? CAT_FENCE : CAT_DRAIN);
+        for (int32_t size = 1; size <= SIZES; size++) {
+            const struct cat_partition *all = cat_find(w->catalog.image, sized(size))->partitions;
+            int32_t leads[NODES] = {0};
+            for (const struct cat_partition *p = all; p < all + size; p++) {
+                bool moved = p->replicas[0] == failed;
+                assert_true(p->leader == p->replicas[moved] || (moved && finalized));
+                assert_int_equal(p->leader_epoch, moved);
+                elections += moved;
+                leads[p->leader]++;
+            }
+            assert_int_equal(leads[failed], 0);
+            assert_true(!finalized || abs(size - 2 * leads[1 + failed % 3]) <= 1);
+        }
+        assert_int_equal(w->catalog.image->elections, elections);
+    }
+}
+
+/* Node 3 leads least, but it is not in sync. */
+static void test_a_failover_is_spread_only_over_the_isr(void **state)
+{
+    struct world *w = restart(state, 3);
+    size_t len;
+    uint8_t *command = cat_encode_level(CAT_LEVEL_SPREAD_FAILOVER, &len);
+    assert_int_equal(apply(w, command, len), STI_OK);
+    create_on(w, "t", 1, 2, 3, (const int32_t[]){1, 2, 3, 2, 1, 3});
+    change(w, 3, CAT_FENCE);
+    change(w, 3, CAT_UNFENCE);
+    change(w, 1, CAT_FENCE);
+    assert_int_equal(cat_find(w->catalog.image, "t")->partitions[0].leader, 2);
+}
+
 static void test_the_survivors_share_topics_of_one_partition(void **state)
 {
     for (int32_t replication = 2; replication <= 3; replication++) {
@@ -545,6 +597,8 @@ int main(void)
         TEST(the_default_replication_follows_the_brokers),
         TEST(each_new_topic_is_even_also_after_a_failure),
         TEST(the_survivors_share_the_leaders_of_a_fenced_node),
+        TEST(elections_spread_a_failover_from_their_level_on),
+        TEST(a_failover_is_spread_only_over_the_isr),
         TEST(the_survivors_share_topics_of_one_partition),
         TEST(an_empty_node_gets_only_its_share_of_a_new_topic),
         TEST(added_partitions_even_out_their_topic),
