@@ -105,6 +105,19 @@ static void propose_lead(struct mra *mra, uint64_t term)
     }
 }
 
+/* True if a role differs from the published one. C-Raft has no callback for the changes of the
+ * configuration that a follower receives. */
+static bool roles_changed(const struct mra *mra)
+{
+    for (size_t i = 0; i < mra->members.count; i++) {
+        const struct mra_member *member = &mra->members.items[i];
+        if (member->role != mra_role_of(mra, member->identity.raft_id)) {
+            return true;
+        }
+    }
+    return false;
+}
+
 static void check_leadership(struct mra *mra)
 {
     STI_ASSERT_ON_STRAND(mra->host->urgent);
@@ -138,7 +151,7 @@ static void check_leadership(struct mra *mra)
         }
     }
     raft_leader(&mra->raft, &leader, &address);
-    if (leader != mra->leader_id) {
+    if (leader != mra->leader_id || roles_changed(mra)) {
         mra->leader_id = leader;
         mra_publish(mra);
     }

@@ -40,12 +40,7 @@ void mra_publish(struct mra *mra)
     }
     for (size_t i = 0; i < mra->members.count; i++) {
         struct mra_member *member = &mra->members.items[i];
-        member->role = -1;
-        for (unsigned k = 0; mra->running && k < mra->raft.configuration.n; k++) {
-            if (mra->raft.configuration.servers[k].id == member->identity.raft_id) {
-                member->role = mra->raft.configuration.servers[k].role;
-            }
-        }
+        member->role = mra_role_of(mra, member->identity.raft_id);
     }
     const struct mra_member *leads = mra_member_of(&mra->members, leader);
     pthread_mutex_lock(&mra->mu);

@@ -365,6 +365,8 @@ void mra_members_copy(struct mra_members *to, const struct mra_members *from);
 void mra_members_fini(struct mra_members *members);
 
 /* ---- voters.c -------------------------------------------------------------------------------- */
+/* Return the role of a member in C-Raft's configuration, or -1 if it has none. */
+int mra_role_of(const struct mra *mra, uint64_t raft_id);
 /* On the leader, start the next change that adjusts C-Raft's configuration to the members. */
 void mra_voters_step(struct mra *mra);
 /* Transfer leadership to the connected voter with the longest log, if there is one. */

@@ -18,10 +18,10 @@
 
 #include "internal.h"
 
-static int role_of(const struct mra *mra, uint64_t raft_id)
+int mra_role_of(const struct mra *mra, uint64_t raft_id)
 {
     const struct raft_configuration *conf = &mra->raft.configuration;
-    for (unsigned i = 0; i < conf->n; i++) {
+    for (unsigned i = 0; mra->running && i < conf->n; i++) {
         if (conf->servers[i].id == raft_id) {
             return conf->servers[i].role;
         }
@@ -77,7 +77,8 @@ static bool has_dead_voter(struct mra *mra)
     for (size_t i = 0; i < mra->members.count; i++) {
         const struct mra_member *member = &mra->members.items[i];
         uint64_t id = member->identity.raft_id;
-        if (role_of(mra, id) == RAFT_VOTER && is_leaving(mra, member) && !is_reachable(mra, id)) {
+        if (mra_role_of(mra, id) == RAFT_VOTER && is_leaving(mra, member) &&
+            !is_reachable(mra, id)) {
             return true;
         }
     }
@@ -107,7 +108,7 @@ static bool add_standby(struct mra *mra)
 {
     for (size_t i = 0; i < mra->members.count; i++) {
         const struct mra_member *member = &mra->members.items[i];
-        int role = role_of(mra, member->identity.raft_id);
+        int role = mra_role_of(mra, member->identity.raft_id);
         char address[24]; /* C-Raft only needs a unique address; links.c has the real one */
         if ((role != -1 && role != RAFT_SPARE) || is_leaving(mra, member)) {
             continue;
@@ -142,7 +143,7 @@ static unsigned count_candidates(struct mra *mra, bool listed_only, uint64_t *ne
         const struct mra_member *member = &mra->members.items[i];
         uint64_t id = member->identity.raft_id;
         bool listed = is_listed(mra, id);
-        if (role_of(mra, id) != RAFT_STANDBY || (listed_only && !listed) ||
+        if (mra_role_of(mra, id) != RAFT_STANDBY || (listed_only && !listed) ||
             is_leaving(mra, member) || mra_link_of(mra, id) == NULL) {
             continue;
         }
@@ -165,7 +166,8 @@ static bool promote_standby(struct mra *mra)
     uint64_t next = 0;
     for (size_t i = 0; i < mra->members.count; i++) {
         const struct mra_member *member = &mra->members.items[i];
-        voters += role_of(mra, member->identity.raft_id) == RAFT_VOTER && !is_leaving(mra, member);
+        voters +=
+            mra_role_of(mra, member->identity.raft_id) == RAFT_VOTER && !is_leaving(mra, member);
     }
     if (voters >= (unsigned)mra->conf->voters_max || has_dead_voter(mra)) {
         return false;
@@ -181,7 +183,7 @@ static bool remove_leaving(struct mra *mra)
     for (size_t i = 0; i < mra->members.count; i++) {
         const struct mra_member *member = &mra->members.items[i];
         uint64_t id = member->identity.raft_id;
-        int role = role_of(mra, id);
+        int role = mra_role_of(mra, id);
         if (!is_leaving(mra, member)) {
             continue;
         }

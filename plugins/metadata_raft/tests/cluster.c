@@ -520,7 +520,8 @@ bool cluster_has_members(struct cluster *cluster, unsigned voters, unsigned memb
 {
     for (unsigned i = 0; i < cluster->count; i++) {
         struct node *node = &cluster->nodes[i];
-        if (node->process != NULL && members_of(node, false) != members) {
+        if (node->process != NULL &&
+            (members_of(node, false) != members || members_of(node, true) != voters)) {
             return false;
         }
     }
