@@ -18,7 +18,7 @@ enum {
     JOIN_RETRY_US = 500000,
     WARN_INTERVAL_US = 10000000,
     FAST_JOIN_US = 1000000,
-    LEADER_LOST_MS = 3000
+    LEADER_LOST_US = 3000000
 };
 
 struct creation {
@@ -190,14 +190,13 @@ static void on_join_response(struct mra *mra, struct mra_event *event)
     mra_call_free(call);
 }
 
-/* True if no leader has been heard for a while. A removed node notices its removal only this
- * way. */
+/* True if no leader has been heard for a while. A removed node notices its removal only this way.
+ * C-Raft's election timer cannot tell, because it restarts by itself on a node without a vote. */
 static bool has_lost_leader(struct mra *mra, uint64_t now_us)
 {
     int state = (int)raft_state(&mra->raft);
     return state == RAFT_CANDIDATE || (mra->io.trust != MRA_TRUSTED && mra->leader_id == 0) ||
-           (state == RAFT_FOLLOWER &&
-            now_us / 1000u >= mra->raft.election_timer_start + LEADER_LOST_MS);
+           (state == RAFT_FOLLOWER && now_us >= mra->heard_us + LEADER_LOST_US);
 }
 
 /* Ask to join, unless the cluster has this node as a member with its current address. */

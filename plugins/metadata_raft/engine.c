@@ -278,6 +278,7 @@ int mra_start_raft(struct mra *mra, struct sti_err *err)
     mra->io.stored = NULL;
     if (rv == 0) {
         mra->running = true;
+        mra->heard_us = sti_now_us(mra->host);
         mra_publish(mra);
         return STI_OK;
     }

@@ -213,6 +213,7 @@ struct mra {
     uint64_t reported_term; /* the term whose leadership the broker was notified of; 0: none */
     uint64_t election_us;   /* when to start an early election; 0: none is planned */
     raft_id lost_leader;    /* the leader whose end is the reason for that election */
+    uint64_t heard_us;      /* when the last Raft message arrived, or C-Raft started */
     bool removed;           /* the cluster has removed this node */
     uint64_t snapshot_us;   /* no snapshot is taken before this time */
     uint64_t applied_bytes; /* bytes of entries since the last snapshot */

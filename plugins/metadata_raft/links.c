@@ -202,6 +202,7 @@ static void on_message(struct mra *mra, int32_t sender, struct cursor *in)
     if (!is_sender(mra, sender, sender, from)) {
         return;
     }
+    mra->heard_us = sti_now_us(mra->host);
     if (parts == (PART_FIRST | PART_LAST)) {
         mra_io_receive(&mra->io, from, in->at, in->left);
         return;

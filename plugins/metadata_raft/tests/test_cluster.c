@@ -70,6 +70,26 @@ static void test_members(void **state)
     cluster_free(cluster);
 }
 
+static void count_removals(void *arg, int32_t node_id, const char *event)
+{
+    (void)node_id;
+    *(unsigned *)arg += strcmp(event, "metadata_removed") == 0;
+}
+
+/* The leader sends nothing to a removed node, and a node without a vote starts no election. */
+static void test_removed_standby_notices(void **state)
+{
+    (void)state;
+    unsigned removals = 0;
+    struct cluster *cluster = formed(4, 3, 3);
+    virtual_host_watch(cluster->vh, count_removals, &removals);
+    assert_int_equal(cluster_remove(cluster, 4), STI_OK);
+    cluster_run(cluster, 5000);
+    assert_int_equal(cluster_members(cluster, false), 3);
+    assert_int_equal(removals, 1);
+    cluster_free(cluster);
+}
+
 /* With two nodes one votes: two votes would survive no failure at all. */
 static void test_two_nodes(void **state)
 {
@@ -540,6 +560,7 @@ int main(int argc, char **argv)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_first_start),
         cmocka_unit_test(test_members),
+        cmocka_unit_test(test_removed_standby_notices),
         cmocka_unit_test(test_two_nodes),
         cmocka_unit_test(test_new_disks),
         cmocka_unit_test(test_resign),
