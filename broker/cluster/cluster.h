@@ -183,8 +183,8 @@ void brk_cluster_leave(struct broker *broker, uint32_t deadline_ms);
 void brk_cluster_stop(struct broker *broker);
 
 /* The state machine calls the next three functions, which never block. This one passes changed
- * nodes and the follower rate to the replication plugin before `after` is published. It aborts if
- * another process has registered with this node's ID. */
+ * nodes and the follower rate to the replication plugin before `after` is published. The process
+ * ends if another process has registered with this node's ID. */
 void brk_cluster_before_publish(struct broker *broker, const struct cat_image *before,
                                 const struct cat_image *after);
 /* Schedule the work that a newly published image requires. */

@@ -2,9 +2,10 @@
 #include "broker/common/broker.h"
 
 #include <stdlib.h>
+#include <unistd.h>
 
 void brk_fatal(const struct broker *broker, const char *what)
 {
     sti_log(broker->host, STI_LOG_ERROR, "broker_fatal", what);
-    abort();
+    _exit(EXIT_FAILURE); /* other threads still run, so no exit handler may */
 }

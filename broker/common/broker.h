@@ -50,8 +50,8 @@ struct broker {
     struct brk_groups *groups;
 };
 
-/* Log the reason and abort. This is for a committed command that cannot be applied: the state of
- * this node would differ from the rest of the cluster. */
+/* Log the reason, and end the process at once with exit status 1. This is for a committed command
+ * that this node cannot follow: its state would differ from the rest of the cluster. */
 _Noreturn void brk_fatal(const struct broker *broker, const char *what);
 
 /* True if this node has lost contact with the controller for a session timeout, so other nodes may

@@ -533,9 +533,9 @@ void brk_open_queue_prioritize(struct brk_partition *part);
 /* Take the references that the close drops, for a partition that is closed without an open. */
 void brk_partition_adopt(struct brk_partition *part);
 /* Apply a new role on the strand. A role that is not newer is ignored.
- * @param role  given; NULL (out of memory) aborts the process */
+ * @param role  given; NULL (out of memory) ends the process */
 void brk_partition_update_role(struct brk_partition *part, struct brk_role *role);
-/* Apply a new topic configuration. Aborts the process if memory has run out. */
+/* Apply a new topic configuration. Ends the process if memory has run out. */
 void brk_partition_update_config(struct brk_partition *part, const struct topic_config *values);
 /* Take a partition offline if it was never written to, because its topic is about to be deleted. If
  * the deletion fails, reopen.c brings it back. Returns false if it was written to. */

@@ -6,6 +6,7 @@
 #include <string.h>
 #include <sys/param.h>
 #include <time.h>
+#include <unistd.h>
 
 #include "internal.h"
 #include "lib/metadata_log/file.h"
@@ -570,8 +571,8 @@ static bool is_idle(const struct mra *mra)
     return mra->in_flight == 0;
 }
 
-/* Wait until `reached` is true. @return false after CLOSE_MS */
-static bool wait_for(struct mra *mra, bool (*reached)(const struct mra *mra))
+/* Wait until `reached` is true. End the process after CLOSE_MS. */
+static void wait_for(struct mra *mra, bool (*reached)(const struct mra *mra))
 {
     struct timespec until;
     int rc = 0;
@@ -583,7 +584,11 @@ static bool wait_for(struct mra *mra, bool (*reached)(const struct mra *mra))
     }
     bool ok = reached(mra);
     pthread_mutex_unlock(&mra->mu);
-    return ok;
+    if (!ok) {
+        sti_log(mra->host, STI_LOG_ERROR, "metadata_not_closed",
+                "the disk does not respond; the process ends without waiting for it");
+        _exit(EXIT_FAILURE);
+    }
 }
 
 void mra_close(void *self)
@@ -603,19 +608,13 @@ void mra_close(void *self)
     }
     (void)peer->withdraw(mra->peer.self, MRA_SERVICE, NULL);
     mra_post(mra, &event, close_run);
-    if (!wait_for(mra, has_ended)) {
-        sti_log(host, STI_LOG_ERROR, "metadata_not_closed",
-                "the disk does not respond; the process ends without waiting for it");
-        abort();
-    }
+    wait_for(mra, has_ended);
     for (struct mra_link *link = mra->links; link != NULL; link = link->next) {
         peer->hang_up(link->connection);
     }
     mra_work_begin(mra);
     host->strand_post(host->ctx, &mra->disk, &mra->strand_end_task);
-    if (!wait_for(mra, is_idle)) {
-        abort(); /* our events or the disk strand are stuck */
-    }
+    wait_for(mra, is_idle);
     pthread_mutex_lock(&mra->mu);
     STI_ASSERT(mra->pending == 0 && list_is_empty(&mra->inbox));
     mra->phase = MRA_CLOSED;

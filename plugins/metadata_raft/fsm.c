@@ -7,6 +7,7 @@
 #include <inttypes.h>
 #include <stdlib.h>
 #include <sys/param.h>
+#include <unistd.h>
 
 #include "internal.h"
 
@@ -23,12 +24,12 @@ static struct mra *mra_of(const struct raft_fsm *raft_fsm)
     return raft_fsm->data;
 }
 
-/* Log the error and abort, because the state would differ from the log. */
+/* Log the error and end the process, because the state would differ from the log. */
 static _Noreturn void die(struct mra *mra, const char *what, const struct sti_err *err)
 {
     sti_log(mra->host, STI_LOG_ERROR, "metadata_not_applied", what, STI_F_UINT("index", mra->index),
             STI_F_STR("cause", err->msg));
-    abort();
+    _exit(EXIT_FAILURE);
 }
 
 void mra_publish(struct mra *mra)

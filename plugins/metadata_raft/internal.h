@@ -278,7 +278,7 @@ void mra_free(void *self);
  * @return STI_E_PRECONDITION (opened before), or as mra_recover, mra_start_raft, host->cluster_join
  * and the peer plugin's `info` and `serve` */
 int mra_open(void *self, const struct sti_metadata_fsm *fsm, void *fsm_ctx, struct sti_err *err);
-/* Fail all proposals, and close. Aborts the process if the disk hangs for 10 s. */
+/* Fail all proposals, and close. Exits with status 1 if the disk hangs for 10 s. */
 void mra_close(void *self);
 /* Start to transfer leadership to another voter, if this node leads. */
 void mra_resign(void *self);

@@ -6,6 +6,7 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
+#include <unistd.h>
 
 #include "lib/metadata_log/file.h"
 
@@ -51,7 +52,7 @@ _Noreturn void mra_io_die(const struct sti_host *host, const struct sti_err *err
             "the cluster's metadata could not be synced: the process ends, and a restart reads it "
             "again",
             STI_F_STR("cause", err->msg));
-    abort();
+    _exit(EXIT_FAILURE);
 }
 
 /* ---- operations ------------------------------------------------------------------------------ */

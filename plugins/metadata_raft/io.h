@@ -109,7 +109,8 @@ void mra_io_start(struct mra_io *io);
 /* Finish the current operation: send the messages that waited for it, and run its callbacks. */
 void mra_io_done(struct mra_io *io);
 
-/* Log a disk error and abort: the library can neither undo a write nor step down. @thread any */
+/* Log a disk error and exit with status 1: the library can neither undo a write nor step down.
+ * @thread any */
 _Noreturn void mra_io_die(const struct sti_host *host, const struct sti_err *err);
 
 /* Encode a message of C-Raft (message.c). */

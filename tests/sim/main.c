@@ -39,7 +39,9 @@ enum {
 };
 
 static bool deletions;
-int sim_mutant; /* see mutants.py */
+int sim_mutant;             /* see mutants.py */
+enum { EXIT_REPORTED = 3 }; /* the child has printed why its seed failed */
+
 static bool files, controllers, members, gray;
 static void (*scenario)(struct sim *sim); /* takes the place of the random faults; may be NULL */
 
@@ -84,7 +86,7 @@ void sim_fail(const struct sim *sim, const char *format, ...)
     putchar('\n');
     va_end(args);
     fflush(stdout);
-    _exit(1);
+    _exit(EXIT_REPORTED);
 }
 
 static void sim_init(struct sim *sim, uint64_t seed)
@@ -226,6 +228,8 @@ static bool run_apart(uint64_t seed, bool scattered, uint64_t *hash)
     if (WIFSIGNALED(status)) {
         printf("seed %" PRIu64 " FAILED: %s\n", seed,
                WTERMSIG(status) == SIGALRM ? "it hangs" : strsignal(WTERMSIG(status)));
+    } else if (WEXITSTATUS(status) != 0 && WEXITSTATUS(status) != EXIT_REPORTED) {
+        printf("seed %" PRIu64 " FAILED: a node has ended the process\n", seed);
     }
     return WIFEXITED(status) && WEXITSTATUS(status) == 0;
 }

@@ -64,7 +64,7 @@ struct sti_metadata_fsm {
      * explains. It is the same on every node, and goes to the proposal's `done`.
      * @return STI_OK; or a fatal error: out of memory, or a command that cannot be decoded or is
      * not known. The state then no longer matches the log, and nothing more may be applied. During
-     * `open` the error is returned, and `open` fails with it. After `open` the state machine aborts
+     * `open` the error is returned, and `open` fails with it. After `open` the state machine ends
      * the process instead. */
     int (*apply)(void *ctx, uint64_t index, const void *command, size_t len, int *verdict,
                  struct sti_err *err);
