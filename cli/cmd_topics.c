@@ -401,6 +401,23 @@ static int delete_records(struct cli *cli, struct topic_args *args, int32_t firs
     return rc == STI_OK ? CLI_OK : cli_error(rc, &err);
 }
 
+/* Check that each of `count` partitions has a leader, and reaches the offset if one is given. */
+static int check_deletion(struct cli *cli, const struct sti_assigned *before, int32_t count,
+                          struct sti_err *err)
+{
+    int rc = STI_OK;
+    for (int32_t p = 0; rc == STI_OK && p < count; p++) {
+        int64_t end;
+        rc = sti_admin_list_offset(cli->client, before->topic, p, STI_START_END, &end, err);
+        if (rc == STI_OK && before->timestamp_ms < 0 && before->offset > end) {
+            rc = sti_err_set(err, STI_E_OFFSET_OUT_OF_RANGE,
+                             "%s-%d: offset %lld is outside the log, which ends at %lld",
+                             before->topic, p, (long long)before->offset, (long long)end);
+        }
+    }
+    return rc;
+}
+
 static int run_delete_records(struct cli *cli, int argc, char **argv)
 {
     static const struct option options[] = {CLI_GLOBAL_OPTIONS,
@@ -428,6 +445,12 @@ static int run_delete_records(struct cli *cli, int argc, char **argv)
     }
     int32_t count = (int32_t)d->partition_count;
     sti_admin_description_free(d);
+    rc = check_deletion(cli, &args.before, count, &err);
+    if (rc != STI_OK) {
+        int failed = cli_error(rc, &err);
+        fprintf(stderr, "Nothing was deleted. --partition selects a single partition.\n");
+        return failed;
+    }
     return delete_records(cli, &args, 0, count);
 }
 
@@ -484,9 +507,8 @@ const struct cli_command cli_delete_records = {
     "  --partition P         only this partition (default: all)\n"
     "  --before W            the first record that stays: an offset, a time as for `consume\n"
     "                        --from`, or end, which deletes all records\n\n"
-    "Without --partition, an offset applies to every partition. The command fails at the first "
-    "one\n"
-    "that ends before the offset, and leaves that one and the following ones unchanged.\n"
+    "Without --partition, an offset applies to every partition. All partitions are checked first:\n"
+    "if one ends before the offset or has no leader, the command fails and deletes nothing.\n"
     "Consumer groups continue at the first record that is left.\n\n"
     "Example:\n"
     "  streamit delete-records orders --before -7d\n",
