@@ -272,6 +272,10 @@ uint64_t brk_watchdog_run(void *ctx);
 
 /* Returns a positive number if log `a` is the better one, a negative one if `b` is, else 0. */
 int brk_replica_end_compare(const struct brk_replica_end *a, const struct brk_replica_end *b);
+/* The same for an election: of two logs that end with the same records, the one that has deleted
+ * more is the better one. */
+int brk_candidate_compare(const struct cat_partition *p, const struct brk_replica_end *a,
+                          const struct brk_replica_end *b);
 
 /* What the controller knows about a partition whose complete replicas have all restarted. */
 struct brk_restart {

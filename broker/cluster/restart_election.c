@@ -44,6 +44,13 @@ static bool has_deleted_more(const struct cat_partition *p, const struct brk_rep
            (is_empty(a) ? p->loss_epoch < 0 : a->epoch == b->epoch);
 }
 
+int brk_candidate_compare(const struct cat_partition *p, const struct brk_replica_end *a,
+                          const struct brk_replica_end *b)
+{
+    int order = (int)has_deleted_more(p, a, b) - (int)has_deleted_more(p, b, a);
+    return order != 0 ? order : brk_replica_end_compare(a, b);
+}
+
 /* Returns the first replica in `set` that has the best log, or -1 if the set is empty. */
 static int longest(const struct brk_restart *restart, uint32_t set)
 {
@@ -52,9 +59,7 @@ static int longest(const struct brk_restart *restart, uint32_t set)
     int best = -1;
     for (; set != 0; set &= set - 1) {
         int i = __builtin_ctz(set);
-        if (best < 0 || has_deleted_more(p, &ends[i], &ends[best]) ||
-            (!has_deleted_more(p, &ends[best], &ends[i]) &&
-             brk_replica_end_compare(&ends[i], &ends[best]) > 0)) {
+        if (best < 0 || brk_candidate_compare(p, &ends[i], &ends[best]) > 0) {
             best = i;
         }
     }

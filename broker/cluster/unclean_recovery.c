@@ -2,8 +2,8 @@
  * acknowledged record.
  *
  * Each replica that is up reports the end of its log. The replica whose last record has the highest
- * leader epoch wins, and among those the longest log. Records that it lacks are lost, which the
- * cluster state records in loss_epoch. There are three cases:
+ * leader epoch wins, among those the longest log, and then the one that has deleted most. Records
+ * that it lacks are lost, which the cluster state records in loss_epoch. There are three cases:
  *
  *   - All in-sync replicas lost power, and are back. The controller decides. Every doubtful replica
  *     must answer, because any of them may have the longest log. Undecided partitions are retried.
@@ -134,7 +134,7 @@ static void record_end(struct round *round, struct undecided *undecided, int32_t
     undecided->awaited &= ~(1u << replica);
     int order = !candidate                     ? -1
                 : undecided->elect->leader < 0 ? 1
-                                               : brk_replica_end_compare(end, &undecided->best);
+                                               : brk_candidate_compare(p, end, &undecided->best);
     if (order > 0 || (order == 0 && replica < cat_replica_index(p, undecided->elect->leader))) {
         undecided->elect->leader = node;
         undecided->best = *end;

@@ -177,6 +177,28 @@ class Recover(cluster.ClusterCase):
         nodes.start(2, 3).wait_in_sync("t")
         self.assertEqual(self.consume(nodes, "t"), list("aaabbbccc"))
 
+    def test_a_deletion_between_the_backups(self):
+        """All logs end with the same records. The one that has deleted most leads."""
+        nodes = self.with_a_record()
+        self.produce(nodes, "b")
+        for node in nodes.running:
+            if node.id == 3:
+                self.cli(node, "delete-records", "t", "--before", 1)
+                self.cli(node, "delete-records", "t", "--partition", 0, "--before", "end")
+            node.stop()
+            node.back_up()
+            node.start()
+            nodes.wait_in_sync("t")
+        self.restore(nodes, 1, 2, 3)
+        self.offline(nodes[3], "recover")
+        nodes.start(3)
+        for node_id in (1, 2):
+            self.offline(nodes[node_id], "recover", "--join", nodes[3].server)
+        nodes.start(1, 2).wait_in_sync("t")
+        self.assertEqual(self.consume(nodes, "t"), ["b", "b"])
+        nodes[3].kill()
+        self.assertEqual(self.consume(nodes, "t"), ["b", "b"])
+
     def test_a_backup_of_the_metadata(self):
         nodes = self.cluster().start()
         harness.until("all nodes vote", lambda: all(node["voter"] for node in nodes.wait_formed()["nodes"]))

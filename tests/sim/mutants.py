@@ -95,8 +95,8 @@ MUTANTS = [
     # The log of one restarted replica proves nothing.
     (27, RESTART, "(complete & online) >= 2", "(complete & online) >= (MUTANT(27) ? 1 : 2)"),
     # The longest log leads after a restart.
-    (28, RESTART, "brk_replica_end_compare(&ends[i], &ends[best]) > 0",
-     "!MUTANT(28) && brk_replica_end_compare(&ends[i], &ends[best]) > 0"),
+    (28, RESTART, "brk_candidate_compare(p, &ends[i], &ends[best]) > 0",
+     "(!MUTANT(28) && brk_candidate_compare(p, &ends[i], &ends[best]) > 0)"),
     # A replica that is older than the removal of tombstones copies the log again. This bug needs --tombstones.
     (29, ROLES, "bool stale = behind &&", "bool stale = !MUTANT(29) && behind &&"),
     # An election after a restart waits until each missing replica has been down for a session.
