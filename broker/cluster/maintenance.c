@@ -47,30 +47,6 @@ static bool is_electable(const struct cat_image *image, const struct cat_partiti
                          : preferred_ready && p->leader != p->replicas[0];
 }
 
-/* Build a row for each partition of `only` (NULL: all topics) that should get another leader.
- * @param accept_loss  include partitions without a leader
- * @return the rows, which the caller frees; NULL if out of memory */
-static struct cat_elect *elect_rows(const struct cat_image *image, const struct cat_topic *only,
-                                    bool accept_loss, uint32_t *count)
-{
-    struct cat_elect *rows = calloc(image->partition_count + 1u, sizeof *rows);
-    struct cat_cursor at = {0};
-    const struct cat_topic *topic;
-    *count = 0;
-    while (rows != NULL && (topic = cat_next(image, &at)) != NULL) {
-        for (int32_t i = 0; i < topic->partition_count; i++) {
-            const struct cat_partition *p = &topic->partitions[i];
-            if ((only == NULL || only == topic) && is_electable(image, p, accept_loss)) {
-                rows[(*count)++] = (struct cat_elect){
-                    .id = topic->id, .partition = i, .partition_epoch = p->epoch, .leader = -1};
-            }
-        }
-    }
-    return rows;
-}
-
-/* ---- draining and removing nodes ------------------------------------------------------------ */
-
 /* Returns an in-sync replica that can take over from the leader, or -1. */
 static int32_t successor(const struct cat_image *image, const struct cat_partition *p)
 {
@@ -84,9 +60,17 @@ static int32_t successor(const struct cat_image *image, const struct cat_partiti
     return -1;
 }
 
-/* Build a row for each partition that `node` leads and another replica can take over.
+/* Which partitions get another leader. */
+struct elect_filter {
+    const struct cat_topic *only; /* NULL: all topics */
+    int32_t drained;              /* -1, or the node whose partitions other replicas take over */
+    bool accept_loss;             /* include partitions without a leader */
+};
+
+/* Build a row for each partition that the filter selects.
  * @return the rows, which the caller frees; NULL if out of memory */
-static struct cat_elect *drain_rows(const struct cat_image *image, int32_t node, uint32_t *count)
+static struct cat_elect *elect_rows(const struct cat_image *image,
+                                    const struct elect_filter *filter, uint32_t *count)
 {
     struct cat_elect *rows = calloc(image->partition_count + 1u, sizeof *rows);
     struct cat_cursor at = {0};
@@ -95,8 +79,10 @@ static struct cat_elect *drain_rows(const struct cat_image *image, int32_t node,
     while (rows != NULL && (topic = cat_next(image, &at)) != NULL) {
         for (int32_t i = 0; i < topic->partition_count; i++) {
             const struct cat_partition *p = &topic->partitions[i];
-            int32_t next = p->leader == node ? successor(image, p) : -1;
-            if (next >= 0) {
+            bool drains = filter->drained >= 0;
+            int32_t next = drains && p->leader == filter->drained ? successor(image, p) : -1;
+            if ((filter->only == NULL || filter->only == topic) &&
+                (drains ? next >= 0 : is_electable(image, p, filter->accept_loss))) {
                 rows[(*count)++] = (struct cat_elect){
                     .id = topic->id, .partition = i, .partition_epoch = p->epoch, .leader = next};
             }
@@ -104,6 +90,8 @@ static struct cat_elect *drain_rows(const struct cat_image *image, int32_t node,
     }
     return rows;
 }
+
+/* ---- draining and removing nodes ------------------------------------------------------------ */
 
 /* True if a partition keeps a drain or a removal from reaching its goal. */
 static bool is_obstacle(const struct cat_image *image, const struct cat_partition *p,
@@ -238,7 +226,8 @@ static int change_node(struct change *change, uint8_t **command, size_t *len, st
     }
     if (call->operation == STI_CLUSTER_DRAIN) {
         uint32_t count;
-        change->elects = drain_rows(image, call->node_id, &count);
+        change->elects =
+            elect_rows(image, &(struct elect_filter){.drained = call->node_id}, &count);
         if (change->elects == NULL) {
             return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
         }
@@ -273,8 +262,9 @@ static int change_partitions(struct change *change, struct sti_err *err)
     if (call->topic != NULL && topic == NULL) {
         return sti_err_set(err, STI_E_UNKNOWN_TOPIC, "topic %.249s does not exist", call->topic);
     }
-    change->elects = elect_rows(change->image, topic, (call->flags & STI_CLUSTER_ACCEPT_LOSS) != 0,
-                                &change->elect_count);
+    const struct elect_filter filter = {
+        .only = topic, .drained = -1, .accept_loss = (call->flags & STI_CLUSTER_ACCEPT_LOSS) != 0};
+    change->elects = elect_rows(change->image, &filter, &change->elect_count);
     call->changed = (int32_t)change->elect_count;
     return change->elects != NULL ? STI_OK : sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
 }
@@ -457,7 +447,7 @@ static void balance_leaders(struct broker *broker, const struct cat_image *image
 {
     uint32_t count;
     size_t len = 0;
-    struct cat_elect *rows = elect_rows(image, NULL, false, &count);
+    struct cat_elect *rows = elect_rows(image, &(struct elect_filter){.drained = -1}, &count);
     if (count > 0) {
         uint8_t *command = cat_encode_elect(rows, MIN(count, ROWS_MAX), term, &len);
         maintenance_propose(broker, command, len);
