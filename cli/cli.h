@@ -215,6 +215,8 @@ enum { CLI_ADDRESS_SIZE = 288 };
 void cli_node_address(const struct sti_admin_node *node, char out[CLI_ADDRESS_SIZE]);
 /* Return the highest feature level that every node supports, or 0 if there are no nodes. */
 int32_t cli_common_level(const struct sti_admin_cluster *c);
+/* Explain an impairment of a node, such as "disk_hangs", in a few words. */
+const char *cli_impairment_text(const char *name);
 /* Print one JSON document and free it. */
 void cli_print_json(json_t *document);
 /* Format a topic id as a UUID. */

@@ -39,6 +39,23 @@ int32_t cli_common_level(const struct sti_admin_cluster *c)
     return level;
 }
 
+const char *cli_impairment_text(const char *name)
+{
+    static const char *const texts[][2] = {
+        {"unreachable",
+         "it has stopped, or the network or a firewall keeps the controller from it"},
+        {"cut_off", "it has no contact to a controller"},
+        {"disk_hangs", "a write or sync does not return"},
+        {"metadata_behind", "it does not apply changes of the metadata"},
+        {"followers_lost", "its followers did not reach it, so it gave partitions to them"}};
+    for (size_t i = 0; i < sizeof texts / sizeof *texts; i++) {
+        if (strcmp(name, texts[i][0]) == 0) {
+            return texts[i][1];
+        }
+    }
+    return "it cannot do its work";
+}
+
 static void cluster_text(const struct sti_admin_cluster *c, const json_t *nodes)
 {
     static const struct cli_column columns[] = {{"NODE", "id", 0},
@@ -56,6 +73,14 @@ static void cluster_text(const struct sti_admin_cluster *c, const json_t *nodes)
     }
     printf(", feature level %d\n\n", c->feature_level);
     cli_print_table(nodes, columns);
+    for (size_t i = 0; i < c->node_count; i++) {
+        if (c->impairments[i][0] != '\0') {
+            char text[200];
+            snprintf(text, sizeof text, "node %d is impaired (%.40s): %s", c->nodes[i].node_id,
+                     c->impairments[i], cli_impairment_text(c->impairments[i]));
+            cli_print_wrapped(text, 2);
+        }
+    }
     printf("\n%d partitions: %d offline, %d under-replicated,\n"
            "%d below min.insync.replicas, %d being moved\n",
            c->partitions, c->offline, c->under_replicated, c->below_min_insync, c->moving);
@@ -80,10 +105,10 @@ static void cluster_print(const struct cli *cli, const struct sti_admin_cluster 
         char address[CLI_ADDRESS_SIZE];
         cli_node_address(n, address);
         json_array_append_new(
-            nodes, json_pack("{s:i,s:s,s:s,s:s,s:s,s:i,s:b,s:i,s:i}", "id", n->node_id, "state",
+            nodes, json_pack("{s:i,s:s,s:s,s:s,s:s,s:i,s:b,s:i,s:i,s:s}", "id", n->node_id, "state",
                              n->state, "address", address, "rack", n->rack, "version", n->version,
                              "feature_level", n->feature_level, "voter", (int)n->voter, "leaders",
-                             n->leaders, "replicas", n->replicas));
+                             n->leaders, "replicas", n->replicas, "impairment", c->impairments[i]));
     }
     if (cli->json) {
         json_t *partitions =
@@ -530,6 +555,7 @@ const struct cli_command cli_cluster = {
     "cluster", CLUSTER, "nodes, controller, partitions that need attention",
     "A partition is offline when it has no leader, and under-replicated when a replica is not in\n"
     "sync. Below min.insync.replicas it refuses records that are sent with --acks quorum.\n"
+    "A line below the nodes names the cause for each node that cannot do its work.\n"
     "The feature level is raised by `cluster finalize-upgrade`, after an upgrade of all nodes.\n\n"
     "Example:\n"
     "  streamit cluster\n",

@@ -57,8 +57,11 @@ static const struct advice advice[] = {
     {"disk_hangs", true, "Partitions without another replica in sync take no records.",
      "Check the disk or volume of node.data_dir, and the kernel log. The node joins again by "
      "itself when the disk responds."},
-    {"followers_lost", true, "Producers wait some seconds each time that this node becomes leader.",
-     "Check that all nodes reach its plugins.peer_grpc.port. Until then, use `streamit drain`."},
+    {"metadata_behind", true, "The node does not learn of new leaders and topics.",
+     "Check its load, and the disk or volume of node.data_dir."},
+    {"followers_lost", true, "Other nodes lead its partitions, and its replicas may fall behind.",
+     "Check that all nodes reach its plugins.peer_grpc.port. It leads again by itself when they "
+     "do."},
     {"node_down", true, "Its replicas fall behind, and another failure can stop partitions.",
      "Look at its log. Start it again, or repair its disk or its network."},
     {"node_unreachable", true, "Clients cannot use the partitions that it leads.",
@@ -269,6 +272,28 @@ static void check_clocks(struct doctor *d, const struct clock *clocks, size_t co
 
 /* ---- nodes ---- */
 
+static void add_conditions(struct doctor *d, const struct sti_admin_cluster *answer)
+{
+    for (size_t i = 0; i < answer->condition_count; i++) {
+        const struct sti_admin_condition *c = &answer->conditions[i];
+        on_condition(d, "", c->name, c->level, c->detail);
+    }
+}
+
+/* Report the controller's verdict on a node, unless the node itself has just reported the same. A
+ * verdict without a row of its own is covered by other findings. */
+static void check_impairment(struct doctor *d, const char *name)
+{
+    size_t row = row_of(name);
+    if (row == ADVICE_COUNT) {
+        return;
+    }
+    const json_t *last = json_array_get(d->found[row], json_array_size(d->found[row]) - 1);
+    if (last == NULL || json_integer_value(json_object_get(last, "node")) != d->node) {
+        (void)add_row(d, row, name, cli_impairment_text(name));
+    }
+}
+
 /* Collect the conditions and the clock of one node. Returns true if *out is valid. */
 static bool query_node(struct doctor *d, const struct sti_admin_node *node, struct clock *out)
 {
@@ -300,16 +325,15 @@ static bool query_node(struct doctor *d, const struct sti_admin_node *node, stru
         (void)add(d, "wrong_address", "its address %s leads to node %d", address, answer->node_id);
     }
     bool valid = rc == STI_OK && answer->time_us != 0 && answer->node_id == node->node_id;
-    for (size_t i = 0; valid && i < answer->condition_count; i++) {
-        const struct sti_admin_condition *c = &answer->conditions[i];
-        on_condition(d, "", c->name, c->level, c->detail);
+    if (valid) {
+        add_conditions(d, answer);
     }
     sti_admin_cluster_free(answer);
     sti_client_free(cli.client);
     return valid;
 }
 
-/* Report a fenced node. If its process runs, its error says why it is fenced. */
+/* Report a fenced node. If its process runs, its error or its conditions say why it is fenced. */
 static void check_fenced(struct doctor *d, const struct sti_admin_node *node)
 {
     struct cli cli = *d->cli;
@@ -322,6 +346,9 @@ static void check_fenced(struct doctor *d, const struct sti_admin_node *node)
     cli.timeout_ms = MIN(cli.timeout_ms, FENCED_WAIT_MS);
     if (node->port > 0 && cli_client_new(&cli, &cli.client) == CLI_OK) {
         rc = sti_admin_describe_cluster(cli.client, &answer, &err);
+        if (rc == STI_OK && answer->node_id == node->node_id) {
+            add_conditions(d, answer);
+        }
         sti_admin_cluster_free(answer);
         sti_client_free(cli.client);
     }
@@ -344,6 +371,7 @@ static void check_nodes(struct doctor *d, const struct sti_admin_cluster *c)
         } else if (node->port > 0) {
             count += query_node(d, node, &clocks[count]);
         }
+        check_impairment(d, c->impairments[i]);
     }
     d->node = -1;
     d->nodes = c->node_count;

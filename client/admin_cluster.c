@@ -15,6 +15,7 @@ struct cluster_block {
     struct sti_admin_cluster cluster;
     Streamit__V1__DescribeClusterResponse *message;
     struct sti_admin_condition *conditions; /* they follow the nodes in the same block */
+    const char **impairments;               /* they follow the conditions */
     struct sti_admin_node nodes[];
 };
 
@@ -51,8 +52,9 @@ static int describe_parse(struct cl_request *req, const uint8_t *data, size_t le
     }
     size_t nodes = good ? m->n_nodes : 0;
     size_t conditions = good ? m->n_conditions : 0;
-    struct cluster_block *block = calloc(1, sizeof *block + nodes * sizeof block->nodes[0] +
-                                                conditions * sizeof block->conditions[0]);
+    struct cluster_block *block =
+        calloc(1, sizeof *block + nodes * sizeof block->nodes[0] +
+                      conditions * sizeof block->conditions[0] + nodes * sizeof(const char *));
     if (!good || block == NULL) {
         if (m != NULL) {
             streamit__v1__describe_cluster_response__free_unpacked(m, NULL);
@@ -71,6 +73,10 @@ static int describe_parse(struct cl_request *req, const uint8_t *data, size_t le
                                                             .detail = m->conditions[i]->detail,
                                                             .level = m->conditions[i]->level};
     }
+    block->impairments = (const char **)(void *)&block->conditions[conditions];
+    for (size_t i = 0; i < nodes; i++) {
+        block->impairments[i] = m->nodes[i]->impairment;
+    }
     block->message = m;
     block->cluster = (struct sti_admin_cluster){.cluster_id = m->cluster_id,
                                                 .node_count = nodes,
@@ -85,6 +91,7 @@ static int describe_parse(struct cl_request *req, const uint8_t *data, size_t le
                                                 .time_us = m->time_us,
                                                 .condition_count = conditions,
                                                 .conditions = block->conditions,
+                                                .impairments = block->impairments,
                                                 .feature_level = m->feature_level};
     describe->block = block;
     return STI_OK;

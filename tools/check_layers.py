@@ -59,8 +59,8 @@ FILE_ORDER = {
                          "producer_state", "idempotence", "open_queue", "acks", "replica_failure", "stall", "append", "role", "discarded", "retention", "isr", "replica_verify", "replica", "repair", "epoch_bump", "open", "reopen",
                          "partition", "manager"],
 
-    "broker/cluster": ["state", "peer_service", "controller", "membership", "watchdog", "restart_election", "unclean_recovery", "maintenance", "describe",
-                       "producer_ids", "cluster"],
+    "broker/cluster": ["state", "impairment", "peer_service", "controller", "membership", "watchdog", "restart_election", "unclean_recovery",
+                       "maintenance", "describe", "producer_ids", "cluster"],
 
     # "broker/groups"
     "broker/groups": ["group", "records", "state", "reply", "offsets_topic",

@@ -11,10 +11,9 @@
 #include "broker/common/ticker.h"
 #include "broker/partition/partition.h"
 #include "streamit/broker.h"
+#include "streamit/internal/control.pb-c.h"
 #include "streamit/metadata.h"
 #include "streamit/peer.h"
-
-struct ProtobufCMessageDescriptor;
 
 #define BRK_CLUSTER_SERVICE "cluster"
 
@@ -97,14 +96,20 @@ struct brk_member {
     uint64_t unfenced_us;   /* when the node was last seen unfenced, or the sessions restarted */
     uint64_t up_us;         /* when the connection was established; 0 if it is down */
     uint64_t applying_us;   /* when the node last applied a command, or had applied all */
+    uint64_t hung_until_us; /* until then the node counts as hanging, even if it works again */
+    uint64_t called_us;     /* when the last ping from the node arrived */
     uint64_t dead;          /* the incarnation of a process that seems to have ended; 0: none */
     uint64_t incarnation;   /* from the last answer, like the next three fields */
     uint64_t applied;       /* the node's applied index; 0: no answer in this term */
     int64_t clock_ms;       /* the node's wall clock minus the local wall clock */
-    bool stopping, stalled, deposed;
+    /* The controller's verdict on the node; other nodes have it from its last ping. */
+    Streamit__Internal__Impairment impairment;
+    bool spared; /* the node hangs, but no healthier node can take over */
+    bool stopping, stalled, deposed, followers_lost;
     bool pinging, deciding;
     bool refused;   /* the last attempt to connect was refused */
     bool hangs;     /* the node is stalled, or has stopped applying commands */
+    bool ended;     /* the registered process seems to have ended */
     bool timed_out; /* the node has not answered for a session timeout */
     int32_t id;
     char address[]; /* constant */
@@ -121,11 +126,17 @@ struct brk_controller {
     uint64_t due_us;               /* the next run of `monitor`; 0 if none is planned */
 };
 
+/* A waiting time that doubles when its cause returns soon. */
+struct brk_backoff {
+    uint64_t until_us, delay_us;
+};
+
 /* What keeps this node from its work (watchdog.c). */
 struct brk_watchdog {
     struct brk_ticker ticker;
     _Atomic bool disk_hangs, followers_lost;
-    uint64_t followers_lost_until_us; /* @thread ticker */
+    _Atomic bool stalled;                /* the disk of a replicated partition hangs */
+    struct brk_backoff resign, handover; /* @thread ticker */
 };
 
 struct brk_cluster {
@@ -204,6 +215,10 @@ bool brk_is_leaving(struct broker *broker);
  * node's partitions until a session timeout later. */
 void brk_record_contact(struct broker *broker, uint64_t when_us);
 
+/* Returns NULL if the node is not in the list. The caller holds c->mu, or is the ticker
+ * `connections`. */
+struct brk_member *brk_member_find(const struct brk_controller *c, int32_t id);
+
 /* The state and the log end of a replica. */
 struct brk_replica_end {
     bool known;    /* the replica is online */
@@ -218,6 +233,36 @@ struct brk_replica_end {
  * waiting to be opened moves to the front of the queue. */
 struct brk_replica_end brk_replica_end_get(struct broker *broker, const uint8_t topic_id[16],
                                            int32_t partition);
+
+/* ---- impairment.c --------------------------------------------------------------------------- */
+
+enum { BRK_IMPAIRED_MAX = 32 /* the most rows in a ping */ };
+
+/* On the controller, set `impairment` and `spared` of all members. @locks c->mu held */
+void brk_impairments_judge(struct brk_controller *c, const struct cat_image *image, uint64_t now);
+/* Storage for Ping.impaired. */
+struct brk_impaired_rows {
+    Streamit__Internal__ImpairedNode rows[BRK_IMPAIRED_MAX], *pointers[BRK_IMPAIRED_MAX];
+};
+/* List the impaired members in a ping, which then points into `rows`. @locks c->mu held */
+void brk_impairments_put(const struct brk_controller *c, struct brk_impaired_rows *rows,
+                         Streamit__Internal__Ping *ping);
+/* Record that a node has reached this one.
+ * @param ping  the ping if it is from the current controller, whose verdicts are then adopted;
+ *              else NULL */
+void brk_impairments_receive(struct broker *broker, int32_t from,
+                             const Streamit__Internal__Ping *ping);
+/* Returns the name of a node's impairment, or NULL if none is known. */
+const char *brk_impairment_of(struct broker *broker, int32_t node_id);
+
+/* What this node knows about itself and the others. */
+struct brk_surroundings {
+    bool spared;         /* this node stays leader although it hangs */
+    bool broker_hangs;   /* a broker that is not fenced hangs */
+    bool other_healthy;  /* another node is up and not impaired */
+    bool reached_by_all; /* every other broker that is up has pinged this node lately */
+};
+struct brk_surroundings brk_surroundings_get(struct broker *broker, uint64_t now);
 
 /* ---- membership.c --------------------------------------------------------------------------- */
 

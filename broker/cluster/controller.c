@@ -5,7 +5,8 @@
  *
  *     fence     The node's process seems to have ended: its address refuses connections, or
  *               another process answers there. Or the node has not answered for a session timeout.
- *               Or its disk hangs: it says so, or it has stopped applying commands.
+ *               Or its disk hangs: it says so, or it has stopped applying commands. Such a node
+ *               is spared if no healthier node can take over (impairment.c).
  *     unfence   A fenced node answers again, and has applied the command that fenced it.
  *
  * The effect on partitions is computed when the command is applied (catalog/nodes.c). The command
@@ -38,16 +39,6 @@ enum {
 static void monitor_schedule(struct broker *broker, uint64_t due_us)
 {
     brk_ticker_schedule(&broker->cluster->controller.monitor, due_us);
-}
-
-/* Returns NULL if the node is not in the list. The caller holds c->mu, or is connections_run. */
-static struct brk_member *member_find(const struct brk_controller *c, int32_t id)
-{
-    struct brk_member *member = c->members;
-    while (member != NULL && member->id != id) {
-        member = member->next;
-    }
-    return member;
 }
 
 static void member_unref(struct brk_member *member)
@@ -120,6 +111,7 @@ static void ping_done(struct sti_peer_call *call, int status, const struct sti_e
         member->applying_us = answer->applied > member->applied ? now : member->applying_us;
         member->applied = answer->applied;
         member->stalled = answer->stalled;
+        member->followers_lost = answer->followers_lost;
         member->clock_ms = answer->clock_ms - sti_now_ms(broker->host);
         member->stopping = answer->stopping;
     }
@@ -160,7 +152,8 @@ static void ping(struct brk_controller *c, struct brk_member *member, uint64_t n
     STI_ASSERT_LOCKED(&c->mu);
     struct broker *broker = member->broker;
     Streamit__Internal__Ping m = STREAMIT__INTERNAL__PING__INIT;
-    uint8_t data[96];
+    struct brk_impaired_rows rows;
+    uint8_t data[96 + BRK_IMPAIRED_MAX * 24]; /* a row takes at most 17 bytes */
     int64_t median_ms = 0;
     m.term = c->leads ? c->term : 0;
     m.controller = c->leads ? broker->host->node->node_id : -1;
@@ -171,6 +164,9 @@ static void ping(struct brk_controller *c, struct brk_member *member, uint64_t n
     const struct cat_node *node = cat_node(image, member->id);
     m.changed = node == NULL ? 0 : node->changed;
     cat_unref(image);
+    if (c->leads) {
+        brk_impairments_put(c, &rows, &m);
+    }
     struct sti_slice request = sti_slice_borrow(data, streamit__internal__ping__pack(&m, data));
     member->ping =
         (struct sti_peer_call){.struct_size = sizeof member->ping,
@@ -226,19 +222,20 @@ static void decision_done(struct brk_proposal *proposal, int status, const struc
     member_unref(member);
 }
 
-/* True if the node must be fenced or unfenced; member->action says which.
+/* Set `hangs`, `ended` and `timed_out` of a member.
  * @param index  the index of this node's cluster state
  * @locks c->mu held */
-static bool needs_command(struct brk_member *member, const struct cat_node *node, uint64_t index,
+static void member_assess(struct brk_member *member, const struct cat_node *node, uint64_t index,
                           uint64_t now)
 {
     STI_ASSERT_LOCKED(&member->broker->cluster->controller.mu);
     if (member->registered != node->incarnation) { /* a new process starts a new session */
         member->registered = node->incarnation;
         member->heard_us = member->registered_us = member->applying_us = now;
-        member->stalled = false;
+        member->stalled = member->followers_lost = false;
+        member->hung_until_us = 0;
     }
-    if (member->applied >= index) {
+    if (member->applied >= index || member->ended || member->timed_out) {
         member->applying_us = now;
     }
     member->hangs = member->stalled ||
@@ -248,12 +245,19 @@ static bool needs_command(struct brk_member *member, const struct cat_node *node
     bool replaced = member->answered_us >= member->registered_us &&
                     member->incarnation != node->incarnation &&
                     strcmp(member->address, node->address) == 0;
-    bool dead = member->dead == node->incarnation || replaced;
+    member->ended = member->dead == node->incarnation || replaced;
     member->timed_out = now - member->heard_us > brk_session_us(member->broker);
-    bool answers = !dead && !member->timed_out && !member->hangs && !member->stopping &&
+}
+
+/* True if the node must be fenced or unfenced; member->action says which. @locks c->mu held */
+static bool needs_command(struct brk_member *member, const struct cat_node *node)
+{
+    STI_ASSERT_LOCKED(&member->broker->cluster->controller.mu);
+    bool gone = member->ended || member->timed_out;
+    bool answers = !gone && !member->hangs && !member->stopping &&
                    member->incarnation == node->incarnation && member->applied >= node->changed;
     member->action = node->fenced ? CAT_UNFENCE : CAT_FENCE;
-    return node->fenced ? answers : dead || member->timed_out || member->hangs;
+    return node->fenced ? answers : gone || (member->hangs && !member->spared);
 }
 
 /* Update the member for this node, which always counts as answering. If this node's ID is
@@ -276,7 +280,8 @@ static void update_self(struct brk_member *member, const struct cat_image *image
     member->incarnation = broker->host->node->incarnation;
     member->applied = image->index;
     member->stopping = brk_is_leaving(broker);
-    member->stalled = atomic_load(&broker->stalled);
+    member->stalled = atomic_load(&broker->cluster->watchdog.stalled);
+    member->followers_lost = atomic_load(&broker->cluster->watchdog.followers_lost);
 }
 
 /* Start a new session for every member. @locks c->mu held */
@@ -299,8 +304,8 @@ static bool is_stuck(const struct brk_member *member, uint64_t now)
            now - member->up_us > brk_session_us(member->broker);
 }
 
-/* Ping a node if that is due. Returns true if a command must be proposed. @locks c->mu held */
-static bool member_check(struct brk_controller *c, struct brk_member *member,
+/* Ping a node if that is due, and assess it. @locks c->mu held */
+static void member_check(struct brk_controller *c, struct brk_member *member,
                          const struct cat_image *image, uint64_t now, uint64_t *next_us)
 {
     STI_ASSERT_LOCKED(&c->mu);
@@ -319,10 +324,9 @@ static bool member_check(struct brk_controller *c, struct brk_member *member,
     if (due > now && due < *next_us) {
         *next_us = due;
     }
-    bool decide =
-        node != NULL && !member->deciding && needs_command(member, node, image->index, now);
-    member->deciding = member->deciding || decide;
-    return decide;
+    if (node != NULL && !member->deciding) {
+        member_assess(member, node, image->index, now);
+    }
 }
 
 /* Check all members.
@@ -338,7 +342,13 @@ static struct brk_member *members_check(struct broker *broker, const struct cat_
     uint64_t answered = 0; /* send time of the latest ping that any other node has answered */
     bool stuck = false, alone = true;
     for (struct brk_member *member = c->members; member != NULL; member = member->next) {
-        if (member_check(c, member, image, now, next_us)) {
+        member_check(c, member, image, now, next_us);
+    }
+    brk_impairments_judge(c, image, now);
+    for (struct brk_member *member = c->members; member != NULL; member = member->next) {
+        const struct cat_node *node = cat_node(image, member->id);
+        if (node != NULL && !member->deciding && needs_command(member, node)) {
+            member->deciding = true;
             atomic_fetch_add_explicit(&member->refs, 1, memory_order_relaxed);
             member->decided = decided;
             decided = member;
@@ -363,12 +373,14 @@ static bool controller_is_silent(const struct broker *broker, uint64_t now)
     return now + brk_session_us(broker) / 2 > atomic_load(&broker->contact_until_us);
 }
 
-/* Ping every member whose ping is due. @locks c->mu held */
-static void members_probe(struct brk_controller *c, uint64_t now, uint64_t interval)
+/* Without a controller, ping every member. Otherwise ping those that have lost their followers,
+ * so that they notice when the link works again. @locks c->mu held */
+static void members_probe(struct brk_controller *c, bool all, uint64_t now, uint64_t interval)
 {
     STI_ASSERT_LOCKED(&c->mu);
     for (struct brk_member *member = c->members; member != NULL; member = member->next) {
-        if (is_ping_due(member, now, interval)) {
+        if ((all || member->impairment == STREAMIT__INTERNAL__IMPAIRMENT__FOLLOWERS_LOST) &&
+            is_ping_due(member, now, interval)) {
             ping(c, member, now);
         }
     }
@@ -390,8 +402,8 @@ static uint64_t monitor_run(void *ctx)
     }
     if (c->leads) {
         decided = members_check(broker, image, now, &next);
-    } else if (controller_is_silent(broker, now)) {
-        members_probe(c, now, interval);
+    } else {
+        members_probe(c, controller_is_silent(broker, now), now, interval);
     }
     bool compare = c->leads && clock_median(c, &median_ms);
     if (!c->leads) {
@@ -510,7 +522,7 @@ static uint64_t connections_run(void *ctx)
         at = &member->next;
     }
     for (uint32_t i = 0; image->nodes != NULL && i < image->nodes->count; i++) {
-        if (member_find(c, image->nodes->rows[i]->id) == NULL) {
+        if (brk_member_find(c, image->nodes->rows[i]->id) == NULL) {
             member_add(broker, image->nodes->rows[i]);
         }
     }
@@ -524,7 +536,7 @@ int brk_controller_call(struct broker *broker, int32_t node_id, struct sti_peer_
     struct brk_controller *c = &broker->cluster->controller;
     int rc = STI_E_UNAVAILABLE;
     pthread_mutex_lock(&c->mu);
-    const struct brk_member *member = member_find(c, node_id);
+    const struct brk_member *member = brk_member_find(c, node_id);
     if (member != NULL && member->connection != NULL) {
         rc = sti_peer_of(&broker->cluster->peer)->call(member->connection, call, NULL);
     }
@@ -547,7 +559,7 @@ static uint64_t confirmed_us(const struct brk_controller *c, const struct cat_im
                              const struct cat_node *node)
 {
     STI_ASSERT_LOCKED(&c->mu);
-    const struct brk_member *member = member_find(c, node->id);
+    const struct brk_member *member = brk_member_find(c, node->id);
     if (member == NULL) {
         return 0;
     }
@@ -579,7 +591,7 @@ static bool refuses_connections(struct broker *broker, int32_t id)
 {
     struct brk_controller *c = &broker->cluster->controller;
     pthread_mutex_lock(&c->mu);
-    const struct brk_member *member = member_find(c, id);
+    const struct brk_member *member = brk_member_find(c, id);
     bool refused = member != NULL && member->refused;
     pthread_mutex_unlock(&c->mu);
     return refused;
@@ -625,7 +637,7 @@ uint64_t brk_registered_for_us(struct broker *broker, const struct cat_node *nod
 {
     struct brk_controller *c = &broker->cluster->controller;
     pthread_mutex_lock(&c->mu);
-    const struct brk_member *member = member_find(c, node->id);
+    const struct brk_member *member = brk_member_find(c, node->id);
     bool seen = member != NULL && member->registered == node->incarnation;
     uint64_t passed_us = seen ? sti_now_us(broker->host) - member->registered_us : 0;
     pthread_mutex_unlock(&c->mu);
@@ -636,7 +648,7 @@ bool brk_is_newly_down(struct broker *broker, int32_t id)
 {
     struct brk_controller *c = &broker->cluster->controller;
     pthread_mutex_lock(&c->mu);
-    const struct brk_member *member = member_find(c, id);
+    const struct brk_member *member = brk_member_find(c, id);
     /* If the monitor is overdue, this process was paused, and that time does not count. */
     uint64_t watched_us = MIN(sti_now_us(broker->host), c->due_us);
     bool newly = member != NULL && watched_us < member->unfenced_us + brk_session_us(broker);

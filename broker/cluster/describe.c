@@ -104,7 +104,8 @@ static void nodes_fill(struct broker *broker, const struct sti_request *request,
                                              .rack = from->rack,
                                              .version = from->version,
                                              .feature_level = (int32_t)from->level,
-                                             .peer = from->address};
+                                             .peer = from->address,
+                                             .impairment = brk_impairment_of(broker, from->id)};
     }
 }
 

@@ -9,7 +9,7 @@
  *
  * In the background, the controller moves replicas off a node that is being removed, and removes
  * the node once it has none. It also returns partitions to their preferred leaders, which lose them
- * at each restart.
+ * at each restart, unless they are impaired.
  */
 #include <stdlib.h>
 #include <string.h>
@@ -62,9 +62,10 @@ static int32_t successor(const struct cat_image *image, const struct cat_partiti
 
 /* Which partitions get another leader. */
 struct elect_filter {
-    const struct cat_topic *only; /* NULL: all topics */
-    int32_t drained;              /* -1, or the node whose partitions other replicas take over */
-    bool accept_loss;             /* include partitions without a leader */
+    const struct cat_topic *only;   /* NULL: all topics */
+    int32_t drained;                /* -1, or the node whose partitions other replicas take over */
+    bool accept_loss;               /* include partitions without a leader */
+    struct broker *unless_impaired; /* if set, skip preferred leaders that it knows as impaired */
 };
 
 /* Build a row for each partition that the filter selects.
@@ -82,7 +83,9 @@ static struct cat_elect *elect_rows(const struct cat_image *image,
             bool drains = filter->drained >= 0;
             int32_t next = drains && p->leader == filter->drained ? successor(image, p) : -1;
             if ((filter->only == NULL || filter->only == topic) &&
-                (drains ? next >= 0 : is_electable(image, p, filter->accept_loss))) {
+                (drains ? next >= 0 : is_electable(image, p, filter->accept_loss)) &&
+                (filter->unless_impaired == NULL ||
+                 brk_impairment_of(filter->unless_impaired, p->replicas[0]) == NULL)) {
                 rows[(*count)++] = (struct cat_elect){
                     .id = topic->id, .partition = i, .partition_epoch = p->epoch, .leader = next};
             }
@@ -447,7 +450,8 @@ static void balance_leaders(struct broker *broker, const struct cat_image *image
 {
     uint32_t count;
     size_t len = 0;
-    struct cat_elect *rows = elect_rows(image, &(struct elect_filter){.drained = -1}, &count);
+    const struct elect_filter filter = {.drained = -1, .unless_impaired = broker};
+    struct cat_elect *rows = elect_rows(image, &filter, &count);
     if (count > 0) {
         uint8_t *command = cat_encode_elect(rows, MIN(count, ROWS_MAX), term, &len);
         maintenance_propose(broker, command, len);

@@ -62,7 +62,9 @@ static void serve_ping(struct broker *broker, struct sti_peer_incoming *incoming
     Streamit__Internal__Ping *request = brk_peer_unpack(&streamit__internal__ping__descriptor,
                                                         incoming->request, incoming->request_count);
     (void)sti_metadata_of(&broker->metadata)->is_leader(broker->metadata.self, &term, &leader);
-    if (request != NULL && request->term >= term) { /* ignore a deposed controller */
+    bool current = request != NULL && request->term >= term; /* ignore a deposed controller */
+    brk_impairments_receive(broker, incoming->from_node, current ? request : NULL);
+    if (current) {
         /* Until this node has applied its last fencing, it may wrongly believe that it leads. */
         if (image->index >= request->changed && request->heard == broker->host->node->incarnation) {
             brk_record_contact(broker, request->heard_us);
@@ -77,7 +79,8 @@ static void serve_ping(struct broker *broker, struct sti_peer_incoming *incoming
     m.incarnation = broker->host->node->incarnation;
     m.clock_ms = sti_now_ms(broker->host);
     m.stopping = brk_is_leaving(broker);
-    m.stalled = atomic_load(&broker->stalled);
+    m.stalled = atomic_load(&broker->cluster->watchdog.stalled);
+    m.followers_lost = atomic_load(&broker->cluster->watchdog.followers_lost);
     m.now_us = sti_now_us(broker->host);
     brk_peer_reply(broker, incoming, &m.base);
 }

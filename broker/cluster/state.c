@@ -33,6 +33,15 @@ void brk_record_contact(struct broker *broker, uint64_t when_us)
     }
 }
 
+struct brk_member *brk_member_find(const struct brk_controller *c, int32_t id)
+{
+    struct brk_member *member = c->members;
+    while (member != NULL && member->id != id) {
+        member = member->next;
+    }
+    return member;
+}
+
 struct brk_replica_end brk_replica_end_get(struct broker *broker, const uint8_t topic_id[16],
                                            int32_t partition)
 {

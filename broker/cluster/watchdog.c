@@ -1,44 +1,73 @@
 /* watchdog.c -- reacts when this node runs but cannot do its work (decision 0067).
  *
- * If the disk of a replicated partition hangs, the node is stalled. It refuses requests for such
- * partitions, and says so in its answers to pings, so that the controller fences it. If it is the
- * controller, it resigns, because its copy of the metadata may be on the same disk.
+ * If the disk of a replicated partition hangs, the node is stalled. It says so in its answers to
+ * pings, so that the controller fences it. It refuses requests for such partitions, unless the
+ * controller spares it. If it is the controller, it resigns, because its copy of the metadata may be
+ * on the same disk.
+ *
+ * A node that has handed over partitions to its followers says that too, and is then not elected as
+ * preferred leader. That ends after a waiting time, once all brokers reach the node.
  *
  * The ticker runs as an urgent task, since a hung disk can block every executor thread.
  */
+#include <sys/param.h>
+
 #include "broker/cluster/cluster.h"
 
-/* How long /ready and the metrics show a handover. The node cannot see when the link works again. */
-enum { FOLLOWERS_LOST_US = 300000000 };
+enum {
+    HANDOVER_SESSIONS = 15,  /* the first waiting time after a handover */
+    BACKOFF_FACTOR_MAX = 128 /* the longest waiting time, as a multiple of the first one */
+};
 
-static void report_disk(struct broker *broker, const struct brk_stalls *found)
+/* Start the next waiting time, unless one is running. @return false if one is running */
+static bool backoff_start(struct brk_backoff *backoff, uint64_t first_us, uint64_t now)
+{
+    uint64_t longest_us = first_us * BACKOFF_FACTOR_MAX;
+    if (now < backoff->until_us) {
+        return false;
+    }
+    bool again = backoff->delay_us > 0 && now < backoff->until_us + longest_us;
+    backoff->delay_us = again ? MIN(2 * backoff->delay_us, longest_us) : first_us;
+    backoff->until_us = now + backoff->delay_us;
+    return true;
+}
+
+/* A spared node stays ready, because clients have no better node to go to. */
+static void report_disk(struct broker *broker, const struct brk_stalls *found, bool spared)
 {
     const struct sti_host *host = broker->host;
-    bool hangs = found->hung > 0;
-    bool changed = atomic_exchange(&broker->cluster->watchdog.disk_hangs, hangs) != hangs;
-    atomic_store(&broker->stalled, found->replicated);
+    struct brk_watchdog *w = &broker->cluster->watchdog;
+    bool hangs = found->hung > 0, refuses = found->replicated && !spared;
+    bool changed = atomic_exchange(&w->disk_hangs, hangs) != hangs;
+    const char *text = !hangs ? "the disk responds again"
+                       : spared
+                           ? "a write or sync does not return, and no healthier node can take over"
+                           : "a write or sync does not return: healthier replicas, if there are "
+                             "any, take over the partitions of this node";
+    int level = !hangs ? STI_HEALTH_OK : spared ? STI_HEALTH_DEGRADED : STI_HEALTH_NOT_READY;
+    atomic_store(&w->stalled, found->replicated);
     if (changed) {
-        const char *text = hangs ? "a write or sync does not return: other replicas take over the "
-                                   "partitions of this node"
-                                 : "the disk responds again";
         sti_log(host, hangs ? STI_LOG_ERROR : STI_LOG_INFO, hangs ? "disk_hangs" : "disk_responds",
                 text, STI_F_UINT("partitions", found->hung));
-        host->health(host->ctx, "disk_hangs", hangs ? STI_HEALTH_NOT_READY : STI_HEALTH_OK, text);
+    }
+    if (atomic_exchange(&broker->stalled, refuses) != refuses || changed) {
+        host->health(host->ctx, "disk_hangs", level, text);
     }
 }
 
-static void report_followers(struct broker *broker, const struct brk_stalls *found, uint64_t now)
+static void report_followers(struct broker *broker, const struct brk_stalls *found,
+                             bool reached_by_all, uint64_t now)
 {
     static const char text[] = "followers that are up did not fetch from this node, so it gave "
                                "partitions to them: check the network between the nodes";
     const struct sti_host *host = broker->host;
     struct brk_watchdog *w = &broker->cluster->watchdog;
     if (found->handed_over > 0) {
-        w->followers_lost_until_us = now + FOLLOWERS_LOST_US;
+        (void)backoff_start(&w->handover, HANDOVER_SESSIONS * brk_session_us(broker), now);
         sti_log(host, STI_LOG_WARN, "followers_lost", text,
                 STI_F_UINT("partitions", found->handed_over));
     }
-    bool lost = now < w->followers_lost_until_us;
+    bool lost = now < w->handover.until_us || (atomic_load(&w->followers_lost) && !reached_by_all);
     if (atomic_exchange(&w->followers_lost, lost) != lost) {
         host->health(host->ctx, "followers_lost", lost ? STI_HEALTH_DEGRADED : STI_HEALTH_OK, text);
     }
@@ -49,10 +78,13 @@ uint64_t brk_watchdog_run(void *ctx)
     struct broker *broker = ctx;
     const struct sti_metadata *metadata = sti_metadata_of(&broker->metadata);
     uint64_t now = sti_now_us(broker->host), term;
-    struct brk_stalls found = brk_stall_check(broker);
-    report_disk(broker, &found);
-    report_followers(broker, &found, now);
-    if (found.replicated && brk_is_controller(broker, &term) && STI_IFACE_HAS(metadata, resign)) {
+    struct brk_surroundings around = brk_surroundings_get(broker, now);
+    struct brk_stalls found = brk_stall_check(broker, !around.broker_hangs);
+    report_disk(broker, &found, around.spared);
+    report_followers(broker, &found, around.reached_by_all, now);
+    if (found.replicated && around.other_healthy && brk_is_controller(broker, &term) &&
+        STI_IFACE_HAS(metadata, resign) &&
+        backoff_start(&broker->cluster->watchdog.resign, brk_session_us(broker), now)) {
         metadata->resign(broker->metadata.self);
     }
     return now + brk_session_us(broker) / BRK_STALL_CHECKS_PER_SESSION;

@@ -33,7 +33,7 @@ struct broker {
     bool clustered; /* metadata is shared with other nodes; constant after start */
     _Atomic uint64_t contact_until_us; /* see brk_is_cut_off */
     _Atomic bool clock_differs; /* the clock differs from other nodes: retention by time pauses */
-    _Atomic bool stalled; /* the disk of a replicated partition hangs: see partition/stall.c */
+    _Atomic bool stalled; /* the disk hangs, and other nodes take over: see cluster/watchdog.c */
 
     const struct topic_config_defaults *defaults; /* this node's defaults for topic settings */
     struct catalog *catalog;                      /* the cluster state; read it with cat_get */

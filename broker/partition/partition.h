@@ -658,8 +658,10 @@ struct brk_stalls {
 };
 
 /* Find partitions whose disk hangs, and hand over those that this node leads without followers.
- * Call this BRK_STALL_CHECKS_PER_SESSION times in a session timeout. Never blocks. @locks none */
-struct brk_stalls brk_stall_check(struct broker *broker);
+ * Call this BRK_STALL_CHECKS_PER_SESSION times in a session timeout. Never blocks.
+ * @param may_hand_over  false if the followers may be silent because their disks hang
+ * @locks none */
+struct brk_stalls brk_stall_check(struct broker *broker, bool may_hand_over);
 
 /* ---- compaction ------------------------------------------------------------------------------ */
 

@@ -33,6 +33,7 @@ struct handover {
 
 struct check {
     const struct cat_image *image;
+    bool may_hand_over;
     bool followers_read; /* a follower has read some partition within ALONE_CHECKS */
     struct brk_stalls found;
     struct buffer handovers;
@@ -88,7 +89,7 @@ static void check_followers(struct brk_partition *part, struct check *check)
     struct handover handover = {
         .topic = topic, .index = part->index, .heirs = up & p->eligible & ~p->restarted};
     bool helps = handover.heirs != 0 && (uint32_t)__builtin_popcount(up) >= p->min_insync;
-    part->stall.alone = count_if(helps, part->stall.alone);
+    part->stall.alone = count_if(helps && check->may_hand_over, part->stall.alone);
     if (part->stall.alone > (restarted || check->followers_read ? PATIENT_CHECKS : ALONE_CHECKS) &&
         check->found.handed_over < HANDOVERS_MAX) {
         part->stall.alone = 0;
@@ -168,10 +169,11 @@ static void hand_over(struct broker *broker, const struct handover *handover)
     propose(broker, command, len);
 }
 
-struct brk_stalls brk_stall_check(struct broker *broker)
+struct brk_stalls brk_stall_check(struct broker *broker, bool may_hand_over)
 {
     uint64_t unread = atomic_fetch_add(&broker->partitions->checks_without_read, 1);
     struct check check = {.image = cat_get(broker->catalog),
+                          .may_hand_over = may_hand_over,
                           .followers_read = unread < ALONE_CHECKS};
     /* brk_table_visit would sort the topics, which takes too long for an urgent task. */
     for (int i = 0; i < BRK_SHARDS; i++) {

@@ -388,7 +388,7 @@ LAYOUT_VALUE(STI_CLUSTER_CANCEL, 6);
 LAYOUT_VALUE(STI_CLUSTER_FINALIZE, 7);
 LAYOUT_VALUE(STI_CLUSTER_ACCEPT_LOSS, 1);
 LAYOUT_VALUE(STI_CLUSTER_VALIDATE_ONLY, 2);
-LAYOUT_SIZE(sti_cluster_node, 64);
+LAYOUT_SIZE(sti_cluster_node, 72);
 LAYOUT_FIELD(sti_cluster_node, struct_size, 0, 4);
 LAYOUT_FIELD(sti_cluster_node, node_id, 4, 4);
 LAYOUT_FIELD(sti_cluster_node, state, 8, 4);
@@ -401,6 +401,7 @@ LAYOUT_FIELD(sti_cluster_node, replicas, 44, 4);
 LAYOUT_FIELD(sti_cluster_node, voter, 48, 1);
 LAYOUT_FIELD(sti_cluster_node, feature_level, 52, 4);
 LAYOUT_FIELD(sti_cluster_node, peer, 56, 8);
+LAYOUT_FIELD(sti_cluster_node, impairment, 64, 8);
 
 LAYOUT_SIZE(sti_cluster_info, 56);
 LAYOUT_FIELD(sti_cluster_info, struct_size, 0, 4);

@@ -28,6 +28,22 @@ class Gray(ClusterCase):
     def read(self, node):
         return self.cli(node, "consume", "t", "--from", "beginning", "--until-end").out.split()
 
+    def impairment(self, cluster, asked, node_id):
+        state = cluster.ask("cluster", server=asked.server, timeout_ms=2000) or {"nodes": []}
+        return next((node["impairment"] for node in state["nodes"] if node["id"] == node_id), None)
+
+    def named(self, cluster, asked, node_id, impairment, finding, what):
+        """`streamit cluster` and `streamit doctor` name the failure of a node when they ask another one."""
+        harness.until(f"node {node_id} is {impairment}", lambda: self.impairment(cluster, asked, node_id) == impairment)
+        line = f"node {node_id} is impaired ({impairment}): "
+        harness.until(line, lambda: line in self.cli(asked, "cluster", status=None).out)
+
+        def reported_once():
+            result = self.cli(asked, "doctor", options=["--json"], status=None)
+            found = [f["what"] for f in result.json["findings"] if (f["name"], f.get("node")) == (finding, node_id)] if result.out else []
+            return len(found) == 1 and what in found[0]
+        harness.until(f"doctor reports {finding}", reported_once)
+
     @unittest.skipUnless(faultfs.available(), "no fault layer in this build")
     def test_the_disk_of_a_leader_hangs(self):
         cluster = self.cluster(patient=False)
@@ -42,6 +58,7 @@ class Gray(ClusterCase):
         self.addCleanup(node.kill)
         self.cli(cluster[1], "produce", "t", data=b"after\n")
         self.visible(node, "the disk of a node of a cluster hangs")
+        self.named(cluster, cluster[1], 3, "disk_hangs", "disk_hangs", "a write or sync does not return")
         self.assertEqual(self.read(cluster[1]), ["before", "after"])
 
     def test_followers_cannot_reach_their_leader(self):
@@ -57,6 +74,9 @@ class Gray(ClusterCase):
         # On a slow machine a follower may have become the controller. It fences the leader instead.
         if not any(node.events("node_fenced", node_id=4) for node in cluster.running):
             self.visible(cluster[4], "the followers of a leader cannot reach it")
+            follower = cluster[followers[0]]
+            if harness.until("node 4 is impaired", lambda: self.impairment(cluster, follower, 4)) == "followers_lost":
+                self.assertIn("followers_lost", self.cli(follower, "doctor", options=["--json"], status=1).out)
 
     def test_a_node_that_is_cut_off_stops_cleanly(self):
         """Calls wait at the node for acknowledgements and for the metadata, which never come."""
@@ -71,6 +91,7 @@ class Gray(ClusterCase):
             self.addCleanup(client.wait)
             self.addCleanup(client.kill)
         node.wait_log("contact_lost")
+        self.named(cluster, cluster[1], 3, "unreachable", "node_down", "no contact to the cluster")
         self.assertEqual(node.stop(), 0)
 
 

@@ -47,7 +47,7 @@ if(SIM_CLUSTER)
       lib/peer/connection.c broker/partition/retention.c
       broker/catalog/elections.c broker/catalog/nodes.c broker/cluster/restart_election.c
       plugins/metadata_raft/voters.c plugins/metadata_raft/restored.c plugins/metadata_raft/message.c
-      broker/cluster/controller.c broker/partition/stall.c
+      broker/cluster/controller.c broker/cluster/impairment.c broker/cluster/watchdog.c broker/partition/stall.c
       broker/groups/group.c broker/groups/shard.c broker/groups/writer.c broker/groups/load.c)
     string(REPLACE "/" "_" copy "${file}")
     set(copy "${CMAKE_CURRENT_BINARY_DIR}/${copy}")
@@ -86,7 +86,7 @@ if(SIM_CLUSTER)
     streamit_test(sim_mutant_${mutant} LABELS sim full TIMEOUT 1800 COMMAND sim_mutants --deletions --mutant ${mutant} --seeds 1-2000)
     set_tests_properties(sim_mutant_${mutant} PROPERTIES FIXTURES_REQUIRED sim_mutants)
   endforeach()
-  foreach(mutant RANGE 37 40)
+  foreach(mutant RANGE 37 44)
     streamit_test(sim_mutant_${mutant} LABELS sim full TIMEOUT 1800 COMMAND sim_mutants --gray --mutant ${mutant} --seeds 1-300)
     set_tests_properties(sim_mutant_${mutant} PROPERTIES FIXTURES_REQUIRED sim_mutants)
   endforeach()

@@ -6,7 +6,7 @@
  *     --controllers  add three dedicated controllers; the only fault is that most of them fail
  *     --deletions    a client deletes old records; in some seeds the links are slow, and stay so
  *     --members      replace a node repeatedly, or restore its metadata; no other faults
- *     --gray         the only fault is a hung disk, a firewall, or a leader without followers
+ *     --gray         the only fault is hung disks, a firewall, or a leader without followers
  *     --restore      start machines from copies of their disks
  *     --tombstones   start a machine from a copy that has deleted keys of a compacted topic
  *     --recover      continue with the old metadata of one machine
@@ -108,7 +108,8 @@ static void sim_init(struct sim *sim, uint64_t seed)
         sim->node_count++;
     }
     sim->cuts_refuse =
-        gray ? seed % SIM_GRAY_KINDS == SIM_GRAY_FIREWALL || seed % 2 == 0 : seed % 4 == 0;
+        gray ? seed % SIM_GRAY_KINDS == SIM_GRAY_FIREWALL || seed / SIM_GRAY_KINDS % 2 == 0
+             : seed % 4 == 0;
     sim->replication = sim->node_count - sim->controllers;
     sim->partition_count = 1 + (int32_t)sim_random(sim, SIM_PARTITIONS_MAX);
     sim->flush_policy = (int32_t)sim_random(sim, 3);

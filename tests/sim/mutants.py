@@ -27,6 +27,8 @@ LOAD = "broker/groups/load.c"
 PEER = "lib/peer/connection.c"
 RETENTION = "broker/partition/retention.c"
 CONTROLLER = "broker/cluster/controller.c"
+IMPAIRMENT = "broker/cluster/impairment.c"
+WATCHDOG = "broker/cluster/watchdog.c"
 STALL = "broker/partition/stall.c"
 
 # Number, file, text, replacement; the comment names the rule that is broken.
@@ -109,7 +111,7 @@ MUTANTS = [
     (35, ISR, "(int64_t)members >= part->min_insync;", "(MUTANT(35) || (int64_t)members >= part->min_insync);"),
     # A log that diverges below the leader's start begins again there.
     (36, ROLES, "bool restarts = rc == STI_OK &&", "bool restarts = !MUTANT(36) && rc == STI_OK &&"),
-    # A refused connection does not prove that a node leads nothing. This bug and the next three need --gray.
+    # A refused connection does not prove that a node leads nothing. This bug and the next seven need --gray.
     (37, CONTROLLER, "return not_ahead ? member->answered_us : 0;",
      "return MUTANT(37) && member->refused ? sti_now_us(member->broker->host) : not_ahead ? member->answered_us : 0;"),
     # A node whose disk hangs is fenced.
@@ -118,6 +120,15 @@ MUTANTS = [
     (39, STALL, ".heirs = up & p->eligible & ~p->restarted}", ".heirs = MUTANT(39) ? up : up & p->eligible & ~p->restarted}"),
     # And it does not keep the partition.
     (40, STALL, "bool helps = handover.heirs != 0", "bool helps = !MUTANT(40) && handover.heirs != 0"),
+    # Nodes that hang together are not fenced.
+    (41, IMPAIRMENT, "(hanging == 1 ||", "(MUTANT(41) || hanging == 1 ||"),
+    # A leader that has handed over counts as impaired until its followers reach it.
+    (42, WATCHDOG, "&& !reached_by_all)", "&& !reached_by_all && !MUTANT(42))"),
+    # No partition is handed to followers that hang.
+    (43, WATCHDOG, "!around.broker_hangs", "MUTANT(43) || !around.broker_hangs"),
+    # A stalled controller does not resign at every check.
+    (44, WATCHDOG, "around.other_healthy &&", "(MUTANT(44) || around.other_healthy) &&"),
+    (44, WATCHDOG, "if (now < backoff->until_us) {", "if (now < backoff->until_us && !MUTANT(44)) {"),
 ]
 
 

@@ -216,12 +216,18 @@ void sim_faults_heal(struct sim *sim);
 
 /* ---- gray.c: machines that run but cannot do their work */
 
-enum sim_gray { SIM_GRAY_DISK, SIM_GRAY_FIREWALL, SIM_GRAY_FOLLOWERS, SIM_GRAY_KINDS };
+enum sim_gray {
+    SIM_GRAY_DISK,
+    SIM_GRAY_FIREWALL,
+    SIM_GRAY_FOLLOWERS,
+    SIM_GRAY_SHARED_DISK,
+    SIM_GRAY_KINDS
+};
 
 /* Make the disk of a running machine hang for `us`: its logs, and perhaps its metadata too. */
 void sim_gray_hang(struct sim_node *node, uint64_t us);
-/* Instead of random faults, inject one that lasts. The other nodes must take over while it does.
- * SIM_GRAY_FOLLOWERS needs one dedicated controller. */
+/* Instead of random faults, inject one that lasts. The other nodes must take over while it does,
+ * unless they have it too. SIM_GRAY_FOLLOWERS needs one dedicated controller. */
 void sim_gray_run(struct sim *sim, enum sim_gray kind);
 
 /* ---- keys.c: a compacted topic; in a set of keys, bit i stands for key i */

@@ -772,11 +772,12 @@ struct sti_admin_cluster {
     int32_t below_min_insync; /* partitions with fewer in-sync replicas than min.insync.replicas */
     int32_t moving;           /* partitions whose replicas are being moved */
     int32_t feature_level;    /* later features are off; see STI_ADMIN_FINALIZE */
-    /* The remaining fields describe the node that responded. */
+    /* The next four fields describe the node that responded. */
     int32_t node_id;
     int64_t time_us; /* its system clock, since the Unix epoch; 0: its version is too old */
     size_t condition_count;
     const struct sti_admin_condition *conditions;
+    const char *const *impairments; /* for each of `nodes`: "", or a cause such as "disk_hangs" */
 };
 
 /* Describe the cluster. Free *out with sti_admin_cluster_free.

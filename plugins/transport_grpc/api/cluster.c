@@ -50,6 +50,9 @@ static void node_fill(const struct gsv_rpc *rpc, const struct sti_cluster_node *
     row->node.leaders = from->leads;
     row->node.replicas = from->replicas;
     row->node.feature_level = from->feature_level;
+    if (STI_HAS(from, impairment)) {
+        row->node.impairment = (char *)from->impairment;
+    }
 }
 
 struct condition_list {

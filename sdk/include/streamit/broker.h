@@ -381,6 +381,9 @@ struct sti_cluster_node {
     int32_t feature_level;   /* since minor 11: the highest that its version supports */
     /* Since minor 11. The address for "streamit.peer"; "" on a standalone node. */
     const char *peer;
+    /* Since minor 14. Why the node cannot do its work, for example "disk_hangs"; NULL: no cause is
+     * known. */
+    const char *impairment;
 };
 
 /* Everything is borrowed for the visit. */

@@ -1,0 +1,257 @@
+/* test_gray.c -- a leader without followers: when it hands over, to whom, and for how long.
+ *
+ * The watchdog is stopped, and the tests make its checks.
+ */
+#include <stdlib.h>
+#include <string.h>
+#include <time.h>
+
+#include "broker/cluster/cluster.h"
+#include "cluster_fixture.h"
+
+enum { ALONE_CHECKS = 6, PATIENT_CHECKS = 60, MANY_CHECKS = 200 };
+
+static const uint8_t topic_id[] = "0123456789abcdef";
+
+static void commit(struct fixture *fix, uint8_t *command, const size_t *len)
+{
+    struct sti_err err;
+    uint64_t index;
+    assert_int_equal(fm_commit(fix->fm, command, *len, &index, &err), STI_OK);
+    free(command);
+}
+
+static void pause_or_fail(int attempt)
+{
+    assert_true(attempt < FIX_PATIENCE_S * 1000);
+    nanosleep(&(struct timespec){.tv_nsec = 1000000}, NULL);
+}
+
+static struct fixture *cluster_new(void)
+{
+    struct fixture *fix = fix_new();
+    fix->fr->vtable.iface.caps |= STI_REPLICATION_MANY;
+    fix->conf.cluster.leader_rebalance_interval_ms = 1;
+    cl_start(fix);
+    brk_ticker_stop(&((struct broker *)fix->self)->cluster->watchdog.ticker);
+    return fix;
+}
+
+/* Create the topic t with two partitions of three replicas. */
+static void create(struct fixture *fix, const int32_t replicas[6])
+{
+    const struct cat_create topic = {
+        .name = "t", .id = topic_id, .partitions = 2, .replication = 3, .replicas = replicas};
+    size_t len = 0;
+    commit(fix, cat_encode_create(&topic, &len), &len);
+}
+
+static const int32_t self_leads[] = {SELF, SECOND, THIRD, SELF, SECOND, THIRD};
+
+/* Wait until the replica of t-0 has the role that the cluster state gives it. */
+static void wait_role(struct fixture *fix)
+{
+    uint8_t id[16];
+    int32_t epoch = cl_agreed(fix, id).epoch;
+    for (int i = 0; brk_replica_end_get(fix->self, id, 0).partition_epoch != epoch; i++) {
+        pause_or_fail(i);
+    }
+}
+
+/* This node leads t-0 and t-1, and is the only member of the ISR of t-0. */
+static struct fixture *alone_new(void)
+{
+    struct fixture *fix = cluster_new();
+    create(fix, self_leads);
+    fix_wait_idle(fix);
+    cl_in_sync(fix, cl_self, 1);
+    wait_role(fix);
+    return fix;
+}
+
+/* A node registers again after its process was killed. */
+static void crash(struct fixture *fix, int32_t id)
+{
+    const uint64_t known = 100 + (uint64_t)id;
+    const struct cat_node node = {.id = id,
+                                  .disk_id = {(uint8_t)id},
+                                  .incarnation = known + 100,
+                                  .level = CAT_LEVEL,
+                                  .address = "",
+                                  .rack = "",
+                                  .version = ""};
+    const struct cat_register reg = {.node = &node,
+                                     .known = &known,
+                                     .known_count = 1,
+                                     .end = CAT_END_KILLED,
+                                     .seen = UINT64_MAX};
+    size_t len = 0;
+    commit(fix, cat_encode_level(CAT_LEVEL_COMPARE_LOGS, &len), &len);
+    commit(fix, cat_encode_register(&reg, &len), &len);
+    wait_role(fix);
+}
+
+static void read_done(struct sti_replica_read *op, int status, const struct sti_err *err)
+{
+    (void)status;
+    (void)err;
+    flag_raise(op->user);
+}
+
+static void follower_reads(struct fixture *fix, int32_t partition)
+{
+    struct fr_partition leader = fr_partition(fix->fr, "t", partition);
+    struct sti_slice slice;
+    struct flag done = {0};
+    struct sti_replica_read op = {
+        .struct_size = sizeof op,
+        .leader_epoch = leader.role.leader_epoch,
+        .last_epoch = -1,
+        .read = {.flags = STI_READ_MEMORY, .max_bytes = 1024, .slices = &slice, .slice_max = 1},
+        .done = read_done,
+        .user = &done};
+    assert_int_equal(leader.ops->read(leader.ctx, &op), STI_OK);
+    flag_wait(&done, 1);
+}
+
+/* Returns the number of checks before the one that hands over, at most MANY_CHECKS.
+ * @param read  the partition that a follower reads before each check, or -1 */
+static int quiet_checks(struct fixture *fix, int32_t read)
+{
+    for (int i = 0; i < MANY_CHECKS; i++) {
+        if (read >= 0) {
+            follower_reads(fix, read);
+        }
+        if (brk_stall_check(fix->self, true).handed_over > 0) {
+            return i;
+        }
+    }
+    return MANY_CHECKS;
+}
+
+static void test_hands_over_when_no_follower_reads(void **state)
+{
+    struct fixture *fix = alone_new();
+    (void)state;
+    assert_int_equal(quiet_checks(fix, 0), MANY_CHECKS);
+    follower_reads(fix, 0);
+    assert_int_equal(quiet_checks(fix, -1), ALONE_CHECKS);
+    cl_wait_leader(fix, SECOND);
+    fix_free(fix);
+}
+
+static void test_is_patient_with_followers_that_read_other_partitions(void **state)
+{
+    struct fixture *fix = alone_new();
+    (void)state;
+    assert_int_equal(quiet_checks(fix, 1), PATIENT_CHECKS);
+    fix_free(fix);
+}
+
+static void test_a_restarted_replica_is_no_heir(void **state)
+{
+    struct fixture *fix = alone_new();
+    uint8_t id[16];
+    (void)state;
+    crash(fix, SECOND);
+    assert_int_equal(cl_agreed(fix, id).eligible, 6);
+    assert_int_equal(quiet_checks(fix, -1), ALONE_CHECKS);
+    cl_wait_leader(fix, THIRD);
+    fix_free(fix);
+}
+
+static void test_keeps_a_partition_whose_other_replicas_have_all_restarted(void **state)
+{
+    struct fixture *fix = alone_new();
+    (void)state;
+    crash(fix, SECOND);
+    crash(fix, THIRD);
+    assert_int_equal(quiet_checks(fix, -1), MANY_CHECKS);
+    fix_free(fix);
+}
+
+/* Followers cannot fetch from a log that is not open. */
+static void test_keeps_a_partition_that_is_being_opened(void **state)
+{
+    struct fixture *fix = alone_new();
+    (void)state;
+    fix_stop(fix);
+    fix->lazy = true;
+    FAKE_SET(fix->fs, hold_opens, true);
+    unsigned begun = fs_get(fix->fs, &fix->fs->opens_begun);
+    fix_start(fix);
+    fs_wait(fix->fs, &fix->fs->opens_begun, begun + 1);
+    assert_int_equal(quiet_checks(fix, -1), MANY_CHECKS);
+    fix_free(fix);
+}
+
+/* ---- the controller ------------------------------------------------------------------------- */
+
+/* Make the controller ping the second node, and answer. */
+static void second_answers(struct fixture *fix, bool followers_lost)
+{
+    Streamit__Internal__PingAnswer m = STREAMIT__INTERNAL__PING_ANSWER__INIT;
+    uint8_t data[64];
+    m.incarnation = 100 + SECOND;
+    m.applied = 1000;
+    m.followers_lost = followers_lost;
+    size_t len = streamit__internal__ping_answer__pack(&m, data);
+    for (int i = 0; (brk_impairment_of(fix->self, SECOND) != NULL) != followers_lost; i++) {
+        pthread_mutex_lock(&fix->fp->mu);
+        bool dialed = fix->fp->nodes[SECOND].dialed;
+        pthread_mutex_unlock(&fix->fp->mu);
+        if (dialed) {
+            fp_state(fix->fp, SECOND, STI_PEER_UP, m.incarnation);
+            (void)fp_answer(fix->fp, SECOND, true, STI_OK, data, len);
+        }
+        pause_or_fail(i);
+    }
+}
+
+static struct cat_partition second_partition(struct fixture *fix)
+{
+    const struct cat_image *image = cat_get(((struct broker *)fix->self)->catalog);
+    struct cat_partition p = cat_find(image, "t")->partitions[1];
+    cat_unref(image);
+    return p;
+}
+
+static void test_a_leader_that_lost_its_followers_is_not_preferred(void **state)
+{
+    static const int32_t replicas[] = {SECOND, SELF, THIRD, THIRD, SELF, SECOND};
+    struct fixture *fix = cluster_new();
+    uint8_t id[16];
+    size_t len = 0;
+    (void)state;
+    create(fix, replicas);
+    fix_wait_idle(fix);
+    fix->fm->fsm->leadership(fix->fm->fsm_ctx, true, 5);
+    second_answers(fix, true);
+    cl_elect(fix, SELF);
+    /* When t-1 is back at its preferred leader, the controller has considered t-0 too. */
+    const struct cat_elect row = {.id = topic_id,
+                                  .partition = 1,
+                                  .partition_epoch = second_partition(fix).epoch,
+                                  .leader = SELF};
+    commit(fix, cat_encode_elect(&row, 1, 0, &len), &len);
+    for (int i = 0; second_partition(fix).leader != THIRD; i++) {
+        pause_or_fail(i);
+    }
+    assert_int_equal(cl_agreed(fix, id).leader, SELF);
+    second_answers(fix, false);
+    cl_wait_leader(fix, SECOND);
+    fix_free(fix);
+}
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test(test_hands_over_when_no_follower_reads),
+        cmocka_unit_test(test_is_patient_with_followers_that_read_other_partitions),
+        cmocka_unit_test(test_a_restarted_replica_is_no_heir),
+        cmocka_unit_test(test_keeps_a_partition_whose_other_replicas_have_all_restarted),
+        cmocka_unit_test(test_keeps_a_partition_that_is_being_opened),
+        cmocka_unit_test(test_a_leader_that_lost_its_followers_is_not_preferred),
+    };
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}
