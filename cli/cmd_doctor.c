@@ -123,6 +123,9 @@ static const struct advice advice[] = {
      "streamit alter-topic T --config flush.policy=commit, or use a cluster with 3 replicas."},
     {"node_drained", false, "It takes no leaders, so the other nodes do its work.",
      "Unless it is being removed, run `streamit undrain` with its id after the maintenance."},
+    {"offsets_in_memory", false, "Groups lose their offsets when all its replicas restart.",
+     "The storage of this topic cannot be changed. Note the offsets before a restart and set them "
+     "with `streamit reset-offsets`, or copy the topics to a new cluster."},
     {"data_in_container", false, "All records are lost when the container is removed.",
      "Mount a volume at node.data_dir."},
     {"data_on_network", false, "The node waits for the network at each write, and may hang.",
@@ -476,7 +479,9 @@ static void check_topic(const struct sti_admin_cluster *c, const struct sti_admi
         t->replication == 1 && !alone,
         t->replication > 2 && setting_is(t, "min.insync.replicas", "1"),
         t->replication > 1 && setting_is(t, "min.insync.replicas", all),
-        alone && !setting_is(t, "flush.policy", "commit")};
+        /* The node chooses the policy of the offsets topic, and nobody can alter it. */
+        alone && !setting_is(t, "flush.policy", "commit") &&
+            strcmp(t->name, "__consumer_offsets") != 0};
     for (size_t i = 0; i < TOPIC_RISKS; i++) {
         if (risks[i]) {
             json_array_append_new(lists[i], json_string(t->name));

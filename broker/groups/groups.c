@@ -77,6 +77,8 @@ void brk_groups_start(struct broker *broker)
     grp_metrics_start(broker);
     if (broker->clustered) {
         brk_ticker_schedule(&broker->groups->maintenance, sti_now_us(broker->host));
+    } else {
+        (void)grp_maintain_topic(broker); /* only a restart changes the storage instances */
     }
 }
 

@@ -220,6 +220,17 @@ static uint8_t *next_command(struct broker *broker, const struct cat_image *imag
     return settings_command(broker, image, topic, len);
 }
 
+/* Tell `streamit doctor` if the topic is in memory although this node has durable storage. */
+static void report_storage(struct broker *broker, const struct cat_topic *topic)
+{
+    const struct brk_disk *disk = brk_disk_find(broker, own_value(topic, "storage"));
+    bool in_memory = disk != NULL && !is_durable(disk) &&
+                     is_durable(brk_disk_find(broker, choose_storage(broker)));
+    broker->host->health(broker->host->ctx, "offsets_in_memory",
+                         in_memory ? STI_HEALTH_ADVICE : STI_HEALTH_OK,
+                         "the topic " BRK_OFFSETS_TOPIC " is in memory");
+}
+
 uint64_t grp_maintain_topic(void *ctx)
 {
     struct broker *broker = ctx;
@@ -232,6 +243,9 @@ uint64_t grp_maintain_topic(void *ctx)
         topic != NULL && brk_is_controller(broker, &term) && !atomic_load(&groups->proposing)
             ? next_command(broker, image, topic, &len)
             : NULL;
+    if (topic != NULL) {
+        report_storage(broker, topic);
+    }
     cat_unref(image);
     if (command != NULL) {
         sti_log(broker->host, STI_LOG_INFO, "offsets_topic_replicated",

@@ -276,7 +276,8 @@ void grp_list(struct broker *broker, struct sti_group_call *call);
 
 /* ---- offsets_topic.c ---- */
 
-/* The ticker that raises the replication of the offsets topic. @return the time of its next run */
+/* The ticker that raises the replication of the offsets topic, and checks its storage.
+ * @return the time of its next run */
 uint64_t grp_maintain_topic(void *ctx);
 /* Start to create the offsets topic, unless that is in progress or has just failed. @thread any */
 void grp_create_topic(struct broker *broker);

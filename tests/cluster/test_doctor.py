@@ -27,6 +27,20 @@ class Doctor(ClusterCase):
         self.report = report
         return {f["name"]: f for f in report["findings"]}
 
+    def test_offsets_in_memory(self):
+        """The offsets topic is created while the node has no other storage."""
+        with open(harness.CONFIG, encoding="utf-8") as full, open(self.path("memory.cfg"), "w", encoding="utf-8") as file:
+            file.writelines(line for line in full if "storage_mmap:" not in line)
+        node = self.node(config=self.path("memory.cfg"), sets=["broker.storage=storage_memory"]).start()
+        self.cli(node, "create-topic", "t")
+        self.cli(node, "produce", "t", data=b"a\n")
+        self.cli(node, "consume", "t", "--group", "g", "--from", "beginning", "--until-end")
+        self.assertEqual(node.stop(), 0)
+        node.config = harness.CONFIG
+        found = self.doctor(node.start())
+        self.assertIn("offsets_in_memory", found)
+        self.assertEqual(found["not_synced"]["topics"], ["t"])
+
     def test_one_node(self):
         node = self.node(sets=["plugins.transport_grpc.host=127.0.0.1", "plugins.metrics_prom.address=127.0.0.1"]).start()
         self.assertEqual(set(self.doctor(node)) - HERE, set())
