@@ -81,6 +81,7 @@ struct call {
     struct sti_err err;
     struct sti_request request;
     bool in_doubt;       /* the leader of a fetch may report too low a high watermark */
+    bool deposed;        /* a batch went to a node that did not know the newest leader epoch */
     int64_t deleted_end; /* the confirmed log start when a fetch was sent */
     int32_t deleted_epoch;
     struct record *records; /* the fetched records */
@@ -308,6 +309,9 @@ static void produce_done(struct sti_produce *args)
 
 static void produce_send(struct call *call)
 {
+    int32_t partition = call->of.produce.row.partition;
+    call->deposed =
+        sim_node_leader_epoch(call->node, partition) < call->sim->clients->newest[partition].epoch;
     int rc = sim_broker->produce(call->node->broker, &call->of.produce.args, &call->err);
     if (rc != STI_OK) {
         send_back(call, rc);
@@ -412,6 +416,11 @@ static void producer_answered(struct client *client, struct call *call)
         client->sequence += (int32_t)client->count;
         client->count = 0;
         client_later(client, 1 + sim_random(sim, THINK_US_MAX));
+        return;
+    }
+    /* A leader that does not know yet that it was replaced lacks the newer batches. */
+    if (call->deposed && call->status == STI_E_OUT_OF_ORDER_SEQUENCE) {
+        client_again(client, call);
         return;
     }
     if ((sti_status_traits(call->status) & STI_TRAIT_FATAL) != 0 ||

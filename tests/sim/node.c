@@ -234,6 +234,7 @@ static uint32_t nodes_of(const struct cat_partition *p, uint32_t set)
 struct replicas {
     bool exists, covered, all_in_sync;
     uint32_t isr_counts[SIM_PARTITIONS_MAX];
+    int32_t leader_epochs[SIM_PARTITIONS_MAX];
 };
 
 static struct replicas replicas_of(const struct sim_node *node, const char *name, uint32_t nodes)
@@ -246,6 +247,7 @@ static struct replicas replicas_of(const struct sim_node *node, const char *name
     for (int32_t i = 0; found.exists && i < topic->partition_count; i++) {
         const struct cat_partition *p = &topic->partitions[i];
         found.isr_counts[i] = (uint32_t)__builtin_popcount(p->isr);
+        found.leader_epochs[i] = p->leader_epoch;
         found.covered = found.covered && (nodes_of(p, p->isr | p->eligible) & nodes) != 0;
         found.all_in_sync = found.all_in_sync && found.isr_counts[i] == p->replica_count;
     }
@@ -271,6 +273,11 @@ bool sim_node_all_in_sync(const struct sim_node *node)
 uint32_t sim_node_isr(const struct sim_node *node, int32_t partition)
 {
     return replicas_of(node, SIM_TOPIC, 0).isr_counts[partition];
+}
+
+int32_t sim_node_leader_epoch(const struct sim_node *node, int32_t partition)
+{
+    return replicas_of(node, SIM_TOPIC, 0).leader_epochs[partition];
 }
 
 static void count_voter(void *arg, const struct sti_metadata_member *member)

@@ -131,6 +131,8 @@ bool sim_node_all_in_sync(const struct sim_node *node);
 /* The size of the ISR of a partition of SIM_TOPIC in this node's metadata; 0 if the node is down.
  */
 uint32_t sim_node_isr(const struct sim_node *node, int32_t partition);
+/* The leader epoch of a partition of SIM_TOPIC in this node's metadata; 0 if the node is down. */
+int32_t sim_node_leader_epoch(const struct sim_node *node, int32_t partition);
 /* The number of metadata voters, according to this node. */
 uint32_t sim_node_voters(const struct sim_node *node);
 /* Say why the machines are not healthy. @return NULL if they are */
