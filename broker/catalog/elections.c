@@ -6,7 +6,8 @@
  *     isr       It is in sync and has every acknowledged record. The leader is in this set.
  *     eligible  It left an ISR that then had fewer than min.insync.replicas members. Nothing was
  *               acknowledged since, so it still has every acknowledged record.
- *     doubtful  It was in sync or eligible, but may have lost records from the end of its log.
+ *     doubtful  It was in sync or eligible, but may have lost records from the end of its log. If
+ *               the last such replica reports a loss, all replicas become doubtful.
  *     none      It may lack records, so it can lead only after an unclean election.
  *
  * The leader is the first replica in the list that is up and in sync, or else the first eligible
@@ -380,7 +381,13 @@ static bool report_change(void *ctx, const struct cat_image *image, struct cat_t
 {
     const Streamit__Internal__ReportReplica *c = ctx;
     const struct cat_rules rules = cat_rules_of(topic, p);
+    bool had_complete = (p->isr | p->eligible) != 0;
     cat_demote(image, p, &rules, cat_replica_index(p, c->node_id), c->state);
+    if (had_complete && (p->isr | p->eligible) == 0 &&
+        cat_level_finalized(image, CAT_LEVEL_COMPARE_LOGS)) {
+        /* The last complete replica knows that it has lost records. Any other may have them. */
+        p->doubtful = cat_replica_mask(p->replica_count);
+    }
     cat_elect_leader(image, p, -1);
     cat_finish_change(image, topic, p);
     return false;

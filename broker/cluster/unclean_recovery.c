@@ -5,12 +5,13 @@
  * leader epoch wins, among those the longest log, and then the one that has deleted most. Records
  * that it lacks are lost, which the cluster state records in loss_epoch. There are three cases:
  *
- *   - All in-sync replicas lost power, and are back. The controller decides. Every doubtful replica
- *     must answer, because any of them may have the longest log. Undecided partitions are retried.
+ *   - Only doubtful replicas are left, and they are up. The controller decides. Each of them must
+ *     answer, because any may have the longest log. A damaged log cannot win, and the winner must
+ *     have all that is known of it. Undecided partitions are retried.
  *   - The topic has unclean.leader.election.enable. The controller decides. Every replica that is
  *     up must answer. A failed replica is skipped, because it accepts no writes.
  *   - An operator accepts a loss, on any node (maintenance.c). Every replica that is up must
- *     answer. A damaged log can win, because most of its records are still readable.
+ *     answer. A damaged log can win, with the records that are still readable.
  *
  * The same queries serve the elections after a restart, which lose nothing (restart_election.c).
  *
@@ -31,6 +32,9 @@ struct undecided {
     uint32_t awaited; /* the set of replicas whose answer is still required */
     bool unclean;     /* the topic has unclean.leader.election.enable */
     struct brk_replica_end best;
+    /* What the winner must reach: the highest epoch and offset of the damaged, doubtful logs. */
+    int32_t needed_epoch;
+    int64_t needed_end;
     struct brk_replica_end *ends; /* after a restart: the answer of each replica; else NULL */
 };
 
@@ -89,6 +93,7 @@ static void query_end(struct round *round)
 {
     struct brk_log_search *search = round->search;
     struct sti_err err;
+    uint32_t unreadable = 0;
     if (atomic_fetch_sub(&round->pending, 1) != 1) {
         return;
     }
@@ -107,6 +112,18 @@ static void query_end(struct round *round)
                 "longest; try again, or set unclean.leader.election.enable if its disk has failed",
                 undecided->topic->name, undecided->elect->partition,
                 p->replicas[__builtin_ctz(undecided->awaited)]);
+        } else if (undecided->best.end < undecided->needed_end ||
+                   (undecided->best.epoch >= 0 &&
+                    undecided->best.epoch < undecided->needed_epoch)) {
+            undecided->elect->leader = -1; /* an operator restores the files, or accepts the loss */
+        } else if (undecided->elect->leader < 0) {
+            undecided->elect->accept_loss = false; /* the row has no effect, and stops no other */
+            if (++unreadable == round->count) {
+                sti_err_set(&err, STI_E_DATA_LOSS,
+                            "%.100s-%d: no replica that is up has a readable log; start another "
+                            "replica's node, restore the files, or delete the topic",
+                            undecided->topic->name, undecided->elect->partition);
+            }
         }
     }
     pthread_mutex_destroy(&round->mu);
@@ -122,15 +139,22 @@ static void record_end(struct round *round, struct undecided *undecided, int32_t
 {
     const struct cat_partition *p = &undecided->topic->partitions[undecided->elect->partition];
     int replica = cat_replica_index(p, node);
-    bool candidate = end->known || (end->damaged && round->search->forced);
+    /* A log without readable records would only keep a returning replica from leading. */
+    bool useful = end->end > end->start || p->replica_count == 1;
+    bool candidate = end->known || (end->damaged && round->search->forced && useful);
     if (replica >= 0 && undecided->ends != NULL) {
         undecided->ends[replica] = *end; /* no lock: each node has its own element */
         return;
     }
-    if (replica < 0 || !(candidate || (end->failed && undecided->unclean))) {
+    if (replica < 0 || !(candidate || end->damaged || (end->failed && undecided->unclean))) {
         return;
     }
     pthread_mutex_lock(&round->mu);
+    bool accepts_loss = undecided->unclean || round->search->forced;
+    if (!candidate && !accepts_loss && (undecided->awaited >> replica & 1u) != 0) {
+        undecided->needed_epoch = MAX(undecided->needed_epoch, end->epoch);
+        undecided->needed_end = MAX(undecided->needed_end, MAX(end->end, end->high_watermark));
+    }
     undecided->awaited &= ~(1u << replica);
     int order = !candidate                     ? -1
                 : undecided->elect->leader < 0 ? 1

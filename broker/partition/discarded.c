@@ -103,9 +103,11 @@ void brk_discarded_keep(struct brk_partition *part, int64_t offset)
     offset = MAX(offset, start);
     pthread_mutex_lock(&part->mu);
     bool loss = part->role->loss_epoch > part->epochs.last;
+    bool committed = offset < part->offsets.former_high;
     pthread_mutex_unlock(&part->mu);
     if (offset >= end ||
-        (!loss && brk_read_header(part, part->store, offset, &first, &err) == STI_OK &&
+        (!loss && !committed &&
+         brk_read_header(part, part->store, offset, &first, &err) == STI_OK &&
          brk_read_header(part, part->store, end - 1, &last, &err) == STI_OK &&
          (double)last.max_timestamp - (double)first.max_timestamp <= FAILOVER_MS)) {
         return;

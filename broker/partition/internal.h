@@ -72,6 +72,8 @@ int brk_role_check_leader(const struct brk_partition *part, int32_t known_epoch,
  * @return STI_OK, STI_E_STALE_EPOCH, STI_E_UNKNOWN_EPOCH
  * @locks part->mu held */
 int brk_role_check_follower(const struct brk_partition *part, int32_t epoch, struct sti_err *err);
+/* Return STI_E_UNAVAILABLE, the error of a leader whose loss of records is not reported yet. */
+int brk_records_lost_error(const struct brk_partition *part, struct sti_err *err);
 /* Post the append task if batches are queued and an append may start. @locks part->mu held */
 void brk_append_post(struct brk_partition *part);
 /* brk_log_try_hold without its check. Tasks run in order. @locks part->mu held */

@@ -250,11 +250,41 @@ static int open_storage(struct brk_partition *part, struct sti_storage_partition
         return create_storage(part, &args, store, state, err);
     }
     reason = *err;
-    return sti_err_set(
-        err, STI_E_DATA_LOSS,
-        "%s-%d: its data is missing on storage %s%s%.100s; restore the folder, or delete the topic",
-        part->topic, part->index, part->config.values.storage, reason.msg[0] != '\0' ? ": " : "",
-        reason.msg);
+    return sti_err_set(err, STI_E_DATA_LOSS, "%s-%d: its data is missing on storage %s%s%.100s; %s",
+                       part->topic, part->index, part->config.values.storage,
+                       reason.msg[0] != '\0' ? ": " : "", reason.msg,
+                       part->role->replica_count > 1 ? "it is copied when another replica leads"
+                                                     : "restore the folder, or delete the topic");
+}
+
+/* Return the number of offsets from the first corruption to the end of a log whose last batch is
+ * corrupted, or else 0. */
+static int64_t count_unreadable(struct brk_partition *part, struct sti_storage_partition *store,
+                                const struct sti_storage_state *state)
+{
+    const struct sti_storage *vt = sti_storage_of(&part->storage);
+    struct sti_batch_header header;
+    struct sti_err err;
+    int64_t from, to;
+    bool corrupted =
+        STI_IFACE_HAS(vt, damage) && vt->damage(store, &from, &to) == STI_OK &&
+        brk_read_header(part, store, state->written_end - 1, &header, &err) == STI_E_DATA_LOSS;
+    return corrupted ? state->written_end - from : 0;
+}
+
+/* A log that is missing, or whose end is corrupted, has lost its newest records and their epoch. So
+ * it must not lead while another replica may have them. `rc` is the result of open_storage. */
+static void check_log_end(struct brk_partition *part, int rc, struct sti_storage_partition *store,
+                          const struct sti_storage_state *state)
+{
+    bool damaged = rc == STI_E_DATA_LOSS && part->role->replica_count > 1;
+    int64_t unreadable = damaged && store != NULL ? count_unreadable(part, store, state) : 0;
+    pthread_mutex_lock(&part->mu);
+    part->health.unreadable = unreadable;
+    if (damaged && (store == NULL || unreadable > 0)) {
+        part->health.records_lost = true;
+    }
+    pthread_mutex_unlock(&part->mu);
 }
 
 /* Publish the opened log and its offsets to readers. A high watermark from before a reopen, or from
@@ -348,6 +378,7 @@ static int open_all(struct brk_partition *part, struct sti_storage_state *state,
     STI_ASSERT_ON_STRAND(&part->strand);
     struct sti_storage_partition *store = NULL;
     int rc = open_storage(part, &store, state, err);
+    check_log_end(part, rc, store, state);
     if (store != NULL) {
         struct sti_err repl_err;
         load_offsets(part, store, state);
@@ -372,6 +403,7 @@ static int open_all(struct brk_partition *part, struct sti_storage_state *state,
 static void open_finish(struct brk_partition *part, int state, const struct sti_err *reason)
 {
     struct brk_batch *failed = NULL;
+    struct sti_err lost;
     bool poisoned = false;
     pthread_mutex_lock(&part->mu);
     if (part->state == BRK_PART_OPENING) {
@@ -380,6 +412,11 @@ static void open_finish(struct brk_partition *part, int state, const struct sti_
         brk_partition_set_state(part, state, reason);
         if (state != BRK_PART_ONLINE) {
             failed = brk_batches_take(&part->append.queue);
+        } else if (part->health.records_lost && part->leads && part->role->replica_count > 1) {
+            /* New records would make this log look newer than a complete one. */
+            failed = brk_batches_take(&part->append.queue);
+            (void)brk_records_lost_error(part, &lost);
+            reason = &lost;
         }
         brk_append_post(part);
         poisoned = part->health.poisoned;

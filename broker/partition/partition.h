@@ -283,7 +283,10 @@ struct brk_partition {
     struct { /* Only a new generation or a reopen can lower these offsets. */
         _Atomic int64_t log_start, high_watermark, synced_end, written_end;
         int64_t leader_start; /* on a follower: the log start offset of the leader */
-        uint32_t generation;  /* grows with each leader epoch and each truncation */
+        /* The high watermark before the start, if the replica was not in sync then. It does not
+         * prevent a truncation, because a power failure may have undone an earlier one. */
+        int64_t former_high;
+        uint32_t generation; /* grows with each leader epoch and each truncation */
         /* False on a new leader until all in-sync replicas have reported their log ends. Until then
          * consumers may have seen a higher watermark than this one. */
         _Atomic bool high_known;
@@ -360,6 +363,8 @@ struct brk_partition {
         int offline_code;               /* the code of the reason, even if that allocation fails */
         int32_t reported_epoch; /* the partition epoch in which a failure was last reported */
         uint64_t retry_us;      /* no reopen or repair starts before this time */
+        int64_t unreadable;     /* if the log was opened with a corrupted end: the offsets from its
+                                 * first corruption to that end; else 0 */
         uint8_t retries;        /* consecutive failed reopens and repairs */
         bool damaged;           /* storage has found corruption since the log was opened */
         bool poisoned;          /* a write or sync has failed, so no further sync will complete */
@@ -407,6 +412,7 @@ struct brk_partition_snapshot {
     uint32_t isr_count, isr_count_min, replica_count;
     int32_t replicas[CAT_REPLICATION_MAX];
     int64_t log_start, high_watermark, written_end;
+    int64_t unreadable; /* see health.unreadable */
     struct brk_compacted compacted;
 };
 

@@ -32,8 +32,21 @@ static void read_done(struct sti_storage_read *read, int status, const struct st
     op->done(op, status, err);
 }
 
+/* True if a follower may truncate its log at the divergence point in `op`. A corrupted range hides
+ * epochs, and the follower may have the only copy of their records. A leader whose next role is
+ * waiting may just have reported a loss. */
+static bool divergence_is_certain(const struct brk_partition *part,
+                                  const struct sti_replica_read *op)
+{
+    STI_ASSERT_LOCKED(&part->mu);
+    bool damaged = part->health.damaged || (part->state == BRK_PART_OFFLINE &&
+                                            part->health.offline_code == STI_E_DATA_LOSS);
+    return part->next_role == NULL && (!damaged || op->diverging_epoch == op->last_epoch);
+}
+
 /* Check the role, and fill in the offsets and the divergence point of a follower's read.
- * @return STI_E_WOULD_BLOCK if the epochs must be loaded first, else as brk_role_check_leader */
+ * @return STI_E_WOULD_BLOCK if the epochs must be loaded first; STI_E_UNAVAILABLE if this log is no
+ * measure for the follower's; else as brk_role_check_leader */
 static int read_prepare(struct brk_partition *part, struct sti_replica_read *op)
 {
     struct sti_err err;
@@ -47,7 +60,9 @@ static int read_prepare(struct brk_partition *part, struct sti_replica_read *op)
     op->high_watermark = atomic_load(&part->offsets.high_watermark);
     op->log_start = atomic_load(&part->offsets.log_start);
     op->diverging_offset = op->diverging_epoch = -1;
-    if (rc == STI_OK && op->last_epoch >= 0 && !brk_epochs_known(part, op->last_epoch)) {
+    if (rc == STI_OK && part->health.records_lost) {
+        rc = STI_E_UNAVAILABLE;
+    } else if (rc == STI_OK && op->last_epoch >= 0 && !brk_epochs_known(part, op->last_epoch)) {
         rc = STI_E_WOULD_BLOCK;
     } else if (rc == STI_OK) {
         /* The logs also diverge if this log lacks the follower's last epoch. Only the follower
@@ -55,6 +70,10 @@ static int read_prepare(struct brk_partition *part, struct sti_replica_read *op)
         diverges = brk_epochs_diverge(part, op->read.offset, op->last_epoch, &op->diverging_offset,
                                       &op->diverging_epoch) ||
                    (op->diverging_offset >= 0 && op->diverging_epoch != op->last_epoch);
+    }
+    if (diverges && !divergence_is_certain(part, op)) {
+        diverges = false;
+        rc = STI_E_UNAVAILABLE;
     }
     pthread_mutex_unlock(&part->mu);
     if (!diverges) {
@@ -337,6 +356,7 @@ static void reload_offsets(struct brk_partition *part)
     part->offsets.generation++;
     part->append.next_offset = state.written_end;
     part->fetch.mark = 0;
+    part->offsets.former_high = MIN(part->offsets.former_high, state.written_end);
     atomic_store(&part->offsets.written_end, state.written_end);
     atomic_store(&part->offsets.synced_end, state.synced_end);
     int64_t high = atomic_load(&part->offsets.high_watermark);

@@ -1,9 +1,12 @@
 /* replica_failure.c -- reports failed replicas of this node to the cluster.
  *
- * A replica is faulty if it accepts no appends: its log is corrupted or missing, a write or sync
- * has failed, or its disk is full while it leads. A replica is doubtful if complete records are
- * missing from the end of its log. After a report the cluster elects another leader. If there is
+ * A replica is faulty if it accepts no appends: its log is corrupted, a write or sync has failed,
+ * or its disk is full while it leads. After a report the cluster elects another leader. If there is
  * none, this replica stays leader and serves what it can read.
+ *
+ * A replica is doubtful if its log is missing, or if complete records at its end are missing or
+ * corrupted. It serves neither clients nor followers until it has reported that, and it leads again
+ * only after the logs of the replicas were compared (cluster/unclean_recovery.c).
  *
  * The replication plugin sees an offline follower as a replica without a leader. Otherwise the
  * follower would report its log end offset, and rejoin the ISR of an idle partition.

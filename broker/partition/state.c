@@ -149,6 +149,13 @@ static bool is_sole_possible_leader(const struct brk_partition *part)
                                                                    role->isr_count);
 }
 
+int brk_records_lost_error(const struct brk_partition *part, struct sti_err *err)
+{
+    return sti_err_set(err, STI_E_UNAVAILABLE,
+                       "%s-%d: records are missing on this node, and a leader is elected again",
+                       part->topic, part->index);
+}
+
 int brk_role_check_serving(const struct brk_partition *part, int32_t known_epoch,
                            struct sti_err *err)
 {
@@ -158,8 +165,10 @@ int brk_role_check_serving(const struct brk_partition *part, int32_t known_epoch
     if (rc != STI_OK || !broker->clustered || part->role->replica_count == 1) {
         return rc;
     }
-    /* The role may be outdated, because a new one waits for the end of the active append. */
-    if (atomic_load_explicit(&broker->stalled, memory_order_relaxed)) {
+    if (part->health.records_lost) {
+        rc = brk_records_lost_error(part, err);
+    } else if (atomic_load_explicit(&broker->stalled, memory_order_relaxed)) {
+        /* The role may be outdated, because a new one waits for the end of the active append. */
         rc = sti_err_set(
             err, STI_E_UNAVAILABLE,
             "%s-%d: the disk of this node does not respond, and another node takes over",
@@ -207,6 +216,7 @@ static void snapshot_fill(const struct brk_partition *part, struct brk_partition
         .log_start = atomic_load(&part->offsets.log_start),
         .high_watermark = atomic_load(&part->offsets.high_watermark),
         .written_end = atomic_load(&part->offsets.written_end),
+        .unreadable = part->health.unreadable,
         .unchecked = part->compaction.unchecked,
         .compacted = part->compaction.progress};
     STI_ASSERT(role->replica_count <= CAT_REPLICATION_MAX);

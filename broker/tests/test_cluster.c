@@ -564,6 +564,7 @@ static void other_reports(struct fixture *fix, struct brk_replica_end log)
     end.damaged = log.damaged;
     end.epoch = log.epoch;
     end.end = log.end;
+    end.high_watermark = log.high_watermark;
     size_t len = streamit__internal__ends_answer__pack(&m, data);
     while (!fp_answer(fix->fp, OTHER, false, STI_OK, data, len)) {
         test_host_settle(fix->th, NULL);
@@ -591,6 +592,22 @@ static void test_the_longest_log_leads(void **state)
     assert_int_equal(p.leader, OTHER);
     assert_int_equal(p.loss_epoch, p.leader_epoch);
     assert_int_equal(elect_a_doubtful_one(false).leader, SELF);
+}
+
+/* The log of this node has three records. */
+static void test_a_damaged_log_yields_to_one_that_has_its_records(void **state)
+{
+    struct fixture *fix = leaderless_new();
+    struct brk_replica_end missing = {.failed = true, .damaged = true, .epoch = -1};
+    (void)state;
+    lead(fix, true, 5);
+    missing.high_watermark = 4;
+    other_reports(fix, missing);
+    missing.high_watermark = 3;
+    other_reports(fix, missing); /* the question is repeated only if nobody was elected */
+    wait_image(fix, has_leader);
+    assert_int_equal(first_partition(fix).leader, SELF);
+    fix_free(fix);
 }
 
 static void test_an_unclean_election_passes_over_a_failed_replica(void **state)
@@ -950,6 +967,7 @@ int main(void)
         cmocka_unit_test(test_a_clock_differs),
         cmocka_unit_test(test_a_power_loss_is_noted_at_once),
         cmocka_unit_test(test_the_longest_log_leads),
+        cmocka_unit_test(test_a_damaged_log_yields_to_one_that_has_its_records),
         cmocka_unit_test(test_partitions_that_cannot_be_decided_block_no_others),
         cmocka_unit_test(test_an_unclean_election_passes_over_a_failed_replica),
         cmocka_unit_test(test_describes_the_cluster),

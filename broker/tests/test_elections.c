@@ -765,6 +765,20 @@ static void test_recovered(void **state_at)
     EXPECT(w, "2 isr 2 eligible doubtful");
 }
 
+/* The others have left the ISR, but may have more than its last member has now. */
+static void test_the_last_member_reports_a_loss(void **state_at)
+{
+    struct world *w = begin(state_at, 3, "min.insync.replicas", "1");
+    finalize(w);
+    assert_int_equal(report(w, 1, CAT_DOUBTFUL), STI_OK);
+    EXPECT(w, "2 isr 2,3 eligible doubtful");
+    change(w, 2, CAT_FENCE);
+    assert_int_equal(report(w, 3, CAT_DOUBTFUL), STI_OK);
+    EXPECT(w, "-1 isr eligible doubtful 1,2,3");
+    assert_int_equal(elect(w, 1, true), STI_OK);
+    EXPECT(w, "1 isr 1 eligible doubtful");
+}
+
 int main(void)
 {
 #define TEST(name) cmocka_unit_test_setup_teardown(test_##name, setup, teardown)
@@ -796,6 +810,7 @@ int main(void)
         TEST(one_complete_replica_is_back),
         TEST(no_snapshot_is_possible),
         TEST(recovered),
+        TEST(the_last_member_reports_a_loss),
     };
     return cmocka_run_group_tests_name("broker_elections", tests, NULL, NULL);
 }

@@ -60,8 +60,11 @@ static struct brk_partition *partition_new(struct brk_topic *topic, const struct
     if (part == NULL) {
         brk_fatal(topic->broker, "out of memory while applying committed partitions");
     }
-    if (!create && !topic->broker->topics->booted &&
-        brk_checkpoint_find(topic->broker, topic->id, i, &checkpoint)) {
+    bool stored = !topic->broker->topics->booted &&
+                  brk_checkpoint_find(topic->broker, topic->id, i, &checkpoint);
+    if (stored && create) {
+        part->offsets.former_high = checkpoint.high_watermark;
+    } else if (stored) {
         atomic_store(&part->offsets.high_watermark, checkpoint.high_watermark);
         part->epochs.last = checkpoint.last_epoch;
     }

@@ -149,6 +149,72 @@ class Recover(cluster.ClusterCase):
         nodes.start(1, 3, 2).wait_in_sync("t")
         self.assertEqual(self.consume(nodes, "t"), list("aaabbb"))
 
+    def test_the_last_node_to_stop_loses_records(self):
+        """Only node 3 is in sync, but node 2 has the same records, except in the topic `alone`."""
+        nodes = self.cluster().start()
+        harness.until("all nodes vote", lambda: [node["voter"] for node in nodes.wait_formed()["nodes"]] == [True] * 3)
+        kept = ["cut", "gone", "older"]
+        topics = [*kept, "alone"]
+
+        def leader(topic):
+            return [row["leader"] for row in nodes.partitions(topic)]
+
+        for topic in topics:
+            self.cli(nodes[1], "create-topic", topic, "--replication", "2")
+            self.cli(nodes[1], "reassign", topic, "--replicas", "3,2")
+            harness.until("the replicas have moved", lambda topic=topic: [
+                (row["replicas"], len(row["isr"])) for row in nodes.partitions(topic)] == [([3, 2], 2)])
+            self.cli(nodes.servers, "produce", topic, data=b"a\n")
+        self.assertEqual(nodes[3].stop(), 0)  # so the next records have another epoch
+        shutil.copytree(nodes[3].partition_dir("older", 0), self.path("older"))
+        nodes[3].start()
+        for topic in topics:
+            nodes.wait_in_sync(topic)
+            self.cli(nodes.servers, "produce", topic, data=b"b\n")
+        self.assertEqual(nodes[2].stop(), 0)
+        harness.until("node 3 is alone", lambda: all([row["isr"] for row in nodes.partitions(topic)] == [[3]] for topic in topics))
+        self.cli(nodes[3], "produce", "alone", data=b"c\n")
+        self.assertEqual(nodes[3].stop(), 0)
+
+        segment = nodes[3].segments("cut", 0)[-1]
+        os.truncate(segment, os.path.getsize(segment) - 10)
+        for topic in ("gone", "older", "alone"):
+            shutil.rmtree(nodes[3].partition_dir(topic, 0))
+        shutil.copytree(self.path("older"), nodes[3].partition_dir("older", 0))
+        nodes[3].start()
+        harness.until("all topics wait for node 2", lambda: all(leader(topic) == [-1] for topic in topics))
+        nodes[2].start()
+        for topic in kept:
+            nodes.wait_in_sync(topic)
+            self.assertEqual(self.consume(nodes, topic), ["a", "b"], topic)
+        self.assertEqual(leader("alone"), [-1])
+        self.cli(nodes[2], "elect-leaders", "--topic", "alone", "--allow-data-loss")
+        nodes.wait_in_sync("alone")
+        self.assertEqual(self.consume(nodes, "alone"), ["a", "b"])
+
+    def test_a_restarted_replica_names_the_committed_records_that_it_discards(self):
+        """The only in-sync replica cannot notice its loss, because its stored high watermarks are gone too."""
+        nodes = self.cluster().start()
+        harness.until("all nodes vote", lambda: [node["voter"] for node in nodes.wait_formed()["nodes"]] == [True] * 3)
+        self.cli(nodes[1], "create-topic", "t", "--replication", "2")
+        last, first = (nodes[i] for i in nodes.wait_in_sync("t")[0]["replicas"])
+        self.cli(nodes.servers, "produce", "t", data=b"a\n")
+        self.assertEqual(last.stop(), 0)
+        shutil.copytree(last.partition_dir("t", 0), self.path("older"))
+        self.cli(first, "produce", "t", data=b"b\n")
+        last.start()
+        nodes.wait_in_sync("t")
+        self.assertEqual(self.consume(nodes, "t"), ["a", "b"])
+        self.assertEqual(first.stop(), 0)
+        harness.until("one replica is alone", lambda: [row["isr"] for row in nodes.partitions("t")] == [[last.id]])
+        self.assertEqual(last.stop(), 0)
+        shutil.rmtree(last.partition_dir("t", 0))
+        shutil.copytree(self.path("older"), last.partition_dir("t", 0))
+        os.unlink(os.path.join(last.data_dir, "metadata_raft", "note-watermarks"))
+        last.start()
+        line = first.start().wait_log("records_discarded")
+        self.assertEqual([line[key] for key in ("offset", "end_offset", "kept_offset")], [1, 2, 2])
+
     def test_a_backup_of_the_stopped_cluster(self):
         nodes = self.with_a_record()
         for node in nodes.running:
