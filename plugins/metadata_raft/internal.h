@@ -121,6 +121,7 @@ struct mra_link {
     uint64_t incarnation;
     bool configured; /* the address is in node.cluster */
     bool identified; /* `identity` was received since the last connect */
+    bool hurried;    /* a hello has restarted the connection attempt in this outage */
     bool hello_pending;
     bool greeted;                 /* both nodes were members at the last hello */
     uint64_t hello_us;            /* no hello is sent before this time */

@@ -274,7 +274,8 @@ static void connect_addresses(struct mra *mra, struct cursor *in)
 }
 
 /* Update the sender's identity on its links. The sender is reachable, so a link to it that waits
- * for its next attempt reconnects now. */
+ * for its next attempt reconnects now. That happens once per outage, because it also ends an
+ * attempt in progress, and a handshake can take longer than the interval between two hellos. */
 static void on_hello(struct mra *mra, int32_t sender, struct cursor *in, struct buffer *out)
 {
     struct mra_identity identity;
@@ -284,8 +285,10 @@ static void on_hello(struct mra *mra, int32_t sender, struct cursor *in, struct 
             strcmp(link->identity.disk_id, identity.disk_id) == 0) {
             link->identity = identity;
             mra->step_us = 0; /* run the periodic work now: the sender may have a cluster */
-        } else if (link->state != STI_PEER_UP && (strcmp(link->address, identity.address) == 0 ||
-                                                  link->identity.node_id == identity.node_id)) {
+        } else if (link->state != STI_PEER_UP && !link->hurried &&
+                   (strcmp(link->address, identity.address) == 0 ||
+                    link->identity.node_id == identity.node_id)) {
+            link->hurried = true;
             peer_of(mra)->sever(link->connection);
         }
     }
@@ -483,6 +486,7 @@ static void state_change_run(struct mra *mra, struct mra_event *event)
         schedule_election(mra, link);
     }
     link->state = state_change->state;
+    link->hurried = link->hurried && link->state == STI_PEER_DOWN;
     link->identified = link->greeted = false;
     link->hello_us = 0;
     if (state_change->state == STI_PEER_UP) {

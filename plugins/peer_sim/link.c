@@ -372,6 +372,7 @@ static const char *connect_to(struct psi_link *link, struct psi_node *target)
     link->other = other;
     other->other = link;
     psi_link_check_cut(other);
+    other->last_due_us = now_of(link) + (uint64_t)target->conf->accept_delay_ms * 1000u;
     *event = (struct psi_event){.kind = PSI_OPEN};
     (void)post(link, event);
     return NULL;

@@ -25,6 +25,8 @@ static const struct sti_option *const options[] = {
                "Lost messages per million. A lost message breaks its connection."),
     OPTION_INT(CONF, "detect_ms", detect_ms, "1000", 1, 3600000, "ms",
                "Time until a connection that lets nothing pass is reported as broken."),
+    OPTION_INT(CONF, "accept_delay_ms", accept_delay_ms, "0", 0, 60000, "ms",
+               "Time that this node takes to accept a connection, like a slow TLS handshake."),
     OPTION_BOOL(CONF, "cuts_refuse", cuts_refuse, "false",
                 "A cut resets and refuses connections, like a firewall that rejects packets."),
     PCO_OPTION_ROWS(CONF),

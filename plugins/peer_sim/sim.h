@@ -9,7 +9,7 @@ enum { PSI_CUTS_MAX = 256, PSI_ADDRESS_MAX = 63, PSI_LINKS_MAX = 1024 };
 
 struct psi_conf {
     const char *network, *address;
-    int64_t seed, delay_min_us, delay_max_us, lost_per_million, detect_ms;
+    int64_t seed, delay_min_us, delay_max_us, lost_per_million, detect_ms, accept_delay_ms;
     bool cuts_refuse;
     struct pco_conf peer;
 };

@@ -180,7 +180,7 @@ static void *instance_start(struct node *node, const struct sti_plugin *plugin, 
 void node_start(struct node *node)
 {
     struct cluster *cluster = node->cluster;
-    char address[32], seed[40], network[40];
+    char address[32], seed[40], network[40], accept_delay[40];
     struct sti_err err;
     const struct sti_node facts = {.node_id = node->id,
                                    .data_dir = node->dir,
@@ -194,9 +194,11 @@ void node_start(struct node *node)
     (void)snprintf(address, sizeof address, "address=%s", node->address);
     (void)snprintf(seed, sizeof seed, "seed=%" PRIu64, cluster->seed);
     (void)snprintf(network, sizeof network, "network=%s", strrchr(cluster->dir, '/') + 1);
+    (void)snprintf(accept_delay, sizeof accept_delay, "accept_delay_ms=%u", node->accept_delay_ms);
     const char *const sets[] = {strdup(address),
                                 strdup(seed),
                                 strdup(network),
+                                accept_delay,
                                 "delay_min_us=50",
                                 "delay_max_us=1000",
                                 "detect_ms=300",

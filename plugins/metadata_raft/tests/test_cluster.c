@@ -70,6 +70,22 @@ static void test_members(void **state)
     cluster_free(cluster);
 }
 
+/* A new node repeats its hellos faster than the members can finish a handshake with it. */
+static void test_join_with_slow_handshakes(void **state)
+{
+    (void)state;
+    struct cluster *cluster = cluster_new(1, 4, 3, NULL);
+    cluster->nodes[3].accept_delay_ms = 400;
+    start_all(cluster);
+    cluster_wait_members(cluster, 3, 4, 5000);
+    node_kill(&cluster->nodes[3]);
+    cluster_commit(cluster, 20, 5000);
+    node_start(&cluster->nodes[3]);
+    cluster_settle(cluster, 5000);
+    assert_int_equal(cluster->nodes[3].machine.index, cluster->index_max);
+    cluster_free(cluster);
+}
+
 static void count_removals(void *arg, int32_t node_id, const char *event)
 {
     (void)node_id;
@@ -560,6 +576,7 @@ int main(int argc, char **argv)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_first_start),
         cmocka_unit_test(test_members),
+        cmocka_unit_test(test_join_with_slow_handshakes),
         cmocka_unit_test(test_removed_standby_notices),
         cmocka_unit_test(test_two_nodes),
         cmocka_unit_test(test_new_disks),
