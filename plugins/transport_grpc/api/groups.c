@@ -80,20 +80,9 @@ static struct sti_group_row **rows_in(struct gsv_rpc *rpc, size_t count,
     return pointers;
 }
 
-/* Convert a row to a message. @return false if memory has run out */
-static bool row_out(struct gsv_rpc *rpc, const struct sti_group_row *row,
-                    Streamit__V1__GroupPartition *out)
+/* Copy the offset of a row, and what is stored with it. */
+static void offset_out(const struct sti_group_row *row, Streamit__V1__GroupPartition *out)
 {
-    streamit__v1__group_partition__init(out);
-    out->topic = (char *)row->topic;
-    out->partition = row->partition;
-    if (row->status != STI_OK) {
-        struct sti_err err;
-        const char *why = row->message != NULL ? row->message : sti_status_text(row->status);
-        (void)sti_err_set(&err, row->status, "%s", why);
-        out->error = gsv_error_new(&rpc->arena, row->status, &err);
-        return out->error != NULL;
-    }
     if (memcmp(row->topic_id, no_id, sizeof no_id) != 0) {
         out->topic_id.len = sizeof row->topic_id;
         out->topic_id.data = (uint8_t *)(uintptr_t)row->topic_id;
@@ -109,6 +98,23 @@ static bool row_out(struct gsv_rpc *rpc, const struct sti_group_row *row,
     if (row->metadata != NULL) {
         out->metadata = (char *)row->metadata;
     }
+}
+
+/* Convert a row to a message. @return false if memory has run out */
+static bool row_out(struct gsv_rpc *rpc, const struct sti_group_row *row,
+                    Streamit__V1__GroupPartition *out)
+{
+    streamit__v1__group_partition__init(out);
+    out->topic = (char *)row->topic;
+    out->partition = row->partition;
+    if (row->status != STI_OK) {
+        struct sti_err err;
+        const char *why = row->message != NULL ? row->message : sti_status_text(row->status);
+        (void)sti_err_set(&err, row->status, "%s", why);
+        out->error = gsv_error_new(&rpc->arena, row->status, &err);
+        return out->error != NULL;
+    }
+    offset_out(row, out);
     return true;
 }
 
@@ -506,6 +512,7 @@ static bool offsets_out(struct gsv_rpc *rpc, const struct sti_group_info *from,
     }
     for (uint32_t i = 0; i < from->row_count; i++) {
         streamit__v1__group_offset__init(&offsets[i]);
+        offset_out(from->rows[i], committed[i]); /* an error only concerns the end and the lag */
         offsets[i].committed = committed[i];
         offsets[i].end = from->rows[i]->end;
         offsets[i].log_start = from->rows[i]->start;

@@ -25,6 +25,17 @@ static const struct sti_group_row read[2] = {
      .lag_ms = -1}};
 static const struct sti_group_row *const read_pointers[2] = {&read[0], &read[1]};
 
+/* In a description, the leader of the second partition has not answered. */
+static const struct sti_group_row unanswered = {.struct_size = sizeof unanswered,
+                                                .partition = 1,
+                                                .topic = "orders",
+                                                .offset = 3,
+                                                .last_epoch = -1,
+                                                .status = STI_E_UNAVAILABLE,
+                                                .end = -1,
+                                                .lag_ms = -1};
+static const struct sti_group_row *const described[2] = {&read[0], &unanswered};
+
 static const struct sti_group_member member = {.struct_size = sizeof member,
                                                .epoch = 1,
                                                .id = "m1",
@@ -39,7 +50,7 @@ static const struct sti_group_info infos[2] = {{.struct_size = sizeof infos[0],
                                                 .row_count = 2,
                                                 .name = "g1",
                                                 .members = members,
-                                                .rows = read_pointers},
+                                                .rows = described},
                                                {.struct_size = sizeof infos[0], .name = "g2"}};
 static const struct sti_group_info *const info_pointers[2] = {&infos[0], &infos[1]};
 

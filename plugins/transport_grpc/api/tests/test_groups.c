@@ -318,6 +318,8 @@ static void test_describe(void **state)
     assert_int_equal(group->partitions[0]->end, 107);
     assert_int_equal(group->partitions[0]->lag_ms, 2500);
     assert_string_equal(group->partitions[1]->member_id, "");
+    assert_int_equal(group->partitions[1]->committed->offset, 3);
+    assert_int_equal(group->partitions[1]->committed->error->code, -STI_E_UNAVAILABLE);
     assert_int_equal(group->partitions[1]->end, -1);
     assert_int_equal(group->partitions[1]->lag_ms, -1);
     streamit__v1__describe_group_response__free_unpacked(group, NULL);
