@@ -266,6 +266,17 @@ void grp_evict(struct grp_shard *shard, struct grp_group *group, struct grp_memb
     grp_mark_dirty(shard, group);
 }
 
+/* Return the error of the last write if a member without partitions waits for it, else NULL. The
+ * first poll of a member succeeds, because an error does not carry the member's id. */
+static const struct sti_err *wait_error(const struct grp_shard *shard,
+                                        const struct grp_group *group,
+                                        const struct sti_group_poll *poll)
+{
+    bool waits =
+        poll->member_id[0] != '\0' && poll->owned_count == 0 && group->epoch != group->stored_epoch;
+    return waits && shard->failure.code != STI_OK ? &shard->failure : NULL;
+}
+
 /* Evict the members that have missed a deadline, and answer the polls that have timed out.
  * @param grace  members could not reach this node: restart all sessions
  * @param not_serving  the error for polls if the shard cannot serve, else NULL
@@ -292,8 +303,9 @@ static uint64_t check_timeouts(struct grp_shard *shard, struct grp_group *group,
             continue;
         }
         if (member->poll != NULL && member->poll_due_us <= now) {
-            grp_poll_end(shard, member, not_serving == NULL ? STI_OK : not_serving->code,
-                         not_serving);
+            const struct sti_err *err =
+                not_serving != NULL ? not_serving : wait_error(shard, group, member->poll);
+            grp_poll_end(shard, member, err == NULL ? STI_OK : err->code, err);
         }
         due = MIN(due, member->session_due_us);
         due = MIN(due, member->revoke_due_us);

@@ -106,6 +106,7 @@ struct grp_shard {
     _Atomic int write_handoff;
     int write_status;
     struct sti_err write_err;
+    struct sti_err failure; /* why the last finished write has failed; STI_OK if it has not */
 };
 
 /* ---- state.c ---- */

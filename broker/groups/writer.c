@@ -419,7 +419,9 @@ static void write_done(struct grp_shard *shard)
     shard->sent = NULL;
     shard->sent_groups = NULL;
     stored = rc == STI_OK;
+    shard->failure.code = STI_OK;
     if (!stored) {
+        sti_err_set(&shard->failure, STI_E_UNAVAILABLE, "not stored: %.200s", err.msg);
         sti_log(shard->broker->host, STI_LOG_WARN, "group_write_failed", err.msg,
                 STI_F_INT("partition", shard->index), STI_F_STR("code", sti_status_name(rc)));
         shard->retry_us = sti_now_us(shard->broker->host) + GRP_RETRY_US;
@@ -429,7 +431,8 @@ static void write_done(struct grp_shard *shard)
         } else if (rc == STI_E_NOT_ENOUGH_REPLICAS) {
             err = shard->write_err;
         } else {
-            rc = sti_err_set(&err, STI_E_UNAVAILABLE, "not stored: %.200s", shard->write_err.msg);
+            err = shard->failure;
+            rc = err.code;
         }
     }
     for (; call != NULL; call = next) {

@@ -564,6 +564,24 @@ static void a_group_commits_on_a_full_disk(void **state)
     assert_int_equal(committed(fix, 0), 7);
 }
 
+static void a_member_learns_why_its_group_cannot_be_stored(void **state)
+{
+    struct fixture *fix = *state;
+    struct reader r;
+    assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
+    assert_int_equal(committed(fix, 0), -1);
+    FAKE_SET(fix->fs, append_refuse, STI_E_DISK_FULL);
+    reader_init(&r, "g", "t");
+    assert_int_equal(reader_poll(fix, &r), STI_OK); /* the member needs its id */
+    assert_true(r.call.unchanged);
+    reader_send(fix, &r);
+    flag_wait(&r.done, r.polls);
+    assert_int_equal(r.call.status, STI_E_UNAVAILABLE);
+    assert_non_null(strstr(r.call.err.msg, "not stored"));
+    FAKE_SET(fix->fs, append_refuse, STI_OK);
+    reader_await(fix, &r, 1);
+}
+
 static void offsets_expire_when_nobody_has_used_them(void **state)
 {
     struct fixture *fix = *state;
@@ -826,6 +844,7 @@ int main(void)
         TEST(clients_cannot_change_the_offsets_topic),
         TEST(offsets_are_kept_on_durable_storage),
         TEST(a_group_commits_on_a_full_disk),
+        TEST(a_member_learns_why_its_group_cannot_be_stored),
         TEST(offsets_expire_when_nobody_has_used_them),
         TEST(offsets_do_not_expire_while_they_are_stored),
         TEST(deleting_a_topic_deletes_its_offsets),
