@@ -473,8 +473,7 @@ static void check_topic(const struct sti_admin_cluster *c, const struct sti_admi
     char all[16];
     snprintf(all, sizeof all, "%d", t->replication);
     const bool risks[TOPIC_RISKS] = {
-        offline.node_down > 0,
-        offline.nodes_up > 0,
+        offline.node_down > 0, offline.nodes_up > 0,
         t->replication > 1 && setting_is(t, "unclean.leader.election.enable", "true"),
         t->replication == 1 && !alone,
         t->replication > 2 && setting_is(t, "min.insync.replicas", "1"),
