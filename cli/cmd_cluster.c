@@ -565,7 +565,7 @@ const struct cli_command cli_drain = {
     "  NODE                  the id of the node\n" DRY_RUN
     "The node keeps its replicas. It leads nothing until `undrain`, also after a restart. The\n"
     "command fails if the node still leads partitions that no other replica can take over.\n"
-    "The node is drained all the same.\n\n"
+    "The node is marked as drained even then.\n\n"
     "Example:\n"
     "  streamit drain 1\n",
     run_drain};

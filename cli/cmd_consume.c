@@ -7,7 +7,7 @@
  * --until-end gets the end offsets once, before reading. A partition is finished when it reaches
  * its end offset. Without it, the readers also take the partitions that are added later.
  *
- * Without --until-end and --count, the command outlives an outage: temporary errors are warnings.
+ * Without --until-end and --count, temporary errors are warnings, and the command keeps trying.
  *
  * With --group, each reader is a group member. It commits every second, when a partition is
  * revoked, and at the end, always after writing the records. --until-end then waits until the group

@@ -385,7 +385,7 @@ static bool report_change(void *ctx, const struct cat_image *image, struct cat_t
     cat_demote(image, p, &rules, cat_replica_index(p, c->node_id), c->state);
     if (had_complete && (p->isr | p->eligible) == 0 &&
         cat_level_finalized(image, CAT_LEVEL_COMPARE_LOGS)) {
-        /* The last complete replica knows that it has lost records. Any other may have them. */
+        /* The last complete replica has lost records. Any other replica may have them. */
         p->doubtful = cat_replica_mask(p->replica_count);
     }
     cat_elect_leader(image, p, -1);

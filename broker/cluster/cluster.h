@@ -255,7 +255,7 @@ void brk_impairments_receive(struct broker *broker, int32_t from,
 /* Returns the name of a node's impairment, or NULL if none is known. */
 const char *brk_impairment_of(struct broker *broker, int32_t node_id);
 
-/* What this node knows about itself and the others. */
+/* The impairments of this node and of the others, as the watchdog needs them. */
 struct brk_surroundings {
     bool spared;         /* this node stays leader although it hangs */
     bool broker_hangs;   /* a broker that is not fenced hangs */

@@ -65,7 +65,7 @@ struct elect_filter {
     const struct cat_topic *only;   /* NULL: all topics */
     int32_t drained;                /* -1, or the node whose partitions other replicas take over */
     bool accept_loss;               /* include partitions without a leader */
-    struct broker *unless_impaired; /* if set, skip preferred leaders that it knows as impaired */
+    struct broker *unless_impaired; /* if set, skip preferred leaders that are impaired */
 };
 
 /* Build a row for each partition that the filter selects.

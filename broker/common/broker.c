@@ -7,5 +7,5 @@
 void brk_fatal(const struct broker *broker, const char *what)
 {
     sti_log(broker->host, STI_LOG_ERROR, "broker_fatal", what);
-    _exit(EXIT_FAILURE); /* other threads still run, so no exit handler may */
+    _exit(EXIT_FAILURE); /* skip the exit handlers, because other threads still run */
 }

@@ -45,8 +45,8 @@ static bool divergence_is_certain(const struct brk_partition *part,
 }
 
 /* Check the role, and fill in the offsets and the divergence point of a follower's read.
- * @return STI_E_WOULD_BLOCK if the epochs must be loaded first; STI_E_UNAVAILABLE if this log is no
- * measure for the follower's; else as brk_role_check_leader */
+ * @return STI_E_WOULD_BLOCK if the epochs must be loaded first; STI_E_UNAVAILABLE if this log may
+ * have lost records that the follower has; else as brk_role_check_leader */
 static int read_prepare(struct brk_partition *part, struct sti_replica_read *op)
 {
     struct sti_err err;
