@@ -66,6 +66,21 @@ static int longest(const struct brk_restart *restart, uint32_t set)
     return best;
 }
 
+/* Returns the replicas in `set` whose high watermark proves that replica `best` lacks acknowledged
+ * records. */
+static uint32_t acknowledged_beyond(const struct brk_replica_end *ends, uint32_t set, int best)
+{
+    uint32_t found = 0;
+    for (; set != 0; set &= set - 1) {
+        int i = __builtin_ctz(set);
+        if (ends[i].high_watermark > ends[best].end &&
+            brk_replica_end_compare(&ends[i], &ends[best]) > 0) {
+            found |= 1u << i;
+        }
+    }
+    return found;
+}
+
 /* Returns the replica that must lead, or -1 if the election must wait.
  * @param online, failed  the sets of replicas that have answered so */
 static int choose(const struct brk_restart *restart, uint32_t online, uint32_t failed)
@@ -90,10 +105,15 @@ static int choose(const struct brk_restart *restart, uint32_t online, uint32_t f
     }
     /* A replica outside the ISR may also have missed a deletion of records. */
     bool contains = ends[other].epoch == ends[best].epoch && ends[other].start >= ends[best].start;
-    if (contains || ends[other].high_watermark > ends[best].end) {
+    /* The proof may come from a shorter log. A longer one with the same last epoch contains it. */
+    int witness = longest(restart, acknowledged_beyond(ends, online & ~complete, best));
+    if (contains || (witness >= 0 && ends[witness].epoch == ends[other].epoch)) {
         return other;
     }
-    return (complete & ~restart->up) != 0 && !restart->unclean ? -1 : best;
+    if ((complete & ~restart->up) != 0 && !restart->unclean) {
+        return -1;
+    }
+    return witness >= 0 ? witness : best;
 }
 
 void brk_restart_elect(const struct brk_restart *restart, struct cat_elect *row)

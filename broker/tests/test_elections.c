@@ -737,6 +737,21 @@ static void test_one_complete_replica_is_back(void **state_at)
     EXPECT(w, "1 isr 1 eligible 3 doubtful 2");
 }
 
+/* Only the shorter of two other logs has stored a high watermark beyond the complete one. */
+static void test_a_shorter_log_proves_the_snapshot(void **state_at)
+{
+    struct world *w = begin_restarted(state_at);
+    restart(w, 2, CAT_END_POWER_LOST);
+    restart(w, 3, CAT_END_KILLED);
+    EXPECT(w, "-1 isr 3 eligible doubtful 2");
+    assert_int_equal(COMPARE(w, 1, LOG(1, 300, 0), LOG(1, 200, 101), LOG(0, 100, 0)).leader, 1);
+    assert_int_equal(COMPARE(w, 1, LOG(1, 300, 0), LOG(1, 200, 100), LOG(0, 100, 0)).leader, 3);
+    /* Node 1 may have written as a leader that nobody followed. */
+    assert_int_equal(COMPARE(w, 1, LOG(2, 300, 0), LOG(1, 200, 101), LOG(0, 100, 0)).leader, 2);
+    /* The offsets of an older epoch were given to other records after a loss. */
+    assert_int_equal(COMPARE(w, 1, LOG(2, 300, 0), LOG(0, 200, 200), LOG(1, 100, 0)).leader, 3);
+}
+
 static void test_no_snapshot_is_possible(void **state_at)
 {
     struct world *w = begin_restarted(state_at);
@@ -808,6 +823,7 @@ int main(void)
         TEST(the_last_member_is_a_snapshot),
         TEST(a_snapshot_has_deleted_records),
         TEST(one_complete_replica_is_back),
+        TEST(a_shorter_log_proves_the_snapshot),
         TEST(no_snapshot_is_possible),
         TEST(recovered),
         TEST(the_last_member_reports_a_loss),
