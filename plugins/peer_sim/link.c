@@ -440,6 +440,29 @@ static void flush(struct pco_link *base)
     (void)base; /* queue has sent the message already */
 }
 
+/* Take the references that the other end and its events hold to an ended link. The events are
+ * still delivered, like the buffer of a closed socket.
+ * @return their number; the caller releases them after unlocking
+ * @locks network->mu held */
+static unsigned take_references(const struct psi_link *link)
+{
+    STI_ASSERT_LOCKED(&net_of(link)->mu);
+    unsigned count = 0;
+    LIST_FOR_EACH (other, &net_of(link)->links, struct psi_link, in_network) {
+        if (other->other != link) {
+            continue;
+        }
+        other->other = NULL;
+        count++;
+        for (struct psi_event *event = other->events; event != NULL; event = event->next) {
+            count += event->sender == link ? 1 : 0;
+            event->sender = NULL;
+        }
+    }
+    return count;
+}
+
+/* An ended link lives until the other end has read everything, or until it is closed again. */
 static void close_link(struct pco_link *base)
 {
     struct psi_link *link = link_of(base);
@@ -449,7 +472,11 @@ static void close_link(struct pco_link *base)
         psi_link_hang_up(link, "the other side closed it");
         break_link(link, "it was closed");
     }
+    unsigned references = link->ended ? take_references(link) : 0;
     pthread_mutex_unlock(&net->mu);
+    for (; references > 0; references--) {
+        pco_link_unref(base);
+    }
 }
 
 static void resume(struct pco_link *base)

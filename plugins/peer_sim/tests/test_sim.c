@@ -291,6 +291,34 @@ static void nobody_behind_a_cut_is_not_gone(void **state)
     world_free(w);
 }
 
+/* A node that stops first finishes its links, and closes those that are left after a while. */
+static void a_closed_link_does_not_wait_for_a_slow_message(void **state)
+{
+    (void)state;
+    struct world *w = world_new(7, 0);
+    struct psi_node *node = w->nodes[0];
+    struct pco_link *slow = NULL;
+    virtual_host_run(w->vh, 100000);
+    LIST_FOR_EACH (link, &node->core.links, struct pco_link, node) {
+        slow = !link->incoming && link->node_id == 2 ? link : slow;
+    }
+    assert_non_null(slow);
+    NETWORK->limit_rate(node, 100);
+    assert_int_equal(begin(w, 0, 1, &w->calls[0], 0), STI_OK);
+    NETWORK->limit_rate(node, 0);
+    pco_link_ref(slow);
+    node->core.ops->finish(slow);
+    virtual_host_run(w->vh, 100000);
+    unsigned before = node->core.link_count;
+    node->core.ops->close(slow);
+    pco_link_unref(slow);
+    assert_int_equal(node->core.link_count, before - 1);
+    assert_int_equal(w->handled, 0);
+    virtual_host_run(w->vh, 10000000);
+    assert_int_equal(w->handled, 1);
+    world_free(w);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -299,6 +327,7 @@ int main(void)
         cmocka_unit_test(a_short_cut_only_delays),
         cmocka_unit_test(a_one_way_cut_loses_the_answer),
         cmocka_unit_test(nobody_behind_a_cut_is_not_gone),
+        cmocka_unit_test(a_closed_link_does_not_wait_for_a_slow_message),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
