@@ -1,0 +1,178 @@
+/* ledger.c -- a hash table of accounts, each with an atomic counter. */
+#include "lib/base/ledger.h"
+
+#include <inttypes.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "lib/base/hash.h"
+
+void ledger_init(struct ledger *ledger, const struct ledger_limits *limits)
+{
+    *ledger = (struct ledger){.limits = *limits};
+    pthread_mutex_init(&ledger->mu, NULL);
+}
+
+void ledger_fini(struct ledger *ledger)
+{
+    for (unsigned i = 0; i < LEDGER_BUCKETS; i++) {
+        STI_ASSERT(list_is_empty(&ledger->buckets[i]));
+    }
+    pthread_mutex_destroy(&ledger->mu);
+}
+
+void ledger_owner_of(const struct sti_request *request, char owner[LEDGER_OWNER_SIZE])
+{
+    const char *name = request == NULL || request->principal == NULL ? "" : request->principal;
+    size_t len = strlen(name);
+    bool anonymous = len == 0 || strcmp(name, STI_PRINCIPAL_ANONYMOUS) == 0;
+    if (anonymous && request != NULL && request->peer != NULL && request->peer[0] != '\0') {
+        name = request->peer;
+        const char *port = strrchr(name, ':');
+        len = port == NULL ? strlen(name) : (size_t)(port - name);
+    }
+    len = len < LEDGER_OWNER_SIZE ? len : LEDGER_OWNER_SIZE - 1;
+    memcpy(owner, name, len);
+    owner[len] = '\0';
+}
+
+struct ledger_account *ledger_open(struct ledger *ledger, const char *owner)
+{
+    struct list *bucket = &ledger->buckets[hash32_text(HASH32_INIT, owner) % LEDGER_BUCKETS];
+    struct ledger_account *found = NULL;
+    pthread_mutex_lock(&ledger->mu);
+    LIST_FOR_EACH (account, bucket, struct ledger_account, node) {
+        if (strcmp(account->owner, owner) == 0) {
+            found = account;
+            break;
+        }
+    }
+    if (found == NULL) {
+        size_t size = strlen(owner) + 1;
+        found = calloc(1, sizeof *found + size);
+        if (found != NULL) {
+            found->ledger = ledger;
+            memcpy(found->owner, owner, size);
+            list_push_back(bucket, &found->node);
+        }
+    }
+    if (found != NULL) {
+        (void)ledger_ref(found);
+    }
+    pthread_mutex_unlock(&ledger->mu);
+    return found;
+}
+
+struct ledger_account *ledger_ref(struct ledger_account *account)
+{
+    atomic_fetch_add_explicit(&account->refs, 1, memory_order_relaxed);
+    return account;
+}
+
+void ledger_close(struct ledger_account *account)
+{
+    if (account == NULL) {
+        return;
+    }
+    uint32_t refs = atomic_load(&account->refs);
+    while (refs > 1) {
+        if (atomic_compare_exchange_weak(&account->refs, &refs, refs - 1)) {
+            return;
+        }
+    }
+    struct ledger *ledger = account->ledger;
+    pthread_mutex_lock(&ledger->mu);
+    bool last = atomic_fetch_sub(&account->refs, 1) == 1;
+    if (last) {
+        list_remove(&account->node);
+    }
+    pthread_mutex_unlock(&ledger->mu);
+    if (last) {
+        STI_ASSERT(ledger_held(account) == 0);
+        free(account);
+    }
+}
+
+/* Add `amount` to a counter, unless it would exceed `limit`. A limit of 0 is no limit. */
+static bool add_within(_Atomic uint64_t *counter, uint64_t amount, uint64_t limit)
+{
+    uint64_t now = atomic_load_explicit(counter, memory_order_relaxed);
+    do {
+        if (limit != 0 && (amount > limit || now > limit - amount)) {
+            return false;
+        }
+    } while (!atomic_compare_exchange_weak_explicit(counter, &now, now + amount,
+                                                    memory_order_relaxed, memory_order_relaxed));
+    return true;
+}
+
+/* The part of the total that an owner with `held` may help to fill. */
+static uint64_t total_for(const struct ledger_limits *limits, uint64_t held)
+{
+    bool has_reserve = limits->share != 0 && limits->share < limits->total;
+    return has_reserve && held > limits->share / LEDGER_SMALL_PART
+               ? limits->total - limits->total / LEDGER_RESERVE_PART
+               : limits->total;
+}
+
+enum ledger_verdict ledger_take(struct ledger_account *account, uint64_t amount)
+{
+    struct ledger *ledger = account->ledger;
+    enum ledger_verdict verdict = LEDGER_OVER_SHARE;
+    if (amount == 0) {
+        return LEDGER_OK;
+    }
+    if (add_within(&account->used, amount, ledger->limits.share)) {
+        if (add_within(&ledger->used, amount, total_for(&ledger->limits, ledger_held(account)))) {
+            return LEDGER_OK;
+        }
+        atomic_fetch_sub_explicit(&account->used, amount, memory_order_relaxed);
+        verdict = LEDGER_OVER_TOTAL;
+    }
+    atomic_fetch_add_explicit(&ledger->refusals, 1, memory_order_relaxed);
+    return verdict;
+}
+
+void ledger_force(struct ledger_account *account, uint64_t amount)
+{
+    atomic_fetch_add_explicit(&account->used, amount, memory_order_relaxed);
+    atomic_fetch_add_explicit(&account->ledger->used, amount, memory_order_relaxed);
+}
+
+void ledger_give(struct ledger_account *account, uint64_t amount)
+{
+    STI_ASSERT(ledger_held(account) >= amount);
+    atomic_fetch_sub_explicit(&account->used, amount, memory_order_relaxed);
+    atomic_fetch_sub_explicit(&account->ledger->used, amount, memory_order_relaxed);
+}
+
+int ledger_refusal(const struct ledger_account *account, enum ledger_verdict verdict, int code,
+                   struct sti_err *err)
+{
+    const struct ledger_limits *limits = &account->ledger->limits;
+    STI_ASSERT(verdict != LEDGER_OK);
+    if (verdict == LEDGER_OVER_SHARE) {
+        return sti_err_set(err, code, "%.80s would exceed its share of %s (%s = %" PRIu64 ")",
+                           account->owner, limits->what, limits->share_option, limits->share);
+    }
+    return sti_err_set(err, code, "the node has no room for more %s of %.80s (%s = %" PRIu64 ")",
+                       limits->what, account->owner, limits->total_option, limits->total);
+}
+
+void ledger_usage(struct ledger *ledger, struct ledger_usage *usage)
+{
+    *usage = (struct ledger_usage){.used = atomic_load(&ledger->used),
+                                   .refusals = atomic_load(&ledger->refusals)};
+    pthread_mutex_lock(&ledger->mu);
+    for (unsigned i = 0; i < LEDGER_BUCKETS; i++) {
+        LIST_FOR_EACH (account, &ledger->buckets[i], struct ledger_account, node) {
+            uint64_t held = ledger_held(account);
+            if (held > usage->top_used) {
+                usage->top_used = held;
+                (void)snprintf(usage->top_owner, sizeof usage->top_owner, "%s", account->owner);
+            }
+        }
+    }
+    pthread_mutex_unlock(&ledger->mu);
+}

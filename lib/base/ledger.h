@@ -1,0 +1,108 @@
+/* ledger.h -- counts how much of one resource each owner holds, against a share and a total.
+ *
+ * An owner is a principal, or an address if the client is not authenticated. Whatever a client can
+ * make grow is charged to its owner's account before it is spent, and given back when it is freed.
+ *
+ * A charge is refused if the owner would exceed its share, or all owners the total. The last eighth
+ * of the total is a reserve for owners that hold little, so that a few owners who have used their
+ * whole shares do not stop the others.
+ *
+ * Threads. Any thread may call any function, except ledger_init and ledger_fini. Opening, closing
+ * and ledger_usage take one leaf lock. Charges use only atomic operations.
+ */
+#ifndef STREAMIT_LIB_BASE_LEDGER_H
+#define STREAMIT_LIB_BASE_LEDGER_H
+
+#include <pthread.h>
+#include <stdatomic.h>
+#include <stdint.h>
+
+#include "lib/base/list.h"
+#include "streamit/auth.h"
+#include "streamit/request.h"
+
+enum {
+    LEDGER_OWNER_SIZE = STI_PRINCIPAL_MAX + 1, /* bytes for an owner, with the terminating zero */
+    LEDGER_BUCKETS = 512,
+    LEDGER_RESERVE_PART = 8, /* the reserve is this fraction of the total */
+    LEDGER_SMALL_PART = 16   /* an owner with at most this fraction of a share may use it */
+};
+
+/* What a ledger counts. The strings are borrowed until ledger_fini. */
+struct ledger_limits {
+    const char *resource;     /* for metrics: "group_bytes" */
+    const char *what;         /* for sentences: "bytes of consumer groups" */
+    const char *total_option; /* "broker.group_bytes_max" */
+    const char *share_option; /* "broker.group_bytes_per_client_max" */
+    uint64_t total, share;    /* 0: no limit */
+};
+
+/* Only `limits` may be read by the caller. */
+struct ledger {
+    struct ledger_limits limits;
+    _Atomic uint64_t used, refusals;
+    pthread_mutex_t mu;
+    struct list buckets[LEDGER_BUCKETS]; /* of struct ledger_account. @locks mu */
+};
+
+/* What one owner holds. The caller may read `ledger` and `owner`. */
+struct ledger_account {
+    struct ledger *ledger;
+    struct list_node node; /* @locks ledger->mu */
+    _Atomic uint32_t refs; /* changes from or to 0 only under ledger->mu */
+    _Atomic uint64_t used;
+    char owner[];
+};
+
+enum ledger_verdict { LEDGER_OK = 0, LEDGER_OVER_SHARE = 1, LEDGER_OVER_TOTAL = 2 };
+
+/* The state of a ledger at one moment. */
+struct ledger_usage {
+    uint64_t used, refusals;
+    uint64_t top_used;                 /* what the largest holder has */
+    char top_owner[LEDGER_OWNER_SIZE]; /* "" if nothing is held */
+};
+
+void ledger_init(struct ledger *ledger, const struct ledger_limits *limits);
+
+/* Every account must have been closed. */
+void ledger_fini(struct ledger *ledger);
+
+/* Write the owner of a request: its principal, or else its address without the port, as in
+ * "127.0.0.1" and "[::1]". The owner of a NULL request is "". */
+void ledger_owner_of(const struct sti_request *request, char owner[LEDGER_OWNER_SIZE]);
+
+/* Find or create the account of `owner`, and take a reference to it.
+ * @return NULL if memory has run out */
+struct ledger_account *ledger_open(struct ledger *ledger, const char *owner);
+
+/* Take one more reference. @return `account` */
+struct ledger_account *ledger_ref(struct ledger_account *account);
+
+/* Drop a reference. All charges must be given back before the last one goes. NULL is ignored. */
+void ledger_close(struct ledger_account *account);
+
+/* Charge `amount`, unless that exceeds a limit.
+ * @return LEDGER_OK; otherwise the limit that refuses, and nothing is charged */
+enum ledger_verdict ledger_take(struct ledger_account *account, uint64_t amount);
+
+/* Charge `amount` even beyond the limits, for example for state that is loaded from a log. */
+void ledger_force(struct ledger_account *account, uint64_t amount);
+
+/* Give back part of what ledger_take or ledger_force has charged. */
+void ledger_give(struct ledger_account *account, uint64_t amount);
+
+static inline uint64_t ledger_held(const struct ledger_account *account)
+{
+    return atomic_load_explicit(&account->used, memory_order_relaxed);
+}
+
+/* Describe a refusal. The sentence names the owner, the resource, the option and its value, but no
+ * other owner. @return `code` */
+int ledger_refusal(const struct ledger_account *account, enum ledger_verdict verdict, int code,
+                   struct sti_err *err);
+
+/* Find the largest holder. This visits every account. */
+void ledger_usage(struct ledger *ledger, struct ledger_usage *usage);
+
+#endif /* STREAMIT_LIB_BASE_LEDGER_H */

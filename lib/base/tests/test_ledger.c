@@ -1,0 +1,131 @@
+/* test_ledger.c -- shares, the total and its reserve, owners, and charges from several threads. */
+#include <setjmp.h>
+#include <stdarg.h>
+#include <stddef.h>
+#include <stdint.h>
+
+#include <cmocka.h>
+
+#include "lib/base/ledger.h"
+
+static const struct ledger_limits limits = {.resource = "seats",
+                                            .what = "seats",
+                                            .total_option = "seats_max",
+                                            .share_option = "seats_per_client_max",
+                                            .total = 320,
+                                            .share = 160};
+
+static void give_all_and_close(struct ledger_account *account)
+{
+    ledger_give(account, ledger_held(account));
+    ledger_close(account);
+}
+
+static void test_share(void **state)
+{
+    struct ledger ledger;
+    struct sti_err err;
+    (void)state;
+    ledger_init(&ledger, &limits);
+    struct ledger_account *a = ledger_open(&ledger, "User:a");
+    assert_ptr_equal(ledger_open(&ledger, "User:a"), a);
+    ledger_close(a);
+    assert_int_equal(ledger_take(a, UINT64_MAX), LEDGER_OVER_SHARE);
+    assert_int_equal(ledger_take(a, 160), LEDGER_OK);
+    assert_int_equal(ledger_take(a, 1), LEDGER_OVER_SHARE);
+    assert_int_equal(ledger_refusal(a, LEDGER_OVER_SHARE, STI_E_THROTTLED, &err), STI_E_THROTTLED);
+    assert_string_equal(err.msg,
+                        "User:a would exceed its share of seats (seats_per_client_max = 160)");
+    ledger_force(a, 10);
+    assert_int_equal(ledger_take(a, 0), LEDGER_OK);
+    ledger_give(a, 11);
+    assert_int_equal(ledger_take(a, 1), LEDGER_OK);
+    give_all_and_close(a);
+    ledger_fini(&ledger);
+}
+
+static void test_reserve_is_for_small_owners(void **state)
+{
+    struct ledger ledger;
+    struct ledger_usage usage;
+    (void)state;
+    ledger_init(&ledger, &limits);
+    struct ledger_account *a = ledger_open(&ledger, "a"), *b = ledger_open(&ledger, "b");
+    struct ledger_account *c = ledger_open(&ledger, "c");
+    assert_int_equal(ledger_take(a, 160), LEDGER_OK);
+    assert_int_equal(ledger_take(b, 121), LEDGER_OVER_TOTAL);
+    assert_int_equal(ledger_take(b, 120), LEDGER_OK);
+    assert_int_equal(ledger_take(c, 10), LEDGER_OK);
+    assert_int_equal(ledger_take(c, 1), LEDGER_OVER_TOTAL);
+    ledger_usage(&ledger, &usage);
+    assert_int_equal(usage.used, 290);
+    assert_int_equal(usage.refusals, 2);
+    assert_int_equal(usage.top_used, 160);
+    assert_string_equal(usage.top_owner, "a");
+    give_all_and_close(a);
+    give_all_and_close(b);
+    give_all_and_close(c);
+    ledger_fini(&ledger);
+}
+
+static void test_owners(void **state)
+{
+    const struct {
+        const char *principal, *peer, *owner;
+    } rows[] = {{"User:a", "10.0.0.1:5", "User:a"},
+                {STI_PRINCIPAL_ANONYMOUS, "10.0.0.1:5", "10.0.0.1"},
+                {"", "[::1]:5", "[::1]"},
+                {STI_PRINCIPAL_ANONYMOUS, NULL, STI_PRINCIPAL_ANONYMOUS},
+                {NULL, NULL, ""}};
+    char owner[LEDGER_OWNER_SIZE];
+    (void)state;
+    for (size_t i = 0; i < sizeof rows / sizeof rows[0]; i++) {
+        struct sti_request request = {.principal = rows[i].principal, .peer = rows[i].peer};
+        ledger_owner_of(&request, owner);
+        assert_string_equal(owner, rows[i].owner);
+    }
+    ledger_owner_of(NULL, owner);
+    assert_string_equal(owner, "");
+}
+
+static void *open_charge_close(void *ledger)
+{
+    for (int i = 0; i < 20000; i++) {
+        struct ledger_account *account = ledger_open(ledger, "a");
+        if (ledger_take(account, 100) == LEDGER_OK) {
+            ledger_give(account, 100);
+        }
+        ledger_close(account);
+    }
+    return NULL;
+}
+
+static void test_threads(void **state)
+{
+    enum { THREADS = 4 };
+    struct ledger ledger;
+    struct ledger_usage usage;
+    pthread_t threads[THREADS];
+    (void)state;
+    ledger_init(&ledger, &limits);
+    for (int i = 0; i < THREADS; i++) {
+        assert_int_equal(pthread_create(&threads[i], NULL, open_charge_close, &ledger), 0);
+    }
+    for (int i = 0; i < THREADS; i++) {
+        assert_int_equal(pthread_join(threads[i], NULL), 0);
+    }
+    ledger_usage(&ledger, &usage);
+    assert_int_equal(usage.used, 0);
+    ledger_fini(&ledger);
+}
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test(test_share),
+        cmocka_unit_test(test_reserve_is_for_small_owners),
+        cmocka_unit_test(test_owners),
+        cmocka_unit_test(test_threads),
+    };
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}
