@@ -176,3 +176,28 @@ void ledger_usage(struct ledger *ledger, struct ledger_usage *usage)
     }
     pthread_mutex_unlock(&ledger->mu);
 }
+
+static void collect(struct sti_collector *collector, const struct sti_metrics_visitor *visitor,
+                    void *arg)
+{
+    (void)collector;
+    (void)visitor;
+    (void)arg;
+}
+
+void ledger_publish(struct ledger *ledger, const struct sti_host *host)
+{
+    if (host != NULL && STI_HAS(host, collector_add)) {
+        ledger->host = host;
+        ledger->collector.collect = collect;
+        host->collector_add(host->ctx, &ledger->collector);
+    }
+}
+
+void ledger_unpublish(struct ledger *ledger)
+{
+    if (ledger->host != NULL) {
+        ledger->host->collector_remove(ledger->host->ctx, &ledger->collector);
+        ledger->host = NULL;
+    }
+}

@@ -19,6 +19,7 @@
 
 #include "lib/base/list.h"
 #include "streamit/auth.h"
+#include "streamit/plugin.h"
 #include "streamit/request.h"
 
 enum {
@@ -43,6 +44,8 @@ struct ledger {
     _Atomic uint64_t used, refusals;
     pthread_mutex_t mu;
     struct list buckets[LEDGER_BUCKETS]; /* of struct ledger_account. @locks mu */
+    const struct sti_host *host;         /* NULL unless the ledger is published */
+    struct sti_collector collector;
 };
 
 /* What one owner holds. The caller may read `ledger` and `owner`. */
@@ -104,5 +107,13 @@ int ledger_refusal(const struct ledger_account *account, enum ledger_verdict ver
 
 /* Find the largest holder. This visits every account. */
 void ledger_usage(struct ledger *ledger, struct ledger_usage *usage);
+
+/* Report the ledger in the metrics of the node, from the plugin's `start` on. The resource must be
+ * unique within the plugin instance. A NULL host, or one without collectors, is ignored. */
+void ledger_publish(struct ledger *ledger, const struct sti_host *host);
+
+/* End the reports, in `stop` and before ledger_fini. This waits for a report that is running. It
+ * does nothing if the ledger is not published. */
+void ledger_unpublish(struct ledger *ledger);
 
 #endif /* STREAMIT_LIB_BASE_LEDGER_H */
