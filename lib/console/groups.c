@@ -4,11 +4,6 @@
 #include <stdlib.h>
 #include <string.h>
 
-struct groups {
-    struct sti_group_call call; /* first */
-    json_t *lag;                /* labels -> [records, seconds] */
-};
-
 static const char *state_of(const struct sti_group_info *group)
 {
     return group->state == STI_GROUP_EMPTY     ? "empty"
@@ -17,83 +12,131 @@ static const char *state_of(const struct sti_group_info *group)
                                                : "rebalancing";
 }
 
+/* Start a group call. `done` frees it. */
+static void call(struct con_query *q, int operation, const char *group,
+                 void (*done)(struct sti_group_call *call))
+{
+    const struct sti_broker *broker = con_broker(q);
+    struct sti_group_call *work = calloc(1, sizeof *work);
+    struct sti_err err = {0};
+    int rc = work == NULL ? STI_E_NO_MEMORY : STI_E_UNSUPPORTED;
+    if (work != NULL && STI_IFACE_HAS(broker, group_call)) {
+        *work = (struct sti_group_call){.struct_size = sizeof *work,
+                                        .operation = operation,
+                                        .request = &q->request,
+                                        .group = group,
+                                        .member_id = "",
+                                        .done = done,
+                                        .user = q};
+        rc = broker->group_call(q->con->broker.self, work, &err);
+    }
+    if (rc != STI_OK) {
+        free(work);
+        con_fail(q, rc, &err);
+    }
+}
+
+/* ---- all groups ---------------------------------------------------------------------------- */
+
+/* The metrics have the lag of all groups, so it is filtered by what the broker has listed. */
+struct lag {
+    json_t *groups, *topics; /* the keys are the names that the caller may describe */
+    json_t *rows;            /* labels -> [records, seconds] */
+};
+
+/* Read one label, such as group="g", and advance `at`.
+ * @return true if it begins with `prefix`, and its value is a key of `names` */
+static bool label_is_in(const char **at, const char *prefix, const json_t *names)
+{
+    char value[1024];
+    size_t len = 0;
+    if (strncmp(*at, prefix, strlen(prefix)) != 0) {
+        return false;
+    }
+    const char *from = *at + strlen(prefix);
+    for (; *from != '"' && *from != '\0' && len + 1 < sizeof value; from++) {
+        from += from[0] == '\\' && from[1] != '\0';
+        value[len++] = *from;
+    }
+    value[len] = '\0';
+    *at = from + (*from == '"');
+    return *from == '"' && json_object_get(names, value) != NULL;
+}
+
 /* Collect the lag of a group from the metrics, where the broker updates it every few seconds. */
 static void on_lag(void *arg, int type, const char *name, const char *labels, const char *help,
                    double value)
 {
     static const char *const names[] = {"streamit_group_lag_records", "streamit_group_lag_seconds"};
+    struct lag *lag = arg;
     (void)type;
     (void)help;
     for (size_t i = 0; i < 2; i++) {
-        if (strcmp(name, names[i]) == 0 && labels != NULL) {
-            json_t *row = json_object_get(arg, labels);
-            if (row == NULL) {
-                row = json_pack("[n,n]");
-                (void)json_object_set_new(arg, labels, row);
+        const char *at = labels;
+        if (strcmp(name, names[i]) == 0 && labels != NULL &&
+            label_is_in(&at, "group=\"", lag->groups) &&
+            label_is_in(&at, ",topic=\"", lag->topics)) {
+            json_t *row = json_object_get(lag->rows, labels);
+            if (row == NULL && json_object_set_new(lag->rows, labels, json_pack("[n,n]")) == 0) {
+                row = json_object_get(lag->rows, labels);
             }
             (void)json_array_set_new(row, i, json_real(value));
         }
     }
 }
 
-static void on_groups(struct sti_group_call *call)
+static void on_topic(void *arg, const struct sti_topic_info *topic)
 {
-    struct groups *work = (struct groups *)(void *)call;
-    struct con_query *q = call->user;
-    json_t *lag = work->lag, *rows = json_array();
-    int rc = call->status;
-    struct sti_err err = call->err;
-    json_int_t count = call->group_count;
-    for (uint32_t i = 0; rc == STI_OK && i < call->group_count && i < CON_ROWS_MAX; i++) {
-        const struct sti_group_info *group = call->groups[i];
-        (void)json_array_append_new(rows, json_pack("[o,s,i]", con_text(group->name),
-                                                    state_of(group), (int)group->member_count));
-    }
-    free(work);
-    if (rc == STI_OK) {
-        con_finish(q, json_pack("{s:I,s:o,s:o}", "count", count, "groups", rows, "lag", lag));
-    } else {
-        json_decref(rows);
-        json_decref(lag);
-        con_fail(q, rc, &err);
-    }
+    (void)json_object_set_new(arg, topic->name, json_null());
 }
 
-/* Start a group call. It takes over `work`; NULL means that memory has run out. */
-static void call(struct con_query *q, struct groups *work, int operation, const char *group,
-                 void (*done)(struct sti_group_call *call))
-{
-    const struct sti_broker *broker = con_broker(q);
-    struct sti_err err = {0};
-    int rc = work == NULL ? STI_E_NO_MEMORY : STI_E_UNSUPPORTED;
-    if (work != NULL && STI_IFACE_HAS(broker, group_call)) {
-        work->call = (struct sti_group_call){.struct_size = sizeof work->call,
-                                             .operation = operation,
-                                             .request = &q->request,
-                                             .group = group,
-                                             .member_id = "",
-                                             .done = done,
-                                             .user = q};
-        rc = broker->group_call(q->con->broker.self, &work->call, &err);
-    }
-    if (rc != STI_OK) {
-        json_decref(work == NULL ? NULL : work->lag);
-        free(work);
-        con_fail(q, rc, &err);
-    }
-}
-
-void con_groups(struct con_query *q)
+/* Add the lag to the list of groups in q->work. If the topics cannot be listed, it stays empty. */
+static void add_lag(struct con_query *q)
 {
     static const struct sti_metrics_visitor visitor = {.struct_size = sizeof visitor,
                                                        .value = on_lag};
     const struct sti_host *host = q->con->host;
-    struct groups *work = calloc(1, sizeof *work);
-    if (work != NULL) {
-        work->lag = json_object();
-        host->metrics_visit(host->ctx, &visitor, work->lag);
+    json_t *out = q->work, *rows = json_object_get(out, "groups");
+    struct lag lag = {json_object(), json_object(), json_object_get(out, "lag")};
+    for (size_t i = 0; i < json_array_size(rows); i++) {
+        const char *name = json_string_value(json_array_get(json_array_get(rows, i), 0));
+        (void)json_object_set_new(lag.groups, name, json_null());
     }
-    call(q, work, STI_GROUP_LIST, NULL, on_groups);
+    if (json_array_size(rows) > 0 &&
+        con_broker(q)->list_topics(q->con->broker.self, &q->request, on_topic, lag.topics,
+                                   &(struct sti_err){0}) == STI_OK) {
+        host->metrics_visit(host->ctx, &visitor, &lag);
+    }
+    json_decref(lag.groups);
+    json_decref(lag.topics);
+    con_finish(q, out);
+}
+
+static void on_groups(struct sti_group_call *call)
+{
+    struct con_query *q = call->user;
+    struct sti_err err = call->err;
+    int rc = call->status;
+    if (rc != STI_OK) {
+        free(call);
+        con_fail(q, rc, &err);
+        return;
+    }
+    json_t *rows = json_array();
+    for (uint32_t i = 0; i < call->group_count && i < CON_ROWS_MAX; i++) {
+        const struct sti_group_info *group = call->groups[i];
+        (void)json_array_append_new(rows, json_pack("[o,s,i]", con_text(group->name),
+                                                    state_of(group), (int)group->member_count));
+    }
+    q->work =
+        json_pack("{s:I,s:o,s:{}}", "count", (json_int_t)call->group_count, "groups", rows, "lag");
+    free(call);
+    con_continue(q, add_lag);
+}
+
+void con_groups(struct con_query *q)
+{
+    call(q, STI_GROUP_LIST, NULL, on_groups);
 }
 
 /* ---- one group ----------------------------------------------------------------------------- */
@@ -145,6 +188,5 @@ static void on_group(struct sti_group_call *call)
 void con_group(struct con_query *q)
 {
     const char *name = con_arg(q, "name");
-    call(q, calloc(1, sizeof(struct groups)), STI_GROUP_DESCRIBE, name == NULL ? "" : name,
-         on_group);
+    call(q, STI_GROUP_DESCRIBE, name == NULL ? "" : name, on_group);
 }

@@ -68,6 +68,29 @@ static int fake_group_call(void *self, struct sti_group_call *call, struct sti_e
     return STI_OK;
 }
 
+static int fake_list_topics(void *self, const struct sti_request *request,
+                            void (*visit)(void *arg, const struct sti_topic_info *topic), void *arg,
+                            struct sti_err *err)
+{
+    (void)self;
+    (void)request;
+    (void)err;
+    visit(arg, &(struct sti_topic_info){.name = "own"});
+    return STI_OK;
+}
+
+static void fake_metrics_visit(void *ctx, const struct sti_metrics_visitor *visitor, void *arg)
+{
+    static const char *const labels[] = {
+        "group=\"a\\\"b\",topic=\"own\"", "group=\"a\\\"b\",topic=\"secret\"",
+        "group=\"secret\",topic=\"own\"", "group=\"*\",topic=\"*\"",
+        "group=\"a\\\"b\\\",topic=\\\"own\\\"secret\",topic=\"own\""};
+    (void)ctx;
+    for (size_t i = 0; i < sizeof labels / sizeof labels[0]; i++) {
+        visitor->value(arg, STI_METRIC_GAUGE, "streamit_group_lag_records", labels[i], "", 7);
+    }
+}
+
 static const struct sti_broker broker = {.iface = {.struct_size = sizeof broker,
                                                    .major = STI_BROKER_MAJOR,
                                                    .minor = STI_BROKER_MINOR,
@@ -75,11 +98,13 @@ static const struct sti_broker broker = {.iface = {.struct_size = sizeof broker,
                                          .authenticate = fake_authenticate,
                                          .authorize = fake_authorize,
                                          .describe_cluster = fake_describe_cluster,
+                                         .list_topics = fake_list_topics,
                                          .group_call = fake_group_call};
 
 /* ---- questions ------------------------------------------------------------------------------ */
 
 static struct test_host *host;
+static struct sti_host table; /* of `host`, with the metrics above */
 static struct con *con;
 
 static int setup(void **state)
@@ -90,7 +115,9 @@ static int setup(void **state)
     denied = false;
     host = test_host_new("/nowhere", 2);
     test_host_provide(host, "broker", &broker.iface, NULL);
-    con = con_new(test_host_for(host, "metrics_prom"));
+    table = *test_host_for(host, "metrics_prom");
+    table.metrics_visit = fake_metrics_visit;
+    con = con_new(&table);
     assert_non_null(con);
     assert_int_equal(con_start(con, true, &err), STI_OK);
     return 0;
@@ -108,6 +135,7 @@ static int teardown(void **state)
 struct asked {
     struct con_query query; /* first */
     bool answered;
+    char body[256]; /* the beginning of the result */
 };
 
 static void on_done(struct con_query *query)
@@ -132,6 +160,8 @@ static int wait_for(struct asked *asked)
     while (!__atomic_load_n(&asked->answered, __ATOMIC_ACQUIRE)) {
         test_host_settle(host, NULL);
     }
+    (void)snprintf(asked->body, sizeof asked->body, "%s",
+                   asked->query.body == NULL ? "" : asked->query.body);
     free(asked->query.body);
     return asked->query.status;
 }
@@ -166,6 +196,23 @@ static void test_rights(void **state)
     assert_int_equal(wait_for(&asked), STI_E_PERMISSION_DENIED);
     ask(&asked, "secrets", "none");
     assert_int_equal(wait_for(&asked), STI_E_NOT_FOUND);
+}
+
+static void test_lag_names_only_what_the_broker_lists(void **state)
+{
+    (void)state;
+    const struct sti_group_info group = {.name = "a\"b", .state = STI_GROUP_EMPTY};
+    const struct sti_group_info *groups[] = {&group};
+    struct asked asked;
+    ask(&asked, "groups", "none");
+    wait_held();
+    held->groups = groups;
+    held->group_count = 1;
+    held->done(held);
+    assert_int_equal(wait_for(&asked), STI_OK);
+    assert_non_null(strstr(asked.body, "own\\\"\":[7.0,null]}"));
+    assert_null(strstr(asked.body, "secret"));
+    assert_null(strstr(asked.body, "*"));
 }
 
 static void test_too_many(void **state)
@@ -261,6 +308,7 @@ int main(void)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_local),
         cmocka_unit_test_setup_teardown(test_rights, setup, teardown),
+        cmocka_unit_test_setup_teardown(test_lag_names_only_what_the_broker_lists, setup, teardown),
         cmocka_unit_test_setup_teardown(test_too_many, setup, teardown),
         cmocka_unit_test_setup_teardown(test_drain, setup, teardown),
     };
