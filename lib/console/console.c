@@ -173,9 +173,14 @@ static int authenticate(struct con_query *q, struct sti_err *err)
 static void dispatch(struct con_query *q)
 {
     const struct sti_host *host = q->con->host;
+    if (q->foreign && con_is_anonymous(q) && strcmp(q->what, "login") != 0) {
+        (void)sti_err_set(&q->err, STI_E_PERMISSION_DENIED, CON_FOREIGN_TEXT);
+        con_fail(q, con_refused(q, "describe", "cluster", NULL, &q->err), &q->err);
+        return;
+    }
     q->node_id = (int32_t)con_number(q, "node", host->node->node_id);
     if (q->node_id != host->node->node_id && !con_is_forwarded(q) &&
-        strcmp(q->what, "access") != 0) {
+        strcmp(q->what, "access") != 0 && strcmp(q->what, "login") != 0) {
         con_forward(q);
         return;
     }

@@ -35,6 +35,10 @@
 
 enum { CON_ACTIVE_MAX = 64 };
 
+#define CON_FOREIGN_TEXT                                                                           \
+    "without authentication, this port does not answer under the name in the Host header: use "    \
+    "localhost or an IP address, or add the name to plugins.metrics_prom.host_names"
+
 struct con;
 
 /* One query. The caller keeps it, and everything that it points to, valid until `done`. */
@@ -43,7 +47,8 @@ struct con_query {
     json_t *args;                /* an object of strings; freed by the console */
     struct sti_credentials from; /* mechanism NULL: `principal` is already authenticated */
     char principal[STI_PRINCIPAL_MAX + 1];
-    bool local; /* the caller is on this machine */
+    bool local;   /* the caller is on this machine */
+    bool foreign; /* it used an unknown host name, so it is refused unless it authenticates */
     /* results */
     int status; /* STI_OK, or the code of `err` */
     struct sti_err err;

@@ -9,6 +9,7 @@
 #include <string.h>
 #include <strings.h>
 
+#include "host_names.h"
 #include "pages.h"
 #include "server.h"
 
@@ -22,21 +23,11 @@ struct mpr_query {
 
 /* ---- who asks ------------------------------------------------------------------------------ */
 
-static bool is_loopback(const struct sockaddr *from)
-{
-    if (from->sa_family == AF_INET6) {
-        const struct in6_addr *in6 = &((const struct sockaddr_in6 *)(const void *)from)->sin6_addr;
-        return IN6_IS_ADDR_LOOPBACK(in6) || (IN6_IS_ADDR_V4MAPPED(in6) && in6->s6_addr[12] == 127);
-    }
-    return from->sa_family == AF_INET &&
-           ntohl(((const struct sockaddr_in *)(const void *)from)->sin_addr.s_addr) >> 24 == 127;
-}
-
 bool mpr_is_local(const struct sockaddr *from, const char *host, bool forwarded)
 {
     char name[64] = "";
     struct in_addr in;
-    if (!is_loopback(from) || host == NULL || forwarded) {
+    if (!mpr_is_loopback(from) || host == NULL || forwarded) {
         return false;
     }
     size_t len = host[0] == '[' ? strcspn(host, "]") + 1 : strcspn(host, ":");
@@ -111,7 +102,7 @@ static void on_done(struct con_query *console)
 }
 
 struct mpr_query *mpr_query_start(struct con *con, struct MHD_Connection *connection,
-                                  const char *url)
+                                  const char *url, bool foreign)
 {
     struct mpr_query *q = calloc(1, sizeof *q);
     if (q == NULL) {
@@ -127,6 +118,7 @@ struct mpr_query *mpr_query_start(struct con *con, struct MHD_Connection *connec
     q->console.what = mpr_page_is_private(url) ? "access" : strrchr(url, '/') + 1;
     q->console.args = json_object();
     q->console.local = mpr_is_local(from, header_of(connection, MHD_HTTP_HEADER_HOST), forwarded);
+    q->console.foreign = foreign;
     q->console.done = on_done;
     (void)MHD_get_connection_values(connection, MHD_GET_ARGUMENT_KIND, on_argument,
                                     q->console.args);

@@ -13,10 +13,11 @@
 struct mpr_query;
 
 /* Suspend the connection and start a query. The connection resumes when the result is ready.
- * @param url  begins with `/console/`, or is a private page
+ * @param url      begins with `/console/`, or is a private page
+ * @param foreign  as in struct con_query
  * @return NULL if memory has run out; the connection is then not suspended */
 struct mpr_query *mpr_query_start(struct con *con, struct MHD_Connection *connection,
-                                  const char *url);
+                                  const char *url, bool foreign);
 bool mpr_query_succeeded(const struct mpr_query *query);
 /* Turn the result into an HTTP response. @return NULL if memory has run out */
 struct MHD_Response *mpr_query_response(struct mpr_query *query, unsigned *status);

@@ -7,6 +7,7 @@
 #include <sys/param.h>
 
 #include "exposition.h"
+#include "lib/console/console.h"
 #include "streamit/metrics.h"
 
 static const char type_text[] = "text/plain; charset=utf-8";
@@ -182,8 +183,9 @@ void mpr_page_make(struct mpr_page *page, const struct sti_host *host, const cha
 {
     size_t i = 0;
     FILE *out;
-    *page = (struct mpr_page){
-        .status = 200, .content_type = type_text, .brief = (flags & MPR_UNAUTHORIZED) != 0};
+    *page = (struct mpr_page){.status = 200,
+                              .content_type = type_text,
+                              .brief = (flags & (MPR_UNAUTHORIZED | MPR_FOREIGN)) != 0};
     if ((out = open_memstream(&page->body, &page->len)) == NULL) {
         page->status = 500;
         return;
@@ -200,6 +202,10 @@ void mpr_page_make(struct mpr_page *page, const struct sti_host *host, const cha
     } else if (i == sizeof routes / sizeof routes[0]) {
         page->status = 404;
         (void)fprintf(out, "Not found. %s", hint);
+    } else if ((flags & (MPR_UNAUTHORIZED | MPR_FOREIGN)) == MPR_FOREIGN &&
+               (routes[i].console || mpr_page_is_private(path))) {
+        page->status = 403;
+        (void)fputs(CON_FOREIGN_TEXT "\n", out);
     } else if (page->brief && mpr_page_is_private(path)) {
         page->status = 400;
         (void)fputs("A request for this page must not have a body.\n", out);

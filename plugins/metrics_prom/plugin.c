@@ -124,6 +124,10 @@ static const struct sti_option *const prom_options[] = {
                   "127.0.0.1: this machine only."),
     OPTION_INT(CONF, "port", port, "9090", 0, 65535, NULL,
                "TCP port to listen on. 0: any free port."),
+    OPTION_ROW(CONF, "host_names", host_names, STRINGS,
+               "Host names under which anonymous clients may use this port, besides IP addresses, "
+               "localhost and the name of this machine. It protects against DNS rebinding. "
+               "\"*.example.com\" matches a domain, and \"*\" every name."),
     OPTION_INT(CONF, "connections_max", connections_max, "64", 1, 10000, NULL,
                "Limit on open connections. Beyond it, the connection that had no request for the "
                "longest time is closed."),

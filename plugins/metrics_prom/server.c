@@ -9,11 +9,13 @@
 #include <netinet/in.h>
 #include <stdlib.h>
 #include <string.h>
+#include <strings.h>
 #include <sys/socket.h>
 #include <unistd.h>
 
 #include "connections.h"
 #include "console_http.h"
+#include "host_names.h"
 #include "pages.h"
 #include "tls_proxy.h"
 
@@ -31,6 +33,7 @@ struct mpr_server {
     const struct sti_host *host;
     struct con *con;
     unsigned flags; /* MPR_* for clients that were not authorized */
+    struct mpr_names names;
     struct MHD_Daemon *daemon;
     struct mpr_proxy *proxy; /* NULL: without TLS */
     struct mpr_connections all;
@@ -55,8 +58,9 @@ static int status_of_socket(int error)
     }
 }
 
-/* Format the address that a socket is bound to: "0.0.0.0:9090" or "[::1]:9090". */
-static void address_show(int fd, char out[ADDRESS_LEN], uint16_t *port)
+/* Format the address that a socket is bound to: "0.0.0.0:9090" or "[::1]:9090".
+ * @return true if it is a loopback address */
+static bool address_show(int fd, char out[ADDRESS_LEN], uint16_t *port)
 {
     union {
         struct sockaddr any;
@@ -76,6 +80,7 @@ static void address_show(int fd, char out[ADDRESS_LEN], uint16_t *port)
         (void)inet_ntop(AF_INET, &bound.in.sin_addr, host, sizeof host);
         (void)snprintf(out, ADDRESS_LEN, "%s:%u", host, *port);
     }
+    return mpr_is_loopback(&bound.any);
 }
 
 /* Bind and listen on the first address that the name stands for. SO_REUSEADDR lets a restart take
@@ -172,6 +177,7 @@ static enum MHD_Result send_response(struct mpr_server *server, struct MHD_Conne
     (void)MHD_add_response_header(response, MHD_HTTP_HEADER_CACHE_CONTROL, "no-store");
     (void)MHD_add_response_header(response, "Content-Security-Policy", policy);
     (void)MHD_add_response_header(response, "X-Content-Type-Options", "nosniff");
+    (void)MHD_add_response_header(response, "Cross-Origin-Resource-Policy", "same-origin");
     (void)MHD_add_response_header(response, "Referrer-Policy", "no-referrer");
     enum MHD_Result result = MHD_queue_response(connection, status, response);
     MHD_destroy_response(response);
@@ -207,6 +213,42 @@ static bool needs_broker(const struct mpr_server *server, const char *method, co
            (strcmp(method, "GET") == 0 || strcmp(method, "HEAD") == 0);
 }
 
+/* What the headers of a request tell about its sender. */
+struct sender {
+    const char *host;
+    unsigned host_count;
+    bool browser;
+};
+
+static enum MHD_Result on_header(void *arg, enum MHD_ValueKind kind, const char *key,
+                                 const char *value)
+{
+    struct sender *sender = arg;
+    (void)kind;
+    if (strcasecmp(key, MHD_HTTP_HEADER_HOST) == 0) {
+        sender->host = sender->host_count++ == 0 ? value : NULL;
+    }
+    sender->browser |= strcasecmp(key, MHD_HTTP_HEADER_ACCEPT_LANGUAGE) == 0 ||
+                       strcasecmp(key, MHD_HTTP_HEADER_REFERER) == 0 ||
+                       (strcasecmp(key, MHD_HTTP_HEADER_USER_AGENT) == 0 && value != NULL &&
+                        strncmp(value, "Mozilla/", 8) == 0);
+    return MHD_YES;
+}
+
+/* True if the request may come from a foreign web page. With TLS, the browser has checked the name
+ * against the node's certificate. */
+static bool is_foreign(const struct mpr_server *server, struct MHD_Connection *connection)
+{
+    struct sender sender = {0};
+    const char *certificate_name;
+    const struct sockaddr *from =
+        MHD_get_connection_info(connection, MHD_CONNECTION_INFO_CLIENT_ADDRESS)->client_addr;
+    (void)MHD_get_connection_values(connection, MHD_HEADER_KIND, on_header, &sender);
+    return !mpr_server_encrypted(connection, &certificate_name) &&
+           !mpr_names_accept(&server->names, sender.host,
+                             !sender.browser && !mpr_is_loopback(from));
+}
+
 static bool has_body(struct MHD_Connection *connection)
 {
     const char *len =
@@ -239,14 +281,15 @@ static enum MHD_Result on_request(void *arg, struct MHD_Connection *connection, 
         struct MHD_Response *response = mpr_query_response(*request, &status);
         return send_response(server, connection, status, response);
     }
+    bool foreign = is_foreign(server, connection);
     if (*request == &seen && needs_broker(server, method, url)) {
-        struct mpr_query *query = mpr_query_start(server->con, connection, url);
+        struct mpr_query *query = mpr_query_start(server->con, connection, url, foreign);
         if (query != NULL) {
             *request = query;
             return MHD_YES;
         }
     }
-    return answer(server, connection, method, url, server->flags);
+    return answer(server, connection, method, url, server->flags | (foreign ? MPR_FOREIGN : 0));
 }
 
 static void collect(struct sti_collector *collector, const struct sti_metrics_visitor *visitor,
@@ -300,7 +343,10 @@ int mpr_server_start(struct mpr_server **out, const struct sti_host *host,
                                     NULL, "Requests answered by the HTTP server.");
     server->errors = host->metric(host->ctx, STI_METRIC_COUNTER, "streamit_http_errors_total", NULL,
                                   "Requests answered with an error.");
-    address_show(fd, address, &server->port);
+    server->names = (struct mpr_names){.address = conf->address,
+                                       .more = conf->host_names,
+                                       .loopback = address_show(fd, address, &server->port)};
+    (void)gethostname(server->names.machine, sizeof server->names.machine - 1);
     mpr_connections_init(&server->all, host, conf);
     unsigned flags = MHD_USE_EPOLL_INTERNAL_THREAD | MHD_ALLOW_SUSPEND_RESUME;
     const struct MHD_OptionItem listens[] = {

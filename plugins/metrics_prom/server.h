@@ -15,6 +15,7 @@
 struct mpr_conf {
     const char *address;
     int64_t port;
+    struct sti_option_strings host_names;
     int64_t connections_max;
     int64_t connections_per_ip_max;
     int64_t timeout_ms;

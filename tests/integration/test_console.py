@@ -94,7 +94,15 @@ class Data(harness.TestCase):
                 self.assertEqual(status, 403)
                 self.assertNotIn("secret", str(answer))
                 self.assertFalse(answer["login"], "nobody can log in")
-                self.assertFalse(self.get(node, "cluster", headers)[1]["records"])
+                self.assertFalse(self.get(node, "cluster", headers)[1].get("records"))
+
+    def test_a_foreign_web_page_reads_nothing(self):
+        node = self.node(sets=["plugins.metrics_prom.host_names=ops.example"]).start()
+        for what in ("cluster", "topics", "topic", "node", "groups", "group", "records"):
+            status, answer = self.get(node, what, {"Host": "page.example"})
+            self.assertEqual(status, 403, what)
+            self.assertIn("host_names", answer["error"])
+        self.assertEqual(self.get(node, "topics", {"Host": "ops.example:9090"})[0], 200)
 
     def test_the_newest_records_are_there_however_large(self):
         node = self.node().start()
@@ -119,8 +127,9 @@ class Data(harness.TestCase):
         node = self.node(config=config).start()
         self.assertEqual([row[0] for row in self.get(node, "topics")[1]["topics"]], ["open"])
         self.assertEqual(self.get(node, "records", topic="open")[0], 403)
-        status, answer = self.get(node, "node")
-        self.assertEqual((status, answer["login"]), (403, True))
+        for what, headers in (("node", None), ("topics", {"Host": "page.example"})):
+            status, answer = self.get(node, what, headers)
+            self.assertEqual((status, answer["login"]), (403, True))
         for credentials in ("Bearer secret", "Basic " + base64.b64encode(b"anybody:secret").decode()):
             # A user who is known may come from anywhere.
             headers = {"Authorization": credentials, "Host": "streamit.example"}

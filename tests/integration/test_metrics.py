@@ -320,7 +320,7 @@ class Pressure(Case):
         for _ in range(20):
             connection = socket.create_connection((host, int(port)), 5)
             connection.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 2048)
-            connection.sendall(b"GET /metrics HTTP/1.1\r\nHost: x\r\n\r\n" * 20)
+            connection.sendall(b"GET /metrics HTTP/1.1\r\nHost: localhost\r\n\r\n" * 20)
             lazy.append(connection)
         for _ in range(5):
             self.assertEqual(node.get("/metrics")[0], 200)

@@ -16,6 +16,7 @@
 #include <unistd.h>
 
 #include "fake_host.h"
+#include "host_names.h"
 #include "server.h"
 #include "test_host.h"
 
@@ -115,7 +116,7 @@ static char *ask(const char *request)
     return read_all(fd);
 }
 
-#define CLOSING " HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"
+#define CLOSING " HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n"
 
 static unsigned count_of(const char *text, const char *what)
 {
@@ -188,6 +189,77 @@ static void test_pipelined_requests(void **state)
                        "GET /version" CLOSING);
     assert_int_equal(count_of(answer, "HTTP/1.1 200 "), 3);
     free(answer);
+}
+
+static void test_a_foreign_name_gets_only_the_probes(void **state)
+{
+    (void)state;
+    static const char *const hosts[] = {"Host: page.example\r\n", "",
+                                        "Host: localhost\r\nHost: page.example\r\n"};
+    static const struct fake_condition conditions[] = {
+        {"broker", "offline_partitions", STI_HEALTH_DEGRADED, "topic secret"}, {0}};
+    static const char *const paths[][2] = {{"/metrics", " 403 "},
+                                           {"/version", " 403 "},
+                                           {"http://localhost/metrics", " 404 "},
+                                           {"/ready", " 200 "},
+                                           {"/live", " 200 "}};
+    fake.conditions = conditions;
+    for (size_t i = 0; i < sizeof hosts / sizeof hosts[0]; i++) {
+        for (size_t k = 0; k < sizeof paths / sizeof paths[0]; k++) {
+            char request[256];
+            snprintf(request, sizeof request, "GET %s HTTP/1.0\r\n%s\r\n", paths[k][0], hosts[i]);
+            char *answer = ask(request);
+            assert_memory_equal(answer + strlen("HTTP/1.1"), paths[k][1], 5);
+            assert_null(strstr(answer, "secret"));
+            free(answer);
+        }
+    }
+}
+
+static void test_host_names(void **state)
+{
+    (void)state;
+    static const char *const own[] = {"localhost",   "LOCALHOST.:9090", "a.localhost",
+                                      "10.0.0.1:80", "[::1]:9090",      "[fe80::1]",
+                                      "Alpha:9090",  "bound.example"};
+    static const char *const services[] = {"broker1:9090", "streamit.default.svc",
+                                           "streamit-0.streamit.default.svc.cluster.local."};
+    static const char *const foreign[] = {"page.example",
+                                          "page.example.:9090",
+                                          "localhost.page.example",
+                                          "127.0.0.1.page.example",
+                                          "alpha.page.example",
+                                          "page.xlocalhost",
+                                          "localhost:1@page.example",
+                                          "localhost, page.example",
+                                          "[::1",
+                                          "[]",
+                                          "[::1].page.example",
+                                          "",
+                                          ".",
+                                          ":1",
+                                          NULL};
+    static const char *const option[] = {"ops.example", "*.corp.example"};
+    struct mpr_names local = {.machine = "alpha", .address = "bound.example", .loopback = true};
+    struct mpr_names open = {.machine = "alpha", .address = "bound.example"}, listed = open;
+    listed.more = (struct sti_option_strings){.items = option, .count = 2};
+    for (size_t i = 0; i < sizeof own / sizeof own[0]; i++) {
+        assert_true(mpr_names_accept(&local, own[i], false));
+        assert_true(mpr_names_accept(&listed, own[i], false));
+    }
+    for (size_t i = 0; i < sizeof services / sizeof services[0]; i++) {
+        assert_true(mpr_names_accept(&open, services[i], false));
+        assert_false(mpr_names_accept(&local, services[i], false));
+    }
+    for (size_t i = 0; i < sizeof foreign / sizeof foreign[0]; i++) {
+        assert_false(mpr_names_accept(&local, foreign[i], true));
+        assert_false(mpr_names_accept(&listed, foreign[i], true));
+        assert_false(mpr_names_accept(&open, foreign[i], false));
+        assert_true(mpr_names_accept(&open, foreign[i], true));
+    }
+    assert_true(mpr_names_accept(&listed, "ops.example:9090", false));
+    assert_true(mpr_names_accept(&listed, "a.corp.example", false));
+    assert_false(mpr_names_accept(&listed, "acorp.example", false));
 }
 
 static void test_garbage_costs_the_sender_only(void **state)
@@ -314,6 +386,8 @@ int main(void)
         cmocka_unit_test_setup_teardown(test_head_has_no_body, setup, teardown),
         cmocka_unit_test_setup_teardown(test_404_and_405, setup, teardown),
         cmocka_unit_test_setup_teardown(test_pipelined_requests, setup, teardown),
+        cmocka_unit_test_setup_teardown(test_a_foreign_name_gets_only_the_probes, setup, teardown),
+        cmocka_unit_test(test_host_names),
         cmocka_unit_test_setup_teardown(test_garbage_costs_the_sender_only, setup, teardown),
         cmocka_unit_test_setup_teardown(test_endless_header_is_refused, setup, teardown),
         cmocka_unit_test_setup_teardown(test_slow_clients_make_room, setup, teardown),

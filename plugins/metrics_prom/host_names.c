@@ -1,0 +1,84 @@
+/* host_names.c -- parses a Host header, and compares it with the names of the port. */
+#include "host_names.h"
+
+#include <arpa/inet.h>
+#include <netinet/in.h>
+#include <string.h>
+#include <strings.h>
+
+bool mpr_is_loopback(const struct sockaddr *address)
+{
+    if (address->sa_family == AF_INET6) {
+        const struct in6_addr *in6 =
+            &((const struct sockaddr_in6 *)(const void *)address)->sin6_addr;
+        return IN6_IS_ADDR_LOOPBACK(in6) || (IN6_IS_ADDR_V4MAPPED(in6) && in6->s6_addr[12] == 127);
+    }
+    return address->sa_family == AF_INET &&
+           ntohl(((const struct sockaddr_in *)(const void *)address)->sin_addr.s_addr) >> 24 == 127;
+}
+
+/* Copy a Host header without its port and its final dot. @return false if it is malformed */
+static bool name_of(const char *host, char name[MPR_NAME_SIZE])
+{
+    static const char allowed[] =
+        "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-_.";
+    size_t len = host[0] == '[' ? strcspn(host, "]") + 1 : strspn(host, allowed);
+    if (len == 0 || len >= MPR_NAME_SIZE || len > strlen(host)) {
+        return false;
+    }
+    const char *rest = host + len;
+    if (*rest == ':') {
+        rest += 1 + strspn(rest + 1, "0123456789");
+    }
+    len -= host[len - 1] == '.';
+    memcpy(name, host, len);
+    name[len] = '\0';
+    return len > 0 && *rest == '\0';
+}
+
+static bool is_ip_address(const char *name)
+{
+    struct in6_addr address;
+    char inner[MPR_NAME_SIZE] = "";
+    if (name[0] != '[') {
+        return inet_pton(AF_INET, name, &address) == 1;
+    }
+    memcpy(inner, name + 1, strlen(name) - 2);
+    return inet_pton(AF_INET6, inner, &address) == 1;
+}
+
+/* Compare with a name, or with a pattern such as "*.example.com" or "*". */
+static bool matches(const char *name, const char *pattern)
+{
+    size_t len = strlen(name), suffix_len = strlen(pattern) - (pattern[0] == '*');
+    return pattern[0] == '*'
+               ? len > suffix_len && strcasecmp(name + (len - suffix_len), pattern + 1) == 0
+               : strcasecmp(name, pattern) == 0;
+}
+
+/* True for the names that Docker, Kubernetes and private networks give to a service. */
+static bool is_private(const char *name)
+{
+    return strpbrk(name, ".[") == NULL || matches(name, "*.local") || matches(name, "*.internal") ||
+           matches(name, "*.svc") || matches(name, "*.home.arpa");
+}
+
+bool mpr_names_accept(const struct mpr_names *names, const char *host, bool remote_program)
+{
+    char name[MPR_NAME_SIZE];
+    bool lenient = !names->loopback && names->more.count == 0;
+    if (lenient && remote_program) {
+        return true;
+    }
+    if (host == NULL || !name_of(host, name)) {
+        return false;
+    }
+    for (size_t i = 0; i < names->more.count; i++) {
+        if (matches(name, names->more.items[i])) {
+            return true;
+        }
+    }
+    return is_ip_address(name) || matches(name, "localhost") || matches(name, "*.localhost") ||
+           strcasecmp(name, names->machine) == 0 || strcasecmp(name, names->address) == 0 ||
+           (lenient && is_private(name));
+}
