@@ -82,4 +82,7 @@ bool con_drain(struct con *con, uint32_t deadline_ms);
 /* Free a console that is drained or was never started. NULL is ignored. */
 void con_free(struct con *con);
 
+/* A JSON string of a text from a client. If it is not UTF-8, its non-ASCII bytes become '?'. */
+json_t *con_text(const char *text);
+
 #endif /* STREAMIT_LIB_CONSOLE_CONSOLE_H */

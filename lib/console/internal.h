@@ -60,8 +60,6 @@ bool con_may_describe(struct con_query *q);
 const char *con_arg(const struct con_query *q, const char *name);
 /* Get an argument as a number. @return `otherwise` if it is missing or not a number */
 int64_t con_number(const struct con_query *q, const char *name, int64_t otherwise);
-/* A JSON string of a text from a client. If it is not UTF-8, its non-ASCII bytes become '?'. */
-json_t *con_text(const char *text);
 
 /* Start and stop serving other nodes. con_peers_hang_up closes the connections to them; call it
  * when no query is running. */

@@ -1,7 +1,10 @@
 /* connections.c -- keeps the connections in the order of their last progress, and cuts them. */
 #include "connections.h"
 
+#include <arpa/inet.h>
 #include <netinet/in.h>
+#include <poll.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -11,8 +14,8 @@ struct mpr_connection {
     struct list_node node;
     uint64_t since_us; /* time of its last progress */
     int fd;
-    bool cut; /* it was cut, and is in no list */
-    uint8_t address[16];
+    bool cut;                       /* it was cut, and is in no list */
+    struct ledger_account *address; /* counts the connections in the list */
     bool encrypted;
     char name[TLS_NAME_MAX + 1];
 };
@@ -28,12 +31,14 @@ static void track(struct mpr_connections *all, struct mpr_connection *connection
 {
     connection->since_us = sti_now_us(all->host);
     list_push_back(&all->list, &connection->node);
+    ledger_force(connection->address, 1);
     all->count++;
 }
 
 static void untrack(struct mpr_connections *all, struct mpr_connection *connection)
 {
     list_remove(&connection->node);
+    ledger_give(connection->address, 1);
     all->count--;
 }
 
@@ -45,21 +50,20 @@ static void cut(struct mpr_connections *all, struct mpr_connection *connection)
     sti_metric_add(all->cut, 1);
 }
 
-/* After a new connection, cut the longest idle one if a limit is exceeded. */
+/* If a limit is exceeded, cut the longest idle connection of the address that has the most. */
 static void enforce_limits(struct mpr_connections *all, const struct mpr_connection *newest)
 {
-    struct mpr_connection *oldest = NULL;
-    int64_t same = 0;
+    if (ledger_held(newest->address) <= all->ledger.limits.share &&
+        all->count <= all->ledger.limits.total) {
+        return;
+    }
+    struct mpr_connection *victim = longest_idle(all);
     LIST_FOR_EACH (at, &all->list, struct mpr_connection, node) {
-        if (memcmp(at->address, newest->address, sizeof at->address) == 0 && same++ == 0) {
-            oldest = at;
+        if (ledger_held(at->address) > ledger_held(victim->address)) {
+            victim = at;
         }
     }
-    if (oldest != NULL && same > all->conf->connections_per_ip_max) {
-        cut(all, oldest);
-    } else if (all->count > (uint64_t)all->conf->connections_max) {
-        cut(all, longest_idle(all));
-    }
+    cut(all, victim);
 }
 
 /* ---- time ---------------------------------------------------------------------------------- */
@@ -89,22 +93,34 @@ static void timer_run(struct sti_task *task)
 
 /* ---- connections --------------------------------------------------------------------------- */
 
+void mpr_peer_format(const struct sockaddr *from, char out[MPR_PEER_SIZE])
+{
+    char host[INET6_ADDRSTRLEN] = "?";
+    if (from->sa_family == AF_INET6) {
+        const struct sockaddr_in6 *in6 = (const struct sockaddr_in6 *)(const void *)from;
+        (void)inet_ntop(AF_INET6, &in6->sin6_addr, host, sizeof host);
+        (void)snprintf(out, MPR_PEER_SIZE, "[%s]:%u", host, ntohs(in6->sin6_port));
+    } else {
+        const struct sockaddr_in *in = (const struct sockaddr_in *)(const void *)from;
+        (void)inet_ntop(AF_INET, &in->sin_addr, host, sizeof host);
+        (void)snprintf(out, MPR_PEER_SIZE, "%s:%u", host, ntohs(in->sin_port));
+    }
+}
+
 struct mpr_connection *mpr_connection_open(struct mpr_connections *all, int fd,
                                            const struct sockaddr *from)
 {
+    char peer[MPR_PEER_SIZE], owner[LEDGER_OWNER_SIZE];
+    mpr_peer_format(from, peer);
+    ledger_owner_of(&(struct sti_request){.peer = peer}, owner);
     struct mpr_connection *connection = calloc(1, sizeof *connection);
-    if (connection == NULL) {
+    if (connection == NULL || (connection->address = ledger_open(&all->ledger, owner)) == NULL) {
+        free(connection);
         (void)shutdown(fd, SHUT_RDWR);
         return NULL;
     }
     connection->fd = fd;
     connection->encrypted = mpr_proxy_identify(fd, connection->name);
-    if (from->sa_family == AF_INET6) {
-        memcpy(connection->address, &((const struct sockaddr_in6 *)(const void *)from)->sin6_addr,
-               16);
-    } else if (from->sa_family == AF_INET) {
-        memcpy(connection->address, &((const struct sockaddr_in *)(const void *)from)->sin_addr, 4);
-    }
     pthread_mutex_lock(&all->mu);
     track(all, connection);
     enforce_limits(all, connection);
@@ -119,6 +135,17 @@ bool mpr_connection_encrypted(const struct mpr_connection *connection, const cha
 {
     *name = connection != NULL && connection->name[0] != '\0' ? connection->name : NULL;
     return connection != NULL && connection->encrypted;
+}
+
+const char *mpr_connection_address(const struct mpr_connection *connection)
+{
+    return connection == NULL ? "" : connection->address->owner;
+}
+
+bool mpr_connection_is_gone(const struct mpr_connection *connection)
+{
+    struct pollfd watch = {.fd = connection == NULL ? -1 : connection->fd, .events = POLLRDHUP};
+    return connection == NULL || poll(&watch, 1, 0) > 0;
 }
 
 void mpr_connection_progress(struct mpr_connections *all, struct mpr_connection *connection)
@@ -138,6 +165,7 @@ void mpr_connection_close(struct mpr_connections *all, struct mpr_connection *co
         untrack(all, connection);
     }
     pthread_mutex_unlock(&all->mu);
+    ledger_close(connection == NULL ? NULL : connection->address);
     free(connection);
 }
 
@@ -150,6 +178,14 @@ void mpr_connections_init(struct mpr_connections *all, const struct sti_host *ho
     all->cut = host->metric(
         host->ctx, STI_METRIC_COUNTER, "streamit_http_cut_total", NULL,
         "Connections closed because they sent no request in time, or to make room for others.");
+    ledger_init(&all->ledger,
+                &(struct ledger_limits){.resource = "http_connections",
+                                        .what = "HTTP connections",
+                                        .total_option = "metrics_prom.connections_max",
+                                        .share_option = "metrics_prom.connections_per_ip_max",
+                                        .total = (uint64_t)conf->connections_max,
+                                        .share = (uint64_t)conf->connections_per_ip_max});
+    ledger_publish(&all->ledger, host);
     pthread_mutex_init(&all->mu, NULL);
     pthread_cond_init(&all->idle, NULL);
 }
@@ -165,6 +201,8 @@ void mpr_connections_fini(struct mpr_connections *all)
         pthread_cond_wait(&all->idle, &all->mu);
     }
     pthread_mutex_unlock(&all->mu);
+    ledger_unpublish(&all->ledger);
+    ledger_fini(&all->ledger);
     pthread_cond_destroy(&all->idle);
     pthread_mutex_destroy(&all->mu);
 }

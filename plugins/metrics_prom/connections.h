@@ -2,8 +2,9 @@
  *
  * A connection has `timeout_ms` to send each request, and the same time to read the response. Then
  * it is cut, even if it still sends a byte now and then. New connections are always accepted. If
- * that exceeds the limit of the address or of the server, the connection that has been idle longest
- * is cut. So a client cannot keep others from checking whether the node is ready.
+ * that exceeds the limit of the address or of the server, the address with the most connections
+ * loses the one that has been idle longest. So a client cannot keep others from checking whether
+ * the node is ready.
  *
  * Threads. Connections open and close on the threads of libmicrohttpd and of tls_proxy.h. A timer
  * cuts them on the executor. To cut a connection is to shut its socket down; libmicrohttpd then
@@ -17,8 +18,11 @@
 #include <stdint.h>
 #include <sys/socket.h>
 
+#include "lib/base/ledger.h"
 #include "lib/base/list.h"
 #include "server.h"
+
+enum { MPR_PEER_SIZE = 56 };
 
 struct mpr_connection;
 
@@ -30,6 +34,7 @@ struct mpr_connections {
     pthread_cond_t idle;
     struct list list; /* the connection that has been idle longest comes first */
     uint32_t count;
+    struct ledger ledger; /* by address */
     struct sti_timer timer;
     bool armed, stopping;
 };
@@ -39,11 +44,18 @@ void mpr_connections_init(struct mpr_connections *all, const struct sti_host *ho
 /* Wait for the timer, and free the lock. All connections must be closed. */
 void mpr_connections_fini(struct mpr_connections *all);
 
+/* Format the address of a client: "127.0.0.1:60838" or "[::1]:60838". */
+void mpr_peer_format(const struct sockaddr *from, char out[MPR_PEER_SIZE]);
+
 /* Add a new connection. @return NULL if memory has run out; the connection is then cut */
 struct mpr_connection *mpr_connection_open(struct mpr_connections *all, int fd,
                                            const struct sockaddr *from);
 /* Like mpr_server_encrypted. `connection` may be NULL. */
 bool mpr_connection_encrypted(const struct mpr_connection *connection, const char **name);
+/* The client's address as the owner in a ledger. `connection` may be NULL. */
+const char *mpr_connection_address(const struct mpr_connection *connection);
+/* True if the connection was cut, or the client has closed its side. Any thread. */
+bool mpr_connection_is_gone(const struct mpr_connection *connection);
 /* Restart the timeout: the client has sent a request or read a response. NULL is ignored. */
 void mpr_connection_progress(struct mpr_connections *all, struct mpr_connection *connection);
 /* Remove and free a connection, before its socket is closed. NULL is ignored. */

@@ -9,6 +9,7 @@
 #include <string.h>
 #include <strings.h>
 
+#include "connections.h"
 #include "host_names.h"
 #include "pages.h"
 #include "server.h"
@@ -17,7 +18,7 @@ struct mpr_query {
     struct con_query console; /* first */
     struct MHD_Connection *connection;
     char *user, *password; /* allocated by libmicrohttpd */
-    char peer[INET6_ADDRSTRLEN + 8];
+    char peer[MPR_PEER_SIZE];
     char certificate_name[TLS_NAME_MAX + 1];
 };
 
@@ -41,20 +42,6 @@ bool mpr_is_local(const struct sockaddr *from, const char *host, bool forwarded)
 static const char *header_of(struct MHD_Connection *connection, const char *name)
 {
     return MHD_lookup_connection_value(connection, MHD_HEADER_KIND, name);
-}
-
-static void peer_show(const struct sockaddr *from, char *out, size_t size)
-{
-    char host[INET6_ADDRSTRLEN] = "?";
-    if (from->sa_family == AF_INET6) {
-        const struct sockaddr_in6 *in6 = (const struct sockaddr_in6 *)(const void *)from;
-        (void)inet_ntop(AF_INET6, &in6->sin6_addr, host, sizeof host);
-        (void)snprintf(out, size, "[%s]:%u", host, ntohs(in6->sin6_port));
-    } else {
-        const struct sockaddr_in *in = (const struct sockaddr_in *)(const void *)from;
-        (void)inet_ntop(AF_INET, &in->sin_addr, host, sizeof host);
-        (void)snprintf(out, size, "%s:%u", host, ntohs(in->sin_port));
-    }
 }
 
 static void credentials_fill(struct mpr_query *q, const char *url)
@@ -113,7 +100,7 @@ struct mpr_query *mpr_query_start(struct con *con, struct MHD_Connection *connec
     bool forwarded = header_of(connection, "X-Forwarded-For") != NULL ||
                      header_of(connection, "Forwarded") != NULL;
     q->connection = connection;
-    peer_show(from, q->peer, sizeof q->peer);
+    mpr_peer_format(from, q->peer);
     credentials_fill(q, url);
     q->console.what = mpr_page_is_private(url) ? "access" : strrchr(url, '/') + 1;
     q->console.args = json_object();
@@ -130,6 +117,24 @@ struct mpr_query *mpr_query_start(struct con *con, struct MHD_Connection *connec
 bool mpr_query_succeeded(const struct mpr_query *query)
 {
     return query->console.status == STI_OK;
+}
+
+size_t mpr_query_size(const struct mpr_query *query)
+{
+    return query->console.len;
+}
+
+void mpr_query_owner(const struct mpr_query *query, char owner[LEDGER_OWNER_SIZE])
+{
+    ledger_owner_of(&query->console.request, owner);
+}
+
+void mpr_query_refuse(struct mpr_query *query, const struct sti_err *err)
+{
+    free(query->console.body);
+    query->console.body = NULL;
+    query->console.status = err->code;
+    query->console.err = *err;
 }
 
 static unsigned http_status(int status)
@@ -157,7 +162,8 @@ struct MHD_Response *mpr_query_response(struct mpr_query *query, unsigned *statu
     struct con_query *q = &query->console;
     *status = http_status(q->status);
     if (q->status != STI_OK) {
-        json_t *error = json_pack("{s:s,s:b}", "error", q->err.msg, "login", (int)q->login);
+        json_t *error =
+            json_pack("{s:o,s:b}", "error", con_text(q->err.msg), "login", (int)q->login);
         q->body = json_dumps(error, JSON_COMPACT);
         q->len = q->body == NULL ? 0 : strlen(q->body);
         json_decref(error);

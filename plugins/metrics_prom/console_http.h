@@ -8,6 +8,7 @@
 
 #include <microhttpd.h>
 
+#include "lib/base/ledger.h"
 #include "lib/console/console.h"
 
 struct mpr_query;
@@ -19,6 +20,11 @@ struct mpr_query;
 struct mpr_query *mpr_query_start(struct con *con, struct MHD_Connection *connection,
                                   const char *url, bool foreign);
 bool mpr_query_succeeded(const struct mpr_query *query);
+/* The bytes of the result, and the client that they are charged to. The query has succeeded. */
+size_t mpr_query_size(const struct mpr_query *query);
+void mpr_query_owner(const struct mpr_query *query, char owner[LEDGER_OWNER_SIZE]);
+/* Replace the result by an error. */
+void mpr_query_refuse(struct mpr_query *query, const struct sti_err *err);
 /* Turn the result into an HTTP response. @return NULL if memory has run out */
 struct MHD_Response *mpr_query_response(struct mpr_query *query, unsigned *status);
 /* Free a query whose HTTP request is complete. */

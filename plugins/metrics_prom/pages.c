@@ -206,7 +206,7 @@ void mpr_page_make(struct mpr_page *page, const struct sti_host *host, const cha
                (routes[i].console || mpr_page_is_private(path))) {
         page->status = 403;
         (void)fputs(CON_FOREIGN_TEXT "\n", out);
-    } else if (page->brief && mpr_page_is_private(path)) {
+    } else if ((page->brief || (flags & MPR_HAS_BODY) != 0) && mpr_page_is_private(path)) {
         page->status = 400;
         (void)fputs("A request for this page must not have a body.\n", out);
     } else {

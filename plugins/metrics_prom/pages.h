@@ -16,6 +16,7 @@ struct mpr_page {
 #define MPR_CONSOLE      0x1u /* also serve the page of the console */
 #define MPR_UNAUTHORIZED 0x2u /* the node has auth, and the client was not authorized */
 #define MPR_FOREIGN      0x4u /* the Host header has an unknown name: see host_names.h */
+#define MPR_HAS_BODY     0x8u /* the request has a body */
 
 /* Build the response to `method` on `path`, which has no query string. The caller frees page->body.
  * If memory runs out, the status is 500 and the body is NULL. Any thread.

@@ -129,11 +129,18 @@ static const struct sti_option *const prom_options[] = {
                "localhost and the name of this machine. It protects against DNS rebinding. "
                "\"*.example.com\" matches a domain, and \"*\" every name."),
     OPTION_INT(CONF, "connections_max", connections_max, "64", 1, 10000, NULL,
-               "Limit on open connections. Beyond it, the connection that had no request for the "
-               "longest time is closed."),
+               "Limit on open connections. Beyond it, the address with the most connections loses "
+               "the one that had no request for the longest time."),
     OPTION_INT(CONF, "connections_per_ip_max", connections_per_ip_max, "32", 1, 10000, NULL,
                "Limit on open connections per client address. Beyond it, the connection of that "
                "address that had no request for the longest time is closed."),
+    OPTION_INT(CONF, "answer_bytes_max", answer_bytes_max, "128M", 1024, INT64_MAX, "bytes",
+               "Limit on metrics and console data that clients have not read yet. Beyond it, "
+               "requests get 503."),
+    OPTION_INT(CONF, "answer_bytes_per_client_max", answer_bytes_per_client_max, "32M", 1024,
+               INT64_MAX, "bytes",
+               "The share of answer_bytes_max for one principal, or for one address without "
+               "authentication. A larger response counts as one share."),
     OPTION_INT(CONF, "timeout_ms", timeout_ms, "5000", 100, 600000, "ms",
                "Timeout for a client to send a complete request, and then to read the response. An "
                "idle connection is closed after the same time."),

@@ -10,6 +10,7 @@
 #include <stdlib.h>
 #include <string.h>
 #include <strings.h>
+#include <sys/param.h>
 #include <sys/socket.h>
 #include <unistd.h>
 
@@ -17,6 +18,7 @@
 #include "console_http.h"
 #include "host_names.h"
 #include "pages.h"
+#include "renderer.h"
 #include "tls_proxy.h"
 
 enum {
@@ -37,8 +39,18 @@ struct mpr_server {
     struct MHD_Daemon *daemon;
     struct mpr_proxy *proxy; /* NULL: without TLS */
     struct mpr_connections all;
+    struct mpr_renderer *renderer;
+    struct ledger answers; /* bytes that clients have not read yet */
     struct sti_metric *requests, *errors;
     uint16_t port;
+};
+
+/* A request without a body, from its headers until its response is sent. */
+struct request {
+    struct mpr_query *query;  /* NULL unless it needs the broker */
+    struct mpr_scrape scrape; /* all zero unless it gets /metrics */
+    struct ledger_account *account;
+    uint64_t charged;
 };
 
 static int status_of_socket(int error)
@@ -130,29 +142,33 @@ static void on_connection(void *arg, struct MHD_Connection *connection, void **c
     }
 }
 
-static void progress(struct mpr_server *server, struct MHD_Connection *connection)
+static struct mpr_connection *client_of(struct MHD_Connection *connection)
 {
-    mpr_connection_progress(
-        &server->all,
-        MHD_get_connection_info(connection, MHD_CONNECTION_INFO_SOCKET_CONTEXT)->socket_context);
+    return MHD_get_connection_info(connection, MHD_CONNECTION_INFO_SOCKET_CONTEXT)->socket_context;
 }
 
 bool mpr_server_encrypted(struct MHD_Connection *connection, const char **certificate_name)
 {
-    return mpr_connection_encrypted(
-        MHD_get_connection_info(connection, MHD_CONNECTION_INFO_SOCKET_CONTEXT)->socket_context,
-        certificate_name);
+    return mpr_connection_encrypted(client_of(connection), certificate_name);
 }
 
-/* The address of this variable marks a request whose headers have arrived and that has no query. */
-static char seen;
-
-static void on_completed(void *arg, struct MHD_Connection *connection, void **request,
+static void on_completed(void *arg, struct MHD_Connection *connection, void **context,
                          enum MHD_RequestTerminationCode how)
 {
+    struct mpr_server *server = arg;
+    struct request *request = *context;
     (void)how;
-    progress(arg, connection);
-    mpr_query_free(*request == &seen ? NULL : *request);
+    mpr_connection_progress(&server->all, client_of(connection));
+    if (request != NULL) {
+        if (request->charged > 0) {
+            ledger_give(request->account, request->charged);
+        }
+        ledger_close(request->account);
+        mpr_shared_page_unref(request->scrape.result);
+        mpr_query_free(request->query);
+        free(request);
+        *context = NULL;
+    }
 }
 
 /* ---- requests ------------------------------------------------------------------------------ */
@@ -166,7 +182,7 @@ static const char policy[] =
 static enum MHD_Result send_response(struct mpr_server *server, struct MHD_Connection *connection,
                                      unsigned status, struct MHD_Response *response)
 {
-    progress(server, connection);
+    mpr_connection_progress(&server->all, client_of(connection));
     sti_metric_add(server->requests, 1);
     if (status >= 400 && status != 503) {
         sti_metric_add(server->errors, 1);
@@ -184,22 +200,94 @@ static enum MHD_Result send_response(struct mpr_server *server, struct MHD_Conne
     return result;
 }
 
+static enum MHD_Result send_page(struct mpr_server *server, struct MHD_Connection *connection,
+                                 const struct mpr_page *page, enum MHD_ResponseMemoryMode mode)
+{
+    struct MHD_Response *response = MHD_create_response_from_buffer(page->len, page->body, mode);
+    if (response != NULL) {
+        (void)MHD_add_response_header(response, MHD_HTTP_HEADER_CONTENT_TYPE, page->content_type);
+    }
+    if (response != NULL && page->allow != NULL) {
+        (void)MHD_add_response_header(response, MHD_HTTP_HEADER_ALLOW, page->allow);
+    }
+    return send_response(server, connection, page->status, response);
+}
+
+/* Answer with a page that is small and quick to build. */
 static enum MHD_Result answer(struct mpr_server *server, struct MHD_Connection *connection,
                               const char *method, const char *url, unsigned flags)
 {
     struct mpr_page page;
     mpr_page_make(&page, server->host, method, url, flags);
-    struct MHD_Response *response =
-        MHD_create_response_from_buffer(page.len, page.body, MHD_RESPMEM_MUST_FREE);
-    if (response == NULL) {
-        free(page.body);
-        return send_response(server, connection, page.status, NULL);
+    enum MHD_Result result = send_page(server, connection, &page, MHD_RESPMEM_MUST_COPY);
+    free(page.body);
+    return result;
+}
+
+/* Charge an answer to its client until it is sent. One that is larger than a share costs a share.
+ * @return STI_OK, STI_E_THROTTLED, STI_E_NO_MEMORY */
+static int charge(struct mpr_server *server, struct MHD_Connection *connection,
+                  struct request *request, size_t len, struct sti_err *err)
+{
+    const struct ledger_limits *limits = &server->answers.limits;
+    char owner[LEDGER_OWNER_SIZE];
+    if (request->query != NULL) {
+        mpr_query_owner(request->query, owner);
+    } else {
+        (void)snprintf(owner, sizeof owner, "%s", mpr_connection_address(client_of(connection)));
     }
-    (void)MHD_add_response_header(response, MHD_HTTP_HEADER_CONTENT_TYPE, page.content_type);
-    if (page.allow != NULL) {
-        (void)MHD_add_response_header(response, MHD_HTTP_HEADER_ALLOW, page.allow);
+    request->account = ledger_open(&server->answers, owner);
+    if (request->account == NULL) {
+        return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
-    return send_response(server, connection, page.status, response);
+    uint64_t amount = MIN(len, MIN(limits->share, limits->total / 2));
+    enum ledger_verdict verdict = ledger_take(request->account, amount);
+    if (verdict != LEDGER_OK) {
+        return ledger_refusal(request->account, verdict, STI_E_THROTTLED, err);
+    }
+    request->charged = amount;
+    return STI_OK;
+}
+
+/* Queue a request for /metrics, and answer it when it is resumed. */
+static enum MHD_Result answer_metrics(struct mpr_server *server, struct MHD_Connection *connection,
+                                      struct request *request)
+{
+    struct mpr_scrape *scrape = &request->scrape;
+    struct sti_err err = {0};
+    if (scrape->connection == NULL) {
+        *scrape = (struct mpr_scrape){.connection = connection, .client = client_of(connection)};
+        return mpr_renderer_add(server->renderer, scrape) ? MHD_YES : MHD_NO;
+    }
+    if (scrape->result == NULL) {
+        return MHD_NO;
+    }
+    if (charge(server, connection, request, scrape->result->page.len, &err) == STI_OK) {
+        return send_page(server, connection, &scrape->result->page, MHD_RESPMEM_PERSISTENT);
+    }
+    mpr_shared_page_unref(scrape->result);
+    scrape->result = NULL;
+    const struct mpr_page refusal = {
+        .status = 503, .content_type = "text/plain", .body = err.msg, .len = strlen(err.msg)};
+    return send_page(server, connection, &refusal, MHD_RESPMEM_MUST_COPY);
+}
+
+static enum MHD_Result answer_query(struct mpr_server *server, struct MHD_Connection *connection,
+                                    struct request *request)
+{
+    struct sti_err err = {0};
+    unsigned status;
+    if (mpr_query_succeeded(request->query) &&
+        charge(server, connection, request, mpr_query_size(request->query), &err) != STI_OK) {
+        mpr_query_refuse(request->query, &err);
+    }
+    struct MHD_Response *response = mpr_query_response(request->query, &status);
+    return send_response(server, connection, status, response);
+}
+
+static bool is_read(const char *method)
+{
+    return strcmp(method, "GET") == 0 || strcmp(method, "HEAD") == 0;
 }
 
 /* True if the request needs the broker: for data of the console, or to authorize a private page. */
@@ -209,8 +297,7 @@ static bool needs_broker(const struct mpr_server *server, const char *method, co
     unsigned needs = strncmp(url, prefix, sizeof prefix - 1) == 0 ? MPR_CONSOLE
                      : mpr_page_is_private(url)                   ? MPR_UNAUTHORIZED
                                                                   : 0;
-    return (server->flags & needs) != 0 &&
-           (strcmp(method, "GET") == 0 || strcmp(method, "HEAD") == 0);
+    return (server->flags & needs) != 0 && is_read(method);
 }
 
 /* What the headers of a request tell about its sender. */
@@ -258,38 +345,40 @@ static bool has_body(struct MHD_Connection *connection)
                                        MHD_HTTP_HEADER_TRANSFER_ENCODING) != NULL;
 }
 
-/* libmicrohttpd calls this when the headers have arrived, and again when the request is complete. A
- * response to the first call closes the connection without reading the body. A response to the
- * second call keeps the connection open. */
+/* libmicrohttpd calls this when the headers have arrived, again when the request is complete, and
+ * whenever the connection is resumed. A response to the first call closes the connection without
+ * reading the body. A later response keeps the connection open. */
 static enum MHD_Result on_request(void *arg, struct MHD_Connection *connection, const char *url,
                                   const char *method, const char *version, const char *upload_data,
-                                  size_t *upload_data_size, void **request)
+                                  size_t *upload_data_size, void **context)
 {
     struct mpr_server *server = arg;
+    struct request *request = *context;
     (void)version;
     (void)upload_data;
     (void)upload_data_size;
-    if (*request == NULL && !has_body(connection)) {
-        *request = &seen;
-        return MHD_YES;
-    }
-    if (*request != NULL && *request != &seen) {
-        if (mpr_page_is_private(url) && mpr_query_succeeded(*request)) {
-            return answer(server, connection, method, url, 0);
-        }
-        unsigned status;
-        struct MHD_Response *response = mpr_query_response(*request, &status);
-        return send_response(server, connection, status, response);
+    if (request == NULL && !has_body(connection)) {
+        *context = calloc(1, sizeof *request);
+        return *context != NULL ? MHD_YES : MHD_NO;
     }
     bool foreign = is_foreign(server, connection);
-    if (*request == &seen && needs_broker(server, method, url)) {
-        struct mpr_query *query = mpr_query_start(server->con, connection, url, foreign);
-        if (query != NULL) {
-            *request = query;
-            return MHD_YES;
-        }
+    unsigned flags = server->flags | (foreign ? MPR_FOREIGN : 0);
+    if (request == NULL) {
+        return answer(server, connection, method, url, flags | MPR_HAS_BODY);
     }
-    return answer(server, connection, method, url, server->flags | (foreign ? MPR_FOREIGN : 0));
+    if (request->query != NULL) {
+        if (!mpr_page_is_private(url) || !mpr_query_succeeded(request->query)) {
+            return answer_query(server, connection, request);
+        }
+        flags = 0;
+    } else if (needs_broker(server, method, url)) {
+        request->query = mpr_query_start(server->con, connection, url, foreign);
+        return request->query != NULL ? MHD_YES : MHD_NO;
+    }
+    bool allowed = (flags & (MPR_UNAUTHORIZED | MPR_FOREIGN)) == 0;
+    return allowed && is_read(method) && strcmp(url, "/metrics") == 0
+               ? answer_metrics(server, connection, request)
+               : answer(server, connection, method, url, flags);
 }
 
 static void collect(struct sti_collector *collector, const struct sti_metrics_visitor *visitor,
@@ -315,6 +404,47 @@ static void collector_join(struct mpr_server *server)
         server->collector.collect = collect;
         host->collector_add(host->ctx, &server->collector);
     }
+}
+
+/* Start the threads. @return false if one is missing; `fd` then still belongs to the caller */
+static bool threads_start(struct mpr_server *server, const struct mpr_conf *conf, int fd,
+                          struct tls *tls)
+{
+    unsigned flags = MHD_USE_EPOLL_INTERNAL_THREAD | MHD_ALLOW_SUSPEND_RESUME;
+    /* A connection that was cut stays open while it waits for the renderer or the console. */
+    unsigned limit = 2 * (unsigned)conf->connections_max + CON_ACTIVE_MAX + CLOSING;
+    const struct MHD_OptionItem listens[] = {
+        {tls == NULL ? MHD_OPTION_LISTEN_SOCKET : MHD_OPTION_END, fd, NULL},
+        {MHD_OPTION_END, 0, NULL}};
+    server->renderer = mpr_renderer_start(server->host, (uint32_t)conf->connections_max);
+    if (server->renderer == NULL) {
+        return false;
+    }
+    server->daemon = MHD_start_daemon(
+        tls == NULL ? flags : flags | MHD_USE_NO_LISTEN_SOCKET, 0, NULL, NULL, on_request, server,
+        MHD_OPTION_ARRAY, listens, MHD_OPTION_CONNECTION_LIMIT, limit, MHD_OPTION_NOTIFY_CONNECTION,
+        on_connection, server, MHD_OPTION_NOTIFY_COMPLETED, on_completed, server,
+        MHD_OPTION_CONNECTION_MEMORY_LIMIT, (size_t)MEMORY_PER_CONNECTION,
+        MHD_OPTION_THREAD_STACK_SIZE, (size_t)STACK_BYTES, MHD_OPTION_END);
+    if (server->daemon != NULL && tls != NULL) {
+        server->proxy = mpr_proxy_start(fd, tls, server->daemon, &server->all);
+    }
+    return server->daemon != NULL && (tls == NULL || server->proxy != NULL);
+}
+
+/* End the threads that have started, and free the server. */
+static void server_free(struct mpr_server *server)
+{
+    mpr_renderer_stop(server->renderer); /* first: no connection may stay suspended */
+    mpr_proxy_stop(server->proxy);
+    if (server->daemon != NULL) {
+        MHD_stop_daemon(server->daemon);
+    }
+    mpr_renderer_free(server->renderer);
+    mpr_connections_fini(&server->all);
+    ledger_unpublish(&server->answers);
+    ledger_fini(&server->answers);
+    free(server);
 }
 
 int mpr_server_start(struct mpr_server **out, const struct sti_host *host,
@@ -348,26 +478,17 @@ int mpr_server_start(struct mpr_server **out, const struct sti_host *host,
                                        .loopback = address_show(fd, address, &server->port)};
     (void)gethostname(server->names.machine, sizeof server->names.machine - 1);
     mpr_connections_init(&server->all, host, conf);
-    unsigned flags = MHD_USE_EPOLL_INTERNAL_THREAD | MHD_ALLOW_SUSPEND_RESUME;
-    const struct MHD_OptionItem listens[] = {
-        {tls == NULL ? MHD_OPTION_LISTEN_SOCKET : MHD_OPTION_END, fd, NULL},
-        {MHD_OPTION_END, 0, NULL}};
-    server->daemon =
-        MHD_start_daemon(tls == NULL ? flags : flags | MHD_USE_NO_LISTEN_SOCKET, 0, NULL, NULL,
-                         on_request, server, MHD_OPTION_ARRAY, listens, MHD_OPTION_CONNECTION_LIMIT,
-                         (unsigned)conf->connections_max + CLOSING, MHD_OPTION_NOTIFY_CONNECTION,
-                         on_connection, server, MHD_OPTION_NOTIFY_COMPLETED, on_completed, server,
-                         MHD_OPTION_CONNECTION_MEMORY_LIMIT, (size_t)MEMORY_PER_CONNECTION,
-                         MHD_OPTION_THREAD_STACK_SIZE, (size_t)STACK_BYTES, MHD_OPTION_END);
-    if (server->daemon != NULL && tls != NULL &&
-        (server->proxy = mpr_proxy_start(fd, tls, server->daemon, &server->all)) == NULL) {
-        MHD_stop_daemon(server->daemon);
-        server->daemon = NULL;
-    }
-    if (server->daemon == NULL) {
+    ledger_init(&server->answers,
+                &(struct ledger_limits){.resource = "http_answer_bytes",
+                                        .what = "bytes of unread HTTP responses",
+                                        .total_option = "metrics_prom.answer_bytes_max",
+                                        .share_option = "metrics_prom.answer_bytes_per_client_max",
+                                        .total = (uint64_t)conf->answer_bytes_max,
+                                        .share = (uint64_t)conf->answer_bytes_per_client_max});
+    ledger_publish(&server->answers, host);
+    if (!threads_start(server, conf, fd, tls)) {
         (void)close(fd);
-        mpr_connections_fini(&server->all);
-        free(server);
+        server_free(server);
         return sti_err_set(err, STI_E_RESOURCE_EXHAUSTED, "no HTTP server on %s could be started",
                            address);
     }
@@ -388,9 +509,6 @@ void mpr_server_stop(struct mpr_server *server)
         if (STI_HAS(server->host, collector_remove)) {
             server->host->collector_remove(server->host->ctx, &server->collector);
         }
-        mpr_proxy_stop(server->proxy);
-        MHD_stop_daemon(server->daemon);
-        mpr_connections_fini(&server->all);
-        free(server);
+        server_free(server);
     }
 }

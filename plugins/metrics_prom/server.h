@@ -1,4 +1,4 @@
-/* server.h -- the HTTP server: one listener and one thread.
+/* server.h -- the HTTP server: one listener, and a thread that never does slow work.
  *
  * libmicrohttpd runs one thread on epoll, which sleeps while there are no requests. The number of
  * connections, their memory and the time of each request are limited (connections.h), so a slow or
@@ -18,6 +18,7 @@ struct mpr_conf {
     struct sti_option_strings host_names;
     int64_t connections_max;
     int64_t connections_per_ip_max;
+    int64_t answer_bytes_max, answer_bytes_per_client_max;
     int64_t timeout_ms;
     bool console;
     struct tls_conf tls;

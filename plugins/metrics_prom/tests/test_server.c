@@ -8,6 +8,8 @@
 #include <arpa/inet.h>
 #include <cmocka.h>
 #include <errno.h>
+#include <netinet/tcp.h>
+#include <semaphore.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/resource.h>
@@ -27,6 +29,8 @@ static const struct mpr_conf conf = {.address = "127.0.0.1",
                                      .port = 0,
                                      .connections_max = 16,
                                      .connections_per_ip_max = 8,
+                                     .answer_bytes_max = 1 << 30,
+                                     .answer_bytes_per_client_max = 1 << 20,
                                      .timeout_ms = 1500};
 
 static int setup(void **state)
@@ -331,6 +335,142 @@ static void test_slow_clients_make_room(void **state)
     check_alive();
 }
 
+/* ---- clients that cost much ---------------------------------------------------------------- */
+
+static sem_t page_begun, page_may_end;
+static _Atomic unsigned page_count, page_lines;
+
+static void held_metrics_visit(void *ctx, const struct sti_metrics_visitor *visitor, void *arg)
+{
+    static char labels[4096] = "";
+    (void)ctx;
+    (void)sem_post(&page_begun);
+    while (sem_wait(&page_may_end) != 0) {
+    }
+    visitor->value(arg, STI_METRIC_GAUGE, "page", NULL, "", ++page_count);
+    memset(labels, 'x', sizeof labels - 1);
+    for (unsigned i = 0; i < page_lines; i++) {
+        visitor->value(arg, STI_METRIC_GAUGE, "filler", labels, "", 0);
+    }
+}
+
+/* A server without timeouts, whose pages of metrics end when the test says so. */
+static int setup_held(void **state)
+{
+    static struct mpr_conf patient;
+    patient = conf;
+    patient.timeout_ms = 600000;
+    page_count = 0;
+    page_lines = 0;
+    (void)sem_init(&page_begun, 0, 0);
+    (void)sem_init(&page_may_end, 0, 0);
+    int rc = setup(state);
+    mpr_server_stop(server);
+    fake.host.metrics_visit = held_metrics_visit;
+    return rc != 0 || mpr_server_start(&server, &fake.host, &patient, NULL, NULL, NULL) != STI_OK;
+}
+
+static int scrape_from(uint8_t from)
+{
+    int fd = dial_from(from);
+    send_all(fd, "GET /metrics" CLOSING, strlen("GET /metrics" CLOSING));
+    return fd;
+}
+
+static void check_answer(int fd, const char *text)
+{
+    char *answer = read_all(fd);
+    assert_non_null(strstr(answer, text));
+    free(answer);
+}
+
+/* Like scrape_from, but return only when the request waits. It is sent together with a probe, whose
+ * answer shows that the server has read both. */
+static int scrape_and_queue(uint8_t from)
+{
+    static const char both[] = "GET /live HTTP/1.1\r\nHost: x\r\n\r\nGET /metrics" CLOSING;
+    char byte;
+    int fd = dial_from(from);
+    send_all(fd, both, sizeof both - 1);
+    assert_int_equal(recv(fd, &byte, 1, MSG_PEEK), 1);
+    check_alive();
+    return fd;
+}
+
+/* Close the sending side, and wait until the server's socket has acknowledged that. */
+static void hang_up(int fd)
+{
+    struct tcp_info info;
+    socklen_t len = sizeof info;
+    assert_int_equal(shutdown(fd, SHUT_WR), 0);
+    while (getsockopt(fd, IPPROTO_TCP, TCP_INFO, &info, &len) == 0 &&
+           info.tcpi_state == TCP_FIN_WAIT1) {
+        (void)usleep(1000);
+    }
+}
+
+static void test_scrapers_share_a_page_and_probes_do_not_wait(void **state)
+{
+    (void)state;
+    int first = scrape_from(2), later[6];
+    assert_int_equal(sem_wait(&page_begun), 0);
+    for (size_t i = 0; i < 6; i++) {
+        later[i] = scrape_and_queue(3);
+    }
+    (void)sem_post(&page_may_end);
+    (void)sem_post(&page_may_end);
+    check_answer(first, "\npage 1\n");
+    for (size_t i = 0; i < 6; i++) {
+        check_answer(later[i], "\npage 2\n"); /* it was begun after the request */
+    }
+}
+
+static void test_no_page_for_a_client_that_has_gone(void **state)
+{
+    (void)state;
+    int first = scrape_from(2);
+    assert_int_equal(sem_wait(&page_begun), 0);
+    int gone = scrape_and_queue(3);
+    hang_up(gone);
+    (void)sem_post(&page_may_end);
+    (void)sem_post(&page_may_end);
+    check_answer(first, "\npage 1\n");
+    free(read_all(gone));
+    assert_int_equal(page_count, 1);
+}
+
+static void test_unread_answers_cost_only_their_client(void **state)
+{
+    (void)state;
+    char byte;
+    page_lines = 8192; /* 32 MiB, which do not fit into the buffers of a socket */
+    for (int i = 0; i < 3; i++) {
+        (void)sem_post(&page_may_end);
+    }
+    int lazy = scrape_from(2);
+    assert_int_equal(recv(lazy, &byte, 1, MSG_PEEK), 1);
+    page_lines = 0;
+    check_answer(scrape_from(2), "127.0.0.2 would exceed its share of bytes of unread HTTP "
+                                 "responses (metrics_prom.answer_bytes_per_client_max = 1048576)");
+    check_answer(scrape_from(3), "\npage 3\n");
+    (void)close(lazy);
+}
+
+static void test_the_address_with_the_most_connections_makes_room(void **state)
+{
+    (void)state;
+    int oldest = dial_from(2), many[15];
+    for (int i = 0; i < 15; i++) {
+        many[i] = dial_from(i < 8 ? 3 : 4);
+    }
+    check_alive();
+    send_all(oldest, "GET /live" CLOSING, strlen("GET /live" CLOSING));
+    check_answer(oldest, "HTTP/1.1 200 ");
+    for (int i = 0; i < 15; i++) {
+        (void)close(many[i]);
+    }
+}
+
 /* Silent or not: a request that is not complete in time is cut. */
 static void test_a_request_takes_no_longer(void **state)
 {
@@ -391,6 +531,14 @@ int main(void)
         cmocka_unit_test_setup_teardown(test_garbage_costs_the_sender_only, setup, teardown),
         cmocka_unit_test_setup_teardown(test_endless_header_is_refused, setup, teardown),
         cmocka_unit_test_setup_teardown(test_slow_clients_make_room, setup, teardown),
+        cmocka_unit_test_setup_teardown(test_scrapers_share_a_page_and_probes_do_not_wait,
+                                        setup_held, teardown),
+        cmocka_unit_test_setup_teardown(test_no_page_for_a_client_that_has_gone, setup_held,
+                                        teardown),
+        cmocka_unit_test_setup_teardown(test_unread_answers_cost_only_their_client, setup_held,
+                                        teardown),
+        cmocka_unit_test_setup_teardown(test_the_address_with_the_most_connections_makes_room,
+                                        setup_held, teardown),
         cmocka_unit_test_setup_teardown(test_a_request_takes_no_longer, setup, teardown),
         cmocka_unit_test_setup_teardown(test_port_in_use_names_the_address, setup, teardown),
     };
