@@ -36,6 +36,104 @@ json_t *con_text(const char *text)
     return out;
 }
 
+/* ---- places and turns ---------------------------------------------------------------------- */
+
+static struct con_query *query_of(struct sti_task *task)
+{
+    return STI_CONTAINER_OF(task, struct con_query, task);
+}
+
+void con_place_leave(struct con_query *q)
+{
+    if (q->place != NULL) {
+        ledger_give(q->place, 1);
+        ledger_close(q->place);
+        q->place = NULL;
+    }
+}
+
+/* Charge the query to its principal, or to its address while it has none. Errors are in q->err. */
+static int place_take(struct con_query *q)
+{
+    char owner[LEDGER_OWNER_SIZE];
+    ledger_owner_of(&q->request, owner);
+    if (q->place != NULL && strcmp(q->place->owner, owner) == 0) {
+        return STI_OK;
+    }
+    con_place_leave(q);
+    struct ledger_account *account = ledger_open(&q->con->places, owner);
+    if (account == NULL) {
+        return sti_err_set(&q->err, STI_E_NO_MEMORY, "out of memory");
+    }
+    enum ledger_verdict verdict = ledger_take(account, 1);
+    if (verdict != LEDGER_OK) {
+        int rc = ledger_refusal(account, verdict, STI_E_THROTTLED, &q->err);
+        ledger_close(account);
+        return rc;
+    }
+    q->place = account;
+    return STI_OK;
+}
+
+/* Run one step of the first query, and move the other queries of its owner to the back. */
+static void turn_run(struct sti_task *task)
+{
+    struct con *con = STI_CONTAINER_OF(task, struct con, turn);
+    struct con_query *q = LIST_OBJECT(list_pop_front(&con->waiting), struct con_query, node);
+    struct list later = {0};
+    LIST_FOR_EACH_SAFE (other, &con->waiting, struct con_query, node) {
+        if (other->place == q->place) {
+            list_remove(&other->node);
+            list_push_back(&later, &other->node);
+        }
+    }
+    list_move_all(&con->waiting, &later);
+    q->next(q);
+    con->turn_posted = !list_is_empty(&con->waiting);
+    if (con->turn_posted) {
+        con->host->strand_post(con->host->ctx, &con->strand, &con->turn);
+    }
+}
+
+/* Queue the step q->next. A query that has `begun` holds memory, so it passes its owner's others.
+ * @thread strand */
+static void turn_wait(struct con_query *q, bool begun)
+{
+    struct con *con = q->con;
+    struct list_node *before = NULL;
+    LIST_FOR_EACH (other, &con->waiting, struct con_query, node) {
+        if (begun && other->place == q->place) {
+            break;
+        }
+        before = &other->node;
+    }
+    list_insert_after(before != NULL ? before : list_sentinel(&con->waiting), &q->node);
+    if (!con->turn_posted) {
+        con->turn_posted = true;
+        con->host->strand_post(con->host->ctx, &con->strand, &con->turn);
+    }
+}
+
+static void go_on(struct sti_task *task)
+{
+    turn_wait(query_of(task), true);
+}
+
+void con_continue(struct con_query *q, void (*next)(struct con_query *q))
+{
+    q->next = next;
+    q->task.run = go_on;
+    q->con->host->strand_post(q->con->host->ctx, &q->con->strand, &q->task);
+}
+
+bool con_is_gone(struct con_query *q)
+{
+    bool gone = __atomic_load_n(&q->request.cancelled, __ATOMIC_RELAXED) != 0 ||
+                (q->is_gone != NULL && q->is_gone(q));
+    __atomic_store_n(&q->request.cancelled, gone, __ATOMIC_RELAXED);
+    return gone;
+}
+
 /* ---- the end of a question ----------------------------------------------------------------- */
 
 static void end(struct con_query *q)
@@ -43,6 +141,7 @@ static void end(struct con_query *q)
     struct con *con = q->con;
     json_decref(q->args);
     q->args = NULL;
+    con_place_leave(q);
     q->done(q);
     pthread_mutex_lock(&con->mu);
     con->active--;
@@ -105,7 +204,7 @@ int con_refused(const struct con_query *q, const char *action, const char *resou
                                     .resource = resource,
                                     .name = name,
                                     .reason = err->msg};
-    if (q->con->auth) {
+    if (q->con->auth && STI_HAS(host, audit)) {
         (void)host->audit(host->ctx, &event);
     }
     return err->code;
@@ -133,12 +232,7 @@ static const struct {
     void (*answer)(struct con_query *q);
 } answers[] = {{"cluster", con_cluster}, {"topics", con_topics}, {"topic", con_topic},
                {"node", con_node},       {"groups", con_groups}, {"group", con_group},
-               {"records", con_records}, {"login", con_login},   {"access", con_access}};
-
-static struct con_query *query_of(struct sti_task *task)
-{
-    return STI_CONTAINER_OF(task, struct con_query, task);
-}
+               {"records", con_records}};
 
 /* Look up the broker. It is available from when the node is ready until it drains. */
 static int find_broker(struct con *con, struct sti_err *err)
@@ -169,110 +263,53 @@ static int authenticate(struct con_query *q, struct sti_err *err)
     return rc == STI_E_UNSUPPORTED ? STI_E_UNAUTHENTICATED : rc;
 }
 
-/* Run the handler of an authenticated query. */
+/* Run the handler of a query, or forward it. */
 static void dispatch(struct con_query *q)
 {
     const struct sti_host *host = q->con->host;
-    if (q->foreign && con_is_anonymous(q) && strcmp(q->what, "login") != 0) {
-        (void)sti_err_set(&q->err, STI_E_PERMISSION_DENIED, CON_FOREIGN_TEXT);
-        con_fail(q, con_refused(q, "describe", "cluster", NULL, &q->err), &q->err);
-        return;
+    size_t i = 0, count = sizeof answers / sizeof answers[0];
+    while (i < count && strcmp(answers[i].what, q->what) != 0) {
+        i++;
     }
     q->node_id = (int32_t)con_number(q, "node", host->node->node_id);
-    if (q->node_id != host->node->node_id && !con_is_forwarded(q) &&
-        strcmp(q->what, "access") != 0 && strcmp(q->what, "login") != 0) {
+    if (i == count) {
+        con_fail(q, STI_E_NOT_FOUND, NULL);
+    } else if (con_is_gone(q)) {
+        con_fail(q, STI_E_CANCELLED, NULL);
+    } else if (q->node_id != host->node->node_id && !con_is_forwarded(q)) {
         con_forward(q);
-        return;
-    }
-    for (size_t i = 0; i < sizeof answers / sizeof answers[0]; i++) {
-        if (strcmp(answers[i].what, q->what) == 0) {
-            answers[i].answer(q);
-            return;
-        }
-    }
-    con_fail(q, STI_E_NOT_FOUND, NULL);
-}
-
-static struct con_logins *logins_of(const struct con_query *q)
-{
-    const char *peer = q->request.peer, *port = strrchr(peer, ':');
-    uint8_t hash = 0;
-    while (port != NULL && peer < port) {
-        hash = (uint8_t)(hash * 31 + *peer++);
-    }
-    return &q->con->logins[hash];
-}
-
-static void logged_in(struct con_query *q)
-{
-    struct sti_login *call = q->work;
-    int status = call->status;
-    q->err = call->err;
-    memcpy(q->principal, call->token.principal, sizeof q->principal);
-    free(call);
-    logins_of(q)->waiting--;
-    logins_of(q)->failed = status == STI_E_UNAUTHENTICATED;
-    q->con->login_count--;
-    if (status == STI_OK) {
-        dispatch(q);
     } else {
-        con_fail(q, status, &q->err);
+        answers[i].answer(q);
     }
 }
 
-static void on_login(struct sti_login *call)
+void con_authenticated(struct con_query *q)
 {
-    con_continue(call->user, logged_in);
-}
-
-/* Start to check a password. Logins can wait, so they may use only half of the query slots. An
- * address whose last password was wrong gets one slot.
- * @return STI_OK: logged_in continues; STI_E_UNSUPPORTED: the auth plugin has no logins */
-static int login(struct con_query *q, struct sti_err *err)
-{
-    struct con_logins *logins = logins_of(q);
-    bool room = logins->waiting < (logins->failed ? 1 : CON_ACTIVE_MAX / 8) &&
-                q->con->login_count < CON_ACTIVE_MAX / 2;
-    struct sti_login *call = room ? calloc(1, sizeof *call) : NULL;
-    if (call == NULL) {
-        (void)sti_err_set(err, STI_E_THROTTLED, "too many logins are waiting");
-        return con_refused(q, "login", "user", NULL, err);
-    }
-    *call = (struct sti_login){.struct_size = sizeof *call,
-                               .request = &q->request,
-                               .credentials = &q->from,
-                               .done = on_login,
-                               .user = q};
-    q->work = call;
-    int rc = con_broker(q)->login(q->con->broker.self, call, err);
-    if (rc == STI_OK) {
-        logins->waiting++;
-        q->con->login_count++;
+    if (strcmp(q->what, "login") == 0) {
+        con_login(q);
+    } else if (q->foreign && con_is_anonymous(q)) {
+        (void)sti_err_set(&q->err, STI_E_PERMISSION_DENIED, CON_FOREIGN_TEXT);
+        con_fail(q, con_refused(q, "describe", "cluster", NULL, &q->err), &q->err);
+    } else if (strcmp(q->what, "access") == 0) { /* it is quick, and scrapes wait for it */
+        con_access(q);
+    } else if (place_take(q) != STI_OK) {
+        con_fail(q, q->err.code, &q->err);
     } else {
-        free(call);
+        q->next = dispatch;
+        turn_wait(q, false);
     }
-    return rc;
 }
 
 static void begin(struct sti_task *task)
 {
     struct con_query *q = query_of(task);
-    const struct sti_host *host = q->con->host;
     struct sti_err err = {0};
-    q->from.listener = host->instance;
-    q->request = (struct sti_request){.struct_size = sizeof q->request,
-                                      .principal = q->principal,
-                                      .client_id = "console",
-                                      .peer = q->from.peer == NULL ? "" : q->from.peer,
-                                      .listener = host->instance,
-                                      .trace_id = "",
-                                      .connection = q->from.connection,
-                                      .received_us = sti_now_us(host),
-                                      .deadline_us = sti_now_us(host) + CON_TIMEOUT_MS * 1000u};
-    int rc = find_broker(q->con, &err);
+    q->request.received_us = sti_now_us(q->con->host);
+    q->request.deadline_us = q->request.received_us + CON_TIMEOUT_MS * 1000u;
+    int rc = con_is_gone(q) ? STI_E_CANCELLED : find_broker(q->con, &err);
     if (rc == STI_OK && q->con->auth && !con_is_forwarded(q) &&
         strcmp(q->from.mechanism, "plain") == 0) {
-        rc = login(q, &err);
+        rc = con_login_start(q, &err);
         if (rc == STI_OK) {
             return;
         }
@@ -281,7 +318,7 @@ static void begin(struct sti_task *task)
         rc = authenticate(q, &err);
     }
     if (rc == STI_OK) {
-        dispatch(q);
+        con_authenticated(q);
     } else {
         con_fail(q, rc, &err);
     }
@@ -294,32 +331,26 @@ void con_query_start(struct con *con, struct con_query *q)
     q->login = false;
     q->body = NULL;
     q->len = 0;
+    q->from.listener = con->host->instance;
+    q->request = (struct sti_request){.struct_size = sizeof q->request,
+                                      .principal = q->principal,
+                                      .client_id = "console",
+                                      .peer = q->from.peer == NULL ? "" : q->from.peer,
+                                      .listener = con->host->instance,
+                                      .trace_id = "",
+                                      .connection = q->from.connection};
     sti_err_clear(&q->err);
     pthread_mutex_lock(&con->mu);
-    bool taken = con->started && !con->closed && con->active < CON_ACTIVE_MAX;
+    bool open = con->started && !con->closed;
     con->active++;
     pthread_mutex_unlock(&con->mu);
-    if (taken) {
+    int rc = open ? place_take(q) : sti_err_set(&q->err, STI_E_UNAVAILABLE, "the node is stopping");
+    if (rc == STI_OK) {
         q->task.run = begin;
         con->host->strand_post(con->host->ctx, &con->strand, &q->task);
     } else {
-        (void)sti_err_set(&q->err, STI_E_UNAVAILABLE,
-                          "too many questions, or the node is stopping");
-        con_fail(q, STI_E_UNAVAILABLE, &q->err);
+        con_fail(q, rc, &q->err);
     }
-}
-
-static void go_on(struct sti_task *task)
-{
-    struct con_query *q = query_of(task);
-    q->next(q);
-}
-
-void con_continue(struct con_query *q, void (*next)(struct con_query *q))
-{
-    q->next = next;
-    q->task.run = go_on;
-    q->con->host->strand_post(q->con->host->ctx, &q->con->strand, &q->task);
 }
 
 /* ---- lifecycle ----------------------------------------------------------------------------- */
@@ -343,12 +374,21 @@ bool con_authenticates(const struct con *con)
     return con->auth;
 }
 
-struct con *con_new(const struct sti_host *host)
+struct con *con_new(const struct sti_host *host, uint64_t total, uint64_t share)
 {
     struct con *con = calloc(1, sizeof *con);
     if (con != NULL) {
         con->host = host;
         con->auth = con_has_auth(host);
+        con->turn.run = turn_run;
+        host->random(host->ctx, con->logins.key, sizeof con->logins.key);
+        ledger_init(&con->places,
+                    &(struct ledger_limits){.resource = "console_queries",
+                                            .what = "queries of the console",
+                                            .total_option = "metrics_prom.queries_max",
+                                            .share_option = "metrics_prom.queries_per_client_max",
+                                            .total = total,
+                                            .share = share});
         pthread_mutex_init(&con->mu, NULL);
         pthread_cond_init(&con->idle, NULL);
     }
@@ -359,6 +399,7 @@ int con_start(struct con *con, bool peers, struct sti_err *err)
 {
     con->host->strand_init(con->host->ctx, &con->strand);
     con->started = true;
+    ledger_publish(&con->places, con->host);
     return peers ? con_peers_serve(con, err) : STI_OK;
 }
 
@@ -406,6 +447,7 @@ bool con_drain(struct con *con, uint32_t deadline_ms)
     pthread_mutex_unlock(&con->mu);
     if (first) {
         con_peers_withdraw(con);
+        ledger_unpublish(&con->places);
     }
     if (!wait_until(con, is_idle, deadline_ms)) {
         return false;
@@ -422,6 +464,8 @@ void con_free(struct con *con)
     if (con != NULL) {
         pthread_cond_destroy(&con->idle);
         pthread_mutex_destroy(&con->mu);
+        ledger_fini(&con->places);
+        explicit_bzero(&con->logins, sizeof con->logins);
         free(con);
     }
 }

@@ -1,8 +1,8 @@
 /* console.h -- the data of the web console, as JSON. It uses no HTTP library.
  *
  * A query has a name and arguments. Queries run on the executor, one after the other, so the
- * console uses at most one core. At most CON_ACTIVE_MAX queries wait or run; further ones are
- * refused at once. Every result has a limit on its rows.
+ * console uses at most one core. Clients take turns, and each has a share of the places for queries;
+ * further ones are refused at once. Every result has a limit on its rows.
  *
  *     name     arguments                  result
  *     cluster                             nodes, and the counts of unhealthy partitions
@@ -29,11 +29,12 @@
 
 #include <jansson.h>
 
+#include "lib/base/ledger.h"
 #include "streamit/auth.h"
 #include "streamit/plugin.h"
 #include "streamit/request.h"
 
-enum { CON_ACTIVE_MAX = 64 };
+enum { CON_LOGINS_MAX = 128 }; /* queries that wait for a login; they have no other place */
 
 #define CON_FOREIGN_TEXT                                                                           \
     "without authentication, this port does not answer under the name in the Host header: use "    \
@@ -49,6 +50,8 @@ struct con_query {
     char principal[STI_PRINCIPAL_MAX + 1];
     bool local;   /* the caller is on this machine */
     bool foreign; /* it used an unknown host name, so it is refused unless it authenticates */
+    /* True if the caller no longer waits for the result. Any thread. It may be NULL. */
+    bool (*is_gone)(const struct con_query *query);
     /* results */
     int status; /* STI_OK, or the code of `err` */
     struct sti_err err;
@@ -61,6 +64,8 @@ struct con_query {
     /* used by the console */
     struct con *con;
     struct sti_task task;
+    struct ledger_account *place; /* of its address at first, then of its principal */
+    struct list_node node;        /* while it waits for its turn */
     struct sti_request request;
     void (*next)(struct con_query *query); /* the next step of the query */
     void *work;                            /* state of the query's handler */
@@ -71,8 +76,9 @@ struct con_query {
  * later. */
 bool con_has_auth(const struct sti_host *host);
 bool con_authenticates(const struct con *con);
-/* Create a console. @return NULL if memory has run out */
-struct con *con_new(const struct sti_host *host);
+/* Create a console for at most `total` queries, and `share` of one client.
+ * @return NULL if memory has run out */
+struct con *con_new(const struct sti_host *host, uint64_t total, uint64_t share);
 /* Start the console. With `peers` it also serves queries of other nodes.
  * @return STI_OK, or an error of `serve` in streamit/peer.h */
 int con_start(struct con *con, bool peers, struct sti_err *err);

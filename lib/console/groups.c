@@ -102,7 +102,7 @@ static void add_lag(struct con_query *q)
         const char *name = json_string_value(json_array_get(json_array_get(rows, i), 0));
         (void)json_object_set_new(lag.groups, name, json_null());
     }
-    if (json_array_size(rows) > 0 &&
+    if (json_array_size(rows) > 0 && !con_is_gone(q) &&
         con_broker(q)->list_topics(q->con->broker.self, &q->request, on_topic, lag.topics,
                                    &(struct sti_err){0}) == STI_OK) {
         host->metrics_visit(host->ctx, &visitor, &lag);

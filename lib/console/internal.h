@@ -16,21 +16,40 @@ enum {
     CON_TIMEOUT_MS = 3000 /* timeout of a query */
 };
 
+enum { CON_DIGEST_SIZE = 32, CON_KNOWN_MAX = 128, CON_SUSPECTS_MAX = 1024 };
+
+/* A password that is known to be right. `user` and `digest` are as in logins.c. */
+struct con_known {
+    uint64_t user, used_us, until_us;
+    uint8_t digest[CON_DIGEST_SIZE];
+    char token[STI_TOKEN_MAX + 1];
+};
+
+/* An address that has sent a wrong password. */
+struct con_suspect {
+    uint64_t address, until_us;
+};
+
 struct con_logins {
-    uint8_t waiting;
-    bool failed; /* the last login of this address failed */
+    uint8_t key[CON_DIGEST_SIZE]; /* random */
+    struct list waiting;
+    struct con_known known[CON_KNOWN_MAX];
+    struct con_suspect suspects[CON_SUSPECTS_MAX];
 };
 
 struct con {
     const struct sti_host *host;
-    struct sti_binding broker;     /* vtable NULL: not looked up yet. @thread strand */
-    struct sti_binding peer;       /* vtable NULL: a standalone node */
-    struct con_peer *peers;        /* @thread strand */
-    struct con_logins logins[256]; /* by a hash of the address. @thread strand */
-    uint32_t login_count;          /* waiting logins of all addresses. @thread strand */
-    struct sti_strand strand;      /* every query starts here */
-    struct sti_task last;          /* ends the strand */
-    pthread_mutex_t mu;            /* a leaf; protects the fields below */
+    struct sti_binding broker; /* vtable NULL: not looked up yet. @thread strand */
+    struct sti_binding peer;   /* vtable NULL: a standalone node */
+    struct con_peer *peers;    /* @thread strand */
+    struct con_logins logins;  /* @thread strand */
+    struct ledger places;      /* of queries, except those that wait for a login */
+    struct list waiting;       /* queries that wait for their turn. @thread strand */
+    struct sti_task turn;      /* runs the first of them */
+    bool turn_posted;          /* @thread strand */
+    struct sti_strand strand;  /* every query starts here */
+    struct sti_task last;      /* ends the strand */
+    pthread_mutex_t mu;        /* a leaf; protects the fields below */
     pthread_cond_t idle;
     uint32_t active;
     bool started, closed, strand_gone;
@@ -47,8 +66,21 @@ static inline const struct sti_broker *con_broker(const struct con_query *q)
 void con_finish(struct con_query *q, json_t *out);
 void con_finish_text(struct con_query *q, char *body, size_t len);
 void con_fail(struct con_query *q, int status, const struct sti_err *err);
-/* Run `next` on the strand. */
+/* Run `next` on the strand, in the next turn of the query's owner. */
 void con_continue(struct con_query *q, void (*next)(struct con_query *q));
+
+/* True if nobody waits for the result any more. The request is then marked as cancelled.
+ * @thread strand */
+bool con_is_gone(struct con_query *q);
+
+/* Check the password of a query.
+ * @return STI_OK: the query goes on in con_authenticated, or fails; STI_E_UNSUPPORTED: the auth
+ * plugin has no logins; another error: the caller must end the query */
+int con_login_start(struct con_query *q, struct sti_err *err);
+/* Go on with a query whose principal is set. @thread strand */
+void con_authenticated(struct con_query *q);
+/* Give back the query's place, if it has one. */
+void con_place_leave(struct con_query *q);
 
 /* Audit a refusal that the broker has not seen. @return err->code */
 int con_refused(const struct con_query *q, const char *action, const char *resource,

@@ -160,6 +160,12 @@ struct served {
     char peer[64]; /* of the client, for the audit log */
 };
 
+/* The node that asks stops waiting at about the deadline of the request. */
+static bool is_late(const struct con_query *q)
+{
+    return sti_now_us(q->con->host) >= q->request.deadline_us;
+}
+
 static void on_served(struct con_query *q)
 {
     struct served *served = (struct served *)(void *)q;
@@ -192,6 +198,7 @@ static void on_incoming(void *ctx, struct sti_peer_incoming *incoming)
     *q = (struct con_query){.what = incoming->method,
                             .args = json_incref(args),
                             .local = json_is_true(json_object_get(request, "local")),
+                            .is_gone = is_late,
                             .done = on_served};
     (void)snprintf(q->principal, sizeof q->principal, "%s", principal);
     const char *peer = json_string_value(json_object_get(request, "peer"));

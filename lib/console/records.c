@@ -8,6 +8,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "lib/base/cursor.h"
 #include "streamit/record_batch.h"
 
 enum {
@@ -26,6 +27,8 @@ struct records {
     int64_t start, end; /* the log start, and the end of the requested range */
     int64_t want;       /* number of offsets to fetch */
     int64_t from;       /* the first offset of the result */
+    uint8_t *data;      /* the fetched batches */
+    size_t len, shown;  /* bytes of `data`, and of the batches that are done */
     json_t *out;
     struct sti_err err;
 };
@@ -74,12 +77,12 @@ static json_t *headers_of(const struct sti_record *record)
 }
 
 /* Add the requested records of one batch to the result. */
-static int batch_show(struct records *work, struct sti_batch_iter *iter, const uint8_t *data,
-                      size_t len)
+static int batch_show(struct records *work, const uint8_t *data, size_t len)
 {
+    struct sti_batch_iter iter = {0};
     struct sti_record record;
-    int rc = sti_batch_iter_init(iter, data, len, INFLATED_BYTES, &work->err);
-    while (rc == STI_OK && (rc = sti_batch_iter_next(iter, &record, &work->err)) == STI_OK) {
+    int rc = sti_batch_iter_init(&iter, data, len, INFLATED_BYTES, &work->err);
+    while (rc == STI_OK && (rc = sti_batch_iter_next(&iter, &record, &work->err)) == STI_OK) {
         if (record.offset >= work->end - RECORDS_MAX && record.offset < work->end) {
             work->from = MIN(work->from, record.offset);
             json_t *row = json_pack(
@@ -89,37 +92,8 @@ static int batch_show(struct records *work, struct sti_batch_iter *iter, const u
             (void)json_array_append_new(work->out, row);
         }
     }
-    return rc == STI_E_END ? STI_OK : rc;
-}
-
-static int batches_show(struct records *work)
-{
-    struct sti_batch_iter iter = {0};
-    size_t len = (size_t)sti_slices_len(work->row.slices, work->row.slice_count), at = 0;
-    uint8_t *data = malloc(len + 1);
-    int rc = data == NULL ? sti_err_set(&work->err, STI_E_NO_MEMORY, "no memory for %zu bytes", len)
-                          : STI_OK;
-    for (uint32_t i = 0; data != NULL && i < work->row.slice_count; i++) {
-        memcpy(data + at, work->row.slices[i].data, (size_t)work->row.slices[i].len);
-        at += (size_t)work->row.slices[i].len;
-    }
-    sti_fetch_release(&work->fetch);
-    at = 0;
-    while (rc == STI_OK && at < len) {
-        struct sti_batch_header header;
-        rc = sti_batch_header_decode(data + at, len - at, &header, &work->err);
-        if (rc == STI_OK && header.total_len > len - at) {
-            rc = sti_err_set(&work->err, STI_E_CORRUPT_BATCH,
-                             "a batch is longer than what was read");
-        }
-        if (rc == STI_OK) {
-            rc = batch_show(work, &iter, data + at, (size_t)header.total_len);
-            at += (size_t)header.total_len;
-        }
-    }
     sti_batch_iter_fini(&iter);
-    free(data);
-    return rc;
+    return rc == STI_E_END ? STI_OK : rc;
 }
 
 /* ---- fetching ------------------------------------------------------------------------------ */
@@ -134,6 +108,7 @@ static void finish(struct con_query *q, int rc)
                         (json_int_t)work->from, "end", (json_int_t)work->end, "records", work->out);
     }
     json_decref(work->out);
+    free(work->data);
     free(work);
     if (rc == STI_OK) {
         con_finish(q, out);
@@ -144,7 +119,33 @@ static void finish(struct con_query *q, int rc)
 
 static void fetch(struct con_query *q);
 
-/* Decode the fetched batches. @thread strand, because decompression takes time */
+/* Decode one batch in each turn, because decompression takes time. @thread strand */
+static void show_next(struct con_query *q)
+{
+    struct records *work = q->work;
+    struct sti_batch_header header;
+    const uint8_t *data = work->data + work->shown;
+    size_t len = work->len - work->shown;
+    if (len == 0 || con_is_gone(q)) {
+        finish(q, len == 0 ? STI_OK : STI_E_CANCELLED);
+        return;
+    }
+    int rc = sti_batch_header_decode(data, len, &header, &work->err);
+    if (rc == STI_OK && header.total_len > len) {
+        rc = sti_err_set(&work->err, STI_E_CORRUPT_BATCH, "a batch is longer than what was read");
+    }
+    if (rc == STI_OK && header.base_offset < work->end) {
+        work->shown += (size_t)header.total_len;
+        rc = batch_show(work, data, (size_t)header.total_len);
+        if (rc == STI_OK) {
+            con_continue(q, show_next);
+            return;
+        }
+    }
+    finish(q, rc);
+}
+
+/* @thread strand */
 static void fetched(struct con_query *q)
 {
     struct records *work = q->work;
@@ -158,7 +159,13 @@ static void fetched(struct con_query *q)
         fetch(q);
         return;
     } else {
-        rc = batches_show(work);
+        work->data = slices_join(work->row.slices, work->row.slice_count, &work->len);
+        sti_fetch_release(&work->fetch);
+        if (work->data != NULL) {
+            show_next(q);
+            return;
+        }
+        rc = STI_E_NO_MEMORY;
     }
     finish(q, rc);
 }

@@ -17,6 +17,7 @@
 struct mpr_query {
     struct con_query console; /* first */
     struct MHD_Connection *connection;
+    const struct mpr_connection *client;
     char *user, *password; /* allocated by libmicrohttpd */
     char peer[MPR_PEER_SIZE];
     char certificate_name[TLS_NAME_MAX + 1];
@@ -83,6 +84,11 @@ static enum MHD_Result on_argument(void *arg, enum MHD_ValueKind kind, const cha
     return MHD_YES;
 }
 
+static bool is_gone(const struct con_query *console)
+{
+    return mpr_connection_is_gone(((const struct mpr_query *)(const void *)console)->client);
+}
+
 static void on_done(struct con_query *console)
 {
     MHD_resume_connection(((struct mpr_query *)(void *)console)->connection);
@@ -100,12 +106,15 @@ struct mpr_query *mpr_query_start(struct con *con, struct MHD_Connection *connec
     bool forwarded = header_of(connection, "X-Forwarded-For") != NULL ||
                      header_of(connection, "Forwarded") != NULL;
     q->connection = connection;
+    q->client =
+        MHD_get_connection_info(connection, MHD_CONNECTION_INFO_SOCKET_CONTEXT)->socket_context;
     mpr_peer_format(from, q->peer);
     credentials_fill(q, url);
     q->console.what = mpr_page_is_private(url) ? "access" : strrchr(url, '/') + 1;
     q->console.args = json_object();
     q->console.local = mpr_is_local(from, header_of(connection, MHD_HTTP_HEADER_HOST), forwarded);
     q->console.foreign = foreign;
+    q->console.is_gone = is_gone;
     q->console.done = on_done;
     (void)MHD_get_connection_values(connection, MHD_GET_ARGUMENT_KIND, on_argument,
                                     q->console.args);

@@ -53,7 +53,9 @@ static int prom_create(const struct sti_host *host, const void *conf, void **sel
     if (prom != NULL) {
         prom->host = host;
         prom->conf = conf;
-        prom->con = asks ? con_new(host) : NULL;
+        prom->con = asks ? con_new(host, (uint64_t)prom->conf->queries_max,
+                                   (uint64_t)prom->conf->queries_per_client_max)
+                         : NULL;
     }
     if (prom == NULL || (asks && prom->con == NULL)) {
         free(prom);
@@ -141,6 +143,12 @@ static const struct sti_option *const prom_options[] = {
                INT64_MAX, "bytes",
                "The share of answer_bytes_max for one principal, or for one address without "
                "authentication. A larger response counts as one share."),
+    OPTION_INT(CONF, "queries_max", queries_max, "256", 1, 10000, NULL,
+               "Limit on requests for console data, or for permission to read metrics, that wait "
+               "or run. Beyond it, requests get 503."),
+    OPTION_INT(
+        CONF, "queries_per_client_max", queries_per_client_max, "32", 1, 10000, NULL,
+        "The share of queries_max for one principal, or for one address without authentication."),
     OPTION_INT(CONF, "timeout_ms", timeout_ms, "5000", 100, 600000, "ms",
                "Timeout for a client to send a complete request, and then to read the response. An "
                "idle connection is closed after the same time."),

@@ -412,7 +412,8 @@ static bool threads_start(struct mpr_server *server, const struct mpr_conf *conf
 {
     unsigned flags = MHD_USE_EPOLL_INTERNAL_THREAD | MHD_ALLOW_SUSPEND_RESUME;
     /* A connection that was cut stays open while it waits for the renderer or the console. */
-    unsigned limit = 2 * (unsigned)conf->connections_max + CON_ACTIVE_MAX + CLOSING;
+    unsigned limit =
+        (unsigned)(2 * conf->connections_max + conf->queries_max) + CON_LOGINS_MAX + CLOSING;
     const struct MHD_OptionItem listens[] = {
         {tls == NULL ? MHD_OPTION_LISTEN_SOCKET : MHD_OPTION_END, fd, NULL},
         {MHD_OPTION_END, 0, NULL}};

@@ -19,6 +19,7 @@ struct mpr_conf {
     int64_t connections_max;
     int64_t connections_per_ip_max;
     int64_t answer_bytes_max, answer_bytes_per_client_max;
+    int64_t queries_max, queries_per_client_max;
     int64_t timeout_ms;
     bool console;
     struct tls_conf tls;

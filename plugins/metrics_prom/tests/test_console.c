@@ -9,18 +9,19 @@
 #include <arpa/inet.h>
 #include <cmocka.h>
 #include <netinet/in.h>
+#include <semaphore.h>
 #include <stdlib.h>
 #include <string.h>
 
 #include "console_http.h"
-#include "lib/console/console.h"
+#include "lib/console/internal.h"
 #include "streamit/broker.h"
 #include "test_host.h"
 
 /* ---- a broker that answers groups when the test says so ------------------------------------- */
 
 static struct sti_group_call *held;
-static bool denied;
+static bool denied, tokens_revoked;
 
 static int fake_authenticate(void *self, const struct sti_credentials *from, char *principal,
                              size_t principal_max, struct sti_err *err)
@@ -28,6 +29,9 @@ static int fake_authenticate(void *self, const struct sti_credentials *from, cha
     (void)self;
     if (strcmp(from->mechanism, "plain") == 0) {
         return sti_err_set(err, STI_E_UNSUPPORTED, "only bearer tokens are taken");
+    }
+    if (tokens_revoked) {
+        return sti_err_set(err, STI_E_UNAUTHENTICATED, "the token is not valid");
     }
     (void)snprintf(principal, principal_max, "%s",
                    strcmp(from->mechanism, "bearer") == 0 ? "User:alice" : STI_PRINCIPAL_ANONYMOUS);
@@ -68,6 +72,18 @@ static int fake_group_call(void *self, struct sti_group_call *call, struct sti_e
     return STI_OK;
 }
 
+/* The logins that have reached the broker. @thread the console's strand, or after settle() */
+static struct sti_login *logins[512];
+static size_t login_count;
+
+static int fake_login(void *self, struct sti_login *call, struct sti_err *err)
+{
+    (void)self;
+    (void)err;
+    logins[login_count++] = call;
+    return STI_OK;
+}
+
 static int fake_list_topics(void *self, const struct sti_request *request,
                             void (*visit)(void *arg, const struct sti_topic_info *topic), void *arg,
                             struct sti_err *err)
@@ -98,26 +114,33 @@ static const struct sti_broker broker = {.iface = {.struct_size = sizeof broker,
                                          .authenticate = fake_authenticate,
                                          .authorize = fake_authorize,
                                          .describe_cluster = fake_describe_cluster,
+                                         .login = fake_login,
                                          .list_topics = fake_list_topics,
                                          .group_call = fake_group_call};
 
 /* ---- questions ------------------------------------------------------------------------------ */
 
+enum { SHARE = 8 };
+
 static struct test_host *host;
 static struct sti_host table; /* of `host`, with the metrics above */
 static struct con *con;
 
+/* `*state` is NULL, or the node's auth plugin. */
 static int setup(void **state)
 {
     struct sti_err err;
-    (void)state;
     held = NULL;
-    denied = false;
+    denied = tokens_revoked = false;
+    login_count = 0;
     host = test_host_new("/nowhere", 2);
     test_host_provide(host, "broker", &broker.iface, NULL);
+    if (*state != NULL) {
+        test_host_provide(host, "auth", *state, NULL);
+    }
     table = *test_host_for(host, "metrics_prom");
     table.metrics_visit = fake_metrics_visit;
-    con = con_new(&table);
+    con = con_new(&table, 4 * SHARE, SHARE);
     assert_non_null(con);
     assert_int_equal(con_start(con, true, &err), STI_OK);
     return 0;
@@ -134,24 +157,46 @@ static int teardown(void **state)
 
 struct asked {
     struct con_query query; /* first */
-    bool answered;
+    bool answered, gone;
+    unsigned rank; /* in the order of all answers */
+    char peer[32];
     char body[256]; /* the beginning of the result */
 };
 
 static void on_done(struct con_query *query)
 {
-    __atomic_store_n(&((struct asked *)(void *)query)->answered, true, __ATOMIC_RELEASE);
+    static _Atomic unsigned answers;
+    struct asked *asked = (struct asked *)(void *)query;
+    asked->rank = answers++;
+    __atomic_store_n(&asked->answered, true, __ATOMIC_RELEASE);
+}
+
+static bool is_gone(const struct con_query *query)
+{
+    return __atomic_load_n(&((const struct asked *)(const void *)query)->gone, __ATOMIC_RELAXED);
+}
+
+static void ask_from(struct asked *asked, const char *what, const char *address,
+                     const char *mechanism, const char *password)
+{
+    *asked = (struct asked){
+        .query = {.what = what,
+                  .args = json_object(),
+                  .from = {.struct_size = sizeof asked->query.from,
+                           .mechanism = mechanism,
+                           .identity = "alice",
+                           .secret = password,
+                           .secret_len = password == NULL ? 0 : (uint32_t)strlen(password),
+                           .peer = asked->peer},
+                  .is_gone = is_gone,
+                  .done = on_done}};
+    (void)snprintf(asked->peer, sizeof asked->peer, "%s:1", address);
+    con_query_start(con, &asked->query);
 }
 
 static void ask(struct asked *asked, const char *what, const char *mechanism)
 {
-    *asked = (struct asked){.query = {.what = what,
-                                      .args = json_object(),
-                                      .from = {.struct_size = sizeof asked->query.from,
-                                               .mechanism = mechanism,
-                                               .identity = ""},
-                                      .done = on_done}};
-    con_query_start(con, &asked->query);
+    ask_from(asked, what, "10.0.0.1", mechanism, NULL);
 }
 
 /* @return the status of the answer */
@@ -164,6 +209,14 @@ static int wait_for(struct asked *asked)
                    asked->query.body == NULL ? "" : asked->query.body);
     free(asked->query.body);
     return asked->query.status;
+}
+
+/* Wait until the console has begun all queries so far. */
+static void settle(void)
+{
+    struct asked asked;
+    ask_from(&asked, "login", "192.0.2.1", "none", NULL);
+    (void)wait_for(&asked);
 }
 
 static void wait_held(void)
@@ -215,31 +268,100 @@ static void test_lag_names_only_what_the_broker_lists(void **state)
     assert_null(strstr(asked.body, "*"));
 }
 
-static void test_too_many(void **state)
+static sem_t unblocked;
+
+static void block_run(struct sti_task *task)
 {
-    static struct asked asked[CON_ACTIVE_MAX + 1];
-    struct sti_group_call *calls[CON_ACTIVE_MAX];
+    (void)task;
+    while (sem_wait(&unblocked) != 0) {
+    }
+}
+
+static void test_clients_have_shares_and_take_turns(void **state)
+{
+    static struct asked flood[SHARE + 1], other;
+    static struct sti_task block = {.run = block_run};
     (void)state;
-    ask(&asked[0], "groups", "none");
-    wait_held(); /* it does not keep others waiting */
-    ask(&asked[1], "node", "none");
-    assert_int_equal(wait_for(&asked[1]), STI_OK);
-    calls[0] = held;
-    for (size_t i = 1; i <= CON_ACTIVE_MAX; i++) {
-        __atomic_store_n(&held, NULL, __ATOMIC_RELEASE);
-        ask(&asked[i], "groups", "none");
-        if (i < CON_ACTIVE_MAX) {
-            wait_held();
-            calls[i] = held;
+    (void)sem_init(&unblocked, 0, 0);
+    table.strand_post(table.ctx, &con->strand, &block);
+    for (size_t i = 0; i <= SHARE; i++) {
+        ask(&flood[i], "node", "none");
+    }
+    ask_from(&other, "node", "10.0.0.2", "none", NULL);
+    flood[SHARE - 1].gone = true;
+    (void)sem_post(&unblocked);
+    assert_int_equal(wait_for(&other), STI_OK);
+    for (size_t i = 0; i < SHARE - 1; i++) {
+        assert_int_equal(wait_for(&flood[i]), STI_OK);
+    }
+    assert_true(other.rank < flood[1].rank);
+    assert_int_equal(wait_for(&flood[SHARE - 1]), STI_E_CANCELLED);
+    assert_int_equal(wait_for(&flood[SHARE]), STI_E_THROTTLED);
+    assert_string_equal(flood[SHARE].query.err.msg,
+                        "10.0.0.1 would exceed its share of queries of the console "
+                        "(metrics_prom.queries_per_client_max = 8)");
+}
+
+/* Send a password. @return true if its login waits in the broker */
+static bool login_waits(struct asked *asked, const char *address, const char *password)
+{
+    size_t before = login_count;
+    ask_from(asked, "access", address, "plain", password);
+    settle();
+    return login_count > before;
+}
+
+static void login_end(struct asked *asked, int status)
+{
+    struct sti_login *call = logins[--login_count];
+    assert_ptr_equal(call->user, asked);
+    call->status = status;
+    call->token = (struct sti_token){3600000, "User:alice", "token"};
+    call->done(call);
+    assert_int_equal(wait_for(asked), status);
+}
+
+static void test_a_known_password_does_not_wait(void **state)
+{
+    (void)state;
+    struct asked asked;
+    assert_true(login_waits(&asked, "10.0.0.1", "right"));
+    login_end(&asked, STI_OK);
+    assert_true(login_waits(&asked, "10.0.0.2", "right")); /* others cannot test guesses */
+    login_end(&asked, STI_E_UNAUTHENTICATED);
+    assert_false(login_waits(&asked, "10.0.0.1", "right"));
+    assert_int_equal(wait_for(&asked), STI_OK);
+    assert_true(login_waits(&asked, "10.0.0.1", "wrong")); /* nor can the same address */
+    login_end(&asked, STI_E_UNAUTHENTICATED);
+    assert_true(login_waits(&asked, "10.0.0.1", "right"));
+    login_end(&asked, STI_OK);
+    tokens_revoked = true;
+    assert_true(login_waits(&asked, "10.0.0.1", "right"));
+    login_end(&asked, STI_E_UNAUTHENTICATED);
+}
+
+static void test_guesses_leave_places_for_a_first_login(void **state)
+{
+    static struct asked guesses[2 * CON_LOGINS_MAX], first;
+    size_t waiting = 0;
+    (void)state;
+    for (unsigned i = 0; i < 3 * 200; i++) { /* 200 addresses fail, then guess twice at once */
+        char address[16];
+        (void)snprintf(address, sizeof address, "10.0.1.%u", i % 200);
+        if (!login_waits(&guesses[waiting], address, "wrong")) {
+            assert_int_equal(wait_for(&guesses[waiting]), STI_E_THROTTLED);
+        } else if (i < 200) {
+            login_end(&guesses[waiting], STI_E_UNAUTHENTICATED);
+        } else {
+            waiting++;
         }
     }
-    assert_true(asked[CON_ACTIVE_MAX].answered);
-    assert_int_equal(wait_for(&asked[CON_ACTIVE_MAX]), STI_E_UNAVAILABLE);
-
-    for (size_t i = 0; i < CON_ACTIVE_MAX; i++) {
-        held = calls[i];
-        release();
-        assert_int_equal(wait_for(&asked[i]), STI_E_UNAVAILABLE);
+    __atomic_store_n(&guesses[0].gone, true, __ATOMIC_RELAXED);
+    assert_true(login_waits(&first, "10.0.0.1", "right"));
+    login_end(&first, STI_OK);
+    assert_int_equal(logins[0]->request->cancelled, 1);
+    while (waiting > 0) {
+        login_end(&guesses[--waiting], STI_E_UNAUTHENTICATED);
     }
 }
 
@@ -305,11 +427,16 @@ static void test_local(void **state)
 
 int main(void)
 {
+    static struct sti_iface auth = {.struct_size = sizeof auth, .id = STI_AUTH_ID};
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_local),
         cmocka_unit_test_setup_teardown(test_rights, setup, teardown),
         cmocka_unit_test_setup_teardown(test_lag_names_only_what_the_broker_lists, setup, teardown),
-        cmocka_unit_test_setup_teardown(test_too_many, setup, teardown),
+        cmocka_unit_test_setup_teardown(test_clients_have_shares_and_take_turns, setup, teardown),
+        cmocka_unit_test_prestate_setup_teardown(test_a_known_password_does_not_wait, setup,
+                                                 teardown, &auth),
+        cmocka_unit_test_prestate_setup_teardown(test_guesses_leave_places_for_a_first_login, setup,
+                                                 teardown, &auth),
         cmocka_unit_test_setup_teardown(test_drain, setup, teardown),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);

@@ -1,0 +1,220 @@
+/* logins.c -- checks the passwords that browsers and Prometheus send with each request.
+ *
+ * The broker checks passwords slowly, one at a time. So the console keeps the token of a login, and
+ * authenticates with it when the same address sends the same password again. The auth plugin still
+ * decides: it refuses the token after the password has changed or the user was deleted.
+ *
+ * This must not let anybody guess faster. So a token serves only the address that has logged in,
+ * and a wrong password for that user from that address removes it.
+ *
+ * Other logins wait in the broker, and their number is limited. Half of the places are for
+ * addresses that have sent a wrong password recently, one place for each. The other half is for
+ * all others, with a share for each address and network. So guesses do not keep out a first login.
+ *
+ * @thread strand
+ */
+#include "internal.h"
+
+#include <arpa/inet.h>
+#include <nettle/hmac.h>
+#include <nettle/memops.h>
+#include <stdlib.h>
+
+enum {
+    PLACES = CON_LOGINS_MAX / 2, /* for each of the two kinds of addresses */
+    PLACES_PER_NETWORK = 16,
+    PLACES_PER_ADDRESS = 8,
+    SUSPECT_US = 60000000 /* how long a wrong password counts against its address */
+};
+
+struct login {
+    struct sti_login call;           /* first */
+    struct list_node node;           /* in logins->waiting */
+    uint64_t address, network, user; /* keyed hashes; `user` includes the address */
+    uint8_t digest[CON_DIGEST_SIZE]; /* of address, user and password */
+    bool suspect;
+};
+
+/* ---- keyed hashes, which a client cannot make collide -------------------------------------- */
+
+/* Add bytes to the text that `hmac` has seen. @return a hash of the whole text */
+static uint64_t hash_more(struct hmac_sha256_ctx *hmac, const void *data, size_t len)
+{
+    uint64_t hash;
+    hmac_sha256_update(hmac, sizeof len, (const uint8_t *)&len);
+    hmac_sha256_update(hmac, len, data);
+    struct hmac_sha256_ctx copy = *hmac;
+    hmac_sha256_digest(&copy, sizeof hash, (uint8_t *)&hash);
+    return hash;
+}
+
+/* Write the /24 of an IPv4 address, or the /64 of an IPv6 address. */
+static void network_of(const char *address, struct in6_addr *network)
+{
+    char bare[INET6_ADDRSTRLEN];
+    *network = (struct in6_addr){0};
+    address += address[0] == '[';
+    (void)snprintf(bare, sizeof bare, "%.*s", (int)strcspn(address, "]"), address);
+    if (inet_pton(AF_INET, bare, &network->s6_addr[12]) == 1 ||
+        (inet_pton(AF_INET6, bare, network) == 1 && IN6_IS_ADDR_V4MAPPED(network))) {
+        network->s6_addr[15] = 0;
+    } else {
+        memset(&network->s6_addr[8], 0, 8);
+    }
+}
+
+static void identify(const struct con_query *q, struct login *login)
+{
+    const char *address = q->place->owner;
+    struct hmac_sha256_ctx hmac;
+    struct in6_addr network;
+    network_of(address, &network);
+    hmac_sha256_set_key(&hmac, sizeof q->con->logins.key, q->con->logins.key);
+    login->network = hash_more(&hmac, &network, sizeof network);
+    login->address = hash_more(&hmac, address, strlen(address));
+    login->user = hash_more(&hmac, q->from.identity, strlen(q->from.identity));
+    hmac_sha256_update(&hmac, q->from.secret_len, q->from.secret);
+    hmac_sha256_digest(&hmac, sizeof login->digest, login->digest);
+    explicit_bzero(&hmac, sizeof hmac);
+}
+
+/* ---- passwords that are known to be right -------------------------------------------------- */
+
+/* The entry of a user at an address, or else the one that was used longest ago. */
+static struct con_known *known_find(struct con_logins *logins, uint64_t user)
+{
+    struct con_known *found = &logins->known[0];
+    for (size_t i = 1; i < CON_KNOWN_MAX && found->user != user; i++) {
+        if (logins->known[i].user == user || logins->known[i].used_us < found->used_us) {
+            found = &logins->known[i];
+        }
+    }
+    return found;
+}
+
+/* Authenticate with the token of an earlier login. @return false if the broker must be asked */
+static bool known_authenticate(struct con_query *q, const struct login *login)
+{
+    struct con_known *known = known_find(&q->con->logins, login->user);
+    struct sti_credentials from = q->from;
+    if (known->user != login->user) {
+        return false;
+    }
+    from.mechanism = "bearer";
+    from.identity = "";
+    from.secret = known->token;
+    from.secret_len = (uint32_t)strlen(known->token);
+    known->used_us = q->request.received_us;
+    bool right = memeql_sec(known->digest, login->digest, sizeof known->digest) != 0 &&
+                 known->used_us < known->until_us &&
+                 con_broker(q)->authenticate(q->con->broker.self, &from, q->principal,
+                                             sizeof q->principal, &(struct sti_err){0}) == STI_OK;
+    if (!right) {
+        explicit_bzero(known, sizeof *known);
+    }
+    return right;
+}
+
+static void known_add(struct con_query *q, const struct login *login)
+{
+    const struct sti_token *token = &login->call.token;
+    struct con_known *known = known_find(&q->con->logins, login->user);
+    /* End well before the token does, because the audit log reports each expired one. */
+    *known = (struct con_known){.user = login->user,
+                                .used_us = q->request.received_us,
+                                .until_us = q->request.received_us + token->expires_in_ms * 900};
+    memcpy(known->digest, login->digest, sizeof known->digest);
+    memcpy(known->token, token->text, sizeof known->token);
+}
+
+/* ---- logins that wait ---------------------------------------------------------------------- */
+
+static struct con_suspect *suspect_of(struct con_logins *logins, uint64_t address)
+{
+    return &logins->suspects[address % CON_SUSPECTS_MAX];
+}
+
+static bool has_place(const struct con_logins *logins, const struct login *login)
+{
+    unsigned of_kind = 0, of_network = 0, of_address = 0;
+    LIST_FOR_EACH (other, &logins->waiting, struct login, node) {
+        of_kind += other->suspect == login->suspect;
+        of_network += !other->suspect && other->network == login->network;
+        of_address += other->address == login->address;
+    }
+    return of_kind < PLACES &&
+           (login->suspect ? of_address == 0
+                           : of_network < PLACES_PER_NETWORK && of_address < PLACES_PER_ADDRESS);
+}
+
+static void logged_in(struct sti_task *task)
+{
+    struct con_query *q = STI_CONTAINER_OF(task, struct con_query, task);
+    struct con_logins *logins = &q->con->logins;
+    struct login *login = q->work;
+    struct con_suspect *suspect = suspect_of(logins, login->address);
+    int status = login->call.status;
+    list_remove(&login->node);
+    q->err = login->call.err;
+    memcpy(q->principal, login->call.token.principal, sizeof q->principal);
+    if (status == STI_OK) {
+        known_add(q, login);
+        suspect->until_us = suspect->address == login->address ? 0 : suspect->until_us;
+    } else if (status == STI_E_UNAUTHENTICATED || status == STI_E_CANCELLED) {
+        *suspect = (struct con_suspect){login->address, sti_now_us(q->con->host) + SUSPECT_US};
+    }
+    explicit_bzero(login, sizeof *login);
+    free(login);
+    /* The broker skips logins that are marked as cancelled. */
+    LIST_FOR_EACH (other, &logins->waiting, struct login, node) {
+        (void)con_is_gone(other->call.user);
+    }
+    if (status == STI_OK) {
+        con_authenticated(q);
+    } else {
+        con_fail(q, status, &q->err);
+    }
+}
+
+static void on_login(struct sti_login *call)
+{
+    struct con_query *q = call->user;
+    q->task.run = logged_in;
+    q->con->host->strand_post(q->con->host->ctx, &q->con->strand, &q->task);
+}
+
+int con_login_start(struct con_query *q, struct sti_err *err)
+{
+    struct con_logins *logins = &q->con->logins;
+    struct login wanted = {.call = {.struct_size = sizeof wanted.call,
+                                    .request = &q->request,
+                                    .credentials = &q->from,
+                                    .done = on_login,
+                                    .user = q}};
+    identify(q, &wanted);
+    if (known_authenticate(q, &wanted)) {
+        con_authenticated(q);
+        return STI_OK;
+    }
+    const struct con_suspect *suspect = suspect_of(logins, wanted.address);
+    wanted.suspect =
+        suspect->address == wanted.address && q->request.received_us < suspect->until_us;
+    struct login *login = has_place(logins, &wanted) ? malloc(sizeof *login) : NULL;
+    if (login == NULL) {
+        (void)sti_err_set(err, STI_E_THROTTLED,
+                          "too many logins are waiting, and there is no place for one from %.60s: "
+                          "retry, or use a token or a client certificate",
+                          q->place->owner);
+        return con_refused(q, "login", "user", NULL, err);
+    }
+    *login = wanted;
+    q->work = login;
+    int rc = con_broker(q)->login(q->con->broker.self, &login->call, err);
+    if (rc == STI_OK) {
+        list_push_back(&logins->waiting, &login->node);
+        con_place_leave(q);
+    } else {
+        free(login);
+    }
+    return rc;
+}
