@@ -108,6 +108,11 @@ static const struct advice advice[] = {
      "`streamit doctor --json` shows the name of the finding. Search for it in "
      "docs/OPERATIONS.md."},
 
+    {"limit_nearly_used", false, "Beyond the limit, clients wait or are refused.",
+     "Find out whether this client needs so much. Raise the option if the node has room, or lower "
+     "the share of each client. SECURITY.md lists the limits."},
+    {"share_nearly_used", false, "Beyond its share, this client waits or is refused.",
+     "Find out whether it needs so much. Raise the option, or give each application its own user."},
     {"unclean_elections", false,
      "A replica that lacks acknowledged records may become leader. These records are then lost.",
      "streamit alter-topic T --config unclean.leader.election.enable=false"},
@@ -169,7 +174,8 @@ struct doctor {
     struct cli *cli;
     json_t *found[ADVICE_COUNT]; /* findings by their row; NULL: none */
     json_t *clocks;
-    int32_t node; /* the node that new findings concern; -1: the cluster */
+    json_t *holders; /* the client that holds most of each resource, for each node */
+    int32_t node;    /* the node that new findings concern; -1: the cluster */
     size_t problems, warnings, nodes, topics;
     double clocks_ms; /* upper bound of the clock differences */
 };
@@ -277,9 +283,16 @@ static void check_clocks(struct doctor *d, const struct clock *clocks, size_t co
 
 static void add_conditions(struct doctor *d, const struct sti_admin_cluster *answer)
 {
+    static const char holder[] = "largest_holder:";
     for (size_t i = 0; i < answer->condition_count; i++) {
         const struct sti_admin_condition *c = &answer->conditions[i];
-        on_condition(d, "", c->name, c->level, c->detail);
+        if (c->level != 0) {
+            on_condition(d, "", c->name, c->level, c->detail);
+        } else if (strncmp(c->name, holder, strlen(holder)) == 0) {
+            json_array_append_new(d->holders,
+                                  json_pack("{s:i,s:s,s:s}", "node", d->node, "resource",
+                                            c->name + strlen(holder), "what", c->detail));
+        }
     }
 }
 
@@ -633,6 +646,21 @@ static void print_findings(const json_t *findings, const struct advice *a)
     cli_print_wrapped(text, INDENT);
 }
 
+static void print_holders(const json_t *holders)
+{
+    enum { INDENT = 9 };
+    const json_t *h;
+    size_t i;
+    json_array_foreach(holders, i, h)
+    {
+        char text[600];
+        snprintf(text, sizeof text, "%-*snode %lld: %s", INDENT, i > 0 ? "" : "largest",
+                 (long long)json_integer_value(json_object_get(h, "node")),
+                 json_string_value(json_object_get(h, "what")));
+        cli_print_wrapped(text, INDENT);
+    }
+}
+
 static void print_all(const struct doctor *d)
 {
     json_t *all = json_array();
@@ -644,10 +672,11 @@ static void print_all(const struct doctor *d)
         }
     }
     if (d->cli->json) {
-        cli_print_json(json_pack("{s:I,s:I,s:O,s:O}", "problems", (json_int_t)d->problems,
+        cli_print_json(json_pack("{s:I,s:I,s:O,s:O,s:O}", "problems", (json_int_t)d->problems,
                                  "warnings", (json_int_t)d->warnings, "findings", all, "clocks",
-                                 d->clocks));
+                                 d->clocks, "holders", d->holders));
     } else {
+        print_holders(d->holders);
         if (json_array_size(d->clocks) > 0) {
             printf("checked: nodes %zu, topics %zu; clocks differ by at most %.1f ms\n", d->nodes,
                    d->topics, d->clocks_ms);
@@ -671,6 +700,7 @@ static int run_doctor(struct cli *cli, int argc, char **argv)
         return status;
     }
     d.clocks = json_array();
+    d.holders = json_array();
     status = config != NULL ? check_machine(&d, config) : check_cluster(&d);
     if (status == CLI_OK) {
         print_all(&d);
@@ -680,6 +710,7 @@ static int run_doctor(struct cli *cli, int argc, char **argv)
         json_decref(d.found[i]);
     }
     json_decref(d.clocks);
+    json_decref(d.holders);
     return status;
 }
 
@@ -690,7 +721,7 @@ const struct cli_command cli_doctor = {
     "Checks all nodes and topics. Findings are listed with the worst first: what is wrong, why it "
     "matters, and what to do. A problem fails now or will fail under load. A warning is a risk "
     "that you may accept. The exit status is 1 if there are problems, and 0 if there are only "
-    "warnings.\n\n"
+    "warnings. The lines after \"largest\" name the client that holds most of each resource.\n\n"
     "Example:\n"
     "  streamit doctor\n",
     run_doctor};

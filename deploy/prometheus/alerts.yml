@@ -102,3 +102,11 @@ groups:
         annotations:
           summary: "A certificate in {{ $labels.file }} on {{ $labels.instance }} has {{ $value | humanizeDuration }} left"
           runbook_url: docs/OPERATIONS.md#streamitcertificateexpiressoon
+
+      - alert: StreamItLimitNearlyUsed
+        expr: streamit_resource_used / (streamit_resource_limit > 0) >= 0.8
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.resource }} on {{ $labels.instance }} is at {{ $value | humanizePercentage }} of its limit"
+          runbook_url: docs/OPERATIONS.md#streamitlimitnearlyused

@@ -188,8 +188,19 @@ static void host_metrics_visit(void *ctx, const struct sti_metrics_visitor *visi
     struct krn_services *s = services_of(ctx);
     if (visitor->value != NULL) {
         visit_own(s, visitor, arg);
+        krn_resources_visit_metrics(&s->resources, visitor, arg);
     }
     krn_metrics_visit(s->metrics, visitor, arg);
+}
+
+static void host_resource_add(void *ctx, struct sti_meter *resource)
+{
+    krn_resources_add(&services_of(ctx)->resources, resource, instance_of(ctx)->name);
+}
+
+static void host_resource_remove(void *ctx, struct sti_meter *resource)
+{
+    krn_resources_remove(&services_of(ctx)->resources, resource);
 }
 
 static void host_collector_add(void *ctx, struct sti_collector *collector)
@@ -394,6 +405,7 @@ static void host_health_visit(void *ctx,
     system_limits_measure(s->node.data_dir, &machine);
     system_limits_check(&machine, visit, arg);
     visit_open_listener(s, visit, arg);
+    krn_resources_visit_health(&s->resources, visit, arg);
 }
 
 static int host_node_state(void *ctx)
@@ -410,6 +422,7 @@ int krn_services_init(struct krn_services *s, struct sti_err *err)
         return sti_err_set(err, STI_E_NO_MEMORY, "kernel: out of memory");
     }
     pthread_mutex_init(&s->mu, NULL);
+    pthread_mutex_init(&s->resources.mu, NULL);
     return STI_OK;
 }
 
@@ -417,6 +430,7 @@ void krn_services_fini(struct krn_services *s)
 {
     if (s->conditions != NULL) {
         pthread_mutex_destroy(&s->mu);
+        pthread_mutex_destroy(&s->resources.mu);
         free(s->conditions);
         s->conditions = NULL;
     }
@@ -457,7 +471,9 @@ void krn_host_fill(struct krn_services *services, struct krn_instance *instance)
                                        .strand_try_run = host_strand_try_run,
                                        .urgent = &services->urgent,
                                        .log_visit = host_log_visit,
-                                       .audit = host_audit};
+                                       .audit = host_audit,
+                                       .resource_add = host_resource_add,
+                                       .resource_remove = host_resource_remove};
 }
 
 void krn_host_forget(struct krn_services *s, const struct krn_instance *instance)

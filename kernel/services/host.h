@@ -17,6 +17,7 @@
 #include "kernel/services/executor.h"
 #include "kernel/services/log.h"
 #include "kernel/services/metrics.h"
+#include "kernel/services/resources.h"
 #include "lib/datadir/identity.h"
 #include "streamit/plugin.h"
 
@@ -42,6 +43,7 @@ struct krn_services {
     struct sti_node node;
     struct datadir_identity *identity; /* of the data folder; NULL before the start */
     _Atomic int state;                 /* enum sti_node_state */
+    struct krn_resources resources;
 
     pthread_mutex_t mu;
     struct krn_condition *conditions; /* an array of KRN_CONDITIONS_MAX */
@@ -51,7 +53,7 @@ struct krn_services {
     size_t listener_count;
 };
 
-/* Initialize the mutex and allocate the conditions. @return STI_OK, STI_E_NO_MEMORY */
+/* Initialize the mutexes and allocate the conditions. @return STI_OK, STI_E_NO_MEMORY */
 int krn_services_init(struct krn_services *services, struct sti_err *err);
 void krn_services_fini(struct krn_services *services);
 /* Implements host->random. `ctx` is not used. */

@@ -17,7 +17,7 @@ foreach(subject ${subjects})
   list(APPEND subject_targets ${target})
 endforeach()
 
-foreach(name audit config loader lifecycle executor log metrics)
+foreach(name audit config loader lifecycle executor log metrics resources)
   streamit_unit_test(test_kernel_${name} test_${name}.c LINK streamit_kernel streamit_test_host PkgConfig::JANSSON)
 endforeach()
 add_dependencies(test_kernel_loader ${subject_targets})

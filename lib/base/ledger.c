@@ -16,6 +16,7 @@ void ledger_init(struct ledger *ledger, const struct ledger_limits *limits)
 
 void ledger_fini(struct ledger *ledger)
 {
+    ledger_unpublish(ledger);
     for (unsigned i = 0; i < LEDGER_BUCKETS; i++) {
         STI_ASSERT(list_is_empty(&ledger->buckets[i]));
     }
@@ -168,7 +169,7 @@ void ledger_usage(struct ledger *ledger, struct ledger_usage *usage)
     for (unsigned i = 0; i < LEDGER_BUCKETS; i++) {
         LIST_FOR_EACH (account, &ledger->buckets[i], struct ledger_account, node) {
             uint64_t held = ledger_held(account);
-            if (held > usage->top_used) {
+            if (held > usage->top_used && account->owner[0] != '\0') {
                 usage->top_used = held;
                 (void)snprintf(usage->top_owner, sizeof usage->top_owner, "%s", account->owner);
             }
@@ -177,27 +178,36 @@ void ledger_usage(struct ledger *ledger, struct ledger_usage *usage)
     pthread_mutex_unlock(&ledger->mu);
 }
 
-static void collect(struct sti_collector *collector, const struct sti_metrics_visitor *visitor,
-                    void *arg)
+static void measure(struct sti_meter *resource, struct sti_meter_reading *out)
 {
-    (void)collector;
-    (void)visitor;
-    (void)arg;
+    struct ledger *ledger = STI_CONTAINER_OF(resource, struct ledger, resource);
+    struct ledger_usage usage;
+    ledger_usage(ledger, &usage);
+    out->name = ledger->limits.resource;
+    out->what = ledger->limits.what;
+    out->total_option = ledger->limits.total_option;
+    out->share_option = ledger->limits.share_option;
+    out->total = ledger->limits.total;
+    out->share = ledger->limits.share;
+    out->used = usage.used;
+    out->refusals = usage.refusals;
+    out->top_used = usage.top_used;
+    (void)snprintf(out->top_owner, sizeof out->top_owner, "%s", usage.top_owner);
 }
 
 void ledger_publish(struct ledger *ledger, const struct sti_host *host)
 {
-    if (host != NULL && STI_HAS(host, collector_add)) {
+    if (host != NULL && ledger->host == NULL && STI_HAS(host, resource_add)) {
         ledger->host = host;
-        ledger->collector.collect = collect;
-        host->collector_add(host->ctx, &ledger->collector);
+        ledger->resource.measure = measure;
+        host->resource_add(host->ctx, &ledger->resource);
     }
 }
 
 void ledger_unpublish(struct ledger *ledger)
 {
     if (ledger->host != NULL) {
-        ledger->host->collector_remove(ledger->host->ctx, &ledger->collector);
+        ledger->host->resource_remove(ledger->host->ctx, &ledger->resource);
         ledger->host = NULL;
     }
 }

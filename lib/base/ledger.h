@@ -45,7 +45,7 @@ struct ledger {
     pthread_mutex_t mu;
     struct list buckets[LEDGER_BUCKETS]; /* of struct ledger_account. @locks mu */
     const struct sti_host *host;         /* NULL unless the ledger is published */
-    struct sti_collector collector;
+    struct sti_meter resource;
 };
 
 /* What one owner holds. The caller may read `ledger` and `owner`. */
@@ -105,15 +105,16 @@ static inline uint64_t ledger_held(const struct ledger_account *account)
 int ledger_refusal(const struct ledger_account *account, enum ledger_verdict verdict, int code,
                    struct sti_err *err);
 
-/* Find the largest holder. This visits every account. */
+/* Find the largest holder. The owner "" stands for the node, and does not count. This visits every
+ * account. */
 void ledger_usage(struct ledger *ledger, struct ledger_usage *usage);
 
-/* Report the ledger in the metrics of the node, from the plugin's `start` on. The resource must be
- * unique within the plugin instance. A NULL host, or one without collectors, is ignored. */
+/* Report the ledger in the metrics of the node and to `streamit doctor`. The resource must be unique
+ * within the plugin instance. A NULL host, or one without this service, is ignored. */
 void ledger_publish(struct ledger *ledger, const struct sti_host *host);
 
-/* End the reports, in `stop` and before ledger_fini. This waits for a report that is running. It
- * does nothing if the ledger is not published. */
+/* End the reports; ledger_fini does that too. This waits for a report that is running. It does
+ * nothing if the ledger is not published. */
 void ledger_unpublish(struct ledger *ledger);
 
 #endif /* STREAMIT_LIB_BASE_LEDGER_H */

@@ -220,7 +220,26 @@ LAYOUT_SIZE(sti_collector, 16);
 LAYOUT_FIELD(sti_collector, next, 0, 8);
 LAYOUT_FIELD(sti_collector, collect, 8, 8);
 
-LAYOUT_SIZE(sti_host, 248);
+LAYOUT_SIZE(sti_meter_reading, 336);
+LAYOUT_FIELD(sti_meter_reading, struct_size, 0, 4);
+LAYOUT_FIELD(sti_meter_reading, reserved, 4, 4);
+LAYOUT_FIELD(sti_meter_reading, name, 8, 8);
+LAYOUT_FIELD(sti_meter_reading, what, 16, 8);
+LAYOUT_FIELD(sti_meter_reading, total_option, 24, 8);
+LAYOUT_FIELD(sti_meter_reading, share_option, 32, 8);
+LAYOUT_FIELD(sti_meter_reading, total, 40, 8);
+LAYOUT_FIELD(sti_meter_reading, share, 48, 8);
+LAYOUT_FIELD(sti_meter_reading, used, 56, 8);
+LAYOUT_FIELD(sti_meter_reading, refusals, 64, 8);
+LAYOUT_FIELD(sti_meter_reading, top_used, 72, 8);
+LAYOUT_FIELD(sti_meter_reading, top_owner, 80, 256);
+
+LAYOUT_SIZE(sti_meter, 24);
+LAYOUT_FIELD(sti_meter, next, 0, 8);
+LAYOUT_FIELD(sti_meter, instance, 8, 8);
+LAYOUT_FIELD(sti_meter, measure, 16, 8);
+
+LAYOUT_SIZE(sti_host, 264);
 LAYOUT_FIELD(sti_host, struct_size, 0, 4);
 LAYOUT_FIELD(sti_host, abi_major, 4, 2);
 LAYOUT_FIELD(sti_host, abi_minor, 6, 2);
@@ -254,6 +273,8 @@ LAYOUT_FIELD(sti_host, cluster_id, 216, 8);
 LAYOUT_FIELD(sti_host, cluster_join, 224, 8);
 LAYOUT_FIELD(sti_host, log_visit, 232, 8);
 LAYOUT_FIELD(sti_host, audit, 240, 8);
+LAYOUT_FIELD(sti_host, resource_add, 248, 8);
+LAYOUT_FIELD(sti_host, resource_remove, 256, 8);
 
 LAYOUT_SIZE(sti_audit, 64);
 LAYOUT_FIELD(sti_audit, struct_size, 0, 4);

@@ -10,6 +10,8 @@ tests:
     input_series:
       - { series: 'streamit_audit_failing{instance="a"}', values: "0x1000" }
       - { series: 'streamit_tls_expiry_timestamp_seconds{listener="peer_grpc",file="tls_certificate",instance="a"}', values: "31536000x1000" }
+      - { series: 'streamit_resource_used{plugin="broker",resource="topics",instance="a"}', values: "10x39 stale _x7 10x150" }
+      - { series: 'streamit_resource_limit{plugin="broker",resource="topics",instance="a"}', values: "100x39 stale _x7 100x150" }
       - { series: 'up{job="streamit",instance="a"}', values: "1x39 0x7 1x150" }
       - { series: 'up{job="streamit",instance="b"}', values: "1x55 0x7 1x134" }
       - { series: 'up{job="streamit",instance="c"}', values: "1x71 0x7 1x118" }
@@ -221,3 +223,22 @@ tests:
               summary: A certificate in tls_certificate on a has 13d 23h 30m 0s left
               runbook_url: docs/OPERATIONS.md#streamitcertificateexpiressoon
       - { alertname: StreamItCertificateExpiresSoon, eval_time: 95m, exp_alerts: [] }
+
+  # The topics are near their limit from minute 11 to minute 41. The other resource has no limit.
+  - name: StreamItLimitNearlyUsed
+    interval: 1m
+    input_series:
+      - { series: 'streamit_resource_used{plugin="broker",resource="topics",instance="a"}', values: "79x10 85x30 20x10" }
+      - { series: 'streamit_resource_limit{plugin="broker",resource="topics",instance="a"}', values: "100x52" }
+      - { series: 'streamit_resource_used{plugin="broker",resource="other",instance="a"}', values: "5x52" }
+      - { series: 'streamit_resource_limit{plugin="broker",resource="other",instance="a"}', values: "0x52" }
+    alert_rule_test:
+      - { alertname: StreamItLimitNearlyUsed, eval_time: 20m, exp_alerts: [] }
+      - alertname: StreamItLimitNearlyUsed
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: { plugin: broker, resource: topics, instance: a, severity: warning }
+            exp_annotations:
+              summary: topics on a is at 85% of its limit
+              runbook_url: docs/OPERATIONS.md#streamitlimitnearlyused
+      - { alertname: StreamItLimitNearlyUsed, eval_time: 45m, exp_alerts: [] }

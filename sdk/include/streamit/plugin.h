@@ -336,6 +336,29 @@ struct sti_collector {
                     void *arg);
 };
 
+/* The state of a resource. The kernel zeroes it and sets `struct_size`. The strings live until the
+ * resource is removed. */
+struct sti_meter_reading {
+    uint32_t struct_size;
+    uint32_t reserved;
+    const char *name; /* snake_case, and unique within the instance: "group_bytes" */
+    const char *what; /* for sentences: "bytes of consumer groups" */
+    const char *total_option, *share_option; /* the options that set `total` and `share` */
+    uint64_t total, share;                   /* limits for all clients, and for each; 0: none */
+    uint64_t used, refusals;
+    uint64_t top_used;   /* what the client with the most holds */
+    char top_owner[256]; /* its principal or address, with a terminating zero */
+};
+
+/* The meter of a limited resource that clients share, in the caller's memory. It appears in the
+ * metrics streamit_resource_* and in `streamit doctor`. `measure` runs on any thread. It may take
+ * a short lock, but must do no I/O and call no service. */
+struct sti_meter {
+    struct sti_meter *next; /* used by the kernel */
+    const char *instance;   /* used by the kernel */
+    void (*measure)(struct sti_meter *resource, struct sti_meter_reading *usage);
+};
+
 /* The services of the kernel. The table only grows at its end, and is valid until `destroy`
  * returns. `ctx` is the first argument of each service and identifies the calling instance. */
 struct sti_host {
@@ -458,6 +481,11 @@ struct sti_host {
      * @return STI_OK; STI_E_THROTTLED, for an allowed event only: the log cannot take it now and
      * has counted it as denied, so the caller must refuse the request */
     int (*audit)(void *ctx, const struct sti_audit *event);
+
+    /* Since 0.7. Add or remove a resource. resource_remove waits until `measure` no longer runs. It
+     * must be called before `destroy` returns. Any thread. */
+    void (*resource_add)(void *ctx, struct sti_meter *resource);
+    void (*resource_remove)(void *ctx, struct sti_meter *resource);
 };
 
 /* ---- the descriptor: plugin -> kernel */

@@ -1,0 +1,174 @@
+/* resources.c -- measures the resources of all plugins, and turns them into metrics and health
+ * conditions. */
+#include "kernel/services/resources.h"
+
+#include <inttypes.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+enum { WARN_PERCENT = 80, OWNER_SIZE = 128 };
+
+/* One measurement. It borrows nothing, because the resource may be removed during a visit. */
+struct row {
+    struct sti_meter_reading usage; /* its pointers are not used */
+    char instance[72], name[48], what[96], total_option[128], share_option[128];
+    char owner[OWNER_SIZE];
+};
+
+void krn_resources_add(struct krn_resources *all, struct sti_meter *resource, const char *instance)
+{
+    resource->next = NULL;
+    resource->instance = instance;
+    pthread_mutex_lock(&all->mu);
+    struct sti_meter **at = &all->first;
+    while (*at != NULL) {
+        at = &(*at)->next;
+    }
+    *at = resource;
+    pthread_mutex_unlock(&all->mu);
+}
+
+void krn_resources_remove(struct krn_resources *all, struct sti_meter *resource)
+{
+    pthread_mutex_lock(&all->mu);
+    for (struct sti_meter **at = &all->first; *at != NULL; at = &(*at)->next) {
+        if (*at == resource) {
+            *at = resource->next;
+            break;
+        }
+    }
+    pthread_mutex_unlock(&all->mu);
+}
+
+/* Copy the name of a client. Bytes that are unsafe in a label or a terminal are written as %XX. */
+static void owner_copy(char to[OWNER_SIZE], const char *from)
+{
+    size_t len = 0;
+    for (; *from != '\0' && len + sizeof "%XX" <= OWNER_SIZE; from++) {
+        unsigned char c = (unsigned char)*from;
+        if (c >= ' ' && c <= '~' && strchr("\"\\%", c) == NULL) {
+            to[len++] = *from;
+        } else {
+            len += (size_t)snprintf(to + len, sizeof "%XX", "%%%02X", c);
+        }
+    }
+    to[len] = '\0';
+}
+
+static const char *or_empty(const char *text)
+{
+    return text == NULL ? "" : text;
+}
+
+static void row_fill(struct row *row, struct sti_meter *resource)
+{
+    struct sti_meter_reading *usage = &row->usage;
+    usage->struct_size = sizeof *usage;
+    resource->measure(resource, usage);
+    (void)snprintf(row->instance, sizeof row->instance, "%s", resource->instance);
+    (void)snprintf(row->name, sizeof row->name, "%s", or_empty(usage->name));
+    (void)snprintf(row->what, sizeof row->what, "%s", or_empty(usage->what));
+    (void)snprintf(row->total_option, sizeof row->total_option, "%s",
+                   or_empty(usage->total_option));
+    (void)snprintf(row->share_option, sizeof row->share_option, "%s",
+                   or_empty(usage->share_option));
+    owner_copy(row->owner, usage->top_owner);
+}
+
+/* Measure all resources. The caller frees the rows. There are none if memory has run out. */
+static struct row *measure_all(struct krn_resources *all, size_t *count)
+{
+    size_t listed = 0;
+    pthread_mutex_lock(&all->mu);
+    for (const struct sti_meter *r = all->first; r != NULL; r = r->next) {
+        listed++;
+    }
+    struct row *rows = calloc(listed + 1, sizeof *rows);
+    *count = 0;
+    for (struct sti_meter *r = all->first; rows != NULL && r != NULL; r = r->next) {
+        row_fill(&rows[(*count)++], r);
+    }
+    pthread_mutex_unlock(&all->mu);
+    return rows;
+}
+
+void krn_resources_visit_metrics(struct krn_resources *all,
+                                 const struct sti_metrics_visitor *visitor, void *arg)
+{
+#define AT(field) offsetof(struct sti_meter_reading, field)
+    static const struct {
+        int type;
+        size_t at;
+        const char *name, *help;
+    } families[] = {
+        {STI_METRIC_GAUGE, AT(used), "streamit_resource_used",
+         "How much of a limited resource is in use."},
+        {STI_METRIC_GAUGE, AT(total), "streamit_resource_limit",
+         "The limit of a resource for all clients together; 0: none."},
+        {STI_METRIC_GAUGE, AT(share), "streamit_resource_share",
+         "The limit of a resource for one client; 0: none."},
+        {STI_METRIC_GAUGE, AT(top_used), "streamit_resource_largest_holder",
+         "How much of a resource the client with the most holds; the label names that client."},
+        {STI_METRIC_COUNTER, AT(refusals), "streamit_resource_refusals_total",
+         "Times that a client has met its share or the limit of a resource."},
+    };
+    size_t count;
+    struct row *rows = measure_all(all, &count);
+    for (size_t f = 0; f < sizeof families / sizeof families[0]; f++) {
+        bool named = families[f].at == AT(top_used);
+        for (size_t i = 0; i < count; i++) {
+            char labels[320];
+            uint64_t value;
+            memcpy(&value, (const char *)&rows[i].usage + families[f].at, sizeof value);
+            (void)snprintf(labels, sizeof labels, "plugin=\"%s\",resource=\"%s%s%s\"",
+                           rows[i].instance, rows[i].name, named ? "\",owner=\"" : "",
+                           named ? rows[i].owner : "");
+            visitor->value(arg, families[f].type, families[f].name, labels, families[f].help,
+                           (double)value);
+        }
+    }
+    free(rows);
+#undef AT
+}
+
+static bool is_nearly_used(uint64_t used, uint64_t limit)
+{
+    return limit != 0 && (double)used * 100 >= (double)limit * WARN_PERCENT;
+}
+
+static void row_report(const struct row *row, system_limits_visit *visit, void *arg)
+{
+    const struct sti_meter_reading *usage = &row->usage;
+    bool total = is_nearly_used(usage->used, usage->total);
+    bool share = is_nearly_used(usage->top_used, usage->share);
+    char name[80], holder[OWNER_SIZE + 32] = "no client holds any", limit[160] = "", detail[512];
+    if (usage->top_used > 0) {
+        (void)snprintf(holder, sizeof holder, "%s holds %" PRIu64, row->owner, usage->top_used);
+    } else if (!total) {
+        return;
+    }
+    if (total || share) {
+        (void)snprintf(limit, sizeof limit, " (%s = %" PRIu64 ")",
+                       total ? row->total_option : row->share_option,
+                       total ? usage->total : usage->share);
+    }
+    (void)snprintf(name, sizeof name, "%s:%s",
+                   total   ? "limit_nearly_used"
+                   : share ? "share_nearly_used"
+                           : "largest_holder",
+                   row->name);
+    (void)snprintf(detail, sizeof detail, "%s of the %" PRIu64 " %s in use%s", holder, usage->used,
+                   row->what, limit);
+    visit(arg, row->instance, name, total || share ? STI_HEALTH_ADVICE : STI_HEALTH_OK, detail);
+}
+
+void krn_resources_visit_health(struct krn_resources *all, system_limits_visit *visit, void *arg)
+{
+    size_t count;
+    struct row *rows = measure_all(all, &count);
+    for (size_t i = 0; i < count; i++) {
+        row_report(&rows[i], visit, arg);
+    }
+    free(rows);
+}
