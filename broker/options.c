@@ -129,6 +129,9 @@ const struct sti_option *const brk_options[] = {
                "How often the controller moves leadership back to the preferred leaders, which "
                "lose it when they restart. 0: never; use elect-leaders instead. Kafka: "
                "auto.leader.rebalance.enable and leader.imbalance.check.interval.seconds."),
+    OPTION_BOOL(CONF, "limit_topic_settings", topics.limit_topic_settings, "true",
+                "Clients that may not alter the cluster cannot choose another storage, or topic "
+                "settings that cause very many segments. SECURITY.md has the ranges."),
     OPTION_STRING(CONF, "metadata", metadata, NULL, 1, TOPIC_CONFIG_STORAGE_MAX,
                   "Metadata instance to use; needed only if several are configured.",
                   .iface = STI_METADATA_ID),
@@ -152,6 +155,10 @@ const struct sti_option *const brk_options[] = {
                "before it fails with UNAVAILABLE."),
     OPTION_INT(CONF, "partitions_max", topics.partitions_max, "20000", 1, 10000000, NULL,
                "Limit on the partitions of all topics."),
+    OPTION_INT(CONF, "partitions_per_client_max", topics.partitions_per_client_max, "10000", 0,
+               10000000, NULL,
+               "Limit on the partitions of the topics that one client has created, unless it may "
+               "alter the cluster; 0: no limit."),
     OPTION_INT(CONF, "partitions_per_topic_max", topics.partitions_per_topic_max, "1000", 1,
                1000000, NULL, "Limit on the partitions of one topic."),
     OPTION_STRING(CONF, "peer", cluster.peer, NULL, 1, TOPIC_CONFIG_STORAGE_MAX,
@@ -199,6 +206,11 @@ const struct sti_option *const brk_options[] = {
     OPTION_INT(CONF, "slow_request_ms", requests.slow_request_ms, "1000", 0, 3600000, "ms",
                "Produce and fetch requests that take this long are logged as slow_request with the "
                "time of each stage. Time spent waiting for records does not count. 0: never."),
+    OPTION_INT(CONF, "topic_changes_per_client_per_s", topics.changes_per_client_per_s, "20", 0,
+               1000000, NULL,
+               "Topics that one client may create, alter or delete per second, unless it may alter "
+               "the cluster. Every 10 partitions of the topic count as one more change. An idle "
+               "client may use the changes of a minute at once. 0: no limit."),
     OPTION_ROW(CONF, "topics", topics.declared, TABLE,
                "Topics that are created at the start of the node if they are missing. Existing "
                "topics are never changed; differences are logged as warnings.",
@@ -206,6 +218,10 @@ const struct sti_option *const brk_options[] = {
                .nested_size = sizeof(struct brk_declared)),
     OPTION_INT(CONF, "topics_max", topics.topics_max, "10000", 1, 10000000, NULL,
                "Limit on the number of topics."),
+    OPTION_INT(CONF, "topics_per_client_max", topics.topics_per_client_max, "5000", 0, 10000000,
+               NULL,
+               "Limit on the topics that one client has created, unless it may alter the cluster; "
+               "0: no limit."),
 
     TOPIC_CONFIG_ROWS(DEFAULT_INT, DEFAULT_WORD, DEFAULT_NAME, TOPIC_CONFIG_ROW_NONE,
                       TOPIC_CONFIG_ROW_NONE, TOPIC_CONFIG_ROW_NONE) NULL};

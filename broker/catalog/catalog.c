@@ -114,7 +114,8 @@ static int apply_create(struct cat_image *next, const Streamit__Internal__Create
     struct cat_topic draft = {.replication = c->replication,
                               .altered = next->index,
                               .defaults = next->defaults,
-                              .name = c->name};
+                              .name = c->name,
+                              .owner = c->owner};
     memcpy(draft.id, c->topic_id.data, sizeof draft.id);
     struct cat_partition *partitions =
         cat_draft_partitions(&draft, c->partitions, c->replicas, next->index);
@@ -410,6 +411,7 @@ static int topic_write(const struct cat_topic *topic, const struct sti_metadata_
     part.n_topics = 1;
     part.topics = &row;
     m.name = (char *)(uintptr_t)topic->name;
+    m.owner = (char *)(uintptr_t)topic->owner;
     m.topic_id = (ProtobufCBinaryData){.len = 16, .data = (uint8_t *)(uintptr_t)topic->id};
     m.replication = topic->replication;
     m.deleted = topic->deleted;
@@ -509,7 +511,8 @@ static int topic_restore(struct cat_image *image, const Streamit__Internal__Topi
                               .partition_count = (int32_t)m->n_partitions,
                               .deleted = m->deleted,
                               .defaults = m->deleted != 0 ? NULL : image->defaults,
-                              .name = m->name};
+                              .name = m->name,
+                              .owner = m->owner};
     memcpy(draft.id, m->topic_id.data, sizeof draft.id);
     struct cat_partition *partitions = calloc(m->n_partitions, sizeof *partitions);
     struct cat_setting *settings = draft_settings(&draft, m->settings, m->n_settings);

@@ -20,6 +20,7 @@ struct ProtobufCMessage;
 enum {
     CAT_LEVEL_COMPARE_LOGS = 3,    /* rules for data folders that may be copies (decision 0063) */
     CAT_LEVEL_SPREAD_FAILOVER = 3, /* elections even out the leaders of a topic (decision 0068) */
+    CAT_LEVEL_TOPIC_OWNERS = 3,    /* a topic stores the client that created it */
     CAT_LEVEL = 3                  /* the highest level that this release supports */
 };
 
@@ -66,6 +67,7 @@ struct cat_create {
     const int32_t *replicas; /* node IDs from cat_place, one partition after another */
     const struct cat_setting *settings;
     uint32_t setting_count;
+    const char *owner; /* NULL or "": none. It needs CAT_LEVEL_TOPIC_OWNERS */
 };
 
 /* Create a topic. */

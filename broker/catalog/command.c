@@ -97,6 +97,7 @@ uint8_t *cat_encode_create(const struct cat_create *create, size_t *len)
     Streamit__Internal__CreateTopic topic = STREAMIT__INTERNAL__CREATE_TOPIC__INIT;
     Streamit__Internal__Setting **rows = cat_setting_rows(create->settings, create->setting_count);
     topic.name = (char *)(uintptr_t)create->name;
+    topic.owner = (char *)(uintptr_t)(create->owner == NULL ? "" : create->owner);
     topic.topic_id = id_bytes(create->id);
     topic.partitions = create->partitions;
     topic.replication = create->replication;

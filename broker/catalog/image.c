@@ -21,12 +21,13 @@ static const char *text_copy(char **at, const char *text)
 static struct cat_topic *topic_copy(const struct cat_topic *from)
 {
     size_t count = (size_t)from->partition_count, replica_count = 0;
+    const char *owner = from->owner == NULL ? "" : from->owner;
     for (size_t i = 0; i < count; i++) {
         replica_count += from->partitions[i].replica_count;
     }
     size_t size = sizeof *from + count * sizeof *from->partitions +
                   replica_count * sizeof(int32_t) + from->setting_count * sizeof *from->settings +
-                  strlen(from->name) + 1;
+                  strlen(from->name) + strlen(owner) + 2;
     for (uint32_t i = 0; i < from->setting_count; i++) {
         size += strlen(from->settings[i].key) + strlen(from->settings[i].value) + 2;
     }
@@ -42,6 +43,7 @@ static struct cat_topic *topic_copy(const struct cat_topic *from)
     topic->partitions = partitions;
     topic->settings = settings;
     topic->name = text_copy(&text, from->name);
+    topic->owner = text_copy(&text, owner);
     for (size_t i = 0; i < count; replicas += partitions[i++].replica_count) {
         partitions[i] = from->partitions[i];
         partitions[i].replicas = memcpy(replicas, partitions[i].replicas,
@@ -329,6 +331,19 @@ uint32_t cat_isr_bits(const int32_t *replicas, uint32_t replica_count, int32_t l
     return leads ? bits : 0;
 }
 
+/* True if a page has this topic in slot `k` or next to it. A command moves the other topics of a
+ * page by at most one slot. So they need no search, even if a client has chosen IDs that all fall
+ * into one page. */
+static bool is_near(const struct cat_page *page, uint32_t k, const struct cat_topic *topic)
+{
+    for (uint32_t i = k == 0 ? 0 : k - 1; page != NULL && i <= k + 1 && i < page->count; i++) {
+        if (page->slots[i].topic == topic) {
+            return true;
+        }
+    }
+    return false;
+}
+
 void cat_diff(const struct cat_image *before, const struct cat_image *after,
               void (*changed)(void *ctx, const struct cat_topic *before,
                               const struct cat_topic *after),
@@ -337,7 +352,8 @@ void cat_diff(const struct cat_image *before, const struct cat_image *after,
     for (int i = 0; before != NULL && i < CAT_PAGES; i++) {
         const struct cat_page *page = before->by_id[i];
         for (uint32_t k = 0; page != after->by_id[i] && page != NULL && k < page->count; k++) {
-            if (cat_find_id(after, page->slots[k].topic->id) == NULL) {
+            if (!is_near(after->by_id[i], k, page->slots[k].topic) &&
+                cat_find_id(after, page->slots[k].topic->id) == NULL) {
                 changed(ctx, page->slots[k].topic, NULL);
             }
         }
@@ -347,6 +363,9 @@ void cat_diff(const struct cat_image *before, const struct cat_image *after,
         bool same = before != NULL && page == before->by_id[i];
         for (uint32_t k = 0; !same && page != NULL && k < page->count; k++) {
             const struct cat_topic *topic = page->slots[k].topic;
+            if (before != NULL && is_near(before->by_id[i], k, topic)) {
+                continue;
+            }
             const struct cat_topic *old = before == NULL ? NULL : cat_find_id(before, topic->id);
             if (old != topic) {
                 changed(ctx, old, topic);

@@ -118,6 +118,7 @@ struct cat_topic {
     const struct cat_setting *settings; /* only those that override a default */
     const struct cat_topic *defaults;   /* the cluster's defaults; NULL if there are none */
     const char *name;
+    const char *owner; /* the client whose share it counts for; "" (NULL in a draft): none */
 };
 
 struct cat_page {

@@ -17,7 +17,8 @@ const char *const topic_config_bools[] = {"false", "true", NULL};
 
 enum {
     SEGMENT_MS_MIN = 1000, /* the lowest segment.ms that retention or compaction can force */
-    RATIO_ONE = 1000000
+    RATIO_ONE = 1000000,
+    RATIO_TEXT_MAX = 32 /* the metadata stores a ratio as the client wrote it */
 };
 
 enum config_type {
@@ -156,7 +157,7 @@ int topic_config_check(const char *key, const char *value, struct sti_err *err)
         }
         return STI_OK;
     case TOPIC_CONFIG_RATIO:
-        return parse_ratio(value, &number)
+        return strlen(value) <= RATIO_TEXT_MAX && parse_ratio(value, &number)
                    ? STI_OK
                    : sti_err_set(err, STI_E_INVALID_ARGUMENT,
                                  "%s: expected a number from 0 to 1, found \"%.40s\"", key, value);

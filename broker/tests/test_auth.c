@@ -37,9 +37,11 @@ static int guard_authorize(void *self, const struct sti_request *request, int op
                            int resource, const char *name, struct sti_err *err)
 {
     struct guard *g = self;
-    atomic_fetch_add(&g->asked, 1);
-    assert_int_equal(resource, STI_RESOURCE_TOPIC);
     assert_non_null(request);
+    if (resource != STI_RESOURCE_CLUSTER) { /* a change also asks whether its client is limited */
+        atomic_fetch_add(&g->asked, 1);
+        assert_int_equal(resource, STI_RESOURCE_TOPIC);
+    }
     if (strcmp(request->principal, "User:root") == 0 ||
         (operation == atomic_load(&g->allowed) && strncmp(name, "open", 4) == 0)) {
         return STI_OK;

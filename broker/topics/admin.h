@@ -12,6 +12,8 @@ struct brk_change;
  * sti_broker.create_topic, this needs no authorization and works before the node is serving. The
  * result always arrives through call->done. */
 void brk_topic_create(struct broker *broker, struct sti_topic_change *call);
+/* Like brk_topic_create, within the limits of a client. `owner` is borrowed until the return. */
+void brk_topic_create_for(struct broker *broker, struct sti_topic_change *call, const char *owner);
 /* Check the length and the characters of a topic name. @return STI_OK, STI_E_INVALID_ARGUMENT */
 int brk_topic_name_check(const char *name, struct sti_err *err);
 /* Check that each setting of a call is known, valid and given only once. With `alter`, a NULL value
@@ -33,11 +35,40 @@ int brk_topic_storage_check(const struct sti_host *host, const struct topic_conf
 int brk_topic_settings_rows(const struct sti_topic_change *call, struct cat_setting **out,
                             struct sti_err *err);
 /* Check the limits on topics and partitions. Changes that are proposed but not applied count too.
+ * @param owner       of the topic
  * @param partitions  the number that the topic will have; `more` of them are new
  * @return STI_OK, STI_E_RESOURCE_EXHAUSTED
  * @locks admin_mu held */
-int brk_topic_limits_check(struct broker *broker, const char *name, int32_t partitions,
-                           int32_t more, bool new_topic, struct sti_err *err);
+int brk_topic_limits_check(struct broker *broker, const char *name, const char *owner,
+                           int32_t partitions, int32_t more, bool new_topic, struct sti_err *err);
+
+/* ---- owners.c: the owner "" is not limited -------------------------------------------------- */
+
+/* Returns false if out of memory. */
+bool brk_owners_init(struct broker *broker);
+void brk_owners_fini(struct broker *broker);
+/* Write the owner of a request, or "" if its client may alter the cluster. */
+void brk_owner_of(struct broker *broker, const struct sti_request *request,
+                  char owner[LEDGER_OWNER_SIZE]);
+/* Add to what an owner holds, without a check. Negative numbers subtract. @locks admin_mu held */
+void brk_owner_charge(struct broker *broker, const char *owner, int32_t topics, int32_t partitions);
+/* Callback of cat_diff that charges the change of a topic. `ctx` is the broker.
+ * @locks admin_mu held */
+void brk_owner_recount(void *ctx, const struct cat_topic *before, const struct cat_topic *after);
+/* Check that an owner has room for more topics and partitions.
+ * @return STI_OK, STI_E_RESOURCE_EXHAUSTED, STI_E_NO_MEMORY
+ * @locks admin_mu held */
+int brk_owner_shares_check(struct broker *broker, const char *owner, int32_t topics,
+                           int32_t partitions, struct sti_err *err);
+/* Count the change of a topic with this many partitions against the rate of its caller.
+ * @return STI_OK, STI_E_THROTTLED (call->retry_after_ms is set) */
+int brk_owner_rate_take(struct broker *broker, struct sti_topic_change *call, const char *owner,
+                        int32_t partitions, struct sti_err *err);
+/* Check that a caller may use settings from brk_topic_settings_rows.
+ * @return STI_OK, STI_E_PERMISSION_DENIED */
+int brk_owner_settings_check(const struct broker *broker, const char *owner,
+                             const struct cat_setting *settings, uint32_t count,
+                             struct sti_err *err);
 
 /* ---- admin.c -------------------------------------------------------------------------------- */
 
@@ -53,9 +84,10 @@ enum brk_change_kind {
 void brk_topic_call_init(struct broker *broker, struct sti_topic_change *call, int operation);
 /* Set the result of a call, log it, and run call->done. `err` may be NULL with STI_OK. */
 void brk_topic_call_answer(struct sti_topic_change *call, int status, const struct sti_err *err);
-/* Checks and proposes one kind of change. After an error the call has not been answered. */
+/* Checks and proposes one kind of change. After an error the call has not been answered.
+ * @param caller  the result of brk_owner_of */
 typedef int brk_topic_call_fn(struct broker *broker, struct sti_topic_change *call,
-                              struct sti_err *err);
+                              const char *caller, struct sti_err *err);
 /* Check deadline, quota, topic name and authorization, then call `run`. An error of these steps
  * becomes the answer of the call.
  * @return STI_OK; STI_E_UNAVAILABLE if the node is not serving: call->done does not run */
@@ -64,10 +96,11 @@ int brk_topic_call_run(struct broker *broker, struct sti_topic_change *call, int
 /* Propose the command of a call. After STI_OK, the call is answered when the change is complete.
  * @param command  given; NULL means that the caller ran out of memory while encoding it
  * @param more     the number of partitions that the command adds
+ * @param owner    of the topic; only used if `more` is not 0
  * @return STI_OK, STI_E_RESOURCE_EXHAUSTED, STI_E_NO_MEMORY, or an error of the metadata plugin */
 int brk_change_propose(struct broker *broker, struct sti_topic_change *call, const uint8_t id[16],
                        uint8_t *command, size_t len, enum brk_change_kind kind, int32_t more,
-                       struct sti_err *err);
+                       const char *owner, struct sti_err *err);
 /* The replicas of a topic if neither the client nor broker.default_replication gives a number. */
 int32_t brk_topic_default_replication(const struct broker *broker, const struct cat_image *image);
 /* Choose the nodes for new partitions. At least `min_insync` nodes of each partition are up.

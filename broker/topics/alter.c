@@ -1,8 +1,18 @@
 /* alter.c -- checks and proposes new partitions, changed settings, and the cluster's defaults. */
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
 #include "broker/topics/admin.h"
+
+/* What an alteration needs to know of its topic. */
+struct target {
+    uint8_t id[16];
+    int32_t partitions, more; /* it has these partitions, and gets `more` */
+    int32_t replication;
+    uint32_t min_insync;
+    char owner[LEDGER_OWNER_SIZE];
+};
 
 /* Returns the settings that a topic would have after `changes`, or NULL if out of memory. The
  * caller frees them. */
@@ -93,8 +103,8 @@ static int defaults_check_storage(struct broker *broker, const struct sti_topic_
 
 /* Check an alteration against the current state of the topic. */
 static int alter_check(struct broker *broker, struct sti_topic_change *call,
-                       const struct cat_setting *settings, uint8_t id[16], int32_t *more,
-                       int32_t *replication, uint32_t *min_insync, struct sti_err *err)
+                       const struct cat_setting *settings, struct target *target,
+                       struct sti_err *err)
 {
     int rc = STI_OK;
     pthread_mutex_lock(&broker->admin_mu);
@@ -109,14 +119,17 @@ static int alter_check(struct broker *broker, struct sti_topic_change *call,
             "topic %s has %d partitions, which cannot become %d: partitions can only be added",
             call->name, cat->partition_count, call->partitions);
     } else {
-        *more = call->partitions == -1 ? 0 : call->partitions - cat->partition_count;
-        *replication = cat->replication;
-        *min_insync = cat_min_insync(cat, (uint32_t)cat->replication);
-        memcpy(id, cat->id, 16);
+        target->partitions = cat->partition_count;
+        target->more = call->partitions == -1 ? 0 : call->partitions - cat->partition_count;
+        target->replication = cat->replication;
+        target->min_insync = cat_min_insync(cat, (uint32_t)cat->replication);
+        memcpy(target->id, cat->id, sizeof target->id);
+        (void)snprintf(target->owner, sizeof target->owner, "%s", cat->owner);
         /* A limit that was lowered must not block changes that add no partitions. */
-        rc = *more == 0
-                 ? STI_OK
-                 : brk_topic_limits_check(broker, call->name, call->partitions, *more, false, err);
+        if (target->more > 0) {
+            rc = brk_topic_limits_check(broker, call->name, cat->owner, call->partitions,
+                                        target->more, false, err);
+        }
         if (rc == STI_OK) {
             rc = alter_check_storage(broker, call, settings, cat, err);
         }
@@ -125,12 +138,15 @@ static int alter_check(struct broker *broker, struct sti_topic_change *call,
     return rc;
 }
 
-static int alter_propose(struct broker *broker, struct sti_topic_change *call, const uint8_t id[16],
-                         const struct cat_setting *settings, int32_t more, int32_t replication,
-                         uint32_t min_insync, struct sti_err *err)
+static int alter_propose(struct broker *broker, struct sti_topic_change *call,
+                         const struct cat_setting *settings, const struct target *target,
+                         struct sti_err *err)
 {
+    const uint8_t *id = target->id;
+    int32_t more = target->more, replication = target->replication;
     size_t len = 0;
-    int32_t *replicas = brk_topic_place(broker, call->name, more, replication, min_insync, err);
+    int32_t *replicas =
+        brk_topic_place(broker, call->name, more, replication, target->min_insync, err);
     if (replicas == NULL) {
         return err->code;
     }
@@ -144,15 +160,14 @@ static int alter_propose(struct broker *broker, struct sti_topic_change *call, c
     free(replicas);
     return brk_change_propose(broker, call, id, command, len,
                               more > 0 ? BRK_CHANGE_ADD_PARTITIONS : BRK_CHANGE_SETTINGS, more,
-                              err);
+                              target->owner, err);
 }
 
-static int alter_run(struct broker *broker, struct sti_topic_change *call, struct sti_err *err)
+static int alter_run(struct broker *broker, struct sti_topic_change *call, const char *caller,
+                     struct sti_err *err)
 {
     struct cat_setting *settings = NULL;
-    uint8_t id[16] = {0};
-    int32_t more = 0, replication = 1;
-    uint32_t min_insync = 1;
+    struct target target = {.replication = 1, .min_insync = 1};
     int rc = brk_topic_check_not_reserved(call->name, err);
     if (rc == STI_OK) {
         rc = brk_topic_settings_check(call, true, err);
@@ -164,12 +179,19 @@ static int alter_run(struct broker *broker, struct sti_topic_change *call, struc
         rc = brk_topic_settings_rows(call, &settings, err);
     }
     if (rc == STI_OK) {
-        rc = alter_check(broker, call, settings, id, &more, &replication, &min_insync, err);
+        rc = brk_owner_settings_check(broker, caller, settings, call->config_count, err);
     }
-    if (rc == STI_OK && (call->flags & STI_TOPIC_VALIDATE_ONLY) != 0) {
+    if (rc == STI_OK) {
+        rc = alter_check(broker, call, settings, &target, err);
+    }
+    bool dry_run = (call->flags & STI_TOPIC_VALIDATE_ONLY) != 0;
+    if (rc == STI_OK && !dry_run) {
+        rc = brk_owner_rate_take(broker, call, caller, target.partitions + target.more, err);
+    }
+    if (rc == STI_OK && dry_run) {
         brk_topic_call_answer(call, STI_OK, NULL);
     } else if (rc == STI_OK) {
-        rc = alter_propose(broker, call, id, settings, more, replication, min_insync, err);
+        rc = alter_propose(broker, call, settings, &target, err);
     }
     free(settings);
     return rc;

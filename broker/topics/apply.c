@@ -339,6 +339,7 @@ static void image_install(struct broker *broker, struct cat_image *image)
         cat_diff(broker->catalog->image, image, on_changed, broker);
         broker->topics->index = image->index;
     }
+    cat_diff(broker->catalog->image, image, brk_owner_recount, broker);
     cat_publish(broker->catalog, image);
     count_metrics(broker);
     bool replays = !broker->clustered && !broker->topics->booted;
@@ -611,7 +612,7 @@ bool brk_topics_close_all(struct broker *broker, uint32_t deadline_ms)
     return all;
 }
 
-void brk_topics_init(struct broker *broker, const struct brk_topics_conf *conf)
+bool brk_topics_init(struct broker *broker, const struct brk_topics_conf *conf)
 {
     struct brk_topics *topics = broker->topics;
     topics->conf = conf;
@@ -620,6 +621,7 @@ void brk_topics_init(struct broker *broker, const struct brk_topics_conf *conf)
     brk_ticker_init(&topics->declared_ticker, broker->host, brk_declared_run, broker);
     brk_ticker_init(&topics->recheck, broker->host, recheck_run, broker);
     brk_ticker_init(&topics->note_ticker, broker->host, brk_applied_index_run, broker);
+    return brk_owners_init(broker);
 }
 
 void brk_topics_fini(struct broker *broker)
@@ -629,4 +631,5 @@ void brk_topics_fini(struct broker *broker)
     brk_ticker_fini(&broker->topics->recheck);
     brk_ticker_fini(&broker->topics->note_ticker);
     pthread_mutex_destroy(&broker->topics->series.mu);
+    brk_owners_fini(broker);
 }

@@ -122,7 +122,9 @@ int brk_auto_create(struct broker *broker, const struct sti_request *request, co
                 STI_F_STR("client_id", request->client_id), STI_F_STR("peer", request->peer),
                 STI_F_STR("trace_id", request->trace_id));
     }
-    brk_topic_create(broker, &entry->call);
+    char owner[LEDGER_OWNER_SIZE];
+    brk_owner_of(broker, request, owner);
+    brk_topic_create_for(broker, &entry->call, owner);
     rc = sti_err_set(err, STI_E_UNAVAILABLE, "topic %s is being created; try again", name);
     pthread_mutex_lock(&broker->admin_mu);
     bool last = entry->ended;

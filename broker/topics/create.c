@@ -61,9 +61,9 @@ static uint32_t settings_pin(const struct broker *broker, const struct cat_topic
 
 /* Check a creation against storage, disk space, existing topics and limits.
  * @param more  out: the number of new partitions; 0 if the call repeats an earlier creation */
-static int create_check(struct broker *broker, struct sti_topic_change *call, int32_t *more,
-                        const struct cat_topic *defaults, const struct cat_setting *settings,
-                        struct sti_err *err)
+static int create_check(struct broker *broker, struct sti_topic_change *call, const char *owner,
+                        int32_t *more, const struct cat_topic *defaults,
+                        const struct cat_setting *settings, struct sti_err *err)
 {
     const struct cat_topic draft = {.replication = call->replication,
                                     .setting_count = call->config_count,
@@ -87,7 +87,7 @@ static int create_check(struct broker *broker, struct sti_topic_change *call, in
         const struct cat_topic *cat = cat_find(broker->catalog->image, call->name);
         bool repeated = cat != NULL && memcmp(cat->id, call->topic_id, sizeof cat->id) == 0;
         *more = repeated ? 0 : call->partitions;
-        if (repeated) {
+        if (repeated && call->partitions <= cat->partition_count) {
             rc = STI_OK;
         } else if (cat != NULL) {
             rc = sti_err_set(err, STI_E_ALREADY_EXISTS, "topic %s already exists", call->name);
@@ -97,15 +97,15 @@ static int create_check(struct broker *broker, struct sti_topic_change *call, in
                 "topic %s: the deleted topic of this name is still being removed; try again",
                 call->name);
         } else {
-            rc = brk_topic_limits_check(broker, call->name, call->partitions, call->partitions,
-                                        true, err);
+            rc = brk_topic_limits_check(broker, call->name, owner, call->partitions,
+                                        call->partitions, true, err);
         }
         pthread_mutex_unlock(&broker->admin_mu);
     }
     return rc;
 }
 
-static int create_propose(struct broker *broker, struct sti_topic_change *call,
+static int create_propose(struct broker *broker, struct sti_topic_change *call, const char *owner,
                           const struct cat_topic *defaults, const struct cat_setting *settings,
                           uint32_t count, int32_t more, struct sti_err *err)
 {
@@ -130,19 +130,22 @@ static int create_propose(struct broker *broker, struct sti_topic_change *call,
                                 .replication = call->replication,
                                 .replicas = replicas,
                                 .settings = settings,
-                                .setting_count = count};
+                                .setting_count = count,
+                                .owner = owner};
     uint8_t *command = cat_encode_create(&create, &len);
     free(replicas);
-    return brk_change_propose(broker, call, id, command, len, BRK_CHANGE_CREATE, more, err);
+    return brk_change_propose(broker, call, id, command, len, BRK_CHANGE_CREATE, more, owner, err);
 }
 
 /* Check and propose a creation, after its name and authorization were checked. */
-static int create_run(struct broker *broker, struct sti_topic_change *call, struct sti_err *err)
+static int create_run(struct broker *broker, struct sti_topic_change *call, const char *caller,
+                      struct sti_err *err)
 {
     struct cat_setting *settings = NULL;
     int32_t more = 0;
     bool internal = (call->flags & BRK_TOPIC_INTERNAL) != 0;
     const struct cat_image *image = cat_get(broker->catalog);
+    const char *owner = cat_level_finalized(image, CAT_LEVEL_TOPIC_OWNERS) ? caller : "";
     int rc = internal ? STI_OK : brk_topic_check_not_reserved(call->name, err);
     if (rc == STI_OK) {
         rc = counts_check(broker, image, call, err);
@@ -157,13 +160,20 @@ static int create_run(struct broker *broker, struct sti_topic_change *call, stru
         rc = brk_topic_settings_rows(call, &settings, err);
     }
     if (rc == STI_OK) {
-        rc = create_check(broker, call, &more, image->defaults, settings, err);
+        rc = brk_owner_settings_check(broker, caller, settings, call->config_count, err);
     }
-    if (rc == STI_OK && (call->flags & STI_TOPIC_VALIDATE_ONLY) != 0) {
+    if (rc == STI_OK) {
+        rc = create_check(broker, call, owner, &more, image->defaults, settings, err);
+    }
+    bool dry_run = (call->flags & STI_TOPIC_VALIDATE_ONLY) != 0;
+    if (rc == STI_OK && !dry_run) {
+        rc = brk_owner_rate_take(broker, call, caller, call->partitions, err);
+    }
+    if (rc == STI_OK && dry_run) {
         brk_topic_call_answer(call, STI_OK, NULL);
     } else if (rc == STI_OK) {
         uint32_t count = settings_pin(broker, image->defaults, settings, call->config_count);
-        rc = create_propose(broker, call, image->defaults, settings, count, more, err);
+        rc = create_propose(broker, call, owner, image->defaults, settings, count, more, err);
     }
     cat_unref(image);
     free(settings);
@@ -172,12 +182,17 @@ static int create_run(struct broker *broker, struct sti_topic_change *call, stru
 
 void brk_topic_create(struct broker *broker, struct sti_topic_change *call)
 {
+    brk_topic_create_for(broker, call, "");
+}
+
+void brk_topic_create_for(struct broker *broker, struct sti_topic_change *call, const char *owner)
+{
     struct sti_err cause;
     sti_err_clear(&cause);
     brk_topic_call_init(broker, call, STI_OP_CREATE);
     int rc = brk_topic_name_check(call->name, &cause);
     if (rc == STI_OK) {
-        rc = create_run(broker, call, &cause);
+        rc = create_run(broker, call, owner, &cause);
     }
     if (rc != STI_OK) {
         brk_topic_call_answer(call, rc, &cause);

@@ -3,9 +3,11 @@
 
 #include "broker/topics/admin.h"
 
-static int delete_run(struct broker *broker, struct sti_topic_change *call, struct sti_err *err)
+static int delete_run(struct broker *broker, struct sti_topic_change *call, const char *caller,
+                      struct sti_err *err)
 {
     uint8_t id[16];
+    int32_t partitions = 0;
     int rc = brk_topic_check_not_reserved(call->name, err);
     if (rc == STI_OK) {
         pthread_mutex_lock(&broker->admin_mu);
@@ -14,15 +16,20 @@ static int delete_run(struct broker *broker, struct sti_topic_change *call, stru
             rc = sti_err_set(err, STI_E_UNKNOWN_TOPIC, "topic %s does not exist", call->name);
         } else {
             memcpy(id, cat->id, sizeof id);
+            partitions = cat->partition_count;
         }
         pthread_mutex_unlock(&broker->admin_mu);
     }
-    if (rc == STI_OK && (call->flags & STI_TOPIC_VALIDATE_ONLY) != 0) {
+    bool dry_run = (call->flags & STI_TOPIC_VALIDATE_ONLY) != 0;
+    if (rc == STI_OK && !dry_run) {
+        rc = brk_owner_rate_take(broker, call, caller, partitions, err);
+    }
+    if (rc == STI_OK && dry_run) {
         brk_topic_call_answer(call, STI_OK, NULL);
     } else if (rc == STI_OK) {
         size_t len = 0;
         uint8_t *command = cat_encode_delete(id, &len);
-        rc = brk_change_propose(broker, call, id, command, len, BRK_CHANGE_DELETE, 0, err);
+        rc = brk_change_propose(broker, call, id, command, len, BRK_CHANGE_DELETE, 0, "", err);
     }
     return rc;
 }

@@ -3,7 +3,9 @@
 #define STREAMIT_BROKER_TOPICS_TOPICS_H
 
 #include "broker/catalog/catalog.h"
+#include "broker/limits/quota.h"
 #include "broker/partition/partition.h"
+#include "lib/base/ledger.h"
 
 /* A topic that the configuration declares. */
 struct brk_declared {
@@ -23,7 +25,17 @@ struct brk_topics_conf {
     int64_t default_partitions;
     int64_t default_replication; /* 0: brk_topic_default_replication */
     int64_t partitions_per_topic_max, partitions_max, topics_max;
+    int64_t partitions_per_client_max, topics_per_client_max, changes_per_client_per_s;
+    bool limit_topic_settings;
     int64_t metrics_topics_max;
+};
+
+/* What each client has created, and how often it changes topics (owners.c). */
+struct brk_owners {
+    struct ledger topics, partitions; /* reserved changes count too. Charged under admin_mu */
+    struct quota changes;
+    struct quota_rule rule; /* the only rule of `changes` */
+    const void *rules[1];
 };
 
 /* The state of the per-topic metrics (metrics.c). */
@@ -48,6 +60,7 @@ struct brk_topics {
     struct list auto_creations;                   /* topics that are being created on first use */
     int64_t auto_count;                           /* the length of that list */
     struct brk_topic_series series;
+    struct brk_owners owners;
     /* The next three fields belong to applied_index.c. @locks admin_mu */
     void *stored_note; /* the Done message from before the start; NULL once booted */
     /* Topics with file changes that are pending or not recorded; referenced. */
@@ -65,8 +78,9 @@ struct brk_topics {
 
 extern const struct sti_metadata_fsm brk_fsm;
 
-/* Initialize the state of this folder. `conf` is borrowed until brk_topics_fini. */
-void brk_topics_init(struct broker *broker, const struct brk_topics_conf *conf);
+/* Initialize the state of this folder. `conf` is borrowed until brk_topics_fini.
+ * @return false if out of memory; brk_topics_fini must be called all the same */
+bool brk_topics_init(struct broker *broker, const struct brk_topics_conf *conf);
 void brk_topics_fini(struct broker *broker);
 /* Callback of struct brk_partitions_callbacks: a partition has finished opening or closing. */
 void brk_topic_settled(struct brk_partition *part, bool closed, int status,

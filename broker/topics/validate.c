@@ -144,8 +144,8 @@ int brk_topic_settings_rows(const struct sti_topic_change *call, struct cat_sett
     return STI_OK;
 }
 
-int brk_topic_limits_check(struct broker *broker, const char *name, int32_t partitions,
-                           int32_t more, bool new_topic, struct sti_err *err)
+int brk_topic_limits_check(struct broker *broker, const char *name, const char *owner,
+                           int32_t partitions, int32_t more, bool new_topic, struct sti_err *err)
 {
     STI_ASSERT_LOCKED(&broker->admin_mu);
     const struct brk_topics_conf *conf = broker->topics->conf;
@@ -171,5 +171,5 @@ int brk_topic_limits_check(struct broker *broker, const char *name, int32_t part
                            "topic %s would exceed broker.topics_max = %lld", name,
                            (long long)conf->topics_max);
     }
-    return STI_OK;
+    return brk_owner_shares_check(broker, owner, new_topic ? 1 : 0, more, err);
 }

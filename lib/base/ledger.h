@@ -109,8 +109,8 @@ int ledger_refusal(const struct ledger_account *account, enum ledger_verdict ver
  * account. */
 void ledger_usage(struct ledger *ledger, struct ledger_usage *usage);
 
-/* Report the ledger in the metrics of the node and to `streamit doctor`. The resource must be unique
- * within the plugin instance. A NULL host, or one without this service, is ignored. */
+/* Report the ledger in the metrics of the node and to `streamit doctor`. The resource must be
+ * unique within the plugin instance. A NULL host, or one without this service, is ignored. */
 void ledger_publish(struct ledger *ledger, const struct sti_host *host);
 
 /* End the reports; ledger_fini does that too. This waits for a report that is running. It does

@@ -64,6 +64,20 @@ class Case(ClusterCase):
 
 
 class Commands(Case):
+    def test_the_largest_holder_is_named(self):
+        node = self.start("broker.partitions_per_client_max=5")
+        self.cli(node, "user", "create", "eve", "--new-password-file", self.password_file)
+        self.cli(node, "acl", "add", "--principal", "eve", "--topic", "t*", "--allow", "create")
+        self.cli(node, "--user", "eve", "create-topic", "t1", "--partitions", "4")
+        self.assertIn("User:eve would exceed its share of partitions", self.refused("RESOURCE_EXHAUSTED", node, "--user", "eve", "create-topic", "t2",
+                                                                                    "--partitions", "2"))
+        report = self.cli(node, "doctor", "--json", status=None).json
+        self.assertIn({"node": 1, "resource": "topics", "what": "User:eve holds 1 of the 1 topics in use"}, report["holders"])
+        self.assertEqual([f["what"] for f in report["findings"] if f["name"] == "share_nearly_used:partitions"],
+                         ["User:eve holds 4 of the 4 partitions in use (broker.partitions_per_client_max = 5)"])
+        self.assertIn("node 1: User:eve holds 1 of the 1 topics in use", self.cli(node, "doctor", status=None).out)
+        self.assertNotIn("User:", node.get("/ready")[1])
+
     def test_a_secret_is_never_an_argument(self):
         for args in (["--password", PASSWORD, "list-topics"], ["list-topics", f"--password={PASSWORD}"], ["produce", "--pass", PASSWORD],
                      ["list-topics", "--token", PASSWORD], ["user", "create", "alice", "--new-password", PASSWORD],

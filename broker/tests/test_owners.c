@@ -1,0 +1,232 @@
+/* test_owners.c -- what limits a client that may change topics, but may not alter the cluster. */
+#include <string.h>
+
+#include "fixture.h"
+
+/* Allows everything on topics. Only "User:root" may alter the cluster. */
+static int authorize(void *self, const struct sti_request *request, int operation, int resource,
+                     const char *name, struct sti_err *err)
+{
+    (void)self;
+    (void)operation;
+    (void)name;
+    return resource == STI_RESOURCE_TOPIC || strcmp(request->principal, "User:root") == 0
+               ? STI_OK
+               : sti_err_set(err, STI_E_PERMISSION_DENIED, "no rule");
+}
+
+static const struct sti_auth guard = {.iface = {.struct_size = sizeof(struct sti_auth),
+                                                .major = STI_AUTH_MAJOR,
+                                                .minor = STI_AUTH_MINOR,
+                                                .id = STI_AUTH_ID},
+                                      .authorize = authorize};
+
+#define CLIENT(name)                                                                               \
+    {                                                                                              \
+        .struct_size = sizeof(struct sti_request), .principal = (name), .client_id = "",           \
+        .peer = "127.0.0.1:1", .listener = "", .trace_id = ""                                      \
+    }
+static const struct sti_request root = CLIENT("User:root"), eve = CLIENT("User:eve"),
+                                bob = CLIENT("User:bob");
+
+static struct topic_call last;
+
+/* A new node whose clients may each have 2 topics and 5 partitions. It is not started. */
+static struct fixture *node_new(void)
+{
+    struct fixture *fix = fix_new();
+    test_host_provide(fix->th, "guard", &guard.iface, NULL);
+    fix->node.last_end = STI_END_UNCLEAN; /* a first start finalizes the feature level */
+    fix->conf.limits.auth = "guard";
+    fix->conf.topics.topics_per_client_max = 2;
+    fix->conf.topics.partitions_per_client_max = 5;
+    return fix;
+}
+
+static int change(struct fixture *fix, fix_topic_fn *fn, const struct sti_request *client,
+                  const char *name, int32_t partitions, const char *key, const char *value)
+{
+    topic_call_init(&last, name, partitions);
+    last.call.request = client;
+    if (key != NULL) {
+        topic_call_set(&last, key, value);
+    }
+    return topic_call_run(fix, fn, &last);
+}
+
+static int create(struct fixture *fix, const struct sti_request *client, const char *name,
+                  int32_t partitions)
+{
+    return change(fix, fix->vt->create_topic, client, name, partitions, NULL, NULL);
+}
+
+static int grow(struct fixture *fix, const struct sti_request *client, const char *name,
+                int32_t partitions)
+{
+    return change(fix, fix->vt->alter_topic, client, name, partitions, NULL, NULL);
+}
+
+static void test_shares(void **state)
+{
+    struct fixture *fix = node_new();
+    (void)state;
+    fix_start(fix);
+    assert_int_equal(create(fix, &eve, "a", 3), STI_OK);
+    assert_int_equal(create(fix, &eve, "b", 3), STI_E_RESOURCE_EXHAUSTED);
+    assert_string_equal(last.call.err.msg, "User:eve would exceed its share of partitions "
+                                           "(broker.partitions_per_client_max = 5)");
+    assert_int_equal(create(fix, &eve, "b", 1), STI_OK);
+    for (int round = 0; round < 3; round++) { /* then from the log, and from a snapshot */
+        assert_int_equal(grow(fix, &eve, "b", 3), STI_E_RESOURCE_EXHAUSTED);
+        assert_int_equal(create(fix, &eve, "c", 1), STI_E_RESOURCE_EXHAUSTED);
+        assert_non_null(strstr(last.call.err.msg, "broker.topics_per_client_max = 2"));
+        if (round == 1) {
+            fm_compact(fix->fm);
+        }
+        fix->node.last_end = STI_END_ORDERLY;
+        fix_restart(fix);
+    }
+    assert_int_equal(grow(fix, &eve, "b", 2), STI_OK);
+    assert_int_equal(create(fix, &bob, "bobs", 5), STI_OK);
+    assert_int_equal(create(fix, &root, "roots", 6), STI_OK);
+    assert_int_equal(fix_delete(fix, "a"), STI_OK);
+    assert_int_equal(create(fix, &eve, "c", 3), STI_OK);
+    fix_free(fix);
+}
+
+static void test_proposed_changes_count(void **state)
+{
+    static const char *const names[] = {"a", "b", "c"};
+    struct fixture *fix = node_new();
+    struct topic_call t[3];
+    (void)state;
+    fix_start(fix);
+    for (int round = 0; round < 2; round++) { /* a failed commit gives the share back */
+        FAKE_SET(fix->fm, hold, true);
+        FAKE_SET(fix->fm, commit_status, round == 0 ? STI_E_IO : STI_OK);
+        for (int i = 0; i < 3; i++) {
+            topic_call_init(&t[i], names[i], 1);
+            t[i].call.request = &eve;
+            topic_call_send(fix, fix->vt->create_topic, &t[i]);
+        }
+        assert_int_equal(fm_release(fix->fm), 2);
+        for (int i = 0; i < 3; i++) {
+            flag_wait(&t[i].done, 1);
+        }
+        assert_int_equal(t[2].call.status, STI_E_RESOURCE_EXHAUSTED);
+    }
+    fix_free(fix);
+}
+
+static void test_automatic_topics_count(void **state)
+{
+    struct fixture *fix = node_new();
+    struct sti_node_info leader;
+    struct sti_err err;
+    (void)state;
+    fix->conf.topics.auto_create_topics = true;
+    fix_start(fix);
+    assert_int_equal(create(fix, &eve, "a", 5), STI_OK);
+    assert_int_equal(fix->vt->find_leader(fix->self, &eve, "b", 0, &leader, &err),
+                     STI_E_RESOURCE_EXHAUSTED);
+    fix_free(fix);
+}
+
+/* The previous release would lose the owner in its snapshots. */
+static void test_no_owner_before_the_level(void **state)
+{
+    struct fixture *fix = node_new();
+    (void)state;
+    fix->node.last_end = STI_END_ORDERLY;
+    fix_start(fix);
+    assert_int_equal(create(fix, &eve, "a", 6), STI_OK);
+    fix_free(fix);
+}
+
+/* A repeated creation is not checked against the limits, so it must not be larger. */
+static void test_a_repeat_cannot_be_larger(void **state)
+{
+    struct fixture *fix = node_new();
+    (void)state;
+    fix_start(fix);
+    for (int round = 0; round < 3; round++) {
+        topic_call_init(&last, "a", round < 2 ? 5 : 100000);
+        last.call.request = &eve;
+        last.call.topic_id[0] = 7;
+        assert_int_equal(topic_call_run(fix, fix->vt->create_topic, &last),
+                         round < 2 ? STI_OK : STI_E_ALREADY_EXISTS);
+    }
+    fix_free(fix);
+}
+
+static void test_rate(void **state)
+{
+    struct fixture *fix = node_new();
+    (void)state;
+    fix->conf.topics.changes_per_client_per_s = 1;
+    fix_start(fix);
+    assert_int_equal(create(fix, &root, "a", 10), STI_OK);
+    fix_clock_stop();
+    for (int i = 0; i < 30; i++) { /* each counts twice, because of the 10 partitions */
+        assert_int_equal(grow(fix, &eve, "a", 10), STI_OK);
+    }
+    assert_int_equal(grow(fix, &eve, "a", 10), STI_E_THROTTLED);
+    assert_string_equal(last.call.err.msg, "User:eve changes topics too often "
+                                           "(broker.topic_changes_per_client_per_s = 1)");
+    assert_true(last.call.retry_after_ms > 0);
+    assert_int_equal(create(fix, &eve, "b", 1), STI_E_THROTTLED);
+    assert_int_equal(change(fix, fix->vt->delete_topic, &eve, "a", -1, NULL, NULL),
+                     STI_E_THROTTLED);
+    assert_int_equal(grow(fix, &bob, "a", 10), STI_OK);
+    for (int i = 0; i < 31; i++) {
+        assert_int_equal(grow(fix, &root, "a", 10), STI_OK);
+    }
+    fix_clock_resume();
+    fix_free(fix);
+}
+
+static void test_settings(void **state)
+{
+    static const char *const rows[][3] = {/* key, refused, allowed */
+                                          {"segment.bytes", "1023k", "1M"},
+                                          {"segment.ms", "599s", "10m"},
+                                          {"max.compaction.lag.ms", "1", "10m"},
+                                          {"retention.ms", "0", "-1"},
+                                          {"message.timestamp.after.max.ms", "25h", "1d"},
+                                          {"index.interval.bytes", "64", NULL}};
+    struct fixture *fix = node_new();
+    (void)state;
+    fix_start(fix);
+    fix_topic_fn *alter = fix->vt->alter_topic, *make = fix->vt->create_topic;
+    assert_int_equal(change(fix, make, &eve, "a", 1, "storage", "storage_memory"),
+                     STI_E_PERMISSION_DENIED);
+    assert_string_equal(last.call.err.msg,
+                        "storage must be storage_mmap, because User:eve may not alter the cluster "
+                        "(broker.limit_topic_settings = true)");
+    assert_int_equal(change(fix, make, &eve, "a", 1, "storage", "storage_mmap"), STI_OK);
+    for (size_t i = 0; i < sizeof rows / sizeof rows[0]; i++) {
+        const char *key = rows[i][0];
+        assert_int_equal(change(fix, alter, &eve, "a", -1, key, rows[i][1]),
+                         STI_E_PERMISSION_DENIED);
+        assert_int_equal(change(fix, alter, &root, "a", -1, key, rows[i][1]), STI_OK);
+        assert_int_equal(change(fix, alter, &eve, "a", -1, key, rows[i][2]), STI_OK);
+    }
+    fix->conf.topics.limit_topic_settings = false;
+    assert_int_equal(change(fix, alter, &eve, "a", -1, "segment.ms", "1"), STI_OK);
+    assert_int_equal(change(fix, alter, &eve, "a", -1, "min.cleanable.dirty.ratio",
+                            "0.0000000000000000000000000000000"),
+                     STI_E_INVALID_ARGUMENT);
+    fix_free(fix);
+}
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {cmocka_unit_test(test_shares),
+                                       cmocka_unit_test(test_proposed_changes_count),
+                                       cmocka_unit_test(test_automatic_topics_count),
+                                       cmocka_unit_test(test_no_owner_before_the_level),
+                                       cmocka_unit_test(test_a_repeat_cannot_be_larger),
+                                       cmocka_unit_test(test_rate),
+                                       cmocka_unit_test(test_settings)};
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}

@@ -1,0 +1,220 @@
+/* owners.c -- keeps one client from using up what all topics share.
+ *
+ * A client that may alter the cluster is not limited here, and its owner is "". On a node without
+ * authentication that is every client. Any other client has
+ *   - a share of the topics and of the partitions. A topic counts for its creator, which the
+ *     cluster state stores from CAT_LEVEL_TOPIC_OWNERS on. Added partitions count too;
+ *   - a rate of changes, because each is synced to the metadata log of every node;
+ *   - a smaller range for the settings that cost files or memory.
+ *
+ * Shares are checked by the node that proposes a change, like the limits in validate.c. So nodes
+ * that propose at the same moment can exceed them together.
+ */
+#include <stdlib.h>
+#include <string.h>
+
+#include "broker/topics/admin.h"
+
+enum {
+    PARTITIONS_PER_CHANGE = 10, /* this many partitions of a topic cost as much as one change */
+    BURST_MS = 60000,
+    CLIENTS_MAX = 10000 /* the clients whose rate is tracked */
+};
+
+/* ---- lifecycle ------------------------------------------------------------------------------ */
+
+bool brk_owners_init(struct broker *broker)
+{
+    const struct brk_topics_conf *conf = broker->topics->conf;
+    struct brk_owners *owners = &broker->topics->owners;
+    ledger_init(&owners->topics,
+                &(struct ledger_limits){.resource = "topics",
+                                        .what = "topics",
+                                        .total_option = "broker.topics_max",
+                                        .share_option = "broker.topics_per_client_max",
+                                        .total = (uint64_t)conf->topics_max,
+                                        .share = (uint64_t)conf->topics_per_client_max});
+    ledger_init(&owners->partitions,
+                &(struct ledger_limits){.resource = "partitions",
+                                        .what = "partitions",
+                                        .total_option = "broker.partitions_max",
+                                        .share_option = "broker.partitions_per_client_max",
+                                        .total = (uint64_t)conf->partitions_max,
+                                        .share = (uint64_t)conf->partitions_per_client_max});
+    ledger_publish(&owners->topics, broker->host);
+    ledger_publish(&owners->partitions, broker->host);
+    owners->rule.principal = "*";
+    owners->rule.rate[QUOTA_REQUESTS] = conf->changes_per_client_per_s * PARTITIONS_PER_CHANGE;
+    owners->rules[0] = &owners->rule;
+    const struct quota_conf rate = {.rules = {.count = 1, .rows = owners->rules},
+                                    .window_ms = BURST_MS,
+                                    .entities_max = CLIENTS_MAX};
+    quota_init(&owners->changes, broker->host);
+    return quota_set(&owners->changes, &rate, NULL) == STI_OK;
+}
+
+void brk_owners_fini(struct broker *broker)
+{
+    struct brk_owners *owners = &broker->topics->owners;
+    struct cat_cursor at = {0};
+    const struct cat_topic *topic;
+    pthread_mutex_lock(&broker->admin_mu);
+    while ((topic = cat_next(broker->catalog->image, &at)) != NULL) {
+        brk_owner_recount(broker, topic, NULL);
+    }
+    pthread_mutex_unlock(&broker->admin_mu);
+    quota_fini(&owners->changes);
+    ledger_fini(&owners->partitions);
+    ledger_fini(&owners->topics);
+}
+
+void brk_owner_of(struct broker *broker, const struct sti_request *request,
+                  char owner[LEDGER_OWNER_SIZE])
+{
+    bool unlimited = brk_is_authorized(broker, request, STI_OP_ALTER, STI_RESOURCE_CLUSTER, "");
+    ledger_owner_of(unlimited ? NULL : request, owner);
+}
+
+/* ---- shares --------------------------------------------------------------------------------- */
+
+/* Change what an owner holds. An account keeps one reference while it holds anything. */
+static void ledger_adjust(const struct broker *broker, struct ledger *ledger, const char *owner,
+                          int32_t by)
+{
+    if (by == 0) {
+        return;
+    }
+    struct ledger_account *account = ledger_open(ledger, owner);
+    if (account == NULL) {
+        brk_fatal(broker, "out of memory while counting topics");
+    }
+    if (ledger_held(account) == 0) {
+        (void)ledger_ref(account);
+    }
+    if (by > 0) {
+        ledger_force(account, (uint64_t)by);
+    } else {
+        ledger_give(account, (uint64_t)llabs(by));
+    }
+    unsigned refs = ledger_held(account) == 0 ? 2 : 1;
+    while (refs-- > 0) {
+        ledger_close(account);
+    }
+}
+
+void brk_owner_charge(struct broker *broker, const char *owner, int32_t topics, int32_t partitions)
+{
+    STI_ASSERT_LOCKED(&broker->admin_mu);
+    ledger_adjust(broker, &broker->topics->owners.topics, owner, topics);
+    ledger_adjust(broker, &broker->topics->owners.partitions, owner, partitions);
+}
+
+void brk_owner_recount(void *ctx, const struct cat_topic *before, const struct cat_topic *after)
+{
+    if (after != NULL) {
+        brk_owner_charge(ctx, after->owner, 1, after->partition_count);
+    }
+    if (before != NULL) {
+        brk_owner_charge(ctx, before->owner, -1, -before->partition_count);
+    }
+}
+
+static int room_check(struct ledger *ledger, const char *owner, int32_t amount, struct sti_err *err)
+{
+    struct ledger_account *account = ledger_open(ledger, owner);
+    if (account == NULL) {
+        return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
+    }
+    int rc = STI_OK;
+    enum ledger_verdict verdict = ledger_take(account, (uint64_t)amount);
+    if (verdict == LEDGER_OK) {
+        ledger_give(account, (uint64_t)amount);
+    } else {
+        rc = ledger_refusal(account, verdict, STI_E_RESOURCE_EXHAUSTED, err);
+    }
+    ledger_close(account);
+    return rc;
+}
+
+int brk_owner_shares_check(struct broker *broker, const char *owner, int32_t topics,
+                           int32_t partitions, struct sti_err *err)
+{
+    STI_ASSERT_LOCKED(&broker->admin_mu);
+    struct brk_owners *owners = &broker->topics->owners;
+    if (owner[0] == '\0') {
+        return STI_OK;
+    }
+    int rc = room_check(&owners->topics, owner, topics, err);
+    return rc == STI_OK ? room_check(&owners->partitions, owner, partitions, err) : rc;
+}
+
+/* ---- the rate of changes -------------------------------------------------------------------- */
+
+int brk_owner_rate_take(struct broker *broker, struct sti_topic_change *call, const char *owner,
+                        int32_t partitions, struct sti_err *err)
+{
+    const struct sti_request client = {.struct_size = sizeof client, .principal = owner};
+    struct quota_refusal refusal;
+    if (owner[0] == '\0' || quota_take(&broker->topics->owners.changes, &client, QUOTA_REQUESTS,
+                                       PARTITIONS_PER_CHANGE + (uint64_t)partitions,
+                                       sti_now_us(broker->host), &refusal)) {
+        return STI_OK;
+    }
+    call->retry_after_ms = refusal.retry_after_ms;
+    return sti_err_set(err, STI_E_THROTTLED,
+                       "%.80s changes topics too often (broker.topic_changes_per_client_per_s = "
+                       "%lld)",
+                       owner, (long long)broker->topics->conf->changes_per_client_per_s);
+}
+
+/* ---- settings ------------------------------------------------------------------------------- */
+
+/* The first five settings decide how often a segment is started, and how long it stays. Each
+ * segment costs files, syncs and memory, however small it is, and no quota counts those. */
+static const struct {
+    const char *key;
+    int64_t min, max;
+    const char *range;
+} ranges[] = {{"segment.bytes", 1 << 20, INT64_MAX, "at least 1M"},
+              {"segment.ms", 600000, INT64_MAX, "at least 10m"},
+              {"max.compaction.lag.ms", 600000, INT64_MAX, "at least 10m"},
+              {"retention.ms", 60000, INT64_MAX, "at least 1m"},
+              {"message.timestamp.after.max.ms", 0, 86400000, "at most 1d"},
+              {"index.interval.bytes", 1024, INT64_MAX, "at least 1k"}};
+
+/* Returns what the value of a setting must be, or NULL if it is allowed. */
+static const char *setting_refusal(const struct broker *broker, const struct cat_setting *setting)
+{
+    if (setting->value == NULL) {
+        return NULL;
+    }
+    if (strcmp(setting->key, "storage") == 0) { /* another one may be small, like storage_memory */
+        bool is_default = strcmp(setting->value, broker->defaults->storage) == 0;
+        return is_default ? NULL : broker->defaults->storage;
+    }
+    for (size_t i = 0; i < sizeof ranges / sizeof ranges[0]; i++) {
+        if (strcmp(setting->key, ranges[i].key) == 0) {
+            int64_t value = strtoll(setting->value, NULL, 10);
+            bool allowed = value == -1 || (value >= ranges[i].min && value <= ranges[i].max);
+            return allowed ? NULL : ranges[i].range;
+        }
+    }
+    return NULL;
+}
+
+int brk_owner_settings_check(const struct broker *broker, const char *owner,
+                             const struct cat_setting *settings, uint32_t count,
+                             struct sti_err *err)
+{
+    bool limited = owner[0] != '\0' && broker->topics->conf->limit_topic_settings;
+    for (uint32_t i = 0; limited && i < count; i++) {
+        const char *range = setting_refusal(broker, &settings[i]);
+        if (range != NULL) {
+            return sti_err_set(err, STI_E_PERMISSION_DENIED,
+                               "%s must be %s, because %.60s may not alter the cluster "
+                               "(broker.limit_topic_settings = true)",
+                               settings[i].key, range, owner);
+        }
+    }
+    return STI_OK;
+}
