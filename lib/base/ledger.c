@@ -23,7 +23,8 @@ void ledger_fini(struct ledger *ledger)
     pthread_mutex_destroy(&ledger->mu);
 }
 
-void ledger_owner_of(const struct sti_request *request, char owner[LEDGER_OWNER_SIZE])
+/* @param out_len  the length of the owner, which has no terminating zero */
+static const char *owner_of(const struct sti_request *request, size_t *out_len)
 {
     const char *name = request == NULL || request->principal == NULL ? "" : request->principal;
     size_t len = strlen(name);
@@ -33,7 +34,21 @@ void ledger_owner_of(const struct sti_request *request, char owner[LEDGER_OWNER_
         const char *port = strrchr(name, ':');
         len = port == NULL ? strlen(name) : (size_t)(port - name);
     }
-    len = len < LEDGER_OWNER_SIZE ? len : LEDGER_OWNER_SIZE - 1;
+    *out_len = len < LEDGER_OWNER_SIZE ? len : LEDGER_OWNER_SIZE - 1;
+    return name;
+}
+
+uint64_t ledger_owner_key(const struct sti_request *request)
+{
+    size_t len;
+    const char *name = owner_of(request, &len);
+    return hash64_bytes(HASH64_INIT, name, len);
+}
+
+void ledger_owner_of(const struct sti_request *request, char owner[LEDGER_OWNER_SIZE])
+{
+    size_t len;
+    const char *name = owner_of(request, &len);
     memcpy(owner, name, len);
     owner[len] = '\0';
 }

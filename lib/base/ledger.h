@@ -75,6 +75,9 @@ void ledger_fini(struct ledger *ledger);
  * "127.0.0.1" and "[::1]". The owner of a NULL request is "". */
 void ledger_owner_of(const struct sti_request *request, char owner[LEDGER_OWNER_SIZE]);
 
+/* A hash of the owner of a request, for tables that need no name. */
+uint64_t ledger_owner_key(const struct sti_request *request);
+
 /* Find or create the account of `owner`, and take a reference to it.
  * @return NULL if memory has run out */
 struct ledger_account *ledger_open(struct ledger *ledger, const char *owner);

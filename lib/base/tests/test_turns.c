@@ -1,0 +1,81 @@
+/* test_turns.c -- the order in which turns start, with a host that only records them. */
+#include <setjmp.h>
+#include <stdarg.h>
+#include <stddef.h>
+#include <stdint.h>
+
+#include <cmocka.h>
+
+#include "lib/base/turns.h"
+
+enum { COUNT = 16 };
+
+struct bench {
+    struct sti_host host;
+    struct turns turns;
+    struct turn all[COUNT];
+    char started[COUNT + 1]; /* the owners */
+    size_t entered, count;
+};
+
+static void post(void *ctx, struct sti_task *task)
+{
+    struct bench *b = ctx;
+    b->started[b->count++] = (char)STI_CONTAINER_OF(task, struct turn, task)->owner;
+}
+
+static void begin(struct bench *b, uint32_t max, uint32_t per_owner_max, const char *owners)
+{
+    *b = (struct bench){.host = {.ctx = b, .post = post}};
+    turns_init(&b->turns, &b->host, max, per_owner_max);
+    for (; *owners != '\0'; owners++) {
+        b->all[b->entered].owner = (uint64_t)*owners;
+        turns_enter(&b->turns, &b->all[b->entered++]);
+    }
+}
+
+static void finish(struct bench *b)
+{
+    for (size_t i = 0; i < b->count; i++) {
+        turns_leave(&b->turns, (uint64_t)b->started[i]);
+    }
+    assert_int_equal(b->count, b->entered);
+    turns_fini(&b->turns);
+}
+
+static void test_owners_alternate(void **state)
+{
+    struct bench b;
+    (void)state;
+    begin(&b, 1, 1, "aaaaabbc");
+    assert_string_equal(b.started, "a");
+    finish(&b);
+    assert_string_equal(b.started, "aabcabaa");
+}
+
+static void test_last_place_is_for_a_newcomer(void **state)
+{
+    struct bench b;
+    (void)state;
+    begin(&b, 4, 4, "aaaaaabbc");
+    assert_string_equal(b.started, "aaab");
+    finish(&b);
+    assert_int_equal(b.started[4], 'c');
+}
+
+static void test_limit_of_an_owner(void **state)
+{
+    struct bench b;
+    (void)state;
+    begin(&b, 4, 1, "aaabb");
+    assert_string_equal(b.started, "ab");
+    finish(&b);
+}
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {cmocka_unit_test(test_owners_alternate),
+                                       cmocka_unit_test(test_last_place_is_for_a_newcomer),
+                                       cmocka_unit_test(test_limit_of_an_owner)};
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}

@@ -1,0 +1,93 @@
+/* turns.c -- a list of waiting owners, each represented by its first turn. */
+#include "lib/base/turns.h"
+
+#include "lib/base/assert.h"
+
+void turns_init(struct turns *turns, const struct sti_host *host, uint32_t max,
+                uint32_t per_owner_max)
+{
+    STI_ASSERT(max >= 1 && max <= TURNS_MAX && per_owner_max >= 1);
+    *turns = (struct turns){.host = host, .max = max, .per_owner_max = per_owner_max};
+    pthread_mutex_init(&turns->mu, NULL);
+}
+
+void turns_fini(struct turns *turns)
+{
+    pthread_mutex_destroy(&turns->mu);
+}
+
+/* @locks turns->mu held */
+static bool may_start(const struct turns *turns, uint64_t owner)
+{
+    uint32_t own = 0;
+    for (uint32_t i = 0; i < turns->running; i++) {
+        own += turns->owners[i] == owner;
+    }
+    return own < turns->per_owner_max && turns->running + (own > 0) < turns->max;
+}
+
+/* Take the first turn that may start, and move its owner to the end of the queue.
+ * @return NULL if there is none
+ * @locks turns->mu held */
+static struct turn *take_next(struct turns *turns)
+{
+    if (turns->running == turns->max) {
+        return NULL;
+    }
+    LIST_FOR_EACH (turn, &turns->waiting, struct turn, node) {
+        if (may_start(turns, turn->owner)) {
+            struct turn *next = LIST_OBJECT(list_pop_front(&turn->later), struct turn, node);
+            list_remove(&turn->node);
+            if (next != NULL) {
+                list_move_all(&next->later, &turn->later);
+                list_push_back(&turns->waiting, &next->node);
+            }
+            turns->owners[turns->running++] = turn->owner;
+            return turn;
+        }
+    }
+    return NULL;
+}
+
+/* Start the turns that may start, and unlock. The queue may be freed after the last post. */
+static void start_and_unlock(struct turns *turns)
+{
+    const struct sti_host *host = turns->host;
+    struct list started = {0};
+    struct turn *turn;
+    while ((turn = take_next(turns)) != NULL) {
+        list_push_back(&started, &turn->node);
+    }
+    pthread_mutex_unlock(&turns->mu);
+    while ((turn = LIST_OBJECT(list_pop_front(&started), struct turn, node)) != NULL) {
+        host->post(host->ctx, &turn->task);
+    }
+}
+
+void turns_enter(struct turns *turns, struct turn *turn)
+{
+    struct list *list = &turns->waiting;
+    turn->node = (struct list_node){0};
+    turn->later = (struct list){0};
+    pthread_mutex_lock(&turns->mu);
+    LIST_FOR_EACH (first, &turns->waiting, struct turn, node) {
+        if (first->owner == turn->owner) {
+            list = &first->later;
+            break;
+        }
+    }
+    list_push_back(list, &turn->node);
+    start_and_unlock(turns);
+}
+
+void turns_leave(struct turns *turns, uint64_t owner)
+{
+    uint32_t i = 0;
+    pthread_mutex_lock(&turns->mu);
+    while (i < turns->running && turns->owners[i] != owner) {
+        i++;
+    }
+    STI_ASSERT(i < turns->running);
+    turns->owners[i] = turns->owners[--turns->running];
+    start_and_unlock(turns);
+}

@@ -1,0 +1,52 @@
+/* turns.h -- a queue in front of the executor, in which clients take turns at long work.
+ *
+ * At most `max` turns run at a time, and the last of these places is kept for an owner that has
+ * none. Waiting owners are served round robin, and the turns of one owner in their order. So a
+ * client cannot occupy all threads, and others do not wait for its backlog.
+ *
+ * A turn is not interrupted. Long work should leave and enter again after TURN_US.
+ *
+ * Threads. Any thread may enter and leave. Both take one leaf lock, and allocate nothing.
+ */
+#ifndef STREAMIT_LIB_BASE_TURNS_H
+#define STREAMIT_LIB_BASE_TURNS_H
+
+#include <pthread.h>
+#include <stdint.h>
+
+#include "lib/base/list.h"
+#include "streamit/plugin.h"
+
+enum { TURNS_MAX = 64, TURN_US = 1000 };
+
+/* A piece of work, in the caller's memory. The queue does not use it once its task is posted. */
+struct turn {
+    struct sti_task task;
+    uint64_t owner; /* ledger_owner_key */
+    struct list_node node;
+    struct list later; /* in an owner's first waiting turn: its other ones */
+};
+
+struct turns {
+    const struct sti_host *host;
+    uint32_t max, per_owner_max;
+    pthread_mutex_t mu;  /* protects the fields below */
+    struct list waiting; /* the first turn of each waiting owner */
+    uint32_t running;
+    uint64_t owners[TURNS_MAX]; /* of the running turns */
+};
+
+/* @param max  1 to TURNS_MAX */
+void turns_init(struct turns *turns, const struct sti_host *host, uint32_t max,
+                uint32_t per_owner_max);
+
+/* No turn may wait or run. */
+void turns_fini(struct turns *turns);
+
+/* Post turn->task to the executor when it is the turn of turn->owner. */
+void turns_enter(struct turns *turns, struct turn *turn);
+
+/* End a running turn of `owner`. */
+void turns_leave(struct turns *turns, uint64_t owner);
+
+#endif /* STREAMIT_LIB_BASE_TURNS_H */
