@@ -235,7 +235,11 @@ static bool bucket_lock(struct quota *q, const struct sti_request *request, enum
         name = "";
     }
     size_t len = strlen(name);
-    uint64_t hash = hash64_bytes(HASH64_INIT, name, len);
+    uint64_t hash = HASH64_INIT;
+    if (by == QUOTA_CLIENT_ID && request != NULL && request->principal != NULL) {
+        hash = hash64_text(hash, request->principal); /* nobody can use up another's bucket */
+    }
+    hash = hash64_bytes(hash, name, len);
     hash ^= hash >> 32;
     b->shard = &q->shards[by][hash % QUOTA_SHARDS];
     b->now_ns = now_us * 1000u;

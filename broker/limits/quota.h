@@ -2,6 +2,7 @@
  *
  * A rule limits a client ID or a principal. The rule "*" applies separately to each one that has no
  * rule of its own. A request must be within the quotas of both its client ID and its principal.
+ * Principals that use the same client ID have separate buckets for it.
  *
  * Each quota is a token bucket that holds rate x window tokens, and starts full. A request is
  * accepted while the bucket is not empty, and may overdraw it. So a batch that is larger than the

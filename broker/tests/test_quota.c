@@ -97,6 +97,18 @@ static void test_bucket(void **state)
     bench_free(b);
 }
 
+static void test_client_id_of_another_principal(void **state)
+{
+    (void)state;
+    struct bench *b =
+        bench_new(1, (struct quota_rule[]){{.client_id = "app", .rate = {[QUOTA_REQUESTS] = 10}}});
+    struct sti_request thief = who("app", "User:thief"), app = who("app", "User:app");
+    assert_int_equal(take(b, &thief, QUOTA_REQUESTS, 1000, S), 0);
+    assert_true(take(b, &thief, QUOTA_REQUESTS, 1, S) > 0);
+    assert_int_equal(take(b, &app, QUOTA_REQUESTS, 1, S), 0);
+    bench_free(b);
+}
+
 static void test_credit(void **state)
 {
     (void)state;
@@ -144,10 +156,10 @@ static void test_both(void **state)
     struct sti_request a = who("a", "User:p"), other = who("a", "User:q"),
                        f = who("free", "User:q");
     assert_int_equal(take(b, &a, QUOTA_REQUESTS, 1, S), 0);
-    for (int i = 0; i < 50; i++) { /* the principal refuses, and the client id gets its call back */
+    for (int i = 0; i < 50; i++) { /* the principal refuses, and the client id is not charged */
         assert_true(take(b, &a, QUOTA_REQUESTS, 1, S) > 0);
     }
-    for (int i = 0; i < 9; i++) {
+    for (int i = 0; i < 10; i++) {
         assert_int_equal(take(b, &other, QUOTA_REQUESTS, 1, S), 0);
     }
     assert_true(take(b, &other, QUOTA_REQUESTS, 1, S) > 0);
@@ -454,6 +466,7 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_bucket),
+        cmocka_unit_test(test_client_id_of_another_principal),
         cmocka_unit_test(test_credit),
         cmocka_unit_test(test_clock_steps),
         cmocka_unit_test(test_both),
