@@ -112,13 +112,19 @@ const struct sti_option *const brk_options[] = {
                "can request another timeout."),
     OPTION_INT(CONF, "groups_per_partition_max", groups.groups_max, "10000", 1, 100000000, NULL,
                "Limit on the consumer groups in each partition of __consumer_offsets."),
+    OPTION_INT(CONF, "inflate_bytes_max", requests.inflate_bytes_max, "256M", 1, INT64_MAX, "bytes",
+               "When the batches of one produce request have decompressed to this many bytes, its "
+               "remaining batches fail with THROTTLED."),
+    OPTION_INT(CONF, "inflate_threads_max", requests.inflate_threads_max, "4", 1, TURNS_MAX, NULL,
+               "Limit on the threads that decompress produced batches, each with up to 128 MiB of "
+               "memory. Clients take turns, and one client leaves a thread for the others."),
     OPTION_INT(
         CONF, "inflight_bytes_max", limits.inflight_bytes_max, "64M", 1, INT64_MAX, "bytes",
         "Limit on the bytes of produce requests in flight; further requests fail with THROTTLED."),
     OPTION_INT(CONF, "inflight_share_percent", limits.inflight_share_percent, "100", 0, 10000, "%",
                "Share of the unused part of inflight_bytes_max and fetch_partitions_max that one "
-               "connection may use. At 100, a single connection can use half of the limit, and two "
-               "can use a third each. 0: no limit."),
+               "connection may use. At 100, a single connection can use half of the limit, and all "
+               "connections of a client three quarters. 0: no limit."),
     OPTION_INT(
         CONF, "inline_append_bytes_max", partitions.inline_append_bytes_max, "16K", 0, 1 << 20,
         "bytes",

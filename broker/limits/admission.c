@@ -1,4 +1,4 @@
-/* admission.c -- limits on requests in flight, shared fairly between connections.
+/* admission.c -- limits on requests in flight, shared fairly between clients and connections.
  *
  * Produce requests count their bytes, plus 1 KiB per partition, against broker.inflight_bytes_max.
  * Fetch requests count their partitions against broker.fetch_partitions_max. A request beyond the
@@ -6,86 +6,133 @@
  *
  * Shares. A connection that has requests in flight may add one only if its total stays within
  * inflight_share_percent of what would remain free. At 100, one flooding connection gets half of
- * the limit and two get a third each, so others still fit. Many connections with one request each
- * can fill the limit, but the listener limits their number.
+ * the limit. The same rule holds for all connections of a client (a principal, or else an address)
+ * together, with twice the percentage, so a client stops at two thirds. For a connection with
+ * nothing in flight it is three times the percentage: a flood does not stop the other programs of
+ * the same client at once, and a quarter of the limit always remains for other clients.
  *
- * The usage of each connection is counted in a count-min sketch: two counters, chosen by two
- * hashes. The smaller counter is too high only if both are shared with other active connections.
- * The sketch needs no lock and no allocation, and has a fixed size.
+ * Usage is counted in count-min sketches: two counters, chosen by two hashes. The smaller counter
+ * is too high only if both are shared with other active keys. Unlike a ledger, a sketch needs no
+ * lock and no allocation, which matters because every request passes here.
  */
 #include <sys/param.h>
 
 #include "broker/limits/limits.h"
+#include "lib/base/ledger.h"
 
-static _Atomic uint64_t *counter(struct brk_budget *budget, const struct sti_request *request,
-                                 int row)
+enum { OWNER_TIMES = 2, OWNER_TIMES_IDLE = 3 };
+
+static _Atomic uint64_t *counter(struct brk_sketch *sketch, uint64_t key, int row)
 {
     static const uint64_t factors[BRK_SHARE_ROWS] = {UINT64_C(0x9e3779b97f4a7c15),
                                                      UINT64_C(0xc2b2ae3d27d4eb4f)};
-    uint64_t h = ((request == NULL ? 0 : request->connection) + 1) * factors[row];
-    return &budget->share[row][(h >> 32) % BRK_SHARE_COUNTERS];
+    return &sketch->counters[row][((key + 1) * factors[row] >> 32) % BRK_SHARE_COUNTERS];
 }
 
-/* An upper estimate of what the request's connection has in flight. */
-static uint64_t share_of(struct brk_budget *budget, const struct sti_request *request)
+/* An upper estimate of what a connection or client has in flight. */
+static uint64_t held_by(struct brk_sketch *sketch, uint64_t key)
 {
-    uint64_t a = atomic_load_explicit(counter(budget, request, 0), memory_order_relaxed);
-    uint64_t b = atomic_load_explicit(counter(budget, request, 1), memory_order_relaxed);
+    uint64_t a = atomic_load_explicit(counter(sketch, key, 0), memory_order_relaxed);
+    uint64_t b = atomic_load_explicit(counter(sketch, key, 1), memory_order_relaxed);
     return MIN(a, b);
 }
 
-/* Decide whether a connection may add `amount`. `now` is the total in flight, and `own` is the
- * connection's part of it. */
-static enum brk_budget_verdict verdict_of(const struct brk_budget *budget, uint64_t percent,
-                                          uint64_t now, uint64_t own, uint64_t amount)
+static struct brk_claim claim_of(const struct sti_request *request, uint64_t amount)
 {
-    if (now == 0) {
+    return (struct brk_claim){.amount = amount,
+                              .connection = request == NULL ? 0 : request->connection,
+                              .owner = ledger_owner_key(request)};
+}
+
+/* True if a holder of `own` may add `amount`, after which `left` would remain free. */
+static bool within_share(uint64_t own, uint64_t amount, uint64_t left, uint64_t percent)
+{
+    return own == 0 || percent == 0 ||
+           (double)(own + amount) * 100 <= (double)left * (double)percent;
+}
+
+/* True if `amount` fits even for a connection that holds all of `now`, the total in flight. */
+static bool fits_anybody(const struct brk_budget *budget, uint64_t percent, uint64_t now,
+                         uint64_t amount)
+{
+    return now == 0 || (now + amount <= budget->limit &&
+                        within_share(now, amount, budget->limit - now - amount, percent));
+}
+
+static enum brk_budget_verdict verdict_of(struct brk_budget *budget, uint64_t percent, uint64_t now,
+                                          const struct brk_claim *claim)
+{
+    if (fits_anybody(budget, percent, now, claim->amount)) {
         return BRK_BUDGET_TAKEN;
     }
-    if (amount > budget->limit || now > budget->limit - amount) {
+    if (now + claim->amount > budget->limit) {
         return BRK_BUDGET_FULL;
     }
-    uint64_t free_after = budget->limit - now - amount;
-    bool within = own == 0 || percent == 0 ||
-                  own + amount <= free_after / 100 * percent + free_after % 100 * percent / 100;
+    uint64_t left = budget->limit - now - claim->amount;
+    uint64_t own = held_by(&budget->connections, claim->connection);
+    bool within = within_share(own, claim->amount, left, percent) &&
+                  within_share(held_by(&budget->owners, claim->owner), claim->amount, left,
+                               percent * (own == 0 ? OWNER_TIMES_IDLE : OWNER_TIMES));
     return within ? BRK_BUDGET_TAKEN : BRK_BUDGET_SHARE;
 }
 
-enum brk_budget_verdict brk_budget_enter(struct broker *broker, struct brk_budget *budget,
-                                         const struct sti_request *request, uint64_t amount)
+static int refuse(const struct brk_budget *budget, const struct sti_request *request,
+                  enum brk_budget_verdict verdict, struct sti_err *err)
 {
-    uint64_t percent = (uint64_t)broker->limits->conf->inflight_share_percent;
-    uint64_t own = share_of(budget, request);
-    uint64_t now = atomic_load_explicit(&budget->used, memory_order_relaxed);
-    do {
-        enum brk_budget_verdict verdict = verdict_of(budget, percent, now, own, amount);
-        if (verdict != BRK_BUDGET_TAKEN) {
-            sti_metric_add(budget->refused[verdict], 1);
-            return verdict;
-        }
-    } while (!atomic_compare_exchange_weak(&budget->used, &now, now + amount));
-    for (int row = 0; row < BRK_SHARE_ROWS; row++) {
-        atomic_fetch_add_explicit(counter(budget, request, row), amount, memory_order_relaxed);
+    char owner[LEDGER_OWNER_SIZE];
+    sti_metric_add(budget->refused[verdict], 1);
+    if (verdict == BRK_BUDGET_FULL) {
+        return sti_err_set(err, STI_E_THROTTLED, "too many %s: the node has reached %s",
+                           budget->what, budget->option);
     }
-    sti_metric_add(budget->gauge, amount);
-    return BRK_BUDGET_TAKEN;
+    ledger_owner_of(request, owner);
+    return sti_err_set(err, STI_E_THROTTLED,
+                       "too many %s: %.60s has reached its share of %s (inflight_share_percent)",
+                       budget->what, owner, budget->option);
 }
 
-void brk_budget_leave(struct brk_budget *budget, const struct sti_request *request, uint64_t amount)
+/* Add `amount` to the counters of a claim. The addition wraps, so it can also subtract. */
+static void count(struct brk_budget *budget, const struct brk_claim *claim, uint64_t amount)
 {
     for (int row = 0; row < BRK_SHARE_ROWS; row++) {
-        atomic_fetch_sub_explicit(counter(budget, request, row), amount, memory_order_relaxed);
+        atomic_fetch_add_explicit(counter(&budget->connections, claim->connection, row), amount,
+                                  memory_order_relaxed);
+        atomic_fetch_add_explicit(counter(&budget->owners, claim->owner, row), amount,
+                                  memory_order_relaxed);
     }
-    STI_ASSERT(atomic_load(&budget->used) >= amount);
-    atomic_fetch_sub(&budget->used, amount);
-    sti_metric_sub(budget->gauge, amount);
+}
+
+int brk_budget_enter(struct broker *broker, struct brk_budget *budget,
+                     const struct sti_request *request, uint64_t amount, struct brk_claim *claim,
+                     struct sti_err *err)
+{
+    uint64_t percent = (uint64_t)broker->limits->conf->inflight_share_percent;
+    *claim = claim_of(request, amount);
+    uint64_t now = atomic_load_explicit(&budget->used, memory_order_relaxed);
+    do {
+        enum brk_budget_verdict verdict = verdict_of(budget, percent, now, claim);
+        if (verdict != BRK_BUDGET_TAKEN) {
+            return refuse(budget, request, verdict, err);
+        }
+    } while (!atomic_compare_exchange_weak(&budget->used, &now, now + amount));
+    count(budget, claim, amount);
+    sti_metric_add(budget->gauge, amount);
+    return STI_OK;
+}
+
+void brk_budget_leave(struct brk_budget *budget, const struct brk_claim *claim)
+{
+    count(budget, claim, 0 - claim->amount);
+    STI_ASSERT(atomic_load(&budget->used) >= claim->amount);
+    atomic_fetch_sub(&budget->used, claim->amount);
+    sti_metric_sub(budget->gauge, claim->amount);
 }
 
 /* ---- transports that wait for the produce budget -------------------------------------------- */
 
-void brk_admission_leave(struct broker *broker, const struct sti_request *request, uint64_t bytes)
+void brk_admission_leave(struct broker *broker, const struct brk_claim *claim)
 {
-    brk_budget_leave(&broker->limits->produce_budget, request, bytes);
+    brk_budget_leave(&broker->limits->produce_budget, claim);
     if (!atomic_load(&broker->limits->admit_waiting)) {
         return;
     }
@@ -106,8 +153,11 @@ static bool admit_must_wait(struct broker *broker, const struct sti_admit *admit
     struct brk_budget *budget = &broker->limits->produce_budget;
     uint64_t percent = (uint64_t)broker->limits->conf->inflight_share_percent;
     uint64_t now = atomic_load(&budget->used);
-    uint64_t own = admit->request == NULL ? 0 : share_of(budget, admit->request);
-    return verdict_of(budget, percent, now, own, admit->bytes) != BRK_BUDGET_TAKEN;
+    if (fits_anybody(budget, percent, now, admit->bytes)) {
+        return false;
+    }
+    struct brk_claim claim = claim_of(admit->request, admit->bytes);
+    return verdict_of(budget, percent, now, &claim) != BRK_BUDGET_TAKEN;
 }
 
 /* The flag admit_waiting is set before the second check. A request that ends meanwhile is therefore

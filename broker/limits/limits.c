@@ -49,7 +49,11 @@ int brk_limits_init(struct broker *broker, const struct brk_limits_conf *conf, s
     limits->conf = conf;
     limits->secured_node = -1;
     limits->produce_budget.limit = (uint64_t)conf->inflight_bytes_max;
+    limits->produce_budget.what = "bytes of produce requests in flight";
+    limits->produce_budget.option = "inflight_bytes_max";
     limits->fetch_budget.limit = (uint64_t)conf->fetch_partitions_max;
+    limits->fetch_budget.what = "partitions in fetch requests";
+    limits->fetch_budget.option = "fetch_partitions_max";
     pthread_mutex_init(&limits->admit_mu, NULL);
     quota_init(&limits->quota, broker->host);
     brk_disk_init(broker);

@@ -24,12 +24,23 @@ struct brk_limits_conf {
 
 enum brk_budget_verdict { BRK_BUDGET_TAKEN = 0, BRK_BUDGET_FULL = 1, BRK_BUDGET_SHARE = 2 };
 
-/* A limit on requests in flight, and how much of it each connection uses (admission.c). */
+/* How much each connection, or each client, has in flight: see admission.c. */
+struct brk_sketch {
+    _Atomic uint64_t counters[BRK_SHARE_ROWS][BRK_SHARE_COUNTERS];
+};
+
+/* A limit on requests in flight. */
 struct brk_budget {
     uint64_t limit;
+    const char *what, *option; /* for refusals */
     _Atomic uint64_t used;
-    _Atomic uint64_t share[BRK_SHARE_ROWS][BRK_SHARE_COUNTERS]; /* a sketch, by connection */
+    struct brk_sketch connections, owners;
     struct sti_metric *gauge, *refused[3]; /* indexed by enum brk_budget_verdict */
+};
+
+/* What one request has taken from a budget. */
+struct brk_claim {
+    uint64_t amount, connection, owner; /* owner: ledger_owner_key */
 };
 
 struct brk_limits {
@@ -59,14 +70,14 @@ int brk_limits_start(struct broker *broker, struct sti_err *err);
 
 /* ---- admission.c ---------------------------------------------------------------------------- */
 
-/* Take `amount` from a budget, until brk_budget_leave returns it.
- * @return BRK_BUDGET_TAKEN, or the limit that refused the request */
-enum brk_budget_verdict brk_budget_enter(struct broker *broker, struct brk_budget *budget,
-                                         const struct sti_request *request, uint64_t amount);
-void brk_budget_leave(struct brk_budget *budget, const struct sti_request *request,
-                      uint64_t amount);
-/* Return `bytes` to the produce budget, and resume the transports that wait for it. */
-void brk_admission_leave(struct broker *broker, const struct sti_request *request, uint64_t bytes);
+/* Take `amount` from a budget, until brk_budget_leave returns `claim`.
+ * @return STI_OK, STI_E_THROTTLED */
+int brk_budget_enter(struct broker *broker, struct brk_budget *budget,
+                     const struct sti_request *request, uint64_t amount, struct brk_claim *claim,
+                     struct sti_err *err);
+void brk_budget_leave(struct brk_budget *budget, const struct brk_claim *claim);
+/* Return a claim to the produce budget, and resume the transports that wait for it. */
+void brk_admission_leave(struct broker *broker, const struct brk_claim *claim);
 /* Implements sti_broker.admit. @return STI_OK, STI_E_THROTTLED (admit->resume will run) */
 int brk_admit(void *self, struct sti_admit *admit);
 

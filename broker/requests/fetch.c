@@ -54,6 +54,7 @@ struct brk_fetch {
     struct sti_fetch *call;
     struct sti_task task; /* continues the fetch on the executor */
     struct brk_timeout timeout;
+    struct brk_claim claim;
     _Atomic uint32_t refs;
     _Atomic int state;
     _Atomic int read_step; /* decides which thread continues after a read: see read_done */
@@ -123,7 +124,7 @@ static void fetch_respond(struct brk_fetch *f)
     if (f->timer_armed && brk_timeout_cancel(&broker->timeouts, &f->timeout)) {
         fetch_unref(f);
     }
-    brk_budget_leave(&broker->limits->fetch_budget, f->call->request, f->row_count);
+    brk_budget_leave(&broker->limits->fetch_budget, &f->claim);
     uint64_t now = sti_now_us(host);
     if (f->bytes > 0 && quota_active(&broker->limits->quota, QUOTA_FETCH_BYTES)) {
         quota_charge(&broker->limits->quota, f->call->request, QUOTA_FETCH_BYTES, f->bytes, now);
@@ -794,26 +795,10 @@ static void fetch_throttle(struct broker *broker, struct sti_fetch *call, const 
     call->done(call);
 }
 
-static int fetch_reserve(struct broker *broker, const struct sti_fetch *call,
-                         uint32_t *retry_after_ms, struct sti_err *err)
-{
-    enum brk_budget_verdict verdict =
-        brk_budget_enter(broker, &broker->limits->fetch_budget, call->request, call->row_count);
-    *retry_after_ms = verdict == BRK_BUDGET_TAKEN ? 0 : BRK_RETRY_AFTER_MS;
-    return verdict == BRK_BUDGET_TAKEN ? STI_OK
-           : verdict == BRK_BUDGET_FULL
-               ? sti_err_set(err, STI_E_THROTTLED,
-                             "too many partitions in fetch requests: the node has reached "
-                             "fetch_partitions_max")
-               : sti_err_set(err, STI_E_THROTTLED,
-                             "too many partitions in fetch requests: the connection has reached "
-                             "its share of fetch_partitions_max");
-}
-
 /* Check the request against the quotas and limits, and reserve its rows in the fetch budget. The
  * caller reports STI_E_THROTTLED in the rows, and returns other errors. */
 static int fetch_enter(struct broker *broker, const struct sti_fetch *call, uint64_t now_us,
-                       uint32_t *retry_after_ms, struct sti_err *err)
+                       struct brk_claim *claim, uint32_t *retry_after_ms, struct sti_err *err)
 {
     struct quota_refusal refusal;
     if (call->row_count == 0) {
@@ -826,7 +811,12 @@ static int fetch_enter(struct broker *broker, const struct sti_fetch *call, uint
         *retry_after_ms = refusal.retry_after_ms;
         rc = brk_quota_refused(broker, call->request, &refusal, err);
     }
-    return rc != STI_OK ? rc : fetch_reserve(broker, call, retry_after_ms, err);
+    if (rc == STI_OK) {
+        *retry_after_ms = BRK_RETRY_AFTER_MS;
+        rc = brk_budget_enter(broker, &broker->limits->fetch_budget, call->request, call->row_count,
+                              claim, err);
+    }
+    return rc;
 }
 
 static struct brk_fetch *fetch_new(struct broker *broker, struct sti_fetch *call, uint64_t now_us)
@@ -862,7 +852,8 @@ int brk_fetch(void *self, struct sti_fetch *call, struct sti_err *err)
     if (err == NULL) {
         err = &own;
     }
-    int rc = fetch_enter(broker, call, now, &retry_after_ms, err);
+    struct brk_claim claim = {0};
+    int rc = fetch_enter(broker, call, now, &claim, &retry_after_ms, err);
     if (rc == STI_E_THROTTLED) {
         fetch_throttle(broker, call, err->msg, retry_after_ms);
         return STI_OK;
@@ -872,9 +863,10 @@ int brk_fetch(void *self, struct sti_fetch *call, struct sti_err *err)
     }
     struct brk_fetch *f = fetch_new(broker, call, now);
     if (f == NULL) {
-        brk_budget_leave(&broker->limits->fetch_budget, call->request, call->row_count);
+        brk_budget_leave(&broker->limits->fetch_budget, &claim);
         return sti_err_set(err, STI_E_NO_MEMORY, "fetch: out of memory");
     }
+    f->claim = claim;
     sti_metric_add(broker->metrics.fetch_requests, 1);
     for (uint32_t i = 0; i < call->row_count; i++) {
         f->rows[i].fetch = f;
@@ -883,7 +875,7 @@ int brk_fetch(void *self, struct sti_fetch *call, struct sti_err *err)
     }
     rc = call->row_count > 1 ? check_unique_rows(f, err) : STI_OK;
     if (rc != STI_OK) {
-        brk_budget_leave(&broker->limits->fetch_budget, call->request, call->row_count);
+        brk_budget_leave(&broker->limits->fetch_budget, &claim);
         fetch_unref(f);
         return rc;
     }

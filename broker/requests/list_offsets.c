@@ -8,22 +8,20 @@
  * before the start of the log, or because an older version stored a wrong max timestamp in the
  * header. Then the following batches are decoded one by one.
  *
- * Fairness. A request with a search is assigned to one of BRK_LANES lanes, by its connection. A
- * lane runs one request at a time, for LANE_TURN_US each. So searches use at most BRK_LANES threads
- * of the executor, one connection uses at most one, and a short search does not wait for a long
- * one. If the client cancels or its deadline passes, the request ends after the current row.
+ * Fairness. A request with a search takes turns with those of other clients (lib/base/turns.h). So
+ * searches use at most BRK_SEARCHES_MAX threads of the executor, one client uses at most one, and a
+ * short search does not wait for a long one. If the client cancels or its deadline passes, the
+ * request ends after the current row.
  */
 #include <stdlib.h>
 #include <string.h>
 
 #include "broker/requests/await.h"
-
-enum { LANE_TURN_US = 1000 };
+#include "lib/base/ledger.h"
 
 struct brk_list_offsets {
-    struct sti_task task;
-    struct brk_lane *lane; /* NULL: no row needs a search */
-    struct list_node node; /* in the queue of the lane. @locks lanes_mu */
+    struct turn turn;
+    struct turns *turns; /* NULL: no row needs a search */
     uint64_t turn_ends_us;
     struct brk_await await;
     struct broker *broker;
@@ -43,50 +41,33 @@ struct brk_list_offsets {
     struct brk_deletion deletion;
 };
 
-/* ---- lanes ----------------------------------------------------------------------------------- */
+/* ---- turns ----------------------------------------------------------------------------------- */
 
-/* Continue a request on the executor when its lane is free. The caller must not use it any more. */
-static void lane_enter(struct brk_list_offsets *o)
+/* Continue a request on the executor when it has its turn. The caller must not use it any more. */
+static void turn_enter(struct brk_list_offsets *o)
 {
-    struct broker *broker = o->broker;
-    struct brk_lane *lane = o->lane;
-    bool now = lane == NULL;
-    pthread_mutex_lock(&broker->requests->lanes_mu);
-    if (lane != NULL && !lane->busy) {
-        lane->busy = now = true;
-    } else if (lane != NULL) {
-        list_push_back(&lane->waiting, &o->node);
-    }
-    pthread_mutex_unlock(&broker->requests->lanes_mu);
-    if (now) {
-        broker->host->post(broker->host->ctx, &o->task);
+    if (o->turns != NULL) {
+        turns_enter(o->turns, &o->turn);
+    } else {
+        o->broker->host->post(o->broker->host->ctx, &o->turn.task);
     }
 }
 
-/* End the turn of a request, and continue the next request of its lane. */
-static void lane_leave(struct broker *broker, struct brk_lane *lane)
+static void turn_leave(struct turns *turns, uint64_t owner)
 {
-    if (lane == NULL) {
-        return;
-    }
-    pthread_mutex_lock(&broker->requests->lanes_mu);
-    struct list_node *next = list_pop_front(&lane->waiting);
-    lane->busy = next != NULL;
-    pthread_mutex_unlock(&broker->requests->lanes_mu);
-    if (next != NULL) {
-        broker->host->post(broker->host->ctx,
-                           &STI_CONTAINER_OF(next, struct brk_list_offsets, node)->task);
+    if (turns != NULL) {
+        turns_leave(turns, owner);
     }
 }
 
-/* Give up the lane if the turn is over. Returns true if so; the caller must then not use `o`. */
-static bool lane_yield(struct brk_list_offsets *o)
+/* Queue the request again if its turn is over. Returns true if so; `o` must then not be used. */
+static bool turn_yield(struct brk_list_offsets *o)
 {
-    if (o->lane == NULL || sti_now_us(o->broker->host) < o->turn_ends_us) {
+    if (o->turns == NULL || sti_now_us(o->broker->host) < o->turn_ends_us) {
         return false;
     }
-    lane_leave(o->broker, o->lane);
-    lane_enter(o);
+    turns_leave(o->turns, o->turn.owner);
+    turn_enter(o);
     return true;
 }
 
@@ -164,7 +145,7 @@ static void search_read_done(struct sti_storage_read *op, int status, const stru
         o->read_err = *err;
     }
     if (atomic_exchange(&o->read_step, 1) == 1) {
-        host->post(host->ctx, &o->task);
+        host->post(host->ctx, &o->turn.task);
     }
 }
 
@@ -373,14 +354,14 @@ static void deletion_done(struct brk_deletion *deletion, int status, const struc
     /* Each row has the full time. */
     brk_await_init(&o->await, o->broker, brk_deadline_us(o->call->request), o->await.resume);
     o->deleted = true;
-    lane_enter(o);
+    turn_enter(o);
 }
 
 /* Start the current row. Returns false if it waits for its partition; `o` must then not be used. */
 static bool row_begin(struct brk_list_offsets *o, struct sti_list_offsets_row *row)
 {
-    struct broker *broker = o->broker;
-    struct brk_lane *lane = o->lane;
+    struct turns *turns = o->turns;
+    uint64_t owner = o->turn.owner;
     struct brk_partition *part = row_partition(o, row);
     bool waits = part != NULL && brk_await_partition(&o->await, part, needs_watermark(o, row));
     if (part != NULL && !waits) {
@@ -390,7 +371,7 @@ static bool row_begin(struct brk_list_offsets *o, struct sti_list_offsets_row *r
         brk_partition_unref(part);
     }
     if (waits) {
-        lane_leave(broker, lane);
+        turn_leave(turns, owner);
     }
     return !waits;
 }
@@ -411,7 +392,7 @@ static bool row_continue(struct brk_list_offsets *o)
         return false;
     }
     while (o->part != NULL) {
-        if (lane_yield(o) || !search_read(o)) {
+        if (turn_yield(o) || !search_read(o)) {
             return false;
         }
         search_batch(o);
@@ -439,9 +420,9 @@ static void fail_remaining_rows(struct brk_list_offsets *o, int status)
 
 static void offsets_run(struct sti_task *task)
 {
-    struct brk_list_offsets *o = STI_CONTAINER_OF(task, struct brk_list_offsets, task);
+    struct brk_list_offsets *o = STI_CONTAINER_OF(task, struct brk_list_offsets, turn.task);
     struct sti_list_offsets *call = o->call;
-    o->turn_ends_us = sti_now_us(o->broker->host) + LANE_TURN_US;
+    o->turn_ends_us = sti_now_us(o->broker->host) + TURN_US;
     while (o->next < call->row_count) {
         int rc = o->part == NULL && !o->deleted ? brk_request_check_alive(o->broker, call->request)
                                                 : STI_OK;
@@ -449,12 +430,12 @@ static void offsets_run(struct sti_task *task)
             fail_remaining_rows(o, rc);
             break;
         }
-        if ((o->part == NULL && lane_yield(o)) || !row_continue(o)) {
+        if ((o->part == NULL && turn_yield(o)) || !row_continue(o)) {
             return;
         }
         o->next++;
     }
-    lane_leave(o->broker, o->lane);
+    turn_leave(o->turns, o->turn.owner);
     free(o);
     call->done(call);
 }
@@ -462,18 +443,17 @@ static void offsets_run(struct sti_task *task)
 /* Check again whether the partition is open. */
 static void offsets_resume(struct brk_await *await)
 {
-    lane_enter(STI_CONTAINER_OF(await, struct brk_list_offsets, await));
+    turn_enter(STI_CONTAINER_OF(await, struct brk_list_offsets, await));
 }
 
-/* Return the lane of a request, or NULL if no row needs a search. */
-static struct brk_lane *lane_of(struct broker *broker, const struct sti_list_offsets *call)
+/* Return the queue of a request, or NULL if no row needs a search. */
+static struct turns *turns_of(struct broker *broker, const struct sti_list_offsets *call)
 {
-    uint64_t connection = call->request == NULL ? 0 : call->request->connection;
     bool has_search = false;
     for (uint32_t i = 0; i < call->row_count && !has_search; i++) {
         has_search = call->rows[i]->timestamp_ms >= 0;
     }
-    return has_search ? &broker->requests->lanes[connection % BRK_LANES] : NULL;
+    return has_search ? &broker->requests->searching : NULL;
 }
 
 static void offsets_throttle(struct sti_list_offsets *call, const char *reason,
@@ -510,13 +490,14 @@ static int offsets_call(struct broker *broker, struct sti_list_offsets *call, bo
     if (o == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "list offsets: out of memory");
     }
-    o->task.run = offsets_run;
+    o->turn.task.run = offsets_run;
+    o->turn.owner = ledger_owner_key(call->request);
     o->broker = broker;
     o->call = call;
     o->deletes = deletes;
-    o->lane = deletes ? NULL : lane_of(broker, call);
+    o->turns = deletes ? NULL : turns_of(broker, call);
     brk_await_init(&o->await, broker, brk_deadline_us(call->request), offsets_resume);
-    lane_enter(o);
+    turn_enter(o);
     return STI_OK;
 }
 

@@ -5,6 +5,9 @@
  * topic and partition, the CRC of the batch, and each of its records, so that consumers can decode
  * everything that is stored. A row that fails gets its own error; the others continue.
  *
+ * A request with a compressed batch is checked on the executor instead (produce_queue.c). Its
+ * remaining rows fail when its client has gone, or when it has reached inflate_bytes_max.
+ *
  * A request that is over a quota (limits/quota.c) or a limit on requests in flight
  * (limits/admission.c) fails with THROTTLED in all rows. A disk that fills up only affects the rows
  * that use it (limits/diskspace.c).
@@ -18,6 +21,7 @@
 
 #include "broker/requests/produce.h"
 #include "broker/requests/timings.h"
+#include "lib/base/ledger.h"
 
 /* ---- answering ----------------------------------------------------------------------------- */
 
@@ -48,9 +52,8 @@ static void produce_row_finished(struct brk_produce *p)
     sti_histogram_record(broker->metrics.produce_us, now - p->started_us);
     brk_timings_produced(p, now);
     struct sti_produce *call = p->call;
-    uint64_t cost = p->cost;
     /* Release the budget first, because the broker may be freed after its last response. */
-    brk_admission_leave(broker, call->request, cost);
+    brk_admission_leave(broker, &p->claim);
     call->done(call);
     produce_unref(p);
 }
@@ -125,8 +128,7 @@ static void row_clear(struct sti_produce_row *row)
     sti_err_clear(&row->err);
 }
 
-static int batch_check(struct brk_batch *batch, const struct sti_request *request,
-                       struct sti_err *err)
+static int batch_check(struct brk_produce *p, struct brk_batch *batch, struct sti_err *err)
 {
     const struct sti_produce_row *in = batch->row;
     struct brk_partition *part = batch->part;
@@ -153,7 +155,8 @@ static int batch_check(struct brk_batch *batch, const struct sti_request *reques
     if (atomic_load_explicit(&part->config.keyed, memory_order_relaxed)) {
         checks |= STI_CHECK_KEYS;
     }
-    int rc = sti_batch_check(in->slices, in->slice_count, checks, max, &batch->header, err);
+    int rc = sti_batch_check_counted(in->slices, in->slice_count, checks, max, &batch->header,
+                                     &p->inflated, err);
     if (rc != STI_OK) {
         return sti_err_wrap(err, rc, "%s-%d", part->topic, part->index);
     }
@@ -161,11 +164,10 @@ static int batch_check(struct brk_batch *batch, const struct sti_request *reques
         return sti_err_set(err, STI_E_UNSUPPORTED, "%s-%d: transactions are not supported",
                            part->topic, part->index);
     }
-    return brk_timestamp_check(part, request, &batch->header, err);
+    return brk_timestamp_check(part, p->call->request, &batch->header, err);
 }
 
-static int batch_submit(struct brk_produce *p, struct brk_batch *batch, bool may_inline,
-                        struct sti_err *err)
+static int batch_submit(struct brk_produce *p, struct brk_batch *batch, struct sti_err *err)
 {
     struct broker *broker = p->broker;
     const struct sti_produce *call = p->call;
@@ -185,7 +187,7 @@ static int batch_submit(struct brk_produce *p, struct brk_batch *batch, bool may
         rc = brk_topic_check_not_reserved(in->topic, err);
     }
     if (rc == STI_OK) {
-        rc = batch_check(batch, call->request, err);
+        rc = batch_check(p, batch, err);
     }
     if (rc == STI_OK) {
         rc = brk_disk_admit(batch->part->disk, batch->header.total_len, &batch->row->retry_after_ms,
@@ -200,10 +202,75 @@ static int batch_submit(struct brk_produce *p, struct brk_batch *batch, bool may
     }
     if (rc == STI_OK) {
         brk_batch_set_payload(batch, in->slices, in->slice_count);
-        rc = brk_log_append(batch->part, batch, may_inline ? BRK_APPEND_INLINE : BRK_APPEND_NEW,
+        rc = brk_log_append(batch->part, batch, p->may_inline ? BRK_APPEND_INLINE : BRK_APPEND_NEW,
                             err);
     }
     return rc;
+}
+
+/* Check that a queued request may continue with `row`. */
+static int check_continues(const struct brk_produce *p, struct sti_produce_row *row,
+                           struct sti_err *err)
+{
+    long long max = p->broker->requests->conf->inflate_bytes_max;
+    int rc = brk_check_serving(p->broker, err);
+    if (rc == STI_OK) {
+        rc = brk_request_check_alive(p->broker, p->call->request);
+    }
+    if (rc == STI_OK && p->inflated >= (uint64_t)max) {
+        char owner[LEDGER_OWNER_SIZE];
+        ledger_owner_of(p->call->request, owner);
+        row->retry_after_ms = BRK_RETRY_AFTER_MS;
+        rc = sti_err_set(err, STI_E_THROTTLED,
+                         "%.60s-%d: this request of %.60s decompresses to too many bytes "
+                         "(broker.inflate_bytes_max = %lld); send the batch again",
+                         row->topic, row->partition, owner, max);
+    }
+    return rc;
+}
+
+/* Check the next row, and queue it at its partition. */
+static void row_submit(struct brk_produce *p, bool queued)
+{
+    struct brk_batch *batch = &p->rows[p->next_row++].batch;
+    struct sti_err err;
+    sti_err_clear(&err);
+    int rc = queued ? check_continues(p, batch->row, &err) : STI_OK;
+    if (rc == STI_OK) {
+        rc = batch_submit(p, batch, &err);
+    }
+    if (rc != STI_OK) {
+        row_done(batch, rc, &err);
+    }
+}
+
+/* Wait for the acks, after the last row was submitted. The caller must not use `p` afterwards. */
+static void produce_submitted(struct brk_produce *p)
+{
+    if (atomic_load(&p->pending) > 1) {
+        atomic_fetch_add(&p->refs, 1); /* the reference of the timeout */
+        p->timer_armed = true;
+        brk_timeout_start(&p->broker->timeouts, &p->timeout, produce_due_us(p));
+    }
+    produce_row_finished(p);
+}
+
+/* Submit rows of a queued request for one turn. @thread executor */
+static void on_turn(struct sti_task *task)
+{
+    struct brk_produce *p = STI_CONTAINER_OF(task, struct brk_produce, turn.task);
+    struct turns *turns = &p->broker->requests->inflating;
+    uint64_t ends_us = sti_now_us(p->broker->host) + TURN_US;
+    do {
+        row_submit(p, true);
+    } while (p->next_row < p->row_count && sti_now_us(p->broker->host) < ends_us);
+    turns_leave(turns, p->turn.owner);
+    if (p->next_row < p->row_count) {
+        turns_enter(turns, &p->turn);
+    } else {
+        brk_produce_dequeue(p);
+        produce_submitted(p);
+    }
 }
 
 /* ---- the call ------------------------------------------------------------------------------ */
@@ -242,7 +309,6 @@ static struct brk_produce *produce_new(struct broker *broker, struct sti_produce
         first += call->rows[i]->slice_count + 1u;
         p->bytes += sti_slices_len(call->rows[i]->slices, call->rows[i]->slice_count);
     }
-    p->cost = sti_produce_cost(call);
     return p;
 }
 
@@ -265,30 +331,22 @@ static bool produce_admit(struct broker *broker, struct brk_produce *p, struct s
 {
     const struct sti_request *request = p->call->request;
     struct quota_refusal refusal;
-    enum brk_budget_verdict verdict =
-        brk_budget_enter(broker, &broker->limits->produce_budget, request, p->cost);
-    const char *reason = verdict == BRK_BUDGET_FULL
-                             ? "too many bytes of produce requests in flight: the "
-                               "node has reached inflight_bytes_max"
-                         : verdict == BRK_BUDGET_SHARE
-                             ? "too many bytes of produce requests in flight: the connection has "
-                               "reached its share of inflight_bytes_max"
-                             : NULL;
+    int rc = brk_budget_enter(broker, &broker->limits->produce_budget, request,
+                              sti_produce_cost(p->call), &p->claim, err);
     uint32_t retry_after_ms = BRK_RETRY_AFTER_MS;
-    if (reason == NULL && quota_active(&broker->limits->quota, QUOTA_PRODUCE_BYTES) &&
+    if (rc == STI_OK && quota_active(&broker->limits->quota, QUOTA_PRODUCE_BYTES) &&
         !quota_take(&broker->limits->quota, request, QUOTA_PRODUCE_BYTES, p->bytes, p->started_us,
                     &refusal)) {
-        brk_admission_leave(broker, request, p->cost);
-        (void)brk_quota_refused(broker, request, &refusal, err);
-        reason = err->msg;
+        brk_admission_leave(broker, &p->claim);
+        rc = brk_quota_refused(broker, request, &refusal, err);
         retry_after_ms = refusal.retry_after_ms;
     }
-    if (reason != NULL) {
+    if (rc != STI_OK) {
         struct sti_produce *call = p->call;
         free(p);
-        produce_throttle(broker, call, reason, retry_after_ms);
+        produce_throttle(broker, call, err->msg, retry_after_ms);
     }
-    return reason == NULL;
+    return rc == STI_OK;
 }
 
 static int produce_check(const struct sti_produce *call, struct sti_err *err)
@@ -337,21 +395,15 @@ int brk_produce(void *self, struct sti_produce *call, struct sti_err *err)
     if (call->timeout_ms == 0) {
         call->timeout_ms = (uint32_t)broker->requests->conf->produce_timeout_ms;
     }
-    bool may_inline = p->row_count <= BRK_INLINE_ROWS &&
-                      p->bytes <= (uint64_t)broker->partitions->conf->inline_append_bytes_max;
-    for (uint32_t i = 0; i < call->row_count; i++) {
-        struct sti_err row_err;
-        sti_err_clear(&row_err);
-        rc = batch_submit(p, &p->rows[i].batch, may_inline, &row_err);
-        if (rc != STI_OK) {
-            row_done(&p->rows[i].batch, rc, &row_err);
+    p->may_inline = p->row_count <= BRK_INLINE_ROWS &&
+                    p->bytes <= (uint64_t)broker->partitions->conf->inline_append_bytes_max;
+    p->turn.task.run = on_turn;
+    p->turn.owner = p->claim.owner;
+    if (!brk_produce_enqueue(p)) {
+        while (p->next_row < p->row_count) {
+            row_submit(p, false);
         }
+        produce_submitted(p);
     }
-    if (atomic_load(&p->pending) > 1) {
-        atomic_fetch_add(&p->refs, 1); /* the reference of the timeout */
-        p->timer_armed = true;
-        brk_timeout_start(&broker->timeouts, &p->timeout, produce_due_us(p));
-    }
-    produce_row_finished(p);
     return STI_OK;
 }

@@ -1,4 +1,4 @@
-/* produce.h -- the state of a produce request, shared with timings.c. */
+/* produce.h -- the state of a produce request, shared with produce_queue.c and timings.c. */
 #ifndef STREAMIT_BROKER_REQUESTS_PRODUCE_H
 #define STREAMIT_BROKER_REQUESTS_PRODUCE_H
 
@@ -15,12 +15,23 @@ struct brk_produce {
     _Atomic uint32_t pending; /* rows without a result, plus one while rows are being queued */
     _Atomic uint32_t refs;
     struct brk_timeout timeout;
-    bool timer_armed;
-    uint32_t row_count;
+    bool timer_armed, may_inline;
+    uint32_t row_count, next_row;
     uint64_t started_us, bytes;
-    uint64_t cost; /* the request's share of the produce budget */
+    uint64_t inflated;      /* bytes that its batches have decompressed to */
+    struct brk_claim claim; /* the request's part of the produce budget */
+    struct turn turn;
+    struct list_node node; /* in a queue. @locks its mu */
+    struct list later;     /* the requests that wait behind this one. @locks mu of its queue */
     struct sti_slice *slices;
     struct brk_produce_row rows[];
 };
+
+/* Queue a request if it has a compressed batch, or if its connection has a queued request. Its turn
+ * starts after those of the connection's earlier requests.
+ * @return true if it was queued; the caller must then not use it any more */
+bool brk_produce_enqueue(struct brk_produce *p);
+/* Remove a queued request whose rows are all submitted, and continue its connection. */
+void brk_produce_dequeue(struct brk_produce *p);
 
 #endif /* STREAMIT_BROKER_REQUESTS_PRODUCE_H */

@@ -4,30 +4,32 @@
 
 #include "broker/partition/partition.h"
 #include "broker/topics/topics.h"
+#include "lib/base/turns.h"
 
 enum {
     BRK_INLINE_ROWS = 4, /* the most rows of a produce request that is appended inline */
-    BRK_LANES = 4        /* the most threads that searches by timestamp may use */
+    BRK_SEARCHES_MAX = 4 /* the most threads that searches by timestamp may use */
 };
 
 struct brk_requests_conf {
     int64_t slow_request_ms;
-    int64_t produce_timeout_ms;
+    int64_t produce_timeout_ms, inflate_bytes_max, inflate_threads_max;
     int64_t fetch_bytes_max, fetch_wait_max_ms;
 };
 
-/* A queue of searches by timestamp that share one thread: list_offsets.c. @locks lanes_mu */
-struct brk_lane {
-    struct list waiting; /* the requests that wait for their turn */
-    bool busy;           /* a request has its turn now */
+/* The queued produce requests of the connections that hash to one shard: produce_queue.c. */
+struct brk_produce_queue {
+    pthread_mutex_t mu;     /* a leaf */
+    struct list firsts;     /* the first request of each connection. @locks mu */
+    _Atomic uint32_t count; /* the length of `firsts` */
 };
 
 struct brk_requests {
     const struct brk_requests_conf *conf;
     /* For cancelling fetches; chosen by the call's address. */
     pthread_mutex_t parked_mu[BRK_SHARDS];
-    pthread_mutex_t lanes_mu; /* a leaf */
-    struct brk_lane lanes[BRK_LANES];
+    struct brk_produce_queue queues[BRK_SHARDS];
+    struct turns inflating, searching;
 };
 
 void brk_requests_init(struct broker *broker, const struct brk_requests_conf *conf);

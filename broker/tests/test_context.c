@@ -159,6 +159,9 @@ static void test_flood_leaves_room(void **state)
     static struct produce_call calls[ROOM * 2], polite, refused;
     struct sti_request floods[FLOODS] = {from(11), from(12), from(13)}, other = from(77);
     int held = 0, each[FLOODS] = {0};
+    floods[1].principal = "User:b";
+    floods[2].principal = "User:c";
+    other.principal = "User:d";
     FAKE_SET(fix->fs, hold_appends, true);
     ((struct broker *)fix->self)->limits->produce_budget.limit =
         (uint64_t)ROOM * (LEN + 72 + STI_PRODUCE_ROW_COST);
@@ -167,9 +170,8 @@ static void test_flood_leaves_room(void **state)
             bool taken = one(fix, &calls[held], &floods[f], LEN) == STI_OK;
             if (!taken) {
                 assert_int_equal(calls[held].rows[0].status, STI_E_THROTTLED);
-                assert_string_equal(calls[held].rows[0].err.msg,
-                                    "t-0: too many bytes of produce requests in flight: the "
-                                    "connection has reached its share of inflight_bytes_max");
+                assert_non_null(strstr(calls[held].rows[0].err.msg,
+                                       "has reached its share of inflight_bytes_max"));
                 assert_true(calls[held].rows[0].retry_after_ms > 0);
                 produce_fini(&calls[held]);
                 break;
@@ -205,9 +207,39 @@ static void test_flood_leaves_room(void **state)
     struct broker *broker = fix->self;
     for (int row = 0; row < BRK_SHARE_ROWS; row++) {
         for (int i = 0; i < BRK_SHARE_COUNTERS; i++) {
-            assert_int_equal(atomic_load(&broker->limits->produce_budget.share[row][i]), 0);
+            assert_int_equal(broker->limits->produce_budget.connections.counters[row][i], 0);
+            assert_int_equal(broker->limits->produce_budget.owners.counters[row][i], 0);
         }
     }
+}
+
+static void test_many_connections_of_a_user_leave_room(void **state)
+{
+    enum { LEN = 1000, ROOM = 40 };
+    struct fixture *fix = with_topic(state);
+    static struct produce_call calls[ROOM + 1], polite;
+    struct sti_request floods[ROOM + 1], other = from(777);
+    int held = 0;
+    FAKE_SET(fix->fs, hold_appends, true);
+    ((struct broker *)fix->self)->limits->produce_budget.limit =
+        (uint64_t)ROOM * (LEN + 72 + STI_PRODUCE_ROW_COST);
+    for (; held < ROOM; held++) {
+        floods[held] = from((uint64_t)held);
+        floods[held].principal = "User:flood";
+        if (one(fix, &calls[held], &floods[held], LEN) != STI_OK) {
+            break;
+        }
+    }
+    assert_int_equal(held, ROOM * 3 / 4);
+    assert_string_equal(calls[held].rows[0].err.msg,
+                        "t-0: too many bytes of produce requests in flight: User:flood has reached "
+                        "its share of inflight_bytes_max (inflight_share_percent)");
+    assert_int_equal(one(fix, &polite, &other, 15 * LEN), STI_OK);
+    fs_release_appends(fix->fs);
+    for (int i = 0; i <= held; i++) {
+        produce_fini(&calls[i]);
+    }
+    produce_fini(&polite);
 }
 
 /* Fetches that wait cost memory too. */
@@ -218,6 +250,7 @@ static void test_waiting_fetches_are_bounded(void **state)
     static struct fetch_call calls[ROOM + 1], refused, polite;
     struct sti_request flood = from(5), other = from(6);
     struct broker *broker = fix->self;
+    other.principal = "User:other";
     broker->limits->fetch_budget.limit = ROOM;
     assert_int_equal(fix_alter(fix, "t", FIX_ROWS, NULL, NULL), STI_OK);
     int held = 0;
@@ -233,8 +266,8 @@ static void test_waiting_fetches_are_bounded(void **state)
     }
     assert_int_equal(held, ROOM / 2);
     assert_string_equal(calls[held].rows[0].err.msg,
-                        "t-0: too many partitions in fetch requests: the connection has reached "
-                        "its share of fetch_partitions_max");
+                        "t-0: too many partitions in fetch requests: 127.0.0.1 has reached "
+                        "its share of fetch_partitions_max (inflight_share_percent)");
     assert_true(calls[held].rows[0].retry_after_ms > 0);
     fetch_init(&polite, 60000);
     for (int i = 0; i < FIX_ROWS; i++) {
@@ -293,6 +326,7 @@ int main(void)
         TEST(deadline_bounds_waits),
         TEST(retry_after_while_stopping),
         TEST(flood_leaves_room),
+        TEST(many_connections_of_a_user_leave_room),
         TEST(share_can_be_off),
         TEST(waiting_fetches_are_bounded),
     };

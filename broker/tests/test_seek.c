@@ -160,17 +160,20 @@ static void test_nobody_waits(void **state)
     }
 }
 
-/* One connection has one lookup under way, whatever it asks for; others do not wait for it. */
+/* One client has one lookup under way, whatever it asks for; others do not wait for it. */
 static void test_lookups_take_turns(void **state)
 {
     enum { MANY = 12 };
     struct fixture *fix = with_times(state);
     struct sti_request one = {.struct_size = sizeof one, .connection = 1}, other = one;
     struct seek many[MANY], s;
-    other.connection = 2;
+    struct sti_request connections[MANY];
+    other.principal = "User:other";
     FAKE_SET(fix->fs, hold_reads, true);
     for (int i = 0; i < MANY; i++) {
-        seek_from(fix, &many[i], &one, 150, 250);
+        connections[i] = one;
+        connections[i].connection = (uint64_t)i;
+        seek_from(fix, &many[i], &connections[i], 150, 250);
     }
     fs_wait(fix->fs, &fix->fs->reads_held, 1);
     seek_from(fix, &s, &one, STI_OFFSET_LATEST, STI_OFFSET_EARLIEST); /* which reads nothing */

@@ -170,6 +170,9 @@ static int decode_batch(struct gsv_decoding *d, struct writer *w, struct sti_bat
 {
     struct sti_record record;
     int rc = sti_batch_iter_init(iter, data, len, STI_BATCH_INFLATED_MAX, err);
+    if ((iter->header.attributes & STI_BATCH_CODEC_MASK) != STI_CODEC_NONE) {
+        d->inflated += rc == STI_OK ? (size_t)(iter->end - iter->pos) : iter->inflated_capacity;
+    }
     while (rc == STI_OK && (rc = sti_batch_iter_next(iter, &record, err)) == STI_OK) {
         if (record.offset < d->offset) {
             continue;
@@ -260,7 +263,7 @@ int gsv_batches_decode(struct gsv_decoding *d, struct sti_err *err)
     d->records = sti_slice_borrow(NULL, 0);
     d->next_offset = d->offset;
     d->last_epoch = -1;
-    d->copied = 0;
+    d->copied = d->inflated = 0;
     while (rc == STI_OK && cur.left > 0) {
         rc = next_batch(d, &writer, &iter, &cur, err);
     }

@@ -27,6 +27,7 @@ struct gsv_decoding {
     int64_t next_offset;
     int32_t last_epoch; /* epoch of the last record's batch; -1: none */
     uint64_t copied;    /* payload bytes that were copied */
+    uint64_t inflated;  /* bytes that were decompressed */
 };
 
 /* Check the CRC of each batch, and encode its records as FetchedRecord messages. Control batches

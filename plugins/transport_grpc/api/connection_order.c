@@ -1,7 +1,7 @@
 /* connection_order.c -- keeps the produce calls of one connection in the order of their messages.
  *
  * The transport delivers them one after another, so most are handled at once. A call that continues
- * on the executor, to encode records or to decompress a batch, becomes its connection's holder, and
+ * on the executor, to encode records, becomes its connection's holder, and
  * later calls are queued. When it has reached the broker, the same thread handles the queued calls
  * in order, until one of them has to wait and stays the holder.
  *

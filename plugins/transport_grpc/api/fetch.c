@@ -215,9 +215,15 @@ static void row_check(const struct gsv_fetch *fetch, struct sti_fetch_row *row)
     sti_metric_add(fetch->rpc->gsv->copied_bytes, copied);
 }
 
-static void row_decode(const struct gsv *gsv, struct sti_fetch_row *row, uint64_t left, bool first,
-                       struct gsv_fetch_out *out)
+/* A row decompresses a batch even if none of its records fit. So after STI_BATCH_INFLATED_MAX bytes
+ * the remaining rows stay empty, as if the message were full. */
+static void row_decode(struct gsv_fetch *fetch, struct sti_fetch_row *row, uint64_t left,
+                       bool first, struct gsv_fetch_out *out)
 {
+    if (fetch->inflated >= STI_BATCH_INFLATED_MAX) {
+        row_release(row);
+        return;
+    }
     struct gsv_decoding d = {.slices = row->slices,
                              .slice_count = row->slice_count,
                              .offset = row->offset,
@@ -228,7 +234,8 @@ static void row_decode(const struct gsv *gsv, struct sti_fetch_row *row, uint64_
         row->status =
             sti_err_wrap(&row->err, rc, "topic %s, partition %d", row->topic, (int)row->partition);
     }
-    sti_metric_add(gsv->copied_bytes, d.copied);
+    fetch->inflated += d.inflated;
+    sti_metric_add(fetch->rpc->gsv->copied_bytes, d.copied);
     out->records = d.records;
     out->result.next_offset = d.next_offset;
     out->last_epoch = d.last_epoch;
@@ -299,7 +306,7 @@ int gsv_fetch_out(struct gsv_fetch *fetch, struct net_arena *arena, struct sti_f
             STREAMIT__V1__FETCH_RESULT__KNOWN_DIVERGING_EPOCH_DIVERGING_EPOCH;
         result->diverging_epoch = row->diverging_epoch;
     } else if (row->status == STI_OK && fetch->decode && row->slice_count > 0) {
-        row_decode(rpc->gsv, row, *left, first, out);
+        row_decode(fetch, row, *left, first, out);
     } else if (row->status == STI_OK) {
         row_end(fetch, row, out);
     }
@@ -399,14 +406,14 @@ static void on_fetched(struct sti_fetch *call)
 {
     struct gsv_fetch *fetch = call->user;
     struct gsv_rpc *rpc = fetch->rpc;
-    const struct sti_host *host = rpc->gsv->host;
+    fetch->inflated = 0;
     pthread_mutex_lock(&rpc->mu);
     fetch->answered = true;
     pthread_mutex_unlock(&rpc->mu);
     gsv_unpark(rpc);
     if (gsv_fetch_needs_executor(fetch)) {
         fetch->task.run = on_task;
-        host->post(host->ctx, &fetch->task);
+        gsv_rpc_post(rpc, &fetch->task);
     } else {
         finish(fetch);
     }

@@ -14,6 +14,7 @@ struct gsv_fetch {
     struct sti_fetch call;
     struct sti_fetch_row **row_pointers;
     struct sti_fetch_row *rows;
+    uint64_t inflated; /* bytes that were decompressed for the current message */
     bool decode;
     bool answered; /* the broker's `done` has started. @locks rpc->mu */
     /* FetchStream only */

@@ -233,13 +233,13 @@ static void on_fetched(struct sti_fetch *call)
 {
     struct gsv_fetch *fetch = call->user;
     struct gsv_rpc *rpc = fetch->rpc;
-    const struct sti_host *host = rpc->gsv->host;
+    fetch->inflated = 0;
     pthread_mutex_lock(&rpc->mu);
     fetch->answered = true;
     pthread_mutex_unlock(&rpc->mu);
     if (gsv_fetch_needs_executor(fetch)) {
         fetch->task.run = on_step_task;
-        host->post(host->ctx, &fetch->task);
+        gsv_rpc_post(rpc, &fetch->task);
     } else {
         step(fetch);
     }

@@ -1,16 +1,12 @@
 /* produce.c -- Produce: the batches stay in the receive buffer from the socket to the broker.
  *
- * Plain records are first encoded as batches, on the executor if there are many. Meanwhile later
- * calls of the same connection wait (connection_order.c).
- *
- * The broker decompresses a compressed batch to check its records, and a few kilobytes can grow to
- * STI_BATCH_INFLATED_MAX. So such a request always runs on the executor, and only GSV_INFLATING_MAX
- * of them run at a time. Their senders wait for each other, and other clients do not wait for them.
+ * Plain records are first encoded as batches, on the executor if there are many or if they are to
+ * be compressed. Meanwhile later calls of the same connection wait (connection_order.c).
  */
 #include "produce.h"
 
-#include "batches.h"
 #include "status_map.h"
+#include "streamit/record_batch.h"
 
 struct unary {
     struct sti_task task; /* first */
@@ -41,45 +37,11 @@ int gsv_produce_read(struct gsv *gsv, struct net_arena *arena, enum gsv_produce_
     int rc = gsv_produce_decode(arena, kind, spans, count,
                                 (size_t)gsv->conf->partitions_per_call_max, out, err);
     for (uint32_t i = 0; rc == STI_OK && i < (*out)->call.row_count; i++) {
-        const struct sti_produce_row *row = (*out)->call.rows[i];
-        (*out)->compressed =
-            (*out)->compressed || gsv_batches_compressed(row->slices, row->slice_count);
+        const struct gsv_produce_row *row = &(*out)->rows[i];
+        (*out)->slow = (*out)->slow || (*out)->record_bytes > GSV_INLINE_BYTES ||
+                       (row->record_count > 0 && row->codec != STI_CODEC_NONE);
     }
     return rc;
-}
-
-void gsv_inflate_post(struct gsv *gsv, struct sti_task *task)
-{
-    struct gsv_inflating *turns = &gsv->inflating;
-    pthread_mutex_lock(&turns->mu);
-    bool now = turns->running < GSV_INFLATING_MAX;
-    if (now) {
-        turns->running++;
-    } else {
-        task->next = NULL;
-        *(turns->head == NULL ? &turns->head : &turns->tail->next) = task;
-        turns->tail = task;
-    }
-    pthread_mutex_unlock(&turns->mu);
-    if (now) {
-        gsv->host->post(gsv->host->ctx, task);
-    }
-}
-
-void gsv_inflate_done(struct gsv *gsv)
-{
-    struct gsv_inflating *turns = &gsv->inflating;
-    pthread_mutex_lock(&turns->mu);
-    struct sti_task *task = turns->head;
-    if (task != NULL) {
-        turns->head = task->next;
-    } else {
-        turns->running--;
-    }
-    pthread_mutex_unlock(&turns->mu);
-    if (task != NULL) {
-        gsv->host->post(gsv->host->ctx, task);
-    }
 }
 
 int gsv_produce_encode(struct gsv *gsv, struct net_arena *arena, struct gsv_produce *produce,
@@ -192,14 +154,8 @@ static void on_task(struct sti_task *task)
 {
     struct unary *unary = (struct unary *)(void *)task;
     struct gsv_rpc *rpc = unary->rpc;
-    bool compressed = unary->produce->compressed;
-    gsv_rpc_ref(rpc); /* for gsv_conn_order_resume */
     submit(rpc, unary);
-    if (compressed) {
-        gsv_inflate_done(rpc->gsv);
-    }
     gsv_conn_order_resume(rpc);
-    gsv_rpc_unref(rpc);
 }
 
 void gsv_produce_handle(struct gsv_rpc *rpc)
@@ -225,12 +181,9 @@ void gsv_produce_handle(struct gsv_rpc *rpc)
     unary->produce->call.done = on_produced;
     unary->produce->call.user = unary;
     unary->task.run = on_task;
-    if (unary->produce->compressed) {
+    if (unary->produce->slow) {
         gsv_conn_order_suspend(rpc);
-        gsv_inflate_post(gsv, &unary->task);
-    } else if (unary->produce->record_bytes > GSV_INLINE_BYTES) {
-        gsv_conn_order_suspend(rpc);
-        gsv->host->post(gsv->host->ctx, &unary->task);
+        gsv_rpc_post(rpc, &unary->task);
     } else {
         submit(rpc, unary);
     }

@@ -11,14 +11,10 @@
  * @return as gsv_produce_decode; STI_E_MESSAGE_TOO_LARGE if it exceeds max_message_bytes */
 int gsv_produce_read(struct gsv *gsv, struct net_arena *arena, enum gsv_produce_kind kind,
                      struct gsv_payload *payload, struct gsv_produce **out, struct sti_err *err);
-/* Build batches from the plain records of a request, if it has any. For more than GSV_INLINE_BYTES,
- * call this on the executor. @return as gsv_records_encode */
+/* Build batches from the plain records of a request, if it has any. If produce->slow is set, call
+ * this on the executor. @return as gsv_records_encode */
 int gsv_produce_encode(struct gsv *gsv, struct net_arena *arena, struct gsv_produce *produce,
                        struct gsv_batches *batches, struct sti_err *err);
-/* Queue a task that passes a compressed request to the broker. At most GSV_INFLATING_MAX of them
- * run on the executor at a time. The task calls gsv_inflate_done when the broker has returned. */
-void gsv_inflate_post(struct gsv *gsv, struct sti_task *task);
-void gsv_inflate_done(struct gsv *gsv);
 /* Build the result messages of a completed call. They point into its rows. @return NULL if memory
  * has run out */
 Streamit__V1__ProduceResult **gsv_produce_results(struct gsv_rpc *rpc, struct net_arena *arena,

@@ -24,7 +24,7 @@ struct gsv_produce {
     struct gsv_produce_row *rows;
     uint64_t id, answered; /* of a ProduceStreamRequest */
     uint64_t record_bytes; /* bytes of all partitions that have plain records */
-    bool compressed;       /* a batch is compressed, and the broker will decompress it */
+    bool slow;             /* encoding the plain records is too much work for a network thread */
 };
 
 /* The type of the message. The two differ only in their scalar fields. */

@@ -59,9 +59,8 @@ struct stream {
 
 /* Where the runner runs, which decides how much work it may do. */
 enum place {
-    ON_ARRIVAL,     /* on a network thread: only quick work */
-    ON_EXECUTOR,    /* may also encode many records */
-    IN_INFLATE_SLOT /* may also submit one compressed request; see produce.h */
+    ON_ARRIVAL, /* on a network thread: only quick work */
+    ON_EXECUTOR /* may also encode many records */
 };
 
 static void run_from(struct stream *stream, enum place place);
@@ -395,6 +394,7 @@ static int decode(struct stream *stream, struct item *item, struct sti_err *err)
     if (rc == STI_OK) {
         stream->last_id = item->produce->id;
         stream->last_answered = item->produce->answered;
+        item->request.cancelled = rpc->closed;
         list_push_back(&stream->open, &item->node);
         item->opened = true;
     }
@@ -444,60 +444,33 @@ static void on_task(struct sti_task *task)
     run_from((struct stream *)(void *)task, ON_EXECUTOR);
 }
 
-static bool advance(struct stream *stream, struct item *item, enum place place);
-
-static void on_turn(struct sti_task *task)
-{
-    struct stream *stream = (struct stream *)(void *)task;
-    struct gsv_rpc *rpc = stream->rpc;
-    struct item *item = stream->current;
-    stream->current = NULL;
-    gsv_rpc_ref(rpc); /* once the role is passed on, the stream may end at any time */
-    bool runs = advance(stream, item, IN_INFLATE_SLOT);
-    gsv_inflate_done(rpc->gsv);
-    if (runs) {
-        run_from(stream, ON_EXECUTOR);
-    }
-    gsv_rpc_unref(rpc);
-}
-
 /* Pass the role of the runner to the executor, which continues with `item`. */
-static void pass_on(struct stream *stream, struct item *item, enum place place)
+static void pass_on(struct stream *stream, struct item *item)
 {
-    const struct sti_host *host = stream->rpc->gsv->host;
     stream->current = item;
-    stream->task.run = place == IN_INFLATE_SLOT ? on_turn : on_task;
-    if (place == IN_INFLATE_SLOT) {
-        gsv_inflate_post(stream->rpc->gsv, &stream->task);
-    } else {
-        host->post(host->ctx, &stream->task);
-    }
+    stream->task.run = on_task;
+    gsv_rpc_post(stream->rpc, &stream->task);
 }
 
 static void on_admitted(struct sti_admit *admit)
 {
     struct stream *stream = STI_CONTAINER_OF(admit, struct stream, admit);
     /* Post it: this runs inside a callback of the broker. */
-    pass_on(stream, stream->current, ON_EXECUTOR);
+    pass_on(stream, stream->current);
 }
 
 /* Process one request as far as possible. @return false if the runner's role was passed on */
 static bool advance(struct stream *stream, struct item *item, enum place place)
 {
     struct gsv *gsv = stream->rpc->gsv;
-    enum place needed = ON_ARRIVAL;
     struct sti_err err;
     int rc = STI_OK;
     sti_err_clear(&err);
     if (item->produce == NULL) {
         rc = decode(stream, item, &err);
     }
-    if (rc == STI_OK) {
-        bool encodes = item->produce->record_bytes > GSV_INLINE_BYTES && !item->encoded;
-        needed = item->produce->compressed ? IN_INFLATE_SLOT : encodes ? ON_EXECUTOR : ON_ARRIVAL;
-    }
-    if (place < needed) {
-        pass_on(stream, item, needed);
+    if (rc == STI_OK && place == ON_ARRIVAL && item->produce->slow) {
+        pass_on(stream, item);
         return false;
     }
     if (rc == STI_OK && item->produce->record_bytes > 0 && !item->encoded) {
@@ -526,6 +499,7 @@ static void run_from(struct stream *stream, enum place place)
 {
     struct gsv_rpc *rpc = stream->rpc;
     struct item *item = stream->current;
+    uint64_t ends_us = place == ON_EXECUTOR ? sti_now_us(rpc->gsv->host) + TURN_US : 0;
     stream->current = NULL;
     for (;;) {
         if (item != NULL && !advance(stream, item, place)) {
@@ -542,6 +516,10 @@ static void run_from(struct stream *stream, enum place place)
         stream->queued_count--;
         read_start(stream);
         pthread_mutex_unlock(&rpc->mu);
+        if (place == ON_EXECUTOR && sti_now_us(rpc->gsv->host) >= ends_us) {
+            pass_on(stream, item);
+            return;
+        }
     }
     stream->busy = false;
     settle_unlock(stream);
@@ -557,6 +535,9 @@ void gsv_produce_stream_closed(struct gsv_rpc *rpc)
     }
     pthread_mutex_lock(&rpc->mu);
     end_locked(stream, STI_E_CANCELLED, NULL);
+    LIST_FOR_EACH (item, &stream->open, struct item, node) {
+        __atomic_store_n(&item->request.cancelled, 1, __ATOMIC_RELAXED);
+    }
     written(stream);
     drop_all(stream, &stream->answered, &stream->answered_count);
     settle_unlock(stream);

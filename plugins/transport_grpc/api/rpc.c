@@ -2,6 +2,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "lib/base/ledger.h"
 #include "rpc.h"
 #include "status_map.h"
 #include "wire.h"
@@ -30,6 +31,24 @@ void gsv_rpc_unref(struct gsv_rpc *rpc)
     pthread_mutex_destroy(&rpc->mu);
     gsv->wire->free(rpc);
     gsv_active_drop(gsv, method);
+}
+
+static void on_turn(struct sti_task *turn_task)
+{
+    struct gsv_rpc *rpc = STI_CONTAINER_OF(turn_task, struct gsv_rpc, turn.task);
+    uint64_t owner = rpc->turn.owner;
+    rpc->posted->run(rpc->posted);
+    turns_leave(&rpc->gsv->turns, owner);
+    gsv_rpc_unref(rpc);
+}
+
+void gsv_rpc_post(struct gsv_rpc *rpc, struct sti_task *task)
+{
+    gsv_rpc_ref(rpc);
+    rpc->posted = task;
+    rpc->turn.task.run = on_turn;
+    rpc->turn.owner = ledger_owner_key(&rpc->request);
+    turns_enter(&rpc->gsv->turns, &rpc->turn);
 }
 
 void gsv_payload_release(struct gsv_payload *payload)

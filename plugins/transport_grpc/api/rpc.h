@@ -26,8 +26,8 @@
 /* Records of more bytes than this are encoded and decoded on the executor, not on a network thread.
  * Compressed records are always decoded there. */
 #define GSV_INLINE_BYTES (32u << 10)
-/* Compressed requests that are checked at a time. Each may need STI_BATCH_INFLATED_MAX bytes. */
-#define GSV_INFLATING_MAX 4u
+/* Threads that encode and decode records at a time. Each may need STI_BATCH_INFLATED_MAX bytes. */
+#define GSV_TURNS_MAX 4u
 
 /* Limits for calls that need no credentials: the bytes and fields of a message, and, on a node with
  * authentication, their common fraction of calls_in_flight_max. */
@@ -81,13 +81,6 @@ struct gsv_shard {
     uint32_t member_count;
 };
 
-/* The queue of produce requests with compressed batches; see gsv_inflate_post. */
-struct gsv_inflating {
-    pthread_mutex_t mu;
-    struct sti_task *head, *tail; /* waiting tasks. @locks mu */
-    uint32_t running;             /* @locks mu */
-};
-
 #define GSV_LABELS_MAX 192
 
 struct gsv {
@@ -105,7 +98,7 @@ struct gsv {
     atomic_bool ended;    /* end every stream */
     atomic_uint active;   /* calls in progress */
     atomic_uint streams;  /* health watches and reflection streams among them */
-    struct gsv_inflating inflating;
+    struct turns turns;   /* see gsv_rpc_post */
     pthread_mutex_t wait_mu;
     pthread_cond_t wait_cond; /* signalled when `active` falls */
     atomic_bool waiting;      /* a thread waits on wait_cond */
@@ -127,6 +120,9 @@ struct gsv {
 /* ---- rpc.c: the call object ---- */
 void gsv_rpc_ref(struct gsv_rpc *rpc);
 void gsv_rpc_unref(struct gsv_rpc *rpc);
+/* Run long work of a call on the executor, when its client has a turn. The call is kept until the
+ * task has returned. It may post again once the task has started. */
+void gsv_rpc_post(struct gsv_rpc *rpc, struct sti_task *task);
 /* Finish the call with the gRPC status of `code`. An error also sends "CODE: sentence" and the
  * trailer streamit-error-bin. Call it exactly once for each call. Any thread. */
 void gsv_rpc_finish(struct gsv_rpc *rpc, int code, const struct sti_err *err);

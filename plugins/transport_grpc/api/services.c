@@ -35,7 +35,7 @@ int gsv_new(const struct sti_host *host, const struct gsv_conf *conf, const stru
     }
     net_shares_init(&gsv->shares);
     pthread_mutex_init(&gsv->wait_mu, NULL);
-    pthread_mutex_init(&gsv->inflating.mu, NULL);
+    turns_init(&gsv->turns, host, GSV_TURNS_MAX, GSV_TURNS_MAX);
     pthread_cond_init(&gsv->wait_cond, NULL);
     for (unsigned i = 0; i < GSV_SHARDS; i++) {
         pthread_mutex_init(&gsv->shards[i].mu, NULL);
@@ -50,7 +50,7 @@ void gsv_free(struct gsv *gsv)
         pthread_mutex_destroy(&gsv->shards[i].mu);
     }
     pthread_cond_destroy(&gsv->wait_cond);
-    pthread_mutex_destroy(&gsv->inflating.mu);
+    turns_fini(&gsv->turns);
     pthread_mutex_destroy(&gsv->wait_mu);
     gsv_watches_free(gsv);
     gsv_members_free(gsv);

@@ -21,6 +21,7 @@
 #include <stdatomic.h>
 
 #include "lib/base/list.h"
+#include "lib/base/turns.h"
 #include "lib/http2/http2.h"
 #include "lib/net/arena.h"
 #include "lib/net/shares.h"
@@ -116,6 +117,8 @@ struct gsv_rpc {
     struct gsv *gsv;
     const struct gsv_method *method;
     atomic_uint refs;
+    struct turn turn; /* waits to run `posted`: see gsv_rpc_post */
+    struct sti_task *posted;
     struct sti_request request;         /* strings are in the arena */
     struct sti_credentials credentials; /* strings are in the arena */
     atomic_bool revoked;                /* the credentials have expired or were revoked */

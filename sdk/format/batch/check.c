@@ -112,13 +112,16 @@ static int check_producer(const struct sti_batch_header *header, struct sti_err 
 
 /* Decode every record, and replace the header's max timestamp by the largest one found. */
 static int check_records(const struct sti_slice *slices, size_t count, bool keyed,
-                         struct sti_batch_header *header, struct sti_err *err)
+                         struct sti_batch_header *header, uint64_t *inflated, struct sti_err *err)
 {
     struct sti_batch_iter iter;
     int64_t newest = header->max_timestamp;
     int rc;
     memset(&iter, 0, sizeof iter);
     rc = sti_batch_iter_init_slices(&iter, slices, count, STI_BATCH_INFLATED_MAX, err);
+    if (iter.inflated != NULL) { /* after a failure, only the size of the buffer is known */
+        *inflated += rc == STI_OK ? (size_t)(iter.end - iter.pos) : iter.inflated_capacity;
+    }
     if (rc == STI_OK &&
         batch_inflater_joined(iter.inflater)) { /* many readers stop after one frame */
         rc = sti_err_set(err, STI_E_CORRUPT_BATCH,
@@ -137,6 +140,14 @@ static int check_records(const struct sti_slice *slices, size_t count, bool keye
 
 int sti_batch_check(const struct sti_slice *slices, size_t count, uint32_t checks, uint64_t max_len,
                     struct sti_batch_header *out, struct sti_err *err)
+{
+    uint64_t inflated = 0;
+    return sti_batch_check_counted(slices, count, checks, max_len, out, &inflated, err);
+}
+
+int sti_batch_check_counted(const struct sti_slice *slices, size_t count, uint32_t checks,
+                            uint64_t max_len, struct sti_batch_header *out, uint64_t *inflated,
+                            struct sti_err *err)
 {
     uint8_t head[STI_BATCH_HEADER_LEN];
     struct sti_batch_header header;
@@ -171,7 +182,7 @@ int sti_batch_check(const struct sti_slice *slices, size_t count, uint32_t check
         }
     }
     if (rc == STI_OK && (checks & STI_CHECK_RECORDS) != 0) {
-        rc = check_records(slices, count, (checks & STI_CHECK_KEYS) != 0, &header, err);
+        rc = check_records(slices, count, (checks & STI_CHECK_KEYS) != 0, &header, inflated, err);
     }
     if (rc == STI_OK) {
         *out = header;

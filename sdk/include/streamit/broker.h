@@ -13,18 +13,17 @@
  * Threads. No call waits on the caller's thread for a disk, or for a lock that is held during file
  * I/O. A small produce call may write to the page cache on that thread. Before it returns, it may
  * then run its own `done` and that of a waiting fetch. So do not call produce while holding a lock
- * that a `done` takes. produce decompresses a compressed batch before it returns, to check its
- * records. That may take up to STI_BATCH_INFLATED_MAX bytes of memory and some 100 ms, however
- * small the batch is. A transport therefore makes such calls on the executor, and only a few at a
- * time.
+ * that a `done` takes. A produce call with a compressed batch continues on the executor, where
+ * clients take turns. It ends early if request->cancelled is set.
  *
  * Order. Appends to one partition that arrive over one connection are appended in the order of the
  * produce calls. Calls may complete in any order. If a protocol requires responses in order, its
  * transport has to sort them.
  *
  * Backpressure. The bytes of produce calls in flight are limited (broker.inflight_bytes_max), and
- * one connection may use only a share of the unused part. Beyond the limit every row gets THROTTLED
- * and retry_after_ms. A transport that can stop reading from its clients calls `admit` first.
+ * a client and each of its connections may use only a share of the unused part. Beyond the limit
+ * every row gets THROTTLED and retry_after_ms. A transport that can stop reading from its clients
+ * calls `admit` first.
  *
  * Quotas. Client ids and principals may have quotas for bytes and calls (broker.quotas). A call
  * beyond a quota fails with THROTTLED and the time to wait before a retry. Both are in every row if
@@ -626,7 +625,7 @@ struct sti_admit {
     uint64_t bytes;                          /* sti_produce_cost */
     void (*resume)(struct sti_admit *admit); /* called when the transport should ask again */
     /* since 0.4 */
-    /* Selects the connection's share; valid until admit returns. */
+    /* Selects the client's share; valid until admit returns. */
     const struct sti_request *request;
 };
 
@@ -643,7 +642,8 @@ struct sti_broker {
      * TIMED_OUT, THROTTLED, UNAVAILABLE, DISK_FULL, POISONED, DATA_LOSS, IO, RESOURCE_EXHAUSTED,
      * NO_MEMORY, IDEMPOTENT_REPLAY (with the original offset), OUT_OF_ORDER_SEQUENCE, FENCED,
      * UNKNOWN_PRODUCER, PERMISSION_DENIED, PRECONDITION (an earlier row of its order was not
-     * appended). If a row creates its topic automatically, also the statuses of create_topic.
+     * appended), CANCELLED. If a row creates its topic automatically, also the statuses of
+     * create_topic.
      * @return STI_OK; STI_E_UNAVAILABLE (starting or draining), STI_E_INVALID_ARGUMENT (acks, no
      * rows), STI_E_TIMED_OUT (the request's deadline has passed), STI_E_NO_MEMORY */
     int (*produce)(void *self, struct sti_produce *call, struct sti_err *err);
@@ -661,8 +661,8 @@ struct sti_broker {
     void (*fetch_cancel)(void *self, struct sti_fetch *call);
 
     /* Find the start or the end of logs, or search by timestamp. A search decodes one batch for
-     * each row, and more only if a header's timestamp is wrong. The searches of one connection run
-     * in turn.
+     * each row, and more only if a header's timestamp is wrong. The searches of one client run in
+     * turn.
      * Row statuses: UNKNOWN_TOPIC, UNKNOWN_PARTITION, NOT_LEADER, INVALID_ARGUMENT,
      * PERMISSION_DENIED, THROTTLED, UNAVAILABLE, IO, NO_MEMORY, RESOURCE_EXHAUSTED, DATA_LOSS (a
      * corrupted batch). When the deadline passes or request->cancelled is set, the remaining rows

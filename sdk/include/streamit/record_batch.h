@@ -146,6 +146,12 @@ STI_API int sti_batch_header_decode(const uint8_t *data, size_t len, struct sti_
 STI_API int sti_batch_check(const struct sti_slice *slices, size_t count, uint32_t checks,
                             uint64_t max_len, struct sti_batch_header *out, struct sti_err *err);
 
+/* sti_batch_check that also adds the bytes that it has decompressed to *inflated. If the
+ * decompression fails, the number is an upper estimate. */
+STI_API int sti_batch_check_counted(const struct sti_slice *slices, size_t count, uint32_t checks,
+                                    uint64_t max_len, struct sti_batch_header *out,
+                                    uint64_t *inflated, struct sti_err *err);
+
 /* Write bytes 0-15 of a batch: base offset, batch length (total_len - 12), leader epoch. */
 STI_API void sti_batch_patch(uint8_t head[STI_BATCH_PATCH_LEN], int64_t base_offset,
                              uint64_t total_len, int32_t leader_epoch);

@@ -67,8 +67,8 @@ static void owner_count(struct sti_slice_owner *owner)
 }
 static struct sti_slice_owner owner = {owner_count, owner_count};
 
-/* Each kind takes another way: a batch as it is, one that is decompressed, records to encode on
- * this thread or on the executor. */
+/* The kinds are a plain batch, a compressed one, and records to encode on this thread or on the
+ * executor. */
 static size_t request_pack(int kind, int32_t partition, uint8_t **out)
 {
     static uint8_t value[LARGE];

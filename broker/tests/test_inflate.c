@@ -1,0 +1,118 @@
+/* test_inflate.c -- produce requests with compressed batches: turns, order, limit, cancellation. */
+#include <stdlib.h>
+#include <string.h>
+
+#include "fixture.h"
+#include "lib/base/ledger.h"
+
+enum { VALUE_LEN = 10000 };
+
+static struct sti_request from(const char *principal, uint64_t connection)
+{
+    return (struct sti_request){.struct_size = sizeof(struct sti_request),
+                                .principal = principal,
+                                .client_id = "",
+                                .peer = "127.0.0.1:1",
+                                .listener = "test",
+                                .trace_id = "",
+                                .connection = connection};
+}
+
+/* Send `rows` batches of one record to partition 0 of "t". */
+static void send_rows(struct fixture *fix, struct produce_call *p, const struct sti_request *r,
+                      int codec, int rows)
+{
+    static const char value[VALUE_LEN];
+    struct sti_batch_builder *builder = NULL;
+    const uint8_t *data = NULL;
+    size_t len = 0;
+    assert_int_equal(sti_batch_builder_new(&builder, codec, 0, NULL), STI_OK);
+    assert_int_equal(
+        sti_batch_builder_append(builder, -1, NULL, 0, value, sizeof value, NULL, 0, NULL), STI_OK);
+    assert_int_equal(sti_batch_builder_finish(builder, &data, &len, NULL), STI_OK);
+    produce_init(p, STI_ACKS_LEADER);
+    for (int i = 0; i < rows; i++) {
+        produce_add(p, "t", 0, 1, VALUE_LEN, -1);
+        assert_true(len <= p->slices[i].len);
+        memcpy(p->bytes[i], data, len);
+        p->slices[i].len = len;
+    }
+    sti_batch_builder_free(builder);
+    p->call.request = r;
+    produce_send(fix, p);
+}
+
+/* Turns of a client that last until the test ends them. */
+struct busy {
+    struct turn turn;
+    struct flag started;
+};
+
+static void on_busy(struct sti_task *task)
+{
+    flag_raise(&STI_CONTAINER_OF(task, struct busy, turn.task)->started);
+}
+
+static void test_a_busy_client_delays_only_its_connection(void **state)
+{
+    enum { BUSY = 3 };
+    struct fixture *fix = *state;
+    struct turns *turns = &((struct broker *)fix->self)->requests->inflating;
+    struct sti_request heavy = from("User:heavy", 1), gone = heavy, second = from("User:heavy", 2);
+    struct sti_request other = from("User:other", 1 + BRK_SHARDS);
+    static struct produce_call first, cancelled, behind, plain, polite;
+    struct busy busy[BUSY];
+    assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
+    for (int i = 0; i < BUSY; i++) {
+        busy[i] = (struct busy){.turn = {.task.run = on_busy, .owner = ledger_owner_key(&heavy)}};
+        turns_enter(turns, &busy[i].turn);
+        flag_wait(&busy[i].started, 1);
+    }
+    send_rows(fix, &first, &heavy, STI_CODEC_ZSTD, 1);
+    send_rows(fix, &cancelled, &gone, STI_CODEC_ZSTD, 2);
+    send_rows(fix, &behind, &heavy, STI_CODEC_NONE, 1);
+    send_rows(fix, &plain, &second, STI_CODEC_NONE, 1);
+    produce_fini(&plain);
+    send_rows(fix, &polite, &other, STI_CODEC_ZSTD, 1);
+    produce_fini(&polite);
+    __atomic_store_n(&gone.cancelled, 1, __ATOMIC_RELAXED);
+    for (int i = 0; i < BUSY; i++) {
+        turns_leave(turns, ledger_owner_key(&heavy));
+    }
+    produce_fini(&first);
+    produce_fini(&cancelled);
+    produce_fini(&behind);
+    assert_int_equal(plain.rows[0].base_offset, 0);
+    assert_int_equal(polite.rows[0].base_offset, 1);
+    assert_int_equal(first.rows[0].base_offset, 2);
+    assert_int_equal(cancelled.rows[0].status, STI_E_CANCELLED);
+    assert_int_equal(cancelled.rows[1].status, STI_E_CANCELLED);
+    assert_int_equal(behind.rows[0].base_offset, 3);
+}
+
+static void test_a_request_has_a_limit(void **state)
+{
+    struct fixture *fix = *state;
+    struct sti_request r = from("User:heavy", 1);
+    struct produce_call p;
+    assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
+    fix->conf.requests.inflate_bytes_max = 2 * VALUE_LEN;
+    send_rows(fix, &p, &r, STI_CODEC_ZSTD, 4);
+    produce_fini(&p);
+    for (int i = 0; i < 4; i++) {
+        assert_int_equal(p.rows[i].status, i < 2 ? STI_OK : STI_E_THROTTLED);
+        assert_int_equal(p.rows[i].retry_after_ms > 0, i >= 2);
+    }
+    assert_string_equal(p.rows[2].err.msg,
+                        "t-0: this request of User:heavy decompresses to too many bytes "
+                        "(broker.inflate_bytes_max = 20000); send the batch again");
+}
+
+#define TEST(name) cmocka_unit_test_setup_teardown(test_##name, fix_setup, fix_teardown)
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {TEST(a_busy_client_delays_only_its_connection),
+                                       TEST(a_request_has_a_limit)};
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}
