@@ -132,14 +132,14 @@ static uint64_t total_for(const struct ledger_limits *limits, uint64_t held)
                : limits->total;
 }
 
-enum ledger_verdict ledger_take(struct ledger_account *account, uint64_t amount)
+static enum ledger_verdict take(struct ledger_account *account, uint64_t amount, uint64_t share)
 {
     struct ledger *ledger = account->ledger;
     enum ledger_verdict verdict = LEDGER_OVER_SHARE;
     if (amount == 0) {
         return LEDGER_OK;
     }
-    if (add_within(&account->used, amount, ledger->limits.share)) {
+    if (add_within(&account->used, amount, share)) {
         if (add_within(&ledger->used, amount, total_for(&ledger->limits, ledger_held(account)))) {
             return LEDGER_OK;
         }
@@ -148,6 +148,36 @@ enum ledger_verdict ledger_take(struct ledger_account *account, uint64_t amount)
     }
     atomic_fetch_add_explicit(&ledger->refusals, 1, memory_order_relaxed);
     return verdict;
+}
+
+enum ledger_verdict ledger_take(struct ledger_account *account, uint64_t amount)
+{
+    return take(account, amount, account->ledger->limits.share);
+}
+
+enum ledger_verdict ledger_overdraw(struct ledger_account *account, uint64_t amount)
+{
+    return take(account, amount, 0);
+}
+
+enum ledger_verdict ledger_check(struct ledger_account *account, uint64_t amount, uint64_t own)
+{
+    struct ledger *ledger = account->ledger;
+    uint64_t share = ledger->limits.share, total = ledger->limits.total;
+    uint64_t held = ledger_held(account);
+    uint64_t used = atomic_load_explicit(&ledger->used, memory_order_relaxed);
+    uint64_t room = total_for(&ledger->limits, held + amount);
+    held = held > own ? held - own : 0;
+    used = used > own ? used - own : 0;
+    if ((share == 0 || held <= share / 4) && (total == 0 || used <= total - total / 4)) {
+        return LEDGER_OK;
+    }
+    bool over_share = share != 0 && held + amount > share;
+    if (!over_share && (total == 0 || used + amount <= room)) {
+        return LEDGER_OK;
+    }
+    atomic_fetch_add_explicit(&ledger->refusals, 1, memory_order_relaxed);
+    return over_share ? LEDGER_OVER_SHARE : LEDGER_OVER_TOTAL;
 }
 
 void ledger_force(struct ledger_account *account, uint64_t amount)

@@ -15,6 +15,7 @@
 
 #include <pthread.h>
 #include <stdatomic.h>
+#include <stdbool.h>
 #include <stdint.h>
 
 #include "lib/base/list.h"
@@ -48,12 +49,13 @@ struct ledger {
     struct sti_meter resource;
 };
 
-/* What one owner holds. The caller may read `ledger` and `owner`. */
+/* What one owner holds. The caller may read `ledger` and `owner`, and may use `large`. */
 struct ledger_account {
     struct ledger *ledger;
     struct list_node node; /* @locks ledger->mu */
     _Atomic uint32_t refs; /* changes from or to 0 only under ledger->mu */
     _Atomic uint64_t used;
+    _Atomic uint32_t large; /* the owner's large charges, for a caller that lets them take turns */
     char owner[];
 };
 
@@ -91,6 +93,23 @@ void ledger_close(struct ledger_account *account);
 /* Charge `amount`, unless that exceeds a limit.
  * @return LEDGER_OK; otherwise the limit that refuses, and nothing is charged */
 enum ledger_verdict ledger_take(struct ledger_account *account, uint64_t amount);
+
+/* Like ledger_take, but only the total applies. */
+enum ledger_verdict ledger_overdraw(struct ledger_account *account, uint64_t amount);
+
+/* Decide whether a request may spend `amount` more, and charge nothing. The `own` part, which the
+ * request already holds, does not count against it. Any amount is allowed while the owner holds at
+ * most a quarter of its share otherwise, and a quarter of the total is free. So a request that is
+ * larger than a share is served alone. */
+enum ledger_verdict ledger_check(struct ledger_account *account, uint64_t amount, uint64_t own);
+
+/* True if the owner holds more than half of its share. What can wait should then wait, so that the
+ * other half is left for what cannot. */
+static inline bool ledger_is_tight(const struct ledger_account *account)
+{
+    uint64_t share = account->ledger->limits.share;
+    return share != 0 && atomic_load_explicit(&account->used, memory_order_relaxed) > share / 2;
+}
 
 /* Charge `amount` even beyond the limits, for example for state that is loaded from a log. */
 void ledger_force(struct ledger_account *account, uint64_t amount);

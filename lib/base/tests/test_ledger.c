@@ -44,6 +44,29 @@ static void test_share(void **state)
     ledger_fini(&ledger);
 }
 
+static void test_request_above_a_share(void **state)
+{
+    struct ledger ledger;
+    (void)state;
+    ledger_init(&ledger, &limits);
+    struct ledger_account *a = ledger_open(&ledger, "a"), *b = ledger_open(&ledger, "b");
+    ledger_force(a, 40);
+    assert_int_equal(ledger_check(a, 1000, 0), LEDGER_OK);
+    ledger_force(a, 1);
+    assert_int_equal(ledger_check(a, 1000, 0), LEDGER_OVER_SHARE);
+    assert_int_equal(ledger_check(a, 1000, 1), LEDGER_OK);
+    assert_int_equal(ledger_check(a, 119, 0), LEDGER_OK);
+    assert_false(ledger_is_tight(a));
+    assert_int_equal(ledger_overdraw(a, 240), LEDGER_OVER_TOTAL);
+    assert_int_equal(ledger_overdraw(a, 239), LEDGER_OK);
+    assert_true(ledger_is_tight(a));
+    assert_int_equal(ledger_check(b, 10, 0), LEDGER_OK);
+    assert_int_equal(ledger_check(b, 11, 0), LEDGER_OVER_TOTAL);
+    give_all_and_close(a);
+    give_all_and_close(b);
+    ledger_fini(&ledger);
+}
+
 static void test_reserve_is_for_small_owners(void **state)
 {
     struct ledger ledger;
@@ -123,6 +146,7 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_share),
+        cmocka_unit_test(test_request_above_a_share),
         cmocka_unit_test(test_reserve_is_for_small_owners),
         cmocka_unit_test(test_owners),
         cmocka_unit_test(test_threads),
