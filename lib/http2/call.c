@@ -31,7 +31,9 @@ void h2_call_unref(struct h2_call *call)
         struct conn *conn = call->conn;
         free(call->abort_status);
         free(call->request);
+        ledger_close(call->account);
         free(call);
+        net_budget_wake(&conn->base); /* the user has freed its memory of the call */
         net_conn_unref(&conn->base);
     }
 }
@@ -56,18 +58,9 @@ void h2_call_set_message_max(struct h2_call *call, uint64_t bytes)
     call->message_max = bytes;
 }
 
-bool h2_budget_take(struct h2_call *call, uint64_t bytes)
+void h2_call_set_account(struct h2_call *call, struct ledger_account *account)
 {
-    struct net_conn *base = &call->conn->base;
-    unsigned ignore =
-        (net_budget_used(base, NET_LIMIT_CONN) < STREAM_WINDOW ? NET_LIMIT_CONN : 0u) |
-        (net_budget_used(base, NET_LIMIT_TOTAL) < STREAM_WINDOW ? NET_LIMIT_TOTAL : 0u);
-    return net_budget_take(base, bytes, ignore) == 0;
-}
-
-void h2_budget_give(struct h2_call *call, uint64_t bytes)
-{
-    net_budget_give(&call->conn->base, bytes);
+    call->account = ledger_ref(account);
 }
 
 static void run_requests(struct net_task *task);
@@ -126,6 +119,9 @@ static void call_close(struct h2_call *call, const struct h2_status *status)
         message_free(message);
     }
     call->out_end = &call->out;
+    if (call->account != NULL && call->output_bytes > 0) {
+        ledger_force(call->account, call->output_bytes); /* the user's charge ends with `closed` */
+    }
     free(call->trailers); /* they will not be delivered */
     call->trailers = NULL;
     list_remove(&call->sending_node);
@@ -212,6 +208,19 @@ void h2_call_fail(struct h2_call *call, int code, const char *text)
     struct final_status *final_status = final_status_new(&status);
     abort_call(call, code, final_status);
     free(final_status);
+}
+
+void h2_call_throttle(struct h2_call *call, const struct sti_err *err)
+{
+    const struct h2_events *events = call->conn->h2->events;
+    if (events->throttled != NULL) {
+        events->throttled(call, err);
+    }
+    if ((atomic_load(&call->requests) & REQUEST_ABORT) != 0 && call->abort_status != NULL) {
+        abort_call(call, call->abort_status->code, call->abort_status);
+    } else {
+        h2_call_fail(call, H2_GRPC_RESOURCE_EXHAUSTED, err->msg);
+    }
 }
 
 /* ---- events from the peer -------------------------------------------------------------------- */
@@ -458,6 +467,10 @@ static void on_message_done(struct net_mark *mark, bool sent)
 {
     struct message *message = STI_CONTAINER_OF(mark, struct message, mark);
     struct h2_call *call = message->call;
+    call->output_bytes -= message->len;
+    if (call->closed && call->account != NULL) {
+        ledger_give(call->account, message->len);
+    }
     if (sent && !call->closed) {
         call->out_us = h2_now_us(call->conn);
         if (!message->last) {
@@ -476,6 +489,7 @@ void h2_message_queued(struct h2_call *call)
     if (call->out == NULL) {
         call->out_end = &call->out;
     }
+    call->output_bytes += message->len;
     net_out_mark(&call->conn->base, &message->mark, on_message_done);
 }
 

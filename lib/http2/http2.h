@@ -21,6 +21,7 @@
 #include <stddef.h>
 #include <stdint.h>
 
+#include "lib/base/ledger.h"
 #include "lib/net/net.h"
 #include "streamit/plugin.h"
 #include "streamit/slice.h"
@@ -95,6 +96,9 @@ struct h2_events {
      * connection also pings the sender during a long message, so that the sender's own keepalive
      * ping need not wait behind it. */
     void (*arriving)(struct h2_call *call);
+    /* Optional: the call is about to fail, because there is no memory for its messages. The user
+     * may call h2_call_abort to choose the status. @param err  STI_E_THROTTLED, and the reason */
+    void (*throttled)(struct h2_call *call, const struct sti_err *err);
 };
 
 /* Options. net.stall_ms also ends a call whose request or response makes no progress. */
@@ -136,14 +140,6 @@ int h2_stop(struct h2 *h2, uint32_t deadline_ms, struct sti_err *err);
 void h2_free(struct h2 *h2);
 /* Read the counters. @thread any */
 void h2_stats(const struct h2 *h2, struct h2_stats *out);
-/* Charge memory for a response, such as decoded records, to the budget of the call's connection. A
- * limit does not apply while less than about 1 MiB is charged against it, so that a response of any
- * size can be sent.
- * @return false if the budget is exhausted
- * @thread any */
-bool h2_budget_take(struct h2_call *call, uint64_t bytes);
-/* Return bytes that h2_budget_take has charged. @thread any */
-void h2_budget_give(struct h2_call *call, uint64_t bytes);
 
 /* ---- a call ---------------------------------------------------------------------------------- */
 
@@ -155,8 +151,13 @@ void h2_call_set_user(struct h2_call *call, void *user);
 /* The pointer from h2_call_set_user or h2_dial.user; NULL if none was set. */
 void *h2_call_user(const struct h2_call *call);
 /* Set the size limit for further messages of this call. message_slack_bytes does not apply to a
- * limit below message_bytes_max. @thread the loop of the call */
+ * limit below message_bytes_max. Such a call may exceed the share of its account, but fails
+ * if its unread messages exceed twice the limit. @thread the loop of the call */
 void h2_call_set_message_max(struct h2_call *call, uint64_t bytes);
+/* Charge the call's incoming messages to a client, and also outgoing ones that outlast the call.
+ * The call takes a reference; the ledger must outlive the call and the slices that it delivers.
+ * @thread the loop of the call, in `begin` */
+void h2_call_set_account(struct h2_call *call, struct ledger_account *account);
 /* The node ID in the peer's certificate, or -1 if there is none.
  * @thread the loop of the call, in `begin` or `received` */
 int32_t h2_call_node(const struct h2_call *call);

@@ -116,8 +116,9 @@ struct h2_call {
     atomic_uint refs;
     struct conn *conn; /* holds a reference */
     void *user;
-    struct net_task task; /* runs `requests` */
-    atomic_uint requests; /* reads, open and abort that the loop has not handled yet */
+    struct ledger_account *account; /* holds a reference, or is NULL */
+    struct net_task task;           /* runs `requests` */
+    atomic_uint requests;           /* reads, open and abort that the loop has not handled yet */
     atomic_bool abort_requested, finish_requested;
     struct final_status *abort_status; /* from h2_call_abort; NULL if memory had run out */
 
@@ -150,6 +151,7 @@ struct h2_call {
 
     /* Outgoing messages that are not completely in the output. */
     struct message *out, **out_end;
+    uint64_t output_bytes; /* of those in the output; charged to the account once it is closed */
     int64_t window_out;
 
     /* Only for a dialed call. */
@@ -246,6 +248,8 @@ void h2_call_begin(struct conn *conn, int32_t stream, bool ended);
 void h2_call_disconnected(struct h2_call *call, const struct h2_status *status);
 /* End a call with an error. The peer gets the status if possible, and otherwise RST_STREAM. */
 void h2_call_fail(struct h2_call *call, int code, const char *text);
+/* End a call because there is no memory for its messages. */
+void h2_call_throttle(struct h2_call *call, const struct sti_err *err);
 /* Submit the final status to nghttp2. @return 0; -1 if nghttp2 fails */
 int h2_call_submit_trailers(struct h2_call *call, const struct final_status *final_status);
 /* Handle END_STREAM from the peer, other than the trailers of a dialed call. */

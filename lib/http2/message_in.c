@@ -9,7 +9,8 @@
  * PROGRESS_BYTES have arrived or the user has read a message, so a client cannot hold memory by
  * sending a byte now and then. A message below STREAM_WINDOW also evicts long messages that wait
  * for the budget, which could otherwise hold all of it. A message of up to SMALL_BYTES is always
- * accepted from a connection that holds no memory.
+ * accepted from a connection that holds no memory, unless its client has used up its share. To make
+ * room in a share, only calls of that client are ended.
  */
 #include <stdio.h>
 #include <string.h>
@@ -48,19 +49,23 @@ static void fail_too_large(struct h2_call *call, size_t len)
 }
 
 /* End the call that has made no progress for the longest time, if that is at least EVICT_AFTER_US.
- * @param conn  consider only its calls; NULL: all calls of the loop
+ * @param conn, account  consider only its calls; both NULL: all calls of the loop
  * @return true if a call was ended */
-static bool evict_stalled(struct loop *loop, const struct conn *conn, bool include_waiting)
+static bool evict_stalled(struct loop *loop, const struct conn *conn,
+                          const struct ledger_account *account, bool include_waiting)
 {
     LIST_FOR_EACH (call, &loop->incoming, struct h2_call, incoming_node) {
         if (h2_now_us(call->conn) - call->progress_us < EVICT_AFTER_US) {
             return false; /* the list is sorted by progress_us */
         }
-        if ((conn == NULL || call->conn == conn) &&
+        if ((conn == NULL || call->conn == conn) && (account == NULL || call->account == account) &&
             (include_waiting || !net_waiter_is_queued(&call->waiter))) {
             (void)atomic_fetch_add(&call->conn->h2->stalled, 1);
-            h2_call_fail(call, H2_GRPC_RESOURCE_EXHAUSTED,
-                         "its messages make no progress, and other connections need the memory");
+            struct sti_err err;
+            (void)sti_err_set(
+                &err, STI_E_THROTTLED,
+                "its messages make no progress, and other connections need the memory");
+            h2_call_throttle(call, &err);
             return true;
         }
     }
@@ -70,29 +75,49 @@ static bool evict_stalled(struct loop *loop, const struct conn *conn, bool inclu
 void h2_reclaim(void *ctx, unsigned loop_index, bool include_waiting)
 {
     struct h2 *h2 = ctx;
-    (void)evict_stalled(&h2->loops[loop_index], NULL, include_waiting);
+    (void)evict_stalled(&h2->loops[loop_index], NULL, NULL, include_waiting);
 }
 
 /* Charge the first window of a new message, and evict stalled messages if necessary.
  * @return as net_budget_take */
-static unsigned charge_first_window(struct conn *conn, uint64_t bytes)
+static unsigned charge_first_window(struct h2_call *call, uint64_t bytes, unsigned ignore)
 {
-    bool include_waiting = bytes < STREAM_WINDOW, node_full;
+    struct conn *conn = call->conn;
+    bool include_waiting = bytes < STREAM_WINDOW, node_full, share_full;
     unsigned exceeded;
     do {
         bool conn_empty = net_budget_used(&conn->base, NET_LIMIT_CONN) == 0;
         bool ignore_total = (conn_empty && bytes <= SMALL_BYTES) ||
                             net_budget_used(&conn->base, NET_LIMIT_TOTAL) == 0;
-        exceeded = net_budget_take(&conn->base, bytes,
-                                   (conn_empty ? NET_LIMIT_CONN : 0u) |
+        exceeded = net_budget_take(&conn->base, call->account, bytes,
+                                   ignore | (conn_empty ? NET_LIMIT_CONN : 0u) |
                                        (ignore_total ? NET_LIMIT_TOTAL : 0u));
         node_full = (exceeded & NET_LIMIT_TOTAL) != 0;
-    } while (exceeded != 0 && evict_stalled(conn->loop, node_full ? NULL : conn, include_waiting));
+        share_full = exceeded == NET_LIMIT_SHARE;
+    } while (exceeded != 0 && evict_stalled(conn->loop, node_full || share_full ? NULL : conn,
+                                            share_full ? call->account : NULL, include_waiting));
     if (node_full) {
         /* The other loops make room for the next message. */
         net_budget_reclaim(&conn->base, include_waiting);
     }
     return exceeded;
+}
+
+/* End a call whose new message exceeds these limits. */
+static void refuse_message(struct h2_call *call, unsigned exceeded)
+{
+    struct sti_err err;
+    if (call->account != NULL && exceeded != NET_LIMIT_CONN) {
+        (void)ledger_refusal(call->account,
+                             exceeded == NET_LIMIT_SHARE ? LEDGER_OVER_SHARE : LEDGER_OVER_TOTAL,
+                             STI_E_THROTTLED, &err);
+    } else {
+        (void)sti_err_set(&err, STI_E_THROTTLED, "%s",
+                          exceeded == NET_LIMIT_CONN
+                              ? "too many messages in flight on this connection"
+                              : "the node has no memory for more messages now; try again");
+    }
+    h2_call_throttle(call, &err);
 }
 
 /* Check the prefix of a new message and allocate its buffer. @return false if the call has ended */
@@ -112,18 +137,18 @@ static bool message_begin(struct h2_call *call)
         return false;
     }
     uint64_t charged = MIN(len, STREAM_WINDOW) + sizeof(struct net_buffer);
-    list_remove(&call->incoming_node); /* the call must not evict itself */
-    unsigned exceeded = charge_first_window(conn, charged);
+    list_remove(&call->incoming_node);             /* the call must not evict itself */
+    bool small = lowered && call->account != NULL; /* see h2_call_set_message_max */
+    unsigned exceeded = small && call->ready_bytes > 2 * call->message_max
+                            ? NET_LIMIT_CONN
+                            : charge_first_window(call, charged, small ? NET_LIMIT_SHARE : 0u);
     if (exceeded != 0) {
-        h2_call_fail(call, H2_GRPC_RESOURCE_EXHAUSTED,
-                     (exceeded & NET_LIMIT_TOTAL) != 0
-                         ? "the node has no memory for more messages now; try again"
-                         : "too many messages in flight on this connection");
+        refuse_message(call, exceeded);
         return false;
     }
-    call->in = net_buffer_new(&conn->base, len, charged);
+    call->in = net_buffer_new(&conn->base, call->account, len, charged);
     if (call->in == NULL) {
-        net_budget_give(&conn->base, charged);
+        net_budget_give(&conn->base, call->account, charged);
         h2_call_fail(call, H2_GRPC_RESOURCE_EXHAUSTED, "out of memory");
         return false;
     }
@@ -175,6 +200,9 @@ void h2_call_data(struct h2_call *call, const uint8_t *data, size_t len)
 {
     while (len > 0) {
         size_t n;
+        if (call->prefix_have == 0 && !call->dialed && atomic_load(&call->finish_requested)) {
+            return; /* nobody will read it, and a refused call has no account to charge */
+        }
         if (call->prefix_have < PREFIX) {
             n = MIN(len, (size_t)PREFIX - call->prefix_have);
             memcpy(call->prefix + call->prefix_have, data, n);

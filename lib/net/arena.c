@@ -5,13 +5,53 @@
 #include <stdlib.h>
 #include <string.h>
 
-enum { FIRST_BYTES = 1000, BLOCK_BYTES = 4000 }; /* an idle stream needs little */
+enum {
+    FIRST_BYTES = 1000, /* an idle stream needs little */
+    BLOCK_BYTES = 4000,
+    MALLOC_BYTES = 16 /* what malloc adds to a block */
+};
 
 struct net_arena_block {
     struct net_arena_block *next;
     size_t capacity;
     max_align_t bytes[];
 };
+
+void net_arena_cover(struct net_arena *arena, uint64_t bytes)
+{
+    if (arena->account != NULL && arena->spent + bytes > arena->charged) {
+        ledger_force(arena->account, arena->spent + bytes - arena->charged);
+        arena->charged = arena->spent + bytes;
+    }
+}
+
+void net_arena_set_account(struct net_arena *arena, struct ledger_account *account,
+                           uint64_t fixed_bytes)
+{
+    arena->account = account;
+    arena->spent += fixed_bytes;
+    net_arena_cover(arena, 0);
+}
+
+int net_arena_check(const struct net_arena *arena, uint64_t bytes, struct sti_err *err)
+{
+    if (arena->account == NULL || arena->unchecked) {
+        return STI_OK;
+    }
+    enum ledger_verdict verdict =
+        ledger_check(arena->account, bytes, arena->charged + arena->message_bytes);
+    return verdict == LEDGER_OK ? STI_OK
+                                : ledger_refusal(arena->account, verdict, STI_E_THROTTLED, err);
+}
+
+int net_arena_reserve(struct net_arena *arena, uint64_t bytes, struct sti_err *err)
+{
+    int rc = net_arena_check(arena, bytes, err);
+    if (rc == STI_OK) {
+        net_arena_cover(arena, bytes);
+    }
+    return rc;
+}
 
 void *net_arena_alloc_raw(struct net_arena *arena, size_t len)
 {
@@ -32,6 +72,8 @@ void *net_arena_alloc_raw(struct net_arena *arena, size_t len)
         block->next = arena->blocks;
         arena->blocks = block;
         arena->used = 0;
+        arena->spent += sizeof *block + capacity + MALLOC_BYTES;
+        net_arena_cover(arena, 0);
     }
     void *out = (char *)block->bytes + arena->used;
     arena->used += len;
@@ -61,12 +103,22 @@ char *net_arena_strndup(struct net_arena *arena, const char *text, size_t len)
     return out;
 }
 
-void net_arena_fini(struct net_arena *arena)
+void net_arena_rewind(struct net_arena *arena, struct net_arena_mark mark)
 {
-    while (arena->blocks != NULL) {
+    while (arena->blocks != mark.blocks) {
         struct net_arena_block *block = arena->blocks;
         arena->blocks = block->next;
         free(block);
     }
-    arena->used = 0;
+    arena->used = arena->blocks != NULL ? arena->blocks->capacity : 0;
+    arena->spent = mark.spent;
+    if (arena->charged > mark.spent) {
+        ledger_give(arena->account, arena->charged - mark.spent);
+        arena->charged = mark.spent;
+    }
+}
+
+void net_arena_fini(struct net_arena *arena)
+{
+    net_arena_rewind(arena, (struct net_arena_mark){NULL, 0});
 }

@@ -3,7 +3,8 @@
  *
  * A thread that returns memory to the budget wakes the loops if any buffer waits. Each loop then
  * funds its own waiters in order of arrival. A waiter that is held back only by the limit of its
- * connection does not block the others.
+ * connection, or by a ledger, does not block the others. A ledger has room for a client that holds
+ * little when it has none for the others.
  *
  * Small buffers come from malloc. Large ones are mapped, in four size classes for each power of
  * two, and are reused: a new megabyte costs 256 page faults, which is more than copying it. A
@@ -18,13 +19,29 @@ enum {
     POOL_NONE = UINT32_MAX,
     POOL_SIZE_MIN = 32 << 10, /* smaller buffers come from malloc */
     POOL_KEPT_MAX = 64 << 20, /* bytes that the pool keeps for reuse */
+    POOL_KEPT_PART = 8,       /* and at most this fraction of memory_bytes_max */
     TRIM_US = 1000000,
-    DATA_POS = (sizeof(struct net_buffer) + 63) / 64 * 64
+    DATA_POS = (sizeof(struct net_buffer) + 63) / 64 * 64 /* in a mapped buffer */
 };
 
 /* ---- the budget ------------------------------------------------------------------------------ */
 
-unsigned net_budget_take(struct net_conn *conn, uint64_t bytes, unsigned ignore)
+/* Charge an account. @return as net_budget_take */
+static unsigned account_take(struct ledger_account *account, uint64_t bytes, unsigned ignore)
+{
+    enum ledger_verdict verdict = (ignore & NET_LIMIT_SHARE) != 0 ? ledger_overdraw(account, bytes)
+                                                                  : ledger_take(account, bytes);
+    if (verdict == LEDGER_OVER_TOTAL && (ignore & NET_LIMIT_TOTAL) != 0) {
+        ledger_force(account, bytes);
+        return 0;
+    }
+    return verdict == LEDGER_OK           ? 0u
+           : verdict == LEDGER_OVER_SHARE ? NET_LIMIT_SHARE
+                                          : NET_LIMIT_TOTAL;
+}
+
+unsigned net_budget_take(struct net_conn *conn, struct ledger_account *account, uint64_t bytes,
+                         unsigned ignore)
 {
     struct net *net = conn->net;
     uint64_t conn_max = net->conf.connection_bytes_max, total_max = net->conf.memory_bytes_max;
@@ -33,6 +50,9 @@ unsigned net_budget_take(struct net_conn *conn, uint64_t bytes, unsigned ignore)
     unsigned exceeded = (conn_max > 0 && conn_bytes > conn_max ? NET_LIMIT_CONN : 0u) |
                         (total_max > 0 && total_bytes > total_max ? NET_LIMIT_TOTAL : 0u);
     exceeded &= ~ignore;
+    if (exceeded == 0 && account != NULL) {
+        exceeded = account_take(account, bytes, ignore);
+    }
     if (exceeded != 0) {
         (void)atomic_fetch_sub(&conn->held_bytes, bytes);
         (void)atomic_fetch_sub(&net->held_bytes, bytes);
@@ -40,11 +60,19 @@ unsigned net_budget_take(struct net_conn *conn, uint64_t bytes, unsigned ignore)
     return exceeded;
 }
 
-void net_budget_give(struct net_conn *conn, uint64_t bytes)
+void net_budget_give(struct net_conn *conn, struct ledger_account *account, uint64_t bytes)
 {
     STI_ASSERT(atomic_load(&conn->held_bytes) >= bytes);
     (void)atomic_fetch_sub(&conn->held_bytes, bytes);
     (void)atomic_fetch_sub(&conn->net->held_bytes, bytes);
+    if (account != NULL) {
+        ledger_give(account, bytes);
+    }
+    net_budget_wake(conn);
+}
+
+void net_budget_wake(struct net_conn *conn)
+{
     if (atomic_load(&conn->net->waiters) > 0) {
         net_signal(conn->net, NULL, SIGNAL_BUDGET);
     }
@@ -71,13 +99,23 @@ static uint64_t missing_bytes(const struct net_buffer *buffer)
 static unsigned try_fund(struct net_buffer *buffer)
 {
     struct net_conn *conn = buffer->conn;
+    struct ledger_account *account = buffer->account;
     uint64_t missing = missing_bytes(buffer);
     if (missing > 0) {
         unsigned ignore = (atomic_load(&conn->funded_buffers) == 0 ? NET_LIMIT_CONN : 0u) |
                           (atomic_load(&conn->net->funded_buffers) == 0 ? NET_LIMIT_TOTAL : 0u);
-        unsigned exceeded = net_budget_take(conn, missing, ignore);
+        if (account != NULL && atomic_load(&account->large) == 0) {
+            ignore |= NET_LIMIT_SHARE;
+        } else if (account != NULL && ledger_is_tight(account)) {
+            return NET_LIMIT_SHARE;
+        }
+        unsigned exceeded = net_budget_take(conn, account, missing, ignore);
         if (exceeded != 0) {
             return exceeded;
+        }
+        if (account != NULL) {
+            buffer->large = true;
+            (void)atomic_fetch_add(&account->large, 1);
         }
     }
     buffer->charged_bytes += missing;
@@ -119,7 +157,7 @@ void net_budget_resume(struct net_loop *loop)
         if (exceeded == 0) {
             net_waiter_cancel(waiter);
             waiter->resume(waiter);
-        } else if ((exceeded & NET_LIMIT_TOTAL) != 0) {
+        } else if ((exceeded & NET_LIMIT_TOTAL) != 0 && waiter->buffer->account == NULL) {
             break;
         }
     }
@@ -170,12 +208,14 @@ static struct net_buffer *pool_take(struct net_pool *pool, uint32_t size_class)
 }
 
 /* Keep a buffer for reuse, or unmap it if the pool is full. @return true if the pool was empty */
-static bool pool_give(struct net_pool *pool, struct net_buffer *buffer)
+static bool pool_give(struct net *net, struct net_buffer *buffer)
 {
+    struct net_pool *pool = &net->pool;
+    uint64_t part = net->conf.memory_bytes_max / POOL_KEPT_PART;
     uint32_t size_class = buffer->size_class;
     size_t size = class_size(size_class);
     uint64_t before = atomic_fetch_add(&pool->bytes, size);
-    if (before + size > POOL_KEPT_MAX) {
+    if (before + size > POOL_KEPT_MAX || (part > 0 && before + size > part)) {
         (void)atomic_fetch_sub(&pool->bytes, size);
         (void)munmap(buffer, size);
         return false;
@@ -216,12 +256,13 @@ void net_pool_trim(struct net_pool *pool, uint64_t now_us, bool all)
     }
 }
 
-struct net_buffer *net_buffer_new(struct net_conn *conn, size_t len, uint64_t charged_bytes)
+struct net_buffer *net_buffer_new(struct net_conn *conn, struct ledger_account *account, size_t len,
+                                  uint64_t charged_bytes)
 {
     uint32_t size_class = POOL_NONE;
     struct net_buffer *buffer;
     if (len + DATA_POS < POOL_SIZE_MIN) {
-        buffer = malloc(DATA_POS + len);
+        buffer = malloc(sizeof *buffer + len);
     } else {
         size_class = class_of(len + DATA_POS);
         buffer = size_class < POOL_CLASSES ? pool_take(&conn->net->pool, size_class) : NULL;
@@ -231,9 +272,11 @@ struct net_buffer *net_buffer_new(struct net_conn *conn, size_t len, uint64_t ch
     }
     *buffer = (struct net_buffer){.size_class = size_class,
                                   .conn = conn,
+                                  .account = account != NULL ? ledger_ref(account) : NULL,
                                   .charged_bytes = charged_bytes,
                                   .len = len,
-                                  .data = (uint8_t *)buffer + DATA_POS};
+                                  .data = (uint8_t *)buffer +
+                                          (size_class == POOL_NONE ? sizeof *buffer : DATA_POS)};
     sti_shared_init(&buffer->shared, on_last_unref);
     net_conn_ref(conn);
     return buffer;
@@ -242,16 +285,21 @@ struct net_buffer *net_buffer_new(struct net_conn *conn, size_t len, uint64_t ch
 void net_buffer_free(struct net_buffer *buffer)
 {
     struct net_conn *conn = buffer->conn;
+    struct ledger_account *account = buffer->account;
     uint64_t charged = buffer->charged_bytes;
+    if (buffer->large) {
+        (void)atomic_fetch_sub(&account->large, 1);
+    }
     if (buffer->funded) {
         (void)atomic_fetch_sub(&conn->funded_buffers, 1);
         (void)atomic_fetch_sub(&conn->net->funded_buffers, 1);
     }
     if (buffer->size_class == POOL_NONE) {
         free(buffer);
-    } else if (pool_give(&conn->net->pool, buffer)) {
+    } else if (pool_give(conn->net, buffer)) {
         net_loop_wake(&conn->net->loops[0]); /* it must set a timeout to trim the pool */
     }
-    net_budget_give(conn, charged);
+    net_budget_give(conn, account, charged);
+    ledger_close(account);
     net_conn_unref(conn);
 }

@@ -4,6 +4,9 @@
  * memory_bytes_max. A request is charged from the moment when its length is known until the last
  * reference to its buffer is released, which can happen on any thread.
  *
+ * If the client is known, the bytes are also charged to its account in a ledger, which the protocol
+ * owns and also uses for its arenas. The ledger must outlive the buffers. NULL is no account.
+ *
  * To receive a request: create its buffer with net_buffer_new, and call net_buffer_fund. If that
  * returns false, stop reading until the waiter is resumed. Then read into buffer->data, and pass
  * net_buffer_slice to whatever handles the request.
@@ -11,21 +14,24 @@
 #ifndef STREAMIT_LIB_NET_BUDGET_H
 #define STREAMIT_LIB_NET_BUDGET_H
 
+#include "lib/base/ledger.h"
 #include "net.h"
 #include "streamit/engine.h"
 #include "streamit/slice.h"
 
-/* The two limits, as bits. */
-enum net_limit { NET_LIMIT_CONN = 1, NET_LIMIT_TOTAL = 2 };
+/* The limits, as bits. NET_LIMIT_TOTAL stands for the total of the ledger too. */
+enum net_limit { NET_LIMIT_CONN = 1, NET_LIMIT_TOTAL = 2, NET_LIMIT_SHARE = 4 };
 
 /* The bytes of one request. */
 struct net_buffer {
-    struct sti_shared shared; /* private */
-    uint32_t size_class;      /* private */
-    struct net_conn *conn;    /* the connection that is charged; holds a reference */
-    uint64_t charged_bytes;   /* returned to the budget when the buffer is freed */
-    bool funded;              /* `len` bytes and the size of this struct are charged */
-    struct net_buffer *next;  /* for a queue of the protocol */
+    struct sti_shared shared;       /* private */
+    uint32_t size_class;            /* private */
+    struct net_conn *conn;          /* the connection that is charged; holds a reference */
+    struct ledger_account *account; /* the client that is charged, or NULL; holds a reference */
+    uint64_t charged_bytes;         /* returned to the budget when the buffer is freed */
+    bool funded;                    /* `len` bytes and the size of this struct are charged */
+    bool large;                     /* private: counted in account->large */
+    struct net_buffer *next;        /* for a queue of the protocol */
     size_t len;
     uint8_t *data;
 };
@@ -37,17 +43,22 @@ struct net_waiter {
     void (*resume)(struct net_waiter *waiter);
 };
 
-/* Charge bytes to the budget, for example for a decoded request or a response.
+/* Charge bytes to the budget, and to `account` unless that is NULL.
  * @param ignore  the limits (enum net_limit) that may be exceeded
  * @return 0 on success; otherwise the limits that would be exceeded, and nothing is charged
  * @thread any */
-unsigned net_budget_take(struct net_conn *conn, uint64_t bytes, unsigned ignore);
+unsigned net_budget_take(struct net_conn *conn, struct ledger_account *account, uint64_t bytes,
+                         unsigned ignore);
 
 /* Return bytes that net_budget_take has charged, and wake the loops if a buffer waits.
  * @thread any */
-void net_budget_give(struct net_conn *conn, uint64_t bytes);
+void net_budget_give(struct net_conn *conn, struct ledger_account *account, uint64_t bytes);
 
-/* The bytes that are now charged against one limit. @thread any */
+/* Wake the loops if a buffer waits. Call this after other charges of a ledger were given back.
+ * @thread any */
+void net_budget_wake(struct net_conn *conn);
+
+/* The bytes that are now charged against NET_LIMIT_CONN or NET_LIMIT_TOTAL. @thread any */
 uint64_t net_budget_used(const struct net_conn *conn, enum net_limit limit);
 
 /* Have `reclaim` called on every loop but that of `conn`. Several requests may become one call,
@@ -59,11 +70,13 @@ void net_budget_reclaim(struct net_conn *conn, bool urgent);
  * @param charged_bytes  0, or bytes that the caller has charged in advance; the buffer takes them
  * over
  * @return NULL if memory has run out; the bytes then stay with the caller */
-struct net_buffer *net_buffer_new(struct net_conn *conn, size_t len, uint64_t charged_bytes);
+struct net_buffer *net_buffer_new(struct net_conn *conn, struct ledger_account *account, size_t len,
+                                  uint64_t charged_bytes);
 
 /* Charge what is missing to the full size of a buffer. If the budget is exhausted, or other buffers
- * of the loop are waiting, queue the waiter instead. A limit does not apply while no other buffer
- * is funded under it, so a request of any size makes progress.
+ * of the loop are waiting, or the client holds over half of its share, queue the waiter instead. A
+ * limit does not apply while no other buffer is funded under it, so a request of any size makes
+ * progress.
  * @param resume  called on the loop when the waiting buffer has been funded; it must not cancel
  * another waiter
  * @return true if the buffer is funded now; false if it waits */

@@ -110,6 +110,10 @@ static void on_begin(void *ctx, struct h2_call *call, const struct h2_request *r
     rpc->call = call;
     (void)snprintf(rpc->path, sizeof rpc->path, "%.31s", request->path);
     h2_call_set_user(call, rpc);
+    struct ledger_account *account = atomic_load(&rpc->service->account);
+    if (account != NULL) {
+        h2_call_set_account(call, account);
+    }
     (void)atomic_fetch_add(&rpc->service->begun, 1);
     if (strcmp(request->path, "/t/fail") == 0) {
         const struct h2_header trailer = {"why-bin", "\0\1\377", 3};

@@ -281,28 +281,6 @@ static void test_closed_unread(void **state)
     assert_int_equal(atomic_load(&client.received), 5);
 }
 
-/* What is larger than a share is taken alone. */
-static void test_take(void **state)
-{
-    struct fixture *f = *state;
-    struct client client;
-    struct sti_err err;
-    h2_free(f->dialer);
-    f->conf.net.memory_bytes_max = 8 << 20;
-    f->conf.net.connection_bytes_max = 1 << 20;
-    assert_int_equal(
-        h2_new(test_host_for(f->s.th, "dialer"), &f->conf, &events, NULL, &f->dialer, &err),
-        STI_OK);
-    dial(f, &client, f->address, "/t/hang");
-    assert_true(h2_budget_take(client.call, 64 << 20));
-    assert_false(h2_budget_take(client.call, 1));
-    h2_budget_give(client.call, 64 << 20);
-    assert_true(h2_budget_take(client.call, 1));
-    h2_budget_give(client.call, 1);
-    h2_call_abort(client.call, &(struct h2_status){.code = H2_GRPC_CANCELLED, .message = "enough"});
-    check_closed(&client, H2_GRPC_CANCELLED, "enough");
-}
-
 /* A node that has neither listened nor dialed does not begin to when it was stopped. */
 static void test_dial_after_stop(void **state)
 {
@@ -338,10 +316,10 @@ int main(void)
 {
 #define TEST(fn) cmocka_unit_test_setup_teardown(fn, setup, teardown)
     const struct CMUnitTest tests[] = {
-        TEST(test_many_messages), TEST(test_status),        TEST(test_name),
-        TEST(test_refused),       TEST(test_timeout),       TEST(test_cut),
-        TEST(test_stop),          TEST(test_cut_unread),    TEST(test_dial_after_stop),
-        TEST(test_take),          TEST(test_closed_unread),
+        TEST(test_many_messages), TEST(test_status),     TEST(test_name),
+        TEST(test_refused),       TEST(test_timeout),    TEST(test_cut),
+        TEST(test_stop),          TEST(test_cut_unread), TEST(test_dial_after_stop),
+        TEST(test_closed_unread),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

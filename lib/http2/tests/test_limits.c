@@ -661,6 +661,42 @@ static void test_unfinished_messages(void **state)
     end(&s);
 }
 
+/* The messages of a client count together, on any connection. Another client is not affected. */
+static void test_share_of_a_client(void **state)
+{
+    struct service s;
+    struct h2_conf conf;
+    struct raw_frame frame;
+    struct ledger ledger;
+    int fds[3];
+    (void)state;
+    ledger_init(&ledger, &(struct ledger_limits){
+                             .what = "bytes", .share_option = "share", .share = 2500000});
+    struct ledger_account *a = ledger_open(&ledger, "a"), *b = ledger_open(&ledger, "b");
+    service_defaults(&conf);
+    service_start(&s, &conf);
+    atomic_store(&s.account, a);
+    for (int i = 0; i < 3; i++) {
+        fds[i] = raw_open(s.port);
+        assert_true(raw_call(fds[i], 1, "/t/echo", false));
+        assert_true(raw_message(fds[i], 1, "x", 1, 1000000, false));
+        assert_true(raw_frame(fds[i], RAW_PING, 0, 0, "12345678", 8));
+        assert_true(raw_until(fds[i], &frame, RAW_PING, 0, WAIT_MS));
+    }
+    assert_true(reaches(&s.closed, 1)); /* the newest, or one that has stalled meanwhile */
+    assert_int_equal(atomic_load(&s.last_code), H2_GRPC_RESOURCE_EXHAUSTED);
+    assert_in_range(ledger_held(a), 2000000, 2500000);
+    atomic_store(&s.account, b);
+    assert_true(served(s.port));
+    for (int i = 0; i < 3; i++) {
+        (void)close(fds[i]);
+    }
+    end(&s);
+    ledger_close(a);
+    ledger_close(b);
+    ledger_fini(&ledger);
+}
+
 /* Messages without bytes take memory too: a client gets no leave for more until they are read. */
 static void test_empty_messages(void **state)
 {
@@ -766,6 +802,7 @@ int main(void)
         cmocka_unit_test(test_deadline),
         cmocka_unit_test(test_beside_bulk),
         cmocka_unit_test(test_unfinished_messages),
+        cmocka_unit_test(test_share_of_a_client),
         cmocka_unit_test(test_empty_messages),
         cmocka_unit_test(test_unread_messages),
         cmocka_unit_test(test_dripping_messages),

@@ -124,6 +124,19 @@ static void on_funded(struct net_waiter *waiter)
     net_resume_reading(&STI_CONTAINER_OF(waiter, struct conn, waiter)->base);
 }
 
+/* A real protocol opens the account once, when it knows the principal of the connection. */
+static struct net_buffer *buffer_new(struct net_conn *base, size_t len)
+{
+    const struct frames *frames = base->ctx;
+    char owner[LEDGER_OWNER_SIZE];
+    ledger_owner_of(&(struct sti_request){.peer = base->peer}, owner);
+    struct ledger_account *account =
+        frames->ledger != NULL ? ledger_open(frames->ledger, owner) : NULL;
+    struct net_buffer *buffer = net_buffer_new(base, account, len, 0);
+    ledger_close(account);
+    return buffer;
+}
+
 static bool on_read(struct net_conn *base)
 {
     struct conn *conn = conn_of(base);
@@ -144,7 +157,7 @@ static bool on_read(struct net_conn *base)
             continue;
         }
         len = load_be32(conn->header);
-        conn->in = len > 0 && len <= FRAMES_REQUEST_MAX ? net_buffer_new(base, len, 0) : NULL;
+        conn->in = len > 0 && len <= FRAMES_REQUEST_MAX ? buffer_new(base, len) : NULL;
         if (conn->in == NULL) {
             return false;
         }

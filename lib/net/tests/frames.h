@@ -14,6 +14,7 @@
 
 #include <semaphore.h>
 
+#include "lib/base/ledger.h"
 #include "lib/net/net.h"
 
 enum { FRAMES_FILE_BYTES = 75 * (10 + 2000 + 3000 + 100000), FRAMES_REQUEST_MAX = 1 << 20 };
@@ -32,6 +33,7 @@ enum frames_event {
 struct frames {
     const uint8_t *pattern;
     int file;                    /* has the same bytes as `pattern` */
+    struct ledger *ledger;       /* charges requests to the address of their client, or NULL */
     sem_t events[FRAMES_EVENTS]; /* posted once for each event */
     struct request *held;        /* the request of the latest FRAMES_HELD */
 };

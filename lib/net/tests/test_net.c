@@ -291,6 +291,28 @@ static void test_connection_limit_holds_back_only_its_connection(void **state)
     expect_bytes(a, pattern, 8000);
 }
 
+static void test_share_holds_back_only_its_client(void **state)
+{
+    static const uint8_t large[12000] = {'h'};
+    struct ledger ledger;
+    ledger_init(&ledger, &(struct ledger_limits){.total = 100000, .share = 10000});
+    frames.ledger = &ledger;
+    serve((struct net_conf){0});
+    struct client *a = connect_from(1), *also_a = connect_from(1), *b = connect_from(2);
+    struct request *held = hold(a, large, sizeof large); /* the first request always fits */
+    send_request(also_a, pattern, 8000);
+    await_event(FRAMES_WAITING);
+    send_request(b, pattern, 8000);
+    expect_bytes(b, pattern, 8000);
+    assert_int_equal(recv(also_a->fd, response, 1, MSG_DONTWAIT), -1);
+    assert_true(frames_release(held));
+    expect_bytes(a, large, sizeof large);
+    expect_bytes(also_a, pattern, 8000);
+    (void)stop(state);
+    frames.ledger = NULL;
+    ledger_fini(&ledger);
+}
+
 /* ---- TLS ------------------------------------------------------------------------------------- */
 
 /* Put a PEM text into a file in memory. @return its descriptor */
@@ -421,6 +443,7 @@ int main(void)
         cmocka_unit_test_teardown(test_timeouts, stop),
         cmocka_unit_test_teardown(test_request_waits_for_the_budget, stop),
         cmocka_unit_test_teardown(test_connection_limit_holds_back_only_its_connection, stop),
+        cmocka_unit_test_teardown(test_share_holds_back_only_its_client, stop),
         cmocka_unit_test_teardown(test_tls, stop),
         cmocka_unit_test_teardown(test_stop_lets_requests_finish, stop),
         cmocka_unit_test_teardown(test_request_outlives_the_loops, stop)};

@@ -272,8 +272,11 @@ int gsv_batches_decode(struct gsv_decoding *d, struct sti_err *err)
         free(writer.block);
         return rc == STI_E_END ? STI_OK : rc;
     }
+    /* Only `len` bytes are charged to the client, so return the rest. */
+    struct block *exact = realloc(writer.block, sizeof *exact + writer.len);
+    writer.block = exact != NULL ? exact : writer.block;
     sti_shared_init(&writer.block->shared, block_last);
-    d->records = sti_slice_borrow(writer.bytes, writer.len);
+    d->records = sti_slice_borrow(writer.block->bytes, writer.len);
     d->records.owner = &writer.block->shared.owner;
     return STI_OK;
 }

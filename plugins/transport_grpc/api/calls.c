@@ -205,6 +205,22 @@ static int late_check(struct gsv_rpc *rpc, struct sti_err *err)
                : STI_OK;
 }
 
+/* Charge the message that has arrived, unless the transport has done so.
+ * @return STI_OK; STI_E_THROTTLED if the client has no memory for it */
+static int payload_charge(struct gsv_rpc *rpc, struct sti_err *err)
+{
+    uint64_t len = gsv_payload_len(&rpc->payload);
+    if (rpc->method->payload) { /* each message of a stream has an arena of its own */
+        rpc->arena.message_bytes = len;
+    }
+    if (rpc->gsv->wire->charge != NULL) {
+        return STI_OK;
+    }
+    rpc->payload.account = rpc->arena.account;
+    ledger_force(rpc->payload.account, len);
+    return rpc->method->payload ? net_arena_check(&rpc->arena, 0, err) : STI_OK;
+}
+
 void gsv_received(struct gsv_rpc *rpc, const struct sti_slice *slices, size_t count)
 {
     const struct gsv_method *method = rpc->method;
@@ -213,17 +229,23 @@ void gsv_received(struct gsv_rpc *rpc, const struct sti_slice *slices, size_t co
     net_share_touch(&rpc->share);
     if (!payload_take(&rpc->payload, slices, count)) {
         gsv_rpc_cut(rpc, STI_E_NO_MEMORY, NULL);
-    } else if (method->received != NULL) {
+        return;
+    }
+    int rc = payload_charge(rpc, &err);
+    if (method->received != NULL) {
         method->received(rpc);
-    } else if (late_check(rpc, &err) != STI_OK) {
+    } else if (rc != STI_OK || late_check(rpc, &err) != STI_OK) {
+        gsv_payload_release(&rpc->payload);
         gsv_rpc_finish(rpc, err.code, &err);
     } else {
         rpc->handled = true;
         net_share_pin(&rpc->share, method->changes);
         gsv_rpc_ref(rpc);
+        gsv_rpc_ref(rpc); /* keeps the arena until the handler has returned */
         if (method->handle != gsv_produce_handle || gsv_conn_order_enter(rpc)) {
             method->handle(rpc);
         }
+        gsv_rpc_unref(rpc);
     }
 }
 
@@ -231,7 +253,18 @@ void gsv_sent(struct gsv_rpc *rpc)
 {
     net_share_touch(&rpc->share);
     gsv_client_reduce_charge(rpc, 0);
+    gsv_answer_release(rpc);
     rpc->method->sent(rpc);
+}
+
+void gsv_throttled(struct gsv_rpc *rpc, const struct sti_err *err)
+{
+    struct sti_err reason = *err;
+    /* Earlier messages of the call may have had an effect. */
+    if (rpc->method->handle == gsv_produce_stream_handle || rpc->handled) {
+        reason.traits |= STI_TRAIT_INDEFINITE;
+    }
+    gsv_rpc_cut(rpc, reason.code, &reason);
 }
 
 void gsv_closed(struct gsv_rpc *rpc)

@@ -4,10 +4,79 @@
  * beyond the limit on calls cancels the longest idle call of the same client, so that a program
  * that never finishes its calls does not block other programs at the same address.
  *
+ * Memory. The call, its messages, its arena and its responses are charged to the client's account
+ * in gsv->memory. Each step whose size the client controls is checked first (lib/net/arena.h). All
+ * calls that need no credentials have one account.
+ *
  * On a node with authentication, all calls that need no credentials count as one client with a
  * small share. Unauthenticated clients then cannot starve users, from any number of addresses.
+ * Their number also bounds their memory, so no login or health check is refused for lack of it.
  */
+#include <stdio.h>
+
 #include "rpc.h"
+
+enum { SHARE_BYTES_MIN = 4 << 20 }; /* room for the start of a few long messages */
+
+void gsv_memory_init(struct gsv *gsv)
+{
+    static const char *const names[] = {"memory_bytes_max", "memory_bytes_per_client_max"};
+    uint64_t total = (uint64_t)gsv->conf->memory_bytes_max;
+    uint64_t share = (uint64_t)gsv->conf->memory_bytes_per_client_max;
+    if (share != 0) {
+        share = MAX(total != 0 ? MIN(share, total / 2) : share, SHARE_BYTES_MIN);
+    }
+    for (int i = 0; i < 2; i++) {
+        (void)snprintf(gsv->memory_options[i], sizeof gsv->memory_options[i], "plugins.%.100s.%s",
+                       gsv->host->instance, names[i]);
+    }
+    ledger_init(&gsv->memory, &(struct ledger_limits){.resource = "call_bytes",
+                                                      .what = "memory for calls",
+                                                      .total_option = gsv->memory_options[0],
+                                                      .share_option = gsv->memory_options[1],
+                                                      .total = total,
+                                                      .share = share});
+}
+
+uint64_t gsv_memory_bytes(const struct gsv *gsv)
+{
+    return atomic_load(&gsv->memory.used);
+}
+
+/* Charge a new call to its client. @return STI_OK, STI_E_THROTTLED, STI_E_NO_MEMORY */
+static int open_account(struct gsv_rpc *rpc, struct sti_err *err)
+{
+    struct gsv *gsv = rpc->gsv;
+    char owner[LEDGER_OWNER_SIZE];
+    ledger_owner_of(&rpc->request, owner);
+    struct ledger_account *account =
+        ledger_open(&gsv->memory, gsv_is_public(rpc) ? "unauthenticated" : owner);
+    if (account == NULL) {
+        return sti_err_set(err, STI_E_NO_MEMORY, "no memory for a call");
+    }
+    rpc->arena.account = account;
+    rpc->arena.unchecked = gsv->auth && gsv_is_public(rpc);
+    int rc = net_arena_check(&rpc->arena, rpc->arena.spent + gsv->wire->call_bytes, err);
+    if (rc != STI_OK) {
+        rpc->arena.account = NULL;
+        ledger_close(account);
+        return rc;
+    }
+    net_arena_set_account(&rpc->arena, account, gsv->wire->call_bytes);
+    rpc->admitted = net_arena_mark(&rpc->arena);
+    if (gsv->wire->charge != NULL) {
+        gsv->wire->charge(rpc, account);
+    }
+    return STI_OK;
+}
+
+/* The limit on the calls without credentials, on a node with authentication. */
+static int64_t public_calls_max(const struct gsv *gsv)
+{
+    int64_t calls = gsv->conf->calls_in_flight_max / GSV_PUBLIC_CALLS_PART;
+    int64_t fit = (int64_t)gsv->memory.limits.share / GSV_PUBLIC_CALL_BYTES;
+    return (fit > 0 ? MIN(calls, fit) : calls) + 1;
+}
 
 static int refuse(struct sti_metric *metric, struct sti_err *err, const char *what,
                   const char *option, int64_t limit)
@@ -27,10 +96,13 @@ int gsv_client_enter(struct gsv_rpc *rpc, uint64_t address, struct sti_err *err)
     struct gsv *gsv = rpc->gsv;
     bool unauthenticated = gsv->auth && gsv_is_public(rpc);
     uint64_t key = unauthenticated ? 0 : net_share_key(rpc->request.principal, address);
-    int64_t limit = unauthenticated ? gsv->conf->calls_in_flight_max / GSV_PUBLIC_CALLS_PART + 1
-                                    : gsv->conf->calls_per_client_max;
+    int64_t limit = unauthenticated ? public_calls_max(gsv) : gsv->conf->calls_per_client_max;
     struct net_share *displaced;
-    int rc =
+    int rc = open_account(rpc, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+    rc =
         net_share_enter(&gsv->shares, &rpc->share, key, (uint64_t)limit, ref_displaced, &displaced);
     if (rc == STI_E_NO_MEMORY) {
         return sti_err_set(err, rc, "no memory for a call");
@@ -88,21 +160,17 @@ int gsv_client_charge(struct gsv_rpc *rpc, uint64_t bytes, bool made, struct sti
     if (lock_if_open(rpc, err) != STI_OK) {
         return STI_E_CANCELLED;
     }
+    if (made && net_arena_check(&rpc->arena, bytes, err) != STI_OK) {
+        pthread_mutex_unlock(&rpc->mu);
+        return STI_E_THROTTLED;
+    }
     bool fits = net_share_charge(&rpc->share, bytes, (uint64_t)limit);
     sti_metric_add(gsv->unread_bytes, rpc->share.unread_bytes);
-    rpc->made = fits && made && gsv->wire->take != NULL;
-    bool has_memory = !rpc->made || gsv->wire->take(rpc, bytes);
-    if (!has_memory) {
-        rpc->made = false;
-        gsv_client_reduce_charge(rpc, 0);
+    rpc->made = fits && made;
+    if (rpc->made) {
+        ledger_force(rpc->arena.account, bytes);
     }
     pthread_mutex_unlock(&rpc->mu);
-    if (!has_memory) {
-        return sti_err_set(err, STI_E_THROTTLED,
-                           "no memory is left for the response (memory_bytes_max = %lld, an eighth "
-                           "of it for one connection)",
-                           (long long)gsv->conf->memory_bytes_max);
-    }
     return fits ? STI_OK
                 : refuse(gsv->refused_bytes, err, "bytes of responses that it has not read",
                          "unread_bytes_per_client_max", limit);
@@ -115,7 +183,7 @@ void gsv_client_reduce_charge(struct gsv_rpc *rpc, uint64_t left)
     if (bytes > 0) {
         sti_metric_sub(rpc->gsv->unread_bytes, bytes);
         if (rpc->made) {
-            rpc->gsv->wire->give(rpc, bytes);
+            ledger_give(rpc->arena.account, bytes);
         }
     }
     pthread_mutex_unlock(&rpc->mu);

@@ -11,6 +11,8 @@
 
 #include "rpc.h"
 
+enum { AUTHORITY_SIZE = GSV_HOST_SIZE + 8 }; /* a host name and a port; a longer one is ignored */
+
 static void copy_text(char *out, size_t out_max, const uint8_t *data, size_t len)
 {
     size_t n = len < out_max - 1 ? len : out_max - 1;
@@ -151,7 +153,8 @@ bool gsv_context_fill(struct gsv_rpc *rpc, const struct h2_request *from)
     }
     bool complete = true;
     rpc->other_cluster = names_other_cluster(gsv, from);
-    rpc->authority = keep(rpc, from->authority, &complete);
+    rpc->authority =
+        keep(rpc, strlen(from->authority) < AUTHORITY_SIZE ? from->authority : "", &complete);
     rpc->request = (struct sti_request){.struct_size = sizeof rpc->request,
                                         .principal = "",
                                         .client_id = keep(rpc, client, &complete),

@@ -17,8 +17,9 @@
 enum {
     RESPONSE_BYTES_DEFAULT = 3 << 20, /* for a whole message; standard clients accept 4 MiB */
     RESPONSE_BYTES_MIN = 64 << 10,
-    ROW_BYTES = 96,   /* encoded size of a row, without its topic name */
-    DECODED_TIMES = 4 /* the most that small records grow by when they are decoded */
+    ROW_BYTES = 96,        /* encoded size of a row, without its topic name */
+    ROW_EXTRA_BYTES = 256, /* memory for the broker's row and for the result */
+    DECODED_TIMES = 4      /* the most that small records grow by when they are decoded */
 };
 
 /* ---- the request ---- */
@@ -57,7 +58,7 @@ static int row_fill(const Streamit__V1__FetchPartition *from, uint32_t max_bytes
 }
 
 /* How many bytes of batches or records the message may hold. */
-static uint32_t bytes_max(const struct gsv_conf *conf, const Streamit__V1__FetchRequest *request,
+static uint32_t bytes_max(const struct gsv *gsv, const Streamit__V1__FetchRequest *request,
                           uint32_t bytes_default)
 {
     uint64_t bytes = request->max_bytes;
@@ -69,7 +70,10 @@ static uint32_t bytes_max(const struct gsv_conf *conf, const Streamit__V1__Fetch
         bytes =
             bytes_default > rows + RESPONSE_BYTES_MIN ? bytes_default - rows : RESPONSE_BYTES_MIN;
     }
-    uint64_t most = (uint64_t)conf->fetch_response_bytes_max;
+    uint64_t most = (uint64_t)gsv->conf->fetch_response_bytes_max, share = gsv->memory.limits.share;
+    if (request->decode && share != 0) { /* decoded records are charged to the client's memory */
+        most = MIN(most, share / 2);
+    }
     return (uint32_t)(bytes < most ? bytes : most);
 }
 
@@ -77,6 +81,10 @@ static struct gsv_fetch *fetch_make(struct gsv_rpc *rpc, const Streamit__V1__Fet
                                     uint32_t max_bytes, struct sti_err *err)
 {
     size_t count = request->n_partitions;
+    if (net_arena_reserve(&rpc->arena, count * (sizeof(struct sti_fetch_row) + ROW_EXTRA_BYTES),
+                          err) != STI_OK) {
+        return NULL;
+    }
     struct gsv_fetch *fetch = net_arena_alloc(&rpc->arena, 1, sizeof *fetch);
     struct sti_fetch_row *rows = net_arena_alloc(&rpc->arena, count, sizeof *rows);
     struct sti_fetch_row **pointers =
@@ -133,7 +141,7 @@ struct gsv_fetch *gsv_fetch_new(struct gsv_rpc *rpc, uint32_t bytes_default,
                           "FetchRequest.partitions: %zu partitions, at most %lld in one call",
                           request->n_partitions, (long long)conf->partitions_per_call_max);
     } else {
-        fetch = fetch_make(rpc, request, bytes_max(conf, request, bytes_default), &err);
+        fetch = fetch_make(rpc, request, bytes_max(rpc->gsv, request, bytes_default), &err);
     }
     if (fetch == NULL) {
         gsv_rpc_finish(rpc, err.code, &err);
@@ -215,6 +223,20 @@ static void row_check(const struct gsv_fetch *fetch, struct sti_fetch_row *row)
     sti_metric_add(fetch->rpc->gsv->copied_bytes, copied);
 }
 
+/* Raise the charge of a response to `bytes`. Its first record can be longer than what was charged
+ * in advance, because it is returned even beyond max_bytes. @return as gsv_client_charge */
+static int charge_at_least(struct gsv_rpc *rpc, uint64_t bytes, struct sti_err *err)
+{
+    pthread_mutex_lock(&rpc->mu);
+    bool covered = bytes <= rpc->share.unread_bytes;
+    pthread_mutex_unlock(&rpc->mu);
+    if (covered) {
+        return STI_OK;
+    }
+    gsv_client_reduce_charge(rpc, 0);
+    return gsv_client_charge(rpc, bytes, true, err);
+}
+
 /* A row decompresses a batch even if none of its records fit. So after STI_BATCH_INFLATED_MAX bytes
  * the remaining rows stay empty, as if the message were full. */
 static void row_decode(struct gsv_fetch *fetch, struct sti_fetch_row *row, uint64_t left,
@@ -236,10 +258,17 @@ static void row_decode(struct gsv_fetch *fetch, struct sti_fetch_row *row, uint6
     }
     fetch->inflated += d.inflated;
     sti_metric_add(fetch->rpc->gsv->copied_bytes, d.copied);
+    row_release(row);
+    uint64_t bytes = fetch->call.max_bytes - left + d.records.len;
+    if (d.records.len > 0 && (rc = charge_at_least(fetch->rpc, bytes, &row->err)) != STI_OK) {
+        sti_slice_release(&d.records);
+        row->status = fetch->streamed ? STI_OK : rc; /* a stream tries again by itself */
+        fetch->pause_ms = MAX(fetch->pause_ms, GSV_RETRY_AFTER_MS);
+        return;
+    }
     out->records = d.records;
     out->result.next_offset = d.next_offset;
     out->last_epoch = d.last_epoch;
-    row_release(row);
 }
 
 /* Set the offset of the next fetch. The batches are not parsed, because they may not be in memory.

@@ -14,6 +14,11 @@
 #include "rpc.h"
 #include "status_map.h"
 
+enum {
+    ROW_EXTRA_BYTES = 384, /* memory for the broker's copy of a row, and for its result */
+    SURVEY_BYTES = 2 << 20 /* the broker's rows for all groups, or for all partitions of a group */
+};
+
 static int unsupported(struct sti_err *err)
 {
     return sti_err_set(err, STI_E_UNSUPPORTED, "this node does not support consumer groups");
@@ -64,6 +69,10 @@ static struct sti_group_row **rows_in(struct gsv_rpc *rpc, size_t count,
                                       Streamit__V1__GroupPartition *const *from,
                                       struct sti_err *err)
 {
+    if (net_arena_reserve(&rpc->arena, count * (sizeof(struct sti_group_row) + ROW_EXTRA_BYTES),
+                          err) != STI_OK) {
+        return NULL;
+    }
     struct sti_group_row *rows = net_arena_alloc(&rpc->arena, count + 1, sizeof *rows);
     struct sti_group_row **pointers =
         (struct sti_group_row **)net_arena_alloc(&rpc->arena, count + 1, sizeof(void *));
@@ -140,10 +149,21 @@ enum { MEMBERS_MAX = 4096 }; /* of a shard; beyond it the oldest is forgotten */
 struct gsv_member {
     struct gsv_member *next;
     struct gsv *gsv;
+    struct ledger_account *account; /* is charged `bytes`; holds a reference */
+    size_t bytes;
     struct sti_request request;
     struct sti_group_call call;
     char texts[]; /* group, member id, principal, peer */
 };
+
+static void member_free(struct gsv_member *member)
+{
+    if (member != NULL) {
+        ledger_give(member->account, member->bytes);
+        ledger_close(member->account);
+        free(member);
+    }
+}
 
 /* Copy a string to `at`. @return the position after it */
 static char *text_put(char *at, const char *text, const char **out)
@@ -180,25 +200,29 @@ static void member_returns(struct gsv_rpc *rpc, const char *group, const char *i
     struct gsv_member *member =
         shard->members == NULL ? NULL : member_take(shard, rpc->request.connection, group, id);
     pthread_mutex_unlock(&shard->mu);
-    free(member);
+    member_free(member);
 }
 
-/* Remember a member that is about to get its response. If memory runs out, only its session timeout
- * detects that it is gone. */
+/* Remember a member that is about to get its response. If memory or the client's share of it runs
+ * out, only its session timeout detects that it is gone. */
 static void member_answered(struct gsv_rpc *rpc, const struct sti_group_poll *call)
 {
     const struct sti_request *request = &rpc->request;
     struct gsv_shard *shard = gsv_shard_of(rpc);
     struct gsv_member *oldest = NULL, **end = &shard->members;
-    struct gsv_member *member =
-        !rpc->gsv->wire->reports_disconnect
-            ? NULL
-            : malloc(sizeof *member + strlen(call->group) + strlen(call->member) +
-                     strlen(request->principal) + strlen(request->peer) + 4);
-    if (member == NULL) {
+    struct ledger_account *account = rpc->arena.account;
+    size_t bytes = sizeof(struct gsv_member) + strlen(call->group) + strlen(call->member) +
+                   strlen(request->principal) + strlen(request->peer) + 4;
+    if (!rpc->gsv->wire->reports_disconnect || ledger_take(account, bytes) != LEDGER_OK) {
         return;
     }
-    *member = (struct gsv_member){.gsv = rpc->gsv, .request = *request};
+    struct gsv_member *member = malloc(bytes);
+    if (member == NULL) {
+        ledger_give(account, bytes);
+        return;
+    }
+    *member = (struct gsv_member){
+        .gsv = rpc->gsv, .account = ledger_ref(account), .bytes = bytes, .request = *request};
     member->request.client_id = member->request.trace_id = "";
     member->request.deadline_us = 0;
     member->request.retry_after_ms = NULL;
@@ -219,14 +243,14 @@ static void member_answered(struct gsv_rpc *rpc, const struct sti_group_poll *ca
     *end = member;
     shard->member_count++;
     pthread_mutex_unlock(&shard->mu);
-    free(oldest);
+    member_free(oldest);
 }
 
 static void on_gone(struct sti_group_call *call)
 {
     struct gsv_member *member = call->user;
     struct gsv *gsv = member->gsv;
-    free(member);
+    member_free(member);
     (void)atomic_fetch_sub(&gsv->active, 1);
 }
 
@@ -270,7 +294,7 @@ void gsv_members_free(struct gsv *gsv)
         while (gsv->shards[i].members != NULL) {
             struct gsv_member *member = gsv->shards[i].members;
             gsv->shards[i].members = member->next;
-            free(member);
+            member_free(member);
         }
     }
 }
@@ -570,6 +594,11 @@ static void call_begin(struct gsv_rpc *rpc, const struct sti_group_call *given, 
     (void)sti_err_set(&err, STI_E_NO_MEMORY, "no memory for a request");
     struct sti_group_call *call = net_arena_alloc(&rpc->arena, 1, sizeof *call);
     struct sti_group_row **rows = call == NULL ? NULL : rows_in(rpc, count, partitions, &err);
+    bool surveys = given->operation == STI_GROUP_LIST || given->operation == STI_GROUP_DESCRIBE ||
+                   given->operation == STI_GROUP_RESET;
+    if (rows != NULL && surveys && net_arena_reserve(&rpc->arena, SURVEY_BYTES, &err) != STI_OK) {
+        rows = NULL;
+    }
     int rc = err.code;
     if (!STI_IFACE_HAS(broker, group_call)) {
         rc = unsupported(&err);

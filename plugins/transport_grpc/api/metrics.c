@@ -81,6 +81,11 @@ void gsv_metrics_init(struct gsv *gsv)
         metric_of(gsv, STI_METRIC_GAUGE, "streamit_grpc_calls_in_flight", NULL, "Calls in flight.");
 }
 
+void gsv_metrics_refused(struct gsv *gsv, int code)
+{
+    sti_metric_add(gsv->malformed, code == STI_E_THROTTLED ? 0 : 1);
+}
+
 const char *gsv_labels(const struct gsv *gsv)
 {
     return gsv->labels;

@@ -43,9 +43,16 @@ extern const struct sti_requirement *const gsv_needs[];
                    "if it is larger."),                                                            \
         OPTION_INT(                                                                                \
             conf, "memory_bytes_max", memory_bytes_max, "1G", 0, INT64_C(1) << 40, "bytes",        \
-            "Memory for incoming messages, and for long responses other than stored batches. One " \
-            "connection may use an eighth of it. When it is used up, clients that send data have " \
-            "to wait, and requests that need more memory are refused. 0: no limit."),              \
+            "Memory for calls: their messages, decoded requests, and responses other than stored " \
+            "batches. The messages of one connection may use an eighth of it. When it is used "    \
+            "up, clients that send data have to wait, and other requests fail with THROTTLED. "    \
+            "0: no limit."),                                                                       \
+        OPTION_INT(                                                                                \
+            conf, "memory_bytes_per_client_max", memory_bytes_per_client_max, "512M", 0,           \
+            INT64_C(1) << 40, "bytes",                                                             \
+            "The part of memory_bytes_max that one client may use, but never more than half "      \
+            "of it. Beyond half of this value the client's produce requests are slowed "           \
+            "down; beyond all of it, requests fail with THROTTLED. 0: no limit."),                 \
         OPTION_INT(conf, "stream_requests_max", stream_requests_max, "64", 1, 65536, NULL,         \
                    "Limit on the requests in flight on one produce stream. At the limit, the "     \
                    "node stops reading from the stream until a request completes."),               \

@@ -141,7 +141,7 @@ static void submit(struct gsv_rpc *rpc, struct unary *unary)
     sti_err_clear(&err);
     int rc = gsv_produce_encode(gsv, &rpc->arena, unary->produce, &unary->batches, &err);
     if (rc != STI_OK) {
-        sti_metric_add(gsv->malformed, 1);
+        gsv_metrics_refused(gsv, rc);
     } else {
         rc = gsv_broker(gsv)->produce(gsv->broker.self, &unary->produce->call, &err);
     }
@@ -173,7 +173,7 @@ void gsv_produce_handle(struct gsv_rpc *rpc)
     int rc =
         gsv_produce_read(gsv, &rpc->arena, GSV_PRODUCE_UNARY, &rpc->payload, &unary->produce, &err);
     if (rc != STI_OK || unary->produce == NULL) {
-        sti_metric_add(gsv->malformed, 1);
+        gsv_metrics_refused(gsv, rc);
         fail(rpc, unary, rc, &err);
         return;
     }

@@ -303,6 +303,12 @@ int gsv_produce_decode(struct net_arena *arena, enum gsv_produce_kind kind,
                            "%s.partitions: %zu partitions, at most %zu in one call", layout->name,
                            row_count, rows_max);
     }
+    /* The second part is for the broker's row, the order of a stream, and the result. */
+    rc = net_arena_reserve(
+        arena, row_count * (sizeof(struct gsv_produce_row) + STI_PRODUCE_ROW_COST), err);
+    if (rc != STI_OK) {
+        return rc;
+    }
     struct gsv_produce *produce = produce_new(arena, row_count);
     struct sti_slice *slices = net_arena_alloc(arena, count + row_count, sizeof *slices);
     if (produce == NULL || slices == NULL) {

@@ -35,7 +35,8 @@ enum gsv_produce_kind { GSV_PRODUCE_UNARY, GSV_PRODUCE_STREAMED };
  * reader the last of several equal fields counts, and unknown fields are skipped.
  * @return STI_OK; STI_E_INVALID_ARGUMENT (malformed, no partition, a name that is too long or not
  * UTF-8, a topic id of another length, unknown acks or compression, records beside a batch), with
- * the field's name; STI_E_RESOURCE_EXHAUSTED (more than rows_max partitions); STI_E_NO_MEMORY */
+ * the field's name; STI_E_RESOURCE_EXHAUSTED (more than rows_max partitions); STI_E_THROTTLED (the
+ * arena's client has no memory for the rows); STI_E_NO_MEMORY */
 int gsv_produce_decode(struct net_arena *arena, enum gsv_produce_kind kind,
                        const struct sti_slice *spans, size_t count, size_t rows_max,
                        struct gsv_produce **out, struct sti_err *err);

@@ -14,7 +14,9 @@
  *
  * Backpressure. A request counts from when it is read until its response is written. Reading stops
  * at stream_requests_max, when two requests wait for the runner, or while the broker admits
- * nothing. So a client that does not read its responses cannot send more.
+ * nothing. So a client that does not read its responses cannot send more. While the client holds
+ * over half of its share of memory, a stream has one request at a time. A request for which the
+ * share has no room ends the stream with THROTTLED.
  *
  * The end. `ended` is set by the client's half-close, an invalid message, a drain, or the loss of
  * the call. The stream always waits for the requests that the broker has. It then sends its status
@@ -76,7 +78,8 @@ static struct item *item_of(struct list_node *node)
 static struct item *item_new(struct stream *stream)
 {
     struct gsv_rpc *rpc = stream->rpc;
-    struct net_arena arena = {.blocks = NULL};
+    struct net_arena arena = {.account = rpc->arena.account,
+                              .message_bytes = gsv_payload_len(&rpc->payload)};
     struct item *item = net_arena_alloc(&arena, 1, sizeof *item);
     if (item == NULL) {
         gsv_payload_release(&rpc->payload);
@@ -169,7 +172,8 @@ static void read_start(struct stream *stream)
 {
     struct gsv_rpc *rpc = stream->rpc;
     if (!stream->reading && !stream->ended && stream->queued_count < QUEUED_MAX &&
-        (int64_t)stream->count < rpc->gsv->conf->stream_requests_max) {
+        (int64_t)stream->count < rpc->gsv->conf->stream_requests_max &&
+        (stream->count == 0 || !ledger_is_tight(rpc->arena.account))) {
         stream->reading = true;
         rpc->gsv->wire->read(rpc);
     }
@@ -390,6 +394,7 @@ static int decode(struct stream *stream, struct item *item, struct sti_err *err)
     if (rc == STI_OK) {
         rc = gsv_order_table_take(&stream->orders, item->produce,
                                   (size_t)conf->stream_partitions_max, err);
+        net_arena_cover(&rpc->arena, stream->orders.bytes);
     }
     if (rc == STI_OK) {
         stream->last_id = item->produce->id;
@@ -402,11 +407,12 @@ static int decode(struct stream *stream, struct item *item, struct sti_err *err)
     return rc;
 }
 
-/* End the stream because of an invalid message. Neither it nor later messages are answered. */
+/* End the stream because of an invalid message, or for lack of memory. Neither it nor later
+ * messages are answered. */
 static void refuse(struct stream *stream, struct item *item, int rc, const struct sti_err *err)
 {
     struct gsv_rpc *rpc = stream->rpc;
-    sti_metric_add(rpc->gsv->malformed, 1);
+    gsv_metrics_refused(rpc->gsv, rc);
     pthread_mutex_lock(&rpc->mu);
     end_locked(stream, rc, err);
     if (item->opened) {

@@ -4,14 +4,26 @@
  *
  * A record that lies in one span of the receive buffer is read in place. One that straddles spans
  * is first copied to a scratch buffer. The batch builder then copies keys and values once.
+ *
+ * A builder has at least 4 KiB, and a compressor far more. So a small or compressed batch is moved
+ * to the arena, and its builder is freed before the next one is created.
  */
 #include "records.h"
 
 #include <stdlib.h>
+#include <string.h>
+#include <sys/param.h>
 
 #include "streamit/record_batch.h"
 
-enum { PARTITION_RECORDS = 14, HEADERS_FIRST = 8 };
+enum {
+    PARTITION_RECORDS = 14,
+    HEADERS_FIRST = 8,
+    HEADERS_MAX = 65536,     /* of a record; two bytes of a request become a struct of 24 */
+    RECORD_EXTRA_BYTES = 20, /* the most that a record grows by in a batch */
+    SMALL_BATCH_BYTES = 4096,
+    REQUEST_TIMES = 2 /* all batches of a request may have this many times bytes_max */
+};
 
 /* What the records of a request share. */
 struct encoder {
@@ -21,6 +33,7 @@ struct encoder {
     struct sti_record_header *headers;
     size_t headers_capacity;
     uint64_t bytes_max, copied;
+    uint64_t bytes; /* of the finished batches, before compression */
     int64_t now_ms;
 };
 
@@ -113,6 +126,10 @@ static int add_header(struct encoder *enc, struct cursor *cur, uint32_t type, st
     if (!read_value(cur, type, &header)) {
         return cut(err, "Record.headers");
     }
+    if (record->header_count == HEADERS_MAX) {
+        return sti_err_set(err, STI_E_MESSAGE_TOO_LARGE, "Record.headers: at most %d in one record",
+                           HEADERS_MAX);
+    }
     if (!reserve((void **)&enc->headers, &enc->headers_capacity,
                  record->header_count + HEADERS_FIRST, sizeof *enc->headers)) {
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory for %zu headers of a record",
@@ -178,6 +195,12 @@ static int encode_record(struct encoder *enc, struct cursor *cur, struct sti_err
                          sti_batch_builder_count(enc->builder), batch_len,
                          (unsigned long long)enc->bytes_max);
     }
+    if (rc == STI_OK && enc->bytes + batch_len > REQUEST_TIMES * enc->bytes_max) {
+        rc = sti_err_set(err, STI_E_MESSAGE_TOO_LARGE,
+                         "ProducePartition.records: the batches of one request may have at most "
+                         "%llu bytes before compression",
+                         (unsigned long long)enc->bytes_max * REQUEST_TIMES);
+    }
     return rc;
 }
 
@@ -204,8 +227,34 @@ static int encode_row(struct encoder *enc, struct gsv_produce_row *row, struct s
         *out = sti_slice_borrow(data, len);
         row->row.slices = out;
         row->row.slice_count = 1;
+        enc->bytes += sti_batch_builder_len(enc->builder);
     }
     return rc;
+}
+
+/* Move the batch of the last builder to the arena, and free the builder. */
+static int move_batch(struct net_arena *arena, struct gsv_batches *batches, struct sti_slice *batch,
+                      struct sti_err *err)
+{
+    uint8_t *copy = net_arena_alloc_raw(arena, (size_t)batch->len);
+    if (copy == NULL) {
+        return sti_err_set(err, STI_E_NO_MEMORY, "no memory for a batch");
+    }
+    batch->data = memcpy(copy, batch->data, (size_t)batch->len);
+    sti_batch_builder_free(batches->builders[--batches->count]);
+    return STI_OK;
+}
+
+/* Charge the batches of a request, in addition to what is reserved for its rows. */
+static int reserve_batches(struct net_arena *arena, const struct gsv_produce *produce,
+                           uint64_t bytes_max, struct sti_err *err)
+{
+    uint64_t bytes = produce->record_bytes;
+    for (uint32_t i = 0; i < produce->call.row_count; i++) {
+        bytes += (uint64_t)produce->rows[i].record_count * RECORD_EXTRA_BYTES;
+    }
+    uint64_t rows_bytes = (uint64_t)produce->call.row_count * STI_PRODUCE_ROW_COST;
+    return net_arena_reserve(arena, MIN(bytes, REQUEST_TIMES * bytes_max) + rows_bytes, err);
 }
 
 int gsv_records_encode(struct net_arena *arena, struct gsv_produce *produce, uint64_t bytes_max,
@@ -214,7 +263,6 @@ int gsv_records_encode(struct net_arena *arena, struct gsv_produce *produce, uin
 {
     struct encoder enc = {.bytes_max = bytes_max, .now_ms = now_ms};
     uint32_t rows = produce->call.row_count;
-    int rc = STI_OK;
     *batches = (struct gsv_batches){
         .builders = (struct sti_batch_builder **)net_arena_alloc(arena, rows, sizeof(void *))};
     struct sti_slice *slices = net_arena_alloc(arena, rows, sizeof *slices);
@@ -223,6 +271,7 @@ int gsv_records_encode(struct net_arena *arena, struct gsv_produce *produce, uin
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory for the records of %u partitions",
                            rows);
     }
+    int rc = reserve_batches(arena, produce, bytes_max, err);
     for (uint32_t i = 0; rc == STI_OK && i < rows; i++) {
         struct gsv_produce_row *row = &produce->rows[i];
         if (row->record_count == 0) {
@@ -232,6 +281,9 @@ int gsv_records_encode(struct net_arena *arena, struct gsv_produce *produce, uin
         if (rc == STI_OK) {
             batches->builders[batches->count++] = enc.builder;
             rc = encode_row(&enc, row, &slices[i], err);
+        }
+        if (rc == STI_OK && (row->codec != STI_CODEC_NONE || slices[i].len < SMALL_BATCH_BYTES)) {
+            rc = move_batch(arena, batches, &slices[i], err);
         }
     }
     free(enc.scratch);

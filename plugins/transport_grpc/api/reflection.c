@@ -13,7 +13,7 @@
 typedef Grpc__Reflection__V1__ServerReflectionRequest request_type;
 typedef Grpc__Reflection__V1__ServerReflectionResponse response_type;
 
-enum { SERVICES_MAX = 16 };
+enum { SERVICES_MAX = 16, RESPONSE_BYTES = 128 << 10 /* more than the largest descriptor */ };
 
 /* A response and what it points to. */
 struct answer {
@@ -130,7 +130,7 @@ static void respond(struct answer *answer, request_type *request)
 
 void gsv_reflection_received(struct gsv_rpc *rpc)
 {
-    struct answer answer = {.rpc = rpc};
+    struct answer answer = {.rpc = rpc, .arena.account = rpc->arena.account};
     struct sti_err err;
     sti_err_clear(&err);
     if (rpc->payload.count == 0) { /* the client has finished sending */
@@ -138,10 +138,12 @@ void gsv_reflection_received(struct gsv_rpc *rpc)
         return;
     }
     request_type *request =
-        gsv_unpack(&answer.arena, &rpc->payload,
-                   &grpc__reflection__v1__server_reflection_request__descriptor, &err);
+        net_arena_check(&answer.arena, RESPONSE_BYTES, &err) != STI_OK
+            ? NULL
+            : gsv_unpack(rpc, &answer.arena,
+                         &grpc__reflection__v1__server_reflection_request__descriptor, &err);
     if (request == NULL) {
-        sti_metric_add(rpc->gsv->malformed, 1);
+        gsv_payload_release(&rpc->payload);
         gsv_stream_end(rpc, err.code, &err);
     } else {
         respond(&answer, request);
@@ -151,7 +153,6 @@ void gsv_reflection_received(struct gsv_rpc *rpc)
 
 void gsv_reflection_sent(struct gsv_rpc *rpc)
 {
-    gsv_payload_release(&rpc->payload);
     rpc->gsv->wire->read(rpc);
 }
 

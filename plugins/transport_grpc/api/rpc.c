@@ -10,7 +10,9 @@
 enum {
     SMALL_REQUEST_BYTES_MAX = 1 << 20, /* of every message that is unpacked rather than streamed */
     REQUEST_FIELDS_MAX = 65536,
-    SMALL_REPLY_BYTES = 64 << 10, /* smaller responses are not charged to the client's share */
+    FIELD_BYTES = 128, /* about what protobuf-c allocates for a field that is a message */
+    SMALL_REPLY_BYTES = 64 << 10, /* smaller responses do not count as unread bytes */
+    TINY_REPLY_BYTES = 512,       /* smaller responses are part of wire->call_bytes */
     TEXT_MAX = 320
 };
 
@@ -19,15 +21,36 @@ void gsv_rpc_ref(struct gsv_rpc *rpc)
     (void)atomic_fetch_add_explicit(&rpc->refs, 1, memory_order_relaxed);
 }
 
+/* Free the request and the rows of an answered unary call, if nobody else has a reference but the
+ * transport. The client may take long to read the answer. */
+static void trim(struct gsv_rpc *rpc)
+{
+    pthread_mutex_lock(&rpc->mu);
+    if (rpc->finished && !rpc->closed && rpc->handled && atomic_load(&rpc->refs) == 2) {
+        rpc->with_broker = false;
+        rpc->state = NULL;
+        rpc->leader_hint = NULL;
+        gsv_payload_release(&rpc->payload);
+        net_arena_rewind(&rpc->arena, rpc->admitted);
+    }
+    pthread_mutex_unlock(&rpc->mu);
+}
+
 void gsv_rpc_unref(struct gsv_rpc *rpc)
 {
+    if (rpc->method->kind == GSV_UNARY &&
+        atomic_load_explicit(&rpc->refs, memory_order_relaxed) == 2) {
+        trim(rpc);
+    }
     if (atomic_fetch_sub_explicit(&rpc->refs, 1, memory_order_acq_rel) != 1) {
         return;
     }
     struct gsv *gsv = rpc->gsv;
     const struct gsv_method *method = rpc->method;
     gsv_payload_release(&rpc->payload);
+    gsv_answer_release(rpc);
     net_arena_fini(&rpc->arena);
+    ledger_close(rpc->arena.account);
     pthread_mutex_destroy(&rpc->mu);
     gsv->wire->free(rpc);
     gsv_active_drop(gsv, method);
@@ -54,6 +77,9 @@ void gsv_rpc_post(struct gsv_rpc *rpc, struct sti_task *task)
 void gsv_payload_release(struct gsv_payload *payload)
 {
     struct sti_slice *slices = payload->scattered == NULL ? &payload->whole : payload->scattered;
+    if (payload->account != NULL) {
+        ledger_give(payload->account, gsv_payload_len(payload));
+    }
     for (size_t i = 0; i < payload->count; i++) {
         sti_slice_release(&slices[i]);
     }
@@ -62,6 +88,28 @@ void gsv_payload_release(struct gsv_payload *payload)
 }
 
 /* ---- answers ---- */
+
+/* Charge what the transport will allocate for a message: its list of slices, and a copy of those
+ * without an owner. */
+static void answer_charge(struct gsv_rpc *rpc, const struct sti_slice *slices, size_t count)
+{
+    uint64_t bytes = count * sizeof *slices;
+    for (size_t i = 0; i < count; i++) {
+        bytes += slices[i].owner == NULL ? slices[i].len : 0;
+    }
+    if (bytes > TINY_REPLY_BYTES) {
+        ledger_force(rpc->arena.account, bytes);
+        (void)atomic_fetch_add(&rpc->answer_bytes, bytes);
+    }
+}
+
+void gsv_answer_release(struct gsv_rpc *rpc)
+{
+    uint64_t bytes = atomic_exchange(&rpc->answer_bytes, 0);
+    if (bytes > 0) {
+        ledger_give(rpc->arena.account, bytes);
+    }
+}
 
 /* The final status of a call, and the memory that h2_status points to. */
 struct ending {
@@ -105,8 +153,10 @@ static void ending_init(struct ending *e, struct gsv_rpc *rpc, int code, const s
 void gsv_rpc_cut(struct gsv_rpc *rpc, int code, const struct sti_err *err)
 {
     struct ending ending;
+    pthread_mutex_lock(&rpc->mu); /* for leader_hint; see trim */
     ending_init(&ending, rpc, code, err);
     rpc->gsv->wire->cut(rpc, &ending.status);
+    pthread_mutex_unlock(&rpc->mu);
     net_arena_fini(&ending.arena);
 }
 
@@ -119,6 +169,7 @@ static void finish(struct gsv_rpc *rpc, struct sti_slice *slices, size_t count, 
     net_share_pin(&rpc->share, false);
     gsv_metrics_count(rpc, code, sti_slices_len(slices, count));
     ending_init(&ending, rpc, code, err);
+    answer_charge(rpc, slices, count);
     if (rpc->gsv->wire->finish(rpc, slices, count, &ending.status) != STI_OK) {
         for (size_t i = 0; i < count; i++) {
             sti_slice_release(&slices[i]);
@@ -147,9 +198,10 @@ void gsv_rpc_answer(struct gsv_rpc *rpc, struct sti_slice *slices, size_t count)
 int gsv_rpc_charge(struct gsv_rpc *rpc, const ProtobufCMessage *message, struct sti_err *err)
 {
     size_t len = protobuf_c_message_get_packed_size(message);
-    return len <= SMALL_REPLY_BYTES || rpc->share.client == NULL
-               ? STI_OK
-               : gsv_client_charge(rpc, 2 * (uint64_t)len, true, err);
+    uint64_t bytes = 2 * (uint64_t)len; /* it is packed, and then copied by the transport */
+    int rc = len <= TINY_REPLY_BYTES ? STI_OK : net_arena_check(&rpc->arena, bytes, err);
+    return rc != STI_OK || len <= SMALL_REPLY_BYTES ? rc
+                                                    : gsv_client_charge(rpc, bytes, false, err);
 }
 
 void gsv_rpc_reply(struct gsv_rpc *rpc, const ProtobufCMessage *message)
@@ -188,6 +240,7 @@ int gsv_rpc_send(struct gsv_rpc *rpc, struct sti_slice *slices, size_t count)
 {
     struct gsv_method_metrics *metrics = gsv_metrics_of(rpc);
     uint64_t len = sti_slices_len(slices, count);
+    answer_charge(rpc, slices, count);
     int rc = rpc->gsv->wire->send(rpc, slices, count);
     if (rc != STI_OK) {
         for (size_t i = 0; i < count; i++) {
@@ -229,6 +282,10 @@ static void *unpack(struct net_arena *arena, const struct gsv_payload *payload,
                           type->short_name, (unsigned long long)len, max);
         return NULL;
     }
+    size_t fields_max = public ? GSV_PUBLIC_FIELDS_MAX : REQUEST_FIELDS_MAX;
+    if (net_arena_check(arena, len + MIN(len / 2, fields_max) * FIELD_BYTES, err) != STI_OK) {
+        return NULL;
+    }
     const uint8_t *data = spans[0].data;
     if (count != 1) {
         uint8_t *copy = net_arena_alloc_raw(arena, (size_t)len);
@@ -239,8 +296,7 @@ static void *unpack(struct net_arena *arena, const struct gsv_payload *payload,
         }
         data = copy;
     }
-    if (gsv_wire_check(type, data, (size_t)len, public ? GSV_PUBLIC_FIELDS_MAX : REQUEST_FIELDS_MAX,
-                       err) != STI_OK) {
+    if (gsv_wire_check(type, data, (size_t)len, fields_max, err) != STI_OK) {
         return NULL;
     }
     ProtobufCAllocator allocator = gsv_arena_allocator(arena);
@@ -251,19 +307,24 @@ static void *unpack(struct net_arena *arena, const struct gsv_payload *payload,
     return message;
 }
 
-void *gsv_unpack(struct net_arena *arena, const struct gsv_payload *payload,
+void *gsv_unpack(struct gsv_rpc *rpc, struct net_arena *arena,
                  const ProtobufCMessageDescriptor *type, struct sti_err *err)
 {
-    return unpack(arena, payload, type, false, err);
+    void *message = unpack(arena, &rpc->payload, type, gsv_is_public(rpc), err);
+    gsv_payload_release(&rpc->payload); /* protobuf-c has copied everything */
+    arena->message_bytes = 0;
+    if (message == NULL) {
+        gsv_metrics_refused(rpc->gsv, err->code);
+    }
+    return message;
 }
 
 void *gsv_rpc_unpack(struct gsv_rpc *rpc, const ProtobufCMessageDescriptor *type)
 {
     struct sti_err err;
     sti_err_clear(&err);
-    void *message = unpack(&rpc->arena, &rpc->payload, type, gsv_is_public(rpc), &err);
+    void *message = gsv_unpack(rpc, &rpc->arena, type, &err);
     if (message == NULL) {
-        sti_metric_add(rpc->gsv->malformed, 1);
         gsv_rpc_finish(rpc, err.code, &err);
     }
     return message;

@@ -33,6 +33,9 @@
  * authentication, their common fraction of calls_in_flight_max. */
 enum { GSV_PUBLIC_BYTES_MAX = 4096, GSV_PUBLIC_FIELDS_MAX = 32, GSV_PUBLIC_CALLS_PART = 16 };
 
+/* The most memory that a login or a health check holds, with its unread messages. */
+enum { GSV_PUBLIC_CALL_BYTES = 32 << 10 };
+
 /* How long a call lasts. */
 enum gsv_kind {
     GSV_UNARY,
@@ -109,6 +112,8 @@ struct gsv {
 
     struct gsv_shard shards[GSV_SHARDS];
     struct net_shares shares;
+    struct ledger memory;                  /* of calls; see clients.c */
+    char memory_options[2][GSV_HOST_SIZE]; /* the names of its limits */
     struct gsv_watch_list *watches;
 
     char labels[GSV_LABELS_MAX]; /* the metric labels of this listener */
@@ -132,8 +137,8 @@ void gsv_rpc_no_memory(struct gsv_rpc *rpc);
  * slices. */
 void gsv_rpc_answer(struct gsv_rpc *rpc, struct sti_slice *slices, size_t count);
 void gsv_rpc_reply(struct gsv_rpc *rpc, const ProtobufCMessage *message);
-/* Charge a long response to the client's unread bytes until it has been sent.
- * @return STI_OK, STI_E_THROTTLED (the client has too many unread bytes) */
+/* Check that the client has memory for a response, and charge a long one to its unread bytes until
+ * it has been sent. @return STI_OK, STI_E_THROTTLED */
 int gsv_rpc_charge(struct gsv_rpc *rpc, const ProtobufCMessage *message, struct sti_err *err);
 /* End the call at once, and drop what has not been sent. */
 void gsv_rpc_cut(struct gsv_rpc *rpc, int code, const struct sti_err *err);
@@ -144,18 +149,24 @@ void gsv_stream_end(struct gsv_rpc *rpc, int code, const struct sti_err *err);
 int gsv_rpc_send(struct gsv_rpc *rpc, struct sti_slice *slices, size_t count);
 /* Encode a message as one slice in the arena. @return false if memory has run out */
 bool gsv_pack(struct net_arena *arena, const ProtobufCMessage *message, struct sti_slice *out);
-/* Check and decode a payload. The result is in the arena. @return NULL if it is invalid; see `err`
- */
-void *gsv_unpack(struct net_arena *arena, const struct gsv_payload *payload,
+/* Check, decode and release the payload of a call. The result is in `arena`.
+ * @return NULL if it is invalid, or the client has no memory for it; see `err` */
+void *gsv_unpack(struct gsv_rpc *rpc, struct net_arena *arena,
                  const ProtobufCMessageDescriptor *type, struct sti_err *err);
-/* Decode the request of a call. @return NULL if it is invalid; the call has then been finished */
+/* Decode the request of a call. @return NULL as gsv_unpack; the call has then been finished */
 void *gsv_rpc_unpack(struct gsv_rpc *rpc, const ProtobufCMessageDescriptor *type);
 /* The bytes of a message. */
 static inline const struct sti_slice *gsv_payload_slices(const struct gsv_payload *payload)
 {
     return payload->scattered != NULL ? payload->scattered : &payload->whole;
 }
+static inline uint64_t gsv_payload_len(const struct gsv_payload *payload)
+{
+    return sti_slices_len(gsv_payload_slices(payload), payload->count);
+}
 void gsv_payload_release(struct gsv_payload *payload);
+/* Give back the charge for the messages that the transport has sent. */
+void gsv_answer_release(struct gsv_rpc *rpc);
 
 /* ---- context.c: the client of a call */
 /* Fill rpc->request and rpc->credentials. @return false if memory has run out */
@@ -174,9 +185,12 @@ struct gsv_shard *gsv_shard_of(struct gsv_rpc *rpc);
 struct gsv_shard *gsv_shard_at(struct gsv *gsv, uint64_t connection);
 
 /* ---- clients.c: limits for each client */
-/* Count a new call for its client.
+/* Set up gsv->memory. */
+void gsv_memory_init(struct gsv *gsv);
+/* Count a new call for its client, and charge its memory to that client from now on.
  * @param address  a hash of the client's address
- * @return STI_OK; STI_E_THROTTLED (the client has too many calls, and none can be cancelled) */
+ * @return STI_OK; STI_E_THROTTLED (the client has no memory left, or has too many calls and none
+ * can be cancelled) */
 int gsv_client_enter(struct gsv_rpc *rpc, uint64_t address, struct sti_err *err);
 /* Stop counting a closed call. Has no effect if it was not counted. */
 void gsv_client_leave(struct gsv_rpc *rpc);
@@ -184,7 +198,7 @@ void gsv_client_leave(struct gsv_rpc *rpc);
 int gsv_client_wait(struct gsv_rpc *rpc, struct sti_err *err);
 /* Charge a response of `bytes` to the client's share until it has been sent. A call has one such
  * response at a time. A client's first response is always accepted.
- * @param made  the response is built in memory, so it also counts towards the memory budget
+ * @param made  the response is built in memory, so it also counts towards the client's memory
  * @return STI_OK, STI_E_THROTTLED */
 int gsv_client_charge(struct gsv_rpc *rpc, uint64_t bytes, bool made, struct sti_err *err);
 /* Reduce the charge of the current response to `left` bytes. */
@@ -209,6 +223,8 @@ void gsv_parked_each(struct gsv *gsv, void (*visit)(struct gsv_rpc *rpc));
 
 /* ---- metrics.c ---- */
 void gsv_metrics_init(struct gsv *gsv);
+/* Count a request that was not decoded as malformed, unless `code` is STI_E_THROTTLED. */
+void gsv_metrics_refused(struct gsv *gsv, int code);
 struct gsv_method_metrics *gsv_metrics_of(const struct gsv_rpc *rpc);
 void gsv_metrics_count(struct gsv_rpc *rpc, int code, uint64_t sent_bytes);
 

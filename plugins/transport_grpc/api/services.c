@@ -34,6 +34,7 @@ int gsv_new(const struct sti_host *host, const struct gsv_conf *conf, const stru
         return rc;
     }
     net_shares_init(&gsv->shares);
+    gsv_memory_init(gsv);
     pthread_mutex_init(&gsv->wait_mu, NULL);
     turns_init(&gsv->turns, host, GSV_TURNS_MAX, GSV_TURNS_MAX);
     pthread_cond_init(&gsv->wait_cond, NULL);
@@ -55,6 +56,7 @@ void gsv_free(struct gsv *gsv)
     gsv_watches_free(gsv);
     gsv_members_free(gsv);
     net_shares_fini(&gsv->shares);
+    ledger_fini(&gsv->memory);
     sti_work_free(gsv->sweeping);
     free(gsv);
 }
@@ -127,6 +129,7 @@ void gsv_listening(struct gsv *gsv, int port)
     int advertised = conf->advertised_port > 0 ? (int)conf->advertised_port : port;
     atomic_store(&gsv->advertised_port, advertised);
     sweep_arm(gsv);
+    ledger_publish(&gsv->memory, host);
     host->announce(host->ctx, address);
     const struct sti_broker *broker = gsv_broker(gsv);
     if (STI_IFACE_HAS(broker, listener) &&
@@ -266,6 +269,7 @@ void gsv_end(struct gsv *gsv)
         sti_work_end(gsv->sweeping);
     }
     pthread_mutex_unlock(&gsv->wait_mu);
+    ledger_unpublish(&gsv->memory);
     gsv_watches_end(gsv);
     gsv_parked_each(gsv, drain);
 }

@@ -35,7 +35,7 @@ struct gsv_method;
 struct gsv_rpc;
 
 /* The operations of a transport. Any thread may call them. None runs an event of a call before it
- * returns. After gsv_closed, only `free`, `take` and `give` have an effect. */
+ * returns. After gsv_closed, only `free` has an effect. */
 struct gsv_wire {
     /* Ask for one more message, which arrives through gsv_received. Only one read may be
      * outstanding. */
@@ -56,13 +56,13 @@ struct gsv_wire {
      * several responses can be sent together. It comes even if the call ends meanwhile.
      * @return false if this is not a thread of the transport, or if the call has ended */
     bool (*later)(struct gsv_rpc *rpc);
-    /* Reserve bytes of the transport's memory budget for a response that is built in memory, and
-     * give them back when it has been sent. NULL: there is no budget.
-     * @return false if the budget is exhausted */
-    bool (*take)(struct gsv_rpc *rpc, uint64_t bytes);
-    void (*give)(struct gsv_rpc *rpc, uint64_t bytes);
+    /* Charge the messages of this call to an account, from their first byte on. NULL if the
+     * transport cannot; the services then charge a message when it is complete.
+     * @thread within gsv_begin */
+    void (*charge)(struct gsv_rpc *rpc, struct ledger_account *account);
     /* Free the call. Its last reference is gone. */
     void (*free)(struct gsv_rpc *rpc);
+    size_t call_bytes;       /* about what the transport allocates for a call, with the gsv_rpc */
     bool files;              /* slices may be ranges of a file that are not in memory */
     bool reports_disconnect; /* the transport calls gsv_connection_closed */
     /* Refuse longer messages on this call before they take memory. NULL if the transport cannot.
@@ -85,7 +85,7 @@ struct gsv_conf {
     int64_t calls_in_flight_max;
     int64_t partitions_per_call_max;
     int64_t fetch_response_bytes_max;
-    int64_t memory_bytes_max;
+    int64_t memory_bytes_max, memory_bytes_per_client_max;
     int64_t keepalive_ms;
     int64_t connections_max, connections_per_address_max;
     int64_t connection_idle_ms;
@@ -106,9 +106,10 @@ struct gsv_conf {
 
 /* A received message. The struct may be moved. Release it once. */
 struct gsv_payload {
-    struct sti_slice whole;      /* a message in one piece */
-    struct sti_slice *scattered; /* or its pieces, in an allocated array */
-    size_t count;                /* number of pieces; 0: no message */
+    struct sti_slice whole;         /* a message in one piece */
+    struct sti_slice *scattered;    /* or its pieces, in an allocated array */
+    size_t count;                   /* number of pieces; 0: no message */
+    struct ledger_account *account; /* borrowed; NULL unless the services have charged it */
 };
 
 /* The state of one call. The transport may use `request` and `retry_after_ms`; the rest belongs to
@@ -127,7 +128,9 @@ struct gsv_rpc {
     uint32_t retry_after_ms; /* for the call's error; the broker sets it through `request` */
     const char *leader_hint; /* for the call's error: "host:port" in the arena, or NULL */
     uint64_t answered_us;    /* when the transport got the response; 0: not yet */
-    struct net_arena arena;
+    struct net_arena arena;  /* has the reference to the client's account, once it is admitted */
+    struct net_arena_mark admitted; /* what a unary call keeps of its arena once it is answered */
+    _Atomic uint64_t answer_bytes;  /* charged for the transport's copy of a message */
     struct gsv_payload payload;
     void *state; /* the handler's state, in the arena */
 
@@ -144,7 +147,7 @@ struct gsv_rpc {
     bool order_suspended; /* @thread the handler's */
 
     struct net_share share; /* see clients.c; guarded by mu */
-    bool made;              /* the unread bytes are also charged to the transport's memory budget */
+    bool made;              /* the unread bytes are also charged to the client's memory */
 };
 
 /* ---- events from the transport */
@@ -157,6 +160,8 @@ void gsv_begin(struct gsv *gsv, struct gsv_rpc *rpc, const struct h2_request *re
 void gsv_received(struct gsv_rpc *rpc, const struct sti_slice *slices, size_t count);
 /* The message of wire->send has been sent. */
 void gsv_sent(struct gsv_rpc *rpc);
+/* The transport will end the call, because it has no memory for its messages. */
+void gsv_throttled(struct gsv_rpc *rpc, const struct sti_err *err);
 /* The event that wire->later requested. */
 void gsv_later(struct gsv_rpc *rpc);
 /* The call has ended. This event comes exactly once. */
@@ -195,6 +200,8 @@ void gsv_end(struct gsv *gsv);
 /* Wait until no call is left; the broker may still have some after the transport has stopped.
  * @return STI_OK, STI_E_TIMED_OUT */
 int gsv_wait(struct gsv *gsv, uint32_t deadline_ms, struct sti_err *err);
+/* The bytes that are charged against memory_bytes_max. Any thread. */
+uint64_t gsv_memory_bytes(const struct gsv *gsv);
 /* The metric labels of this listener. Valid after gsv_start. */
 const char *gsv_labels(const struct gsv *gsv);
 

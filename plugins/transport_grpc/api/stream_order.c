@@ -6,7 +6,7 @@
 
 #include "lib/base/hash.h"
 
-enum { BUCKETS_FIRST = 16 };
+enum { BUCKETS_FIRST = 16, ENTRY_EXTRA_BYTES = 32 /* for malloc and the buckets */ };
 
 struct gsv_order {
     struct sti_produce_order order; /* must be the first member: row->order points here */
@@ -20,6 +20,11 @@ struct gsv_order {
     uint8_t topic_id[16]; /* zero when there is a name */
     char topic[];
 };
+
+static size_t entry_bytes(const struct gsv_order *order)
+{
+    return sizeof *order + strlen(order->topic) + ENTRY_EXTRA_BYTES;
+}
 
 static uint64_t row_hash(const struct sti_produce_row *row)
 {
@@ -48,6 +53,7 @@ static void sweep(struct gsv_order_table *table, uint64_t answered)
             if (order->rows == 0 && order->failed <= answered) {
                 *at = order->next;
                 table->count--;
+                table->bytes -= entry_bytes(order);
                 free(order);
             } else {
                 at = &order->next;
@@ -109,6 +115,7 @@ static struct gsv_order *add(struct gsv_order_table *table, const struct sti_pro
     order->next = *bucket;
     *bucket = order;
     table->count++;
+    table->bytes += entry_bytes(order);
     return order;
 }
 

@@ -17,6 +17,7 @@ struct gsv_order_table {
     struct gsv_order **buckets;
     size_t bucket_count; /* a power of two, or 0 */
     size_t count;
+    size_t bytes; /* about the memory of the entries and their buckets */
 };
 
 /* Number each row of a request, and keep its partition's entry until gsv_order_table_drop.

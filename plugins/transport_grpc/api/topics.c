@@ -5,6 +5,8 @@
 #include "rpc.h"
 #include "status_map.h"
 
+enum { RESULT_BYTES = 512 }; /* memory for the result of a row, with an error */
+
 /* ---- list offsets, delete records ---- */
 
 static void on_offsets(struct sti_list_offsets *call)
@@ -52,6 +54,10 @@ static int offsets_new(struct gsv_rpc *rpc, size_t count, struct sti_list_offset
         return sti_err_set(err, STI_E_RESOURCE_EXHAUSTED,
                            "%s: %zu partitions, at most %lld in one call", rpc->method->label,
                            count, (long long)rpc->gsv->conf->partitions_per_call_max);
+    }
+    if (net_arena_reserve(&rpc->arena, count * (sizeof(struct sti_list_offsets_row) + RESULT_BYTES),
+                          err) != STI_OK) {
+        return STI_E_THROTTLED;
     }
     struct sti_list_offsets *call = net_arena_alloc(&rpc->arena, 1, sizeof *call);
     struct sti_list_offsets_row *rows = net_arena_alloc(&rpc->arena, count, sizeof *rows);
@@ -517,8 +523,8 @@ static void gather_description(void *arg, const struct sti_topic_info *topic)
     g->description = out;
 }
 
-/* True if the topic has the id that the client knows. That proves that this is the client's cluster,
- * even if `streamit cluster recover` has given it a new cluster id. */
+/* True if the topic has the id that the client knows. That proves that this is the client's
+ * cluster, even if `streamit cluster recover` has given it a new cluster id. */
 static bool is_known_topic(const struct gather *g, const ProtobufCBinaryData *known)
 {
     const ProtobufCBinaryData *id = g->description == NULL ? NULL : &g->description->topic_id;

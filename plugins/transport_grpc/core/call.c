@@ -15,6 +15,7 @@
 #include "transport.h"
 
 enum { SLICES_INLINE = 32, TRAILERS_MAX = 4 };
+enum { CORE_CALL_BYTES = 12 << 10 }; /* about what gRPC allocates for a call */
 
 struct tgr_call *tgr_call_new(struct tgr_transport *t, enum tgr_slot slot)
 {
@@ -351,4 +352,5 @@ const struct gsv_wire tgr_wire = {.read = wire_read,
                                   .finish = wire_finish,
                                   .cut = wire_cut,
                                   .later = tgr_later,
+                                  .call_bytes = sizeof(struct tgr_call) + CORE_CALL_BYTES,
                                   .free = wire_free};

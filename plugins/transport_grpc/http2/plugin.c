@@ -28,6 +28,10 @@ struct listener {
     uint64_t reported[CLOSE_REASONS]; /* the values already added to `closed` */
 };
 
+enum {
+    H2_CALL_BYTES = 2048
+}; /* a call in lib/http2 and nghttp2, its status, and a tiny response */
+
 struct call {
     struct gsv_rpc rpc; /* must be first */
     struct h2_call *h2;
@@ -81,14 +85,9 @@ static bool wire_later(struct gsv_rpc *rpc)
     return h2_call_defer(h2_of(rpc), on_deferred);
 }
 
-static bool wire_take(struct gsv_rpc *rpc, uint64_t bytes)
+static void wire_charge(struct gsv_rpc *rpc, struct ledger_account *account)
 {
-    return h2_budget_take(h2_of(rpc), bytes);
-}
-
-static void wire_give(struct gsv_rpc *rpc, uint64_t bytes)
-{
-    h2_budget_give(h2_of(rpc), bytes);
+    h2_call_set_account(h2_of(rpc), account);
 }
 
 static void wire_free(struct gsv_rpc *rpc)
@@ -104,8 +103,8 @@ static const struct gsv_wire wire = {.read = wire_read,
                                      .finish = wire_finish,
                                      .cut = wire_cut,
                                      .later = wire_later,
-                                     .take = wire_take,
-                                     .give = wire_give,
+                                     .charge = wire_charge,
+                                     .call_bytes = sizeof(struct call) + H2_CALL_BYTES,
                                      .free = wire_free,
                                      .files = true,
                                      .reports_disconnect = true};
@@ -137,6 +136,13 @@ static void on_sent(struct h2_call *h2)
     gsv_sent(h2_call_user(h2));
 }
 
+static void on_throttled(struct h2_call *h2, const struct sti_err *err)
+{
+    if (h2_call_user(h2) != NULL) {
+        gsv_throttled(h2_call_user(h2), err);
+    }
+}
+
 static void on_closed(struct h2_call *h2, const struct h2_status *status)
 {
     (void)status;
@@ -154,6 +160,7 @@ static const struct h2_events events = {.begin = on_begin,
                                         .received = on_received,
                                         .sent = on_sent,
                                         .closed = on_closed,
+                                        .throttled = on_throttled,
                                         .disconnected = on_disconnected};
 
 /* ---- metrics --------------------------------------------------------------------------------- */
@@ -172,7 +179,7 @@ static void collect(struct sti_collector *collector, const struct sti_metrics_vi
                                          [ABUSE] = stats.abuse_total,
                                          [STALLED] = stats.net.stalled_total};
     sti_metric_set(listener->connections, stats.net.connections);
-    sti_metric_set(listener->held_bytes, stats.net.held_bytes);
+    sti_metric_set(listener->held_bytes, gsv_memory_bytes(listener->gsv));
     for (int i = 0; i < CLOSE_REASONS; i++) {
         sti_metric_add(listener->closed[i], now[i] - listener->reported[i]);
         listener->reported[i] = now[i];
@@ -200,8 +207,7 @@ static void metrics_init(struct listener *listener)
                                          labels, "Open connections when last counted.");
     listener->held_bytes =
         host->metric(host->ctx, STI_METRIC_GAUGE, "streamit_grpc_memory_bytes", labels,
-                     "Memory used for incoming messages and for responses made of "
-                     "decoded records; limited by memory_bytes_max.");
+                     "Memory used for calls and their messages; limited by memory_bytes_max.");
     for (int i = 0; i < CLOSE_REASONS; i++) {
         char text[256];
         (void)snprintf(text, sizeof text, "%s,%s", labels, counters[i].label);

@@ -3,6 +3,7 @@ foreach(name fetch_encode stream_order produce_decode records status_map wire)
 endforeach()
 
 streamit_unit_test(test_grpc_connection_order test_connection_order.c fake_broker.c fake_groups.c LINK grpc_services streamit_test_host)
+streamit_unit_test(test_grpc_memory test_memory.c fake_broker.c fake_groups.c LINK grpc_services streamit_test_host)
 
 # Tests over loopback, with a broker in memory, of any plugin that is named by its file.
 add_library(grpc_served STATIC served.c fake_broker.c fake_groups.c)

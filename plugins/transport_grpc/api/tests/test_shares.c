@@ -41,7 +41,7 @@ static int setup(void **state)
 
 static int setup_memory(void **state)
 {
-    *state = served_new("memory_bytes_max=96M", 8);
+    *state = served_new("memory_bytes_per_client_max=15626K", 8);
     return 0;
 }
 
@@ -104,7 +104,8 @@ static void test_calls(void **state)
     test_stream_open(&s[0], f->channel, API "ProduceStream", LIMIT_MS);
     test_stream_open(&s[1], f->channel, API "ProduceStream", LIMIT_MS);
     /* The youngest stream is idle from its start. A stream that got an answer is not reliably idle:
-     * the server notes that progress when the answer is sent, maybe after the client has read it. */
+     * the server notes that progress when the answer is sent, maybe after the client has read it.
+     */
     for (uint32_t round = 0; round < 2; round++) {
         await_calls(f, 3);
         test_stream_open(&s[2], f->channel, API "ProduceStream", LIMIT_MS);
@@ -276,19 +277,17 @@ static void test_files(void **state)
     }
 }
 
-/* The refusal names the limit that was met: here the memory, not the client's share. */
+/* The refusal names the limit that was met: here the memory, not the unread bytes. Half of the
+ * share just holds the two records. */
 static void test_memory(void **state)
 {
     struct served *f = *state;
     struct test_stream unread;
-    if (strstr(served_file, "transport_grpc") != NULL) {
-        skip(); /* gRPC's C core has its own way to bound memory */
-    }
     produce(f, VALUE_BYTES, false);
     open_fetch(f, &unread, API "Fetch", decode_8m);
     await_unread(f);
     expect(f, API "Fetch", decode_8m, sizeof decode_8m - 1, GRPC_STATUS_RESOURCE_EXHAUSTED,
-           "memory_bytes_max");
+           "memory_bytes_per_client_max");
     assert_int_equal(refused(f, "unread_bytes_per_client_max"), 0);
     assert_int_equal(grpc_call_cancel(unread.call, NULL), GRPC_CALL_OK);
     ended(&unread, GRPC_STATUS_CANCELLED);

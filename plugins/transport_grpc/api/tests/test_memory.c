@@ -1,0 +1,281 @@
+/* test_memory.c -- what calls hold is charged to their client, and given back when it is not
+ * needed. The transport is the test itself. It never sends an answer, like one whose client does
+ * not read.
+ */
+#include <setjmp.h>
+#include <stdarg.h>
+#include <stddef.h>
+#include <stdint.h>
+#include <stdlib.h>
+
+#include <cmocka.h>
+#include <string.h>
+
+#include "fake_broker.h"
+#include "produce.h"
+#include "status_map.h"
+#include "test_host.h"
+
+enum { SHARE = 4 << 20, CALLS_MAX = 200, ROWS = 1000, BYTES_MAX = 1 << 20 };
+
+struct call {
+    struct gsv_rpc rpc; /* first */
+    atomic_int code;    /* the gRPC status; -1: not finished */
+    char text[320];
+    uint64_t answer_bytes;
+};
+
+static const struct gsv_conf conf = {.host = "127.0.0.1",
+                                     .max_message_bytes = BYTES_MAX,
+                                     .fetch_response_bytes_max = BYTES_MAX,
+                                     .calls_in_flight_max = CALLS_MAX,
+                                     .partitions_per_call_max = 10 * (int64_t)ROWS,
+                                     .stream_requests_max = 64,
+                                     .stream_partitions_max = ROWS,
+                                     .memory_bytes_max = 4 * (int64_t)SHARE,
+                                     .memory_bytes_per_client_max = SHARE};
+static struct test_host *th;
+static struct fake_broker *fb;
+static struct gsv *gsv;
+static struct call calls[CALLS_MAX];
+static size_t call_count, request_len;
+static uint8_t request[BYTES_MAX];
+static atomic_int reads;
+
+/* ---- the transport ---- */
+
+static void no_event(struct gsv_rpc *rpc)
+{
+    (void)rpc;
+}
+
+static void wire_read(struct gsv_rpc *rpc)
+{
+    (void)rpc;
+    (void)atomic_fetch_add(&reads, 1);
+}
+
+static bool wire_later(struct gsv_rpc *rpc)
+{
+    (void)rpc;
+    return false;
+}
+
+static int wire_send(struct gsv_rpc *rpc, struct sti_slice *slices, size_t count)
+{
+    ((struct call *)(void *)rpc)->answer_bytes = sti_slices_len(slices, count);
+    for (size_t i = 0; i < count; i++) {
+        sti_slice_release(&slices[i]);
+    }
+    return STI_OK;
+}
+
+static int wire_finish(struct gsv_rpc *rpc, struct sti_slice *slices, size_t count,
+                       const struct h2_status *status)
+{
+    struct call *call = (struct call *)(void *)rpc;
+    (void)wire_send(rpc, slices, count);
+    (void)snprintf(call->text, sizeof call->text, "%s", status->message);
+    atomic_store(&call->code, status->code);
+    return STI_OK;
+}
+
+static const struct gsv_wire wire = {.read = wire_read,
+                                     .open = no_event,
+                                     .send = wire_send,
+                                     .finish = wire_finish,
+                                     .later = wire_later,
+                                     .free = no_event};
+
+static int setup(void **state)
+{
+    (void)state;
+    memset(calls, 0, sizeof calls);
+    call_count = request_len = 0;
+    th = test_host_new("/", 1);
+    fb = fake_broker_new(test_host_for(th, "broker"));
+    fake_broker_topic(fb, "t", 1);
+    test_host_provide(th, "broker", fake_broker_iface(), fb);
+    assert_int_equal(gsv_new(test_host_for(th, "grpc"), &conf, &wire, &gsv, NULL), STI_OK);
+    assert_int_equal(gsv_start(gsv, NULL), STI_OK);
+    return 0;
+}
+
+static int teardown(void **state)
+{
+    (void)state;
+    fake_broker_release(fb);
+    for (size_t i = 0; i < call_count; i++) {
+        gsv_closed(&calls[i].rpc);
+    }
+    assert_int_equal(gsv_wait(gsv, UINT32_MAX, NULL), STI_OK);
+    assert_int_equal(gsv_memory_bytes(gsv), 0);
+    gsv_free(gsv);
+    test_host_free(th);
+    fake_broker_free(fb);
+    return 0;
+}
+
+/* ---- requests ---- */
+
+#define ACKS_LEADER "\x08\x01" /* the fake broker answers such a request before it returns */
+
+/* Append a string literal to the request, `times` times. */
+#define ADD(bytes, times) add(bytes, sizeof(bytes) - 1, times)
+
+static void add(const char *bytes, size_t len, size_t times)
+{
+    for (size_t i = 0; i < times; i++, request_len += len) {
+        memcpy(request + request_len, bytes, len);
+    }
+}
+
+static void deliver(struct call *call)
+{
+    struct sti_slice message = sti_slice_borrow(request, request_len);
+    gsv_received(&call->rpc, &message, 1);
+}
+
+/* Begin a call on a connection of its own, and deliver the request unless it is refused. */
+static struct call *start(const char *peer, const char *method)
+{
+    char path[64];
+    assert_true(call_count < CALLS_MAX);
+    struct call *call = &calls[call_count++];
+    atomic_store(&call->code, -1);
+    (void)snprintf(path, sizeof path, "/streamit.v1.StreamIt/%s", method);
+    gsv_begin(gsv, &call->rpc,
+              &(struct h2_request){.path = path,
+                                   .authority = "",
+                                   .peer = peer,
+                                   .connection = call_count,
+                                   .deadline_us = UINT64_MAX});
+    if (atomic_load(&call->code) == -1) {
+        deliver(call);
+    }
+    return call;
+}
+
+/* Repeat the request until it is refused. Another client is then still served. */
+static void flood(const char *method)
+{
+    struct call *call;
+    do {
+        call = start("10.0.0.1:1", method);
+        assert_true(gsv_memory_bytes(gsv) < SHARE + SHARE / 4);
+    } while (atomic_load(&call->code) != GSV_GRPC_RESOURCE_EXHAUSTED);
+    assert_true(call_count > 1);
+    assert_string_equal(call->text,
+                        "THROTTLED: 10.0.0.1 would exceed its share of memory for calls "
+                        "(plugins.grpc.memory_bytes_per_client_max = 4194304)");
+    assert_int_not_equal(atomic_load(&start("10.0.0.2:1", method)->code),
+                         GSV_GRPC_RESOURCE_EXHAUSTED);
+}
+
+/* ---- tests ---- */
+
+static void test_unread_answers_keep_no_rows(void **state)
+{
+    (void)state;
+    ADD(ACKS_LEADER, 1);
+    ADD("\x7a\x06\x0a\x01u\x7a\x01x", ROWS); /* to an unknown topic */
+    struct call *call = start("10.0.0.1:1", "Produce");
+    assert_int_equal(atomic_load(&call->code), GSV_GRPC_OK);
+    assert_in_range(gsv_memory_bytes(gsv), call->answer_bytes, call->answer_bytes + 4096);
+    flood("Produce");
+}
+
+static void test_request_above_the_share_is_served_alone(void **state)
+{
+    (void)state;
+    ADD("\x7a\x09\x0a\x04hold\x7a\x01x", 5 * (size_t)ROWS);
+    assert_int_equal(atomic_load(&start("10.0.0.1:1", "Produce")->code), -1);
+    assert_true(gsv_memory_bytes(gsv) > SHARE);
+    assert_int_equal(atomic_load(&start("10.0.0.1:2", "Produce")->code),
+                     GSV_GRPC_RESOURCE_EXHAUSTED);
+}
+
+static void test_waiting_fetches(void **state)
+{
+    (void)state;
+    ADD("\x08\xe0\xa7\x12", 1); /* wait for 300 s */
+    ADD("\x2a\x03\x0a\x01t", ROWS / 4);
+    flood("Fetch");
+    assert_int_equal(fake_broker_facts(fb).waiting, call_count - 1);
+}
+
+static void test_waiting_fetch_gives_back_its_message(void **state)
+{
+    (void)state;
+    ADD("\x08\xe0\xa7\x12", ROWS);
+    ADD("\x2a\x03\x0a\x01t", 1);
+    struct call *call = start("10.0.0.1:1", "Fetch");
+    assert_int_equal(atomic_load(&call->code), -1);
+    assert_int_equal(gsv_memory_bytes(gsv), call->rpc.arena.charged);
+}
+
+static void test_record_beyond_max_bytes_is_charged(void **state)
+{
+    (void)state;
+    ADD(ACKS_LEADER, 1);
+    ADD("\x7a\x6b\x0a\x01t\x72\x66\x12\x64", 1);
+    ADD("x", 100);
+    assert_int_equal(atomic_load(&start("10.0.0.1:1", "Produce")->code), GSV_GRPC_OK);
+    request_len = 0;
+    ADD("\x18\x01\x30\x01\x2a\x03\x0a\x01t", 1); /* decode one byte */
+    assert_true(start("10.0.0.1:1", "Fetch")->rpc.share.unread_bytes > 100);
+}
+
+static void test_stream_is_slowed_down(void **state)
+{
+    (void)state;
+    ADD("\x08\x01", 1); /* the id */
+    ADD("\x7a\x09\x0a\x04hold\x7a\x01x", ROWS);
+    atomic_store(&reads, 0);
+    struct call *call = start("10.0.0.1:1", "ProduceStream");
+    for (request[1] = 2; atomic_load(&reads) == request[1]; request[1]++) {
+        if (ledger_is_tight(call->rpc.arena.account)) {
+            request_len = 13; /* the read was requested before; fill it with one row */
+        }
+        deliver(call);
+    }
+    assert_in_range(gsv_memory_bytes(gsv), SHARE / 2, SHARE);
+    assert_int_equal(fake_broker_facts(fb).held, 3);
+    assert_int_equal(atomic_load(&call->code), -1);
+}
+
+/* A compressor for each row would take hundreds of megabytes. */
+static void test_rows_of_records_keep_no_builders(void **state)
+{
+    struct net_arena arena = {.blocks = NULL};
+    struct gsv_produce *produce;
+    struct gsv_batches batches;
+    struct sti_err err;
+    uint64_t copied;
+    (void)state;
+    ADD("\x7a\x04\x20\x01\x72\x00", 5); /* gzip */
+    ADD("\x7a\x02\x72\x00", 5);
+    struct sti_slice message = sti_slice_borrow(request, request_len);
+    assert_int_equal(
+        gsv_produce_decode(&arena, GSV_PRODUCE_UNARY, &message, 1, ROWS, &produce, &err), STI_OK);
+    assert_int_equal(gsv_records_encode(&arena, produce, 1000, 1, &batches, &copied, &err), STI_OK);
+    assert_int_equal(batches.count, 0);
+    assert_int_equal(gsv_records_encode(&arena, produce, 100, 1, &batches, &copied, &err),
+                     STI_E_MESSAGE_TOO_LARGE); /* all rows together */
+    gsv_batches_free(&batches);
+    net_arena_fini(&arena);
+}
+
+#define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {TEST(test_unread_answers_keep_no_rows),
+                                       TEST(test_request_above_the_share_is_served_alone),
+                                       TEST(test_waiting_fetches),
+                                       TEST(test_waiting_fetch_gives_back_its_message),
+                                       TEST(test_record_beyond_max_bytes_is_charged),
+                                       TEST(test_stream_is_slowed_down),
+                                       TEST(test_rows_of_records_keep_no_builders)};
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}
