@@ -191,6 +191,9 @@ void cli_print_wrapped(const char *text, int indent);
 
 /* ---- out.c ---- */
 
+/* Print one line, escaped, and a newline. Use it for all text that a server or another client has
+ * chosen. Errors, tables and JSON are escaped by their own functions. */
+STI_PRINTF(2, 3) void cli_line(FILE *out, const char *fmt, ...);
 /* Print `error: CODE: sentence`; returns CLI_FAILED. */
 int cli_error(int code, const struct sti_err *err);
 /* Create a client with the command's settings.
@@ -296,7 +299,7 @@ void cli_buffer_add(struct buffer *buffer, const void *data, size_t len);
 /* Add a record's key, value and headers to an object. Bytes that are not UTF-8 go to NAME_base64.
  */
 void cli_json_record(json_t *object, const struct sti_record *record);
-/* Append one record, delimiter included. */
+/* Append one record, delimiter included. It is escaped if standard output is a terminal. */
 void cli_format_record(const struct cli_format *format, struct buffer *out, const char *topic,
                        int32_t partition, const struct sti_record *record);
 

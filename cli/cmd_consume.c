@@ -188,9 +188,9 @@ static void warn_waiting(struct reader *r, const char *topic, int32_t partition,
     }
     r->warned_us = now;
     if (topic != NULL) {
-        fprintf(stderr, "warning: %s-%d: still waiting: %s\n", topic, partition, err->msg);
+        cli_line(stderr, "warning: %s-%d: still waiting: %s", topic, partition, err->msg);
     } else {
-        fprintf(stderr, "warning: still waiting: %s\n", err->msg);
+        cli_line(stderr, "warning: still waiting: %s", err->msg);
     }
 }
 
@@ -711,7 +711,8 @@ const struct cli_command cli_consume = {
     "  --quiet               print no records, only the summary\n\n"
     "--format and --delimiter accept the escapes \\n, \\t, \\r, \\0, \\xHH and \\\\. In JSON a key "
     "or\n"
-    "value that is not UTF-8 becomes key_base64 or value_base64.\n"
+    "value that is not UTF-8 becomes key_base64 or value_base64. On a terminal, control\n"
+    "characters in records are escaped, except for newlines and tabs.\n"
     "With --count or --until-end, an outage of --timeout-ms is an error. Otherwise the command\n"
     "warns and keeps trying.\n"
     "A summary follows on standard error; with --json it is the last line of standard output.\n"

@@ -18,6 +18,7 @@
 
 #include "cli.h"
 #include "kernel/node.h"
+#include "lib/base/escape.h"
 #include "lib/datadir/system_limits.h"
 
 enum {
@@ -197,9 +198,11 @@ static size_t row_of(const char *name)
 static json_t *add_row(struct doctor *d, size_t row, const char *name, const char *what)
 {
     const struct advice *a = &advice[row];
+    char shown[1024];
+    (void)escape_text(shown, sizeof shown, what, strlen(what));
     json_t *finding =
         json_pack("{s:s,s:s,s:s,s:s,s:s}", "severity", a->problem ? "problem" : "warning", "name",
-                  name, "what", what, "why", a->why, "remedy", a->remedy);
+                  name, "what", shown, "why", a->why, "remedy", a->remedy);
     *(a->problem ? &d->problems : &d->warnings) += 1;
     if (d->node >= 0) {
         json_object_set_new(finding, "node", json_integer(d->node));

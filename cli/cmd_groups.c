@@ -114,8 +114,8 @@ static void describe_text(const struct sti_admin_group_description *g, const jso
                                                       {"LAG_S", "lag_s", 0},
                                                       {"MEMBER", "member", CLI_COLUMN_CUT},
                                                       {NULL, NULL, 0}};
-    printf("group %s, %s, %zu member%s\n", g->name, g->state, g->member_count,
-           g->member_count == 1 ? "" : "s");
+    cli_line(stdout, "group %s, %s, %zu member%s", g->name, g->state, g->member_count,
+             g->member_count == 1 ? "" : "s");
     if (g->member_count > 0) {
         putchar('\n');
         cli_print_table(members, of_members);
@@ -128,8 +128,9 @@ static void describe_text(const struct sti_admin_group_description *g, const jso
     for (size_t i = 0; i < g->offset_count; i++) {
         const struct sti_admin_group_offset *p = &g->offsets[i];
         if (p->read_status != STI_OK) {
-            printf("%sthe member cannot read %s-%d: %s\n", gap, p->topic, p->partition,
-                   sti_status_name(p->read_status));
+            fputs(gap, stdout);
+            cli_line(stdout, "the member cannot read %s-%d: %s", p->topic, p->partition,
+                     sti_status_name(p->read_status));
             gap = "";
         }
     }
@@ -195,8 +196,8 @@ static void reset_print(const struct cli *cli, const struct sti_admin_group_desc
         json_array_append_new(rows, json_pack("{s:s,s:i,s:I}", "topic", p->topic, "partition",
                                               p->partition, "offset", (json_int_t)p->committed));
         if (!cli->json) {
-            printf("%s-%d: %s offset %lld\n", p->topic, p->partition,
-                   dry_run ? "would continue at" : "continues at", (long long)p->committed);
+            cli_line(stdout, "%s-%d: %s offset %lld", p->topic, p->partition,
+                     dry_run ? "would continue at" : "continues at", (long long)p->committed);
         }
     }
     if (cli->json) {

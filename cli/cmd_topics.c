@@ -289,8 +289,8 @@ static void print_partitions(const struct sti_admin_description *d, const char *
     cli_print_table(rows, columns);
     for (size_t i = 0; i < d->partition_count; i++) {
         if (d->partitions[i].status_message != NULL) {
-            printf("partition %d: %s\n", d->partitions[i].partition,
-                   d->partitions[i].status_message);
+            cli_line(stdout, "partition %d: %s", d->partitions[i].partition,
+                     d->partitions[i].status_message);
         }
     }
     putchar('\n');
@@ -368,8 +368,8 @@ static int run_find_leader(struct cli *cli, int argc, char **argv)
                                  partition, "leader", leader.node_id, "host", leader.host, "port",
                                  leader.port, "leader_epoch", leader.leader_epoch));
     } else {
-        printf("%s-%d is led by node %d at %s:%d (leader epoch %d)\n", topic, partition,
-               leader.node_id, leader.host, leader.port, leader.leader_epoch);
+        cli_line(stdout, "%s-%d is led by node %d at %s:%d (leader epoch %d)", topic, partition,
+                 leader.node_id, leader.host, leader.port, leader.leader_epoch);
     }
     return CLI_OK;
 }

@@ -9,6 +9,7 @@
 #include <unistd.h>
 
 #include "dump.h"
+#include "lib/base/escape.h"
 
 /* Print the members of an object as `key: value` pairs. */
 static void print_members(json_t *members)
@@ -18,11 +19,15 @@ static void print_members(json_t *members)
     const char *between = "";
     json_object_foreach(members, key, value)
     {
-        printf("%s%s: ", between, key);
+        fputs(between, stdout);
+        escape_print(stdout, key);
+        fputs(": ", stdout);
         if (json_is_string(value) && strpbrk(json_string_value(value), " \"\n\t") == NULL) {
-            fputs(json_string_value(value), stdout);
+            escape_print(stdout, json_string_value(value));
         } else {
-            (void)json_dumpf(value, stdout, JSON_ENCODE_ANY | JSON_COMPACT);
+            char *text = json_dumps(value, JSON_ENCODE_ANY | JSON_COMPACT);
+            escape_print(stdout, text);
+            free(text);
         }
         between = "  ";
     }
@@ -93,12 +98,12 @@ void dump_damage(struct dump *dump, struct dump_file *file, uint64_t pos, const 
         dump_line(dump, file, "damage",
                   json_pack("{s:I,s:s}", "position", (json_int_t)pos, "reason", text));
     } else if (!dump->verify) {
-        printf("  damage  position: %" PRIu64 "  %s\n", pos, text);
+        cli_line(stdout, "  damage  position: %" PRIu64 "  %s", pos, text);
     }
     if (dump->verify) {
         fflush(stdout);
-        fprintf(stderr, "error: %s: %s: position %" PRIu64 ": %s\n",
-                sti_status_name(STI_E_DATA_LOSS), file->path, pos, text);
+        cli_line(stderr, "error: %s: %s: position %" PRIu64 ": %s",
+                 sti_status_name(STI_E_DATA_LOSS), file->path, pos, text);
     }
 }
 
@@ -116,7 +121,7 @@ void dump_warning(struct dump *dump, const struct dump_file *file, uint64_t pos,
                   json_pack("{s:I,s:s}", "position", (json_int_t)pos, "reason", text));
     }
     fflush(stdout);
-    fprintf(stderr, "warning: %s: position %" PRIu64 ": %s\n", file->path, pos, text);
+    cli_line(stderr, "warning: %s: position %" PRIu64 ": %s", file->path, pos, text);
 }
 
 void dump_failure(struct dump *dump, const struct dump_file *file, int error)

@@ -5,6 +5,7 @@
 
 #include "cli.h"
 #include "lib/base/buffer.h"
+#include "lib/base/escape.h"
 
 enum format_kind { FORMAT_VALUE, FORMAT_JSON, FORMAT_PATTERN };
 
@@ -12,6 +13,7 @@ struct cli_format {
     enum format_kind kind;
     char *pattern, *delimiter; /* escapes already replaced */
     size_t pattern_len, delimiter_len;
+    bool terminal; /* records are escaped */
 };
 
 void cli_buffer_add(struct buffer *buffer, const void *data, size_t len)
@@ -65,6 +67,7 @@ struct cli_format *cli_format_parse(const struct cli *cli, const char *text, con
     format->kind = strcmp(text, "value") == 0  ? FORMAT_VALUE
                    : strcmp(text, "json") == 0 ? FORMAT_JSON
                                                : FORMAT_PATTERN;
+    format->terminal = isatty(STDOUT_FILENO) != 0;
     format->pattern = unescaped(cli, "format", text, &format->pattern_len);
     format->delimiter = format->pattern == NULL
                             ? NULL
@@ -126,20 +129,40 @@ void cli_json_record(json_t *object, const struct sti_record *record)
     json_object_set_new(object, "headers", json_headers(record));
 }
 
-static int buffer_callback(const char *data, size_t len, void *arg)
+/* Append bytes of a record. For a terminal they are escaped, except for newlines and tabs. */
+static void data_add(const struct cli_format *format, struct buffer *out, const uint8_t *data,
+                     size_t len)
 {
-    cli_buffer_add(arg, data, len);
-    return 0;
+    char piece[512];
+    if (!format->terminal) {
+        cli_buffer_add(out, data, len);
+        return;
+    }
+    for (size_t at = 0, end = 0; at < len; at = ++end) {
+        while (end < len && data[end] != '\n' && data[end] != '\t') {
+            end++;
+        }
+        while (at < end) {
+            at += escape_text(piece, sizeof piece, data + at, end - at);
+            cli_buffer_add(out, piece, strlen(piece));
+        }
+        cli_buffer_add(out, data + end, end < len ? 1 : 0);
+    }
 }
 
-static void record_json(struct buffer *out, const char *topic, int32_t partition,
-                        const struct sti_record *record)
+static void record_json(const struct cli_format *format, struct buffer *out, const char *topic,
+                        int32_t partition, const struct sti_record *record)
 {
     json_t *object =
         json_pack("{s:s,s:i,s:I,s:I}", "topic", topic, "partition", partition, "offset",
                   (json_int_t)record->offset, "timestamp", (json_int_t)record->timestamp);
     cli_json_record(object, record);
-    (void)json_dump_callback(object, buffer_callback, out, JSON_COMPACT | JSON_PRESERVE_ORDER);
+    char *text = json_dumps(object, JSON_COMPACT | JSON_PRESERVE_ORDER);
+    if (text == NULL) {
+        exit(cli_error(STI_E_NO_MEMORY, NULL));
+    }
+    data_add(format, out, (const uint8_t *)text, strlen(text));
+    free(text);
     json_decref(object);
 }
 
@@ -173,10 +196,10 @@ static void record_pattern(const struct cli_format *format, struct buffer *out, 
             snprintf(number, sizeof number, "%lld", (long long)record->timestamp);
             break;
         case 'k':
-            cli_buffer_add(out, record->key, record->key_len);
+            data_add(format, out, record->key, record->key_len);
             break;
         case 'v':
-            cli_buffer_add(out, record->value, record->value_len);
+            data_add(format, out, record->value, record->value_len);
             break;
         default:
             cli_buffer_add(out, "%", 1);
@@ -191,9 +214,9 @@ void cli_format_record(const struct cli_format *format, struct buffer *out, cons
                        int32_t partition, const struct sti_record *record)
 {
     if (format->kind == FORMAT_VALUE) {
-        cli_buffer_add(out, record->value, record->value_len);
+        data_add(format, out, record->value, record->value_len);
     } else if (format->kind == FORMAT_JSON) {
-        record_json(out, topic, partition, record);
+        record_json(format, out, topic, partition, record);
     } else {
         record_pattern(format, out, topic, partition, record);
     }

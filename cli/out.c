@@ -1,5 +1,6 @@
 /* out.c -- prints results, errors and summaries, as text or JSON. */
 #include <poll.h>
+#include <stdarg.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/ioctl.h>
@@ -7,22 +8,35 @@
 #include <unistd.h>
 
 #include "cli.h"
+#include "lib/base/escape.h"
 
 enum { COLUMNS_DEFAULT = 80 };
+
+void cli_line(FILE *out, const char *fmt, ...)
+{
+    char text[2048];
+    va_list args;
+    va_start(args, fmt);
+    (void)vsnprintf(text, sizeof text, fmt, args);
+    va_end(args);
+    char shown[ESCAPE_GROWTH * sizeof text];
+    (void)escape_text(shown, sizeof shown, text, strlen(text));
+    fprintf(out, "%s\n", shown);
+}
 
 int cli_error(int code, const struct sti_err *err)
 {
     bool worded = err != NULL && err->msg[0] != '\0';
     fflush(stdout);
-    fprintf(stderr, "error: %s: %s\n", sti_status_name(code),
-            worded ? err->msg : sti_status_text(code));
+    cli_line(stderr, "error: %s: %s", sti_status_name(code),
+             worded ? err->msg : sti_status_text(code));
     return CLI_FAILED;
 }
 
 static void on_waiting(void *arg, const char *why)
 {
     const struct cli *cli = arg;
-    fprintf(stderr, "warning: %s; trying for %.1f s in all\n", why, cli->timeout_ms / 1000.0);
+    cli_line(stderr, "warning: %s; trying for %.1f s in all", why, cli->timeout_ms / 1000.0);
 }
 
 int cli_client_new(const struct cli *cli, struct sti_client **out)
@@ -63,14 +77,15 @@ bool cli_begin(struct cli *cli, int argc, char **argv, int *status)
 
 void cli_print_json(json_t *document)
 {
-    if (document == NULL ||
-        json_dumpf(document, stdout, JSON_COMPACT | JSON_PRESERVE_ORDER | JSON_REAL_PRECISION(9)) !=
-            0) {
+    char *text = json_dumps(document, JSON_COMPACT | JSON_PRESERVE_ORDER | JSON_REAL_PRECISION(9));
+    if (text == NULL) {
         struct sti_err err;
         sti_err_set(&err, STI_E_INTERNAL, "the result cannot be written as JSON");
         (void)cli_error(err.code, &err);
     }
+    escape_print(stdout, text);
     fputc('\n', stdout);
+    free(text);
     json_decref(document);
 }
 

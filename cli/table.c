@@ -14,6 +14,7 @@
 
 #include "cli.h"
 #include "lib/base/buffer.h"
+#include "lib/base/escape.h"
 
 enum { COLUMNS_MAX = 16, CUT_MIN = 12, GAP = 2, MARKS_MAX = 6 };
 /* Marks the omitted part of a shortened text. Cells contain no other control characters. */
@@ -78,12 +79,12 @@ static char *cell_text(const json_t *value, unsigned flags)
         cli_buffer_add(&text, "-", 1);
     }
     cli_buffer_add(&text, "", 1);
-    for (uint8_t *c = text.data; *c != '\0'; c++) {
-        if (*c < ' ' || *c == 127) { /* a name must not send control codes to the terminal */
-            *c = '?';
-        }
+    char *shown = escape_copy((const char *)text.data);
+    free(text.data);
+    if (shown == NULL) {
+        exit(cli_error(STI_E_NO_MEMORY, NULL));
     }
-    return (char *)text.data;
+    return shown;
 }
 
 /* ---- cutting ------------------------------------------------------------------------------- */

@@ -162,7 +162,7 @@ static void change_end(struct change *change, int status, const struct sti_err *
         call->err = *err;
     }
     if ((call->flags & STI_CLUSTER_VALIDATE_ONLY) == 0) {
-        sti_log(broker->host, STI_LOG_INFO | STI_LOG_EVERY,
+        sti_log(broker->host, status == STI_OK ? STI_LOG_INFO | STI_LOG_EVERY : STI_LOG_INFO,
                 status == STI_OK ? "cluster_changed" : "cluster_change_refused",
                 status == STI_OK ? "an operator has changed the cluster" : err->msg,
                 STI_F_INT("operation", call->operation), STI_F_INT("node_id", call->node_id),

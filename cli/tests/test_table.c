@@ -64,7 +64,7 @@ static void test_text(void **state)
     (void)state;
     char *text = printed(rows, 0);
     assert_string_equal(text, "NAME     COUNT  ID\n"
-                              "a     12345678  x?y\n"
+                              "a     12345678  x\\u001by\n"
                               "b\xc3\xa4           -  1,2\n");
     free(text);
     text = printed(rows, 16);

@@ -9,6 +9,7 @@
 
 #include "kernel/plugin/registry.h"
 #include "lib/base/assert.h"
+#include "lib/base/escape.h"
 #include "lib/datadir/system_limits.h"
 #include "streamit/auth.h"
 #include "streamit/peer.h"
@@ -298,7 +299,8 @@ static void host_health(void *ctx, const char *condition, int level, const char 
         if (c != NULL) {
             (void)snprintf(c->instance, sizeof c->instance, "%s", instance_of(ctx)->name);
             (void)snprintf(c->name, sizeof c->name, "%s", name);
-            (void)snprintf(c->detail, sizeof c->detail, "%s", detail == NULL ? "" : detail);
+            (void)escape_text(c->detail, sizeof c->detail, detail,
+                              detail == NULL ? 0 : strlen(detail));
             c->level = level;
         }
     }

@@ -21,13 +21,17 @@
 
 #include "kernel/services/executor.h"
 #include "lib/base/assert.h"
+#include "lib/base/escape.h"
 #include "lib/base/hash.h"
 #include "lib/base/secret.h"
 #include "lib/base/timespec.h"
+#include "streamit/auth.h"
 
 enum {
-    SLOTS = 128,           /* events whose repeats are tracked at a time */
-    WINDOW_US = 1000000,   /* KRN_LOG_BURST lines of one event in this time */
+    SLOTS = 512, /* events, and events of a client, whose repeats are tracked at a time */
+    PROBES = 8,  /* slots that a key can use */
+    SECOND_US = 1000000,
+    MINUTE_US = 60000000,
     WAIT_MS = 50,          /* longest wait for space in the pipe */
     END_MS = 1000,         /* longest wait for the relay thread at the end */
     TEXT_BYTES_MAX = 1024, /* of one string                                 */
@@ -38,9 +42,15 @@ enum {
 /* 15 digits: what a double holds of a decimal number. */
 #define DUMP_FLAGS (JSON_COMPACT | JSON_REAL_PRECISION(15))
 
-struct slot {
-    uint64_t key, window_start_us;
+/* Counts the lines since `start_us`. */
+struct window {
+    uint64_t start_us;
     uint32_t count;
+};
+
+struct slot {
+    uint64_t key, used_us;
+    struct window second, minute;
     uint64_t suppressed;
 };
 
@@ -52,7 +62,7 @@ struct krn_log {
     _Atomic size_t component_count; /* changed under mu */
     struct krn_log_component components[KRN_LOG_COMPONENTS_MAX]; /* @locks mu */
     uint64_t (*clock_us)(int clock_id);
-    struct slot slots[SLOTS];
+    struct slot events[SLOTS], clients[SLOTS]; /* @locks mu */
     struct krn_log_stats stats;
     json_t *recent[KRN_LOG_RECENT]; /* line n is at (n - 1) % KRN_LOG_RECENT. @locks mu */
     uint64_t recent_count;          /* the number of the newest. @locks mu */
@@ -237,30 +247,6 @@ void krn_log_clock_set(struct krn_log *log, uint64_t (*clock_us)(int clock_id))
 
 /* ---- text ---------------------------------------------------------------------------------- */
 
-/* The length of the UTF-8 sequence at p, or 0 if it is invalid. */
-static size_t utf8_len(const unsigned char *p, size_t left)
-{
-    static const struct {
-        unsigned char mask, lead;
-        uint32_t least;
-    } forms[] = {{0x80, 0x00, 0}, {0xe0, 0xc0, 0x80}, {0xf0, 0xe0, 0x800}, {0xf8, 0xf0, 0x10000}};
-    for (size_t len = 1; len <= 4; len++) {
-        if ((p[0] & forms[len - 1].mask) != forms[len - 1].lead) {
-            continue;
-        }
-        uint32_t point = (uint32_t)(p[0] & (unsigned char)~forms[len - 1].mask);
-        for (size_t i = 1; i < len; i++) {
-            if (i >= left || (p[i] & 0xc0) != 0x80) {
-                return 0;
-            }
-            point = point << 6 | (p[i] & 0x3fu);
-        }
-        bool surrogate = point >= 0xd800 && point <= 0xdfff;
-        return point < forms[len - 1].least || point > 0x10ffff || surrogate ? 0 : len;
-    }
-    return 0;
-}
-
 /* Copy a text as valid UTF-8, and truncate it. `out` has 3 * TEXT_BYTES_MAX + 8 bytes. */
 static size_t clean(const char *text, char *out)
 {
@@ -269,7 +255,8 @@ static size_t clean(const char *text, char *out)
     bool cut = left > TEXT_BYTES_MAX;
     left = MIN(left, TEXT_BYTES_MAX);
     while (left > 0) {
-        size_t len = utf8_len(p, left);
+        uint32_t point;
+        size_t len = utf8_decode(p, left, &point);
         if (len == 0 && cut && left < 4 && (p[0] & 0xc0) == 0xc0) {
             break; /* the truncation has split this sequence */
         }
@@ -336,7 +323,9 @@ static const char *level_name(int level)
 void krn_log_quote(FILE *out, const char *text)
 {
     json_t *value = text_value(text);
-    (void)json_dumpf(value, out, JSON_ENCODE_ANY);
+    char *quoted = json_dumps(value, JSON_ENCODE_ANY);
+    escape_print(out, quoted == NULL ? "null" : quoted);
+    free(quoted);
     json_decref(value);
 }
 
@@ -417,35 +406,103 @@ static char *render_text(json_t *line)
     return out;
 }
 
-/* ---- rate limit and output ----------------------------------------------------------------- */
-
-static uint64_t event_key(const char *component, const char *event)
+/* Format a line. All of it is escaped, because any part may come from a client. */
+static char *render(json_t *line, int format)
 {
-    return hash64_text(hash64_step(hash64_text(HASH64_INIT, component), 0xff), event) | 1u;
+    char *raw = format == KRN_LOG_TEXT ? render_text(line) : json_dumps(line, DUMP_FLAGS);
+    char *text = escape_copy(raw);
+    free(raw);
+    return text;
 }
 
-/* True if the rate limit lets this line pass. *suppressed is the number of lines dropped before it.
- * Two events that share a slot reset each other's count, so they can only pass more often.
- * @locks log->mu held */
+/* ---- rate limit and output ----------------------------------------------------------------- */
+
+/* The text of a string field, or "". */
+static const char *field_text(const struct sti_field *const *fields, const char *key)
+{
+    for (size_t i = 0; fields != NULL && fields[i] != NULL; i++) {
+        const struct sti_field *field = fields[i];
+        if (field->type == STI_FIELD_STR && field->key != NULL && field->value.str != NULL &&
+            strcmp(field->key, key) == 0) {
+            return field->value.str;
+        }
+    }
+    return "";
+}
+
+/* Find the slot of a key, or take over the one that was not used for the longest time. */
+static struct slot *slot_find(struct slot *table, uint64_t key, uint64_t now_us)
+{
+    struct slot *slot = NULL;
+    key |= 1u; /* 0 is a free slot */
+    for (size_t i = 0; i < PROBES && (slot == NULL || slot->key != key); i++) {
+        struct slot *next = &table[((key >> 7) + i) % SLOTS];
+        if (slot == NULL || next->key == key || next->used_us < slot->used_us) {
+            slot = next;
+        }
+    }
+    if (slot->key != key) {
+        *slot = (struct slot){.key = key, .second.start_us = now_us, .minute.start_us = now_us};
+    }
+    if (now_us - slot->second.start_us >= SECOND_US) {
+        slot->second = (struct window){.start_us = now_us};
+    }
+    if (now_us - slot->minute.start_us >= MINUTE_US) {
+        slot->minute = (struct window){.start_us = now_us};
+    }
+    slot->used_us = now_us;
+    return slot;
+}
+
+/* Count a line that passes. @return the number of lines that were suppressed before it */
+static uint64_t slot_pass(struct slot *slot)
+{
+    uint64_t suppressed = slot->suppressed;
+    slot->second.count++;
+    slot->minute.count++;
+    slot->suppressed = 0;
+    return suppressed;
+}
+
+/* True if the limits in log.h let this line pass. *suppressed is the number of lines dropped before
+ * it. @locks log->mu held */
 static bool rate_limit_allows(struct krn_log *log, const char *component, const char *event,
+                              bool every, const struct sti_field *const *fields,
                               uint64_t *suppressed)
 {
     STI_ASSERT_LOCKED(&log->mu);
-    uint64_t key = event_key(component, event), now = log->clock_us(STI_CLOCK_MONOTONIC);
-    struct slot *slot = &log->slots[(key >> 7) % SLOTS];
+    const char *name = field_text(fields, "principal"), *peer = field_text(fields, "peer");
+    bool known = name[0] != '\0' && strcmp(name, STI_PRINCIPAL_ANONYMOUS) != 0;
     *suppressed = 0;
-    if (slot->key != key) {
-        *slot = (struct slot){.key = key, .window_start_us = now};
-    } else if (now - slot->window_start_us >= WINDOW_US) {
-        *suppressed = slot->suppressed;
-        *slot = (struct slot){.key = key, .window_start_us = now};
+    if (every && !known) {
+        return true; /* there may be no audit log that has the event */
     }
-    if (slot->count >= KRN_LOG_BURST) {
-        slot->suppressed++;
+    uint64_t now_us = log->clock_us(STI_CLOCK_MONOTONIC);
+    uint64_t key = hash64_text(hash64_step(hash64_text(HASH64_INIT, component), 0xff), event);
+    struct slot *own = NULL, *full = NULL;
+    if (known || peer[0] != '\0') {
+        const char *client = known ? name : peer, *port = known ? NULL : strrchr(peer, ':');
+        uint64_t own_key = key = hash64_step(key, 0xfe);
+        for (; *client != '\0' && client != port; client++) {
+            own_key = hash64_step(own_key, (uint8_t)*client);
+        }
+        own = slot_find(log->clients, own_key, now_us);
+        bool over = every ? own->minute.count >= KRN_LOG_CHANGES_PER_MINUTE
+                          : own->second.count >= KRN_LOG_BURST ||
+                                own->minute.count >= KRN_LOG_CLIENT_PER_MINUTE;
+        full = over ? own : NULL;
+    }
+    struct slot *all = slot_find(log->events, key, now_us);
+    uint32_t most = own == NULL ? KRN_LOG_BURST : KRN_LOG_CLIENTS_BURST;
+    if (full == NULL && !every && all->second.count >= most) {
+        full = all;
+    }
+    if (full != NULL) {
+        full->suppressed++;
         log->stats.suppressed++;
         return false;
     }
-    slot->count++;
+    *suppressed = slot_pass(all) + (own == NULL ? 0 : slot_pass(own));
     return true;
 }
 
@@ -542,7 +599,7 @@ void krn_log_visit(struct krn_log *log, uint64_t after,
     }
     pthread_mutex_unlock(&log->mu);
     for (size_t i = 0; i < count; i++) {
-        char *text = json_dumps(lines[i], DUMP_FLAGS);
+        char *text = render(lines[i], KRN_LOG_JSON);
         if (text != NULL) {
             visit(arg, end - count + i + 1, text);
         }
@@ -563,7 +620,7 @@ void krn_log_write_object(struct krn_log *log, int level, const char *component,
         return;
     }
     pthread_mutex_lock(&log->mu);
-    bool pass = every || rate_limit_allows(log, who, what, &suppressed);
+    bool pass = rate_limit_allows(log, who, what, every, fields, &suppressed);
     pthread_mutex_unlock(&log->mu);
     if (!pass) {
         return;
@@ -576,7 +633,7 @@ void krn_log_write_object(struct krn_log *log, int level, const char *component,
         }
         set_field(line, key, object);
     }
-    char *text = log->format == KRN_LOG_TEXT ? render_text(line) : json_dumps(line, DUMP_FLAGS);
+    char *text = render(line, log->format);
     keep(log, level, line);
     pthread_mutex_lock(&log->mu);
     emit(log, text);

@@ -1,9 +1,12 @@
 /* log.h -- the node's log: one JSON object on each line, or a text form for people.
  *
  * A line has a time (RFC 3339, UTC, microseconds), a level, a component, an event, a message and
- * typed fields. An event that a component logs more than 20 times in a second is suppressed; its
- * next line has the count in "suppressed". Field names are cut at 384 bytes and strings at 1 KB.
- * Bytes that are not UTF-8 are replaced.
+ * typed fields. Field names are cut at 384 bytes and strings at 1 KB. Bytes that are not UTF-8 are
+ * replaced, and control characters are escaped in both forms (lib/base/escape.h).
+ *
+ * Repeats. An event that a component logs too often is suppressed; its next line has the count in
+ * "suppressed". A line belongs to the client in its field "principal", or else to the address in
+ * "peer". Each client has its own limits, so it cannot use up the lines of the others.
  *
  * Failure. A line is written before the call returns. If the output is full, because nobody reads
  * the pipe or the terminal is stopped, the call waits at most 50 ms. It does not wait at all if the
@@ -24,7 +27,13 @@
 #include "streamit/plugin.h"
 
 enum krn_log_format { KRN_LOG_JSON = 0, KRN_LOG_TEXT = 1 };
-enum { KRN_LOG_BURST = 20 }; /* lines of one event in one second */
+/* The most lines of one event. */
+enum {
+    KRN_LOG_BURST = 20,               /* in a second: of one client, or of no client */
+    KRN_LOG_CLIENTS_BURST = 100,      /* in a second: of all clients */
+    KRN_LOG_CLIENT_PER_MINUTE = 300,  /* of one client */
+    KRN_LOG_CHANGES_PER_MINUTE = 3000 /* of one principal, with STI_LOG_EVERY */
+};
 enum { KRN_LOG_COMPONENTS_MAX = 32 };
 enum { KRN_LOG_RECENT = 256 }; /* lines that are kept */
 

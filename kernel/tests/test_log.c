@@ -204,6 +204,74 @@ static void test_repeats_are_thinned(void **state)
     close_log();
 }
 
+static void test_no_text_is_written_raw(void **state)
+{
+    static const char text[] = "a\n\x1b\x7f\xc2\x9b\xe2\x80\xae\xe2\x80\xac\x9b";
+    char buf[4096];
+    (void)state;
+    for (int format = KRN_LOG_JSON; format <= KRN_LOG_TEXT; format++) {
+        open_log(format, STI_LOG_INFO);
+        krn_log_event(log_, STI_LOG_INFO, text, text, STI_F_STR(text, text));
+        read_all(buf, sizeof buf);
+        assert_int_equal(count_lines(buf), 1);
+        assert_null(strpbrk(buf, "\x1b\x7f\x9b\xae"));
+        if (format == KRN_LOG_JSON) { /* the escapes lose nothing */
+            json_t *line = json_loads(buf, 0, NULL);
+            assert_memory_equal(json_string_value(json_object_get(line, "message")), text,
+                                sizeof text - 2);
+            json_decref(line);
+        }
+        close_log();
+    }
+}
+
+/* Log a client's event `count` times, each from another port. @return the lines that pass */
+static uint64_t client_logs(int level, const char *principal, int host, int count)
+{
+    struct krn_log_stats before, after;
+    char buf[4096], peer[40];
+    krn_log_stats(log_, &before);
+    for (int i = 0; i < count; i++) {
+        (void)snprintf(peer, sizeof peer, "10.0.0.%d:%d", host, i);
+        krn_log_event(log_, level, level == STI_LOG_INFO ? "refused" : "changed", "m",
+                      STI_F_STR("principal", principal), STI_F_STR("peer", peer));
+        read_all(buf, sizeof buf);
+    }
+    krn_log_stats(log_, &after);
+    return after.written - before.written;
+}
+
+static void test_a_client_uses_up_only_its_own_lines(void **state)
+{
+    const int info = STI_LOG_INFO, every = STI_LOG_INFO | STI_LOG_EVERY;
+    uint64_t lines = 0;
+    (void)state;
+    now_us = 5000000;
+    open_log(KRN_LOG_JSON, STI_LOG_INFO);
+    assert_int_equal(client_logs(info, "User:eve", 1, 200), KRN_LOG_BURST);
+    assert_int_equal(client_logs(info, "User:eve", 2, 1), 0);
+    assert_int_equal(client_logs(info, "User:bob", 1, 1), 1);
+    assert_int_equal(client_logs(info, NULL, 1, 200), KRN_LOG_BURST);
+    assert_int_equal(client_logs(info, "User:anonymous", 1, 1), 0);
+    assert_int_equal(client_logs(info, NULL, 2, 1), 1);
+    for (int second = 0; second < 50; second++) {
+        now_us += 1000000;
+        lines += client_logs(info, "User:eve", 1, 30);
+    }
+    assert_int_equal(lines, KRN_LOG_CLIENT_PER_MINUTE - KRN_LOG_BURST);
+    now_us += 10000000;
+    lines = client_logs(info, "User:eve", 1, 1);
+    assert_int_equal(lines, 1);
+    for (int host = 0; host < 2000; host++) {
+        lines += client_logs(info, NULL, host, 1);
+    }
+    assert_int_equal(lines, KRN_LOG_CLIENTS_BURST);
+    assert_int_equal(client_logs(every, "User:eve", 1, KRN_LOG_CHANGES_PER_MINUTE + 5),
+                     KRN_LOG_CHANGES_PER_MINUTE);
+    assert_int_equal(client_logs(every, "User:bob", 1, 1), 1);
+    close_log();
+}
+
 static void test_full_pipe_is_counted(void **state)
 {
     (void)state;
@@ -318,6 +386,8 @@ int main(void)
         cmocka_unit_test(test_json_line),
         cmocka_unit_test(test_object_text_and_level),
         cmocka_unit_test(test_repeats_are_thinned),
+        cmocka_unit_test(test_no_text_is_written_raw),
+        cmocka_unit_test(test_a_client_uses_up_only_its_own_lines),
         cmocka_unit_test(test_full_pipe_is_counted),
         cmocka_unit_test(test_closed_reader_is_counted),
         cmocka_unit_test(test_nobody_reads),

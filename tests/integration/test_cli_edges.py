@@ -230,6 +230,19 @@ class Terminal(Edge):
         seen = self.on_terminal("--server", node.server, "--json", "produce", "t", "--size", "5", "--count", "1").decode()
         self.assertEqual(json.loads(seen.rpartition("\033[K")[2])["records"], 1)
 
+    def test_text_of_others_is_escaped(self):
+        node = self.node().start()
+        self.cli(node, "create-topic", "t")
+        value = "a\033]0;x\a\u009b\u202e\tb"
+        self.cli(node, "produce", "t", data=value.encode() + b"\n")
+        read = ["consume", "t", "--from", "beginning", "--until-end"]
+        self.assertEqual(self.cli(node, *read).out, value + "\n")
+        for args in (read, [*read, "--format", "%k%v"], [*read, "--format", "json"]):
+            self.assertIn(rb"\u0007\u009b\u202e", self.on_terminal("--server", node.server, *args))
+        for args in ([], ["--json"]):
+            self.assertIn(r"\u0007\u009b\u202e", self.cli(node, "dump", "--records", node.segments("t", 0)[0], *args).out)
+        self.assertIn(r"\u001b]0;x\u0007\u009b", self.cli(node, "create-topic", value, status=1).err)
+
     def test_a_command_that_waits_says_so(self):
         node = self.node().start()
         self.cli(node, "create-topic", "t")

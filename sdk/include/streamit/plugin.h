@@ -110,6 +110,7 @@ enum sti_log_level { STI_LOG_DEBUG = 0, STI_LOG_INFO = 1, STI_LOG_WARN = 2, STI_
 
 /* Add this bit to a level, and the line is never suppressed as a repetition. It is for events that
  * must all be logged, such as changes by clients. Use it only where something else limits the rate.
+ * One exception: lines whose field "principal" names the same user are limited to 3,000 a minute.
  */
 #define STI_LOG_EVERY 0x100
 

@@ -1,0 +1,89 @@
+/* escape.c -- see escape.h. */
+#include "lib/base/escape.h"
+
+#include <stdbool.h>
+#include <stdlib.h>
+#include <string.h>
+
+size_t utf8_decode(const uint8_t *text, size_t len, uint32_t *point)
+{
+    static const struct {
+        uint8_t mask, lead;
+        uint32_t least;
+    } forms[] = {{0x80, 0x00, 0}, {0xe0, 0xc0, 0x80}, {0xf0, 0xe0, 0x800}, {0xf8, 0xf0, 0x10000}};
+    *point = 0;
+    for (size_t count = 1; count <= 4; count++) {
+        if ((text[0] & forms[count - 1].mask) != forms[count - 1].lead) {
+            continue;
+        }
+        *point = (uint32_t)(text[0] & (uint8_t)~forms[count - 1].mask);
+        for (size_t i = 1; i < count; i++) {
+            if (i >= len || (text[i] & 0xc0) != 0x80) {
+                return 0;
+            }
+            *point = *point << 6 | (text[i] & 0x3fu);
+        }
+        bool surrogate = *point >= 0xd800 && *point <= 0xdfff;
+        return *point < forms[count - 1].least || *point > 0x10ffff || surrogate ? 0 : count;
+    }
+    return 0;
+}
+
+static bool is_unsafe(uint32_t point)
+{
+    return point < 0x20 || (point >= 0x7f && point <= 0x9f) || point == 0x61c || point == 0x200e ||
+           point == 0x200f || (point >= 0x2028 && point <= 0x202e) ||
+           (point >= 0x2066 && point <= 0x2069);
+}
+
+size_t escape_text(char *out, size_t size, const void *text, size_t len)
+{
+    const uint8_t *bytes = text;
+    size_t at = 0, used = 0;
+    while (at < len) {
+        char code[16];
+        uint32_t point;
+        size_t step = utf8_decode(bytes + at, len - at, &point);
+        const char *shown = code;
+        if (step == 0) {
+            (void)snprintf(code, sizeof code, "\\x%02x", (unsigned)bytes[at]);
+        } else if (point == '\n' || point == '\r' || point == '\t') {
+            shown = point == '\n' ? "\\n" : point == '\r' ? "\\r" : "\\t";
+        } else if (is_unsafe(point)) {
+            (void)snprintf(code, sizeof code, "\\u%04x", (unsigned)point);
+        } else {
+            shown = NULL;
+        }
+        size_t shown_len = shown == NULL ? step : strlen(shown);
+        if (shown_len >= size - used) {
+            break;
+        }
+        memcpy(out + used, shown == NULL ? (const char *)bytes + at : shown, shown_len);
+        used += shown_len;
+        at += step == 0 ? 1 : step;
+    }
+    out[used] = '\0';
+    return at;
+}
+
+void escape_print(FILE *out, const char *text)
+{
+    char piece[512];
+    for (size_t at = 0, len = text == NULL ? 0 : strlen(text); at < len;) {
+        at += escape_text(piece, sizeof piece, text + at, len - at);
+        (void)fputs(piece, out);
+    }
+}
+
+char *escape_copy(const char *text)
+{
+    if (text == NULL) {
+        return NULL;
+    }
+    size_t len = strlen(text), size = len * ESCAPE_GROWTH + 1;
+    char *copy = malloc(size);
+    if (copy != NULL) {
+        (void)escape_text(copy, size, text, len);
+    }
+    return copy;
+}
