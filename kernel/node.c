@@ -21,6 +21,7 @@
 #include "lib/datadir/clean_shutdown.h"
 #include "lib/datadir/plugin_marker.h"
 #include "streamit/auth.h"
+#include "streamit/transport.h"
 
 /* ---- options of group `node` --------------------------------------------------------------- */
 
@@ -445,6 +446,41 @@ static int prepare(struct krn_node *node, struct sti_err *err)
     return STI_OK;
 }
 
+/* Check that an administrator could log in, as the start of the last transport does. */
+static int check_logins(const struct krn_registry *registry, struct sti_err *err)
+{
+    const struct krn_instance *owner = NULL;
+    const struct sti_auth *auth = NULL;
+    uint32_t offers = 0, transports = 0, auths = 0;
+    for (size_t i = 0; i < registry->count; i++) {
+        const struct krn_instance *item = registry->items[i];
+        if (item->state != KRN_CREATED) {
+            continue;
+        }
+        const struct sti_transport *transport =
+            (const void *)krn_registry_provides(item, STI_TRANSPORT_ID);
+        if (transport != NULL && !STI_IFACE_HAS(transport, offers)) {
+            return STI_OK; /* only a start can tell */
+        }
+        if (transport != NULL) {
+            offers |= transport->offers(item->self);
+            transports++;
+        }
+        const struct sti_auth *found = (const void *)krn_registry_provides(item, STI_AUTH_ID);
+        if (found != NULL) {
+            auth = found;
+            owner = item;
+            auths++;
+        }
+    }
+    if (transports == 0 || auths != 1 || (auth->iface.caps & STI_AUTH_MANAGED) == 0 ||
+        !STI_IFACE_HAS(auth, reachable)) {
+        return STI_OK;
+    }
+    int status = auth->reachable(owner->self, offers, err);
+    return status == STI_OK ? status : sti_err_wrap(err, STI_E_CONFIG, "%s", owner->section);
+}
+
 int krn_node_check(struct krn_node *node, struct sti_err *err)
 {
     int status = prepare(node, err);
@@ -452,6 +488,7 @@ int krn_node_check(struct krn_node *node, struct sti_err *err)
         status = krn_lifecycle_create(&node->life, err);
     }
     if (status == STI_OK) {
+        status = check_logins(node->services.registry, err);
         krn_lifecycle_destroy(&node->life);
     }
     return status;

@@ -106,7 +106,7 @@ static const struct krn_interface interfaces[] = {
     ROW(METADATA, metadata),
     ROW(REPLICATION, replication),
     ROW(PEER, peer),
-    ROW(TRANSPORT, transport),
+    ROW_SINCE(TRANSPORT, transport, offsetof(struct sti_transport, offers)),
     ROW(METRICS, metrics),
     ROW(ASSIGNMENT, assignment),
     ROW_SINCE(AUTH, auth, offsetof(struct sti_auth, load)),

@@ -86,6 +86,11 @@ static int reachable(void *self, uint32_t offers, struct sti_err *err)
 {
     struct acl *acl = self;
     acl->offers = offers;
+    if (atomic_load(&acl->conf)->allow_plaintext) {
+        sti_log(acl->host, STI_LOG_WARN, "plaintext_allowed",
+                "passwords and tokens are accepted without TLS, so the network can read them: use "
+                "allow_plaintext only behind a proxy that adds TLS");
+    }
     return acl_superuser_check(acl, acl->conf, err);
 }
 

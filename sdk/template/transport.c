@@ -298,6 +298,7 @@ static const struct sti_transport transport = {
               .id = STI_TRANSPORT_ID,
               .caps = 0},
     .endpoint = endpoint,
+    .offers = NULL,
 };
 static const struct sti_iface *const provides[] = {&transport.iface, NULL};
 

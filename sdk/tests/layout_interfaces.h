@@ -742,16 +742,17 @@ LAYOUT_FIELD(sti_replication, batch_bytes_max, 88, 8);
 /* ---- transport.h */
 
 LAYOUT_VALUE(STI_TRANSPORT_MAJOR, 0);
-LAYOUT_VALUE(STI_TRANSPORT_MINOR, 1);
+LAYOUT_VALUE(STI_TRANSPORT_MINOR, 2);
 
 LAYOUT_SIZE(sti_endpoint, 16);
 LAYOUT_FIELD(sti_endpoint, struct_size, 0, 4);
 LAYOUT_FIELD(sti_endpoint, port, 4, 4);
 LAYOUT_FIELD(sti_endpoint, host, 8, 8);
 
-LAYOUT_SIZE(sti_transport, 32);
+LAYOUT_SIZE(sti_transport, 40);
 LAYOUT_FIELD(sti_transport, iface, 0, 24);
 LAYOUT_FIELD(sti_transport, endpoint, 24, 8);
+LAYOUT_FIELD(sti_transport, offers, 32, 8);
 
 /* ---- peer.h */
 

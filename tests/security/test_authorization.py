@@ -405,6 +405,15 @@ class Superuser(Case):
         self.write("password", PASSWORD)
         self.refused(self.node(config=self.config()), "passwords need TLS")
 
+    def test_check_reports_passwords_without_tls(self):
+        for node, status, text in [(lambda: self.node(config=self.config()), 2, "passwords need TLS"),
+                                   (lambda: self.node(config=self.config("allow_plaintext = true;")), 0, "accepted without TLS"),
+                                   (lambda: self.secured("plugins.transport_grpc.tls_client_certificate=off", superusers='"Cert:a"'), 2,
+                                    "all need a certificate"), (self.secured, 0, "")]:
+            result = self.daemon(*node().args()[1:], "--check")
+            self.assertEqual((result.status, text in result.err), (status, True), result)
+        self.assertNotIn("without TLS", result.err)
+
     def test_users_outlive_a_crash_and_the_password_file(self):
         node, admin, eve = self.populated("plugins.metadata_local.snapshot_log_commands=4")
         self.assertEqual(admin.code("DeleteUser", name="admin"), "PRECONDITION")

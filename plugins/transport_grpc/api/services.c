@@ -96,6 +96,14 @@ static void on_auth(void *arg, const struct sti_binding *binding)
     ((struct gsv *)arg)->auth = true;
 }
 
+/* Implements sti_transport.offers. @param self  the instance of the plugin */
+static uint32_t offers(void *self)
+{
+    const struct tls_conf *tls = &(*(struct gsv **)self)->conf->tls;
+    uint32_t certificates = tls->client_certificate == TLS_OFF ? 0 : STI_OFFERS_CERTIFICATES;
+    return tls->mode == TLS_OFF ? 0 : STI_OFFERS_TLS | certificates;
+}
+
 int gsv_start(struct gsv *gsv, struct sti_err *err)
 {
     const struct sti_host *host = gsv->host;
@@ -104,10 +112,7 @@ int gsv_start(struct gsv *gsv, struct sti_err *err)
     host->each(host->ctx, STI_AUTH_ID, on_auth, gsv);
     gsv->sweep.task.run = sweep_run;
     if (rc == STI_OK && gsv->auth) {
-        const struct tls_conf *tls = &gsv->conf->tls;
-        uint32_t offers =
-            STI_OFFERS_TLS | (tls->client_certificate == TLS_OFF ? 0 : STI_OFFERS_CERTIFICATES);
-        rc = gsv_broker(gsv)->offer(gsv->broker.self, tls->mode == TLS_OFF ? 0 : offers, err);
+        rc = gsv_broker(gsv)->offer(gsv->broker.self, offers(&gsv), err);
     }
     if (rc == STI_OK) {
         host->random(host->ctx, &gsv->trace_random, sizeof gsv->trace_random);
@@ -179,7 +184,8 @@ static const struct sti_transport transport = {.iface = {.struct_size = sizeof t
                                                          .major = STI_TRANSPORT_MAJOR,
                                                          .minor = STI_TRANSPORT_MINOR,
                                                          .id = STI_TRANSPORT_ID},
-                                               .endpoint = endpoint};
+                                               .endpoint = endpoint,
+                                               .offers = offers};
 const struct sti_iface *const gsv_provides[] = {&transport.iface, NULL};
 
 static const struct sti_requirement need_broker = {.struct_size = sizeof need_broker,

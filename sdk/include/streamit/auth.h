@@ -195,6 +195,7 @@ struct sti_auth {
     int (*login)(void *self, const struct sti_credentials *credentials, struct sti_token *out,
                  struct sti_err *err);
     /* Check that an administrator can authenticate with what the listeners offer (STI_OFFERS_*).
+     * `streamitd --check` calls this without a `start`; then it must write nothing.
      * @return STI_OK; STI_E_CONFIG: the node does not start
      * @thread main */
     int (*reachable)(void *self, uint32_t offers, struct sti_err *err);

@@ -27,7 +27,7 @@ extern "C" {
 
 #define STI_TRANSPORT_ID    "streamit.transport"
 #define STI_TRANSPORT_MAJOR 0
-#define STI_TRANSPORT_MINOR 1
+#define STI_TRANSPORT_MINOR 2
 
 /* The address for clients. The strings are valid until stop. */
 struct sti_endpoint {
@@ -41,6 +41,9 @@ struct sti_transport {
 
     /* Get the advertised address. @return STI_OK, STI_E_PRECONDITION (not started) */
     int (*endpoint)(void *self, struct sti_endpoint *out, struct sti_err *err);
+    /* Since minor 2; optional. Return what `start` will pass to the broker's `offer` (STI_OFFERS_*
+     * in auth.h). `streamitd --check` calls this after `create`, without a start. @thread main */
+    uint32_t (*offers)(void *self);
 };
 
 #ifdef __cplusplus
