@@ -80,6 +80,9 @@ static const struct advice advice[] = {
     {"tls", true, "New TLS connections fail once the certificate in use has expired.",
      "Replace the files tls_certificate, tls_key or tls_ca of this listener; no restart is needed. "
      "See \"Renew a certificate\" in docs/guides/tls.md."},
+    {"tls_crl", true, "A revoked certificate may still be accepted, or this node is refused.",
+     "Replace the file tls_crl, or the revoked certificate; no restart is needed. "
+     "See \"Revoke a certificate\" in docs/guides/tls.md."},
     {"audit_log", true, "Lines that wait in memory are lost when the node stops.",
      "Make node.audit_log writable for the node, or free space on its disk. The log event "
      "audit_log_failed has the reason."},

@@ -25,8 +25,7 @@ static int refuse(const struct tls_files *files, enum tls_file file, const char 
 
 /* ---- read ------------------------------------------------------------------------------------ */
 
-/* Read a file into a new string. @return NULL, or the reason for the failure */
-static const char *text_read(const char *path, char **out)
+const char *tls_text_read(const char *path, char **out)
 {
     struct stat st;
     const char *reason = NULL;
@@ -62,7 +61,7 @@ int tls_files_read(const struct tls_conf *conf, struct tls_files **out, struct s
         if (strstr(path, "-----BEGIN") != NULL) { /* a private key must not appear in an error */
             rc = sti_err_set(err, STI_E_CONFIG, "%s must be the path of a file, not its content",
                              keys[i]);
-        } else if ((reason = text_read(path, &files->texts[i])) != NULL) {
+        } else if ((reason = tls_text_read(path, &files->texts[i])) != NULL) {
             rc = refuse(files, i, "cannot read the file: ", reason, err);
         } else if (files->texts[i] != NULL) {
             (void)gnutls_hash_fast(GNUTLS_DIG_SHA256, files->texts[i], strlen(files->texts[i]),
@@ -207,6 +206,7 @@ int tls_files_parse(const struct tls *tls, struct tls_files *files, struct sti_e
     }
     int rc = chain_parse(files, TLS_CERTIFICATE, &own, err);
     if (own.count > 0) {
+        (void)tls_id_of(own.items[0], &files->own_id);
         rc = dates_check(tls, files, own.items[0], err);
     }
     rc = rc == STI_OK ? key_parse(files, err) : rc;

@@ -76,6 +76,21 @@ static void report_risks(const struct tls *tls)
                "the mode of the file tls_key lets all users read it");
 }
 
+/* Report a problem of the revocation list, and log it once. @locks watch_mu held */
+static void report_crl(struct tls *tls)
+{
+    struct sti_err problem;
+    tls_crl_problem(tls, &problem);
+    bool any = problem.code != STI_OK;
+    if (any && strcmp(problem.msg, tls->crl_reported.msg) != 0) {
+        sti_log(tls->host, STI_LOG_ERROR, "tls_crl_problem", problem.msg,
+                STI_F_STR("file", tls->files->conf->crl));
+    }
+    tls->crl_reported = problem;
+    sti_metric_set(tls->crl_problem, any);
+    set_health(tls->host, "tls_crl", any ? STI_HEALTH_DEGRADED : STI_HEALTH_OK, problem.msg);
+}
+
 /* Update the metrics and health conditions. @locks watch_mu held */
 static void report(struct tls *tls)
 {
@@ -96,6 +111,7 @@ static void report(struct tls *tls)
     set_health(host, "tls", failed || expired ? STI_HEALTH_DEGRADED : STI_HEALTH_OK,
                expired ? "the certificate has expired" : tls->failure.msg);
     report_risks(tls);
+    report_crl(tls);
 }
 
 /* Put newly read files into use if they are valid. Takes over their reference.
@@ -151,6 +167,7 @@ static void on_timer(struct sti_task *task)
     tls->armed = !tls->stopping;
     if (tls->armed) {
         check(tls);
+        tls_crl_check(tls, false);
         report(tls);
         tls->host->timer_arm(tls->host->ctx, &tls->timer, sti_now_us(tls->host) + CHECK_US);
     }
@@ -166,8 +183,15 @@ int tls_reload(struct tls *tls, const struct tls_conf *conf, struct sti_err *err
         return STI_OK;
     }
     pthread_mutex_lock(&tls->watch_mu);
-    (void)tls_files_read(conf, &files, &reason);
+    const struct tls_conf *old = tls->files->conf;
+    if (tls_files_read(conf, &files, &reason) == STI_OK && tls_has_crl(conf) &&
+        (!tls_has_crl(old) || strcmp(old->crl, conf->crl) != 0)) {
+        struct tls_crl *crl; /* another file is accepted only if it works */
+        (void)tls_crl_read(files, &crl, &reason);
+        tls_crl_free(crl);
+    }
     replace(tls, files, &reason);
+    tls_crl_check(tls, true);
     report(tls);
     pthread_mutex_unlock(&tls->watch_mu);
     return reason.code == STI_OK ? STI_OK : sti_err_set(err, reason.code, "%s", reason.msg);
@@ -213,6 +237,9 @@ static void metrics_init(struct tls *tls)
     tls->reload_failed =
         host->metric(host->ctx, STI_METRIC_GAUGE, "streamit_tls_reload_failed", labels,
                      "1 while the certificate files cannot be loaded and older ones are in use.");
+    tls->crl_problem = host->metric(
+        host->ctx, STI_METRIC_GAUGE, "streamit_tls_crl_problem", labels,
+        "1 while the revocation list cannot be loaded, has expired, or revokes this node.");
     for (int i = 0; i < TLS_FILES; i++) {
         if (i == TLS_CERTIFICATE || (i == TLS_CA && tls->client_certificate != TLS_OFF)) {
             (void)snprintf(labels, sizeof labels, "listener=\"%.64s\",file=\"%s\"", host->instance,
@@ -250,12 +277,16 @@ int tls_new(const struct sti_host *host, const struct tls_conf *conf, enum tls_p
     pthread_cond_init(&tls->idle, NULL);
     int rc = tls_files_read(conf, &tls->files, err);
     rc = rc == STI_OK ? tls_files_parse(tls, tls->files, err) : rc;
+    rc = rc == STI_OK ? tls_crl_read(tls->files, &tls->crl, err) : rc;
     if (rc != STI_OK) {
         tls_free(tls);
         return rc;
     }
     tls->files->version = 1;
     metrics_init(tls);
+    pthread_mutex_lock(&tls->watch_mu);
+    report_crl(tls); /* so that --check shows an expired list */
+    pthread_mutex_unlock(&tls->watch_mu);
     *out = tls;
     return STI_OK;
 }
@@ -288,6 +319,7 @@ void tls_free(struct tls *tls)
 {
     if (tls != NULL) {
         tls_files_unref(tls->files);
+        tls_crl_free(tls->crl);
         gnutls_priority_deinit(tls->priority);
         pthread_cond_destroy(&tls->idle);
         pthread_mutex_destroy(&tls->watch_mu);

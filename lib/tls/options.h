@@ -25,7 +25,12 @@ extern const char *const tls_modes[]; /* the words for enum tls_mode */
         OPTION_STRING(conf, "tls_ca", tls.paths[TLS_CA], NULL, 0, 4095,                            \
                       "PEM file with the CA certificates that the other side's certificate is "    \
                       "verified against. Reloaded when it changes.",                               \
-                      .flags = STI_OPT_RELOADABLE | STI_OPT_FILE)
+                      .flags = STI_OPT_RELOADABLE | STI_OPT_FILE),                                 \
+        OPTION_STRING(                                                                             \
+            conf, "tls_crl", tls.crl, NULL, 0, 4095,                                               \
+            "PEM file with revocation lists, each signed by a CA in tls_ca. A revoked "            \
+            "certificate is refused, and its connections end. Reloaded when it changes.",          \
+            .flags = STI_OPT_RELOADABLE | STI_OPT_FILE)
 
 /* The rows of a port for clients. */
 #define TLS_CLIENT_OPTION_ROWS(conf)                                                               \

@@ -6,7 +6,7 @@
  * GnuTLS reads no further than the record that it needs, so the socket stays readable while more
  * records wait. The records of one tls_write are collected and sent with one system call.
  * Resumption and renegotiation are not supported: each connection has its certificate verified
- * once.
+ * once. After that, only a revocation ends it (crl.c).
  */
 #include <errno.h>
 #include <stdlib.h>
@@ -19,7 +19,6 @@ enum {
     RECORD_ALERT = 21,
     RECORD_HANDSHAKE = 22,
     HANDSHAKE_BYTES_MAX = 32 << 10,
-    CHAIN_MAX = 8,
     PULLS_MAX = 64, /* socket reads in one call; then other connections get their turn */
     /* Includes the overhead of 512-byte records, which a client may request. */
     CIPHERTEXT_MAX = TLS_WRITE_MAX + (12 << 10)
@@ -39,6 +38,7 @@ struct tls_session {
     uint8_t *rest; /* ciphertext that the socket has not taken, or NULL */
     size_t rest_pos, rest_len, plain_len;
     struct tls_identity identity;
+    struct tls_holder holder;
     char error[128];
 };
 
@@ -105,15 +105,17 @@ static ssize_t push(gnutls_transport_ptr_t arg, const giovec_t *iov, int count)
 static int verify(gnutls_session_t gnutls)
 {
     struct tls_session *session = gnutls_transport_get_ptr(gnutls);
-    gnutls_x509_crt_t chain[CHAIN_MAX];
+    gnutls_x509_crt_t chain[TLS_CHAIN_MAX];
+    struct tls_id *ids = session->holder.ids;
     unsigned count = 0, imported = 0;
     const gnutls_datum_t *sent = gnutls_certificate_get_peers(gnutls, &count);
     if (sent == NULL || count == 0) {
         return session->tls->client_certificate == TLS_REQUIRE ? GNUTLS_E_CERTIFICATE_REQUIRED : 0;
     }
-    bool ok = count <= CHAIN_MAX;
+    bool ok = count <= TLS_CHAIN_MAX;
     while (ok && imported < count && (ok = gnutls_x509_crt_init(&chain[imported]) == 0)) {
-        ok = gnutls_x509_crt_import(chain[imported], &sent[imported], GNUTLS_X509_FMT_DER) == 0;
+        ok = gnutls_x509_crt_import(chain[imported], &sent[imported], GNUTLS_X509_FMT_DER) == 0 &&
+             tls_id_of(chain[imported], &ids[imported]);
         imported++;
     }
     const char *reason =
@@ -121,6 +123,11 @@ static int verify(gnutls_session_t gnutls)
            : "is malformed, or has a chain of more than 8";
     while (imported > 0) {
         gnutls_x509_crt_deinit(chain[--imported]);
+    }
+    if (reason == NULL) {
+        session->holder.fd = session->fd;
+        session->holder.count = count;
+        reason = tls_holder_add(session->tls, &session->holder) ? NULL : "has been revoked";
     }
     if (reason != NULL) {
         fail(session, "the certificate ", reason);
@@ -225,6 +232,7 @@ void tls_session_free(struct tls_session *session)
     if (session == NULL) {
         return;
     }
+    tls_holder_remove(session->tls, &session->holder);
     if (session->error[0] == '\0' && session->done) {
         (void)gnutls_bye(session->gnutls, GNUTLS_SHUT_WR);
     } else if (session->error[0] == '\0' && session->peer_uses_tls && !session->dialed) {
@@ -263,6 +271,10 @@ bool tls_pending(const struct tls_session *session)
 ssize_t tls_read(struct tls_session *session, const struct iovec *iov, int count)
 {
     size_t total = 0, pos = 0;
+    if (atomic_load_explicit(&session->holder.revoked, memory_order_relaxed)) {
+        fail(session, "the certificate has been revoked", NULL);
+        session->ended = true; /* what it has sent already is not read */
+    }
     session->pulls = tls_pending(session) ? PULLS_MAX : 0;
     for (int i = 0; i < count && !session->ended;) {
         ssize_t got = gnutls_record_recv(session->gnutls, (uint8_t *)iov[i].iov_base + pos,

@@ -2,6 +2,7 @@
  *
  * A listener has one struct tls, or NULL if its option `tls` is off. The files are read at startup,
  * on SIGHUP, and when they change. A connection keeps the certificates that it started with.
+ * When the other side's certificate is revoked, its socket is shut down, and tls_read fails.
  */
 #ifndef STREAMIT_LIB_TLS_TLS_H
 #define STREAMIT_LIB_TLS_TLS_H
@@ -23,9 +24,14 @@ enum tls_file { TLS_CERTIFICATE, TLS_KEY, TLS_CA, TLS_FILES };
 /* The options; options.h defines their rows. All zero means that TLS is off. */
 struct tls_conf {
     int32_t mode, client_certificate; /* enum tls_mode */
-    const char *paths[TLS_FILES];
+    const char *paths[TLS_FILES], *crl;
     struct sti_option_strings node_names;
 };
+
+static inline bool tls_has_crl(const struct tls_conf *conf)
+{
+    return conf->crl != NULL && conf->crl[0] != '\0';
+}
 
 struct tls;
 struct tls_session;

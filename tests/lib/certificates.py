@@ -45,6 +45,11 @@ class Authority:
     def client(self, name, expires_in_s=None):
         return self._make(name, ["client", name], expires_in_s)
 
+    def revoke(self, *names, expires_in_s=None):
+        """Revoke names or certificate files, if any. Returns the path of the revocation list."""
+        self._make("ca", ["revoke", *names] if names else ["crl"], expires_in_s)
+        return os.path.join(self.folder, "ca.crl")
+
     def custom(self, file, subject, *extensions, key="ec", issuer=None, is_ca=False):
         """A certificate that the script would not make. The certificate of `issuer` is appended to it."""
         pair, signer = self._pair(file), issuer or self._pair("ca")

@@ -166,6 +166,27 @@ class Port:
         harness.until("the files are reloaded", lambda: self.serves(node, self.ca, alice))
 
 
+class Revoking:
+    def test_a_revoked_certificate_loses_its_connections(self):
+        first = certificates.Pair(*(shutil.copy(path, self.folder) for path in self.ca.client("alice")))
+        alice, bob = self.ca.client("alice"), self.ca.client("bob")
+        middle = self.ca.custom("middle", "/CN=middle", is_ca=True)
+        carol = self.ca.custom("carol", "/CN=carol", issuer=middle)
+        patient = "timeout_ms" if self.instance == "metrics_prom" else "stall_timeout_ms"
+        node = self.start(f"plugins.{self.instance}.tls_crl={self.ca.revoke()}", f"plugins.{self.instance}.{patient}=600000",
+                          client_certificate="require")
+        wires = [self.enterContext(http2.Wire(node.listeners[self.instance], timeout=30, tls=self.ca.context(pair)))
+                 for pair in (bob, first, alice, carol)]
+        self.ca.revoke("alice", middle.certificate)
+        self.assertEqual(node.wait_log("tls_crl_reloaded")["certificates"], 3)
+        self.assertTrue(all(wire.ended(harness.WAIT_S) for wire in wires[1:]))
+        self.assertFalse(wires[0].ended(0.05))
+        self.assertEqual([self.serves(node, self.ca, pair) for pair in (bob, first, alice, carol)], [True, False, False, False])
+        self.refused(node, "has been revoked")
+        self.assertTrue(self.serves(node, self.ca, self.ca.client("alice")), "a new certificate has the same name")
+        self.assertEqual(node.stop(), 0)
+
+
 class Grpc(Port):
     def test_small_and_large_records_arrive_intact(self):
         values = [os.urandom(n) for n in (1, 1000, 16384, 70000, 900000, 5, 900001, 999999)]
@@ -176,7 +197,7 @@ class Grpc(Port):
             self.assertTrue([r.value for r in client.read("t", 0)] == values)
 
 
-class Http2(Grpc, Case):
+class Http2(Revoking, Grpc, Case):
     def test_half_open_handshakes(self):
         node = self.start(f"plugins.transport_grpc.stall_timeout_ms={harness.EXPIRY_MS + 1000}")
         self.half_open(node, lambda: self.serves(node, self.ca))
@@ -246,8 +267,11 @@ class Core(Grpc, Case):
         """Not with this plugin."""
         self.assertIn("transport_http2.so", self.check(*self.ca.sets(self.instance, tls="accept")))
 
+    def test_a_revocation_list_is_refused(self):
+        self.assertIn("transport_http2.so", self.check(*self.ca.sets(self.instance), f"plugins.transport_grpc.tls_crl={self.ca.revoke()}"))
 
-class Http(Port, Case):
+
+class Http(Revoking, Port, Case):
     instance = "metrics_prom"
 
     def serves(self, node, ca, pair=None):
@@ -325,6 +349,28 @@ class Reports(Case):
         handshakes = node.metric("streamit_tls_handshakes_total")
         self.assertEqual(handshakes, 2, "the first connection stayed open")
 
+    def test_a_bad_revocation_list(self):
+        alice, bob, option = self.ca.client("alice"), self.ca.client("bob"), "plugins.transport_grpc.tls_crl="
+        other = certificates.Authority(self.path("other"))
+        for path, text in [(self.path("none"), "No such file"), (self.ca.file, "no valid revocation list"), (other.revoke(), "not signed by a CA")]:
+            self.assertIn(text, self.check(*self.ca.sets(self.instance), option + path))
+        crl = self.ca.revoke("alice", expires_in_s=-60)
+        node = self.start(option + crl, client_certificate="require")
+        for problem, cause in [("has expired", lambda: None), ("No such file", lambda: os.remove(crl)),
+                               ("not signed by a CA", lambda: shutil.copy(other.revoke(), crl))]:
+            cause()
+            node.process.send_signal(signal.SIGHUP)
+            harness.until(problem, lambda problem=problem: problem in node.get("/ready")[1])
+            self.visible(node, "the revocation list cannot be loaded, or has expired")
+            self.assertEqual([self.serves(node, self.ca, pair) for pair in (alice, bob)], [False, True])
+        self.ca.revoke()
+        node.process.send_signal(signal.SIGHUP)
+        harness.until("the node is healthy again", lambda: "tls" not in node.get("/ready")[1])
+        self.assertFalse(self.serves(node, self.ca, alice))
+        self.ca.revoke("node-1")
+        node.process.send_signal(signal.SIGHUP)
+        harness.until("it reports its own certificate", lambda: "of this node has been revoked" in node.get("/ready")[1])
+
     def test_expiry(self):
         node = self.start()
         for seconds in 4, 12, 25:  # a slow node refuses a certificate that expires before it is loaded
@@ -369,8 +415,18 @@ class Script(Case):
     def test_one_command_makes_the_ca_and_all_nodes(self):
         self.assertEqual(self.run_script("node", "1=a.example.com,10.0.0.1", "2=::1").returncode, 0)
         modes = {name: os.stat(self.path("new", name)).st_mode & 0o777 for name in os.listdir(self.path("new"))}
+        del modes["issued.txt"]
         self.assertEqual(modes, {name + end: mode for name in ("ca", "node-1", "node-2") for end, mode in ((".pem", 0o644), (".key", 0o600))})
         self.assertIn("already has a CA", self.run_script("ca").stderr)
+
+    def test_a_mistake_revokes_nothing(self):
+        self.assertIn("has no CA", self.run_script("revoke", "a").stderr)
+        self.run_script("client", "a")
+        for names in (["a", "b"], [self.ca.client("a").certificate], ["ca"]):
+            self.assertEqual(self.run_script("revoke", *names).stderr[:7], "error: ")
+        self.assertIn("revoked certificates: 0.", self.run_script("crl").stdout)
+        os.remove(self.path("new", "revoked.txt"))
+        self.assertIn("revoked.txt", self.run_script("revoke", "a").stderr)
 
     def test_a_new_ca_is_announced(self):
         self.assertEqual(["NEW CA" in self.run_script("node", "1=a").stdout for _ in range(2)], [True, False])

@@ -81,6 +81,24 @@ class Peers(Case, cluster_load.LoadCase):
         self.refused(node, "TLS is required")
         self.assertEqual(len(self.talk(node, two, hello(3), frame(2, 1, 1000, b"", b"cluster", b"ping"))), 1, "no call after a refusal")
 
+    def test_a_revoked_node_is_disconnected(self):
+        node, two = self.one(f"plugins.peer_grpc.tls_crl={self.ca.revoke()}")[1].start(), self.ca.node(2)
+        requests = queue.Queue()
+        self.addCleanup(requests.put, None)
+        with self.client(node.listeners["peer_grpc"], self.ca, two) as client:
+            stream = client.channel.stream_stream(f"/{SERVICE}/Connect")(iter(requests.get, None), timeout=60)
+            requests.put(hello(2))
+            self.assertEqual(status(next(stream)), 0)
+            self.ca.revoke("node-2")
+            node.process.send_signal(signal.SIGHUP)
+            node.wait_log("tls_crl_reloaded")
+            with self.assertRaises(grpc.RpcError) as ended:
+                list(stream)
+            self.assertNotEqual(ended.exception.code().name, "DEADLINE_EXCEEDED")
+        self.assertFalse(self.greets(node, two, 2))
+        self.refused(node, "has been revoked")
+        self.assertTrue(self.greets(node, self.ca.node(2), 2))
+
     def test_listed_names_replace_the_default_ones(self):
         node = self.one("plugins.peer_grpc.tls_node_names=1=node-1,2=b.example.com,4=a+b; c")[1].start()
         named = self.ca.custom("b", "/O=x", "subjectAltName=DNS:b.example.com")

@@ -8,6 +8,13 @@
 static const struct sti_option *const options[] = {GSV_OPTION_ROWS(struct gsv_conf),
                                                    TLS_CLIENT_OPTION_ROWS(struct gsv_conf), NULL};
 
+static int refuse_crl(struct sti_err *err)
+{
+    return sti_err_set(err, STI_E_CONFIG,
+                       "tls_crl needs file = \"transport_http2.so\": gRPC's core cannot end the "
+                       "connections of a revoked certificate");
+}
+
 static int create(const struct sti_host *host, const void *conf, void **self, struct sti_err *err)
 {
     const struct tls_conf *tls = &((const struct gsv_conf *)conf)->tls;
@@ -16,6 +23,9 @@ static int create(const struct sti_host *host, const void *conf, void **self, st
         return sti_err_set(err, STI_E_CONFIG,
                            "tls = \"accept\" needs file = \"transport_http2.so\": gRPC's core "
                            "cannot serve TLS and plain connections on one port");
+    }
+    if (tls_has_crl(tls)) {
+        return refuse_crl(err);
     }
     struct tgr_transport *t = calloc(1, sizeof *t);
     if (t == NULL) {
@@ -43,7 +53,8 @@ static int create(const struct sti_host *host, const void *conf, void **self, st
 static int reload(void *self, const void *conf, struct sti_err *err)
 {
     struct tgr_transport *t = self;
-    return tls_reload(t->tls, &((const struct gsv_conf *)conf)->tls, err);
+    const struct tls_conf *tls = &((const struct gsv_conf *)conf)->tls;
+    return tls_has_crl(tls) ? refuse_crl(err) : tls_reload(t->tls, tls, err);
 }
 
 static void destroy(void *self)
