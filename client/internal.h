@@ -418,7 +418,9 @@ bool cl_decode_fetch(struct cl_cursor message, void (*row)(void *arg, struct cl_
 struct cl_leader {
     struct cl_conn *conn; /* NULL: there is no leader, or its address is not known */
     int32_t epoch;
-    bool suspect; /* it has refused or failed a request since the lookup */
+    bool suspect;          /* it has refused or failed a request since the lookup */
+    struct cl_conn *acked; /* the server with the highest epoch that has stored a batch, or NULL */
+    int32_t acked_epoch;
 };
 
 /* The cached metadata of a topic. It lives as long as the client. */
@@ -461,7 +463,14 @@ void cl_topic_auto_create_start(struct cl_topic *topic);
 int cl_topic_ensure(struct cl_topic *topic, uint64_t due_us, struct sti_err *err);
 /* Get the cached id of the topic; all zero if it is not known. */
 void cl_topic_id(struct cl_topic *topic, uint8_t id[16]);
-/* Return the leader of a partition, or any server if the leader is not known. */
+/* Note that `conn` has stored a batch as the leader of this epoch, in the topic with this id. */
+void cl_topic_leader_acked(struct cl_topic *topic, int32_t partition, struct cl_conn *conn,
+                           int32_t epoch, const uint8_t id[16]);
+/* Return true if another server has stored batches, and `conn` is not known to have replaced it. */
+bool cl_topic_leader_is_former(struct cl_topic *topic, int32_t partition,
+                               const struct cl_conn *conn);
+/* Return the leader of a partition. If it is not known: the last one that has stored a batch, or
+ * any server. */
 struct cl_conn *cl_topic_leader(struct cl_topic *topic, int32_t partition);
 /* Return true if a reachable server other than `from` leads the partition.
  * @param failure  the failure of `from`, or NULL. Its leader hint is applied. If no other leader is

@@ -83,14 +83,16 @@ struct partition {
     uint64_t since_us;  /* earliest start of the delivery timeout of its batches */
     uint64_t resume_id; /* nothing is sent until all requests up to this id have a response */
     /* Idempotence: see producer_retry.c. */
-    int64_t id;        /* producer id; -1: none yet */
-    int32_t epoch;     /* producer epoch in this partition */
-    int32_t sequence;  /* of the next record */
-    uint32_t numbered; /* batches that have received a sequence number */
-    bool gap;          /* the next batch that is not in doubt begins a new epoch */
-    bool lost;         /* the log has lost acknowledged records; not reported yet */
-    uint32_t losses;   /* number of reported losses */
-    int64_t acked_end; /* offset after the last acknowledged record */
+    int64_t id;             /* producer id; -1: none yet */
+    int32_t epoch;          /* producer epoch in this partition */
+    int32_t sequence;       /* of the next record */
+    uint32_t numbered;      /* batches that have received a sequence number */
+    int32_t acked_epoch;    /* the leader epoch that cl_topic_leader_acked has got last */
+    uint32_t acked_version; /* the topic's version at that time */
+    bool gap;               /* the next batch that is not in doubt begins a new epoch */
+    bool lost;              /* the log has lost acknowledged records; not reported yet */
+    uint32_t losses;        /* number of reported losses */
+    int64_t acked_end;      /* offset after the last acknowledged record */
     struct cl_timer retry;
     struct partition *ready_next; /* in the stream's list of partitions that can send */
     bool listed;

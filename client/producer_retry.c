@@ -350,6 +350,30 @@ void producer_resume(struct partition *part)
     }
 }
 
+/* Tell the topic who has stored a batch, unless nothing has changed since the last one. */
+static void leader_acked(const struct batch *b, int32_t epoch)
+{
+    struct partition *part = b->part;
+    if (epoch > 0 && (epoch != part->acked_epoch || part->version != part->acked_version)) {
+        part->acked_epoch = epoch;
+        part->acked_version = part->version;
+        cl_topic_leader_acked(part->topic->topic, part->index, part->stream->conn, epoch,
+                              b->topic_id);
+    }
+}
+
+/* A former leader lacks the newer batches, so what it says about sequence numbers means nothing. */
+static void ignore_former_leader(const struct partition *part, struct cl_failure *failure)
+{
+    int code = failure->err.code;
+    if ((code == STI_E_OUT_OF_ORDER_SEQUENCE || code == STI_E_UNKNOWN_PRODUCER) &&
+        cl_topic_leader_is_former(part->topic->topic, part->index, part->stream->conn)) {
+        (void)sti_err_set(&failure->err, STI_E_NOT_LEADER,
+                          "%.100s-%d: %.80s is no longer the leader", part->topic->topic->name,
+                          part->index, part->stream->conn->address);
+    }
+}
+
 void producer_on_result(struct batch *b, const Streamit__V1__ProduceResult *result,
                         const struct cl_failure *lost)
 {
@@ -362,7 +386,9 @@ void producer_on_result(struct batch *b, const Streamit__V1__ProduceResult *resu
                result->error->code != STREAMIT__V1__ERROR_CODE__IDEMPOTENT_REPLAY) {
         cl_failure_from_error(&failure, result->error);
         failure.leader_epoch = result->leader_epoch;
+        ignore_former_leader(part, &failure);
     } else {
+        leader_acked(b, result->leader_epoch);
         part->failures = 0;
         part->stuck = false;
         part->stream->progress_us = cl_now_us();

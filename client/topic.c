@@ -9,6 +9,10 @@
  * backoff. A new leader ends all waits for one (cl_timers_on_new_leader). Known topics are also
  * looked up every metadata_refresh_ms.
  *
+ * A leader that is cut off still answers as one. So an acknowledgement also raises the epoch, and
+ * then a hint without an epoch is ignored. A recovery of the cluster raises all epochs, and a topic
+ * that is created again has another id and starts without them.
+ *
  * Cluster identity. The first lookup tells the cluster id, and every later call carries it. Nodes
  * of other clusters refuse these calls (decision 0064).
  */
@@ -68,6 +72,8 @@ static bool refresh_apply(struct cl_topic *topic, struct cl_refresh *r)
         if (leader->epoch < before.epoch) {
             *leader = before; /* the server has not seen the latest election yet */
         }
+        leader->acked = before.acked;
+        leader->acked_epoch = before.acked_epoch;
         bool same = leader->conn == before.conn && leader->epoch == before.epoch;
         leader->suspect = same && before.suspect && topic->lookups < LOOKUPS_MAX &&
                           r->req.conn != leader->conn; /* a leader's own response clears it */
@@ -127,8 +133,9 @@ bool cl_topic_leader_moved(struct cl_topic *topic, int32_t partition, const stru
     pthread_mutex_lock(&topic->mu);
     if (partition < atomic_load(&topic->count)) {
         struct cl_leader *leader = &topic->leaders[partition];
-        if (hint != from && hint != leader->conn && reachable(hint) &&
-            (epoch <= 0 || epoch >= leader->epoch)) {
+        /* Epoch 0 is either not known, or the first one. */
+        bool current = epoch <= 0 ? leader->acked == NULL : epoch >= leader->epoch;
+        if (hint != from && hint != leader->conn && reachable(hint) && current) {
             leader->conn = hint;
             leader->epoch = MAX(leader->epoch, epoch);
             atomic_fetch_add(&topic->version, 1);
@@ -141,6 +148,37 @@ bool cl_topic_leader_moved(struct cl_topic *topic, int32_t partition, const stru
         cl_topic_refresh_start(topic);
     }
     return moved;
+}
+
+void cl_topic_leader_acked(struct cl_topic *topic, int32_t partition, struct cl_conn *conn,
+                           int32_t epoch, const uint8_t id[16])
+{
+    pthread_mutex_lock(&topic->mu);
+    if (partition < atomic_load(&topic->count) && memcmp(id, topic->id, sizeof topic->id) == 0) {
+        struct cl_leader *leader = &topic->leaders[partition];
+        if (epoch > leader->epoch) {
+            *leader = (struct cl_leader){.conn = conn, .epoch = epoch};
+            atomic_fetch_add(&topic->version, 1);
+        }
+        if (epoch > 0 && epoch >= leader->acked_epoch) {
+            leader->acked = conn;
+            leader->acked_epoch = epoch;
+        }
+    }
+    pthread_mutex_unlock(&topic->mu);
+}
+
+bool cl_topic_leader_is_former(struct cl_topic *topic, int32_t partition,
+                               const struct cl_conn *conn)
+{
+    bool former = false;
+    pthread_mutex_lock(&topic->mu);
+    if (partition < atomic_load(&topic->count)) {
+        const struct cl_leader *leader = &topic->leaders[partition];
+        former = leader->acked != NULL && conn != leader->acked && conn != leader->conn;
+    }
+    pthread_mutex_unlock(&topic->mu);
+    return former;
 }
 
 bool cl_topic_leader_is_stale(struct cl_topic *topic, int code, const uint8_t id[16])
@@ -391,8 +429,11 @@ void cl_topic_id(struct cl_topic *topic, uint8_t id[16])
 struct cl_conn *cl_topic_leader(struct cl_topic *topic, int32_t partition)
 {
     pthread_mutex_lock(&topic->mu);
-    struct cl_conn *conn =
-        partition < atomic_load(&topic->count) ? topic->leaders[partition].conn : NULL;
+    struct cl_conn *conn = NULL;
+    if (partition < atomic_load(&topic->count)) {
+        const struct cl_leader *leader = &topic->leaders[partition];
+        conn = leader->conn == NULL && reachable(leader->acked) ? leader->acked : leader->conn;
+    }
     pthread_mutex_unlock(&topic->mu);
     return conn != NULL ? conn : cl_conn_any(topic->client, NULL);
 }

@@ -159,6 +159,46 @@ class Producing(Case):
         self.send(driver, 0.2)
         self.check(driver)
 
+    def cut_off(self):
+        """Node 2 has acknowledged records, and node 1 still believes that it leads."""
+        self.cluster.epochs[0] = 0
+        for node in self.cluster.nodes.values():
+            node.view[0] = (1, 0)
+        driver = self.producer()
+        self.cluster.elect(2)
+        self.send(driver)
+        driver.ok("flush", 30000)
+        self.cluster.nodes[1].view[0] = (1, 0)
+        return driver, len(self.cluster.nodes[1].requests)
+
+    def test_no_way_back_to_a_leader_that_is_cut_off(self):
+        """Neither by a hint to the first epoch, nor while nobody leads."""
+        driver, before = self.cut_off()
+        self.cluster.nodes[2].epochs, self.cluster.nodes[2].view[0] = [0, 0], (1, 0)
+        self.send_until_lookups(driver, 3)
+        self.cluster.elect(-1, told=[2, 3])
+        self.send_until_lookups(driver, 6)
+        self.assertEqual(len(self.cluster.nodes[1].requests), before)
+        self.cluster.elect(3, told=[2, 3])
+        self.check(driver)
+
+    def test_a_former_leader_fails_no_batch(self):
+        """It is the only server that is left for a while, and lacks the newer batches."""
+        driver, _ = self.cut_off()
+        nodes = self.cluster.nodes
+        nodes[3].stop()
+        self.cluster.elect(-1, told=[1, 2])
+        self.send_until_lookups(driver, 3)
+        nodes[1].on_row = lambda row: (pb.OUT_OF_ORDER_SEQUENCE, {"message": "expected another sequence"})
+        nodes[1].epochs = [0, 0]  # it answers although its epoch is over
+        nodes[2].stop()
+        nodes[1].view[0] = (1, 0)
+        before = len(nodes[1].requests)
+        harness.until("it was asked again and again", lambda: len(nodes[1].requests) > before + 10 or driver.of("gone"))
+        self.cluster.restart(3)
+        self.cluster.elect(3, told=[1, 3])
+        self.check(driver)
+
     def test_a_leader_is_paused(self):
         """Its connections stay, so only silence tells."""
         driver = self.producer()
