@@ -96,8 +96,25 @@ const struct sti_option *const brk_options[] = {
                "further requests fail with THROTTLED."),
     OPTION_INT(CONF, "fetch_wait_max_ms", requests.fetch_wait_max_ms, "300000", 0, 3600000, "ms",
                "Longest time that a fetch request may wait for records."),
-    OPTION_INT(CONF, "group_members_max", groups.members_max, "10000", 1, 1000000, NULL,
-               "Limit on the members of one consumer group."),
+    OPTION_INT(CONF, "group_bytes_max", groups.bytes_max, "512M", 0, INT64_MAX, "bytes",
+               "Limit on the memory of the consumer groups that this node coordinates: members, "
+               "subscriptions, offsets and their metadata. 0: no limit."),
+    OPTION_INT(CONF, "group_bytes_per_client_max", groups.bytes_per_client_max, "64M", 0, INT64_MAX,
+               "bytes",
+               "Share of group_bytes_max for one principal, or for one address without "
+               "authentication. A member takes about 2 KB, and each partition of a group about 200 "
+               "bytes. 0: no limit."),
+    OPTION_INT(
+        CONF, "group_members_max", groups.members_max, "10000", 1, 1000000, NULL,
+        "Limit on the members of one consumer group. Beyond it, only a client with less than "
+        "a sixteenth of this number can add one."),
+    OPTION_INT(CONF, "group_query_bytes_max", groups.query_bytes_max, "128M", 0, INT64_MAX, "bytes",
+               "Limit on the memory of calls that describe, list or reset consumer groups; further "
+               "calls fail with THROTTLED. 0: no limit."),
+    OPTION_INT(CONF, "group_query_bytes_per_client_max", groups.query_bytes_per_client_max, "16M",
+               0, INT64_MAX, "bytes",
+               "Share of group_query_bytes_max for one principal, or for one address without "
+               "authentication. 0: no limit."),
     OPTION_INT(CONF, "group_rebalance_timeout_ms", groups.rebalance_timeout_ms, "60000", 100,
                3600000, "ms",
                "A member that has not released a partition this long after it was revoked is "
@@ -111,7 +128,8 @@ const struct sti_option *const brk_options[] = {
                "A member of a consumer group that has not polled for this long is removed. Members "
                "can request another timeout."),
     OPTION_INT(CONF, "groups_per_partition_max", groups.groups_max, "10000", 1, 100000000, NULL,
-               "Limit on the consumer groups in each partition of __consumer_offsets."),
+               "Limit on the consumer groups in each partition of __consumer_offsets. Beyond it, "
+               "only a client with less than a sixteenth of this number can add one."),
     OPTION_INT(CONF, "inflate_bytes_max", requests.inflate_bytes_max, "256M", 1, INT64_MAX, "bytes",
                "When the batches of one produce request have decompressed to this many bytes, its "
                "remaining batches fail with THROTTLED."),

@@ -101,7 +101,7 @@ static void describe_resolved(struct grp_offset_query *query)
     }
     free(rows);
     free(infos);
-    free(query);
+    grp_query_free(query);
 }
 
 void grp_describe(struct grp_shard *shard, struct sti_group_call *call)
@@ -113,10 +113,10 @@ void grp_describe(struct grp_shard *shard, struct sti_group_call *call)
         rows += (size_t)group->topics[t]->count;
         text += strlen(group->topics[t]->name) + 1;
     }
-    struct grp_offset_query *query = grp_query_new(shard, rows, text, describe_resolved);
+    struct grp_offset_query *query;
+    int rc = grp_query_for(shard, call, rows, text, describe_resolved, &query, &err);
     if (query == NULL) {
-        sti_err_set(&err, STI_E_UNAVAILABLE, "out of memory");
-        grp_call_end(call, STI_E_UNAVAILABLE, -1, &err);
+        grp_call_end(call, rc, -1, &err);
         return;
     }
     for (uint32_t t = 0; group != NULL && t < group->topic_count; t++) {
@@ -136,7 +136,6 @@ void grp_describe(struct grp_shard *shard, struct sti_group_call *call)
             grp_query_add(query, name, topic->id, i, from)->with_time = p->offset >= 0;
         }
     }
-    query->user = call;
     grp_query_send(query);
 }
 
@@ -152,6 +151,7 @@ struct listing {
     struct sti_err err;
     struct sti_group_info *groups; /* the listing owns the array and the names */
     uint32_t count, capacity;
+    struct grp_charge charge;
 };
 
 static int by_name(const void *a, const void *b)
@@ -203,6 +203,7 @@ static void list_end(struct listing *list)
     }
     free((void *)pointers);
     free(list->groups);
+    grp_charge_end(&list->charge);
     sti_work_end(list->broker->groups->pending);
     free(list);
 }
@@ -277,6 +278,14 @@ void grp_list(struct broker *broker, struct sti_group_call *call)
     if (list == NULL) {
         sti_err_set(&err, STI_E_UNAVAILABLE, "out of memory");
         grp_call_end(call, STI_E_UNAVAILABLE, -1, &err);
+        return;
+    }
+    /* A listing visits every group, and takes less than half of the bytes that a group costs. */
+    size_t bytes = sizeof *list + (size_t)(atomic_load(&broker->groups->state.used) / 2);
+    int rc = grp_admit_query(broker, call, bytes, &list->charge, &err);
+    if (rc != STI_OK) {
+        free(list);
+        grp_call_end(call, rc, -1, &err);
         return;
     }
     list->task.run = list_run;

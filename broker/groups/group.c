@@ -1,4 +1,4 @@
-/* group.c -- the state machine of a group: members, subscriptions, topics and assignment. */
+/* group.c -- the state machine of a group: members, subscriptions, topics and partitions. */
 #include "broker/groups/group.h"
 
 #include <stdlib.h>
@@ -51,7 +51,7 @@ static bool table_grow(struct grp_table *table)
     return true;
 }
 
-struct grp_group *grp_get(struct grp_table *table, const char *name)
+struct grp_group *grp_get(struct grp_table *table, const char *name, struct ledger_account *payer)
 {
     struct grp_group *group = grp_find(table, name);
     if (group != NULL || !table_grow(table)) {
@@ -63,7 +63,7 @@ struct grp_group *grp_get(struct grp_table *table, const char *name)
         return NULL;
     }
     struct grp_group **slot = slot_of(table, name);
-    group->table = table;
+    grp_charge_set(&group->charge, payer, GRP_GROUP_BYTES + strlen(name));
     group->next = *slot;
     *slot = group;
     table->count++;
@@ -78,6 +78,7 @@ static char *text_copy(const char *text)
 
 static void member_free(struct grp_member *member)
 {
+    grp_charge_end(&member->charge);
     free(member->id);
     free(member->instance_id);
     free(member->client_id);
@@ -87,26 +88,45 @@ static void member_free(struct grp_member *member)
 
 static void subscription_free(struct grp_subscription *subscription)
 {
+    grp_charge_end(&subscription->charge);
     free(subscription->topics);
     free(subscription->matches);
     free(subscription);
 }
 
-void grp_set_metadata(struct grp_group *group, struct grp_partition *partition,
-                      const char *metadata)
+void grp_set_metadata(struct grp_partition *partition, const char *metadata)
 {
-    size_t *len = &group->table->metadata_len;
-    *len -= partition->metadata == NULL ? 0 : strlen(partition->metadata);
     free(partition->metadata);
     partition->metadata = metadata == NULL || metadata[0] == '\0' ? NULL : strdup(metadata);
-    *len += partition->metadata == NULL ? 0 : strlen(partition->metadata);
 }
 
-static void topic_free(struct grp_group *group, struct grp_topic *topic)
+void grp_charge_metadata(struct grp_partition *partition, struct ledger_account *payer)
+{
+    grp_charge_set(&partition->charge, partition->metadata == NULL ? NULL : payer,
+                   grp_metadata_cost(partition->metadata));
+}
+
+void grp_set_stored(struct grp_group *group, int32_t epoch)
+{
+    struct grp_member **at = &group->removed;
+    group->stored_epoch = epoch;
+    while (*at != NULL && (*at)->epoch > epoch) {
+        at = &(*at)->next_removed;
+    }
+    while (*at != NULL) {
+        struct grp_member *member = *at;
+        *at = member->next_removed;
+        member_free(member);
+    }
+}
+
+static void topic_free(struct grp_topic *topic)
 {
     for (int32_t i = 0; i < topic->count; i++) {
-        grp_set_metadata(group, &topic->partitions[i], NULL);
+        free(topic->partitions[i].metadata);
+        grp_charge_end(&topic->partitions[i].charge);
     }
+    grp_charge_end(&topic->charge);
     free(topic->partitions);
     free(topic->name);
     free(topic);
@@ -124,13 +144,16 @@ void grp_drop(struct grp_table *table, struct grp_group *group)
         member_free(group->members[i]);
     }
     for (uint32_t i = 0; i < group->topic_count; i++) {
-        topic_free(group, group->topics[i]);
+        topic_free(group->topics[i]);
     }
     while (group->subscriptions != NULL) {
         struct grp_subscription *subscription = group->subscriptions;
         group->subscriptions = subscription->next;
         subscription_free(subscription);
     }
+    grp_set_stored(group, INT32_MAX);
+    grp_charge_end(&group->charge);
+    free(group->cause);
     free(group->members);
     free(group->topics);
     free(group->name);
@@ -145,7 +168,7 @@ void grp_clear(struct grp_table *table)
         }
     }
     free(table->slots);
-    *table = (struct grp_table){.size = 0};
+    *table = (struct grp_table){.ledger = table->ledger};
 }
 
 /* ---- subscriptions ------------------------------------------------------------------------- */
@@ -159,8 +182,8 @@ size_t grp_topics_len(const char *const *topics, uint32_t count)
     return len;
 }
 
-static bool has_topics(const struct grp_subscription *subscription, const char *const *topics,
-                       uint32_t count)
+bool grp_has_topics(const struct grp_subscription *subscription, const char *const *topics,
+                    uint32_t count)
 {
     bool same = subscription->topic_count == count;
     for (uint32_t i = 0; same && i < count; i++) {
@@ -174,13 +197,13 @@ static struct grp_subscription *subscription_get(struct grp_group *group, const 
                                                  uint32_t count)
 {
     struct grp_subscription **at = &group->subscriptions;
-    while (*at != NULL && !has_topics(*at, topics, count)) {
+    size_t bytes = grp_topics_len(topics, count);
+    while (*at != NULL && ((*at)->len != bytes || !grp_has_topics(*at, topics, count))) {
         at = &(*at)->next;
     }
     if (*at != NULL) {
         return *at;
     }
-    size_t bytes = grp_topics_len(topics, count);
     struct grp_subscription *made = calloc(1, sizeof *made);
     char **copy = malloc(count * sizeof(*copy) + bytes + 1);
     if (made == NULL || copy == NULL) {
@@ -220,6 +243,23 @@ void grp_subscriptions_trim(struct grp_group *group)
     }
 }
 
+/* The epoch in which a change is stored that does not raise the epoch itself. */
+static int32_t next_epoch(const struct grp_group *group)
+{
+    return group->epoch < INT32_MAX ? group->epoch + 1 : INT32_MAX;
+}
+
+static void make_past(struct grp_group *group, struct grp_subscription *s,
+                      struct ledger_account *payer)
+{
+    free(s->matches); /* a past subscription tracks no topics */
+    s->matches = NULL;
+    s->match_count = s->match_capacity = 0;
+    s->checked_index = 0;
+    grp_charge_set(&s->charge, payer, grp_subscription_cost(s->len, s->topic_count));
+    group->past_epoch = next_epoch(group);
+}
+
 /* Move a member to another subscription, or to none. */
 static void subscription_set(struct grp_group *group, struct grp_member *member,
                              struct grp_subscription *subscription)
@@ -229,20 +269,26 @@ static void subscription_set(struct grp_group *group, struct grp_member *member,
     member->subscription = subscription;
     if (subscription != NULL) {
         subscription->members++;
+        grp_charge_end(&subscription->charge);
     }
     if (old != NULL && --old->members == 0) {
-        old->checked_index = 0; /* a past subscription tracks no topics */
-        old->match_count = 0;
+        make_past(group, old, member->charge.account);
         grp_subscriptions_trim(group);
     }
 }
 
 struct grp_subscription *grp_subscribe(struct grp_group *group, struct grp_member *member,
-                                       const char *const *topics, uint32_t count)
+                                       const char *const *topics, uint32_t count,
+                                       struct ledger_account *payer)
 {
     struct grp_subscription *subscription = subscription_get(group, topics, count);
     if (subscription != NULL && member != NULL) {
         subscription_set(group, member, subscription);
+        /* The shard charges the matches of a new subscription, if the owner has room for them. */
+        grp_charge_set(&member->charge, payer,
+                       GRP_MEMBER_BYTES + grp_subscription_cost(subscription->len, count));
+    } else if (subscription != NULL && subscription->members == 0) {
+        make_past(group, subscription, payer);
     }
     return subscription;
 }
@@ -298,6 +344,38 @@ struct grp_member *grp_add_member(struct grp_group *group, const char *id, const
     return member;
 }
 
+bool grp_rename_member(struct grp_member *member, const char *id, const char *client_id,
+                       const char *host)
+{
+    char *copies[] = {text_copy(id), text_copy(client_id), text_copy(host)};
+    char **fields[] = {&member->id, &member->client_id, &member->host};
+    bool ok = copies[0] != NULL && copies[1] != NULL && copies[2] != NULL;
+    for (int i = 0; i < 3; i++) {
+        free(ok ? *fields[i] : copies[i]);
+        if (ok) {
+            *fields[i] = copies[i];
+        }
+    }
+    return ok;
+}
+
+size_t grp_member_cost(const struct grp_member *member)
+{
+    const struct grp_subscription *s = member->subscription;
+    return GRP_MEMBER_BYTES + grp_subscription_cost(s->len, s->topic_count) +
+           (size_t)s->match_count * GRP_MATCH_BYTES;
+}
+
+size_t grp_unstored_len(const struct grp_group *group)
+{
+    size_t len = 0;
+    for (uint32_t i = 0; i < group->member_count; i++) {
+        const struct grp_member *member = group->members[i];
+        len += member->join_epoch > group->stored_epoch ? member->subscription->len : 0;
+    }
+    return len;
+}
+
 static void read_status_set(struct grp_partition *p, int32_t status)
 {
     p->assignee->unreadable -= p->read_status != STI_OK;
@@ -336,10 +414,10 @@ bool grp_is_stalled(const struct grp_group *group)
     return stalled;
 }
 
-/* Take a partition from its assignee. */
-static void release(struct grp_partition *p)
+void grp_release(const struct grp_group *group, struct grp_partition *p)
 {
     struct grp_member *member = p->assignee;
+    member->release_epoch = next_epoch(group);
     read_status_set(p, STI_OK);
     STI_ASSERT(p->revoke_epoch == 0 || member->revoking > 0);
     if (p->revoke_epoch != 0 && --member->revoking == 0) {
@@ -369,10 +447,20 @@ static void release_revoked(struct grp_group *group, const struct grp_member *me
             struct grp_partition *p = &group->topics[t]->partitions[i];
             if (p->assignee == member && p->revoke_epoch != 0 && p->revoke_epoch <= epoch &&
                 !p->reported) {
-                release(p);
+                grp_release(group, p);
             }
         }
     }
+}
+
+/* Give a member a new id, and the client ID and host of the caller. */
+static int rename_member(struct grp_group *group, struct grp_member *member,
+                         const struct sti_group_poll *call, const char *id, struct sti_err *err)
+{
+    return grp_rename_member(member, id, call->request == NULL ? "" : call->request->client_id,
+                             call->request == NULL ? "" : call->request->peer)
+               ? STI_OK
+               : sti_err_set(err, STI_E_NO_MEMORY, "group %s: out of memory", group->name);
 }
 
 /* Give a restarted static member a new id. Its revoked partitions are released at once. */
@@ -380,22 +468,11 @@ static int replace_static_member(struct grp_group *group, struct grp_member *mem
                                  const struct sti_group_poll *call, const char *new_id,
                                  struct sti_err *err)
 {
-    char *id = strdup(new_id);
-    char *client_id = text_copy(call->request == NULL ? "" : call->request->client_id);
-    char *host = text_copy(call->request == NULL ? "" : call->request->peer);
-    if (id == NULL || client_id == NULL || host == NULL) {
-        free(id);
-        free(client_id);
-        free(host);
-        return sti_err_set(err, STI_E_NO_MEMORY, "group %s: out of memory", group->name);
+    int rc = rename_member(group, member, call, new_id, err);
+    if (rc != STI_OK) {
+        return rc;
     }
-    free(member->id);
-    free(member->client_id);
-    free(member->host);
-    member->id = id;
-    member->client_id = client_id;
-    member->host = host;
-    member->epoch = ++group->epoch;
+    member->epoch = member->join_epoch = ++group->epoch;
     release_revoked(group, member, INT32_MAX);
     return STI_OK;
 }
@@ -414,7 +491,7 @@ static int join(struct grp_group *group, const struct sti_group_poll *call, cons
     if (*out == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "group %s: out of memory", group->name);
     }
-    (*out)->epoch = ++group->epoch;
+    (*out)->epoch = (*out)->join_epoch = ++group->epoch;
     return STI_OK;
 }
 
@@ -438,19 +515,26 @@ static int find_caller(const struct grp_group *group, const struct sti_group_pol
 }
 
 int grp_poll(struct grp_group *group, const struct sti_group_poll *call,
-             const struct grp_times *times, const char *new_id, struct grp_member **out,
-             struct sti_err *err)
+             const struct grp_times *times, const char *new_id, struct ledger_account *payer,
+             struct grp_member **out, struct sti_err *err)
 {
     struct grp_member *member;
     int rc = call->member_id[0] == '\0' ? join(group, call, new_id, &member, err)
                                         : find_caller(group, call, &member, err);
+    if (rc == STI_OK && member->subscription != NULL && member->charge.account != payer) {
+        rc = rename_member(group, member, call, member->id, err);
+        if (rc == STI_OK) {
+            grp_charge_set(&member->charge, payer, member->charge.bytes);
+            member->join_epoch = ++group->epoch;
+        }
+    }
     *out = rc == STI_OK ? member : NULL;
     if (rc != STI_OK) {
         return rc;
     }
     if (member->subscription == NULL ||
-        !has_topics(member->subscription, call->topics, call->topic_count)) {
-        if (grp_subscribe(group, member, call->topics, call->topic_count) == NULL) {
+        !grp_has_topics(member->subscription, call->topics, call->topic_count)) {
+        if (grp_subscribe(group, member, call->topics, call->topic_count, payer) == NULL) {
             if (member->subscription == NULL) { /* undo the join */
                 grp_remove_member(group, member);
             }
@@ -458,7 +542,8 @@ int grp_poll(struct grp_group *group, const struct sti_group_poll *call,
             return sti_err_set(err, STI_E_NO_MEMORY, "group %s: out of memory", group->name);
         }
         group->stale = true;
-        group->epoch++;
+        member->join_epoch = ++group->epoch;
+        member->restored = false;
     }
     if (member->revoking > 0) {
         mark_reported(group, call, true);
@@ -466,6 +551,9 @@ int grp_poll(struct grp_group *group, const struct sti_group_poll *call,
         mark_reported(group, call, false);
     }
     read_statuses_update(group, member, call);
+    if (member->session_ms != times->session_ms || member->rebalance_ms != times->rebalance_ms) {
+        member->release_epoch = next_epoch(group);
+    }
     member->session_ms = times->session_ms;
     member->rebalance_ms = times->rebalance_ms;
     member->session_due_us = times->now_us + times->session_ms * UINT64_C(1000);
@@ -474,9 +562,8 @@ int grp_poll(struct grp_group *group, const struct sti_group_poll *call,
     return STI_OK;
 }
 
-void grp_remove_member(struct grp_group *group, struct grp_member *member)
+void grp_release_all(struct grp_group *group, struct grp_member *member)
 {
-    STI_ASSERT(member->poll == NULL && group->members[member->index] == member);
     for (uint32_t t = 0; t < group->topic_count; t++) {
         for (int32_t i = 0; i < group->topics[t]->count; i++) {
             struct grp_partition *p = &group->topics[t]->partitions[i];
@@ -484,18 +571,30 @@ void grp_remove_member(struct grp_group *group, struct grp_member *member)
                 p->target = NULL;
             }
             if (p->assignee == member) {
-                release(p);
+                grp_release(group, p);
             }
         }
     }
     STI_ASSERT(member->revoking == 0);
+}
+
+void grp_remove_member(struct grp_group *group, struct grp_member *member)
+{
+    STI_ASSERT(member->poll == NULL && group->members[member->index] == member);
+    grp_release_all(group, member);
     struct grp_member *last = group->members[--group->member_count];
     group->members[member->index] = last;
     last->index = member->index;
     subscription_set(group, member, NULL);
-    member_free(member);
+    grp_charge_set(&member->charge, member->charge.account, GRP_MEMBER_BYTES);
+    member->next_removed = group->removed;
+    group->removed = member;
     group->stale = true;
-    group->epoch++;
+    member->epoch = group->epoch = next_epoch(group);
+    if (group->member_count == 0) {
+        free(group->members);
+        group->members = NULL;
+    }
 }
 
 /* ---- topics -------------------------------------------------------------------------------- */
@@ -537,13 +636,16 @@ struct grp_partition *grp_find_partition(const struct grp_group *group, const ch
     return same && index < found->count ? &found->partitions[index] : NULL;
 }
 
-static bool topic_grow(struct grp_topic *topic, int32_t count)
+static bool topic_grow(struct grp_topic *topic, int32_t count, struct ledger_account *payer)
 {
     struct grp_partition *partitions =
         count <= topic->count ? topic->partitions
                               : realloc(topic->partitions, (size_t)count * sizeof *partitions);
     if (partitions == NULL) {
         return count == 0;
+    }
+    if (count > topic->count) {
+        grp_charge_set(&topic->charge, payer, grp_topic_cost(topic->name, count));
     }
     topic->partitions = partitions;
     for (; topic->count < count; topic->count++) {
@@ -552,15 +654,25 @@ static bool topic_grow(struct grp_topic *topic, int32_t count)
     return true;
 }
 
+int grp_topic_check(const struct grp_group *group, const char *name, int32_t count,
+                    struct ledger_account *payer, struct sti_err *err)
+{
+    const struct grp_topic *topic = grp_find_topic(group, name);
+    return topic != NULL && topic->count >= count
+               ? STI_OK
+               : grp_check_room(topic == NULL ? NULL : &topic->charge, payer,
+                                grp_topic_cost(name, count), err);
+}
+
 struct grp_topic *grp_topic_put(struct grp_group *group, const char *name, const uint8_t id[16],
-                                int32_t count)
+                                int32_t count, struct ledger_account *payer)
 {
     bool found;
     uint32_t at = topic_index(group->topics, group->topic_count, name, &found);
     struct grp_topic *topic = found ? group->topics[at] : NULL;
     if (topic != NULL) {
         group->stale = group->stale || (topic->subscribed && topic->count < count);
-        return topic_grow(topic, count) ? topic : NULL;
+        return topic_grow(topic, count, payer) ? topic : NULL;
     }
     struct grp_topic **topics = realloc(group->topics, (group->topic_count + 1u) * sizeof(*topics));
     if (topics == NULL) {
@@ -568,7 +680,7 @@ struct grp_topic *grp_topic_put(struct grp_group *group, const char *name, const
     }
     group->topics = topics;
     topic = calloc(1, sizeof *topic);
-    if (topic == NULL || (topic->name = strdup(name)) == NULL || !topic_grow(topic, count)) {
+    if (topic == NULL || (topic->name = strdup(name)) == NULL || !topic_grow(topic, count, payer)) {
         free(topic == NULL ? NULL : topic->name);
         free(topic);
         return NULL;
@@ -578,6 +690,30 @@ struct grp_topic *grp_topic_put(struct grp_group *group, const char *name, const
     topics[at] = topic;
     group->topic_count++;
     return topic;
+}
+
+void grp_topics_trim(struct grp_group *group)
+{
+    uint32_t kept = 0;
+    STI_ASSERT(!group->stale);
+    for (uint32_t t = 0; t < group->topic_count; t++) {
+        struct grp_topic *topic = group->topics[t];
+        bool used = topic->subscribed || topic->initializing;
+        for (int32_t i = 0; !used && i < topic->count; i++) {
+            const struct grp_partition *p = &topic->partitions[i];
+            used = p->offset >= 0 || p->commits_pending > 0 || p->assignee != NULL;
+        }
+        if (used) {
+            group->topics[kept++] = topic;
+        } else {
+            topic_free(topic);
+        }
+    }
+    if (kept < group->topic_count) {
+        struct grp_topic **topics = realloc(group->topics, (kept + 1u) * sizeof(*topics));
+        group->topics = topics == NULL ? group->topics : topics;
+        group->topic_count = kept;
+    }
 }
 
 bool grp_is_matched(const struct grp_subscription *subscription, const struct grp_topic *topic)
@@ -614,11 +750,18 @@ bool grp_match_add(struct grp_subscription *subscription, struct grp_topic *topi
 bool grp_subscribed_before(const struct grp_group *group, const char *topic, uint64_t added)
 {
     for (const struct grp_subscription *s = group->subscriptions; s != NULL; s = s->next) {
-        for (uint32_t i = 0; s->since_index != 0 && s->since_index < added && i < s->topic_count;
-             i++) {
-            if (grp_matches(s->topics[i], topic)) {
-                return true;
-            }
+        bool found = false;
+        if (s->since_index == 0 || s->since_index >= added) {
+            continue;
+        }
+        if (s->checked_index != 0) { /* the matches are known, and faster to search */
+            (void)topic_index(s->matches, s->match_count, topic, &found);
+        }
+        for (uint32_t i = 0; s->checked_index == 0 && !found && i < s->topic_count; i++) {
+            found = grp_matches(s->topics[i], topic);
+        }
+        if (found) {
+            return true;
         }
     }
     return false;
@@ -634,7 +777,7 @@ void grp_topic_drop(struct grp_group *group, struct grp_topic *topic)
         struct grp_partition *p = &topic->partitions[i];
         if (p->assignee != NULL) {
             p->assignee->epoch = group->epoch;
-            release(p);
+            grp_release(group, p);
         }
     }
     for (struct grp_subscription *s = group->subscriptions; s != NULL; s = s->next) {
@@ -647,7 +790,7 @@ void grp_topic_drop(struct grp_group *group, struct grp_topic *topic)
     group->topic_count--;
     memmove(&group->topics[at], &group->topics[at + 1],
             (group->topic_count - at) * sizeof(*group->topics));
-    topic_free(group, topic);
+    topic_free(topic);
 }
 
 bool grp_matches(const char *subscription, const char *topic)
@@ -713,145 +856,12 @@ bool grp_mark_subscribed(struct grp_group *group)
     return changed;
 }
 
-/* ---- the assignment ------------------------------------------------------------------------ */
-
-/* The input of the assignment plugin, the arrays that it points to, and the output. */
-struct assignor_input {
-    struct sti_assignment_input input;
-    struct sti_assignment_topic *topics;
-    struct sti_assignment_member *members;
-    const struct sti_assignment_topic **topic_rows;
-    const struct sti_assignment_member **member_rows;
-    struct grp_topic **from; /* the subscribed topics */
-    uint32_t *topic_indexes; /* the topic lists of all subscriptions */
-    uint32_t *current, *assignees;
-};
-
-static void input_free(struct assignor_input *in)
-{
-    free(in->topics);
-    free(in->members);
-    free((void *)in->topic_rows);
-    free((void *)in->member_rows);
-    free(in->from);
-    free(in->topic_indexes);
-    free(in->current);
-    free(in->assignees);
-}
-
-static void input_add_topic(struct assignor_input *in, uint32_t t)
-{
-    const struct grp_topic *topic = in->from[t];
-    uint32_t first = in->input.partition_count;
-    in->from[t]->index = t;
-    in->topics[t] = (struct sti_assignment_topic){.struct_size = sizeof in->topics[t],
-                                                  .first = first,
-                                                  .partition_count = (uint32_t)topic->count,
-                                                  .name = topic->name};
-    in->topic_rows[t] = &in->topics[t];
-    for (int32_t i = 0; i < topic->count; i++) {
-        const struct grp_partition *p = &topic->partitions[i];
-        const struct grp_member *current = p->target != NULL      ? p->target
-                                           : p->revoke_epoch == 0 ? p->assignee
-                                                                  : NULL;
-        in->current[first + (uint32_t)i] = current == NULL ? STI_ASSIGNMENT_NOBODY : current->index;
-    }
-    in->input.partition_count += (uint32_t)topic->count;
-}
-
-static void input_add_members(struct assignor_input *in, const struct grp_group *group)
-{
-    uint32_t *at = in->topic_indexes;
-    for (struct grp_subscription *s = group->subscriptions; s != NULL; s = s->next) {
-        s->topic_indexes = at;
-        for (uint32_t i = 0; i < s->match_count; i++) {
-            *at++ = s->matches[i]->index;
-        }
-    }
-    for (uint32_t i = 0; i < group->member_count; i++) {
-        const struct grp_member *member = group->members[i];
-        in->members[i] =
-            (struct sti_assignment_member){.struct_size = sizeof in->members[i],
-                                           .member_id = member->id,
-                                           .instance_id = member->instance_id,
-                                           .topics = member->subscription->topic_indexes,
-                                           .topic_count = member->subscription->match_count};
-        in->member_rows[i] = &in->members[i];
-    }
-}
-
-static bool input_init(struct assignor_input *in, const struct grp_group *group)
-{
-    size_t members = group->member_count + 1u, topics = group->topic_count + 1u, partitions = 1;
-    size_t match_count = 1;
-    for (const struct grp_subscription *s = group->subscriptions; s != NULL; s = s->next) {
-        match_count += s->match_count;
-    }
-    for (uint32_t t = 0; t < group->topic_count; t++) {
-        partitions += (size_t)group->topics[t]->count;
-    }
-    *in = (struct assignor_input){.topics = calloc(topics, sizeof *in->topics),
-                                  .members = calloc(members, sizeof *in->members),
-                                  .topic_rows = calloc(topics, sizeof(*in->topic_rows)),
-                                  .member_rows = calloc(members, sizeof(*in->member_rows)),
-                                  .from = calloc(topics, sizeof(*in->from)),
-                                  .topic_indexes = calloc(match_count, sizeof *in->topic_indexes),
-                                  .current = calloc(partitions, sizeof *in->current),
-                                  .assignees = calloc(partitions, sizeof *in->assignees)};
-    in->input = (struct sti_assignment_input){.struct_size = sizeof in->input,
-                                              .member_count = group->member_count,
-                                              .members = in->member_rows,
-                                              .topics = in->topic_rows,
-                                              .current = in->current};
-    if (in->topics == NULL || in->members == NULL || in->topic_rows == NULL ||
-        in->member_rows == NULL || in->from == NULL || in->topic_indexes == NULL ||
-        in->current == NULL || in->assignees == NULL) {
-        return false;
-    }
-    for (uint32_t t = 0; t < group->topic_count; t++) {
-        if (group->topics[t]->subscribed) {
-            in->from[in->input.topic_count++] = group->topics[t];
-        }
-    }
-    for (uint32_t t = 0; t < in->input.topic_count; t++) {
-        input_add_topic(in, t);
-    }
-    input_add_members(in, group);
-    return true;
-}
-
-int grp_assign(struct grp_group *group, const struct sti_binding *assignment, struct sti_err *err)
-{
-    struct assignor_input in;
-    int rc = STI_OK;
-    if (!input_init(&in, group)) {
-        rc = sti_err_set(err, STI_E_NO_MEMORY, "group %s: out of memory", group->name);
-    } else if (group->member_count > 0) {
-        const struct sti_assignment *vt = (const void *)assignment->vtable;
-        rc = vt->assign(assignment->self, &in.input, in.assignees, err);
-    }
-    for (uint32_t t = 0; rc == STI_OK && t < group->topic_count; t++) {
-        for (int32_t i = 0; i < group->topics[t]->count; i++) {
-            group->topics[t]->partitions[i].target = NULL;
-        }
-    }
-    for (uint32_t t = 0; rc == STI_OK && group->member_count > 0 && t < in.input.topic_count; t++) {
-        for (int32_t i = 0; i < in.from[t]->count; i++) {
-            uint32_t assignee = in.assignees[in.topics[t].first + (uint32_t)i];
-            in.from[t]->partitions[i].target =
-                assignee < group->member_count ? group->members[assignee] : NULL;
-        }
-    }
-    group->stale = group->stale && rc != STI_OK;
-    input_free(&in);
-    return rc;
-}
-
 /* ---- moving partitions --------------------------------------------------------------------- */
 
 /* Revoke a partition whose target is another member, or cancel a revocation that was not sent.
  * @return true if the assignment of the assignee has changed */
-static bool reconcile_assignee(struct grp_partition *p, int32_t epoch, uint64_t now_us)
+static bool reconcile_assignee(const struct grp_group *group, struct grp_partition *p,
+                               int32_t epoch, uint64_t now_us)
 {
     struct grp_member *assignee = p->assignee;
     bool stays = p->target == assignee;
@@ -863,7 +873,7 @@ static bool reconcile_assignee(struct grp_partition *p, int32_t epoch, uint64_t 
         p->revoke_epoch = 0;
         assignee->revoking--;
     } else if (p->assign_epoch > assignee->notified_epoch) { /* the assignment was never sent */
-        release(p);
+        grp_release(group, p);
     } else {
         p->revoke_epoch = epoch;
         assignee->revoking++;
@@ -884,7 +894,7 @@ void grp_reconcile(struct grp_group *group, uint64_t now_us)
         for (int32_t i = 0; i < topic->count; i++) {
             struct grp_partition *p = &topic->partitions[i];
             if (p->assignee != NULL) {
-                changed = reconcile_assignee(p, epoch, now_us) || changed;
+                changed = reconcile_assignee(group, p, epoch, now_us) || changed;
             }
             if (p->assignee == NULL && p->target != NULL && p->commits_pending == 0 &&
                 topic->ready && (p->offset >= 0 || i >= topic->start_count)) {

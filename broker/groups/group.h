@@ -10,6 +10,8 @@
  * pending. A partition that was never sent to its assignee moves without revocation.
  *
  * The caller stores the group after each change (records.h), and never sends an unstored epoch.
+ * Each part of the group notes the group epoch of its last change, and is written while that is
+ * above `stored_epoch`. So a failed write needs no repair.
  */
 #ifndef STREAMIT_BROKER_GROUPS_GROUP_H
 #define STREAMIT_BROKER_GROUPS_GROUP_H
@@ -17,6 +19,7 @@
 #include <stdbool.h>
 #include <stdint.h>
 
+#include "broker/groups/charge.h"
 #include "streamit/assignment.h"
 #include "streamit/broker.h"
 
@@ -45,12 +48,15 @@ struct grp_subscription {
     uint32_t match_count, match_capacity;
     struct grp_topic **matches; /* the matching topics, sorted by name */
     uint32_t *topic_indexes;    /* the index of each match in the plugin's input */
+    struct grp_charge charge;   /* only while it has no members */
 };
 
 struct grp_member {
     uint32_t index;         /* position in group->members */
     int32_t epoch;          /* the epoch in which its assignment last changed */
     int32_t notified_epoch; /* the epoch of the last assignment sent to the member */
+    int32_t join_epoch;     /* the epoch that stores its ids, owner and subscription */
+    int32_t release_epoch;  /* the epoch that stores its timeouts and released partitions */
     uint32_t revoking;      /* number of partitions that the member must release */
     uint32_t unreadable;    /* number of its partitions with a `read_status` */
     uint32_t session_ms, rebalance_ms;
@@ -58,6 +64,10 @@ struct grp_member {
     uint64_t session_due_us; /* deadline for the next poll */
     uint64_t revoke_due_us;  /* deadline for releasing revoked partitions, or GRP_NEVER */
     char *id, *instance_id, *client_id, *host;
+    struct grp_charge charge;
+    struct grp_member *next_removed;
+    bool embedded;                /* it was loaded from the record of the group */
+    bool restored;                /* it was loaded, and its matches are not charged yet */
     bool polled;                  /* it has polled since the load, so `start` is known */
     struct sti_group_start start; /* where to start in topics without offsets */
     /* The shard sets these fields: the waiting poll, and when it times out. */
@@ -74,6 +84,7 @@ struct grp_partition {
     int32_t last_epoch;          /* leader epoch of the record before `offset`; -1: not known */
     int64_t offset;              /* the committed offset; -1: none */
     char *metadata;              /* the metadata of the commit, or NULL */
+    struct grp_charge charge;    /* for `metadata`, and for that of pending commits */
     int64_t skipped_to;  /* the log start offset at the last warning about skipped records */
     int32_t read_status; /* why the assignee cannot read it, as of its last poll; not stored */
     bool reported;       /* the poll that is being processed lists it as owned */
@@ -95,6 +106,7 @@ struct grp_topic {
     uint64_t start_us; /* monotonic time of the first lookup that has not succeeded; 0: none */
     int64_t used_ms;   /* wall-clock time of the last commit, or when it was last subscribed to */
     struct grp_partition *partitions;
+    struct grp_charge charge;
 };
 
 struct grp_group {
@@ -102,6 +114,10 @@ struct grp_group {
     char *name;
     int32_t epoch;        /* grows with each change that must be stored */
     int32_t stored_epoch; /* the newest epoch that is in the log */
+    int32_t past_epoch;   /* the epoch that stores the past subscriptions */
+    bool split;           /* members and past subscriptions have their own records */
+    struct grp_charge charge;
+    struct grp_member *removed; /* members whose removal is not stored yet, the newest first */
     uint32_t member_count, topic_count;
     struct grp_member **members;            /* unsorted */
     struct grp_topic **topics;              /* sorted by name */
@@ -109,11 +125,11 @@ struct grp_group {
     bool stale;        /* members, subscriptions or topics have changed since grp_assign */
     uint32_t moving;   /* number of partitions that are being revoked or reassigned */
     int64_t active_ms; /* wall-clock time of the last commit, or when the last member left */
-    /* Except for `table`, the shard manages the following fields. */
+    /* The shard manages the following fields. */
     struct grp_group *dirty_next, *sent_next;
-    bool dirty; /* the group is in shard->dirty */
-    struct grp_table *table;
-    int32_t sent_epoch;          /* the epoch that is being written */
+    bool dirty;         /* the group is in shard->dirty */
+    char *cause;        /* principal and client ID whose quota pays for the rebalance, or NULL */
+    int32_t sent_epoch; /* the epoch that is being written */
     uint64_t rebalance_start_us; /* 0: no rebalance is in progress */
     bool deleting;               /* the tombstone of the group is queued or being written */
 };
@@ -122,7 +138,7 @@ struct grp_group {
 struct grp_table {
     struct grp_group **slots;
     uint32_t size, count;
-    size_t metadata_len;    /* bytes of commit metadata in all groups */
+    struct ledger *ledger;  /* for the owners in records; NULL: nothing is charged */
     int32_t partitions_max; /* limit on partition numbers in records; 0: the default */
 };
 
@@ -139,8 +155,10 @@ struct grp_times {
 
 /* Find a group. @return NULL if there is none */
 struct grp_group *grp_find(const struct grp_table *table, const char *name);
-/* Find or create a group. @return NULL if memory has run out */
-struct grp_group *grp_get(struct grp_table *table, const char *name);
+/* Find a group, or create it at the cost of `payer`. @return NULL if memory has run out */
+struct grp_group *grp_get(struct grp_table *table, const char *name, struct ledger_account *payer);
+/* Note that the group is stored up to `epoch`, and free the members that were removed until then. */
+void grp_set_stored(struct grp_group *group, int32_t epoch);
 /* Remove a group from the table and free it. It must have no waiting polls. */
 void grp_drop(struct grp_table *table, struct grp_group *group);
 /* Free all groups, and leave the table empty. */
@@ -153,23 +171,40 @@ struct grp_member *grp_find_instance(const struct grp_group *group, const char *
 /* Process a poll: add a new member, release revoked partitions and renew the session.
  * @param new_id  the id for a joining member. A static member replaces its predecessor, whose id
  * becomes unknown; the caller answers a waiting poll of the predecessor
+ * @param payer  the caller, who becomes the owner of the member
  * @return STI_OK, STI_E_UNKNOWN_MEMBER, STI_E_FENCED, STI_E_NO_MEMORY */
 int grp_poll(struct grp_group *group, const struct sti_group_poll *call,
-             const struct grp_times *times, const char *new_id, struct grp_member **out,
-             struct sti_err *err);
+             const struct grp_times *times, const char *new_id, struct ledger_account *payer,
+             struct grp_member **out, struct sti_err *err);
+/* Replace the id, client ID and host of a member. @return false if memory has run out */
+bool grp_rename_member(struct grp_member *member, const char *id, const char *client_id,
+                       const char *host);
+/* The cost of a member with its subscription and matches. */
+size_t grp_member_cost(const struct grp_member *member);
+/* The bytes of the subscriptions of those members whose records are not stored yet. */
+size_t grp_unstored_len(const struct grp_group *group);
+/* Take all partitions from a member, without changing an epoch that it sees. */
+void grp_release_all(struct grp_group *group, struct grp_member *member);
+/* Take a partition from its assignee. */
+void grp_release(const struct grp_group *group, struct grp_partition *p);
+/* True if the subscription has exactly these names. */
+bool grp_has_topics(const struct grp_subscription *subscription, const char *const *topics,
+                    uint32_t count);
 /* Add a member without changing the epoch. Strings are cut to GRP_NAME_MAX bytes.
  * @return NULL if memory has run out */
 struct grp_member *grp_add_member(struct grp_group *group, const char *id, const char *instance_id,
                                   const char *client_id, const char *host);
 /* The bytes that these topic names take in the group record. */
 size_t grp_topics_len(const char *const *topics, uint32_t count);
-/* Set the subscription of a member. With `member` NULL, add a past subscription.
+/* Set the subscription of a member. With `member` NULL, add a past subscription. `payer` becomes
+ * the owner of either.
  * @return NULL if memory has run out; nothing has changed then */
 struct grp_subscription *grp_subscribe(struct grp_group *group, struct grp_member *member,
-                                       const char *const *topics, uint32_t count);
+                                       const char *const *topics, uint32_t count,
+                                       struct ledger_account *payer);
 /* Free the past subscriptions that exceed the limits or have no `since_index`. */
 void grp_subscriptions_trim(struct grp_group *group);
-/* Free a member and release its partitions at once. It must have no waiting poll. */
+/* Remove a member and release its partitions at once. It must have no waiting poll. */
 void grp_remove_member(struct grp_group *group, struct grp_member *member);
 
 /* Find a topic of the group. @return NULL if there is none */
@@ -177,9 +212,15 @@ struct grp_topic *grp_find_topic(const struct grp_group *group, const char *name
 /* Find a partition. `group` may be NULL. @return NULL if it is missing or the topic id differs */
 struct grp_partition *grp_find_partition(const struct grp_group *group, const char *topic,
                                          const uint8_t topic_id[16], int32_t index);
-/* Add a topic, or grow it to `count` partitions. @return NULL if memory has run out */
+/* Check that `payer` has room for grp_topic_put. @return STI_OK, STI_E_RESOURCE_EXHAUSTED */
+int grp_topic_check(const struct grp_group *group, const char *name, int32_t count,
+                    struct ledger_account *payer, struct sti_err *err);
+/* Add a topic, or grow it to `count` partitions; `payer` then becomes its owner.
+ * @return NULL if memory has run out */
 struct grp_topic *grp_topic_put(struct grp_group *group, const char *name, const uint8_t id[16],
-                                int32_t count);
+                                int32_t count, struct ledger_account *payer);
+/* Free the topics that are not read and have no offsets. The group must not be `stale`. */
+void grp_topics_trim(struct grp_group *group);
 /* Free a deleted topic with its offsets, and take its partitions from their assignees. */
 void grp_topic_drop(struct grp_group *group, struct grp_topic *topic);
 /* True if a name or pattern matches the topic. Patterns never match internal topics. */
@@ -203,8 +244,9 @@ int grp_assign(struct grp_group *group, const struct sti_binding *assignment, st
 /* Move partitions towards their targets: revoke them, and assign those that are free. */
 void grp_reconcile(struct grp_group *group, uint64_t now_us);
 /* Store a copy of the commit metadata of a partition. NULL or "" removes it. */
-void grp_set_metadata(struct grp_group *group, struct grp_partition *partition,
-                      const char *metadata);
+void grp_set_metadata(struct grp_partition *partition, const char *metadata);
+/* Charge exactly the metadata that the partition has, to `payer`. */
+void grp_charge_metadata(struct grp_partition *partition, struct ledger_account *payer);
 /* True if a member has reported that it cannot read one of its partitions. */
 bool grp_is_stalled(const struct grp_group *group);
 /* True if the member is the assignee of the partition, and already was in `epoch`. */

@@ -8,6 +8,20 @@ bool brk_groups_init(struct broker *broker, const struct brk_groups_conf *conf)
     struct brk_groups *groups = broker->groups;
     groups->conf = conf;
     groups->broker = broker;
+    ledger_init(&groups->state,
+                &(struct ledger_limits){.resource = "group_bytes",
+                                        .what = "bytes of consumer groups",
+                                        .total_option = "broker.group_bytes_max",
+                                        .share_option = "broker.group_bytes_per_client_max",
+                                        .total = (uint64_t)conf->bytes_max,
+                                        .share = (uint64_t)conf->bytes_per_client_max});
+    ledger_init(&groups->queries,
+                &(struct ledger_limits){.resource = "group_query_bytes",
+                                        .what = "bytes of queries about groups",
+                                        .total_option = "broker.group_query_bytes_max",
+                                        .share_option = "broker.group_query_bytes_per_client_max",
+                                        .total = (uint64_t)conf->query_bytes_max,
+                                        .share = (uint64_t)conf->query_bytes_per_client_max});
     pthread_mutex_init(&groups->mu, NULL);
     brk_ticker_init(&groups->maintenance, broker->host, grp_maintain_topic, broker);
     groups->pending = sti_work_new();
@@ -20,6 +34,8 @@ void brk_groups_fini(struct broker *broker)
     for (int i = 0; i < BRK_OFFSETS_PARTITIONS_MAX; i++) {
         grp_shard_free(groups->shards[i]);
     }
+    ledger_fini(&groups->state);
+    ledger_fini(&groups->queries);
     brk_ticker_fini(&groups->maintenance);
     sti_work_free(groups->pending);
     pthread_mutex_destroy(&groups->mu);
@@ -75,6 +91,8 @@ static void post_all(struct broker *broker, bool end)
 void brk_groups_start(struct broker *broker)
 {
     grp_metrics_start(broker);
+    ledger_publish(&broker->groups->state, broker->host);
+    ledger_publish(&broker->groups->queries, broker->host);
     if (broker->clustered) {
         brk_ticker_schedule(&broker->groups->maintenance, sti_now_us(broker->host));
     } else {
@@ -91,6 +109,8 @@ void brk_groups_drain(struct broker *broker)
 void brk_groups_stop(struct broker *broker)
 {
     grp_metrics_stop(broker);
+    ledger_unpublish(&broker->groups->state);
+    ledger_unpublish(&broker->groups->queries);
     post_all(broker, true);
 }
 

@@ -4,6 +4,7 @@
 
 #include "broker/catalog/catalog.h"
 #include "broker/requests/requests.h"
+#include "lib/base/ledger.h"
 #include "streamit/peer.h"
 
 #define BRK_OFFSETS_TOPIC CAT_OFFSETS_TOPIC
@@ -20,11 +21,15 @@ struct brk_groups_conf {
     int64_t rebalance_timeout_ms;
     int64_t members_max; /* per group */
     int64_t groups_max;  /* per partition of the offsets topic */
+    int64_t bytes_max, bytes_per_client_max;
+    int64_t query_bytes_max, query_bytes_per_client_max;
 };
 
 struct brk_groups {
     const struct brk_groups_conf *conf;
     struct sti_binding assignment; /* the vtable is NULL if no plugin is loaded */
+    struct ledger state;           /* the bytes of all groups: see charge.h */
+    struct ledger queries;         /* the bytes of descriptions, listings and resets in progress */
     /* Protects `shards`, the flags, `create_us`, and the `lags` of each shard. */
     pthread_mutex_t mu;
     struct grp_shard *shards[BRK_OFFSETS_PARTITIONS_MAX]; /* created on first use */

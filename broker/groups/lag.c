@@ -12,7 +12,11 @@
 #include <string.h>
 #include <sys/param.h>
 
-enum { REFRESH_US = 5000000, LABELS_MAX = 1200 };
+enum {
+    REFRESH_US = 5000000,
+    ROW_US = 250, /* a shard with many offsets waits this long for each of them instead */
+    LABELS_MAX = 1200
+};
 
 void grp_lags_set(struct grp_shard *shard, struct grp_lags *lags)
 {
@@ -83,23 +87,25 @@ static void lag_resolved(struct grp_offset_query *query)
 {
     struct grp_shard *shard = query->shard;
     int64_t now_ms = sti_now_ms(shard->broker->host);
-    size_t text = 0;
+    size_t text = 0, pairs = 1;
     bool known = true;
     shard->lag_querying = false;
     for (uint32_t i = 0; i < query->count; i++) {
-        text += strlen(query->rows[i].group) + strlen(query->rows[i].topic) + 2;
+        if (i == 0 || query->rows[i].topic != query->rows[i - 1].topic) {
+            text += strlen(query->rows[i].group) + strlen(query->rows[i].topic) + 2;
+            pairs++;
+        }
     }
-    struct grp_lags *lags =
-        query->generation != shard->generation
-            ? NULL
-            : calloc(1, sizeof *lags + (query->count + 1u) * sizeof *lags->rows + text);
+    struct grp_lags *lags = query->generation != shard->generation
+                                ? NULL
+                                : calloc(1, sizeof *lags + pairs * sizeof *lags->rows + text);
     for (uint32_t i = 0; lags != NULL && i < query->count; i++) {
         report_skipped(shard, &query->rows[i]);
         add_partition(lags, &query->rows[i], now_ms, &known);
     }
     if (lags != NULL) {
         lags->count -= lags->count > 0 && !known;
-        char *at = (char *)(lags->rows + query->count + 1);
+        char *at = (char *)(lags->rows + pairs);
         for (uint32_t i = 0; i < lags->count; i++) { /* copy the names out of the query */
             size_t group_len = strlen(lags->rows[i].group) + 1;
             size_t topic_len = strlen(lags->rows[i].topic) + 1;
@@ -150,8 +156,8 @@ void grp_lag_refresh(struct grp_shard *shard, uint64_t now_us)
     if (shard->lag_querying || now_us < shard->lag_us || shard->groups.count == 0) {
         return;
     }
-    shard->lag_us = now_us + REFRESH_US;
     size_t rows = gather(shard, NULL, &text);
+    shard->lag_us = now_us + MAX((uint64_t)REFRESH_US, (uint64_t)rows * ROW_US);
     struct grp_offset_query *query = grp_query_new(shard, rows, text, lag_resolved);
     if (query != NULL) {
         shard->lag_querying = true;

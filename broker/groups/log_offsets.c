@@ -13,7 +13,10 @@
 
 #include "streamit/internal/control.pb-c.h"
 
-enum { TIMEOUT_MS = 2000 };
+enum {
+    TIMEOUT_MS = 2000,
+    ROW_BYTES = 384 /* memory for one row of a client's query, with its lookup and its answer */
+};
 
 /* ---- lookups on the leader ------------------------------------------------------------------ */
 
@@ -347,6 +350,28 @@ struct grp_offset_query *grp_query_new(struct grp_shard *shard, size_t rows, siz
         atomic_init(&query->pending, 1);
     }
     return query;
+}
+
+int grp_query_for(struct grp_shard *shard, struct sti_group_call *call, size_t rows,
+                  size_t text_len, void (*done)(struct grp_offset_query *query),
+                  struct grp_offset_query **query, struct sti_err *err)
+{
+    struct grp_charge charge;
+    int rc = grp_admit_query(shard->broker, call, (rows + 1) * ROW_BYTES + text_len, &charge, err);
+    *query = rc == STI_OK ? grp_query_new(shard, rows, text_len, done) : NULL;
+    if (*query == NULL) {
+        grp_charge_end(&charge);
+        return rc != STI_OK ? rc : sti_err_set(err, STI_E_UNAVAILABLE, "out of memory");
+    }
+    (*query)->charge = charge;
+    (*query)->user = call;
+    return STI_OK;
+}
+
+void grp_query_free(struct grp_offset_query *query)
+{
+    grp_charge_end(&query->charge);
+    free(query);
 }
 
 const char *grp_query_text(struct grp_offset_query *query, const char *text)

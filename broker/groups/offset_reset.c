@@ -10,8 +10,12 @@
 
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
-enum { PATIENCE_US = 10000000 /* how long a start waits for leaders that do not answer */ };
+enum {
+    PATIENCE_US = 10000000, /* how long a start waits for leaders that do not answer */
+    RESET_ROWS_MIN = 4096   /* a reset may have this many rows even in a smaller cluster */
+};
 
 /* Build a commit from the results of a query. The query must live until the commit completes. */
 static struct sti_group_call *commit_of(struct grp_offset_query *query, const char *group,
@@ -65,6 +69,8 @@ static void init_stored(struct sti_group_call *call)
         topic->initializing = false;
         topic->ready = true;
         topic->start_us = 0;
+        grp_charge_cause(query->shard->broker, group,
+                         query->count * grp_offset_len(group->name, topic->name));
         grp_mark_dirty(query->shard, group);
     }
     free(query);
@@ -170,7 +176,7 @@ static void reset_end(struct grp_offset_query *query, const struct sti_group_cal
         call->group_count = 1;
     }
     grp_call_end(call, status, leader, err);
-    free(query);
+    grp_query_free(query);
 }
 
 static void reset_stored(struct sti_group_call *call)
@@ -194,10 +200,46 @@ static int reset_check(const struct grp_shard *shard, const char *name, struct g
     return STI_OK;
 }
 
+/* Create the group and the partitions of a reset, and charge them and the write to the caller. */
+static int reset_admit(const struct grp_offset_query *query, struct sti_group_call *call,
+                       struct sti_err *err)
+{
+    struct grp_shard *shard = query->shard;
+    struct ledger_account *payer = NULL;
+    struct grp_group *group = NULL;
+    size_t len = 0;
+    int rc = grp_quota_check(shard->broker, call->request, &call->retry_after_ms, err);
+    if (rc == STI_OK) {
+        rc = grp_payer_open(shard->broker, call->request, &payer, err);
+    }
+    if (rc == STI_OK) {
+        rc = grp_admit_group(shard, call->group, payer, &group, err);
+    }
+    if (rc == STI_OK && group != NULL) {
+        /* Keep the group from expiring before the offsets are stored. */
+        group->active_ms = sti_now_ms(shard->broker->host);
+        grp_refresh(shard, group);
+    }
+    for (uint32_t i = query->count; rc == STI_OK && i > 0; i--) { /* the highest partition first */
+        const struct grp_log_offset *row = &query->rows[i - 1];
+        rc = grp_topic_check(group, row->topic, row->partition + 1, payer, err);
+        if (rc == STI_OK &&
+            grp_topic_put(group, row->topic, row->topic_id, row->partition + 1, payer) == NULL) {
+            rc = sti_err_set(err, STI_E_UNAVAILABLE, "out of memory");
+        }
+        len += grp_offset_len(call->group, row->topic);
+    }
+    if (rc == STI_OK) {
+        grp_quota_charge(shard->broker, call->request, len);
+    }
+    ledger_close(payer);
+    return rc;
+}
+
 static void reset_resolved(struct grp_offset_query *query)
 {
     struct grp_shard *shard = query->shard;
-    const struct sti_group_call *call = query->user;
+    struct sti_group_call *call = query->user;
     struct grp_group *group = NULL;
     struct sti_err err;
     int32_t leader;
@@ -214,21 +256,17 @@ static void reset_resolved(struct grp_offset_query *query)
     }
     struct sti_group_call *stored =
         rc == STI_OK ? commit_of(query, call->group, reset_stored) : NULL;
-    if (rc == STI_OK &&
-        (stored == NULL || (group = grp_get(&shard->groups, call->group)) == NULL)) {
+    if (rc == STI_OK && stored == NULL) {
         rc = sti_err_set(&err, STI_E_UNAVAILABLE, "out of memory");
     }
-    if (rc != STI_OK || group == NULL || (call->flags & STI_GROUP_VALIDATE_ONLY) != 0) {
+    bool writes = (call->flags & STI_GROUP_VALIDATE_ONLY) == 0;
+    if (rc == STI_OK && writes) {
+        rc = reset_admit(query, call, &err);
+    }
+    if (rc != STI_OK || stored == NULL || !writes) {
         reset_end(query, stored, rc, leader, &err);
         free(stored);
         return;
-    }
-    /* Keep the group from expiring before the offsets are stored. */
-    group->active_ms = sti_now_ms(shard->broker->host);
-    grp_refresh(shard, group);
-    for (uint32_t i = 0; i < query->count; i++) {
-        (void)grp_topic_put(group, query->rows[i].topic, query->rows[i].topic_id,
-                            query->rows[i].partition + 1);
     }
     grp_call_state(stored)->shard = shard; /* a client waits for this commit */
     grp_commit(shard, stored);
@@ -255,24 +293,25 @@ void grp_reset(struct grp_shard *shard, struct sti_group_call *call)
         }
         text += strlen(row->topic) + 1;
     }
-    if (rc == STI_OK && (query = grp_query_new(shard, rows, text, reset_resolved)) == NULL) {
-        rc = sti_err_set(&err, STI_E_UNAVAILABLE, "out of memory");
+    if (rc == STI_OK && rows > MAX(image->partition_count, (uint32_t)RESET_ROWS_MIN)) {
+        rc = sti_err_set(&err, STI_E_INVALID_ARGUMENT, "the request names partitions repeatedly");
+    }
+    if (rc == STI_OK) {
+        rc = grp_query_for(shard, call, rows, text, reset_resolved, &query, &err);
     }
     for (uint32_t i = 0; query != NULL && i < call->row_count; i++) {
         const struct sti_group_row *row = call->rows[i];
         const struct cat_topic *topic = cat_find(image, row->topic);
         const char *name = grp_query_text(query, row->topic);
-        for (int32_t p = 0; p < topic->partition_count; p++) {
-            if (row->partition == -1 || row->partition == p) {
-                (void)grp_query_add(query, name, topic->id, p, call->start);
-            }
+        int32_t end = row->partition == -1 ? topic->partition_count : row->partition + 1;
+        for (int32_t p = MAX(row->partition, 0); p < end; p++) {
+            (void)grp_query_add(query, name, topic->id, p, call->start);
         }
     }
     cat_unref(image);
     if (query == NULL) {
         grp_call_end(call, rc, -1, &err);
     } else {
-        query->user = call;
         grp_query_send(query);
     }
 }

@@ -5,6 +5,7 @@
 #include <string.h>
 #include <sys/param.h>
 
+#include "lib/base/assert.h"
 #include "lib/base/buffer.h"
 #include "lib/base/cursor.h"
 #include "lib/base/encoding.h"
@@ -14,6 +15,13 @@
 enum {
     KEY_OFFSET = 1,
     KEY_GROUP = 2,
+    KEY_MEMBER = 1000, /* far from the kinds of Kafka */
+    KEY_ASSIGNED = 1001,
+    KEY_PAST = 1002,
+    PART_VERSION = 0, /* of the values of these three kinds */
+    TAG_TOPIC_ID = 0,
+    TAG_TOPIC_OWNER = 100,
+    TAG_METADATA_OWNER = 101,
     OFFSET_VERSION = 4,
     GROUP_VERSION = 3,
     DATA_VERSION = 1,
@@ -56,13 +64,38 @@ static int append_record(struct sti_batch_builder *builder, struct buffer *key,
     return rc;
 }
 
-int grp_write_offset(struct sti_batch_builder *builder, const char *group,
-                     const struct sti_group_row *row, int64_t now_ms, struct sti_err *err)
+static void put_tag(struct buffer *out, uint32_t tag, const void *data, size_t len)
+{
+    buffer_put_uvarint(out, tag);
+    buffer_put_uvarint(out, len);
+    buffer_put(out, data, len);
+}
+
+static void put_offset_tags(struct buffer *out, const struct grp_group *group,
+                            const struct sti_group_row *row)
+{
+    const struct grp_topic *topic = group == NULL ? NULL : grp_find_topic(group, row->topic);
+    const char *owner = topic == NULL ? "" : grp_owner(&topic->charge), *other = owner;
+    if (topic != NULL && row->partition < topic->count && grp_metadata_cost(row->metadata) > 0) {
+        other = grp_owner(&topic->partitions[row->partition].charge);
+    }
+    bool differs = strcmp(owner, other) != 0;
+    buffer_put_uvarint(out, differs ? 3 : 2);
+    put_tag(out, TAG_TOPIC_ID, row->topic_id, sizeof row->topic_id);
+    put_tag(out, TAG_TOPIC_OWNER, owner, strlen(owner));
+    if (differs) {
+        put_tag(out, TAG_METADATA_OWNER, other, strlen(other));
+    }
+}
+
+int grp_write_offset(struct sti_batch_builder *builder, const char *name,
+                     const struct grp_group *group, const struct sti_group_row *row, int64_t now_ms,
+                     struct sti_err *err)
 {
     const char *metadata = row->metadata == NULL ? "" : row->metadata;
     struct buffer key = {.len = 0}, value = {.len = 0};
     buffer_put16(&key, KEY_OFFSET);
-    put_text(&key, group);
+    put_text(&key, name);
     put_text(&key, row->topic);
     buffer_put32(&key, (uint32_t)row->partition);
     if (row->offset >= 0) {
@@ -72,15 +105,13 @@ int grp_write_offset(struct sti_batch_builder *builder, const char *group,
         buffer_put_uvarint(&value, strlen(metadata) + 1);
         buffer_put(&value, metadata, strlen(metadata));
         buffer_put64(&value, (uint64_t)now_ms);
-        buffer_put_uvarint(&value, 1);
-        buffer_put_uvarint(&value, 0);
-        buffer_put_uvarint(&value, sizeof row->topic_id);
-        buffer_put(&value, row->topic_id, sizeof row->topic_id);
+        put_offset_tags(&value, group, row);
     }
     return append_record(builder, &key, &value, now_ms, err);
 }
 
-static void put_subscription(struct buffer *out, const struct grp_subscription *subscription)
+static void put_subscription(struct buffer *out, const struct grp_subscription *subscription,
+                             const struct grp_charge *charge)
 {
     size_t from = block_begin(out);
     buffer_put16(out, 0);
@@ -88,108 +119,241 @@ static void put_subscription(struct buffer *out, const struct grp_subscription *
     for (uint32_t i = 0; i < subscription->topic_count; i++) {
         put_text(out, subscription->topics[i]);
     }
-    buffer_put32(out, 8);
+    size_t data = block_begin(out);
     buffer_put64(out, subscription->since_index);
+    put_text(out, grp_owner(charge));
+    block_end(out, data);
     block_end(out, from);
 }
 
-/* Write the numbers of a member's partitions in a topic, or else their epochs. With `out` NULL,
- * write nothing. @return the number of these partitions */
-static int32_t put_partitions(struct buffer *out, const struct grp_topic *topic,
-                              const struct grp_member *member, bool numbers)
+/* The assigned partitions of a group, sorted by member, topic and number. Those of the member with
+ * index m are rows[first[m]] to rows[first[m + 1] - 1]. */
+struct holdings {
+    uint32_t *first;
+    struct holding {
+        const struct grp_topic *topic;
+        int32_t partition;
+    } * rows;
+};
+
+/* Sort the partitions by counting. The caller frees both arrays. @return false if out of memory */
+static bool holdings_init(struct holdings *h, const struct grp_group *group)
 {
-    int32_t count = 0;
-    for (int32_t i = 0; i < topic->count; i++) {
-        const struct grp_partition *p = &topic->partitions[i];
-        if (p->assignee != member) {
-            continue;
-        }
-        count++;
-        if (out != NULL && numbers) {
-            buffer_put32(out, (uint32_t)i);
-        } else if (out != NULL) {
-            buffer_put32(out, (uint32_t)p->assign_epoch);
-            buffer_put32(out, (uint32_t)p->revoke_epoch);
+    h->rows = NULL;
+    h->first = calloc(group->member_count + 2u, sizeof *h->first);
+    if (h->first == NULL) {
+        return false;
+    }
+    for (uint32_t t = 0; t < group->topic_count; t++) {
+        for (int32_t i = 0; i < group->topics[t]->count; i++) {
+            const struct grp_member *member = group->topics[t]->partitions[i].assignee;
+            if (member != NULL) {
+                h->first[member->index + 2]++;
+            }
         }
     }
-    return count;
+    for (uint32_t m = 0; m < group->member_count; m++) {
+        h->first[m + 2] += h->first[m + 1];
+    }
+    h->rows = calloc(h->first[group->member_count + 1] + 1u, sizeof *h->rows);
+    for (uint32_t t = 0; h->rows != NULL && t < group->topic_count; t++) {
+        for (int32_t i = 0; i < group->topics[t]->count; i++) {
+            const struct grp_member *member = group->topics[t]->partitions[i].assignee;
+            if (member != NULL) {
+                h->rows[h->first[member->index + 1]++] = (struct holding){group->topics[t], i};
+            }
+        }
+    }
+    return h->rows != NULL;
 }
 
-static void put_assignment(struct buffer *out, const struct grp_group *group,
+static void put_assignment(struct buffer *out, const struct holdings *h,
                            const struct grp_member *member)
 {
+    const struct holding *rows = h->rows + h->first[member->index];
+    uint32_t count = h->first[member->index + 1] - h->first[member->index], topics = 0;
     size_t from = block_begin(out);
-    int32_t topics = 0;
-    buffer_put16(out, 0);
-    for (uint32_t t = 0; t < group->topic_count; t++) {
-        topics += put_partitions(NULL, group->topics[t], member, true) > 0;
+    for (uint32_t i = 0; i < count; i++) {
+        topics += i == 0 || rows[i].topic != rows[i - 1].topic;
     }
-    buffer_put32(out, (uint32_t)topics);
-    for (uint32_t t = 0; t < group->topic_count; t++) {
-        int32_t count = put_partitions(NULL, group->topics[t], member, true);
-        if (count > 0) {
-            put_text(out, group->topics[t]->name);
-            buffer_put32(out, (uint32_t)count);
-            (void)put_partitions(out, group->topics[t], member, true);
+    buffer_put16(out, 0);
+    buffer_put32(out, topics);
+    for (uint32_t i = 0, end = 0; i < count; i++) {
+        if (i == end) {
+            while (end < count && rows[end].topic == rows[i].topic) {
+                end++;
+            }
+            put_text(out, rows[i].topic->name);
+            buffer_put32(out, end - i);
         }
+        buffer_put32(out, (uint32_t)rows[i].partition);
     }
     size_t data = block_begin(out);
     buffer_put16(out, DATA_VERSION);
     buffer_put32(out, (uint32_t)member->epoch);
-    for (uint32_t t = 0; t < group->topic_count; t++) {
-        if (put_partitions(NULL, group->topics[t], member, true) > 0) {
-            buffer_put(out, group->topics[t]->id, sizeof group->topics[t]->id);
-            (void)put_partitions(out, group->topics[t], member, false);
+    for (uint32_t i = 0; i < count; i++) {
+        const struct grp_partition *p = &rows[i].topic->partitions[rows[i].partition];
+        if (i == 0 || rows[i].topic != rows[i - 1].topic) {
+            buffer_put(out, rows[i].topic->id, sizeof rows[i].topic->id);
         }
+        buffer_put32(out, (uint32_t)p->assign_epoch);
+        buffer_put32(out, (uint32_t)p->revoke_epoch);
     }
     block_end(out, data);
     block_end(out, from);
 }
 
-int grp_write_tombstone(struct sti_batch_builder *builder, const char *group, int64_t now_ms,
-                        struct sti_err *err)
+static void put_past(struct buffer *out, const struct grp_group *group)
 {
-    struct buffer key = {.len = 0}, value = {.len = 0};
-    buffer_put16(&key, KEY_GROUP);
-    put_text(&key, group);
-    return append_record(builder, &key, &value, now_ms, err);
+    uint32_t past = 0;
+    for (const struct grp_subscription *s = group->subscriptions; s != NULL; s = s->next) {
+        past += s->members == 0;
+    }
+    buffer_put32(out, past);
+    for (const struct grp_subscription *s = group->subscriptions; s != NULL; s = s->next) {
+        if (s->members == 0) {
+            put_subscription(out, s, &s->charge);
+        }
+    }
+}
+
+/* Appends the records of one group. After an error it appends nothing more. */
+struct writing {
+    struct sti_batch_builder *builder;
+    const struct grp_group *group;
+    int64_t now_ms;
+    struct buffer value; /* of the next record; empty: a tombstone */
+    int rc;
+    struct sti_err *err;
+};
+
+/* Append a record with w->value, and empty that. @param member  NULL for the group's own keys */
+static void write_part(struct writing *w, uint16_t kind, const struct grp_member *member)
+{
+    struct buffer key = {.len = 0};
+    if (w->rc == STI_OK) {
+        buffer_put16(&key, kind);
+        put_text(&key, w->group->name);
+        if (member != NULL) {
+            put_text(&key, member->instance_id);
+            put_text(&key, member->instance_id[0] == '\0' ? member->id : "");
+        }
+        w->rc = append_record(w->builder, &key, &w->value, w->now_ms, w->err);
+    } else {
+        free(w->value.data);
+    }
+    w->value = (struct buffer){.len = 0};
+}
+
+static void write_removed(struct writing *w)
+{
+    for (const struct grp_member *m = w->group->removed; m != NULL; m = m->next_removed) {
+        write_part(w, KEY_MEMBER, m);
+        write_part(w, KEY_ASSIGNED, m);
+    }
+}
+
+int grp_write_tombstone(struct sti_batch_builder *builder, const struct grp_group *group,
+                        int64_t now_ms, struct sti_err *err)
+{
+    struct writing w = {.builder = builder, .group = group, .now_ms = now_ms, .err = err};
+    if (group->split) {
+        write_removed(&w);
+        write_part(&w, KEY_PAST, NULL);
+    }
+    write_part(&w, KEY_GROUP, NULL);
+    return w.rc;
+}
+
+static void write_header(struct writing *w, const struct holdings *h)
+{
+    const struct grp_group *group = w->group;
+    struct buffer *value = &w->value;
+    uint32_t count = group->split ? 0 : group->member_count;
+    buffer_put16(value, GROUP_VERSION);
+    put_text(value, PROTOCOL);
+    buffer_put32(value, (uint32_t)group->epoch);
+    put_text(value, NULL);
+    put_text(value, NULL);
+    buffer_put64(value, (uint64_t)group->active_ms);
+    buffer_put32(value, count);
+    for (uint32_t i = 0; i < count; i++) {
+        const struct grp_member *member = group->members[i];
+        put_text(value, member->id);
+        put_text(value, member->instance_id[0] == '\0' ? NULL : member->instance_id);
+        put_text(value, member->client_id);
+        put_text(value, member->host);
+        buffer_put32(value, member->rebalance_ms);
+        buffer_put32(value, member->session_ms);
+        put_subscription(value, member->subscription, &member->charge);
+        put_assignment(value, h, member);
+    }
+    if (group->split) {
+        buffer_put32(value, 0);
+    } else {
+        put_past(value, group);
+    }
+    put_text(value, grp_owner(&group->charge));
+    buffer_put8(value, group->split);
+    write_part(w, KEY_GROUP, NULL);
+}
+
+/* Append those records of a member that have changed. */
+static void write_member(struct writing *w, const struct holdings *h,
+                         const struct grp_member *member)
+{
+    int32_t stored = w->group->stored_epoch;
+    if (member->join_epoch > stored) {
+        buffer_put16(&w->value, PART_VERSION);
+        put_text(&w->value, member->id);
+        put_text(&w->value, member->client_id);
+        put_text(&w->value, member->host);
+        put_subscription(&w->value, member->subscription, &member->charge);
+        write_part(w, KEY_MEMBER, member);
+    }
+    if (member->join_epoch > stored || member->epoch > stored || member->release_epoch > stored) {
+        buffer_put16(&w->value, PART_VERSION);
+        buffer_put32(&w->value, member->rebalance_ms);
+        buffer_put32(&w->value, member->session_ms);
+        put_assignment(&w->value, h, member);
+        write_part(w, KEY_ASSIGNED, member);
+    }
+}
+
+void grp_split(struct grp_group *group)
+{
+    STI_ASSERT(group->epoch > group->stored_epoch);
+    for (uint32_t i = 0; i < group->member_count; i++) {
+        group->members[i]->join_epoch = group->epoch;
+    }
+    group->past_epoch = group->epoch;
+    group->split = true;
 }
 
 int grp_write_group(struct sti_batch_builder *builder, const struct grp_group *group,
                     int64_t now_ms, struct sti_err *err)
 {
-    struct buffer key = {.len = 0}, value = {.len = 0};
-    buffer_put16(&key, KEY_GROUP);
-    put_text(&key, group->name);
-    buffer_put16(&value, GROUP_VERSION);
-    put_text(&value, PROTOCOL);
-    buffer_put32(&value, (uint32_t)group->epoch);
-    put_text(&value, NULL);
-    put_text(&value, NULL);
-    buffer_put64(&value, (uint64_t)group->active_ms);
-    buffer_put32(&value, group->member_count);
-    for (uint32_t i = 0; i < group->member_count; i++) {
-        const struct grp_member *member = group->members[i];
-        put_text(&value, member->id);
-        put_text(&value, member->instance_id[0] == '\0' ? NULL : member->instance_id);
-        put_text(&value, member->client_id);
-        put_text(&value, member->host);
-        buffer_put32(&value, member->rebalance_ms);
-        buffer_put32(&value, member->session_ms);
-        put_subscription(&value, member->subscription);
-        put_assignment(&value, group, member);
+    struct writing w = {.builder = builder, .group = group, .now_ms = now_ms, .err = err};
+    struct holdings h;
+    if (!holdings_init(&h, group)) {
+        free(h.first);
+        return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
-    uint32_t past = 0;
-    for (const struct grp_subscription *s = group->subscriptions; s != NULL; s = s->next) {
-        past += s->members == 0;
+    write_header(&w, &h);
+    if (group->split) {
+        write_removed(&w); /* first, because a static member may be back under the same key */
     }
-    buffer_put32(&value, past);
-    for (const struct grp_subscription *s = group->subscriptions; s != NULL; s = s->next) {
-        if (s->members == 0) {
-            put_subscription(&value, s);
-        }
+    for (uint32_t i = 0; group->split && i < group->member_count; i++) {
+        write_member(&w, &h, group->members[i]);
     }
-    return append_record(builder, &key, &value, now_ms, err);
+    if (group->split && group->past_epoch > group->stored_epoch) {
+        buffer_put16(&w.value, PART_VERSION);
+        put_past(&w.value, group);
+        write_part(&w, KEY_PAST, NULL);
+    }
+    free(h.first);
+    free(h.rows);
+    return w.rc;
 }
 
 /* ---- reading ------------------------------------------------------------------------------- */
@@ -236,6 +400,22 @@ static int malformed(struct sti_err *err, const char *what)
                        what);
 }
 
+/* Open the account of an owner that a record names. The caller closes it. */
+static struct ledger_account *account_of(const struct grp_table *table, const char *owner)
+{
+    return table->ledger == NULL ? NULL : ledger_open(table->ledger, owner);
+}
+
+/* Read an owner, which older records lack, and open its account. */
+static struct ledger_account *get_owner(const struct grp_table *table, struct cursor *in)
+{
+    char owner[GRP_NAME_MAX + 1] = "";
+    if (in->left > 0) {
+        get_name(in, owner);
+    }
+    return account_of(table, owner);
+}
+
 static bool is_partition(const struct grp_table *table, int32_t i)
 {
     return i >= 0 && i < (table->partitions_max == 0 ? PARTITIONS_MAX : table->partitions_max);
@@ -243,7 +423,7 @@ static bool is_partition(const struct grp_table *table, int32_t i)
 
 /* Find or create a topic with at least `count` partitions. A topic with another id is replaced. */
 static struct grp_topic *topic_of(struct grp_group *group, const char *name, const uint8_t id[16],
-                                  int32_t count)
+                                  int32_t count, struct ledger_account *payer)
 {
     static const uint8_t any[16];
     struct grp_topic *topic = grp_find_topic(group, name);
@@ -255,14 +435,52 @@ static struct grp_topic *topic_of(struct grp_group *group, const char *name, con
             grp_topic_drop(group, topic);
         }
     }
-    return grp_topic_put(group, name, id, count);
+    return grp_topic_put(group, name, id, count, payer);
+}
+
+/* The tagged fields of an offset. */
+struct offset_tags {
+    uint8_t id[16];
+    char topic_owner[GRP_NAME_MAX + 1], metadata_owner[GRP_NAME_MAX + 1];
+};
+
+static void get_offset_tags(struct cursor *in, struct offset_tags *tags)
+{
+    for (uint32_t left = get_varint(in); left > 0 && !in->failed; left--) {
+        uint32_t tag = get_varint(in), size = get_varint(in);
+        if (tag == TAG_TOPIC_OWNER || tag == TAG_METADATA_OWNER) {
+            get_text(in, size, tag == TAG_TOPIC_OWNER ? tags->topic_owner : tags->metadata_owner,
+                     sizeof tags->topic_owner);
+            continue;
+        }
+        const uint8_t *at = cursor_get_bytes(in, size);
+        if (at != NULL && tag == TAG_TOPIC_ID && size == sizeof tags->id) {
+            memcpy(tags->id, at, sizeof tags->id);
+        }
+    }
+}
+
+/* Find or create the group and the topic of an offset, and charge the topic to its owner. */
+static struct grp_topic *offset_topic(struct grp_table *table, const char *name,
+                                      const char *topic_name, int32_t count,
+                                      const struct offset_tags *tags)
+{
+    struct ledger_account *payer = account_of(table, tags->topic_owner);
+    struct grp_group *group = grp_get(table, name, payer);
+    struct grp_topic *topic =
+        group == NULL ? NULL : topic_of(group, topic_name, tags->id, count, payer);
+    if (topic != NULL) {
+        grp_charge_set(&topic->charge, payer, topic->charge.bytes);
+    }
+    ledger_close(payer);
+    return topic;
 }
 
 static int read_offset(struct grp_table *table, const char *name, struct cursor *key,
                        struct cursor *value, struct sti_err *err)
 {
     char topic_name[GRP_NAME_MAX + 1], metadata[INT16_MAX + 1];
-    uint8_t id[16] = {0};
+    struct offset_tags tags = {.id = {0}};
     get_name(key, topic_name);
     int32_t i = (int32_t)cursor_get32(key);
     bool gone = value->at == NULL;
@@ -277,25 +495,26 @@ static int read_offset(struct grp_table *table, const char *name, struct cursor 
                                  : (int16_t)cursor_get16(value);
     get_text(value, len, metadata, sizeof metadata);
     int64_t commit_ms = gone ? 0 : (int64_t)cursor_get64(value);
-    for (uint32_t tags = version >= 4 ? get_varint(value) : 0; tags > 0 && !value->failed; tags--) {
-        uint32_t tag = get_varint(value), size = get_varint(value);
-        const uint8_t *at = cursor_get_bytes(value, size);
-        if (at != NULL && tag == 0 && size == sizeof id) {
-            memcpy(id, at, sizeof id);
-        }
+    if (version >= 4) {
+        get_offset_tags(value, &tags);
     }
     if (key->failed || (value->failed && !gone) || !is_partition(table, i) || offset < -1) {
         return malformed(err, "an offset");
     }
-    struct grp_group *group = gone ? grp_find(table, name) : grp_get(table, name);
-    struct grp_topic *topic = group == NULL ? NULL
-                              : gone        ? grp_find_topic(group, topic_name)
-                                            : topic_of(group, topic_name, id, i + 1);
-    if (topic == NULL || i >= topic->count) {
+    struct grp_topic *topic = gone ? NULL : offset_topic(table, name, topic_name, i + 1, &tags);
+    struct grp_group *group = grp_find(table, name);
+    if (gone && group != NULL) {
+        topic = grp_find_topic(group, topic_name);
+    }
+    if (group == NULL || topic == NULL || i >= topic->count) {
         return gone ? STI_OK : sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
     struct grp_partition *p = &topic->partitions[i];
-    grp_set_metadata(group, p, metadata);
+    struct ledger_account *other =
+        tags.metadata_owner[0] == '\0' ? NULL : account_of(table, tags.metadata_owner);
+    grp_set_metadata(p, metadata);
+    grp_charge_metadata(p, other == NULL ? topic->charge.account : other);
+    ledger_close(other);
     p->offset = offset;
     p->last_epoch = last_epoch;
     topic->used_ms = MAX(topic->used_ms, commit_ms);
@@ -332,13 +551,16 @@ static int read_assignment(const struct grp_table *table, struct grp_group *grou
             if (!is_partition(table, i) || data.failed) {
                 return malformed(err, "an assignment");
             }
-            struct grp_topic *topic = topic_of(group, name, id, i + 1);
+            struct grp_topic *topic = topic_of(group, name, id, i + 1, member->charge.account);
             if (topic == NULL) {
                 return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
             }
             struct grp_partition *p = &topic->partitions[i];
-            if (p->assignee != NULL) {
+            if (p->assignee != NULL && member->embedded) {
                 return malformed(err, "two members read the same partition");
+            }
+            if (p->assignee != NULL) {
+                grp_release(group, p);
             }
             p->assignee = member;
             p->target = taken == 0 ? member : NULL;
@@ -351,8 +573,8 @@ static int read_assignment(const struct grp_table *table, struct grp_group *grou
 }
 
 /* Read the subscription of a member, or a past subscription if `member` is NULL. */
-static int read_subscription(struct grp_group *group, struct grp_member *member, struct cursor in,
-                             struct sti_err *err)
+static int read_subscription(const struct grp_table *table, struct grp_group *group,
+                             struct grp_member *member, struct cursor in, struct sti_err *err)
 {
     char name[GRP_NAME_MAX + 1];
     (void)cursor_get16(&in);
@@ -367,12 +589,15 @@ static int read_subscription(struct grp_group *group, struct grp_member *member,
         ok = (topics[i] = strdup(name)) != NULL;
     }
     struct cursor data = get_block(&in);
+    uint64_t since_index = cursor_get64(&data);
+    struct ledger_account *payer = get_owner(table, &data);
     struct grp_subscription *subscription =
         ok && !in.failed
-            ? grp_subscribe(group, member, (const char *const *)topics, (uint32_t)count)
+            ? grp_subscribe(group, member, (const char *const *)topics, (uint32_t)count, payer)
             : NULL;
+    ledger_close(payer);
     if (subscription != NULL && subscription->since_index == 0) {
-        subscription->since_index = cursor_get64(&data);
+        subscription->since_index = since_index;
     }
     for (int64_t i = 0; topics != NULL && i < count; i++) {
         free(topics[i]);
@@ -404,8 +629,47 @@ static int read_member(const struct grp_table *table, struct grp_group *group, s
     }
     member->rebalance_ms = (uint32_t)rebalance_ms;
     member->session_ms = (uint32_t)session_ms;
-    int rc = read_subscription(group, member, subscription, err);
+    member->embedded = true;
+    int rc = read_subscription(table, group, member, subscription, err);
     return rc == STI_OK ? read_assignment(table, group, member, assignment, err) : rc;
+}
+
+/* Forget the past subscriptions. */
+static void past_clear(struct grp_group *group)
+{
+    for (struct grp_subscription *s = group->subscriptions; s != NULL; s = s->next) {
+        s->since_index = s->members == 0 ? 0 : s->since_index;
+    }
+    grp_subscriptions_trim(group);
+}
+
+static int read_past(const struct grp_table *table, struct grp_group *group, struct cursor *in,
+                     struct sti_err *err)
+{
+    int rc = STI_OK;
+    for (int64_t left = (int32_t)cursor_get32(in); rc == STI_OK && left > 0; left--) {
+        rc = read_subscription(table, group, NULL, get_block(in), err);
+    }
+    grp_subscriptions_trim(group);
+    return rc;
+}
+
+/* Finish a record of a group or of a part: what was read is stored in `epoch`. */
+static void set_loaded(struct grp_group *group, int32_t epoch)
+{
+    grp_set_stored(group, INT32_MAX);
+    group->epoch = group->stored_epoch = epoch;
+    group->past_epoch = 0;
+}
+
+/* True if the rest of a group's value, from its past subscriptions on, says that it is split. */
+static bool is_split(struct cursor in)
+{
+    char owner[GRP_NAME_MAX + 1];
+    bool has_past = cursor_get32(&in) != 0;
+    get_name(&in, owner);
+    const uint8_t *split = cursor_get_bytes(&in, 1);
+    return !has_past && !in.failed && split != NULL && *split == 1;
 }
 
 static int read_group(struct grp_table *table, const char *name, struct cursor *value,
@@ -429,34 +693,127 @@ static int read_group(struct grp_table *table, const char *name, struct cursor *
     get_name(value, ignored);
     get_name(value, ignored);
     int64_t active_ms = (int64_t)cursor_get64(value), count = (int32_t)cursor_get32(value);
-    group = grp_get(table, name);
+    struct ledger_account *nobody = account_of(table, "");
+    group = grp_get(table, name, nobody);
+    ledger_close(nobody);
     if (group == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
-    while (group->member_count > 0) {
-        grp_remove_member(group, group->members[0]);
+    bool was_split = group->split;
+    group->split = count == 0 && is_split(*value);
+    for (uint32_t i = group->member_count; i > 0 && !(was_split && group->split); i--) {
+        if (!group->split || group->members[i - 1]->embedded) {
+            grp_remove_member(group, group->members[i - 1]);
+        }
     }
-    for (struct grp_subscription *s = group->subscriptions; s != NULL; s = s->next) {
-        s->since_index = 0; /* the record lists all subscriptions to keep */
+    if (!group->split) {
+        past_clear(group); /* the record lists all subscriptions to keep */
     }
-    grp_subscriptions_trim(group);
     int rc = value->failed || epoch < 0 || count < 0 ? malformed(err, "a group") : STI_OK;
     for (int64_t i = 0; rc == STI_OK && i < count; i++) {
         rc = read_member(table, group, value, err);
     }
-    for (int64_t left = rc == STI_OK ? (int32_t)cursor_get32(value) : 0; rc == STI_OK && left > 0;
-         left--) {
-        rc = read_subscription(group, NULL, get_block(value), err);
+    if (rc == STI_OK) {
+        rc = read_past(table, group, value, err);
     }
-    grp_subscriptions_trim(group);
+    if (rc == STI_OK) {
+        struct ledger_account *payer = get_owner(table, value);
+        grp_charge_set(&group->charge, payer, group->charge.bytes);
+        ledger_close(payer);
+    }
     while (rc != STI_OK && group->member_count > 0) { /* the members must join again */
         grp_remove_member(group, group->members[0]);
     }
-    if (rc == STI_OK || epoch > group->epoch) {
-        group->epoch = epoch;
-    }
-    group->stored_epoch = group->epoch;
+    set_loaded(group, rc == STI_OK || epoch > group->epoch ? epoch : group->epoch);
     group->active_ms = MAX(group->active_ms, active_ms);
+    return rc;
+}
+
+/* Read the own record of a member. @param member  the member with that key, or NULL */
+static int read_split_member(const struct grp_table *table, struct grp_group *group,
+                             struct grp_member *member, const char *instance_id,
+                             struct cursor *value, struct sti_err *err)
+{
+    char id[GRP_NAME_MAX + 1], client_id[GRP_NAME_MAX + 1], host[GRP_NAME_MAX + 1];
+    get_name(value, id);
+    get_name(value, client_id);
+    get_name(value, host);
+    struct cursor subscription = get_block(value);
+    const struct grp_member *same = grp_find_member(group, id);
+    if (value->failed || id[0] == '\0' || (same != NULL && same != member)) {
+        return malformed(err, "a member");
+    }
+    if (member == NULL) {
+        member = grp_add_member(group, id, instance_id, client_id, host);
+    } else if (!grp_rename_member(member, id, client_id, host)) {
+        member = NULL;
+    }
+    if (member == NULL) {
+        return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
+    }
+    member->embedded = false;
+    int rc = read_subscription(table, group, member, subscription, err);
+    if (rc != STI_OK) {
+        grp_remove_member(group, member);
+    }
+    return rc;
+}
+
+static int read_assigned(const struct grp_table *table, struct grp_group *group,
+                         struct grp_member *member, struct cursor *value, struct sti_err *err)
+{
+    int64_t rebalance_ms = (int32_t)cursor_get32(value), session_ms = (int32_t)cursor_get32(value);
+    struct cursor assignment = get_block(value);
+    grp_release_all(group, member);
+    member->rebalance_ms = (uint32_t)rebalance_ms;
+    member->session_ms = (uint32_t)session_ms;
+    int rc = value->failed || rebalance_ms < 0 || session_ms < 0
+                 ? malformed(err, "an assignment")
+                 : read_assignment(table, group, member, assignment, err);
+    member->release_epoch = 0;
+    if (rc != STI_OK) {
+        grp_remove_member(group, member);
+    }
+    return rc;
+}
+
+/* Read a record of a member, of its assignment, or of the past subscriptions. */
+static int read_part(struct grp_table *table, const char *name, int64_t kind, struct cursor *key,
+                     struct cursor *value, struct sti_err *err)
+{
+    char instance_id[GRP_NAME_MAX + 1] = "", id[GRP_NAME_MAX + 1] = "";
+    bool gone = value->at == NULL;
+    if (kind != KEY_PAST) {
+        get_name(key, instance_id);
+        get_name(key, id);
+    }
+    if (key->failed) {
+        return malformed(err, "its key");
+    }
+    if (!gone && cursor_get16(value) != PART_VERSION) {
+        return sti_err_set(err, STI_E_UNSUPPORTED, "a part of a group in a newer version");
+    }
+    /* After a compaction, the record of the group and its owner may come later. */
+    bool creates = !gone && kind != KEY_ASSIGNED;
+    struct grp_group *group = creates ? grp_get(table, name, NULL) : grp_find(table, name);
+    if (group == NULL) {
+        return creates ? sti_err_set(err, STI_E_NO_MEMORY, "out of memory") : STI_OK;
+    }
+    struct grp_member *member =
+        id[0] == '\0' ? grp_find_instance(group, instance_id) : grp_find_member(group, id);
+    int32_t epoch = group->epoch;
+    int rc = STI_OK;
+    if (kind == KEY_PAST) {
+        past_clear(group);
+        rc = gone ? STI_OK : read_past(table, group, value, err);
+    } else if (kind == KEY_MEMBER && !gone) {
+        rc = read_split_member(table, group, member, instance_id, value, err);
+    } else if (member != NULL && gone) {
+        grp_remove_member(group, member);
+    } else if (member != NULL) {
+        rc = read_assigned(table, group, member, value, err);
+    }
+    set_loaded(group, epoch);
     return rc;
 }
 
@@ -470,12 +827,16 @@ int grp_read_record(struct grp_table *table, const struct sti_record *record, st
     }
     int64_t version = (int16_t)cursor_get16(&key);
     get_name(&key, name);
-    if (version < 0 || version > KEY_GROUP) {
+    bool is_part = version >= KEY_MEMBER && version <= KEY_PAST;
+    if (!is_part && (version < 0 || version > KEY_GROUP)) {
         return sti_err_set(err, STI_E_UNSUPPORTED, "a record with a key of version %lld",
                            (long long)version);
     }
     if (key.failed || name[0] == '\0') {
         return malformed(err, "its key");
+    }
+    if (is_part) {
+        return read_part(table, name, version, &key, &value, err);
     }
     return version == KEY_GROUP ? read_group(table, name, &value, err)
                                 : read_offset(table, name, &key, &value, err);

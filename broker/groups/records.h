@@ -4,22 +4,38 @@
  *
  *     offset   key    int16 1, str group, str topic, int32 partition
  *              value  int16 4, int64 offset, int32 leader epoch, compact string metadata,
- *                     int64 commit time (ms), tagged field 0: topic id
+ *                     int64 commit time (ms), tagged fields 0: topic id, 100: owner of the topic,
+ *                     101: owner of the metadata, if that is another one
  *     group    key    int16 2, str group
  *              value  int16 3, str "streamit", int32 epoch, null, null, int64 time (ms), members,
- *                     int32 count, past subscriptions (Kafka's tools stop before them)
+ *                     int32 count, past subscriptions (Kafka's tools stop before them),
+ *                     str owner, int8 split
  *     member          str id, str instance id or null, str client id, str host,
  *                     int32 rebalance timeout, int32 session timeout, subscription, assignment
  *
+ * From feature level 3 on, a group is split: its record has no members and no past subscriptions.
+ * These have their own records, and only those that have changed are written:
+ *
+ *     member   key    int16 1000, str group, str instance id, str id ("" for a static member)
+ *              value  int16 0, str id, str client id, str host, subscription
+ *     assigned key    int16 1001, and the rest as in the key of the member
+ *              value  int16 0, int32 rebalance timeout, int32 session timeout, assignment
+ *     past     key    int16 1002, str group
+ *              value  int16 0, int32 count, past subscriptions
+ *
+ * One batch holds all records of a change. Compaction keeps the last record of each key, so the
+ * reader accepts any state on the way: an assignment takes its partitions from other members, and
+ * is ignored if its member is unknown. A member's record is always followed by its assignment.
+ *
  * Subscription and assignment are those of Kafka's consumer protocol, version 0, each after a
- * length of 32 bits. User data of the subscription: int64 since_index of grp_subscription.
- * User data of the assignment:
+ * length of 32 bits. User data of the subscription: int64 since_index of grp_subscription, str
+ * owner. User data of the assignment:
  *
  *     int16 1, int32 epoch of the member,
  *     for each topic: its id, and for each partition int32 assign_epoch, int32 revoke_epoch
  *
  * A record without a value is a tombstone. The reader accepts offset values of versions 0 to 4,
- * and skips records of other kinds or protocols.
+ * and skips records of other kinds or protocols. Older records have no owners, and are not split.
  */
 #ifndef STREAMIT_BROKER_GROUPS_RECORDS_H
 #define STREAMIT_BROKER_GROUPS_RECORDS_H
@@ -28,15 +44,20 @@
 #include "streamit/record_batch.h"
 
 /* Append the record of a committed offset, or a tombstone if the offset of the row is -1.
+ * @param group  the group of that name, for the owners; may be NULL
  * @return STI_OK, STI_E_NO_MEMORY, or an error of sti_batch_builder_append */
-int grp_write_offset(struct sti_batch_builder *builder, const char *group,
-                     const struct sti_group_row *row, int64_t now_ms, struct sti_err *err);
-/* Append the record of a group and its members. @return as grp_write_offset */
+int grp_write_offset(struct sti_batch_builder *builder, const char *name,
+                     const struct grp_group *group, const struct sti_group_row *row, int64_t now_ms,
+                     struct sti_err *err);
+/* Split a group from now on. Its epoch must not be stored yet. */
+void grp_split(struct grp_group *group);
+/* Append the record of a group, and those of its parts that are not stored yet.
+ * @return as grp_write_offset */
 int grp_write_group(struct sti_batch_builder *builder, const struct grp_group *group,
                     int64_t now_ms, struct sti_err *err);
-/* Append the tombstone of a group. @return as grp_write_offset */
-int grp_write_tombstone(struct sti_batch_builder *builder, const char *group, int64_t now_ms,
-                        struct sti_err *err);
+/* Append the tombstones of a group without members. @return as grp_write_offset */
+int grp_write_tombstone(struct sti_batch_builder *builder, const struct grp_group *group,
+                        int64_t now_ms, struct sti_err *err);
 /* Apply a record to the table. Groups, topics and partitions are created as needed.
  * @return STI_OK; STI_E_UNSUPPORTED (unknown kind or version; nothing changes); STI_E_CORRUPT_BATCH
  * (an offset keeps its value, a group loses its members); STI_E_NO_MEMORY */

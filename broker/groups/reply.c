@@ -4,6 +4,14 @@
 #include <stdlib.h>
 #include <string.h>
 
+/* The wait before a retry. A call that is throttled already has its own. */
+static uint32_t retry_after(int status, uint32_t own_ms)
+{
+    return status == STI_E_UNAVAILABLE ? BRK_RETRY_AFTER_MS
+           : status == STI_E_THROTTLED ? own_ms
+                                       : 0;
+}
+
 void grp_poll_complete(struct broker *broker, struct sti_group_poll *call, int status,
                        const struct sti_err *err)
 {
@@ -13,7 +21,7 @@ void grp_poll_complete(struct broker *broker, struct sti_group_poll *call, int s
     call->status = status;
     if (status != STI_OK) {
         call->err = *err;
-        call->retry_after_ms = status == STI_E_UNAVAILABLE ? BRK_RETRY_AFTER_MS : 0;
+        call->retry_after_ms = retry_after(status, call->retry_after_ms);
     }
     call->done(call);
 }
@@ -55,9 +63,13 @@ static void send_assignment(struct grp_shard *shard, const struct grp_group *gro
     count = 0;
     for (uint32_t t = 0; t < group->topic_count; t++) {
         const struct grp_topic *topic = group->topics[t];
+        bool holds = false;
+        for (int32_t i = 0; !holds && i < topic->count; i++) {
+            holds = topic->partitions[i].assignee == member;
+        }
         /* A static member may have replaced one with other permissions. */
-        bool authorized = brk_is_authorized(shard->broker, call->request, STI_OP_READ,
-                                            STI_RESOURCE_TOPIC, topic->name);
+        bool authorized = holds && brk_is_authorized(shard->broker, call->request, STI_OP_READ,
+                                                     STI_RESOURCE_TOPIC, topic->name);
         for (int32_t i = 0; authorized && i < topic->count; i++) {
             const struct grp_partition *p = &topic->partitions[i];
             if (p->assignee == member && p->revoke_epoch == 0) {
@@ -104,7 +116,7 @@ void grp_call_end(struct sti_group_call *call, int status, int32_t leader,
     call->leader_hint = leader;
     if (status != STI_OK) {
         call->err = *err;
-        call->retry_after_ms = status == STI_E_UNAVAILABLE ? BRK_RETRY_AFTER_MS : 0;
+        call->retry_after_ms = retry_after(status, call->retry_after_ms);
     }
     call->done(call);
 }

@@ -10,11 +10,8 @@
 #include <sys/param.h>
 
 enum {
-    FINISHING_MS = 100,     /* longest wait of a poll while its member has revoked partitions */
-    PATTERNS_LEN_MAX = 500, /* per member; a join compares the patterns with every topic */
-    /* Bytes of the subscriptions of all members of a group. The group record must fit into one
-     * message between nodes, or replication of its partition stops. */
-    TOPICS_LEN_MAX = 8 << 20
+    FINISHING_MS = 100,    /* longest wait of a poll while its member has revoked partitions */
+    PATTERNS_LEN_MAX = 500 /* per member; a join compares the patterns with every topic */
 };
 
 /* ---- routing -------------------------------------------------------------------------------- */
@@ -137,53 +134,6 @@ static void new_id(const struct broker *broker, char id[33])
     }
 }
 
-/* Find a group, or create it unless the shard has reached groups_max. */
-static int group_get(struct grp_shard *shard, const char *name, struct grp_group **group,
-                     struct sti_err *err)
-{
-    int64_t max = shard->broker->groups->conf->groups_max;
-    *group = grp_find(&shard->groups, name);
-    if (*group == NULL && shard->groups.count >= max) {
-        return sti_err_set(err, STI_E_RESOURCE_EXHAUSTED,
-                           "group %.80s would exceed broker.groups_per_partition_max = %lld", name,
-                           (long long)max);
-    }
-    if (*group == NULL) {
-        *group = grp_get(&shard->groups, name);
-    }
-    return *group != NULL ? STI_OK : sti_err_set(err, STI_E_UNAVAILABLE, "out of memory");
-}
-
-/* Check the limits on the number of members and on the size of their subscriptions. */
-static int check_limits(const struct grp_group *group, const struct sti_group_poll *call,
-                        int64_t members_max, struct sti_err *err)
-{
-    bool joins = call->member_id[0] == '\0';
-    const struct grp_member *member = joins ? grp_find_instance(group, call->instance_id)
-                                            : grp_find_member(group, call->member_id);
-    if (member == NULL && !joins) {
-        return STI_OK; /* grp_poll rejects the unknown member */
-    }
-    if (member == NULL && group->member_count >= members_max) {
-        return sti_err_set(err, STI_E_RESOURCE_EXHAUSTED,
-                           "group %s has %u members, as many as broker.group_members_max allows",
-                           group->name, group->member_count);
-    }
-    size_t len = grp_topics_len(call->topics, call->topic_count);
-    if (member != NULL && len <= member->subscription->len) {
-        return STI_OK;
-    }
-    for (uint32_t i = 0; i < group->member_count; i++) {
-        len += group->members[i] == member ? 0 : group->members[i]->subscription->len;
-    }
-    return len <= TOPICS_LEN_MAX
-               ? STI_OK
-               : sti_err_set(err, STI_E_RESOURCE_EXHAUSTED,
-                             "the members of group %s subscribe to too many topics by name: use a "
-                             "pattern",
-                             group->name);
-}
-
 static void poll_run(struct sti_task *task)
 {
     struct sti_group_poll *call = STI_CONTAINER_OF(task, struct sti_group_poll, state);
@@ -199,11 +149,15 @@ static void poll_run(struct sti_task *task)
     struct grp_member *member = NULL;
     struct grp_group *group = NULL;
     struct sti_err err;
+    struct ledger_account *payer = NULL;
     char id[33];
     int rc = grp_check_serving(shard, &call->leader_hint, &err);
+    if (rc == STI_OK) {
+        rc = grp_payer_open(shard->broker, call->request, &payer, &err);
+    }
     bool joins = call->member_id[0] == '\0';
     if (rc == STI_OK && joins) {
-        rc = group_get(shard, call->group, &group, &err);
+        rc = grp_admit_group(shard, call->group, payer, &group, &err);
     } else if (rc == STI_OK && (group = grp_find(&shard->groups, call->group)) == NULL) {
         rc = sti_err_set(&err, STI_E_UNKNOWN_MEMBER, "there is no group %.80s", call->group);
     }
@@ -211,12 +165,13 @@ static void poll_run(struct sti_task *task)
         rc = sti_err_set(&err, STI_E_UNAVAILABLE, "the group is being deleted; try again");
     }
     if (rc == STI_OK && group != NULL) {
-        rc = check_limits(group, call, conf->members_max, &err);
+        rc = grp_admit_poll(shard, group, call, payer, &err);
     }
     if (rc == STI_OK && group != NULL) {
         new_id(shard->broker, id);
-        rc = grp_poll(group, call, &times, id, &member, &err);
+        rc = grp_poll(group, call, &times, id, payer, &member, &err);
     }
+    ledger_close(payer);
     if (rc == STI_OK && group != NULL) {
         poll_wait(shard, group, member, call, now);
         grp_flush(shard);
@@ -328,10 +283,10 @@ static void row_fail(struct sti_group_row *row, int status, const char *reason)
     row->message = reason;
 }
 
-/* Validate a row against the cluster metadata, and return its partition in the group.
- * @return NULL on failure; the row then holds the error */
-static struct grp_partition *row_find(struct grp_group *group, const struct cat_image *image,
-                                      struct sti_group_row *row)
+/* Validate a row against the cluster metadata, and fill in its topic id.
+ * @return false on failure; the row then holds the error */
+static bool row_check(const struct grp_group *group, const struct cat_image *image,
+                      struct sti_group_row *row)
 {
     const struct cat_topic *cat = cat_find(image, row->topic);
     bool known = brk_id_is_zero(row->topic_id);
@@ -341,24 +296,82 @@ static struct grp_partition *row_find(struct grp_group *group, const struct cat_
             cat == NULL
                 ? "the topic does not exist"
                 : "the topic was deleted and created again: the request refers to the old one");
-        return NULL;
+        return false;
     }
     if (row->partition < 0 || row->partition >= cat->partition_count) {
         row_fail(row, STI_E_UNKNOWN_PARTITION, "the topic has no such partition");
-        return NULL;
+        return false;
     }
     memcpy(row->topic_id, cat->id, sizeof cat->id);
-    struct grp_topic *topic = grp_find_topic(group, row->topic);
+    const struct grp_topic *topic = grp_find_topic(group, row->topic);
     if (topic != NULL && memcmp(topic->id, cat->id, sizeof cat->id) != 0) {
         row_fail(row, STI_E_UNKNOWN_TOPIC, "the topic has just been created again; try again");
-        return NULL;
+        return false;
     }
-    topic = grp_topic_put(group, cat->name, cat->id, cat->partition_count);
-    if (topic == NULL) {
-        row_fail(row, STI_E_NO_MEMORY, "out of memory");
-        return NULL;
+    return true;
+}
+
+/* Find the partition of a valid row, and charge what the commit adds. Only a commit without a
+ * member adds partitions. @return STI_OK, STI_E_FENCED, STI_E_RESOURCE_EXHAUSTED, STI_E_NO_MEMORY */
+static int row_admit(struct grp_group *group, const struct grp_member *member, int32_t epoch,
+                     const struct sti_group_row *row, struct ledger_account *payer,
+                     struct sti_err *err)
+{
+    int rc = member != NULL ? STI_OK
+                            : grp_topic_check(group, row->topic, row->partition + 1, payer, err);
+    if (rc != STI_OK) {
+        return rc;
     }
-    return &topic->partitions[row->partition];
+    if (member == NULL) {
+        (void)grp_topic_put(group, row->topic, row->topic_id, row->partition + 1, payer);
+    }
+    struct grp_partition *p = grp_find_partition(group, row->topic, row->topic_id, row->partition);
+    if (member != NULL && (p == NULL || !grp_is_assignee(p, member, epoch))) {
+        return STI_E_FENCED;
+    }
+    size_t cost = grp_metadata_cost(row->metadata);
+    if (p == NULL || cost == 0) {
+        return p == NULL ? STI_E_NO_MEMORY : STI_OK;
+    }
+    cost = MAX(cost, p->charge.bytes); /* until no commit is pending */
+    rc = grp_check_room(&p->charge, payer, cost, err);
+    if (rc == STI_OK) {
+        grp_charge_set(&p->charge, payer, cost);
+    }
+    return rc;
+}
+
+/* Set the status of the rows of a commit. The text of a refusal by a limit is kept in call->err.
+ * @return the bytes that the valid rows will write */
+static size_t rows_admit(struct grp_shard *shard, struct grp_group *group,
+                         const struct grp_member *member, struct sti_group_call *call,
+                         struct ledger_account *payer)
+{
+    const struct cat_image *image = cat_get(shard->broker->catalog);
+    size_t len = 0, owner_len = strlen(payer->owner);
+    for (uint32_t i = 0; i < call->row_count; i++) {
+        struct sti_group_row *row = call->rows[i];
+        if (row->status != STI_OK || !row_check(group, image, row)) {
+            continue;
+        }
+        if (len > GRP_WRITE_MAX) {
+            row_fail(row, STI_E_RESOURCE_EXHAUSTED,
+                     "a commit stores at most 8 MiB: commit fewer partitions at once");
+            continue;
+        }
+        int rc = row_admit(group, member, call->member_epoch, row, payer, &call->err);
+        if (rc == STI_OK) {
+            len += grp_offset_len(group->name, row->topic) + owner_len +
+                   (row->metadata == NULL ? 0 : strlen(row->metadata));
+        } else {
+            row_fail(row, rc,
+                     rc == STI_E_FENCED      ? "the partition is not this member's"
+                     : rc == STI_E_NO_MEMORY ? "out of memory"
+                                             : call->err.msg);
+        }
+    }
+    cat_unref(image);
+    return len;
 }
 
 /* Validate a commit and queue it. After STI_OK the call completes when the batch is written. */
@@ -366,42 +379,35 @@ static int commit_begin(struct grp_shard *shard, struct sti_group_call *call, st
 {
     bool of_member = call->member_id != NULL && call->member_id[0] != '\0';
     struct grp_group *group = grp_find(&shard->groups, call->group);
+    struct ledger_account *payer = NULL;
     const struct grp_member *member =
         group == NULL || !of_member ? NULL : grp_find_member(group, call->member_id);
     if (of_member && member == NULL) {
         return sti_err_set(err, STI_E_UNKNOWN_MEMBER, "group %.80s has no member %.80s",
                            call->group, call->member_id);
     }
-    int rc = group_get(shard, call->group, &group, err);
-    if (rc != STI_OK) {
-        return rc;
-    }
-    if (group->deleting) {
+    if (group != NULL && group->deleting) {
         return sti_err_set(err, STI_E_UNAVAILABLE, "the group is being deleted; try again");
     }
-    group->active_ms = sti_now_ms(shard->broker->host);
-    if (!of_member && group->member_count > 0) {
+    if (group != NULL && !of_member && group->member_count > 0) {
         return sti_err_set(err, STI_E_PRECONDITION,
                            "group %.80s has members: only they commit offsets", call->group);
     }
-    const struct cat_image *image = cat_get(shard->broker->catalog);
-    size_t metadata_len = shard->groups.metadata_len;
-    for (uint32_t i = 0; i < call->row_count; i++) {
-        struct sti_group_row *row = call->rows[i];
-        const struct grp_partition *p = row->status == STI_OK ? row_find(group, image, row) : NULL;
-        if (p != NULL && member != NULL && !grp_is_assignee(p, member, call->member_epoch)) {
-            row_fail(row, STI_E_FENCED, "the partition is not this member's");
-        } else if (p != NULL && row->metadata != NULL && row->metadata[0] != '\0') {
-            metadata_len += strlen(row->metadata) - (p->metadata == NULL ? 0 : strlen(p->metadata));
-            if (metadata_len > GRP_SHARD_METADATA_MAX) {
-                row_fail(row, STI_E_RESOURCE_EXHAUSTED,
-                         "the metadata beside offsets take too much memory: commit without them");
-            }
-        }
+    int rc = grp_quota_check(shard->broker, call->request, &call->retry_after_ms, err);
+    if (rc == STI_OK) {
+        rc = grp_payer_open(shard->broker, call->request, &payer, err);
     }
-    cat_unref(image);
-    grp_commit(shard, call);
-    return STI_OK;
+    if (rc == STI_OK) {
+        rc = grp_admit_group(shard, call->group, payer, &group, err);
+    }
+    if (rc == STI_OK && group != NULL && payer != NULL) {
+        group->active_ms = sti_now_ms(shard->broker->host);
+        grp_quota_charge(shard->broker, call->request,
+                         rows_admit(shard, group, member, call, payer));
+        grp_commit(shard, call);
+    }
+    ledger_close(payer);
+    return rc;
 }
 
 static void offsets_find(const struct grp_shard *shard, struct sti_group_call *call)
@@ -434,6 +440,7 @@ static int leave(struct grp_shard *shard, const struct sti_group_call *call, str
         return sti_err_set(err, STI_E_UNKNOWN_MEMBER, "group %.80s has no member %.80s",
                            call->group, call->member_id);
     }
+    grp_set_cause(shard->broker, group, call->request);
     grp_evict(shard, group, member, NULL);
     return STI_OK;
 }
@@ -452,6 +459,27 @@ static void connection_lost(struct grp_shard *shard, const struct sti_group_call
     }
 }
 
+/* Charge the tombstones of a topic to the caller's quota. A deletion is never refused for it. */
+static void charge_tombstones(struct grp_shard *shard, const struct sti_group_call *call,
+                              const struct grp_topic *topic)
+{
+    size_t count = 0;
+    for (int32_t i = 0; i < topic->count; i++) {
+        count += topic->partitions[i].offset >= 0;
+    }
+    grp_quota_charge(shard->broker, call->request,
+                     count * grp_offset_len(call->group, topic->name));
+}
+
+static bool has_pending_commits(const struct grp_topic *topic)
+{
+    bool any = false;
+    for (int32_t i = 0; !any && i < topic->count; i++) {
+        any = topic->partitions[i].commits_pending > 0;
+    }
+    return any;
+}
+
 static int delete_begin(struct grp_shard *shard, struct sti_group_call *call, struct sti_err *err)
 {
     struct grp_group *group = grp_find(&shard->groups, call->group);
@@ -466,6 +494,9 @@ static int delete_begin(struct grp_shard *shard, struct sti_group_call *call, st
             "a client deletes a consumer group", STI_F_STR("group", call->group),
             STI_F_STR("principal", call->request == NULL ? "" : call->request->principal),
             STI_F_STR("peer", call->request == NULL ? "" : call->request->peer));
+    for (uint32_t t = 0; t < group->topic_count; t++) {
+        charge_tombstones(shard, call, group->topics[t]);
+    }
     call->row_count = 0;
     grp_delete(shard, group, call);
     return STI_OK;
@@ -498,6 +529,9 @@ static int delete_offsets_begin(struct grp_shard *shard, struct sti_group_call *
                            "group %.80s has no offsets in topic %.80s, or they have expired",
                            call->group, name);
     }
+    if (has_pending_commits(topic)) { /* or each repeated call would queue all tombstones again */
+        return sti_err_set(err, STI_E_UNAVAILABLE, "the offsets are being written; try again");
+    }
     struct sti_group_call *tombstones = grp_tombstones(group, topic, offsets_deleted);
     if (tombstones == NULL) {
         return sti_err_set(err, STI_E_UNAVAILABLE, "out of memory");
@@ -507,6 +541,7 @@ static int delete_offsets_begin(struct grp_shard *shard, struct sti_group_call *
             STI_F_STR("group", call->group), STI_F_STR("topic", name),
             STI_F_STR("principal", call->request == NULL ? "" : call->request->principal),
             STI_F_STR("peer", call->request == NULL ? "" : call->request->peer));
+    charge_tombstones(shard, call, topic);
     tombstones->user = call;
     grp_call_state(tombstones)->shard = shard; /* a client waits for this commit */
     grp_commit(shard, tombstones);
@@ -522,6 +557,12 @@ static void call_run(struct sti_task *task)
     int rc = grp_check_serving(shard, &leader, &err);
     int operation = rc == STI_OK ? call->operation : 0;
     bool ends = operation == 0; /* otherwise a successful operation completes the call itself */
+    bool counts_members = operation == STI_GROUP_DESCRIBE || operation == STI_GROUP_RESET ||
+                          operation == STI_GROUP_DELETE;
+    struct grp_group *group = counts_members ? grp_find(&shard->groups, call->group) : NULL;
+    if (group != NULL) {
+        grp_evict_denied(shard, group); /* do not wait for the next tick */
+    }
     if (operation == STI_GROUP_COMMIT) {
         rc = commit_begin(shard, call, &err);
     } else if (operation == STI_GROUP_DELETE) {

@@ -12,8 +12,11 @@
 #include <string.h>
 #include <sys/param.h>
 
+#include "broker/users/users.h"
+
 enum {
     LATE_US = 500000, /* a timer that is this late indicates a pause of the process */
+    VISIT_US = 2,     /* the pause after a tick, for each group and member that it has visited */
     DAY_MS = 86400000
 };
 
@@ -93,6 +96,7 @@ void grp_shard_loaded(struct grp_shard *shard, int status, const struct sti_err 
         }
         for (uint32_t k = 0; k < group->member_count; k++) {
             struct grp_member *member = group->members[k];
+            member->restored = true;
             member->session_due_us = now + member->session_ms * UINT64_C(1000);
             if (member->revoking > 0) {
                 member->revoke_due_us =
@@ -131,35 +135,73 @@ static uint64_t last_created_index(struct grp_shard *shard, const struct cat_ima
     return shard->topics_added;
 }
 
-static bool add_match(struct grp_group *group, struct grp_subscription *s,
-                      const struct cat_topic *cat)
+static int add_match(struct grp_group *group, const struct grp_member *member,
+                     const struct cat_topic *cat, struct sti_err *err)
 {
-    struct grp_topic *topic = grp_topic_put(group, cat->name, cat->id, cat->partition_count);
-    return topic != NULL && grp_match_add(s, topic);
+    struct ledger_account *payer = member->charge.account;
+    int rc = grp_topic_check(group, cat->name, cat->partition_count, payer, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+    struct grp_topic *topic = grp_topic_put(group, cat->name, cat->id, cat->partition_count, payer);
+    return topic != NULL && grp_match_add(member->subscription, topic) ? STI_OK : STI_E_NO_MEMORY;
 }
 
-/* Add the matching topics to a subscription. Patterns are compared with new topics only. */
-static void match_topics(struct grp_shard *shard, struct grp_group *group,
-                         struct grp_subscription *s, const struct cat_image *image)
+/* Add the matching topics to the subscription of a member, and charge them to its owner. Nothing is
+ * compared unless a topic is new, and patterns are compared with new topics only.
+ * @return STI_OK, STI_E_RESOURCE_EXHAUSTED, STI_E_NO_MEMORY (`err` is not set) */
+static int match_topics(struct grp_shard *shard, struct grp_group *group, struct grp_member *member,
+                        const struct cat_image *image, struct sti_err *err)
 {
-    bool done = true, changed = s->checked_index < last_created_index(shard, image);
-    for (uint32_t i = 0; i < s->topic_count; i++) {
+    struct grp_subscription *s = member->subscription;
+    bool changed = s->checked_index == 0 || s->checked_index < last_created_index(shard, image);
+    int rc = STI_OK;
+    for (uint32_t i = 0; changed && rc == STI_OK && i < s->topic_count; i++) {
         const char *name = s->topics[i];
         struct cat_cursor at = {0};
-        bool pattern = strpbrk(name, "*?") != NULL;
+        size_t prefix = strcspn(name, "*?");
+        bool pattern = name[prefix] != '\0';
         const struct cat_topic *cat = pattern ? NULL : cat_find(image, name);
-        done = (cat == NULL || add_match(group, s, cat)) && done;
-        while (pattern && changed && (cat = cat_next(image, &at)) != NULL) {
-            if (created_index(cat) > s->checked_index && grp_matches(name, cat->name)) {
-                done = add_match(group, s, cat) && done;
+        rc = cat == NULL ? STI_OK : add_match(group, member, cat, err);
+        while (pattern && rc == STI_OK && (cat = cat_next(image, &at)) != NULL) {
+            if (created_index(cat) > s->checked_index && strncmp(name, cat->name, prefix) == 0 &&
+                grp_matches(name, cat->name)) {
+                rc = add_match(group, member, cat, err);
             }
         }
     }
-    if (done) {
-        s->checked_index = image->index;
-    }
     if (s->since_index == 0) {
         s->since_index = image->index;
+    }
+    if (rc == STI_OK) {
+        s->checked_index = image->index;
+    }
+    if (rc == STI_OK && !member->restored) {
+        rc = grp_check_room(&member->charge, member->charge.account, grp_member_cost(member), err);
+    }
+    if (rc == STI_OK) {
+        grp_charge_set(&member->charge, member->charge.account, grp_member_cost(member));
+        member->restored = false;
+    }
+    return rc;
+}
+
+/* Match the subscriptions of all members. A member whose owner has no room for its topics is
+ * removed: it would otherwise miss their records without an error. */
+static void match_members(struct grp_shard *shard, struct grp_group *group,
+                          const struct cat_image *image)
+{
+    struct sti_err err;
+    for (uint32_t i = 0; i < group->member_count; i++) {
+        struct grp_member *member = group->members[i];
+        if (match_topics(shard, group, member, image, &err) != STI_E_RESOURCE_EXHAUSTED) {
+            continue;
+        }
+        if (member->poll != NULL) {
+            grp_poll_end(shard, member, STI_E_RESOURCE_EXHAUSTED, &err);
+        }
+        grp_evict(shard, group, member, err.msg);
+        i--;
     }
 }
 
@@ -223,15 +265,14 @@ void grp_refresh(struct grp_shard *shard, struct grp_group *group)
         if (cat == NULL || memcmp(cat->id, topic->id, sizeof topic->id) != 0) {
             grp_delete_topic(shard, group, topic);
             t--;
-        } else {
-            (void)grp_topic_put(group, cat->name, cat->id, cat->partition_count);
+        } else if (topic->subscribed && topic->count < cat->partition_count) {
+            for (struct grp_subscription *s = group->subscriptions; s != NULL; s = s->next) {
+                /* Match again, which adds the partitions at the cost of a subscriber. */
+                s->checked_index = grp_is_matched(s, topic) ? 0 : s->checked_index;
+            }
         }
     }
-    for (struct grp_subscription *s = group->subscriptions; s != NULL; s = s->next) {
-        if (s->members > 0) {
-            match_topics(shard, group, s, image);
-        }
-    }
+    match_members(shard, group, image);
     group->stale = grp_mark_subscribed(group) || group->stale;
     if (group->stale && broker->groups->assignment.vtable != NULL &&
         grp_assign(group, &broker->groups->assignment, &err) != STI_OK) {
@@ -259,6 +300,10 @@ void grp_evict(struct grp_shard *shard, struct grp_group *group, struct grp_memb
                     reason == NULL ? "the member has left" : reason);
         grp_poll_end(shard, member, STI_E_UNKNOWN_MEMBER, &err);
     }
+    if (reason != NULL) {
+        const struct sti_request request = grp_member_request(member);
+        grp_set_cause(shard->broker, group, &request);
+    }
     grp_remove_member(group, member);
     if (group->member_count == 0) {
         group->active_ms = sti_now_ms(shard->broker->host);
@@ -275,6 +320,35 @@ static const struct sti_err *wait_error(const struct grp_shard *shard,
     bool waits =
         poll->member_id[0] != '\0' && poll->owned_count == 0 && group->epoch != group->stored_epoch;
     return waits && shard->failure.code != STI_OK ? &shard->failure : NULL;
+}
+
+void grp_evict_denied(struct grp_shard *shard, struct grp_group *group)
+{
+    struct broker *broker = shard->broker;
+    const struct ledger_account *allowed = NULL;
+    /* Only rules that the cluster manages are known to depend on the principal alone. */
+    if (brk_managed_auth(broker) == NULL || brk_check_serving(broker, NULL) != STI_OK) {
+        return;
+    }
+    for (uint32_t i = 0; i < group->member_count; i++) {
+        struct grp_member *member = group->members[i];
+        if (member->charge.account == allowed || grp_owner(&member->charge)[0] == '\0') {
+            continue;
+        }
+        const struct sti_request request = grp_member_request(member);
+        if (brk_is_authorized(broker, &request, STI_OP_READ, STI_RESOURCE_GROUP, group->name)) {
+            allowed = member->charge.account;
+            continue;
+        }
+        if (member->poll != NULL) {
+            struct sti_err err;
+            sti_err_set(&err, STI_E_PERMISSION_DENIED, "%.60s may not read group %.120s",
+                        request.principal, group->name);
+            grp_poll_end(shard, member, STI_E_PERMISSION_DENIED, &err);
+        }
+        grp_evict(shard, group, member, "the user was deleted, or may no longer read the group");
+        i--;
+    }
 }
 
 /* Evict the members that have missed a deadline, and answer the polls that have timed out.
@@ -320,10 +394,10 @@ static uint64_t check_timeouts(struct grp_shard *shard, struct grp_group *group,
 static bool is_empty(const struct grp_group *group)
 {
     bool empty = group->epoch == 0;
-    for (uint32_t t = 0; t < group->topic_count; t++) {
-        for (int32_t i = 0; i < group->topics[t]->count; i++) {
+    for (uint32_t t = 0; empty && t < group->topic_count; t++) {
+        for (int32_t i = 0; empty && i < group->topics[t]->count; i++) {
             const struct grp_partition *p = &group->topics[t]->partitions[i];
-            empty = empty && p->offset < 0 && p->commits_pending == 0;
+            empty = p->offset < 0 && p->commits_pending == 0;
         }
     }
     return empty;
@@ -366,6 +440,9 @@ static void expire(struct grp_shard *shard)
         struct grp_group *next;
         for (struct grp_group *group = shard->groups.slots[i]; group != NULL; group = next) {
             next = group->next;
+            if (!group->stale) {
+                grp_topics_trim(group);
+            }
             if (group->member_count > 0) {
                 expire_topics(shard, group);
             }
@@ -403,7 +480,13 @@ static void tick(struct grp_shard *shard)
     bool changed = image->index != shard->image_index;
     shard->image_index = image->index;
     cat_unref(image);
+    bool expires = now >= shard->expire_us;
+    uint64_t visited = 0;
     GRP_FOR_EACH (group, &shard->groups) {
+        visited += 1u + group->member_count;
+        if (expires && not_serving == NULL) {
+            grp_evict_denied(shard, group);
+        }
         uint64_t group_due = check_timeouts(shard, group, now, grace, not_serving);
         due = MIN(due, group_due);
         if (changed || group->stale || group->moving > 0) {
@@ -411,7 +494,11 @@ static void tick(struct grp_shard *shard)
             grp_mark_dirty(shard, group);
         }
     }
-    expire(shard);
+    if (expires) {
+        shard->expire_us = now + GRP_TICK_US / 2;
+        expire(shard);
+    }
+    shard->rest_us = now + MIN(visited * VISIT_US, (uint64_t)GRP_RETRY_US);
     grp_lag_refresh(shard, now);
     grp_flush(shard);
     if (shard->groups.count > 0) {
@@ -513,6 +600,7 @@ static struct grp_shard *shard_new(struct broker *broker, int32_t index)
     }
     shard->broker = broker;
     shard->index = index;
+    shard->groups.ledger = &broker->groups->state;
     shard->check_task.run = check_run;
     shard->drain_task.run = drain_run;
     shard->end_task.run = end_run;
@@ -544,6 +632,7 @@ struct grp_shard *grp_shard_get(struct broker *broker, int32_t index)
 void grp_shard_free(struct grp_shard *shard)
 {
     if (shard != NULL) {
+        grp_clear(&shard->groups);
         sti_batch_builder_free(shard->builder);
         free(shard->lags);
         free(shard);

@@ -20,11 +20,13 @@
 #include "lib/base/assert.h"
 
 enum {
-    GRP_TICK_US = 1000000,            /* longest timer period while there are groups */
-    GRP_RECONNECT_US = 1000000,       /* time for a disconnected member to poll again */
-    GRP_RETRY_US = 100000,            /* delay after a failure */
-    GRP_METADATA_MAX = 4096,          /* bytes of metadata for one committed offset */
-    GRP_SHARD_METADATA_MAX = 16 << 20 /* bytes of commit metadata in one shard */
+    GRP_TICK_US = 1000000,      /* longest timer period while there are groups */
+    GRP_RECONNECT_US = 1000000, /* time for a disconnected member to poll again */
+    GRP_RETRY_US = 100000,      /* delay after a failure */
+    GRP_METADATA_MAX = 4096,    /* bytes of metadata for one committed offset */
+    /* Bytes of subscriptions that a group writes at once, and of the offsets of one commit. A batch
+     * must fit into one message between nodes, or replication of its partition stops. */
+    GRP_WRITE_MAX = 8 << 20
 };
 
 enum grp_shard_state { GRP_UNLOADED = 0, GRP_LOADING = 1, GRP_SERVING = 2 };
@@ -69,6 +71,8 @@ struct grp_shard {
     struct sti_timer timer;
     uint64_t timer_us; /* due time of the timer until its task runs, else GRP_NEVER */
     uint64_t tick_due_us;
+    uint64_t rest_us;   /* no tick begins before this time */
+    uint64_t expire_us; /* time of the next search for expired groups and lost permissions */
     enum grp_shard_state state;
     bool draining, ending;
     uint32_t generation;        /* grows with each unload; detects stale completions */
@@ -122,6 +126,40 @@ void grp_shard_finish_stop(struct grp_shard *shard);
 /* Queue a group, so that the next grp_flush reconciles it and stores any change. */
 void grp_mark_dirty(struct grp_shard *shard, struct grp_group *group);
 
+/* ---- shares.c ---- */
+
+/* Open the caller's account for the state of groups. @return STI_OK, STI_E_UNAVAILABLE */
+int grp_payer_open(struct broker *broker, const struct sti_request *request,
+                   struct ledger_account **payer, struct sti_err *err);
+/* Find a group, or create it if the limits allow that.
+ * @return STI_OK, STI_E_RESOURCE_EXHAUSTED, STI_E_UNAVAILABLE */
+int grp_admit_group(struct grp_shard *shard, const char *name, struct ledger_account *payer,
+                    struct grp_group **group, struct sti_err *err);
+/* Check the limits for a poll that joins or changes its member, and charge the quota. A heartbeat
+ * always passes. @return STI_OK, STI_E_RESOURCE_EXHAUSTED, STI_E_THROTTLED */
+int grp_admit_poll(struct grp_shard *shard, struct grp_group *group, struct sti_group_poll *call,
+                   struct ledger_account *payer, struct sti_err *err);
+/* Charge the working memory of a description, listing or reset, until grp_charge_end.
+ * @return STI_OK, STI_E_THROTTLED, STI_E_UNAVAILABLE @thread any */
+int grp_admit_query(struct broker *broker, struct sti_group_call *call, size_t bytes,
+                    struct grp_charge *charge, struct sti_err *err);
+/* True if the cluster's feature level allows split groups (records.h). */
+bool grp_may_split(struct broker *broker);
+/* Check that the caller is within its produce quota. @return STI_OK, STI_E_THROTTLED */
+int grp_quota_check(struct broker *broker, const struct sti_request *request,
+                    uint32_t *retry_after_ms, struct sti_err *err);
+/* Charge written bytes to the produce quota of the caller. */
+void grp_quota_charge(struct broker *broker, const struct sti_request *request, size_t bytes);
+/* Note whose quota pays for the writes of the group, until its rebalance ends. */
+void grp_set_cause(struct broker *broker, struct grp_group *group,
+                   const struct sti_request *request);
+/* Charge written bytes to the client that has caused the rebalance, if there is one. */
+void grp_charge_cause(struct broker *broker, const struct grp_group *group, size_t bytes);
+/* About the bytes of the record of one offset, without its metadata and owner. */
+size_t grp_offset_len(const char *group, const char *topic);
+/* A request in the name of the owner of a member. It borrows the strings of the member. */
+struct sti_request grp_member_request(const struct grp_member *member);
+
 /* ---- reply.c ---- */
 
 /* Answer the waiting polls of members whose assignment has changed and is stored. */
@@ -150,10 +188,12 @@ void grp_end_cancelled_polls(struct grp_shard *shard);
 /* Remove a member, and log it. @param reason  NULL if the member has asked to leave */
 void grp_evict(struct grp_shard *shard, struct grp_group *group, struct grp_member *member,
                const char *reason);
+/* Remove the members whose owner was deleted, or may no longer read the group. */
+void grp_evict_denied(struct grp_shard *shard, struct grp_group *group);
 /* Start serving after the replay. If `status` is an error, unload and retry later. */
 void grp_shard_loaded(struct grp_shard *shard, int status, const struct sti_err *err);
 /* Update the topics of a group from the cluster metadata, and compute a new assignment if
- * needed. */
+ * needed. A member is removed if its owner has no room for its topics. */
 void grp_refresh(struct grp_shard *shard, struct grp_group *group);
 
 /* ---- load.c ---- */
@@ -214,7 +254,8 @@ struct grp_offset_query {
     _Atomic uint32_t pending;
     void (*done)(struct grp_offset_query *query); /* runs on the strand, frees the query */
     void *user;
-    char *text; /* free space for grp_query_text */
+    struct grp_charge charge; /* of a client's query: see grp_admit_query */
+    char *text;               /* free space for grp_query_text */
     uint32_t count;
     struct grp_log_offset rows[];
 };
@@ -222,6 +263,13 @@ struct grp_offset_query {
  * @return NULL if memory has run out */
 struct grp_offset_query *grp_query_new(struct grp_shard *shard, size_t rows, size_t text_len,
                                        void (*done)(struct grp_offset_query *query));
+/* Like grp_query_new for the query of a client, which becomes its `user`.
+ * @return as grp_admit_query */
+int grp_query_for(struct grp_shard *shard, struct sti_group_call *call, size_t rows,
+                  size_t text_len, void (*done)(struct grp_offset_query *query),
+                  struct grp_offset_query **query, struct sti_err *err);
+/* Free a query of grp_query_for. */
+void grp_query_free(struct grp_offset_query *query);
 /* Copy a name into the query, and return the copy. */
 const char *grp_query_text(struct grp_offset_query *query, const char *text);
 /* Add a row, and return it. `topic` must come from grp_query_text. */

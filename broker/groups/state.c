@@ -1,6 +1,8 @@
 /* state.c -- the basic operations on a shard: leadership check, timer, work list and shutdown. */
 #include "broker/groups/shard.h"
 
+#include <sys/param.h>
+
 /* Return the error for a group that another node coordinates, and set *leader. */
 static int not_coordinator(struct grp_shard *shard, int32_t *leader, struct sti_err *err)
 {
@@ -35,6 +37,7 @@ void grp_shard_schedule(struct grp_shard *shard, uint64_t due_us)
 {
     STI_ASSERT_ON_STRAND(&shard->strand);
     const struct sti_host *host = shard->broker->host;
+    due_us = MAX(due_us, shard->rest_us);
     if (shard->ending || shard->timer_us <= due_us) {
         return;
     }

@@ -129,9 +129,10 @@ void grp_delete_topic(struct grp_shard *shard, struct grp_group *group, struct g
     /* Keep a past subscription, so that a new topic with this name is read from its start. This
      * also covers a topic that the group only committed offsets for. */
     const char *name = topic->name;
-    struct grp_subscription *subscription = grp_subscribed_before(group, name, UINT64_MAX)
-                                                ? NULL
-                                                : grp_subscribe(group, NULL, &name, 1);
+    struct grp_subscription *subscription =
+        grp_subscribed_before(group, name, UINT64_MAX)
+            ? NULL
+            : grp_subscribe(group, NULL, &name, 1, topic->charge.account);
     if (subscription != NULL) {
         subscription->since_index = 1;
         grp_subscriptions_trim(group);
@@ -151,6 +152,28 @@ void grp_delete(struct grp_shard *shard, struct grp_group *group, struct sti_gro
 
 /* ---- writing ------------------------------------------------------------------------------- */
 
+/* Add a changed group to the batch, and charge the client that has caused the change. */
+static int write_group(struct grp_shard *shard, struct grp_group *group, int64_t now_ms,
+                       struct sti_err *err)
+{
+    size_t paid = sti_batch_builder_len(shard->builder);
+    if (group->cause != NULL) {
+        paid += grp_unstored_len(group); /* each poll has paid for its subscription */
+    }
+    if (!group->split && grp_may_split(shard->broker)) {
+        grp_split(group);
+    }
+    int rc = grp_write_group(shard->builder, group, now_ms, err);
+    size_t len = sti_batch_builder_len(shard->builder);
+    if (group->sent_epoch != group->epoch && len > paid) { /* a repeated write is free */
+        grp_charge_cause(shard->broker, group, len - paid);
+    }
+    if (group->moving == 0) {
+        grp_set_cause(shard->broker, group, NULL);
+    }
+    return rc;
+}
+
 /* Reconcile the dirty groups. Add the changed ones to the batch; notify the members of the rest. */
 static int fill_groups(struct grp_shard *shard, int64_t now_ms, struct sti_err *err)
 {
@@ -166,13 +189,16 @@ static int fill_groups(struct grp_shard *shard, int64_t now_ms, struct sti_err *
         if (group->stale) {
             grp_refresh(shard, group);
         }
+        if (group->dirty) {
+            continue; /* the refresh has removed a member, and queued the group again */
+        }
         grp_reconcile(group, now);
         grp_track_rebalance(shard, group, now);
         if (group->epoch == group->stored_epoch) {
             grp_notify(shard, group);
             continue;
         }
-        rc = grp_write_group(shard->builder, group, now_ms, err);
+        rc = write_group(shard, group, now_ms, err);
         if (rc != STI_OK) {
             grp_mark_dirty(shard, group);
             break;
@@ -199,12 +225,14 @@ static int fill_commits(struct grp_shard *shard, int64_t now_ms, struct sti_err 
             shard->commits_end = &shard->commits;
         }
         enqueue(&end, call);
-        if (call->operation == STI_GROUP_DELETE) {
-            rc = grp_write_tombstone(shard->builder, call->group, now_ms, err);
+        const struct grp_group *group = grp_find(&shard->groups, call->group);
+        if (call->operation == STI_GROUP_DELETE && group != NULL) {
+            rc = grp_write_tombstone(shard->builder, group, now_ms, err);
         }
         for (uint32_t i = 0; i < call->row_count && rc == STI_OK; i++) {
             if (call->rows[i]->status == STI_OK) {
-                rc = grp_write_offset(shard->builder, call->group, call->rows[i], now_ms, err);
+                rc = grp_write_offset(shard->builder, call->group, group, call->rows[i], now_ms,
+                                      err);
             }
         }
     }
@@ -295,7 +323,7 @@ static void apply_call(struct grp_shard *shard, const struct sti_group_call *cal
         }
         p->commits_pending -= p->commits_pending > 0;
         if (stored) {
-            grp_set_metadata(group, p, row->metadata);
+            grp_set_metadata(p, row->metadata);
             p->offset = row->offset;
             p->last_epoch = row->last_epoch;
             sti_metric_add(shard->broker->groups->commits, 1);
@@ -303,6 +331,9 @@ static void apply_call(struct grp_shard *shard, const struct sti_group_call *cal
             group->active_ms = topic->used_ms = sti_now_ms(shard->broker->host);
             /* After a deletion, the start position of the next subscriber applies again. */
             topic->ready = topic->ready && row->offset >= 0;
+        }
+        if (p->commits_pending == 0) {
+            grp_charge_metadata(p, p->charge.account);
         }
         if (p->commits_pending == 0 && p->assignee != p->target) {
             grp_mark_dirty(shard, group); /* the target may be waiting for this commit */
@@ -445,9 +476,7 @@ static void write_done(struct grp_shard *shard)
     for (; groups != NULL; groups = next_group) { /* the list is empty after an unload */
         next_group = groups->sent_next;
         if (stored) {
-            groups->stored_epoch = groups->sent_epoch;
-        }
-        if (stored) {
+            grp_set_stored(groups, groups->sent_epoch);
             grp_notify(shard, groups);
         }
         if (!stored || groups->moving > 0 || groups->epoch != groups->stored_epoch) {

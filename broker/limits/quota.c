@@ -36,7 +36,8 @@ const struct sti_option *const quota_rule_options[] = {
                   "Principal to limit, or \"*\": each principal without a row of its own.",
                   .flags = STI_OPT_RELOADABLE),
     OPTION_INT(CONF, "produce_bytes_per_s", rate[QUOTA_PRODUCE_BYTES], "0", 0, RATE_MAX, "bytes",
-               "Bytes of record batches that a client may produce per second; 0: no limit.",
+               "Bytes of record batches that a client may produce per second, including what its "
+               "joins and commits write; 0: no limit.",
                .flags = STI_OPT_RELOADABLE),
     OPTION_INT(CONF, "fetch_bytes_per_s", rate[QUOTA_FETCH_BYTES], "0", 0, RATE_MAX, "bytes",
                "Bytes of record batches that a client may fetch per second; 0: no limit.",

@@ -7,7 +7,11 @@ target_include_directories(broker_fixture PUBLIC "${CMAKE_CURRENT_SOURCE_DIR}")
 foreach(area group groups cluster membership gray elections histories placement auth quota context settings catalog ids admin topic_creation owners timestamp boot role moves faults repair replica epochs open_queue produce idempotence order inflate inline acks timeouts fetch seek retention reopen diskspace deletion metrics threads)
   streamit_unit_test(test_broker_${area} test_${area}.c LINK broker_fixture)
 endforeach()
-target_link_libraries(test_broker_groups PRIVATE streamit_virtual_host)
+streamit_unit_test(test_broker_group_shares test_group_shares.c LINK broker_fixture)
+foreach(area groups group_shares)
+  target_sources(test_broker_${area} PRIVATE group_fixture.c)
+  target_link_libraries(test_broker_${area} PRIVATE streamit_virtual_host)
+endforeach()
 
 streamit_unit_test(test_broker_producers test_producers.c LINK streamit_broker)
 # streamit_engine_tested comes first, because the broker links the same library without fault points.

@@ -7,6 +7,9 @@
  *   - no two members read the same partition;
  *   - a member may commit its own partitions, and none that another member reads.
  *
+ * The group is split at a random step, and a replay skips records as a compaction would. It must
+ * give the stored members, partitions and owners.
+ *
  * After the faults stop, every partition must have exactly one reader.
  */
 #include <setjmp.h>
@@ -33,6 +36,9 @@ struct client {
 };
 
 struct world {
+    struct ledger ledger;
+    struct ledger_account *owners[2];
+    bool splits;
     struct grp_table table;
     struct client clients[CLIENTS];
     int32_t counts[TOPICS];
@@ -55,7 +61,7 @@ static uint32_t any(struct world *w, uint32_t below)
 
 static struct grp_group *group_of(struct world *w)
 {
-    struct grp_group *group = grp_get(&w->table, "g");
+    struct grp_group *group = grp_get(&w->table, "g", w->owners[0]);
     assert_non_null(group);
     return group;
 }
@@ -82,28 +88,85 @@ static void batch_store(struct world *w, struct sti_batch_builder *builder)
     sti_batch_builder_free(builder);
 }
 
-static void group_store(struct world *w, struct grp_group *group)
+static bool is_replaced(const struct sti_record *records, size_t i, size_t count)
 {
-    struct sti_batch_builder *builder = batch_begin();
-    assert_int_equal(grp_write_group(builder, group, 1, NULL), STI_OK);
-    batch_store(w, builder);
-    group->stored_epoch = group->epoch;
+    for (size_t k = i + 1; k < count; k++) {
+        if (records[k].key_len == records[i].key_len &&
+            memcmp(records[k].key, records[i].key, records[i].key_len) == 0) {
+            return true;
+        }
+    }
+    return false;
 }
 
-static void log_read(struct world *w)
+/* Replay the log. Up to a random point, it lacks the records that a later one has replaced. */
+static void log_read(struct world *w, struct grp_table *table)
 {
     struct sti_batch_iter iter = {.pos = NULL};
-    struct sti_record record;
+    struct sti_record *records = calloc(w->logged * (4 * CLIENTS + 2) + 1, sizeof *records);
     struct sti_err err;
+    size_t count = 0;
+    assert_non_null(records);
     for (size_t i = 0; i < w->logged; i++) {
         assert_int_equal(
             sti_batch_iter_init(&iter, w->log[i], w->lens[i], STI_BATCH_INFLATED_MAX, NULL),
             STI_OK);
-        while (sti_batch_iter_next(&iter, &record, NULL) == STI_OK) {
-            assert_int_equal(grp_read_record(&w->table, &record, &err), STI_OK);
+        while (sti_batch_iter_next(&iter, &records[count], NULL) == STI_OK) {
+            count++;
+        }
+    }
+    size_t compacted = any(w, (uint32_t)count + 1);
+    for (size_t i = 0; i < count; i++) {
+        if (i >= compacted || !is_replaced(records, i, count)) {
+            assert_int_equal(grp_read_record(table, &records[i], &err), STI_OK);
         }
     }
     sti_batch_iter_fini(&iter);
+    free(records);
+}
+
+static void check_replay(struct world *w, const struct grp_group *group)
+{
+    struct grp_table table = {.ledger = &w->ledger};
+    log_read(w, &table);
+    const struct grp_group *copy = grp_find(&table, "g");
+    assert_non_null(copy);
+    assert_int_equal(copy->epoch, group->epoch);
+    assert_int_equal(copy->member_count, group->member_count);
+    assert_ptr_equal(copy->charge.account, group->charge.account);
+    for (uint32_t i = 0; i < group->member_count; i++) {
+        const struct grp_member *a = group->members[i], *b = grp_find_member(copy, a->id);
+        assert_non_null(b);
+        assert_int_equal(a->epoch, b->epoch);
+        assert_int_equal(a->revoking, b->revoking);
+        assert_ptr_equal(a->charge.account, b->charge.account);
+        assert_true(grp_has_topics(b->subscription, (const char *const *)a->subscription->topics,
+                                   a->subscription->topic_count));
+    }
+    for (uint32_t t = 0; t < group->topic_count; t++) {
+        const struct grp_topic *topic = group->topics[t];
+        for (int32_t i = 0; i < topic->count; i++) {
+            const struct grp_member *a = topic->partitions[i].assignee;
+            const struct grp_partition *p = grp_find_partition(copy, topic->name, topic->id, i);
+            assert_string_equal(a == NULL ? "" : a->id,
+                                p == NULL || p->assignee == NULL ? "" : p->assignee->id);
+        }
+    }
+    grp_clear(&table);
+}
+
+static void group_store(struct world *w, struct grp_group *group)
+{
+    struct sti_batch_builder *builder = batch_begin();
+    if (w->splits && !group->split && group->epoch > group->stored_epoch) {
+        grp_split(group);
+    }
+    assert_int_equal(grp_write_group(builder, group, 1, NULL), STI_OK);
+    batch_store(w, builder);
+    grp_set_stored(group, group->epoch);
+    if (any(w, 32) == 0) {
+        check_replay(w, group);
+    }
 }
 
 /* ---- events --------------------------------------------------------------------------------- */
@@ -114,7 +177,7 @@ static void work(struct world *w)
     static const uint8_t id[16] = {1};
     struct grp_group *group = group_of(w);
     for (int t = 0; t < TOPICS; t++) {
-        struct grp_topic *topic = grp_topic_put(group, names[t], id, w->counts[t]);
+        struct grp_topic *topic = grp_topic_put(group, names[t], id, w->counts[t], w->owners[0]);
         assert_non_null(topic);
         topic->ready = true;
         for (struct grp_subscription *s = group->subscriptions; s != NULL; s = s->next) {
@@ -186,7 +249,7 @@ static void poll(struct world *w, struct client *c, bool calm)
         }
     }
     snprintf(id, sizeof id, "m%u", ++w->ids);
-    int rc = grp_poll(group, &call, &times, id, &member, &err);
+    int rc = grp_poll(group, &call, &times, id, w->owners[any(w, 16) == 0], &member, &err);
     if (rc != STI_OK) {
         assert_true(rc == STI_E_UNKNOWN_MEMBER || rc == STI_E_FENCED);
         forget(c);
@@ -225,7 +288,7 @@ static void commit(struct world *w, const struct client *c)
         struct sti_group_row row = {
             .topic = names[t], .topic_id = {1}, .partition = i, .offset = ++w->offsets[t][i]};
         struct sti_batch_builder *builder = batch_begin();
-        assert_int_equal(grp_write_offset(builder, "g", &row, 1, NULL), STI_OK);
+        assert_int_equal(grp_write_offset(builder, "g", group, &row, 1, NULL), STI_OK);
         batch_store(w, builder);
         topic->partitions[i].offset = row.offset;
     }
@@ -235,7 +298,7 @@ static void commit(struct world *w, const struct client *c)
 static void fail_over(struct world *w)
 {
     grp_clear(&w->table);
-    log_read(w);
+    log_read(w, &w->table);
     struct grp_group *group = group_of(w);
     for (int t = 0; t < TOPICS; t++) {
         const struct grp_topic *topic = grp_find_topic(group, names[t]);
@@ -298,6 +361,11 @@ static void history(uint64_t seed, bool verbose)
     assert_non_null(w);
     w->random = seed * 2654435761u + 1;
     w->verbose = verbose;
+    ledger_init(&w->ledger, &(struct ledger_limits){.total = 0});
+    w->table.ledger = &w->ledger;
+    w->owners[0] = ledger_open(&w->ledger, "User:a");
+    w->owners[1] = ledger_open(&w->ledger, "User:b");
+    uint32_t split_step = any(w, STEPS);
     for (int k = 0; k < CLIENTS; k++) {
         struct client *c = &w->clients[k];
         c->fixed = k % 2 == 0;
@@ -309,7 +377,7 @@ static void history(uint64_t seed, bool verbose)
         w->counts[t] = 1 + (int32_t)any(w, PARTITIONS);
     }
     for (int i = 0; i < STEPS; i++) {
-        w->now_us++;
+        w->splits = ++w->now_us > split_step;
         step(w);
         check(w);
     }
@@ -339,6 +407,10 @@ static void history(uint64_t seed, bool verbose)
         free(w->log[i]);
     }
     grp_clear(&w->table);
+    ledger_close(w->owners[0]);
+    ledger_close(w->owners[1]);
+    assert_int_equal(atomic_load(&w->ledger.used), 0);
+    ledger_fini(&w->ledger);
     free(w);
 }
 

@@ -48,7 +48,7 @@ static void read_input(struct grp_table *table, const uint8_t *data, size_t len)
 static void write_table(const struct grp_table *table, struct sti_batch_builder *builder)
 {
     for (uint32_t s = 0; s < table->size; s++) {
-        for (const struct grp_group *group = table->slots[s]; group != NULL; group = group->next) {
+        for (struct grp_group *group = table->slots[s]; group != NULL; group = group->next) {
             for (uint32_t t = 0; t < group->topic_count; t++) {
                 const struct grp_topic *topic = group->topics[t];
                 for (int32_t i = 0; i < topic->count; i++) {
@@ -60,11 +60,13 @@ static void write_table(const struct grp_table *table, struct sti_batch_builder 
                                                 .metadata = p->metadata};
                     memcpy(row.topic_id, topic->id, sizeof row.topic_id);
                     if (p->offset >= 0) {
-                        FUZZ_EXPECT(grp_write_offset(builder, group->name, &row, 0, NULL) ==
+                        FUZZ_EXPECT(grp_write_offset(builder, group->name, group, &row, 0, NULL) ==
                                     STI_OK);
                     }
                 }
             }
+            /* The whole group is written as one record, which keeps the order of its members. */
+            group->split = false;
             FUZZ_EXPECT(grp_write_group(builder, group, 1, NULL) == STI_OK);
         }
     }

@@ -195,6 +195,14 @@ def groups():
     group = record(key, struct.pack(">h", 3) + text(b"streamit") + struct.pack(">ihhqi", 5, -1, -1, 1000, 2) + member(1, (0, 2)) + member(2, (1,)))
     seed("groups", "offsets", offset(0, 3) + offset(1, 4))
     seed("groups", "group", group + offset(0, 4))
+    who = text(b"g") + text(b"") + text(b"member")
+    subscription = block(struct.pack(">hi", 0, 1) + text(b"t") + block(struct.pack(">q", 1) + text(b"User:a")))
+    assignment = block(struct.pack(">hi", 0, 1) + text(b"t") + struct.pack(">ii", 1, 0) + block(struct.pack(">hi16xii", 1, 5, 4, 0)))
+    split = record(key, struct.pack(">h", 3) + text(b"streamit") + struct.pack(">ihhqii", 5, -1, -1, 1000, 0, 0) + text(b"User:a") + b"\1")
+    split += record(struct.pack(">h", 1000) + who, b"\0\0" + text(b"member") + text(b"client") + text(b"host") + subscription)
+    split += record(struct.pack(">h", 1001) + who, struct.pack(">hii", 0, 60000, 10000) + assignment)
+    split += record(struct.pack(">h", 1002) + text(b"g"), struct.pack(">hi", 0, 1) + subscription)
+    seed("groups", "split", group + split)
     seed("groups", "gone", offset(0, 4) + group + record(key, None))
 
 

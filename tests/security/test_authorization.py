@@ -230,6 +230,22 @@ class WireOfGrpcCore(Wire):
 
 
 class Rights(Case):
+    def test_members_end_with_their_right(self):
+        """Also after a restart, and long before their sessions end."""
+        node, admin, eve = self.populated()
+        self.with_groups(admin)
+        for who in (admin, eve, self.caller(node, "app")):
+            who.call("PollAssignment", group="own", topics=["own"], instance_id=str(id(who)), session_timeout_ms=1_800_000)
+        node.stop()
+        admin = self.caller(node.start()).login("admin")
+        harness.until("the groups are loaded", lambda: {admin.code("FetchOffsets", group=chr(c)) for c in range(65, 91)} == {"OK"})
+        self.assertEqual(len(admin.call("DescribeGroup", group="own").members), 3)
+        admin.call("DeleteUser", name="eve")
+        self.assertEqual(len(admin.call("DescribeGroup", group="own").members), 2)
+        admin.call("RemoveAcls", acls=[rule("Cert:app", "read", "group", "own")])
+        harness.until("the timer removes the member",
+                      lambda: [g.members for g in admin.call("ListGroups").groups if g.group == "own"] == [1])
+
     def test_names_of_others_stay_hidden(self):
         _, admin, eve = self.populated()
         self.with_groups(admin)

@@ -1,0 +1,57 @@
+/* charge.h -- what the state of a group costs, and who pays for it.
+ *
+ * | state | owner |
+ * | a group | the client that has created it |
+ * | a member with its subscription | the client that polls for it |
+ * | a past subscription | the owner of its last member |
+ * | a topic of a group, with its offsets | the client that has added it, or its last partitions |
+ * | the metadata of an offset | the client that has committed it |
+ *
+ * A call checks with grp_check_room before it adds state. The state itself is charged without a
+ * check, so that a new coordinator loads all of it. A NULL account pays nothing and always has room.
+ */
+#ifndef STREAMIT_BROKER_GROUPS_CHARGE_H
+#define STREAMIT_BROKER_GROUPS_CHARGE_H
+
+#include <stddef.h>
+
+#include "lib/base/ledger.h"
+
+/* The costs in bytes. They include the working memory of the assignment and of the lag query. Each
+ * member pays for its subscription even if others share it, because the time of an assignment
+ * grows with members x topics. */
+enum {
+    GRP_GROUP_BYTES = 768,        /* plus the name */
+    GRP_MEMBER_BYTES = 1536,      /* with its ids */
+    GRP_SUBSCRIPTION_BYTES = 128, /* plus the names */
+    GRP_NAME_BYTES = 32,          /* for each name or pattern of a subscription */
+    GRP_MATCH_BYTES = 16,         /* for each member and each topic that it subscribes to */
+    GRP_TOPIC_BYTES = 256,        /* plus the name */
+    GRP_PARTITION_BYTES = 192
+};
+
+/* What one piece of state is charged. It holds a reference to the account. */
+struct grp_charge {
+    struct ledger_account *account;
+    size_t bytes;
+};
+
+/* Check that `account` has room to pay `bytes` in the place of `charge`, which may be NULL.
+ * @return STI_OK, STI_E_RESOURCE_EXHAUSTED */
+int grp_check_room(const struct grp_charge *charge, struct ledger_account *account, size_t bytes,
+                   struct sti_err *err);
+/* Replace a charge, even beyond the limits. */
+void grp_charge_set(struct grp_charge *charge, struct ledger_account *account, size_t bytes);
+/* Give a charge back. */
+void grp_charge_end(struct grp_charge *charge);
+/* The owner of a charge. It is "" for state from records that name no owner. */
+const char *grp_owner(const struct grp_charge *charge);
+
+/* The cost of a subscription without its matches. @param len  the grp_topics_len of its names */
+size_t grp_subscription_cost(size_t len, uint32_t count);
+/* The cost of a topic with `count` partitions. */
+size_t grp_topic_cost(const char *name, int32_t count);
+/* The cost of the metadata of an offset, which may be NULL. */
+size_t grp_metadata_cost(const char *metadata);
+
+#endif /* STREAMIT_BROKER_GROUPS_CHARGE_H */

@@ -1,0 +1,271 @@
+/* shares.c -- decides whether a client may add state, start a query, or write to the offsets topic.
+ *
+ * State is charged to groups->state (charge.h), and the working memory of calls to groups->queries.
+ *
+ * Writes count against the produce quota. A join or a changed subscription pays for its own record
+ * at once, and for the records of the following rebalance as they are written. Heartbeats, leaving
+ * and deleting are never refused, so a client over its quota can keep or free what it has.
+ */
+#include "broker/groups/shard.h"
+
+#include <stdlib.h>
+#include <string.h>
+#include <sys/param.h>
+
+enum { OFFSET_RECORD_BYTES = 64, RETRY_MS = 50 };
+
+/* ---- the produce quota ---------------------------------------------------------------------- */
+
+static bool has_quota(const struct broker *broker, const struct sti_request *request)
+{
+    return request != &brk_internal_request &&
+           quota_active(&broker->limits->quota, QUOTA_PRODUCE_BYTES);
+}
+
+int grp_quota_check(struct broker *broker, const struct sti_request *request,
+                    uint32_t *retry_after_ms, struct sti_err *err)
+{
+    struct quota_refusal refusal;
+    if (!has_quota(broker, request) ||
+        quota_take(&broker->limits->quota, request, QUOTA_PRODUCE_BYTES, 0,
+                   sti_now_us(broker->host), &refusal)) {
+        return STI_OK;
+    }
+    *retry_after_ms = refusal.retry_after_ms;
+    return brk_quota_refused(broker, request, &refusal, err);
+}
+
+void grp_quota_charge(struct broker *broker, const struct sti_request *request, size_t bytes)
+{
+    if (has_quota(broker, request)) {
+        quota_charge(&broker->limits->quota, request, QUOTA_PRODUCE_BYTES, bytes,
+                     sti_now_us(broker->host));
+    }
+}
+
+void grp_set_cause(struct broker *broker, struct grp_group *group,
+                   const struct sti_request *request)
+{
+    free(group->cause);
+    group->cause = NULL;
+    if (request != NULL && has_quota(broker, request)) {
+        size_t principal = strlen(request->principal) + 1;
+        size_t client_id = strnlen(request->client_id, GRP_NAME_MAX);
+        group->cause = calloc(1, principal + client_id + 1);
+        if (group->cause != NULL) {
+            memcpy(group->cause, request->principal, principal);
+            memcpy(group->cause + principal, request->client_id, client_id);
+        }
+    }
+}
+
+void grp_charge_cause(struct broker *broker, const struct grp_group *group, size_t bytes)
+{
+    if (group->cause != NULL) {
+        struct sti_request request = brk_internal_request;
+        request.principal = group->cause;
+        request.client_id = group->cause + strlen(group->cause) + 1;
+        grp_quota_charge(broker, &request, bytes);
+    }
+}
+
+size_t grp_offset_len(const char *group, const char *topic)
+{
+    return OFFSET_RECORD_BYTES + strlen(group) + strlen(topic);
+}
+
+struct sti_request grp_member_request(const struct grp_member *member)
+{
+    char address[LEDGER_OWNER_SIZE];
+    struct sti_request request = brk_internal_request;
+    request.principal = STI_PRINCIPAL_ANONYMOUS;
+    request.client_id = member->client_id;
+    request.peer = member->host;
+    ledger_owner_of(&request, address);
+    if (strcmp(address, grp_owner(&member->charge)) != 0) {
+        request.principal = grp_owner(&member->charge);
+    }
+    return request;
+}
+
+/* ---- state ---------------------------------------------------------------------------------- */
+
+static int account_open(struct ledger *ledger, const struct sti_request *request,
+                        struct ledger_account **account, struct sti_err *err)
+{
+    char owner[LEDGER_OWNER_SIZE];
+    ledger_owner_of(request, owner);
+    *account = ledger_open(ledger, owner);
+    return *account != NULL ? STI_OK : sti_err_set(err, STI_E_UNAVAILABLE, "out of memory");
+}
+
+int grp_payer_open(struct broker *broker, const struct sti_request *request,
+                   struct ledger_account **payer, struct sti_err *err)
+{
+    return account_open(&broker->groups->state, request, payer, err);
+}
+
+/* How many groups or members a client may have although others have reached the limit `max`. */
+static int64_t guaranteed(int64_t max)
+{
+    return (max + LEDGER_SMALL_PART - 1) / LEDGER_SMALL_PART;
+}
+
+static bool may_add_group(const struct grp_table *table, const struct ledger_account *payer,
+                          int64_t max)
+{
+    int64_t left = guaranteed(max);
+    for (uint32_t i = 0; table->count >= max && left > 0 && i < table->size; i++) {
+        for (const struct grp_group *group = table->slots[i]; group != NULL; group = group->next) {
+            left -= group->charge.account == payer;
+        }
+    }
+    return left > 0;
+}
+
+static bool may_add_member(const struct grp_group *group, const struct ledger_account *payer,
+                           int64_t max)
+{
+    int64_t left = guaranteed(max);
+    for (uint32_t i = 0; group->member_count >= max && left > 0 && i < group->member_count; i++) {
+        left -= group->members[i]->charge.account == payer;
+    }
+    return left > 0;
+}
+
+int grp_admit_group(struct grp_shard *shard, const char *name, struct ledger_account *payer,
+                    struct grp_group **group, struct sti_err *err)
+{
+    int64_t max = shard->broker->groups->conf->groups_max;
+    *group = grp_find(&shard->groups, name);
+    if (*group != NULL) {
+        return STI_OK;
+    }
+    int rc = grp_check_room(NULL, payer, GRP_GROUP_BYTES + strlen(name), err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+    if (!may_add_group(&shard->groups, payer, max)) {
+        return sti_err_set(
+            err, STI_E_RESOURCE_EXHAUSTED,
+            "group %.80s of %.80s would exceed broker.groups_per_partition_max = %lld", name,
+            payer->owner, (long long)max);
+    }
+    *group = grp_get(&shard->groups, name, payer);
+    /* The timer frees the group if the call fails. */
+    grp_shard_schedule(shard, sti_now_us(shard->broker->host) + GRP_TICK_US);
+    return *group != NULL ? STI_OK : sti_err_set(err, STI_E_UNAVAILABLE, "out of memory");
+}
+
+bool grp_may_split(struct broker *broker)
+{
+    const struct cat_image *image = cat_get(broker->catalog);
+    bool may = cat_level_finalized(image, CAT_LEVEL_SPLIT_GROUPS);
+    cat_unref(image);
+    return may;
+}
+
+/* Check that the next write of the group stays small enough with a subscription of `len` bytes. */
+static int check_write_len(struct broker *broker, const struct grp_group *group,
+                           const struct grp_member *member, size_t len, struct sti_group_poll *call,
+                           struct sti_err *err)
+{
+    size_t all = len;
+    for (uint32_t i = 0; !group->split && i < group->member_count; i++) {
+        all += group->members[i] == member ? 0 : group->members[i]->subscription->len;
+    }
+    if (all > GRP_WRITE_MAX && (member == NULL || len > member->subscription->len) &&
+        (len > GRP_WRITE_MAX || !grp_may_split(broker))) {
+        return sti_err_set(err, STI_E_RESOURCE_EXHAUSTED,
+                           "the members of group %s subscribe to too many topics by name: use a "
+                           "pattern",
+                           group->name);
+    }
+    size_t waiting = grp_unstored_len(group);
+    if (waiting > 0 && waiting + len > GRP_WRITE_MAX) {
+        call->retry_after_ms = RETRY_MS;
+        return sti_err_set(err, STI_E_THROTTLED,
+                           "group %s is storing the subscriptions of other members; try again",
+                           group->name);
+    }
+    return STI_OK;
+}
+
+/* What a member will cost after a poll, without the matches of a new subscription. */
+static size_t poll_cost(const struct grp_member *member, bool same_topics, size_t len,
+                        uint32_t count)
+{
+    if (member != NULL && same_topics) {
+        return member->charge.bytes;
+    }
+    const struct grp_subscription *old = member == NULL ? NULL : member->subscription;
+    bool stays = old != NULL && old->members == 1 && old->len <= GRP_PAST_LEN_MAX;
+    return GRP_MEMBER_BYTES + grp_subscription_cost(len, count) +
+           (stays ? grp_subscription_cost(old->len, old->topic_count) : 0);
+}
+
+int grp_admit_poll(struct grp_shard *shard, struct grp_group *group, struct sti_group_poll *call,
+                   struct ledger_account *payer, struct sti_err *err)
+{
+    struct broker *broker = shard->broker;
+    int64_t max = broker->groups->conf->members_max;
+    bool joins = call->member_id[0] == '\0';
+    const struct grp_member *member = joins ? grp_find_instance(group, call->instance_id)
+                                            : grp_find_member(group, call->member_id);
+    if (!joins && (member == NULL || call->member_epoch > member->notified_epoch)) {
+        return STI_OK; /* grp_poll rejects the unknown member */
+    }
+    bool same =
+        member != NULL && grp_has_topics(member->subscription, call->topics, call->topic_count);
+    /* A member from a record without an owner gets one with its next heartbeat. */
+    if (!joins && same &&
+        (member->charge.account == payer || grp_owner(&member->charge)[0] == '\0')) {
+        return STI_OK;
+    }
+    if (member == NULL && !may_add_member(group, payer, max)) {
+        return sti_err_set(err, STI_E_RESOURCE_EXHAUSTED,
+                           "another member of %.80s in group %.80s would exceed "
+                           "broker.group_members_max = %lld",
+                           payer->owner, group->name, (long long)max);
+    }
+    size_t len = grp_topics_len(call->topics, call->topic_count);
+    int rc = check_write_len(broker, group, member, len, call, err);
+    if (rc == STI_OK) {
+        rc = grp_check_room(member == NULL ? NULL : &member->charge, payer,
+                            poll_cost(member, same, len, call->topic_count), err);
+    }
+    if (rc == STI_OK) {
+        rc = grp_quota_check(broker, call->request, &call->retry_after_ms, err);
+    }
+    if (rc == STI_OK) {
+        grp_quota_charge(broker, call->request, len);
+        grp_set_cause(broker, group, call->request);
+    }
+    return rc;
+}
+
+/* ---- queries -------------------------------------------------------------------------------- */
+
+int grp_admit_query(struct broker *broker, struct sti_group_call *call, size_t bytes,
+                    struct grp_charge *charge, struct sti_err *err)
+{
+    struct ledger *ledger = &broker->groups->queries;
+    *charge = (struct grp_charge){.account = NULL};
+    int rc = account_open(ledger, call->request, &charge->account, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+    /* A query of any size is possible, and leaves room for smaller ones. */
+    uint64_t amount = bytes;
+    amount = ledger->limits.share == 0 ? amount : MIN(amount, ledger->limits.share / 2 + 1);
+    amount = ledger->limits.total == 0 ? amount : MIN(amount, ledger->limits.total / 2 + 1);
+    enum ledger_verdict verdict = ledger_take(charge->account, amount);
+    if (verdict != LEDGER_OK) {
+        call->retry_after_ms = RETRY_MS;
+        rc = ledger_refusal(charge->account, verdict, STI_E_THROTTLED, err);
+        grp_charge_end(charge);
+        return rc;
+    }
+    charge->bytes = (size_t)amount;
+    return STI_OK;
+}

@@ -1,0 +1,211 @@
+/* test_group_shares.c -- what one client may hold, write and query in consumer groups. */
+#include <stdio.h>
+#include <string.h>
+
+#include "broker/groups/groups.h"
+#include "group_fixture.h"
+
+#define USER(name)                                                                                 \
+    {                                                                                              \
+        .struct_size = sizeof(struct sti_request), .principal = "User:" name, .client_id = "",     \
+        .peer = "127.0.0.1:1", .listener = "", .trace_id = ""                                      \
+    }
+static const struct sti_request eve = USER("eve"), bob = USER("bob");
+
+static uint64_t held(struct fixture *fix, const struct sti_request *who)
+{
+    const struct broker *broker = fix->self;
+    struct ledger_account *account = ledger_open(&broker->groups->state, who->principal);
+    assert_non_null(account);
+    uint64_t bytes = ledger_held(account);
+    ledger_close(account);
+    return bytes;
+}
+
+/* Commit an offset of topic "t" without a member. */
+static int commit_as(struct fixture *fix, const struct sti_request *who, const char *group,
+                     int32_t partition, const char *metadata)
+{
+    struct offsets o;
+    offsets_init(&o, STI_GROUP_COMMIT, group, NULL);
+    offsets_add(&o, "t", partition, 1);
+    o.call.request = who;
+    o.rows[0].metadata = metadata;
+    int rc = offsets_run(fix, &o);
+    return rc != STI_OK ? rc : o.rows[0].status;
+}
+
+static int run_as(struct fixture *fix, const struct sti_request *who, int operation,
+                  const char *group, const struct reader *r)
+{
+    struct offsets o;
+    offsets_init(&o, operation, group, r);
+    if (operation == STI_GROUP_RESET) {
+        offsets_add(&o, "t", -1, 0);
+    }
+    o.call.request = who;
+    return offsets_run(fix, &o);
+}
+
+static int join_as(struct fixture *fix, struct reader *r, const struct sti_request *who,
+                   const char *group, const char *topic)
+{
+    reader_init(r, group, topic);
+    r->call.request = who;
+    r->call.session_timeout_ms = 30000;
+    return reader_poll(fix, r);
+}
+
+static void a_client_at_its_share_adds_nothing_and_can_free_state(void **state)
+{
+    struct fixture *fix = *state;
+    struct reader r, refused;
+    char name[16], note[2000] = "";
+    int groups = 0;
+    memset(note, 'x', sizeof note - 1);
+    fix->conf.groups.bytes_per_client_max = 20000;
+    fix_restart(fix);
+    assert_int_equal(fix_create(fix, "t", 8, NULL, NULL), STI_OK);
+    assert_int_equal(join_as(fix, &r, &eve, "joined", "t"), STI_OK);
+    reader_await(fix, &r, 8);
+    assert_int_equal(commit_as(fix, &eve, "noted", 0, note), STI_OK);
+    do {
+        snprintf(name, sizeof name, "g%d", groups++);
+    } while (commit_as(fix, &eve, name, 0, NULL) == STI_OK && groups < 100);
+    assert_in_range(groups, 2, 20);
+    assert_int_equal(commit_as(fix, &bob, "g0", 0, note), STI_OK); /* in a group of eve */
+    virtual_host_run(vh, 2 * TICK_US);
+    uint64_t before[] = {held(fix, &eve), held(fix, &bob)};
+    assert_in_range(before[0], 18000, 20000);
+    assert_in_range(before[1], 2000, 2200);
+    /* The owners are stored, and a smaller share drops nothing. */
+    fix->conf.groups.bytes_per_client_max = 10000;
+    fix_restart(fix);
+    assert_int_equal(run_as(fix, &eve, STI_GROUP_LIST, NULL, NULL), STI_OK);
+    virtual_host_run(vh, TICK_US);
+    assert_int_equal(held(fix, &eve), before[0]);
+    assert_int_equal(held(fix, &bob), before[1]);
+    assert_int_equal(join_as(fix, &refused, &eve, "joined", "t"), STI_E_RESOURCE_EXHAUSTED);
+    assert_string_equal(refused.call.err.msg,
+                        "User:eve would exceed its share of bytes of consumer groups "
+                        "(broker.group_bytes_per_client_max = 10000)");
+    assert_int_equal(commit_as(fix, &eve, "new", 0, NULL), STI_E_RESOURCE_EXHAUSTED);
+    assert_int_equal(commit_as(fix, &eve, "g1", 7, NULL), STI_E_RESOURCE_EXHAUSTED);
+    assert_int_equal(commit_as(fix, &eve, "g1", 0, "note"), STI_E_RESOURCE_EXHAUSTED);
+    assert_int_equal(run_as(fix, &eve, STI_GROUP_RESET, "new", NULL), STI_E_RESOURCE_EXHAUSTED);
+    assert_int_equal(run_as(fix, &eve, STI_GROUP_RESET, "g1", NULL), STI_E_RESOURCE_EXHAUSTED);
+    assert_int_equal(commit_as(fix, &eve, "g1", 0, NULL), STI_OK);
+    assert_int_equal(commit_as(fix, &eve, "noted", 0, note), STI_OK);
+    assert_int_equal(commit_as(fix, &bob, "new", 7, NULL), STI_OK);
+    assert_int_equal(reader_poll(fix, &r), STI_OK);
+    assert_int_equal(run_as(fix, &eve, STI_GROUP_LEAVE, "joined", &r), STI_OK);
+    assert_int_equal(run_as(fix, &eve, STI_GROUP_DELETE, "joined", NULL), STI_OK);
+    assert_int_equal(run_as(fix, &eve, STI_GROUP_DELETE, "noted", NULL), STI_OK);
+    for (int i = 0; i < groups - 1; i++) {
+        snprintf(name, sizeof name, "g%d", i);
+        assert_int_equal(run_as(fix, &eve, STI_GROUP_DELETE, name, NULL), STI_OK);
+    }
+    assert_int_equal(held(fix, &eve), 0);
+    fix_restart(fix);
+    assert_int_equal(run_as(fix, &eve, STI_GROUP_LIST, NULL, NULL), STI_OK);
+    assert_int_equal(held(fix, &eve), 0);
+}
+
+static void new_partitions_do_not_take_a_member_beyond_its_share(void **state)
+{
+    struct fixture *fix = *state;
+    struct reader r;
+    fix->conf.groups.bytes_per_client_max = 8000;
+    fix_restart(fix);
+    assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
+    assert_int_equal(join_as(fix, &r, &eve, "g", "t*"), STI_OK);
+    reader_await(fix, &r, 1);
+    assert_int_equal(fix_alter(fix, "t", 50, NULL, NULL), STI_OK);
+    assert_int_equal(reader_poll(fix, &r), STI_E_RESOURCE_EXHAUSTED);
+    assert_int_equal(join_as(fix, &r, &eve, "g", "t*"), STI_E_RESOURCE_EXHAUSTED);
+    assert_in_range(held(fix, &eve), 1, 8000);
+}
+
+static void one_client_cannot_use_up_the_groups_or_members(void **state)
+{
+    struct fixture *fix = *state;
+    struct reader r;
+    fix->conf.groups.groups_max = fix->conf.groups.members_max = 1;
+    assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
+    assert_int_equal(join_as(fix, &r, &eve, "a", "none"), STI_OK); /* a, c: the same shard */
+    assert_int_equal(join_as(fix, &r, &eve, "a", "none"), STI_E_RESOURCE_EXHAUSTED);
+    assert_int_equal(commit_as(fix, &eve, "c", 0, NULL), STI_E_RESOURCE_EXHAUSTED);
+    assert_int_equal(run_as(fix, &eve, STI_GROUP_RESET, "c", NULL), STI_E_RESOURCE_EXHAUSTED);
+    assert_int_equal(join_as(fix, &r, &bob, "a", "none"), STI_OK);
+    assert_int_equal(commit_as(fix, &bob, "c", 0, NULL), STI_OK);
+}
+
+static void a_join_writes_what_has_changed_and_counts_against_the_quota(void **state)
+{
+    enum { NAMES = 20000 };
+    static const struct quota_rule rule = {.principal = "User:eve", .rate = {100}};
+    static const void *const rules[] = {&rule};
+    static const char *topics[NAMES];
+    struct fixture *fix = *state;
+    struct reader large, r;
+    for (int i = 0; i < NAMES; i++) {
+        topics[i] = "no-such-topic";
+    }
+    fix->conf.limits.quota.rules = (struct sti_option_rows){.rows = rules, .count = 1};
+    fix_restart(fix);
+    assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
+    reader_init(&large, "g", "t");
+    large.call.request = &eve;
+    large.call.session_timeout_ms = 30000;
+    large.call.topics = topics;
+    large.call.topic_count = NAMES;
+    assert_int_equal(reader_poll(fix, &large), STI_OK);
+    int64_t stored = fs_get(fix->fs, &fix->fs->memory);
+    assert_int_equal(join_as(fix, &r, &eve, "g", "t"), STI_E_THROTTLED);
+    assert_true(r.call.retry_after_ms > 0);
+    assert_int_equal(commit_as(fix, &eve, "other", 0, NULL), STI_E_THROTTLED);
+    assert_int_equal(run_as(fix, &eve, STI_GROUP_RESET, "other", NULL), STI_E_THROTTLED);
+    assert_int_equal(join_as(fix, &r, &bob, "g", "none"), STI_OK);
+    assert_in_range(fs_get(fix->fs, &fix->fs->memory) - stored, 1, NAMES);
+    assert_int_equal(reader_poll(fix, &large), STI_OK);
+    assert_int_equal(run_as(fix, &eve, STI_GROUP_LEAVE, "g", &large), STI_OK);
+}
+
+static void the_queries_of_a_client_are_limited(void **state)
+{
+    struct fixture *fix = *state;
+    struct offsets first, o;
+    struct sti_err err;
+    fix->conf.groups.query_bytes_per_client_max = 1000;
+    fix_restart(fix);
+    assert_int_equal(fix_create(fix, "t", 600, NULL, NULL), STI_OK);
+    assert_int_equal(commit_as(fix, &eve, "g", 7, NULL), STI_OK);
+    offsets_init(&o, STI_GROUP_RESET, "g", NULL);
+    for (int i = 0; i < FIX_ROWS; i++) {
+        offsets_add(&o, "t", -1, 0);
+    }
+    assert_int_equal(offsets_run(fix, &o), STI_E_INVALID_ARGUMENT);
+    offsets_init(&first, STI_GROUP_DESCRIBE, "g", NULL);
+    offsets_init(&o, STI_GROUP_LIST, NULL, NULL);
+    first.call.request = o.call.request = &eve;
+    assert_int_equal(fix->vt->group_call(fix->self, &o.call, &err), STI_OK);
+    assert_int_equal(fix->vt->group_call(fix->self, &first.call, &err), STI_OK);
+    flag_wait(&first.done, 1);
+    flag_wait(&o.done, 1);
+    assert_int_equal(o.call.status, STI_OK);
+    assert_int_equal(first.call.status, STI_E_THROTTLED);
+    assert_int_equal(run_as(fix, &eve, STI_GROUP_DESCRIBE, "g", NULL), STI_OK);
+}
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        TEST(a_client_at_its_share_adds_nothing_and_can_free_state),
+        TEST_FIRST_LEVEL(a_client_at_its_share_adds_nothing_and_can_free_state),
+        TEST(new_partitions_do_not_take_a_member_beyond_its_share),
+        TEST(one_client_cannot_use_up_the_groups_or_members),
+        TEST(a_join_writes_what_has_changed_and_counts_against_the_quota),
+        TEST(the_queries_of_a_client_are_limited),
+    };
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}
