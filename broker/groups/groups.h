@@ -30,7 +30,7 @@ struct brk_groups {
     struct sti_binding assignment; /* the vtable is NULL if no plugin is loaded */
     struct ledger state;           /* the bytes of all groups: see charge.h */
     struct ledger queries;         /* the bytes of descriptions, listings and resets in progress */
-    /* Protects `shards`, the flags, `create_us`, and the `lags` of each shard. */
+    /* Protects `shards`, the flags, `create_us`, and the `lags` and `waiting` of each shard. */
     pthread_mutex_t mu;
     struct grp_shard *shards[BRK_OFFSETS_PARTITIONS_MAX]; /* created on first use */
     bool draining, stopping;

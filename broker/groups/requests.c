@@ -30,8 +30,9 @@ static int32_t partition_of(const char *group, int32_t count)
 
 /* Run a task on the strand of the group's shard: on this thread if the strand is idle.
  * @return STI_OK (the task is posted or has run), STI_E_COORDINATOR_MOVED, STI_E_UNAVAILABLE */
-static int dispatch(struct broker *broker, const char *group, struct sti_task *task,
-                    struct grp_shard **shard_out, int32_t *leader, struct sti_err *err)
+static int dispatch(struct broker *broker, const struct sti_request *request, const char *group,
+                    struct sti_task *task, struct grp_shard **shard_out, int32_t *leader,
+                    struct sti_err *err)
 {
     const struct sti_host *host = broker->host;
     const struct cat_image *image = cat_get(broker->catalog);
@@ -61,9 +62,7 @@ static int dispatch(struct broker *broker, const char *group, struct sti_task *t
     if (shard == NULL) {
         return sti_err_set(err, STI_E_UNAVAILABLE, "the node is stopping");
     }
-    if (!host->strand_try_run(host->ctx, &shard->strand, task)) {
-        host->strand_post(host->ctx, &shard->strand, task);
-    }
+    grp_shard_run(shard, request, task);
     return STI_OK;
 }
 
@@ -254,8 +253,8 @@ int brk_group_poll(void *self, struct sti_group_poll *call, struct sti_err *err)
         rc = poll_check(broker, call, &reason);
     }
     if (rc == STI_OK) {
-        rc =
-            dispatch(broker, call->group, &state->task, &state->shard, &call->leader_hint, &reason);
+        rc = dispatch(broker, call->request, call->group, &state->task, &state->shard,
+                      &call->leader_hint, &reason);
     }
     if (rc != STI_OK) {
         grp_poll_complete(broker, call, rc, &reason);
@@ -663,7 +662,8 @@ int brk_group_call(void *self, struct sti_group_call *call, struct sti_err *err)
         return STI_OK;
     }
     if (rc == STI_OK) {
-        rc = dispatch(broker, call->group, &state->task, &state->shard, &leader, &reason);
+        rc = dispatch(broker, call->request, call->group, &state->task, &state->shard, &leader,
+                      &reason);
     }
     if (rc != STI_OK) {
         grp_call_end(call, rc, leader, &reason);

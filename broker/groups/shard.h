@@ -23,6 +23,7 @@ enum {
     GRP_TICK_US = 1000000,      /* longest timer period while there are groups */
     GRP_RECONNECT_US = 1000000, /* time for a disconnected member to poll again */
     GRP_RETRY_US = 100000,      /* delay after a failure */
+    GRP_QUEUES = 61,            /* queues of waiting calls in a shard; a prime */
     GRP_METADATA_MAX = 4096,    /* bytes of metadata for one committed offset */
     /* Bytes of subscriptions that a group writes at once, and of the offsets of one commit. A batch
      * must fit into one message between nodes, or replication of its partition stops. */
@@ -60,6 +61,16 @@ static inline struct grp_call_state *grp_call_state(struct sti_group_call *call)
     return (struct grp_call_state *)(void *)call->state;
 }
 
+/* The calls that wait for the strand of a shard, by a hash of their owner. @locks groups->mu */
+struct grp_waiting {
+    struct {
+        struct sti_task *first, *last;
+    } queues[GRP_QUEUES];
+    uint32_t count, next; /* the number of calls, and the queue whose turn is next */
+    struct sti_task task; /* runs the calls */
+    _Atomic bool posted;  /* `task` is posted or running */
+};
+
 struct grp_lags;
 
 struct grp_shard {
@@ -68,6 +79,7 @@ struct grp_shard {
     struct sti_strand strand;
     struct sti_task check_task, drain_task, end_task, read_task, write_done_task;
     _Atomic bool check_posted;
+    struct grp_waiting waiting;
     struct sti_timer timer;
     uint64_t timer_us; /* due time of the timer until its task runs, else GRP_NEVER */
     uint64_t tick_due_us;
@@ -123,6 +135,10 @@ void grp_shard_schedule(struct grp_shard *shard, uint64_t due_us);
 int grp_check_serving(struct grp_shard *shard, int32_t *leader, struct sti_err *err);
 /* If the shard is stopping and idle, end its strand. The shard may be freed afterwards. */
 void grp_shard_finish_stop(struct grp_shard *shard);
+/* Run the task of a client's call on the strand: on this thread if the strand is idle. Otherwise
+ * clients take turns, and the calls of each client keep their order. @thread any */
+void grp_shard_run(struct grp_shard *shard, const struct sti_request *request,
+                   struct sti_task *task);
 /* Queue a group, so that the next grp_flush reconciles it and stores any change. */
 void grp_mark_dirty(struct grp_shard *shard, struct grp_group *group);
 

@@ -197,6 +197,51 @@ static void the_queries_of_a_client_are_limited(void **state)
     assert_int_equal(run_as(fix, &eve, STI_GROUP_DESCRIBE, "g", NULL), STI_OK);
 }
 
+enum { FLOOD = 20 };
+
+struct flood {
+    struct fixture *fix;
+    struct offsets calls[FLOOD + 1]; /* the last one is bob's */
+    unsigned answers, bobs_place;
+    struct flag done;
+};
+
+static void flood_answered(struct sti_group_call *call)
+{
+    struct flood *f = call->user;
+    f->answers++;
+    f->bobs_place = call->request == &bob ? f->answers : f->bobs_place;
+    flag_raise(&f->done);
+}
+
+/* This runs on the strand of the shard, so all calls must wait. */
+static void flood_send(struct sti_group_call *call)
+{
+    struct flood *f = call->user;
+    struct sti_err err;
+    for (int i = 0; i <= FLOOD; i++) {
+        offsets_init(&f->calls[i], STI_GROUP_OFFSETS, "g", NULL);
+        f->calls[i].call.request = i < FLOOD ? &eve : &bob;
+        f->calls[i].call.done = flood_answered;
+        f->calls[i].call.user = f;
+        assert_int_equal(f->fix->vt->group_call(f->fix->self, &f->calls[i].call, &err), STI_OK);
+    }
+}
+
+static void clients_take_turns_at_a_shard(void **state)
+{
+    struct flood f = {.fix = *state};
+    struct offsets o;
+    struct sti_err err;
+    assert_int_equal(operate(f.fix, &o, STI_GROUP_OFFSETS), STI_OK);
+    offsets_init(&o, STI_GROUP_OFFSETS, "g", NULL);
+    o.call.done = flood_send;
+    o.call.user = &f;
+    assert_int_equal(f.fix->vt->group_call(f.fix->self, &o.call, &err), STI_OK);
+    flag_wait(&f.done, FLOOD + 1);
+    assert_in_range(f.bobs_place, 1, 2);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -206,6 +251,7 @@ int main(void)
         TEST(one_client_cannot_use_up_the_groups_or_members),
         TEST(a_join_writes_what_has_changed_and_counts_against_the_quota),
         TEST(the_queries_of_a_client_are_limited),
+        TEST(clients_take_turns_at_a_shard),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
