@@ -167,6 +167,9 @@ void gsv_begin(struct gsv *gsv, struct gsv_rpc *rpc, const struct h2_request *re
     int rc = gsv_context_fill(rpc, request) ? admit(rpc, request, &err) : STI_E_NO_MEMORY;
     if (rc != STI_OK) {
         gsv_rpc_finish(rpc, rc, &err);
+        /* Nobody is charged for its headers, and the client may never read the status. */
+        rpc->request.trace_id = "";
+        net_arena_fini(&rpc->arena);
     } else if (rpc->method->payload) {
         gsv->wire->read(rpc);
     } else {
