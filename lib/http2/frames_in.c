@@ -8,6 +8,9 @@
  * The receive window of the connection is renewed regardless of the user. The window of a stream
  * starts at STREAM_WINDOW and is renewed as the user reads messages. A longer message gets a window
  * for all its remaining bytes once the budget has room for them (message_in.c).
+ *
+ * A message that arrives within the window can only be accepted or refused. So a client that holds
+ * over half of its share gets just TIGHT_WINDOW, and its messages wait for the budget instead.
  */
 #include <string.h>
 
@@ -31,11 +34,12 @@ static int feed(struct conn *conn, const uint8_t *data, size_t len)
 
 int64_t h2_window_increment(const struct h2_call *call)
 {
-    int64_t unread = (int64_t)MIN(call->ready_bytes, STREAM_WINDOW);
+    int64_t window = h2_is_tight(call) ? TIGHT_WINDOW : STREAM_WINDOW;
+    int64_t unread = MIN((int64_t)call->ready_bytes, window);
     int64_t rest = call->in != NULL ? (int64_t)(call->in->len - call->in_have) : 0;
-    int64_t more = STREAM_WINDOW - unread + rest - call->window_in;
+    int64_t more = window - unread + rest - call->window_in;
     if (call->in_ended || !call->has_stream || net_waiter_is_queued(&call->waiter) ||
-        (call->in != NULL ? rest <= call->window_in : more < STREAM_WINDOW / 2)) {
+        (call->in != NULL ? rest <= call->window_in : more < window / 2)) {
         return 0;
     }
     return more;

@@ -19,6 +19,7 @@ enum {
     PREFIX = 5,       /* bytes before a gRPC message: a compression flag and the length */
     PREFACE = 24,     /* bytes with which a client opens the connection */
     STREAM_WINDOW = (1 << 20) + (64 << 10), /* the receive window of a new stream */
+    TIGHT_WINDOW = 32 << 10,                /* a stream's window while h2_is_tight */
     CONNECTION_WINDOW = 1 << 30,            /* so large that only the streams' windows matter */
     INITIAL_WINDOW = 65535,                 /* HTTP/2's default */
     FRAME_IN_MAX = 1 << 20,
@@ -174,6 +175,12 @@ static inline struct conn *h2_conn_of(struct net_conn *base)
 static inline uint64_t h2_now_us(const struct conn *conn)
 {
     return net_now_us(&conn->base);
+}
+
+/* True if the client of a call holds so much memory that it must be slowed down. */
+static inline bool h2_is_tight(const struct h2_call *call)
+{
+    return call->account != NULL && ledger_is_tight(call->account);
 }
 
 /* ---- connection.c ---------------------------------------------------------------------------- */

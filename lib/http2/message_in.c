@@ -136,7 +136,11 @@ static bool message_begin(struct h2_call *call)
         fail_too_large(call, len);
         return false;
     }
-    uint64_t charged = MIN(len, STREAM_WINDOW) + sizeof(struct net_buffer);
+    uint64_t window = STREAM_WINDOW;
+    if (h2_is_tight(call)) { /* window_in no longer includes the current frame */
+        window = MIN(window, (uint64_t)call->window_in + conn->in.left);
+    }
+    uint64_t charged = MIN(len, window) + sizeof(struct net_buffer);
     list_remove(&call->incoming_node);             /* the call must not evict itself */
     bool small = lowered && call->account != NULL; /* see h2_call_set_message_max */
     unsigned exceeded = small && call->ready_bytes > 2 * call->message_max

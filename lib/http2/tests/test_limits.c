@@ -697,6 +697,37 @@ static void test_share_of_a_client(void **state)
     ledger_fini(&ledger);
 }
 
+/* A client that holds over half of its share gets no window for more than a little. */
+static void test_tight_client_is_slowed_down(void **state)
+{
+    enum { BYTES = (1 << 20) + (64 << 10) - 5 }; /* with its prefix, the whole window */
+    struct service s;
+    struct h2_conf conf;
+    struct raw_frame frame;
+    struct ledger ledger;
+    uint8_t *data = calloc(1, BYTES);
+    (void)state;
+    assert_non_null(data);
+    ledger_init(&ledger, &(struct ledger_limits){.share = 10 << 20});
+    struct ledger_account *account = ledger_open(&ledger, "a");
+    ledger_force(account, 6 << 20);
+    service_defaults(&conf);
+    service_start(&s, &conf);
+    atomic_store(&s.account, account);
+    int fd = raw_open(s.port);
+    assert_true(raw_call(fd, 1, "/t/hang", false));
+    assert_true(raw_message(fd, 1, data, BYTES - 100000, BYTES, false));
+    assert_true(raw_frame(fd, RAW_DATA, 0, 1, data, 100000));
+    assert_true(raw_until(fd, &frame, RAW_WINDOW, 1, WAIT_MS));
+    assert_memory_equal(frame.payload, "\0\0\x80\0", 4);
+    (void)close(fd);
+    free(data);
+    end(&s);
+    ledger_give(account, 6 << 20);
+    ledger_close(account);
+    ledger_fini(&ledger);
+}
+
 /* Messages without bytes take memory too: a client gets no leave for more until they are read. */
 static void test_empty_messages(void **state)
 {
@@ -803,6 +834,7 @@ int main(void)
         cmocka_unit_test(test_beside_bulk),
         cmocka_unit_test(test_unfinished_messages),
         cmocka_unit_test(test_share_of_a_client),
+        cmocka_unit_test(test_tight_client_is_slowed_down),
         cmocka_unit_test(test_empty_messages),
         cmocka_unit_test(test_unread_messages),
         cmocka_unit_test(test_dripping_messages),
