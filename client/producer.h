@@ -90,6 +90,7 @@ struct partition {
     int32_t acked_epoch;    /* the leader epoch that cl_topic_leader_acked has got last */
     uint32_t acked_version; /* the topic's version at that time */
     bool gap;               /* the next batch that is not in doubt begins a new epoch */
+    bool id_refused;        /* the new epoch needs a new producer id */
     bool lost;              /* the log has lost acknowledged records; not reported yet */
     uint32_t losses;        /* number of reported losses */
     int64_t acked_end;      /* offset after the last acknowledged record */

@@ -17,6 +17,9 @@
  * if an earlier attempt may be stored. A new number could store it twice, so it is retried with the
  * old one. If the broker refuses that, the batch is reported with an unknown outcome.
  *
+ * Refused ids. An id belongs to the principal that got it. If the first batch of an epoch gets
+ * UNKNOWN_PRODUCER, the id is no longer accepted, and the partition continues with a new one.
+ *
  * Timeout. The delivery timeout of a batch starts with its first record or its first attempt. A
  * batch may wait long for its turn on a slow network or under a quota. So the timeout restarts
  * whenever a batch is stored on the same stream, and for a batch in flight when all earlier
@@ -126,10 +129,10 @@ bool producer_can_assign_sequence(struct partition *part)
     if (part->pending > 0) {
         return false;
     }
-    if (part->epoch < EPOCH_MAX) {
+    if (part->epoch < EPOCH_MAX && !part->id_refused) {
         part->epoch++;
     } else {
-        if (producer->id == part->id) { /* its epochs are used up, or there is no id yet */
+        if (producer->id == part->id) { /* it is used up or refused, or there is no id yet */
             producer->id = -1;
         }
         if (producer->id < 0) {
@@ -138,6 +141,10 @@ bool producer_can_assign_sequence(struct partition *part)
         }
         part->id = producer->id;
         part->epoch = producer->id_epoch;
+        part->id_refused = false;
+        for (struct batch *b = part->queue.head; b != NULL; b = b->next) {
+            b->epoch = -1; /* an epoch of the old id can equal the new one */
+        }
     }
     part->sequence = 0;
     part->gap = false;
@@ -191,6 +198,7 @@ static bool gap_found(struct batch *b, int code)
         return false;
     }
     part->lost = part->lost || (code == STI_E_OUT_OF_ORDER_SEQUENCE && !part->gap);
+    part->id_refused = part->id_refused || (code == STI_E_UNKNOWN_PRODUCER && b->sequence == 0);
     part->gap = true;
     b->in_doubt = false;
     return true;

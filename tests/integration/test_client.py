@@ -12,6 +12,7 @@ import unittest
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import harness  # noqa: E402
+import record_batch  # noqa: E402
 from client_driver import Driver  # noqa: E402
 from fake_server import FakeServer  # noqa: E402
 from grpc_client import Client, grpc, pb  # noqa: E402
@@ -458,6 +459,25 @@ class Idempotence(Case):
             self.assertEqual(self.send(driver, 30, f"{i}-"), ["OK"] * 30)
             self.fake.logs[0].producers.clear()
         self.assertEqual(self.fake.values(), [f"{i}-{n}" for i in range(3) for n in range(30)])
+        self.assertEqual(driver.of("gone"), [])
+        driver.end()
+
+    def test_a_refused_id_is_replaced(self):
+        """The id belongs to another principal: before the first batch, and again later."""
+        refused = {1}
+
+        def check(row):
+            if record_batch.decode_one(row.row.batch).producer_id in refused:
+                return pb.UNKNOWN_PRODUCER, {"message": "get a new id"}
+            return None
+
+        self.fake.on_row = check
+        driver = self.producer()
+        self.assertEqual(self.send(driver, 30, "a"), ["OK"] * 30)
+        refused.add(2)
+        self.assertEqual(self.send(driver, 30, "b"), ["OK"] * 30)
+        self.assertEqual(self.fake.values(), [f"{p}{n}" for p in "ab" for n in range(30)])
+        self.assertEqual(sorted(self.fake.logs[0].producers), [2, 3])
         self.assertEqual(driver.of("gone"), [])
         driver.end()
 
