@@ -190,6 +190,15 @@ const struct sti_option *const brk_options[] = {
                   .iface = STI_PEER_ID),
     OPTION_INT(CONF, "produce_timeout_ms", requests.produce_timeout_ms, "30000", 1, 3600000, "ms",
                "Timeout of produce requests that do not specify one."),
+    OPTION_INT(CONF, "producer_state_bytes_max", partitions.producer_bytes_max, "512M", 1 << 16,
+               INT64_MAX, "bytes",
+               "Limit on the memory in which all partitions remember idempotent producers, about "
+               "140 bytes for each producer and partition."),
+    OPTION_INT(CONF, "producer_state_bytes_per_client_max",
+               partitions.producer_bytes_per_client_max, "128M", 1 << 12, INT64_MAX, "bytes",
+               "Share of producer_state_bytes_max for each principal; anonymous clients have one "
+               "together. Above half of it, producers are forgotten after 5 idle minutes. Beyond "
+               "it, new producers get THROTTLED, or replace the oldest if they are anonymous."),
     OPTION_INT(CONF, "quota_entities_max", limits.quota.entities_max, "10000", 64, 10000000, NULL,
                "Limit on the client IDs, and on the principals, whose usage is tracked. Beyond it, "
                "the one that was idle for the longest time is forgotten."),

@@ -195,6 +195,7 @@ static int broker_stop(void *self, uint32_t deadline_ms, struct sti_err *err)
     brk_cluster_stop(broker);
     quiesce(broker);
     brk_topic_metrics_stop(broker);
+    ledger_unpublish(&broker->partitions->producer_bytes);
     atomic_store(&broker->state, BRK_STOPPED);
     brk_groups_stop(broker);
     bool all = brk_topics_close_all(broker, deadline_ms);
@@ -241,6 +242,7 @@ static int broker_start(void *self, struct sti_err *err)
         return rc;
     }
     brk_topic_metrics_start(broker);
+    ledger_publish(&broker->partitions->producer_bytes, broker->host);
     brk_groups_start(broker);
     if (broker->clustered) {
         return STI_OK; /* on_joined continues the start */

@@ -466,6 +466,8 @@ int cat_snapshot(const struct cat_image *image, const struct sti_metadata_sink *
     head.version = CAT_LEVEL_FIRST;
     head.level = image->level;
     head.next_producer_id = image->next_producer_id;
+    head.producer_key_0 = image->producer_key[0];
+    head.producer_key_1 = image->producer_key[1];
     head.term = image->term;
     head.recovered = image->recovered;
     Streamit__Internal__ChangeAccess access = STREAMIT__INTERNAL__CHANGE_ACCESS__INIT;
@@ -571,6 +573,8 @@ int cat_restore(uint64_t index, const void *data, size_t len, struct cat_image *
     } else {
         image->level = MAX(CAT_LEVEL_FIRST, m->level);
         image->next_producer_id = m->next_producer_id;
+        image->producer_key[0] = m->producer_key_0;
+        image->producer_key[1] = m->producer_key_1;
         image->term = m->term;
         image->recovered = m->recovered;
         bool ok = m->n_defaults == 0 || defaults_alter(image, m->defaults, m->n_defaults);

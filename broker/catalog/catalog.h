@@ -22,6 +22,7 @@ enum {
     CAT_LEVEL_SPREAD_FAILOVER = 3, /* elections even out the leaders of a topic (decision 0068) */
     CAT_LEVEL_TOPIC_OWNERS = 3,    /* a topic stores the client that created it */
     CAT_LEVEL_SPLIT_GROUPS = 3,    /* a member of a group has its own records (groups/records.h) */
+    CAT_LEVEL_PRODUCER_KEY = 3,    /* producer IDs have owners (decision 0071) */
     CAT_LEVEL = 3                  /* the highest level that this release supports */
 };
 
@@ -29,6 +30,12 @@ enum {
 static inline bool cat_level_finalized(const struct cat_image *image, uint32_t level)
 {
     return image->level >= level;
+}
+
+/* True if the cluster has a key for producer IDs. It never changes afterwards. */
+static inline bool cat_has_producer_key(const struct cat_image *image)
+{
+    return (image->producer_key[0] | image->producer_key[1]) != 0;
 }
 
 /* Returns CAT_LEVEL. In a build with fault points, the environment variable STREAMIT_FEATURE_LEVEL
@@ -181,8 +188,15 @@ struct cat_move {
 
 /* Start moving partitions to the given replicas. */
 uint8_t *cat_encode_reassign(const struct cat_move *rows, uint32_t count, size_t *len);
-/* Finalize a feature level. */
-uint8_t *cat_encode_level(uint32_t level, size_t *len);
+/* Finalize a feature level. `key` has random bits, which become the key of producer IDs if the
+ * level needs one and the cluster has none. */
+uint8_t *cat_encode_level_and_key(uint32_t level, const uint64_t key[2], size_t *len);
+/* Finalize a feature level without a key. */
+static inline uint8_t *cat_encode_level(uint32_t level, size_t *len)
+{
+    const uint64_t none[2] = {0, 0};
+    return cat_encode_level_and_key(level, none, len);
+}
 
 struct cat_strings {
     char **items;

@@ -272,10 +272,12 @@ uint8_t *cat_encode_reassign(const struct cat_move *rows, uint32_t count, size_t
     return data;
 }
 
-uint8_t *cat_encode_level(uint32_t level, size_t *len)
+uint8_t *cat_encode_level_and_key(uint32_t level, const uint64_t key[2], size_t *len)
 {
     Streamit__Internal__FinalizeLevel m = STREAMIT__INTERNAL__FINALIZE_LEVEL__INIT;
     m.level = level;
+    m.producer_key_0 = key[0];
+    m.producer_key_1 = key[1];
     return pack(KIND(FINALIZE_LEVEL), &m, 0, len);
 }
 

@@ -392,6 +392,7 @@ struct cat_image *cat_image_copy(const struct cat_image *from, uint64_t index)
         image->elections = from->elections;
         image->losses = from->losses;
         image->next_producer_id = from->next_producer_id;
+        memcpy(image->producer_key, from->producer_key, sizeof image->producer_key);
         image->base = from;
         memcpy(image->by_name, from->by_name, sizeof image->by_name);
         memcpy(image->by_id, from->by_id, sizeof image->by_id);

@@ -153,6 +153,7 @@ struct cat_image {
     uint64_t elections, losses;
     uint64_t index;           /* index of the last applied command */
     int64_t next_producer_id; /* all lower IDs were allocated or skipped */
+    uint64_t producer_key[2]; /* the secret in producer IDs; zero before level 3 */
     uint64_t term;            /* the highest controller term seen in a command */
     bool recovered;           /* no node has registered since `streamit cluster recover` */
     struct cat_nodes *nodes;  /* NULL if no node has registered */

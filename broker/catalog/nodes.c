@@ -314,5 +314,9 @@ int cat_apply_level(struct cat_image *next, const Streamit__Internal__FinalizeLe
                            next->level);
     }
     next->level = c->level; /* cat_apply fails if this node does not support the level */
+    if (cat_level_finalized(next, CAT_LEVEL_PRODUCER_KEY) && !cat_has_producer_key(next)) {
+        next->producer_key[0] = c->producer_key_0;
+        next->producer_key[1] = c->producer_key_1;
+    }
     return STI_OK;
 }

@@ -78,8 +78,8 @@ enum { TOPIC_CONFIG_STORAGE_MAX = 64 };
         "An idempotent producer is forgotten in a partition to which it has written nothing for "  \
         "this long. Must be longer than the delivery timeout of every client.")                    \
     INT("producers.per.partition.max", producers_per_partition_max, "5000", 1, 10000000, NULL,     \
-        "Limit on the idempotent producers that each partition remembers. Beyond it, the one "     \
-        "that has not written for the longest time is forgotten.")                                 \
+        "Limit on the idempotent producers that each partition remembers for each principal. "     \
+        "Beyond it, the one that has not written for the longest time is forgotten.")              \
     INT("retention.bytes", retention_bytes, "-1", -1, INT64_MAX, "bytes",                          \
         "Limit on the size of a partition. Beyond it the oldest segments are deleted. -1: no "     \
         "limit.")                                                                                  \

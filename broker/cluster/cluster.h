@@ -271,6 +271,9 @@ bool brk_membership_init(struct broker *broker); /* false: out of memory */
 void brk_membership_fini(struct broker *broker);
 void brk_membership_start(struct broker *broker);
 uint64_t brk_membership_run(void *ctx);
+/* Encode the command that finalizes a level, with a random key for producer IDs. Returns bytes that
+ * the caller frees, or NULL if out of memory. */
+uint8_t *brk_level_command(struct broker *broker, uint32_t level, size_t *len);
 /* Finalize this version's feature level if the data folder is new, and wait for that. */
 void brk_finalize_new_standalone(struct broker *broker);
 /* Implements sti_broker.listener. @return STI_OK, STI_E_NO_MEMORY */

@@ -339,7 +339,7 @@ int brk_change_cluster(void *self, struct sti_cluster_change *call, struct sti_e
     if (rc == STI_OK && finalize) {
         uint32_t level = newest_level(change->image);
         call->changed = (int32_t)level;
-        command = cat_encode_level(level, &len); /* refused if a node does not support it */
+        command = brk_level_command(broker, level, &len); /* refused if a node is too old */
     } else if (rc == STI_OK) {
         rc = call->operation <= STI_CLUSTER_REMOVE ? change_node(change, &command, &len, &cause)
                                                    : change_partitions(change, &cause);

@@ -250,10 +250,17 @@ static bool should_finalize(const struct cat_image *image, const struct sti_node
            image->nodes->count >= self->cluster_count;
 }
 
+uint8_t *brk_level_command(struct broker *broker, uint32_t level, size_t *len)
+{
+    uint64_t key[2];
+    broker->host->random(broker->host->ctx, key, sizeof key);
+    return cat_encode_level_and_key(level, key, len);
+}
+
 static void propose_level(struct broker *broker, uint32_t level)
 {
     size_t len = 0;
-    uint8_t *command = cat_encode_level(level, &len);
+    uint8_t *command = brk_level_command(broker, level, &len);
     brk_propose(broker, &broker->cluster->membership.proposal, STI_PROPOSAL_FREES_SPACE, command,
                 len);
 }

@@ -1,5 +1,8 @@
 /* producer_ids.c -- allocates the IDs of idempotent producers.
  *
+ * This file counts serial numbers, and calls them IDs. Once the cluster has a key, a client gets
+ * its number scrambled and marked with its owner (partition/producer_id.h).
+ *
  * A node obtains IDs in blocks. The command for a block names its first ID, and is refused if that
  * ID was already allocated. So no block is ever handed out twice; the unused IDs are lost when the
  * process ends. The first producer after a start waits for a block to be committed. Later blocks
@@ -21,6 +24,7 @@
 #include "broker/catalog/catalog.h"
 #include "broker/cluster/cluster.h"
 #include "broker/limits/limits.h"
+#include "broker/partition/producer_id.h"
 
 enum { BLOCK_FIRST = 1000, BLOCK_MAX = 1 << 30, IDS_PER_MS = 1000 };
 
@@ -59,11 +63,24 @@ static bool block_request_begin(struct brk_producer_ids *ids)
     return needed;
 }
 
-static void answer_all(struct sti_init_producer *call)
+/* Complete a call that has its serial number or its error. @locks none */
+static void answer(struct broker *broker, struct sti_init_producer *call)
+{
+    const struct cat_image *image = cat_get(broker->catalog);
+    if (call->status == STI_OK && cat_has_producer_key(image)) {
+        const char *principal = call->request == NULL ? NULL : call->request->principal;
+        uint32_t tag = producer_id_tag_of(image->producer_key, principal);
+        call->producer_id = producer_id_make(image->producer_key, tag, call->producer_id);
+    }
+    cat_unref(image);
+    call->done(call);
+}
+
+static void answer_all(struct broker *broker, struct sti_init_producer *call)
 {
     while (call != NULL) {
         struct sti_init_producer *next = state_of(call)->next;
-        call->done(call);
+        answer(broker, call);
         call = next;
     }
 }
@@ -97,7 +114,7 @@ static bool block_request_end(struct brk_producer_ids *ids, int status, const st
     ids->in_progress = retry;
     retry = retry || (status == STI_OK && block_request_begin(ids));
     pthread_mutex_unlock(&ids->mu);
-    answer_all(answered);
+    answer_all(ids->broker, answered);
     return retry;
 }
 
@@ -169,7 +186,7 @@ int brk_init_producer(void *self, struct sti_init_producer *call, struct sti_err
         block_request(ids);
     }
     if (!waits) {
-        call->done(call);
+        answer(broker, call);
     }
     return STI_OK;
 }

@@ -48,7 +48,7 @@ static const struct {
     {M(producers), GAUGE, "streamit_producers", NULL,
      "Idempotent producers that are remembered, summed over all partitions"},
     {M(producers_evicted), COUNTER, "streamit_producers_evicted_total", NULL,
-     "Idempotent producers forgotten because a partition had too many"},
+     "Idempotent producers forgotten early because their owner had too many"},
     {M(producer_replays), COUNTER, "streamit_producer_replays_total", NULL,
      "Batches that producers sent again although they had been appended; they are not appended "
      "twice"},

@@ -442,10 +442,12 @@ static void next_segment(struct run *run)
 
 /* ---- 2. keys and producers ----------------------------------------------------------------- */
 
-/* Add a batch to the producer state. Only the number of producers is limited; none expires. */
+/* Add a batch to the producer state. Their number and memory are limited, but none expires. */
 static int track_producer(struct run *run, const struct sti_batch_header *header)
 {
-    const struct producers_limits limits = {.max = atomic_load(&run->part->config.producers_max)};
+    const struct producers_limits limits = {.max = atomic_load(&run->part->config.producers_max),
+                                            .ledger =
+                                                &run->part->broker->partitions->producer_bytes};
     return producers_note(&run->filter.producers, &limits, header, header->base_offset, 0);
 }
 

@@ -8,18 +8,25 @@
  * invalidates the state. The next batch of an idempotent producer loads it again, from the newest
  * snapshot that matches the log and from the batch headers after that snapshot.
  *
+ * The leader refuses an ID that belongs to another principal, before it looks at the sequence. The
+ * first batch of a principal in a partition costs a keyed hash, and later ones a string comparison.
+ * Followers check nothing.
+ *
  * A snapshot is written in the background when reading those headers would take several
  * milliseconds, and also at the close. There are two snapshot files. The newest snapshot that can
  * survive both a truncation and a power failure is never overwritten.
  */
 #include <stdlib.h>
 
+#include "broker/catalog/catalog.h"
 #include "broker/partition/internal.h"
+#include "broker/partition/producer_id.h"
 
 enum {
     SAVE_AFTER = 128 << 20,         /* bytes between snapshots: 8,000 small batches */
     SAVE_AT_CLOSE = SAVE_AFTER / 8, /* below this, a snapshot costs more than it saves */
     PRODUCER_COST = 128 << 10,      /* added to SAVE_AFTER for each producer */
+    FULL_RETRY_AFTER_MS = 1000,     /* room for producers returns slowly */
     US_PER_S = 1000000
 };
 
@@ -28,7 +35,8 @@ static const char *const files[] = {"producers-0.snapshot", "producers-1.snapsho
 static struct producers_limits limits_of(const struct brk_partition *part)
 {
     return (struct producers_limits){.max = atomic_load(&part->config.producers_max),
-                                     .idle_max_s = atomic_load(&part->config.producer_idle_max_s)};
+                                     .idle_max_s = atomic_load(&part->config.producer_idle_max_s),
+                                     .ledger = &part->broker->partitions->producer_bytes};
 }
 
 static uint32_t now_s(const struct brk_partition *part)
@@ -112,7 +120,7 @@ static int replay_header(void *arg, const struct sti_batch_header *header)
 static void load_snapshot(struct load *load, int file, int64_t *end)
 {
     struct brk_partition *part = load->part;
-    struct producers found = {.buckets = NULL};
+    struct producers found = {.tables = NULL};
     struct producers_end to;
     struct sti_batch_header last;
     void *data = NULL;
@@ -307,6 +315,56 @@ static int sequence_error(const struct brk_partition *part, const struct brk_bat
                        reason);
 }
 
+/* Check that the sender of a batch may use its producer ID, which has an owner. A node without an
+ * auth plugin does not know its clients, and accepts every ID. */
+static int check_owner(struct brk_partition *part, const struct brk_batch *batch,
+                       struct sti_err *err)
+{
+    struct broker *broker = part->broker;
+    const struct sti_request *request = batch->request;
+    const char *principal = request == NULL || request->principal == NULL ? "" : request->principal;
+    int64_t id = batch->header.producer_id;
+    if (!broker->limits->has_auth || producers_is_claimed(&part->producers.known, id, principal)) {
+        return STI_OK;
+    }
+    const struct cat_image *image = cat_get(broker->catalog);
+    bool owns = cat_has_producer_key(image) &&
+                producer_id_tag_of(image->producer_key, principal) == producer_id_tag(id);
+    cat_unref(image);
+    if (owns) {
+        producers_claim(&part->producers.known, id, principal);
+        return STI_OK;
+    }
+    (void)sti_err_set(err, STI_E_UNKNOWN_PRODUCER,
+                      "%.80s-%d: producer id %lld was not given to %.60s: get a new id",
+                      part->topic, part->index, (long long)id, principal);
+    (void)brk_audit(broker,
+                    (struct sti_audit){.principal = principal,
+                                       .peer = request == NULL ? "" : request->peer,
+                                       .listener = request == NULL ? "" : request->listener,
+                                       .action = "use producer id",
+                                       .resource = sti_resource_name(STI_RESOURCE_TOPIC),
+                                       .name = part->topic,
+                                       .reason = "the id was not given to this principal"},
+                    NULL);
+    return STI_E_UNKNOWN_PRODUCER;
+}
+
+/* Charge the sender of a batch for a producer that is new in this partition. */
+static int reserve_producer(struct brk_partition *part, struct brk_batch *batch,
+                            struct sti_err *err)
+{
+    const struct producers_limits limits = limits_of(part);
+    char owner[LEDGER_OWNER_SIZE];
+    ledger_owner_of(batch->request, owner);
+    int rc =
+        producers_reserve(&part->producers.known, &limits, batch->header.producer_id, owner, err);
+    if (rc == STI_E_THROTTLED && batch->row != NULL) {
+        batch->row->retry_after_ms = FULL_RETRY_AFTER_MS;
+    }
+    return rc == STI_OK ? rc : sti_err_wrap(err, rc, "%.80s-%d", part->topic, part->index);
+}
+
 static int check_producer(struct brk_partition *part, struct brk_batch *batch, struct sti_err *err)
 {
     struct producers *producers = &part->producers.known;
@@ -315,6 +373,10 @@ static int check_producer(struct brk_partition *part, struct brk_batch *batch, s
     int rc = STI_OK;
     if (!part->producers.complete) {
         rc = part->append.is_inline ? STI_E_WOULD_BLOCK : load_state(part, err);
+    }
+    bool owned = !batch->replicated && producer_id_tag(header->producer_id) != 0;
+    if (rc == STI_OK && owned) {
+        rc = check_owner(part, batch, err);
     }
     if (rc != STI_OK) {
         return rc;
@@ -327,6 +389,10 @@ static int check_producer(struct brk_partition *part, struct brk_batch *batch, s
     }
     if (rc != STI_OK) {
         return sequence_error(part, batch, rc, err);
+    }
+    if (owned && header->base_sequence == 0 && !producers_has(producers, header->producer_id) &&
+        (rc = reserve_producer(part, batch, err)) != STI_OK) {
+        return rc;
     }
     const struct producers_limits limits = limits_of(part);
     uint32_t before = producers->count; /* load_state has updated the metrics itself */

@@ -13,6 +13,14 @@ void brk_partitions_init(struct broker *broker, const struct brk_partitions_conf
     pthread_mutex_init(&parts->offline_mu, NULL);
     pthread_mutex_init(&parts->epoch_bump.mu, NULL);
     pthread_mutex_init(&parts->isr.mu, NULL);
+    ledger_init(
+        &parts->producer_bytes,
+        &(struct ledger_limits){.resource = "producer_state_bytes",
+                                .what = "bytes of remembered producers",
+                                .total_option = "broker.producer_state_bytes_max",
+                                .share_option = "broker.producer_state_bytes_per_client_max",
+                                .total = (uint64_t)conf->producer_bytes_max,
+                                .share = (uint64_t)conf->producer_bytes_per_client_max});
     brk_open_queue_init(broker);
     brk_clock_init(broker);
     brk_ticker_init(&parts->reopening, broker->host, brk_reopen_run, broker);
@@ -31,6 +39,7 @@ void brk_partitions_fini(struct broker *broker)
     brk_ticker_fini(&parts->retention);
     brk_ticker_fini(&parts->reopening);
     brk_open_queue_fini(broker);
+    ledger_fini(&parts->producer_bytes);
     pthread_mutex_destroy(&parts->clock.mu);
     pthread_mutex_destroy(&parts->isr.mu);
     pthread_mutex_destroy(&parts->epoch_bump.mu);

@@ -38,6 +38,7 @@ struct brk_partitions_conf {
     int64_t compare_interval_ms;
     int64_t opening_parallel, opening_wait_max_ms;
     int64_t inline_append_bytes_max;
+    int64_t producer_bytes_max, producer_bytes_per_client_max;
 };
 
 /* Traffic counters for the metrics of a topic. Any thread may read them. */
@@ -151,6 +152,7 @@ struct brk_partitions {
     struct brk_checkpoint checkpoint;
     struct brk_verify verify;
     struct brk_clock clock;
+    struct ledger producer_bytes;         /* the memory of remembered producers: producer_state.h */
     _Atomic uint64_t checks_without_read; /* runs of stall.c since a follower last read */
     _Atomic uint32_t offline;
     pthread_mutex_t offline_mu;
@@ -192,8 +194,9 @@ enum brk_append_mode {
 /* A batch to append. The caller keeps its memory until `done` runs, which is without locks. */
 struct brk_batch {
     struct brk_batch *next;
-    struct brk_partition *part;  /* the caller holds a reference */
-    struct sti_produce_row *row; /* receives the results; may be NULL */
+    struct brk_partition *part;        /* the caller holds a reference */
+    struct sti_produce_row *row;       /* receives the results; may be NULL */
+    const struct sti_request *request; /* the sender; NULL unless it is a client */
     void (*done)(struct brk_batch *batch, int status, const struct sti_err *err);
     int acks;                                  /* enum sti_acks */
     int32_t replicas_min, replicas_synced_min; /* as in struct sti_produce */

@@ -1,14 +1,18 @@
 /* producer_state.c -- the table of idempotent producers, and its snapshot format.
  *
- * Producers are in a hash table by ID, and in a list ordered by their last batches. The remembered
- * batches of a producer have no gaps, so next_sequence and the record counts give their sequences.
+ * The producers of an owner are in a hash table by ID, and in a list ordered by their last batches.
+ * The remembered batches of a producer have no gaps, so next_sequence and the record counts give
+ * their sequences.
  */
 #include "broker/partition/producer_state.h"
 
+#include <inttypes.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
 
+#include "broker/partition/producer_id.h"
 #include "lib/base/buffer.h"
 #include "lib/base/cursor.h"
 #include "lib/base/encoding.h"
@@ -33,134 +37,342 @@ struct producer_tombstone {
     int16_t epoch;
 };
 
-enum { BUCKETS_MIN = 4, TOMBSTONES_MIN = 4 };
+/* The producers of one owner. */
+struct producer_table {
+    struct producer **buckets;             /* a hash table by ID; its size is 0 or a power of two */
+    struct list by_age;                    /* ordered by their last batches, the oldest first */
+    struct producer_tombstone *tombstones; /* the oldest first */
+    struct ledger_account *account;        /* NULL without a ledger */
+    uint64_t charged;                      /* what `account` holds for this table */
+    uint32_t tag;
+    uint32_t bucket_count, count;
+    uint32_t tombstone_count, tombstone_capacity;
+};
 
-/* ---- the table ----------------------------------------------------------------------------- */
+enum {
+    BUCKETS_MIN = 4,
+    TOMBSTONES_MIN = PRODUCERS_MIN,
+    TOMBSTONES_MAX = 50000, /* each new producer searches them all */
+    MALLOC_BYTES = 16,      /* the overhead of an allocation */
+    PRODUCER_BYTES = sizeof(struct producer) + MALLOC_BYTES,
+    TABLE_BYTES = sizeof(struct producer_table) + 128 /* with its slot, account and overheads */
+};
 
-static struct producer **bucket_of(const struct producers *producers, int64_t id)
+/* ---- memory -------------------------------------------------------------------------------- */
+
+static uint64_t table_bytes(const struct producer_table *t)
 {
-    uint64_t hash = (uint64_t)id * 0x9e3779b97f4a7c15u; /* ids are consecutive */
-    return &producers->buckets[(hash >> 32) & (producers->bucket_count - 1)];
+    return TABLE_BYTES + (uint64_t)t->count * PRODUCER_BYTES +
+           t->bucket_count * sizeof(struct producer *) +
+           t->tombstone_capacity * sizeof(struct producer_tombstone);
 }
 
-static struct producer *find(const struct producers *producers, int64_t id)
+/* Charge for `more` bytes than the table has now, unless that was done or exceeds a limit. */
+static enum ledger_verdict charge(struct producer_table *t, uint64_t more)
 {
-    struct producer *p = producers->count == 0 ? NULL : *bucket_of(producers, id);
+    uint64_t bytes = table_bytes(t) + more;
+    if (t->account == NULL || bytes <= t->charged) {
+        return LEDGER_OK;
+    }
+    enum ledger_verdict verdict = ledger_take(t->account, bytes - t->charged);
+    if (verdict == LEDGER_OK) {
+        t->charged = bytes;
+    }
+    return verdict;
+}
+
+/* Make the charge equal to the size of the table. */
+static void settle(struct producer_table *t)
+{
+    uint64_t bytes = table_bytes(t);
+    if (t->account != NULL && bytes > t->charged) {
+        ledger_force(t->account, bytes - t->charged);
+    } else if (t->account != NULL) {
+        ledger_give(t->account, t->charged - bytes);
+    }
+    t->charged = bytes;
+}
+
+/* Charge `owner` for the table and `more` bytes, and release the previous account.
+ * @return STI_OK; STI_E_THROTTLED, STI_E_NO_MEMORY: nothing has changed */
+static int transfer(struct producer_table *t, const char *owner, uint64_t more, struct sti_err *err)
+{
+    struct ledger_account *to = ledger_open(t->account->ledger, owner);
+    if (to == NULL) {
+        return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
+    }
+    uint64_t bytes = table_bytes(t) + more;
+    enum ledger_verdict verdict = to == t->account ? charge(t, more) : ledger_take(to, bytes);
+    int rc = verdict == LEDGER_OK ? STI_OK : ledger_refusal(to, verdict, STI_E_THROTTLED, err);
+    if (rc == STI_OK && to != t->account) {
+        struct ledger_account *from = t->account;
+        ledger_give(from, t->charged);
+        t->account = to;
+        t->charged = bytes;
+        to = from;
+    }
+    ledger_close(to);
+    return rc;
+}
+
+/* ---- the tables of the owners ---------------------------------------------------------------- */
+
+/* Return the index of the first table whose tag is not below `tag`. */
+static uint32_t table_index(const struct producers *producers, uint32_t tag)
+{
+    uint32_t at = 0;
+    for (uint32_t end = producers->table_count; at < end;) {
+        uint32_t middle = at + (end - at) / 2;
+        if (producers->tables[middle]->tag < tag) {
+            at = middle + 1;
+        } else {
+            end = middle;
+        }
+    }
+    return at;
+}
+
+static struct producer_table *table_find(const struct producers *producers, int64_t id)
+{
+    uint32_t tag = producer_id_tag(id), at = table_index(producers, tag);
+    return at < producers->table_count && producers->tables[at]->tag == tag ? producers->tables[at]
+                                                                            : NULL;
+}
+
+static void table_free(struct producer_table *t)
+{
+    LIST_FOR_EACH_SAFE (p, &t->by_age, struct producer, age) {
+        free(p);
+    }
+    if (t->account != NULL) {
+        ledger_give(t->account, t->charged);
+        ledger_close(t->account);
+    }
+    free((void *)t->buckets);
+    free(t->tombstones);
+    free(t);
+}
+
+/* Find or add the table for an ID. Returns NULL if memory has run out. */
+static struct producer_table *table_get(struct producers *producers, struct ledger *ledger,
+                                        int64_t id)
+{
+    struct producer_table *t = table_find(producers, id);
+    if (t != NULL) {
+        return t;
+    }
+    const size_t slot = sizeof(struct producer_table *);
+    void *tables = realloc((void *)producers->tables, (producers->table_count + 1u) * slot);
+    if (tables == NULL) {
+        return NULL;
+    }
+    producers->tables = (struct producer_table **)tables;
+    t = calloc(1, sizeof *t);
+    if (t == NULL) {
+        return NULL;
+    }
+    char name[LEDGER_OWNER_SIZE];
+    t->tag = producer_id_tag(id);
+    (void)snprintf(name, sizeof name, "producer IDs 0x%" PRIx32 "*", t->tag);
+    if (ledger != NULL &&
+        (t->account = ledger_open(ledger, t->tag == 0 ? STI_PRINCIPAL_ANONYMOUS : name)) == NULL) {
+        free(t);
+        return NULL;
+    }
+    uint32_t at = table_index(producers, t->tag);
+    memmove((void *)(producers->tables + at + 1), (void *)(producers->tables + at),
+            (producers->table_count++ - at) * slot);
+    producers->tables[at] = t;
+    return t;
+}
+
+/* End a change of a table: settle its charge, or remove it if it is empty. */
+static void table_put(struct producers *producers, struct producer_table *t)
+{
+    if (t->count > 0 || t->tombstone_count > 0) {
+        settle(t);
+        return;
+    }
+    uint32_t at = table_index(producers, t->tag);
+    STI_ASSERT(producers->tables != NULL && producers->tables[at] == t);
+    memmove((void *)(producers->tables + at), (void *)(producers->tables + at + 1),
+            (--producers->table_count - at) * sizeof(struct producer_table *));
+    table_free(t);
+    if (producers->table_count == 0) {
+        free((void *)producers->tables);
+        producers->tables = NULL;
+    }
+}
+
+/* ---- one table ------------------------------------------------------------------------------- */
+
+/* Clients can choose IDs, but they do not know the address of the table. */
+static struct producer **bucket_of(const struct producer_table *t, int64_t id)
+{
+    const uint64_t golden = UINT64_C(0x9e3779b97f4a7c15);
+    uint64_t hash = ((uint64_t)id ^ (uintptr_t)t) * golden;
+    hash = (hash ^ hash >> 32) * golden;
+    return &t->buckets[(hash >> 32) & (t->bucket_count - 1)];
+}
+
+/* `t` may be NULL. */
+static struct producer *find(const struct producer_table *t, int64_t id)
+{
+    struct producer *p = t == NULL || t->count == 0 ? NULL : *bucket_of(t, id);
     while (p != NULL && p->id != id) {
         p = p->next;
     }
     return p;
 }
 
-static struct producer *oldest(const struct producers *producers)
+static struct producer *oldest(const struct producer_table *t)
 {
-    return LIST_OBJECT(list_first(&producers->by_age), struct producer, age);
+    return LIST_OBJECT(list_first(&t->by_age), struct producer, age);
 }
 
-static bool grow(struct producers *producers)
+static bool rehash(struct producer_table *t, uint32_t count)
 {
-    uint32_t count = MAX(BUCKETS_MIN, producers->bucket_count * 2);
     struct producer **buckets = (struct producer **)calloc(count, sizeof(struct producer *));
     if (buckets == NULL) {
         return false;
     }
-    free((void *)producers->buckets);
-    producers->buckets = buckets;
-    producers->bucket_count = count;
-    LIST_FOR_EACH (p, &producers->by_age, struct producer, age) {
-        struct producer **bucket = bucket_of(producers, p->id);
+    free((void *)t->buckets);
+    t->buckets = buckets;
+    t->bucket_count = count;
+    LIST_FOR_EACH (p, &t->by_age, struct producer, age) {
+        struct producer **bucket = bucket_of(t, p->id);
         p->next = *bucket;
         *bucket = p;
     }
     return true;
 }
 
-static struct producer *add(struct producers *producers, int64_t id)
+static struct producer *add(struct producer_table *t, int64_t id)
 {
-    if (producers->count >= producers->bucket_count && !grow(producers)) {
+    if (t->count >= t->bucket_count && !rehash(t, MAX(BUCKETS_MIN, t->bucket_count * 2))) {
         return NULL;
     }
     struct producer *p = calloc(1, sizeof *p);
     if (p != NULL) {
-        struct producer **bucket = bucket_of(producers, id);
+        struct producer **bucket = bucket_of(t, id);
         p->id = id;
         p->next = *bucket;
         *bucket = p;
-        list_push_back(&producers->by_age, &p->age);
-        producers->count++;
+        list_push_back(&t->by_age, &p->age);
+        t->count++;
     }
     return p;
 }
 
 /* ---- tombstones ------------------------------------------------------------------------------ */
 
-static void tombstones_remove(struct producers *producers, uint32_t at, uint32_t count)
+static void tombstones_remove(struct producer_table *t, uint32_t at, uint32_t count)
 {
-    producers->tombstone_count -= count;
-    memmove(producers->tombstones + at, producers->tombstones + at + count,
-            (producers->tombstone_count - at) * sizeof *producers->tombstones);
+    t->tombstone_count -= count;
+    memmove(t->tombstones + at, t->tombstones + at + count,
+            (t->tombstone_count - at) * sizeof *t->tombstones);
 }
 
 /* Return the index of a producer's tombstone, or tombstone_count if it has none. */
-static uint32_t tombstone_find(const struct producers *producers, int64_t id)
+static uint32_t tombstone_find(const struct producer_table *t, int64_t id)
 {
     uint32_t at = 0;
-    while (at < producers->tombstone_count && producers->tombstones[at].id != id) {
+    while (at < t->tombstone_count && t->tombstones[at].id != id) {
         at++;
     }
     return at;
 }
 
-/* Add a tombstone, and drop the oldest ones beyond `max`. Does nothing if memory has run out. */
-static void tombstone_add(struct producers *producers, const struct producer_tombstone *tombstone,
-                          uint32_t max)
+/* Does nothing if memory has run out. */
+static void tombstones_resize(struct producer_table *t, uint32_t capacity)
 {
-    if (producers->tombstone_count >= max) {
-        tombstones_remove(producers, 0, producers->tombstone_count - max + 1);
+    struct producer_tombstone *rows = realloc(t->tombstones, capacity * sizeof *rows);
+    if (rows != NULL) {
+        t->tombstones = rows;
+        t->tombstone_capacity = capacity;
     }
-    if (producers->tombstone_count == producers->tombstone_capacity) {
-        uint32_t capacity = MAX(TOMBSTONES_MIN, producers->tombstone_capacity * 2);
-        struct producer_tombstone *rows = realloc(producers->tombstones, capacity * sizeof *rows);
-        if (rows == NULL) {
-            return;
-        }
-        producers->tombstones = rows;
-        producers->tombstone_capacity = capacity;
-    }
-    producers->tombstones[producers->tombstone_count++] = *tombstone;
 }
 
-static void evict_oldest(struct producers *producers, uint32_t max, uint32_t now_s)
+/* Add a tombstone. Drop the oldest ones beyond `max`, or if there is no room for more. */
+static void tombstone_add(struct producer_table *t, const struct producer_tombstone *tombstone,
+                          uint32_t max)
 {
-    struct producer *p = oldest(producers), **at = bucket_of(producers, p->id);
+    uint32_t capacity = t->tombstone_capacity;
+    max = MIN(max, TOMBSTONES_MAX);
+    if (t->tombstone_count == capacity && capacity < max &&
+        (capacity == 0 || charge(t, capacity * sizeof *tombstone) == LEDGER_OK)) {
+        tombstones_resize(t, MAX(TOMBSTONES_MIN, capacity * 2));
+    }
+    max = MIN(max, t->tombstone_capacity);
+    if (max == 0) {
+        return;
+    }
+    if (t->tombstone_count >= max) {
+        tombstones_remove(t, 0, t->tombstone_count - max + 1);
+    }
+    t->tombstones[t->tombstone_count++] = *tombstone;
+}
+
+static void evict_oldest(struct producers *producers, struct producer_table *t, uint32_t max,
+                         uint32_t now_s)
+{
+    struct producer *p = oldest(t), **at = bucket_of(t, p->id);
     while (*at != p) {
         at = &(*at)->next;
     }
     *at = p->next;
     list_remove(&p->age);
+    t->count--;
     producers->count--;
-    tombstone_add(producers,
-                  &(struct producer_tombstone){.id = p->id, .since_s = now_s, .epoch = p->epoch},
+    tombstone_add(t, &(struct producer_tombstone){.id = p->id, .since_s = now_s, .epoch = p->epoch},
                   max);
     free(p);
+}
+
+/* Free the parts of the arrays that are mostly unused. */
+static void shrink(struct producer_table *t)
+{
+    uint32_t buckets = t->bucket_count, capacity = t->tombstone_capacity;
+    while (buckets > BUCKETS_MIN && buckets / 4 > t->count) {
+        buckets /= 2;
+    }
+    while (capacity > TOMBSTONES_MIN && capacity / 4 > t->tombstone_count) {
+        capacity /= 2;
+    }
+    if (buckets < t->bucket_count) {
+        (void)rehash(t, buckets);
+    }
+    if (capacity < t->tombstone_capacity) {
+        tombstones_resize(t, capacity);
+    }
+}
+
+static void expire_table(struct producers *producers, struct producer_table *t,
+                         const struct producers_limits *limits, uint32_t now_s)
+{
+    uint32_t expired = 0, idle_max_s = limits->idle_max_s;
+    if (t->account != NULL && ledger_is_crowded(t->account)) {
+        idle_max_s = MIN(idle_max_s, PRODUCERS_CROWDED_IDLE_S);
+    }
+    while (expired < t->tombstone_count && now_s - t->tombstones[expired].since_s > idle_max_s) {
+        expired++;
+    }
+    if (expired > 0) {
+        tombstones_remove(t, 0, expired);
+    }
+    while (t->count > 0 && now_s - oldest(t)->used_s > idle_max_s) {
+        producers->evicted += now_s - oldest(t)->used_s <= limits->idle_max_s;
+        evict_oldest(producers, t, limits->max, now_s);
+    }
+    shrink(t);
+    table_put(producers, t);
 }
 
 void producers_expire(struct producers *producers, const struct producers_limits *limits,
                       uint32_t now_s)
 {
-    uint32_t expired = 0;
-    while (expired < producers->tombstone_count &&
-           now_s - producers->tombstones[expired].since_s > limits->idle_max_s) {
-        expired++;
-    }
-    if (expired > 0) {
-        tombstones_remove(producers, 0, expired);
-    }
-    while (producers->count > 0 && now_s - oldest(producers)->used_s > limits->idle_max_s) {
-        evict_oldest(producers, limits->max, now_s);
-    }
-    if (producers->count == 0 && producers->tombstone_count == 0) {
-        producers_clear(producers);
+    for (uint32_t i = producers->table_count; i > 0 && producers->tables != NULL; i--) {
+        expire_table(producers, producers->tables[i - 1], limits, now_s);
     }
 }
 
@@ -168,19 +380,65 @@ void producers_move(struct producers *to, struct producers *from)
 {
     producers_clear(to);
     *to = *from;
-    to->by_age = (struct list){0};
-    list_move_all(&to->by_age, &from->by_age);
     *from = (struct producers){0};
 }
 
 void producers_clear(struct producers *producers)
 {
-    LIST_FOR_EACH_SAFE (p, &producers->by_age, struct producer, age) {
-        free(p);
+    for (uint32_t i = 0; i < producers->table_count; i++) {
+        table_free(producers->tables[i]);
     }
-    free((void *)producers->buckets);
-    free(producers->tombstones);
+    free((void *)producers->tables);
     *producers = (struct producers){.evicted = producers->evicted};
+}
+
+/* ---- owners ---------------------------------------------------------------------------------- */
+
+bool producers_has(const struct producers *producers, int64_t producer_id)
+{
+    return find(table_find(producers, producer_id), producer_id) != NULL;
+}
+
+bool producers_is_claimed(const struct producers *producers, int64_t producer_id, const char *owner)
+{
+    const struct producer_table *t = table_find(producers, producer_id);
+    return t != NULL && t->account != NULL && strcmp(t->account->owner, owner) == 0;
+}
+
+void producers_claim(struct producers *producers, int64_t producer_id, const char *owner)
+{
+    struct producer_table *t = table_find(producers, producer_id);
+    if (t != NULL && t->account != NULL) {
+        (void)transfer(t, owner, 0, NULL);
+    }
+}
+
+int producers_reserve(struct producers *producers, const struct producers_limits *limits,
+                      int64_t producer_id, const char *owner, struct sti_err *err)
+{
+    struct producer_table *t = table_get(producers, limits->ledger, producer_id);
+    if (t == NULL) {
+        return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
+    }
+    uint64_t more = t->count < limits->max ? PRODUCER_BYTES : 0;
+    int rc = t->account == NULL ? STI_OK : transfer(t, owner, more, err);
+    if (rc != STI_OK) {
+        table_put(producers, t);
+    }
+    return rc;
+}
+
+/* The most producers that a table may have when one is added. Beyond the total, a table does not
+ * grow at all, because clients of an open node can invent any number of tags. */
+static uint32_t room_of(struct producer_table *t, const struct producers_limits *limits)
+{
+    enum ledger_verdict verdict = t->count < limits->max ? charge(t, PRODUCER_BYTES) : LEDGER_OK;
+    if (verdict == LEDGER_OK) {
+        return limits->max;
+    }
+    return verdict == LEDGER_OVER_TOTAL && t->tag != 0
+               ? t->count
+               : MIN(limits->max, MAX(t->count, PRODUCERS_MIN));
 }
 
 /* ---- batches ------------------------------------------------------------------------------- */
@@ -200,13 +458,12 @@ int producers_follows(int32_t epoch, int32_t next, int32_t batch_epoch, int32_t 
 }
 
 /* producers_check for a producer that is not in the table. */
-static int check_unknown(const struct producers *producers, const struct sti_batch_header *header)
+static int check_unknown(const struct producer_table *t, const struct sti_batch_header *header)
 {
-    uint32_t at = tombstone_find(producers, header->producer_id);
-    if (at < producers->tombstone_count &&
-        header->producer_epoch <= producers->tombstones[at].epoch) {
-        return header->producer_epoch < producers->tombstones[at].epoch ? STI_E_FENCED
-                                                                        : STI_E_UNKNOWN_PRODUCER;
+    uint32_t at = t == NULL ? 0 : tombstone_find(t, header->producer_id);
+    if (t != NULL && at < t->tombstone_count && header->producer_epoch <= t->tombstones[at].epoch) {
+        return header->producer_epoch < t->tombstones[at].epoch ? STI_E_FENCED
+                                                                : STI_E_UNKNOWN_PRODUCER;
     }
     return header->base_sequence == 0 ? STI_OK : STI_E_UNKNOWN_PRODUCER;
 }
@@ -214,9 +471,10 @@ static int check_unknown(const struct producers *producers, const struct sti_bat
 int producers_check(const struct producers *producers, const struct sti_batch_header *header,
                     int64_t *first_offset)
 {
-    const struct producer *p = find(producers, header->producer_id);
+    const struct producer_table *t = table_find(producers, header->producer_id);
+    const struct producer *p = find(t, header->producer_id);
     if (p == NULL) {
-        return check_unknown(producers, header);
+        return check_unknown(t, header);
     }
     int rc = producers_follows(p->epoch, p->next_sequence, header->producer_epoch,
                                header->base_sequence);
@@ -237,7 +495,7 @@ int producers_check(const struct producers *producers, const struct sti_batch_he
 
 bool producers_needs(const struct producers *producers, int64_t producer_id, int64_t offset)
 {
-    const struct producer *p = find(producers, producer_id);
+    const struct producer *p = find(table_find(producers, producer_id), producer_id);
     for (uint32_t i = 0; p != NULL && i < p->batches; i++) {
         if (p->offsets[(p->last + PRODUCERS_BATCHES - i) % PRODUCERS_BATCHES] == offset) {
             return true;
@@ -246,30 +504,50 @@ bool producers_needs(const struct producers *producers, int64_t producer_id, int
     return false;
 }
 
+/* Add a producer, and evict others of its table as needed.
+ * @param out  the producer; NULL if the node has no room to remember it */
+static int note_new(struct producers *producers, const struct producers_limits *limits, int64_t id,
+                    uint32_t now_s, struct producer **out)
+{
+    struct producer_table *t = table_get(producers, limits->ledger, id);
+    *out = NULL;
+    if (t == NULL) {
+        return STI_E_NO_MEMORY;
+    }
+    uint32_t room = room_of(t, limits);
+    *out = room == 0 ? NULL : add(t, id);
+    if (*out != NULL) {
+        producers->count++;
+        uint32_t at = tombstone_find(t, id);
+        if (at < t->tombstone_count) {
+            tombstones_remove(t, at, 1);
+        }
+        /* More than one producer is evicted if the limit was lowered. */
+        while (t->count > room) {
+            producers->evicted += now_s - oldest(t)->used_s <= limits->idle_max_s;
+            evict_oldest(producers, t, limits->max, now_s);
+        }
+    }
+    table_put(producers, t);
+    return *out == NULL && room > 0 ? STI_E_NO_MEMORY : STI_OK;
+}
+
 int producers_note(struct producers *producers, const struct producers_limits *limits,
                    const struct sti_batch_header *header, int64_t offset, uint32_t now_s)
 {
     if (header->producer_id < 0 || header->base_sequence < 0) {
         return STI_OK;
     }
-    struct producer *p = find(producers, header->producer_id);
+    struct producer_table *t = table_find(producers, header->producer_id);
+    struct producer *p = find(t, header->producer_id);
     if (p == NULL) {
-        p = add(producers, header->producer_id);
+        int rc = note_new(producers, limits, header->producer_id, now_s, &p);
         if (p == NULL) {
-            return STI_E_NO_MEMORY;
+            return rc;
         }
-        uint32_t at = tombstone_find(producers, p->id);
-        if (at < producers->tombstone_count) {
-            tombstones_remove(producers, at, 1);
-        }
-        /* More than one producer is evicted if the limit was lowered. */
-        while (producers->count > limits->max) {
-            producers->evicted += now_s - oldest(producers)->used_s <= limits->idle_max_s;
-            evict_oldest(producers, limits->max, now_s);
-        }
-    } else if (&p->age != list_last(&producers->by_age)) {
+    } else if (&p->age != list_last(&t->by_age)) {
         list_remove(&p->age);
-        list_push_back(&producers->by_age, &p->age);
+        list_push_back(&t->by_age, &p->age);
     }
     if (p->epoch != header->producer_epoch || p->next_sequence != header->base_sequence) {
         p->batches = 0; /* the epoch is new, or compaction has removed batches in between */
@@ -320,22 +598,25 @@ static void put_batches(struct buffer *buf, const struct producer *p)
     }
 }
 
+static void put_table(struct buffer *buf, const struct producer_table *t)
+{
+    for (uint32_t i = 0; i < t->tombstone_count; i++) {
+        put_row(buf, t->tombstones[i].id, t->tombstones[i].epoch, -1, -1, 0);
+    }
+    LIST_FOR_EACH (p, &t->by_age, struct producer, age) {
+        put_batches(buf, p);
+    }
+}
+
 uint8_t *producers_save(const struct producers *producers, const struct producers_end *end,
                         size_t *len)
 {
-    uint32_t rows = producers->tombstone_count;
-    LIST_FOR_EACH (p, &producers->by_age, struct producer, age) {
-        rows += p->batches;
-    }
     struct buffer buf = {0};
     buffer_put16(&buf, SNAP_VERSION);
-    buffer_put32(&buf, 0);
-    buffer_put32(&buf, rows);
-    for (uint32_t i = 0; i < producers->tombstone_count; i++) {
-        put_row(&buf, producers->tombstones[i].id, producers->tombstones[i].epoch, -1, -1, 0);
-    }
-    LIST_FOR_EACH (p, &producers->by_age, struct producer, age) {
-        put_batches(&buf, p);
+    buffer_put32(&buf, 0); /* the checksum */
+    buffer_put32(&buf, 0); /* the number of rows */
+    for (uint32_t i = 0; i < producers->table_count; i++) {
+        put_table(&buf, producers->tables[i]);
     }
     buffer_put64(&buf, (uint64_t)end->offset);
     buffer_put32(&buf, (uint32_t)end->leader_epoch);
@@ -344,6 +625,7 @@ uint8_t *producers_save(const struct producers *producers, const struct producer
         free(buf.data);
         return NULL;
     }
+    store_be32(buf.data + SNAP_CRC_FROM, (uint32_t)((buf.len - SNAP_HEAD - SNAP_TAIL) / SNAP_ROW));
     store_be32(buf.data + 2, sti_crc32c(0, buf.data + SNAP_CRC_FROM, buf.len - SNAP_CRC_FROM));
     *len = buf.len;
     return buf.data;
@@ -358,11 +640,16 @@ static int load_row(struct producers *producers, const struct producers_limits *
     int64_t last_offset = (int64_t)cursor_get64(&cur);
     header.last_offset_delta = (int32_t)cursor_get32(&cur);
     if (last_offset < 0) {
-        tombstone_add(producers,
+        struct producer_table *t = table_get(producers, limits->ledger, header.producer_id);
+        if (t == NULL) {
+            return STI_E_NO_MEMORY;
+        }
+        tombstone_add(t,
                       &(struct producer_tombstone){.id = header.producer_id,
                                                    .since_s = now_s,
                                                    .epoch = (int16_t)header.producer_epoch},
                       limits->max);
+        table_put(producers, t);
         return STI_OK;
     }
     if (last_sequence < 0 || header.last_offset_delta < 0 ||

@@ -8,37 +8,44 @@
  * leader notes a batch before it is written, so that one append can contain several batches of a
  * producer. After a failed append or a truncation, idempotence.c rebuilds the state.
  *
- * At most `max` producers are kept. The one whose last batch is the oldest is evicted first, so all
- * replicas evict the same ones. Idle producers expire. A tombstone keeps the ID and epoch of a
+ * Each owner (producer_id.h) has its own table, so no owner can evict the producers of another. A
+ * table keeps at most `max` producers. The one whose last batch is the oldest is evicted first, so
+ * all replicas evict the same ones. Idle producers expire. A tombstone keeps the ID and epoch of a
  * removed producer, so that a retry of its first batch is not taken for a new producer.
  *
- * A producer takes 128 bytes. The caller serializes all calls; nothing here locks or does I/O.
+ * Memory. A table is charged to an account of the node's ledger: to its principal after
+ * producers_claim, and to its tag before that. Without room, producers_reserve refuses a new
+ * producer. A batch that is already in a log cannot be refused: its producer replaces the oldest of
+ * the same table. Producers expire after minutes while their account is crowded.
+ *
+ * A producer takes 128 bytes. The caller serializes all calls; nothing here does I/O.
  */
 #ifndef STREAMIT_BROKER_PARTITION_PRODUCER_STATE_H
 #define STREAMIT_BROKER_PARTITION_PRODUCER_STATE_H
 
-#include "lib/base/list.h"
+#include "lib/base/ledger.h"
 #include "streamit/record_batch.h"
 
-/* Per producer; clients keep no more in flight. */
-enum { PRODUCERS_BATCHES = 5 };
+enum {
+    PRODUCERS_BATCHES = 5,         /* per producer; clients keep no more in flight */
+    PRODUCERS_MIN = 8,             /* a table may keep this many beyond the share of its owner */
+    PRODUCERS_CROWDED_IDLE_S = 300 /* replaces a longer idle_max_s while an account is crowded */
+};
 
-struct producer;
-struct producer_tombstone;
+struct producer_table;
 
 /* All zero is the empty state. Do not copy the struct: use producers_move. */
 struct producers {
-    struct producer **buckets;             /* a hash table by ID; its size is 0 or a power of two */
-    struct list by_age;                    /* ordered by their last batches, the oldest first */
-    struct producer_tombstone *tombstones; /* the oldest first */
-    uint32_t bucket_count, count;
-    uint32_t tombstone_count, tombstone_capacity;
+    struct producer_table **tables; /* one for each owner, sorted by tag */
+    uint32_t table_count;
+    uint32_t count;   /* the producers of all tables */
     uint32_t evicted; /* producers evicted before their expiry; the caller resets it */
 };
 
 struct producers_limits {
-    uint32_t max;        /* the most producers, and the most tombstones; at least 1 */
-    uint32_t idle_max_s; /* a producer expires after this idle time */
+    uint32_t max;          /* the most producers and tombstones of each owner; at least 1 */
+    uint32_t idle_max_s;   /* a producer expires after this idle time */
+    struct ledger *ledger; /* counts the bytes of all partitions; NULL: they are not limited */
 };
 
 /* The log end offset of a snapshot. The epoch and CRC of the last batch show whether the log still
@@ -63,6 +70,18 @@ int producers_follows(int32_t epoch, int32_t next, int32_t batch_epoch, int32_t 
 int producers_check(const struct producers *producers, const struct sti_batch_header *header,
                     int64_t *first_offset);
 
+/* True if the table for this ID has been charged to `owner` by producers_claim. */
+bool producers_is_claimed(const struct producers *producers, int64_t producer_id,
+                          const char *owner);
+/* Charge the table for an ID to `owner`, if the table exists and `owner` has room for it. */
+void producers_claim(struct producers *producers, int64_t producer_id, const char *owner);
+/* Charge `owner` for a producer that is not remembered yet, before producers_note adds it.
+ * @return STI_OK, STI_E_THROTTLED (the share or the total is used up), STI_E_NO_MEMORY */
+int producers_reserve(struct producers *producers, const struct producers_limits *limits,
+                      int64_t producer_id, const char *owner, struct sti_err *err);
+/* True if the producer is remembered. */
+bool producers_has(const struct producers *producers, int64_t producer_id);
+
 /* True if the batch at `offset` is one of the producer's remembered batches. Compaction must keep
  * those, so that the state can be rebuilt. */
 bool producers_needs(const struct producers *producers, int64_t producer_id, int64_t offset);
@@ -74,7 +93,7 @@ bool producers_needs(const struct producers *producers, int64_t producer_id, int
 int producers_note(struct producers *producers, const struct producers_limits *limits,
                    const struct sti_batch_header *header, int64_t offset, uint32_t now_s);
 
-/* Remove the producers and tombstones that are older than idle_max_s. */
+/* Remove the producers and tombstones that have been idle for too long. */
 void producers_expire(struct producers *producers, const struct producers_limits *limits,
                       uint32_t now_s);
 /* Replace the state in `to` by the state in `from`, which becomes empty. */

@@ -300,6 +300,7 @@ static struct brk_produce *produce_new(struct broker *broker, struct sti_produce
         struct brk_produce_row *row = &p->rows[i];
         row->produce = p;
         row->batch = (struct brk_batch){.row = call->rows[i],
+                                        .request = call->request,
                                         .done = row_done,
                                         .acks = call->acks,
                                         .replicas_min = call->replicas_min,

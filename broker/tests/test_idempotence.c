@@ -4,12 +4,17 @@
 #include <string.h>
 
 #include "broker/partition/internal.h"
+#include "broker/partition/producer_id.h"
 #include "fixture.h"
+
+/* The sender of the batches; NULL: anonymous. */
+static const struct sti_request *sender;
 
 /* One batch of `records` records. */
 static void add(struct produce_call *p, int64_t id, int32_t epoch, int32_t sequence, int records)
 {
     uint32_t i = p->call.row_count;
+    p->call.request = sender;
     produce_add(p, "t", 0, records, 10, 0);
     uint8_t *bytes = p->bytes[i];
     for (int at = 0; at < 8; at++) {
@@ -325,6 +330,142 @@ static void test_evictions(void **state)
     assert_int_equal(test_host_metric(fix->th, "streamit_producers", NULL), 1);
 }
 
+/* ---- owners ---------------------------------------------------------------------------------- */
+
+static int allow(void *self, const struct sti_request *request, int operation, int resource,
+                 const char *name, struct sti_err *err)
+{
+    (void)self, (void)request, (void)operation, (void)resource, (void)name, (void)err;
+    return STI_OK;
+}
+
+static const struct sti_auth everybody = {.iface = {.struct_size = sizeof(struct sti_auth),
+                                                    .major = STI_AUTH_MAJOR,
+                                                    .minor = STI_AUTH_MINOR,
+                                                    .id = STI_AUTH_ID},
+                                          .authorize = allow};
+
+#define USER(name)                                                                                 \
+    {                                                                                              \
+        .struct_size = sizeof(struct sti_request), .principal = "User:" name, .client_id = "",     \
+        .peer = "127.0.0.1:1", .listener = "", .trace_id = ""                                      \
+    }
+static const struct sti_request shop = USER("shop"), other = USER("other"),
+                                anonymous = USER("anonymous");
+
+static int start_secured(void **state)
+{
+    struct fixture *fix = fix_new();
+    *state = fix;
+    test_host_provide(fix->th, "everybody", &everybody.iface, fix);
+    fix->conf.limits.auth = "everybody";
+    fix->conf.partitions.producer_bytes_per_client_max = 4096;
+    fix_start(fix);
+    for (uint64_t i = 0; i < 2; i++) { /* the first key stays */
+        const uint64_t key[2] = {1, i};
+        struct sti_err err;
+        uint64_t index;
+        size_t len = 0;
+        uint8_t *command = cat_encode_level_and_key(CAT_LEVEL_PRODUCER_KEY, key, &len);
+        assert_int_equal(fm_commit(fix->fm, command, len, &index, &err), STI_OK);
+        free(command);
+    }
+    assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
+    return 0;
+}
+
+static int stop_secured(void **state)
+{
+    sender = NULL;
+    return fix_teardown(state);
+}
+
+static void id_done(struct sti_init_producer *call)
+{
+    flag_raise(call->user);
+}
+
+/* Get an id for `who`, who also sends the next batches. */
+static int64_t id_for(struct fixture *fix, const struct sti_request *who)
+{
+    struct flag done = {0};
+    struct sti_init_producer call = {
+        .struct_size = sizeof call, .request = who, .done = id_done, .user = &done};
+    struct sti_err err;
+    assert_int_equal(fix->vt->init_producer(fix->self, &call, &err), STI_OK);
+    flag_wait(&done, 1);
+    assert_int_equal(call.status, STI_OK);
+    sender = who;
+    return call.producer_id;
+}
+
+/* Nobody else can use an id, before or after its first batch. The key survives a restart. */
+static void test_ids_have_owners(void **state)
+{
+    struct fixture *fix = *state;
+    int64_t id = id_for(fix, &shop);
+    const uint64_t key[2] = {1, 0};
+    assert_int_equal(producer_id_tag(id), producer_id_tag_of(key, shop.principal));
+    for (int32_t round = 0; round < 3; round++) {
+        for (int i = 0; i < 2; i++) {
+            sender = i == 0 ? &other : &anonymous;
+            assert_int_equal(produce(fix, id, 0, 0, 1), STI_E_UNKNOWN_PRODUCER);
+            assert_int_equal(produce(fix, id, 0, round, 1), STI_E_UNKNOWN_PRODUCER);
+            assert_int_equal(produce(fix, id, 9, 0, 1), STI_E_UNKNOWN_PRODUCER);
+        }
+        sender = &shop;
+        assert_int_equal(produce(fix, id, 0, round, 1), round);
+        check_replay(fix, id, 0, 0, 1, 0);
+        sender = &other;
+        assert_int_equal(produce(fix, id, 0, round + 1, 1), STI_E_UNKNOWN_PRODUCER);
+        if (round == 1) {
+            fm_compact(fix->fm);
+        }
+        fix_restart(fix);
+    }
+}
+
+/* A producer continues when its client begins to authenticate. */
+static void test_anonymous_id_stays_valid(void **state)
+{
+    struct fixture *fix = *state;
+    int64_t id = id_for(fix, &anonymous);
+    assert_int_equal(produce(fix, id, 0, 0, 1), 0);
+    sender = &shop;
+    check_replay(fix, id, 0, 0, 1, 0);
+    assert_int_equal(produce(fix, id, 0, 1, 1), 1);
+}
+
+static void test_share_of_a_principal(void **state)
+{
+    struct fixture *fix = *state;
+    struct produce_call p;
+    int64_t kept = id_for(fix, &shop), count = 0;
+    assert_int_equal(produce(fix, kept, 0, 0, 1), 0);
+    int64_t first = id_for(fix, &other), id = first;
+    while (produce(fix, id, 0, 0, 1) >= 0) {
+        assert_true(++count < 4096 / 128);
+        id = id_for(fix, &other);
+    }
+    produce_init(&p, STI_ACKS_LEADER);
+    add(&p, id, 0, 0, 1);
+    produce_send(fix, &p);
+    produce_wait(&p);
+    assert_int_equal(p.rows[0].status, STI_E_THROTTLED);
+    assert_string_equal(p.rows[0].err.msg,
+                        "t-0: User:other would exceed its share of bytes of remembered producers "
+                        "(broker.producer_state_bytes_per_client_max = 4096)");
+    produce_fini(&p);
+    assert_int_equal(produce(fix, first, 0, 1, 1), count + 1); /* known producers continue */
+    for (int64_t unowned = 0; unowned < 100; unowned++) {
+        assert_true(produce(fix, unowned, 0, 0, 1) > 0);
+    }
+    assert_true(test_host_metric(fix->th, "streamit_producers", NULL) < 2 * 4096 / 128);
+    sender = &shop;
+    check_replay(fix, kept, 0, 0, 1, 0);
+    assert_true(produce(fix, id_for(fix, &shop), 0, 0, 1) > 0);
+}
+
 /* ---- a long log -------------------------------------------------------------------------------
  */
 
@@ -392,6 +533,9 @@ int main(void)
         cmocka_unit_test_setup_teardown(test_restarts, start, fix_teardown),
         cmocka_unit_test_setup_teardown(test_lost_records, start, fix_teardown),
         cmocka_unit_test_teardown(test_evictions, fix_teardown),
+        cmocka_unit_test_setup_teardown(test_ids_have_owners, start_secured, stop_secured),
+        cmocka_unit_test_setup_teardown(test_anonymous_id_stays_valid, start_secured, stop_secured),
+        cmocka_unit_test_setup_teardown(test_share_of_a_principal, start_secured, stop_secured),
         cmocka_unit_test_setup_teardown(test_snapshots, start, fix_teardown),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);

@@ -1,6 +1,7 @@
 /* test_ids.c -- producer IDs: none is allocated twice, and few calls wait for a block. */
 #include <stdlib.h>
 
+#include "broker/partition/producer_id.h"
 #include "fixture.h"
 #include "kernel/services/executor.h"
 
@@ -42,7 +43,8 @@ static uint64_t clock_read(void *ctx, int clock_id)
     return clock_id == STI_CLOCK_REALTIME ? atomic_load(&wall_us) : krn_clock_us(clock_id);
 }
 
-/* The clock stands still at 0, so that ids are counted from there. */
+/* The clock stands still at 0, so that ids are counted from there. The fixture is at the first
+ * feature level, so they are not scrambled. */
 static int start(void **state)
 {
     struct fixture *fix = fix_new();
@@ -170,11 +172,44 @@ static void test_failures(void **state)
     assert_int_equal(flag_get(&c.done), 0);
 }
 
+static int compare_ids(const void *a, const void *b)
+{
+    return (*(const int64_t *)a > *(const int64_t *)b) -
+           (*(const int64_t *)a < *(const int64_t *)b);
+}
+
+static void test_layout(void **state)
+{
+    enum { COUNT = 20000 };
+    const uint64_t key[2] = {1, 2}, other_key[2] = {1, 3};
+    const uint32_t tags[] = {0, producer_id_tag_of(key, "User:a")};
+    static int64_t ids[COUNT];
+    (void)state;
+    assert_int_equal(producer_id_tag_of(key, STI_PRINCIPAL_ANONYMOUS), 0);
+    assert_int_not_equal(tags[1], producer_id_tag_of(key, "User:b"));
+    assert_int_not_equal(tags[1], producer_id_tag_of(other_key, "User:a"));
+    for (int t = 0; t < 2; t++) {
+        for (int i = 0; i < COUNT; i++) {
+            ids[i] = producer_id_make(key, tags[t], INT64_C(1800000000000000) + i);
+            assert_int_equal(producer_id_tag(ids[i]), tags[t]);
+            assert_int_equal(ids[i] >> (t == 0 ? 51 : 62), 1);
+            assert_true(i == 0 || llabs(ids[i] - ids[i - 1]) > 1000);
+        }
+        qsort(ids, COUNT, sizeof *ids, compare_ids);
+        for (int i = 1; i < COUNT; i++) {
+            assert_true(ids[i - 1] < ids[i]);
+        }
+    }
+    /* Nodes of all versions must compute the same values. */
+    assert_int_equal(producer_id_make(key, tags[1], 5), INT64_C(0x78361763a767f9ea));
+}
+
 #define TEST(name) cmocka_unit_test_setup_teardown(test_##name, start, fix_teardown)
 
 int main(void)
 {
-    const struct CMUnitTest tests[] = {TEST(never_twice),    TEST(few_wait),  TEST(few_commands),
-                                       TEST(older_metadata), TEST(many_wait), TEST(failures)};
+    const struct CMUnitTest tests[] = {
+        TEST(never_twice), TEST(few_wait), TEST(few_commands),           TEST(older_metadata),
+        TEST(many_wait),   TEST(failures), cmocka_unit_test(test_layout)};
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

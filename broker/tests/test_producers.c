@@ -7,6 +7,7 @@
 
 #include <cmocka.h>
 
+#include "broker/partition/producer_id.h"
 #include "broker/partition/producer_state.h"
 
 static const struct producers_limits LIMITS = {.max = 4, .idle_max_s = 100};
@@ -41,7 +42,7 @@ static void check_replay(const struct producers *p, struct sti_batch_header head
 
 static void test_retries(void **state)
 {
-    struct producers p = {.buckets = NULL};
+    struct producers p = {.tables = NULL};
     int64_t end = 1000;
     (void)state;
     for (int32_t i = 0; i < 7; i++) {
@@ -63,7 +64,7 @@ static void test_retries(void **state)
 
 static void test_epochs(void **state)
 {
-    struct producers p = {.buckets = NULL};
+    struct producers p = {.tables = NULL};
     int64_t end = 0;
     (void)state;
     assert_int_equal(append(&p, &end, batch(1, 3, 5, 1)), STI_E_UNKNOWN_PRODUCER);
@@ -80,7 +81,7 @@ static void test_epochs(void **state)
 /* Behind sequence 2^31-1 comes 0, also inside a batch. */
 static void test_sequences_wrap(void **state)
 {
-    struct producers p = {.buckets = NULL};
+    struct producers p = {.tables = NULL};
     struct sti_batch_header first = batch(1, 0, INT32_MAX - 14, 10);
     int64_t end = 10;
     (void)state;
@@ -103,7 +104,7 @@ static void test_sequences_wrap(void **state)
 /* The producer whose last batch is the oldest goes first. It is not taken for a new one. */
 static void test_evictions(void **state)
 {
-    struct producers p = {.buckets = NULL};
+    struct producers p = {.tables = NULL};
     int64_t end = 0;
     (void)state;
     for (int64_t id = 1; id <= 4; id++) {
@@ -124,7 +125,6 @@ static void test_evictions(void **state)
     for (int64_t id = 10; id < 100; id++) {
         assert_int_equal(append(&p, &end, batch(id, 0, 0, 1)), STI_OK);
         assert_int_equal(p.count, LIMITS.max);
-        assert_true(p.tombstone_count <= LIMITS.max);
     }
     assert_int_equal(append(&p, &end, batch(95, 0, 0, 1)), STI_E_UNKNOWN_PRODUCER);
     assert_int_equal(append(&p, &end, batch(91, 0, 0, 1)), STI_OK); /* nothing is known of it */
@@ -133,7 +133,7 @@ static void test_evictions(void **state)
 
 static void test_expiry(void **state)
 {
-    struct producers p = {.buckets = NULL};
+    struct producers p = {.tables = NULL};
     struct sti_batch_header one = batch(1, 0, 0, 1), two = batch(2, 0, 0, 1);
     int64_t first;
     (void)state;
@@ -152,8 +152,7 @@ static void test_expiry(void **state)
     assert_int_equal(producers_check(&p, &two, &first), STI_E_UNKNOWN_PRODUCER);
     assert_int_equal(p.evicted, 0);
     producers_expire(&p, &LIMITS, 1000);
-    assert_null(p.buckets); /* nothing is left */
-    assert_null(p.tombstones);
+    assert_null(p.tables); /* nothing is left */
 }
 
 /* ---- snapshots ----------------------------------------------------------------------------- */
@@ -199,7 +198,7 @@ static void test_layout(void **state)
         0,    0,    0,    255,  255,  255, 255, 255, 255, 255,  255,  255,  255,
         255,  255,  255,  255,  255,  255, 255, 255, 255, 255,  0,    0,    0,
         0x11, 0x22, 0x33, 0x44, 0x55, 0,   0,   0,   7,   0xfe, 0xdc, 0xba, 0x98};
-    struct producers p = {.buckets = NULL};
+    struct producers p = {.tables = NULL};
     int64_t end = 100;
     size_t len;
     (void)state;
@@ -215,7 +214,7 @@ static void test_layout(void **state)
 
 static void test_damaged_snapshots(void **state)
 {
-    struct producers p = {.buckets = NULL}, q = {.buckets = NULL};
+    struct producers p = {.tables = NULL}, q = {.tables = NULL};
     struct producers_end end;
     int64_t at = 0;
     size_t len;
@@ -229,7 +228,7 @@ static void test_damaged_snapshots(void **state)
         assert_int_equal(producers_load(&q, &LIMITS, data, len, 0, &end), STI_E_DATA_LOSS);
         data[i] ^= 0x40;
         assert_int_equal(producers_load(&q, &LIMITS, data, i, 0, &end), STI_E_DATA_LOSS);
-        assert_null(q.buckets);
+        assert_null(q.tables);
     }
     free(data);
     producers_clear(&p);
@@ -244,7 +243,7 @@ static void test_random_logs(void **state)
     (void)state;
     srandom(1);
     for (int run = 0; run < 200; run++) {
-        struct producers all = {.buckets = NULL}, some = {.buckets = NULL};
+        struct producers all = {.tables = NULL}, some = {.tables = NULL};
         int32_t next[PRODUCERS] = {0}, epoch[PRODUCERS] = {0};
         int64_t end = 0, first;
         int saved = (int)(random() % BATCHES);
@@ -282,6 +281,122 @@ static void test_random_logs(void **state)
     }
 }
 
+/* ---- owners -------------------------------------------------------------------------------- */
+
+static int64_t owned(int64_t owner, int64_t number)
+{
+    return INT64_C(1) << PRODUCER_ID_OWNED_BIT | owner << PRODUCER_ID_TAG_SHIFT | number;
+}
+
+/* An owner evicts only its own producers and tombstones, also after a snapshot. */
+static void test_owners_are_separate(void **state)
+{
+    struct producers p = {.tables = NULL}, q = {.tables = NULL};
+    int64_t end = 0;
+    (void)state;
+    for (int64_t i = 0; i < 5; i++) {
+        assert_int_equal(append(&p, &end, batch(owned(2, i), 0, 0, 1)), STI_OK);
+    }
+    for (int64_t i = 0; i < 300; i++) {
+        int64_t id = i % 3 == 0 ? i : owned(i % 3 == 1 ? 1 : 3, i);
+        assert_int_equal(append(&p, &end, batch(id, 0, 0, 1)), STI_OK);
+    }
+    load(&q, &p);
+    check_same(&p, &q);
+    assert_int_equal(q.count, 4 * LIMITS.max);
+    assert_int_equal(append(&q, &end, batch(owned(2, 0), 0, 0, 1)), STI_E_UNKNOWN_PRODUCER);
+    for (int64_t i = 1; i < 5; i++) {
+        check_replay(&q, batch(owned(2, i), 0, 0, 1), i);
+    }
+    producers_clear(&p);
+    producers_clear(&q);
+}
+
+enum { SHARE = 64 << 10, TOTAL = 4 * SHARE };
+
+static struct producers_limits generous_topic(struct ledger *ledger)
+{
+    ledger_init(ledger, &(struct ledger_limits){.what = "bytes",
+                                                .total_option = "total",
+                                                .share_option = "share",
+                                                .total = TOTAL,
+                                                .share = SHARE});
+    return (struct producers_limits){.max = 10000000, .idle_max_s = 86400, .ledger = ledger};
+}
+
+static uint64_t used(struct ledger *ledger)
+{
+    struct ledger_usage usage;
+    ledger_usage(ledger, &usage);
+    return usage.used;
+}
+
+static void note(struct producers *p, const struct producers_limits *limits, int64_t id)
+{
+    struct sti_batch_header header = batch(id, 0, 0, 1);
+    assert_int_equal(producers_note(p, limits, &header, 0, 0), STI_OK);
+}
+
+/* A leader refuses new producers at the share. The room returns when they have been idle. */
+static void test_share_on_a_leader(void **state)
+{
+    struct ledger ledger;
+    const struct producers_limits limits = generous_topic(&ledger);
+    struct producers parts[2] = {{.tables = NULL}};
+    int64_t count = 0;
+    (void)state;
+    assert_int_equal(producers_reserve(parts, &limits, owned(2, 0), "b", NULL), STI_OK);
+    note(parts, &limits, owned(2, 0));
+    while (producers_reserve(parts, &limits, owned(1, count), "a", NULL) == STI_OK) {
+        note(parts, &limits, owned(1, count++));
+        assert_true(count < SHARE / 128);
+    }
+    assert_int_equal(parts[0].count, count + 1);
+    assert_int_equal(producers_reserve(parts + 1, &limits, owned(1, 0), "a", NULL),
+                     STI_E_THROTTLED);
+    assert_null(parts[1].tables);
+    producers_expire(parts, &limits, PRODUCERS_CROWDED_IDLE_S);
+    assert_int_equal(parts[0].count, count + 1);
+    producers_expire(parts, &limits, PRODUCERS_CROWDED_IDLE_S + 1);
+    assert_int_equal(parts[0].count, 1);
+    assert_true(producers_has(parts, owned(2, 0)));
+    assert_true(used(&ledger) < SHARE / 4);
+    assert_int_equal(producers_reserve(parts + 1, &limits, owned(1, 0), "a", NULL), STI_OK);
+    producers_clear(parts);
+    producers_clear(parts + 1);
+    assert_int_equal(used(&ledger), 0);
+    ledger_fini(&ledger);
+}
+
+/* A follower cannot refuse batches. It keeps the newest producers of an owner at its share. */
+static void test_share_on_a_follower(void **state)
+{
+    enum { PARTITIONS = 4, MANY = 5000 };
+    struct ledger ledger;
+    const struct producers_limits limits = generous_topic(&ledger);
+    struct producers parts[PARTITIONS] = {{.tables = NULL}};
+    (void)state;
+    for (int i = 0; i < PARTITIONS; i++) {
+        note(&parts[i], &limits, owned(2, 0));
+        for (int64_t n = 0; n < MANY; n++) {
+            note(&parts[i], &limits, owned(1, n));
+        }
+        assert_true(producers_has(&parts[i], owned(1, MANY - PRODUCERS_MIN)));
+        assert_true(producers_has(&parts[i], owned(2, 0)));
+    }
+    assert_in_range(used(&ledger), SHARE, SHARE + SHARE / 4);
+    for (int64_t owner = 3; owner < MANY; owner++) { /* invented tags */
+        note(parts, &limits, owned(owner, 0));
+    }
+    assert_in_range(used(&ledger), SHARE, TOTAL + 1024);
+    assert_true(producers_has(parts, owned(2, 0)));
+    for (int i = 0; i < PARTITIONS; i++) {
+        producers_clear(&parts[i]);
+    }
+    assert_int_equal(used(&ledger), 0);
+    ledger_fini(&ledger);
+}
+
 /* 10,000 partitions with 10 producers each: at most 200 bytes for each of them. */
 static void test_memory(void **state)
 {
@@ -297,9 +412,9 @@ static void test_memory(void **state)
             assert_int_equal(producers_note(&all[i], &limits, &header, 0, 0), STI_OK);
         }
     }
-    size_t used = mallinfo2().uordblks - before + PARTITIONS * sizeof *all;
-    print_message("%zu bytes a producer and partition\n", used / PARTITIONS / PRODUCERS);
-    assert_true(used <= (size_t)PARTITIONS * PRODUCERS * BYTES_MAX);
+    size_t bytes = mallinfo2().uordblks - before + PARTITIONS * sizeof *all;
+    print_message("%zu bytes a producer and partition\n", bytes / PARTITIONS / PRODUCERS);
+    assert_true(bytes <= (size_t)PARTITIONS * PRODUCERS * BYTES_MAX);
     for (int i = 0; i < PARTITIONS; i++) {
         producers_clear(&all[i]);
     }
@@ -317,6 +432,9 @@ int main(void)
         cmocka_unit_test(test_layout),
         cmocka_unit_test(test_damaged_snapshots),
         cmocka_unit_test(test_random_logs),
+        cmocka_unit_test(test_owners_are_separate),
+        cmocka_unit_test(test_share_on_a_leader),
+        cmocka_unit_test(test_share_on_a_follower),
         cmocka_unit_test(test_memory),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);

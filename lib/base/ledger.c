@@ -193,6 +193,15 @@ void ledger_give(struct ledger_account *account, uint64_t amount)
     atomic_fetch_sub_explicit(&account->ledger->used, amount, memory_order_relaxed);
 }
 
+bool ledger_is_crowded(const struct ledger_account *account)
+{
+    const struct ledger_limits *limits = &account->ledger->limits;
+    uint64_t held = ledger_held(account), used = atomic_load(&account->ledger->used);
+    return (limits->share != 0 && held > limits->share / 2) ||
+           (limits->total != 0 && used > limits->total - limits->total / 4 &&
+            held > limits->share / LEDGER_SMALL_PART);
+}
+
 int ledger_refusal(const struct ledger_account *account, enum ledger_verdict verdict, int code,
                    struct sti_err *err)
 {

@@ -122,6 +122,10 @@ static inline uint64_t ledger_held(const struct ledger_account *account)
     return atomic_load_explicit(&account->used, memory_order_relaxed);
 }
 
+/* True if the owner should free what it can spare: it holds more than half of its share, or it is
+ * not small and the total is three quarters used. */
+bool ledger_is_crowded(const struct ledger_account *account);
+
 /* Describe a refusal. The sentence names the owner, the resource, the option and its value, but no
  * other owner. @return `code` */
 int ledger_refusal(const struct ledger_account *account, enum ledger_verdict verdict, int code,

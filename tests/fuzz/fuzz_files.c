@@ -169,7 +169,7 @@ static void commands(const uint8_t *data, size_t len)
 static void producers(uint8_t *data, size_t len, bool right_sum)
 {
     const struct producers_limits limits = {.max = 8, .idle_max_s = 1};
-    struct producers found = {.buckets = NULL}, again = {.buckets = NULL};
+    struct producers found = {.tables = NULL}, again = {.tables = NULL};
     struct producers_end end, same;
     size_t written_len;
     if (right_sum && len > 6) {
@@ -180,7 +180,7 @@ static void producers(uint8_t *data, size_t len, bool right_sum)
     }
     if (producers_load(&found, &limits, data, len, 0, &end) == STI_OK) {
         uint8_t *written = producers_save(&found, &end, &written_len);
-        FUZZ_EXPECT(written != NULL && found.count <= limits.max);
+        FUZZ_EXPECT(written != NULL && found.count <= limits.max * found.table_count);
         FUZZ_EXPECT(producers_load(&again, &limits, written, written_len, 0, &same) == STI_OK);
         FUZZ_EXPECT(again.count == found.count && same.offset == end.offset);
         free(written);

@@ -133,7 +133,7 @@ class Folders(ClusterCase):
             for batch, offset in written["batches"]:
                 row = client.produce("exact", 0, base64.b64decode(batch))
                 self.assertEqual((pb.ErrorCode.Name(row.error.code), row.base_offset), ("IDEMPOTENT_REPLAY", offset))
-            self.assertGreater(client.api.InitProducer(pb.InitProducerRequest()).producer_id, written["producer"])
+            self.assertNotEqual(client.api.InitProducer(pb.InitProducerRequest()).producer_id, written["producer"])
 
     def write_on(self, servers, leader, written):
         """Add to every topic, as its clients would. `written` then has that too."""
