@@ -8,10 +8,10 @@
  * before the start of the log, or because an older version stored a wrong max timestamp in the
  * header. Then the following batches are decoded one by one.
  *
- * Fairness. A request with a search takes turns with those of other clients (lib/base/turns.h). So
- * searches use at most BRK_SEARCHES_MAX threads of the executor, one client uses at most one, and a
- * short search does not wait for a long one. If the client cancels or its deadline passes, the
- * request ends after the current row.
+ * Fairness. A request with a search or with many rows takes turns with those of other clients
+ * (lib/base/turns.h). So they use at most BRK_SEARCHES_MAX threads of the executor, one client uses
+ * at most one, and a short search does not wait for a long one. If the client cancels or its
+ * deadline passes, the request ends after the current row.
  */
 #include <stdlib.h>
 #include <string.h>
@@ -19,9 +19,11 @@
 #include "broker/requests/await.h"
 #include "lib/base/ledger.h"
 
+enum { QUICK_ROWS_MAX = 64 }; /* a request with more rows takes turns even without a search */
+
 struct brk_list_offsets {
     struct turn turn;
-    struct turns *turns; /* NULL: no row needs a search */
+    struct turns *turns; /* NULL: the request is quick */
     uint64_t turn_ends_us;
     struct brk_await await;
     struct broker *broker;
@@ -388,6 +390,7 @@ static bool row_continue(struct brk_list_offsets *o)
     o->deleted = false;
     if (o->deletes && o->part != NULL) {
         o->deletion = (struct brk_deletion){.offset = row->offset, .done = deletion_done};
+        turn_leave(o->turns, o->turn.owner);
         brk_records_delete(o->part, &o->deletion);
         return false;
     }
@@ -446,14 +449,15 @@ static void offsets_resume(struct brk_await *await)
     turn_enter(STI_CONTAINER_OF(await, struct brk_list_offsets, await));
 }
 
-/* Return the queue of a request, or NULL if no row needs a search. */
-static struct turns *turns_of(struct broker *broker, const struct sti_list_offsets *call)
+/* Return the queue of a request, or NULL if it is quick. */
+static struct turns *turns_of(struct broker *broker, const struct sti_list_offsets *call,
+                              bool deletes)
 {
-    bool has_search = false;
-    for (uint32_t i = 0; i < call->row_count && !has_search; i++) {
-        has_search = call->rows[i]->timestamp_ms >= 0;
+    bool slow = call->row_count > QUICK_ROWS_MAX;
+    for (uint32_t i = 0; i < call->row_count && !slow && !deletes; i++) {
+        slow = call->rows[i]->timestamp_ms >= 0;
     }
-    return has_search ? &broker->requests->searching : NULL;
+    return slow ? &broker->requests->searching : NULL;
 }
 
 static void offsets_throttle(struct sti_list_offsets *call, const char *reason,
@@ -495,7 +499,7 @@ static int offsets_call(struct broker *broker, struct sti_list_offsets *call, bo
     o->broker = broker;
     o->call = call;
     o->deletes = deletes;
-    o->turns = deletes ? NULL : turns_of(broker, call);
+    o->turns = turns_of(broker, call, deletes);
     brk_await_init(&o->await, broker, brk_deadline_us(call->request), offsets_resume);
     turn_enter(o);
     return STI_OK;

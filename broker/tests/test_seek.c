@@ -191,6 +191,33 @@ static void test_lookups_take_turns(void **state)
     }
 }
 
+/* A long request takes turns even without a search, and gives up its turn for each deletion. */
+static void test_many_rows_take_turns(void **state)
+{
+    enum { ROWS = 100 };
+    struct fixture *fix = with_times(state);
+    static struct sti_list_offsets_row rows[ROWS], *pointers[ROWS];
+    struct seek held, s;
+    FAKE_SET(fix->fs, hold_reads, true);
+    seek_start(fix, &held, 150, 250);
+    fs_wait(fix->fs, &fix->fs->reads_held, 1);
+    for (int i = 0; i < ROWS; i++) {
+        rows[i] = (struct sti_list_offsets_row){.struct_size = sizeof rows[i], .topic = "t"};
+        pointers[i] = &rows[i];
+    }
+    s = (struct seek){.call = held.call};
+    s.call.rows = pointers;
+    s.call.row_count = ROWS;
+    s.call.user = &s;
+    assert_int_equal(fix->vt->delete_records(fix->self, &s.call, NULL), STI_OK);
+    test_host_settle(fix->th, NULL);
+    assert_int_equal(flag_get(&s.done), 0);
+    assert_int_equal(fs_release_reads(fix->fs), 1);
+    flag_wait(&held.done, 1);
+    flag_wait(&s.done, 1);
+    assert_int_equal(rows[ROWS - 1].status, STI_OK);
+}
+
 static void test_failures(void **state)
 {
     static const int64_t times[] = {100, 200};
@@ -226,7 +253,8 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         TEST(inside_batches), TEST(start_within_a_batch), TEST(reads_that_wait),
-        TEST(nobody_waits),   TEST(lookups_take_turns),   TEST(failures),
+        TEST(nobody_waits),   TEST(lookups_take_turns),   TEST(many_rows_take_turns),
+        TEST(failures),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
