@@ -38,6 +38,11 @@ void h2_call_unref(struct h2_call *call)
     }
 }
 
+void h2_call_set_client(struct h2_call *call, uint64_t client)
+{
+    net_conn_set_client(&call->conn->base, client);
+}
+
 void h2_call_set_user(struct h2_call *call, void *user)
 {
     call->user = user;

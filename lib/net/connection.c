@@ -69,6 +69,7 @@ void net_conn_open(struct net_conn *conn)
     bool watched = conn->dialed || conn->net->conf.tls != NULL;
     net_dial_free(conn);
     conn->open = true;
+    conn->client = conn->address_hash;
     conn->read_us = conn->loop->now_us;
     conn->lacks_tls = conn->tls == NULL && tls_required(conn->net->conf.tls);
     (void)setsockopt(conn->fd, IPPROTO_TCP, TCP_NODELAY, &on, sizeof on);
@@ -82,6 +83,11 @@ void net_conn_open(struct net_conn *conn)
     if (conn->dialed) {
         net_conn_flush(conn); /* a client's greeting is sent before anything is read */
     }
+}
+
+void net_conn_set_client(struct net_conn *conn, uint64_t client)
+{
+    atomic_store_explicit(&conn->client, client, memory_order_relaxed);
 }
 
 void net_conn_set_busy(struct net_conn *conn)
@@ -194,7 +200,8 @@ void net_conn_flush(struct net_conn *conn)
         net_conn_close_now(conn, NULL);
         return;
     }
-    uint32_t events = !conn->paused ? EPOLLIN : conn->close_on_eof ? EPOLLRDHUP : 0;
+    bool reads = !conn->paused && !list_is_linked(&conn->held_node);
+    uint32_t events = reads ? EPOLLIN : conn->close_on_eof ? EPOLLRDHUP : 0;
     events |= conn->blocked ? EPOLLOUT : 0;
     if (!conn->open || events == conn->events) {
         return;
@@ -264,6 +271,7 @@ void net_conn_close_now(struct net_conn *conn, const char *error)
     list_remove(&conn->idle_node);
     list_remove(&conn->flush_node);
     list_remove(&conn->handshake_node);
+    list_remove(&conn->held_node);
     list_remove(&conn->loop_node);
     list_push_back(&conn->loop->closed, &conn->loop_node);
 }

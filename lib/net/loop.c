@@ -9,6 +9,9 @@
  * before it reads `sleeping`. Both are sequentially consistent, so no wake-up is lost. The eventfd
  * is edge-triggered and never read.
  *
+ * A readable connection whose client has used up its share of the loop (fairness.h) is held: epoll
+ * ignores its input, and it reads later, in the order of arrival.
+ *
  * There are no timers. At `check_us` the loop checks the timeouts of all its connections, at most
  * every CHECK_MIN_US. A loop without a pending timeout sleeps until the next event.
  */
@@ -52,6 +55,7 @@ bool net_post(struct net_conn *conn, struct net_task *task)
 {
     struct net_loop *loop = conn->loop;
     struct net_task *head = atomic_load(&loop->posted);
+    task->client = conn->client;
     do {
         if (head == &queue_closed) {
             return false;
@@ -68,15 +72,31 @@ void net_defer(struct net_conn *conn, struct net_task *task)
 {
     STI_ASSERT(net_on_loop(conn));
     task->next = NULL;
+    task->client = conn->client;
     *conn->loop->deferred_end = task;
     conn->loop->deferred_end = &task->next;
 }
 
-static void run_tasks(struct net_task *task)
+/* Charge the time since `began_us` to a client. @return the time; 0 if `began_us` is 0 */
+static uint64_t turn_end(struct net_loop *loop, uint64_t client, uint64_t began_us)
 {
+    if (began_us == 0) {
+        return 0;
+    }
+    uint64_t now_us = sti_now_us(loop->net->host);
+    net_fair_charge(&loop->fair, client, began_us, now_us);
+    return now_us;
+}
+
+static void run_tasks(struct net_loop *loop, struct net_task *task)
+{
+    bool measured = task != NULL && loop->now_us < loop->fair.shared_until_us;
+    uint64_t now_us = measured ? sti_now_us(loop->net->host) : 0;
     while (task != NULL) {
         struct net_task *next = task->next; /* `run` may free the task or post it again */
+        uint64_t client = task->client;
         task->run(task);
+        now_us = turn_end(loop, client, now_us);
         task = next;
     }
 }
@@ -90,7 +110,7 @@ static void run_posted(struct net_loop *loop)
         oldest = newest;
         newest = next;
     }
-    run_tasks(oldest);
+    run_tasks(loop, oldest);
 }
 
 static void run_deferred(struct net_loop *loop)
@@ -98,7 +118,7 @@ static void run_deferred(struct net_loop *loop)
     struct net_task *first = loop->deferred;
     loop->deferred = NULL;
     loop->deferred_end = &loop->deferred;
-    run_tasks(first);
+    run_tasks(loop, first);
 }
 
 static void run_signals(struct net_loop *loop)
@@ -146,6 +166,10 @@ static int wait_ms(struct net_loop *loop)
     if (atomic_load(&loop->net->pool.bytes) > 0) {
         until_us = MIN(until_us, now_us + POOL_TRIM_US);
     }
+    if (!list_is_empty(&loop->held)) {
+        now_us = sti_now_us(loop->net->host);
+        until_us = MIN(until_us, loop->held_until_us - 1);
+    }
     if (until_us == UINT64_MAX) {
         return -1;
     }
@@ -181,6 +205,60 @@ static bool try_finish(struct net_loop *loop)
            atomic_compare_exchange_strong(&loop->posted, &none, &queue_closed);
 }
 
+/* ---- turns of clients ------------------------------------------------------------------------ */
+
+/* @return the time at which a turn of the connection begins; 0 if it is not measured */
+static uint64_t turn_begin(struct net_conn *conn)
+{
+    struct net_loop *loop = conn->loop;
+    bool measured = loop->fair.percent != 0 && conn->open && !conn->dialed &&
+                    net_fair_is_shared(&loop->fair, conn->client, loop->now_us);
+    return measured ? sti_now_us(loop->net->host) : 0;
+}
+
+/* True if the connection must wait for its client's turn. The loop then wakes up for it. */
+static bool must_wait(struct net_conn *conn, uint64_t now_us)
+{
+    struct net_loop *loop = conn->loop;
+    uint64_t ready_us = net_fair_ready_us(&loop->fair, conn->client, loop->now_us, now_us);
+    if (ready_us > now_us) {
+        loop->held_until_us = MIN(loop->held_until_us, ready_us);
+    }
+    return ready_us > now_us;
+}
+
+/* Handle the events of an open connection, but hold its input if it has no turn. */
+static void serve(struct net_conn *conn, uint32_t events)
+{
+    uint64_t client = conn->client, began_us = turn_begin(conn);
+    if (began_us != 0 && (events & ~(uint32_t)EPOLLOUT) == EPOLLIN && must_wait(conn, began_us)) {
+        if (!list_is_linked(&conn->held_node)) {
+            list_push_back(&conn->loop->held, &conn->held_node);
+        }
+        net_conn_event(conn, events & EPOLLOUT);
+        return;
+    }
+    net_conn_event(conn, events);
+    (void)turn_end(conn->loop, client, began_us);
+    if (conn->client != client) { /* both pay, so new connections are no way around a debt */
+        (void)turn_end(conn->loop, conn->client, began_us);
+    }
+}
+
+/* Let the held connections read whose clients have a turn. */
+static void run_held(struct net_loop *loop)
+{
+    uint64_t now_us = loop->now_us;
+    loop->held_until_us = UINT64_MAX;
+    LIST_FOR_EACH_SAFE (conn, &loop->held, struct net_conn, held_node) {
+        if (!must_wait(conn, now_us)) {
+            list_remove(&conn->held_node);
+            net_conn_event(conn, conn->closing ? 0 : EPOLLIN);
+            now_us = turn_end(loop, conn->client, now_us);
+        }
+    }
+}
+
 /* ---- a pass ---------------------------------------------------------------------------------- */
 
 static bool has_work(const struct net_loop *loop)
@@ -212,7 +290,7 @@ static void dispatch(struct net_conn *conn, uint32_t events)
         return;
     }
     if (conn->open) {
-        net_conn_event(conn, events);
+        serve(conn, events);
     } else if (conn->tls != NULL) {
         net_handshake_event(conn);
     } else {
@@ -227,7 +305,10 @@ static void run_flushes(struct net_loop *loop)
     struct list_node *node;
     list_move_all(&due, &loop->flushes);
     while ((node = list_pop_front(&due)) != NULL) {
-        net_conn_flush(STI_CONTAINER_OF(node, struct net_conn, flush_node));
+        struct net_conn *conn = STI_CONTAINER_OF(node, struct net_conn, flush_node);
+        uint64_t began_us = turn_begin(conn);
+        net_conn_flush(conn);
+        (void)turn_end(loop, conn->client, began_us);
     }
 }
 
@@ -238,6 +319,7 @@ void net_loop_pass(struct net_loop *loop)
     struct list_node *node;
     bool acceptable = false;
     int count = wait_for_events(loop, events);
+    run_held(loop);
     for (int i = 0; i < count; i++) {
         if (events[i].data.ptr == &net->listener) {
             acceptable = true;

@@ -28,6 +28,7 @@ static bool loop_init(struct net *net, unsigned index)
     struct epoll_event event = {.events = EPOLLIN | EPOLLET, .data.ptr = &loop->wake_fd};
     loop->net = net;
     loop->index = index;
+    loop->fair.percent = net->conf.loop_share_percent < 100 ? net->conf.loop_share_percent : 0;
     loop->check_us = UINT64_MAX;
     loop->deferred_end = &loop->deferred;
     loop->epoll_fd = epoll_create1(EPOLL_CLOEXEC);

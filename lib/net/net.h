@@ -35,6 +35,7 @@ struct tls;
 struct net_task {
     struct net_task *next; /* private */
     void (*run)(struct net_task *task);
+    uint64_t client; /* private */
 };
 
 /* A connection. It is the first member of the protocol's own struct, which the loop allocates, sets
@@ -65,6 +66,8 @@ struct net_conn {
     struct net_loop *loop;
     struct net_task task; /* hands a new connection to its loop */
     struct list_node loop_node, idle_node, flush_node, handshake_node;
+    struct list_node held_node;  /* linked while the connection waits for its client's turn */
+    _Atomic uint64_t client;     /* see net_conn_set_client */
     struct net_address *address; /* where the connection is counted, or NULL */
     struct net_dial *dial;       /* NULL unless a dialed connection is being established */
     bool open;                   /* the callback `open` has been called */
@@ -149,8 +152,9 @@ struct net_conf {
     /* A connection is closed if its queued output does not move for this time, and is drained if it
      * does not send its first request within this time. */
     uint32_t stall_ms;
-    uint32_t handshake_ms; /* timeout for the TLS handshake of an accepted connection */
-    struct tls *tls;       /* for accepted and dialed connections; NULL: plain connections only */
+    uint32_t loop_share_percent; /* of a loop's time, for one client: see fairness.h */
+    uint32_t handshake_ms;       /* timeout for the TLS handshake of an accepted connection */
+    struct tls *tls; /* for accepted and dialed connections; NULL: plain connections only */
 };
 
 struct net_stats {
@@ -201,6 +205,10 @@ void net_conn_unref(struct net_conn *conn);
  * connections time out, and are the first to be evicted. A new connection is idle. */
 void net_conn_set_busy(struct net_conn *conn);
 void net_conn_set_idle(struct net_conn *conn);
+
+/* Name the client that pays for the connection's time on the loop, by a hash. At first that is its
+ * address. */
+void net_conn_set_client(struct net_conn *conn, uint64_t client);
 
 /* Set conn->error, unless it is already set. The text is copied. */
 void net_conn_set_error(struct net_conn *conn, const char *error);

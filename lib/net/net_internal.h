@@ -10,6 +10,7 @@
 #include <sys/param.h>
 
 #include "budget.h"
+#include "fairness.h"
 #include "lib/tls/tls.h"
 #include "net.h"
 #include "output.h"
@@ -86,6 +87,10 @@ struct net_loop {
     struct list handshakes;   /* connections whose TLS handshake can continue */
     struct list closed;       /* connections that an event of this pass may still point to */
     struct list waiters;      /* struct net_waiter, in order of arrival */
+    struct list held;         /* readable connections that wait for their client's turn */
+    uint64_t held_until_us;   /* the earliest time at which one of them may read */
+
+    struct net_fairness fair; /* not used if its `percent` is 0 */
 };
 
 /* ---- net.c ----------------------------------------------------------------------------------- */

@@ -11,7 +11,7 @@
 
 struct conf {
     struct gsv_conf gsv; /* must be first */
-    int64_t stall_timeout_ms;
+    int64_t stall_timeout_ms, loop_share_percent;
 };
 
 enum close_reason { TOO_MANY, TOO_MANY_OF_ADDRESS, EVICTED, ABUSE, STALLED, CLOSE_REASONS };
@@ -124,6 +124,10 @@ static void on_begin(void *ctx, struct h2_call *h2, const struct h2_request *req
     h2_call_ref(h2);
     call->h2 = h2;
     gsv_begin(listener->gsv, &call->rpc, request);
+    const char *principal = call->rpc.request.principal;
+    if (principal != NULL && principal[0] != '\0') {
+        h2_call_set_client(h2, net_share_key(principal, request->address));
+    }
 }
 
 static void on_received(struct h2_call *h2, struct sti_slice *message)
@@ -247,6 +251,7 @@ static void conf_fill(struct h2_conf *out, const struct conf *conf)
         .keepalive_ms = clamp_u32(gsv->keepalive_ms),
         .keepalive_timeout_ms = clamp_u32(gsv->keepalive_timeout_ms),
         .keepalive_min_interval_ms = clamp_u32(gsv->keepalive_min_interval_ms),
+        .net.loop_share_percent = clamp_u32(conf->loop_share_percent),
         .net.idle_ms = clamp_u32(gsv->connection_idle_ms),
         .net.stall_ms = clamp_u32(conf->stall_timeout_ms),
         .net.handshake_ms = clamp_u32(conf->stall_timeout_ms)};
@@ -330,6 +335,9 @@ static int start(void *self, struct sti_err *err)
 
 static const struct sti_option *const options[] = {
     GSV_OPTION_ROWS(struct gsv_conf),
+    OPTION_INT(struct conf, "loop_share_percent", loop_share_percent, "40", 1, 100, "%",
+               "Share of the time of a network thread that one client (a principal, or else an "
+               "address) may use while other clients send requests. 100: no limit."),
     OPTION_INT(struct conf, "stall_timeout_ms", stall_timeout_ms, "30000", 0, 86400000, "ms",
                "A call ends if its request is incomplete, or its response is not read by the "
                "client, and nothing moves for this long. A new connection without a call is closed "

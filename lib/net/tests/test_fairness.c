@@ -1,0 +1,71 @@
+/* test_fairness.c -- the shares of a loop's time, with a simulated clock. */
+#include <setjmp.h>
+#include <stdarg.h>
+#include <stddef.h>
+#include <stdint.h>
+
+#include <cmocka.h>
+
+#include "lib/net/fairness.h"
+
+enum { FLOOD = 1, POLITE = 2, START_US = 1000000, RUN_US = 1000000, FLOOD_US = 5000 };
+
+/* Run a loop with a flood that always has requests, and a client whose requests take 20 us and
+ * follow each other after `pause_us`. @return the number of that client's requests */
+static uint64_t run(uint64_t pause_us, uint64_t *flood_us)
+{
+    struct net_fairness fair = {.percent = 50};
+    uint64_t served = 0, next_us = START_US;
+    *flood_us = 0;
+    for (uint64_t now = START_US; now < START_US + RUN_US; now++) {
+        uint64_t pass_us = now;
+        bool asks = next_us <= now;
+        while (net_fair_ready_us(&fair, FLOOD, pass_us, now) == now) {
+            net_fair_charge(&fair, FLOOD, now, now + FLOOD_US);
+            now += FLOOD_US;
+            *flood_us += FLOOD_US;
+        }
+        if (asks) {
+            assert_int_equal(net_fair_ready_us(&fair, POLITE, pass_us, now), now);
+            net_fair_charge(&fair, POLITE, now, now + 20);
+            now += 20;
+            next_us = now + pause_us;
+            served++;
+        }
+    }
+    return served;
+}
+
+static void test_a_flood_leaves_half(void **state)
+{
+    uint64_t flood_us;
+    (void)state;
+    assert_true(run(180, &flood_us) >= RUN_US / 200 * 45 / 100);
+    assert_true(flood_us >= RUN_US * 45 / 100);
+}
+
+static void test_a_rare_client_costs_little(void **state)
+{
+    uint64_t flood_us;
+    (void)state;
+    assert_true(run(100000, &flood_us) >= 9);
+    assert_true(flood_us >= RUN_US * 90 / 100);
+}
+
+static void test_one_client_is_not_measured(void **state)
+{
+    struct net_fairness fair = {.percent = 50};
+    (void)state;
+    assert_false(net_fair_is_shared(&fair, FLOOD, START_US));
+    assert_false(net_fair_is_shared(&fair, FLOOD, START_US + 1));
+    assert_true(net_fair_is_shared(&fair, POLITE, START_US + 2));
+    assert_false(net_fair_is_shared(&fair, POLITE, 60 * START_US));
+}
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {cmocka_unit_test(test_a_flood_leaves_half),
+                                       cmocka_unit_test(test_a_rare_client_costs_little),
+                                       cmocka_unit_test(test_one_client_is_not_measured)};
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}
