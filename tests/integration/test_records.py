@@ -142,6 +142,19 @@ class Refusals(Case):
         self.assertEqual(code(self.client.produce("t", 0, zstd_bomb(30 << 20))), "OK")
         self.assertEqual(self.cli("consume", "--topic", "t", "--from", "beginning", "--until-end"), bytes(30 << 20) + b"\n")
 
+    def test_a_response_has_a_limit_on_what_is_decompressed(self):
+        """A batch is decompressed even if its record does not fit. After 128 MiB the remaining partitions stay empty."""
+        self.client.create("t", partitions=6)
+        for partition in range(6):
+            self.assertEqual(code(self.client.produce("t", partition, [b"x"] if partition in (0, 5) else zstd_bomb(33 << 20))), "OK")
+
+        def fetch(*partitions):
+            request = pb.FetchRequest(decode=True, partitions=[pb.FetchPartition(topic="t", partition=p) for p in partitions])
+            return [(code(row), len(row.records), row.next_offset) for row in self.client.api.Fetch(request, timeout=60).partitions]
+
+        self.assertEqual(fetch(0, 1, 2, 3, 4, 5), [("OK", 1, 1)] + [("OK", 0, 0)] * 5)
+        self.assertEqual(fetch(0, 1, 5), [("OK", 1, 1), ("OK", 0, 0), ("OK", 1, 1)])
+
     def test_others_do_not_wait_for_what_is_decompressed(self):
         """A few kilobytes may take as long to check as megabytes of others: neither threads nor memory are used up by them."""
         self.client.create("t")
