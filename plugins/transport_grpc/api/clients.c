@@ -31,7 +31,7 @@ void gsv_memory_init(struct gsv *gsv)
                        gsv->host->instance, names[i]);
     }
     ledger_init(&gsv->memory, &(struct ledger_limits){.resource = "call_bytes",
-                                                      .what = "memory for calls",
+                                                      .what = "bytes of memory for calls",
                                                       .total_option = gsv->memory_options[0],
                                                       .share_option = gsv->memory_options[1],
                                                       .total = total,
@@ -78,11 +78,13 @@ static int64_t public_calls_max(const struct gsv *gsv)
     return (fit > 0 ? MIN(calls, fit) : calls) + 1;
 }
 
-static int refuse(struct sti_metric *metric, struct sti_err *err, const char *what,
-                  const char *option, int64_t limit)
+static int refuse(const struct gsv_rpc *rpc, struct sti_metric *metric, struct sti_err *err,
+                  const char *what, const char *option, int64_t limit)
 {
+    char owner[LEDGER_OWNER_SIZE];
+    ledger_owner_of(&rpc->request, owner);
     sti_metric_add(metric, 1);
-    return sti_err_set(err, STI_E_THROTTLED, "this client has too many %s (%s = %lld)", what,
+    return sti_err_set(err, STI_E_THROTTLED, "%.80s has too many %s (%s = %lld)", owner, what,
                        option, (long long)limit);
 }
 
@@ -108,7 +110,7 @@ int gsv_client_enter(struct gsv_rpc *rpc, uint64_t address, struct sti_err *err)
         return sti_err_set(err, rc, "no memory for a call");
     }
     if (rc == STI_E_THROTTLED || displaced != NULL) {
-        (void)refuse(gsv->refused_calls, err, "calls in flight",
+        (void)refuse(rpc, gsv->refused_calls, err, "calls in flight",
                      unauthenticated ? "limit without credentials" : "calls_per_client_max", limit);
     }
     if (displaced != NULL) {
@@ -149,7 +151,7 @@ int gsv_client_wait(struct gsv_rpc *rpc, struct sti_err *err)
     bool fits = net_share_wait(&rpc->share, (uint64_t)limit);
     pthread_mutex_unlock(&rpc->mu);
     return fits ? STI_OK
-                : refuse(rpc->gsv->refused_waits, err, "waiting fetches",
+                : refuse(rpc, rpc->gsv->refused_waits, err, "waiting fetches",
                          "waiting_fetches_per_client_max", limit);
 }
 
@@ -172,7 +174,7 @@ int gsv_client_charge(struct gsv_rpc *rpc, uint64_t bytes, bool made, struct sti
     }
     pthread_mutex_unlock(&rpc->mu);
     return fits ? STI_OK
-                : refuse(gsv->refused_bytes, err, "bytes of responses that it has not read",
+                : refuse(rpc, gsv->refused_bytes, err, "bytes of responses that it has not read",
                          "unread_bytes_per_client_max", limit);
 }
 

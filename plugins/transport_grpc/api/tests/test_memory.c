@@ -166,7 +166,7 @@ static void flood(const char *method)
     } while (atomic_load(&call->code) != GSV_GRPC_RESOURCE_EXHAUSTED);
     assert_true(call_count > 1);
     assert_string_equal(call->text,
-                        "THROTTLED: 10.0.0.1 would exceed its share of memory for calls "
+                        "THROTTLED: 10.0.0.1 would exceed its share of bytes of memory for calls "
                         "(plugins.grpc.memory_bytes_per_client_max = 4194304)");
     assert_int_not_equal(atomic_load(&start("10.0.0.2:1", method)->code),
                          GSV_GRPC_RESOURCE_EXHAUSTED);
