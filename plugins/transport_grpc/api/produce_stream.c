@@ -414,6 +414,9 @@ static void refuse(struct stream *stream, struct item *item, int rc, const struc
     struct gsv_rpc *rpc = stream->rpc;
     gsv_metrics_refused(rpc->gsv, rc);
     pthread_mutex_lock(&rpc->mu);
+    if (stream->end_code == STI_OK) {
+        stream->ended = false; /* after a half-close, OK would imply that all were answered */
+    }
     end_locked(stream, rc, err);
     if (item->opened) {
         gsv_order_table_drop(item->produce);
