@@ -22,6 +22,7 @@ set(STREAMIT_TEST_TIMES
   "deploy_compose                27 1"
   "groups_coordinator            24 1"
   "integration_cli               24 1"
+  "security_flood                24 2"
   "security_client               24 1"
   "security_tls_peers            21 1"
   "integration_cli_edges         20 1"

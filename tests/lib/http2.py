@@ -11,7 +11,8 @@ import struct
 
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 DATA, HEADERS, PRIORITY, RST_STREAM, SETTINGS, PUSH_PROMISE, PING, GOAWAY, WINDOW_UPDATE, CONTINUATION = range(10)
-END_STREAM, END_HEADERS = 1, 4
+END_STREAM, END_HEADERS, ACK = 1, 4, 1
+MAX_CONCURRENT_STREAMS, INITIAL_WINDOW_SIZE = 3, 4
 WINDOW_MOST = (1 << 31) - 1
 
 
@@ -23,7 +24,7 @@ def frame(kind, flags, stream, payload=b"", length=None):
 
 def settings(**kwargs):
     """initial_window=...: SETTINGS_INITIAL_WINDOW_SIZE."""
-    rows = [(4, kwargs["initial_window"])] if "initial_window" in kwargs else []
+    rows = [(INITIAL_WINDOW_SIZE, kwargs["initial_window"])] if "initial_window" in kwargs else []
     return frame(SETTINGS, 0, 0, b"".join(struct.pack(">HI", k, v) for k, v in rows))
 
 

@@ -1,3 +1,6 @@
 # Real daemons with security switched on.
 streamit_scripts(security client client_login client_tls cluster open_node authorization secrets tls tls_peers
   LABELS integration security)
+streamit_test(security_flood LABELS integration security COMMAND test_flood.py Quick)
+streamit_test(security_flood_complete LABELS integration security release full TIMEOUT 3600 COMMAND test_flood.py Complete)
+streamit_test(security_flood_grpc_core LABELS integration security release full TIMEOUT 3600 COMMAND test_flood.py CompleteOnGrpcCore)

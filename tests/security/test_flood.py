@@ -1,0 +1,387 @@
+#!/usr/bin/python3
+"""One user floods a node with each call of the API, while another user produces, reads and commits.
+
+The calls and their shapes come from the protobuf descriptors, and the largest legal sizes from the node's answers. README.md describes
+the floods, the table that is printed, and the mode for measuring.
+"""
+
+import collections
+import functools
+import itertools
+import math
+import multiprocessing
+import os
+import re
+import shutil
+import statistics
+import sys
+import time
+
+sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
+
+import flood  # noqa: E402
+import grpc_client  # noqa: E402
+import harness  # noqa: E402
+import http2  # noqa: E402
+import record_batch  # noqa: E402
+from google.protobuf import descriptor_pb2  # noqa: E402
+from grpc_client import grpc, pb  # noqa: E402
+from test_authorization import DENIED, PASSWORD, Caller, Case, rule  # noqa: E402
+
+MEASURE = os.environ.get("STREAMIT_FLOOD_MEASURE") == "1"
+ONLY = os.environ.get("STREAMIT_FLOOD_ONLY", "")
+MB = 1 << 20
+
+# The limits on the node's memory. Each has a share for one client among the SETTINGS.
+LIMITS = {"plugins.transport_grpc.memory_bytes_max": 32 * MB, "broker.group_bytes_max": MB, "broker.group_query_bytes_max": 2 * MB}
+GROWTH_MAX = 1.25 * sum(LIMITS.values())
+SETTINGS = {
+    **LIMITS,
+    "plugins.transport_grpc.memory_bytes_per_client_max": 8 * MB,
+    "plugins.transport_grpc.unread_bytes_per_client_max": 8 * MB,
+    "plugins.transport_grpc.max_message_bytes": MB,
+    "plugins.auth_acl.password_iterations": 4096,
+    "broker.group_bytes_per_client_max": MB // 4,
+    "broker.group_query_bytes_per_client_max": MB // 2,
+    "broker.topics_per_client_max": 32,
+    "broker.offsets_partitions": 1,
+}
+CONNECTIONS = 4
+# The calls of a flood would hold this much if the node kept them all. A row counts as ROW_BYTES, and a call as at least CALL_BYTES.
+FLOOD_BYTES = int(GROWTH_MAX * (10 if MEASURE else 0.2 if harness.SANITIZED else 1.5))
+ROW_BYTES, CALL_BYTES = 512, 512 << 10
+PARTITIONS = 4  # of the flooder's topics
+TOO_MUCH = ("INVALID_ARGUMENT", "MESSAGE_TOO_LARGE", "RESOURCE_EXHAUSTED")
+
+
+def batch(count, size):
+    return record_batch.encode([b"v" * size] * count)
+
+
+# Values that make a request valid, by "Message.field" or "field". A function gets the number of the row. A field without a value is
+# omitted. Rows of partitions that exist are large, and the others small.
+STORED_BATCH, LARGE_BATCH, SMALL_BATCH = batch(500, 1000), batch(16, 1000), batch(1, 0)
+VALUES = {
+    "topic": "eve", "ProducePartition.topic": "eve-sink", "name": "eve", "group": "eve", "partition": lambda row: row,
+    "topics": lambda row: f"eve-{row}" if row else "eve",
+    "partitions": 1, "acls": 1, "ListOffsetsPartition.timestamp_ms": 1, "GroupPartition.offset": 0,
+    "batch": lambda row: LARGE_BATCH if row < PARTITIONS else SMALL_BATCH,
+    "GroupPartition.metadata": lambda row: "m" * 4096 if row < PARTITIONS else None,
+    "AlterTopicRequest.partitions": None, "ConfigEntry.key": "retention.ms", "ConfigEntry.value": "86400000",
+    "ChangeClusterRequest.operation": pb.CLUSTER_MOVE, "ChangeClusterRequest.replicas": None,
+    "LeaveGroupRequest.member_id": "m", "user": "eve", "password": PASSWORD,
+    "Acl.principal": lambda row: f"User:u{row}", "Acl.resource": pb.RESOURCE_TOPIC, "Acl.operation": pb.ACL_READ,
+    "list_services": "*",
+}
+# Fields that differ in each request of a flood, so that it leaves state behind. The function gets the number of the request.
+SERIAL = {
+    "streamit.v1.ProduceStreamRequest.id": lambda n: n + 1,
+    **{f"streamit.v1.{call}Request.group": "eve-{}".format for call in ("PollAssignment", "CommitOffsets", "ResetOffsets")},
+    **{f"streamit.v1.{call}Request.name": "eve-{}".format for call in ("CreateTopic", "DeleteTopic", "CreateUser", "DeleteUser")},
+}
+
+
+@functools.cache
+def lookup(field):
+    return VALUES.get(f"{field.containing_type.name}.{field.name}", VALUES.get(field.name))
+
+
+def value_of(field, row, path):
+    if path and path[0].name == "records" and field.name == "batch":  # they exclude each other
+        return None
+    value = lookup(field)
+    return value(row) if callable(value) else value
+
+
+def waiting_value_of(field, row, path):
+    return {"topic": "eve-empty", "max_wait_ms": 300000}.get(field.name) or value_of(field, row, path)
+
+
+REQUESTS, WAITING = flood.Requests(value_of), flood.Requests(waiting_value_of)
+Method = collections.namedtuple("Method", "name path input output client_streaming")
+# `path` is the field that is grown; None grows nothing, and () an unknown field. `more` is appended to the request.
+Shape = collections.namedtuple("Shape", "name path more waits", defaults=(b"", False))
+Plan = collections.namedtuple("Plan", "user size count")
+
+
+def methods():
+    for module in (pb, grpc_client.health, grpc_client.reflection):
+        for service in descriptor_pb2.FileDescriptorProto.FromString(module.DESCRIPTOR.serialized_pb).service:
+            for row in service.method:
+                method = module.DESCRIPTOR.services_by_name[service.name].methods_by_name[row.name]
+                yield Method(row.name, f"/{method.containing_service.full_name}/{row.name}", method.input_type,
+                             getattr(module, method.output_type.name), row.client_streaming)
+
+
+def shapes(method):
+    out = [Shape("plain", None), Shape("padded", ())]
+    out += [Shape(f.name, None, flood.encode(f.number, 1)) for f in method.input.fields if f.type == f.TYPE_BOOL]
+    for path in flood.paths(method.input):
+        name = ".".join(field.name for field in path)
+        if flood.is_repeated(path[-1]) or flood.is_text(path[-1]):
+            out.append(Shape(("many " if flood.is_repeated(path[-1]) else "long ") + name, path))
+    if "max_wait_ms" in method.input.fields_by_name:
+        out += [shape._replace(name=shape.name + ", waits", waits=True) for shape in out if not shape.path]
+    return out
+
+
+def other_user(pipe, parents_pipe, progress):
+    """The process of the other user. For each node that it gets from the pipe, it works until the next message."""
+    parents_pipe.close()
+    small = batch(10, 100)
+
+    def work(caller, records):
+        row = caller.call("Produce", partitions=[{"topic": "shop", "batch": records}]).partitions[0]
+        assert not row.HasField("error"), f"Produce: {row.error}"
+        offset = row.base_offset
+        row = caller.call("Fetch", partitions=[{"topic": "shop", "offset": offset}]).partitions[0]
+        assert len(row.batches) == len(records), f"Fetch: {row.error}"
+        row = caller.call("CommitOffsets", group="shop", partitions=[{"topic": "shop", "offset": row.next_offset}]).partitions[0]
+        assert not row.HasField("error"), f"CommitOffsets: {row.error}"
+
+    callers = {}
+    while job := pipe.recv():
+        server, ca, token = job
+        if job not in callers:
+            for caller in callers.values():
+                caller.close()
+            callers = {job: Caller(server, grpc_client.OWN_CONNECTION, grpc.ssl_channel_credentials(ca))}
+            callers[job].token = token
+        errors = []
+        last = False
+        while not last:
+            last = pipe.poll(0 if MEASURE else 0.005)
+            begin = time.monotonic()
+            try:
+                work(callers[job], STORED_BATCH if last else small)
+            except (AssertionError, grpc.RpcError) as error:
+                errors.append(error.details() if isinstance(error, grpc.RpcError) else str(error))
+            progress[1] += time.monotonic() - begin
+            progress[0] += 1
+        pipe.recv()
+        pipe.send(errors[:1])
+
+
+class Other:
+    """The other user has its own process, so that it does not wait for the interpreter of the flood."""
+
+    def __init__(self):
+        self.first = None  # `progress` at the start
+        context = multiprocessing.get_context("fork")  # before gRPC has threads
+        self.progress = context.RawArray("d", 2)  # rounds, and the seconds that they took
+        self.pipe, theirs = context.Pipe()
+        self.process = context.Process(target=other_user, args=(theirs, self.pipe, self.progress), daemon=True)
+        self.process.start()
+        theirs.close()
+
+    @property
+    def rounds(self):
+        return self.progress[0]
+
+    def start(self, job):
+        self.first = self.progress[:]
+        self.pipe.send(job)
+
+    def wait_rounds(self, count):
+        goal = self.rounds + count
+        harness.until("the other user goes on", lambda: self.rounds >= goal)
+
+    def rate(self, progress):
+        """Rounds per second of work, from the start up to this copy of `progress`."""
+        return (progress[0] - self.first[0]) / (progress[1] - self.first[1])
+
+    def stop(self):
+        """Ends with a round of a large batch. Returns a list with the first error, if there was one."""
+        self.pipe.send("stop")
+        return self.pipe.recv()
+
+
+def setUpModule():
+    global OTHER
+    OTHER = Other()
+
+
+def tearDownModule():
+    OTHER.pipe.send(None)
+    OTHER.process.join()
+
+
+class Flood(collections.namedtuple("Flood", "method shape role read")):
+    def __str__(self):
+        return f"{self.method.name} {self.shape.name} {self.role} {'read' if self.read else 'unread'}"
+
+
+def all_floods():
+    """Long texts and strangers are tried only without reading, and strangers only with the plain and the padded request."""
+    return [Flood(method, shape, role, read) for method in methods() for shape in shapes(method)
+            for role in ("allowed", "denied", "stranger") if role != "stranger" or shape.name in ("plain", "padded")
+            for read in (False, True) if not read or not (role == "stranger" or shape.name.startswith("long"))]
+
+
+def body_of(method, shape, size):
+    return (WAITING if shape.waits else REQUESTS).message(method.input, shape.path or (), size) + shape.more
+
+
+class Target:
+    """A new node with its users and topics."""
+
+    def __init__(self, test):
+        self.serial = itertools.count()
+        self.node = test.secured(*(f"{key}={value}" for key, value in SETTINGS.items())).start()
+        self.tls = test.ca.context()
+        self.tls.set_alpn_protocols(["h2"])
+        self.admin = admin = test.caller(self.node).login("admin")
+        self.tokens = {"admin": admin.token, "stranger": None}
+        for user in ("eve", "guest", "shop"):
+            admin.call("CreateUser", name=user, password=PASSWORD)
+            self.tokens[user] = admin.call("Login", user=user, password=PASSWORD).token
+        admin.call("AddAcls", acls=[rule(f"User:{user}", "all", kind, user + "*") for user in ("eve", "shop") for kind in ("topic", "group")])
+        for topic, partitions in (("eve", PARTITIONS), ("eve-sink", PARTITIONS), ("eve-empty", 1), ("shop", 1)):
+            admin.call("CreateTopic", name=topic, partitions=partitions)
+        admin.call("Produce", partitions=[{"topic": "eve", "batch": STORED_BATCH}])
+        harness.until("groups work", lambda: admin.code("CommitOffsets", group="eve", partitions=[{"topic": "eve", "offset": 0}]) == "OK")
+        self.job = (self.node.server, harness.read(test.ca.file), self.tokens["shop"])
+        OTHER.start(self.job)
+        OTHER.wait_rounds(1000 if MEASURE else 10)
+        self.quiet_rate = OTHER.rate(OTHER.progress[:])
+        test.assertEqual(OTHER.stop(), [])
+        self.memory_before = self.memory()
+
+    def close(self):
+        self.admin.close()
+        status = self.node.stop()
+        shutil.rmtree(self.node.data_dir)
+        return status
+
+    def memory(self):
+        return int(re.search(rb"RssAnon:\s+(\d+)", harness.read(f"/proc/{self.node.process.pid}/status")).group(1)) << 10
+
+    def metadata(self, user):
+        return [("authorization", f"Bearer {self.tokens[user]}")] if self.tokens[user] else []
+
+    def tail(self, method, shape):
+        """The SERIAL fields of the next request. The last value of a field counts."""
+        n = next(self.serial)
+        return b"".join(flood.encode(field.number, SERIAL[field.full_name](n)) for field in method.input.fields
+                        if field.full_name in SERIAL and shape.path != (field,))
+
+    def probe(self, user, method, shape, size):
+        """Make one call. Returns the name of its error or of the error of its first row, and the size of its first response."""
+        request = body_of(method, shape._replace(waits=False), size) + self.tail(method, shape)
+        answers = self.admin.channel.stream_stream(method.path)(iter([request]), timeout=harness.WAIT_S, metadata=self.metadata(user))
+        try:
+            answer = next(answers, None)
+        except grpc.RpcError as error:
+            word = error.details().partition(":")[0]
+            return word if word in pb.ErrorCode.keys() else error.code().name, 0
+        answers.cancel()
+        assert answer is not None, f"{method.name} {shape.name} of size {size} ends with OK, but without a response"
+        message = method.output.FromString(answer)
+        rows = getattr(message.results[0] if getattr(message, "results", None) else message, "partitions", None)
+        error = getattr(rows[0], "error", None) if hasattr(rows, "add") and rows else None
+        return pb.ErrorCode.Name(error.code if error else pb.OK), len(answer)
+
+    def plan(self, method, shape, role):
+        """The user of a flood, the largest size that the node does not refuse as too large or invalid, and the number of requests."""
+        code, answer = self.probe("eve", method, Shape("plain", None), 0)
+        assert code != "INVALID_ARGUMENT", f"the plain request of {method.name} is invalid: it needs a row in VALUES"
+        user = {"allowed": "admin" if code == DENIED else "eve", "denied": "guest", "stranger": "stranger"}[role]
+        has_rows = bool(shape.path) and flood.is_repeated(shape.path[-1])
+        most = 0 if shape.path is None else 2 * MB // len(REQUESTS.row(shape.path[-1], PARTITIONS)) if has_rows else MB
+        size = flood.largest(most, lambda size: self.probe(user, method, shape, size)[0] not in TOO_MUCH)
+        weight = max(len(body_of(method, shape, size)), answer, size * ROW_BYTES * has_rows, CALL_BYTES)
+        return Plan(user, size, max(FLOOD_BYTES // weight, 2 * CONNECTIONS))
+
+    def calls(self, method, shape, user, size, count):
+        """`count` requests. A stream of requests gets four."""
+        headers, body = http2.request(method.path, self.metadata(user)), body_of(method, shape, size)
+        each = 4 if method.client_streaming else 1
+        for _ in range(0, count, each):
+            tails = [self.tail(method, shape) for _ in range(each)]
+            yield headers, [piece for tail in tails for piece in (http2.message(b"", len(body) + len(tail)), body, tail)]
+
+    def flood(self, calls, read):
+        """Send the calls, until all have ended or the node takes and sends no more. A slow machine can only make the flood weaker.
+        Returns the growth of the node since its start, the other user's rate, its errors, and the number of calls that were begun."""
+        connections = [flood.Connection(self.node.server, self.tls, calls, read, harness.WAIT_S) for _ in range(CONNECTIONS)]
+        OTHER.start(self.job)
+        most, moved_at, progress = 0, time.monotonic(), OTHER.progress[:]
+        while busy := [c for c in connections if not c.done]:
+            most = max(most, self.memory())
+            if any([c.step() for c in busy]):
+                moved_at, progress = time.monotonic(), OTHER.progress[:]
+            elif OTHER.rounds >= progress[0] + 3 and time.monotonic() > moved_at + (0.2 if MEASURE else 0.03):
+                break
+            else:
+                assert OTHER.process.is_alive()
+                flood.wait(busy, 0.01)
+        if progress[0] <= OTHER.first[0]:
+            OTHER.wait_rounds(1)
+            progress = OTHER.progress[:]
+        errors = OTHER.stop()  # the calls are still open
+        most = max(most, self.memory())
+        for connection in connections:
+            connection.wire.close(reset=True)
+        return most - self.memory_before, OTHER.rate(progress), errors, sum(c.begun for c in connections)
+
+
+class FloodCase(Case):
+    sent_bytes_max = math.inf  # a flood that sends more is left out, and named in the table
+
+    def run_on_one_node(self, floods):
+        """Print a row for each flood. Returns what was wrong."""
+        target, wrong, reported = Target(self), [], GROWTH_MAX
+        plans = {key: target.plan(*key) for key in dict.fromkeys(row[:3] for row in floods)}  # first: a flood can change the answers
+        for row in floods:
+            plan = plans[row[:3]]
+            if plan.count * len(body_of(row.method, row.shape, plan.size)) > self.sent_bytes_max:
+                print(f"{row!s:72} {plan.size:8} left out")
+                continue
+            growths, rates, errors, begun = zip(*(target.flood(target.calls(row.method, row.shape, *plan), row.read)
+                                                  for _ in range(5 if MEASURE else 1)))
+            faults = [f"the other user got {error}" for error in sum(errors, [])[:1]]
+            if max(growths) > reported and not harness.SANITIZED:
+                reported = max(growths) + MB  # the node keeps freed memory, so later floods are not to blame for it
+                faults.append(f"the node has grown by {max(growths) / MB:.1f} MB, over {GROWTH_MAX / MB:.1f} MB")
+            rate = statistics.median(rates) / target.quiet_rate
+            print(f"{row!s:72} {plan.size:8} {min(begun):6} {max(growths) / MB:7.1f} {rate:6.0%}", *faults, flush=True)
+            wrong += [f"{row}: {fault}" for fault in faults]
+        self.assertEqual(target.close(), 0)
+        return wrong
+
+    def check(self, floods, node_of=lambda row: row.method.name):
+        print(f"\n{'flood':72} {'size':>8} {'calls':>6} {'MB':>7} {'rate':>6}")
+        floods = [row for row in floods if re.search(ONLY, str(row))]
+        wrong = [line for _, rows in itertools.groupby(floods, node_of) for line in self.run_on_one_node(list(rows))]
+        if wrong:
+            self.fail("\n" + "\n".join(wrong))
+
+
+def is_quick(row):
+    if row.read or row.role == "stranger":
+        return False
+    if row.shape.name.startswith("many"):
+        return row.role == "allowed" or len(row.shape.path) == 1
+    return row.role == "allowed" and row.shape.name in ("plain", "decode", "padded, waits")
+
+
+class Quick(FloodCase):
+    def test_unread_calls_hurt_nobody(self):
+        self.check(filter(is_quick, all_floods()), node_of=lambda row: 0)
+
+
+class Complete(FloodCase):
+    def test_no_flood_hurts_another_user(self):
+        self.check(all_floods())
+
+
+class CompleteOnGrpcCore(Complete):
+    """gRPC's core buffers messages before their client is known, so they have no share. When its own quota is used up, it closes connections
+    of any client. So only floods that stay far below that quota can pass. See plugins/transport_grpc/core/README.md."""
+
+    sent_bytes_max = math.inf if MEASURE else SETTINGS["plugins.transport_grpc.memory_bytes_max"] // 4
+    transport = ["plugins.transport_grpc.file=transport_grpc.so", "plugins.transport_grpc.tls=require"]
+
+
+if __name__ == "__main__":
+    harness.main()
