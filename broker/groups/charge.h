@@ -8,7 +8,7 @@
  * | the metadata of an offset | the client that has committed it |
  *
  * A call checks with grp_check_room before it adds state. The state itself is charged without a
- * check, so that a new coordinator loads all of it. A NULL account pays nothing and always has room.
+ * check, so that a new coordinator loads all of it. A NULL account pays nothing and has no limit.
  */
 #ifndef STREAMIT_BROKER_GROUPS_CHARGE_H
 #define STREAMIT_BROKER_GROUPS_CHARGE_H

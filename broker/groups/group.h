@@ -157,7 +157,7 @@ struct grp_times {
 struct grp_group *grp_find(const struct grp_table *table, const char *name);
 /* Find a group, or create it at the cost of `payer`. @return NULL if memory has run out */
 struct grp_group *grp_get(struct grp_table *table, const char *name, struct ledger_account *payer);
-/* Note that the group is stored up to `epoch`, and free the members that were removed until then. */
+/* Note that the group is stored up to `epoch`, and free the members removed until then. */
 void grp_set_stored(struct grp_group *group, int32_t epoch);
 /* Remove a group from the table and free it. It must have no waiting polls. */
 void grp_drop(struct grp_table *table, struct grp_group *group);

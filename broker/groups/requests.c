@@ -311,7 +311,8 @@ static bool row_check(const struct grp_group *group, const struct cat_image *ima
 }
 
 /* Find the partition of a valid row, and charge what the commit adds. Only a commit without a
- * member adds partitions. @return STI_OK, STI_E_FENCED, STI_E_RESOURCE_EXHAUSTED, STI_E_NO_MEMORY */
+ * member adds partitions.
+ * @return STI_OK, STI_E_FENCED, STI_E_RESOURCE_EXHAUSTED, STI_E_NO_MEMORY */
 static int row_admit(struct grp_group *group, const struct grp_member *member, int32_t epoch,
                      const struct sti_group_row *row, struct ledger_account *payer,
                      struct sti_err *err)
