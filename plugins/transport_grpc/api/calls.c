@@ -159,6 +159,18 @@ static void rpc_init(struct gsv *gsv, struct gsv_rpc *rpc, const struct gsv_meth
     sti_metric_add(gsv_metrics_of(rpc)->open, 1);
 }
 
+/* End a call that is not admitted, and free its headers. Nobody is charged for them, and the client
+ * may never read the status. The lock keeps another thread from closing the call meanwhile. */
+static void refuse(struct gsv_rpc *rpc, int code, const struct sti_err *err)
+{
+    struct sti_request *request = &rpc->request;
+    pthread_mutex_lock(&rpc->mu);
+    gsv_rpc_finish(rpc, code, err);
+    request->principal = request->client_id = request->trace_id = request->peer = "";
+    net_arena_fini(&rpc->arena);
+    pthread_mutex_unlock(&rpc->mu);
+}
+
 void gsv_begin(struct gsv *gsv, struct gsv_rpc *rpc, const struct h2_request *request)
 {
     struct sti_err err;
@@ -166,10 +178,7 @@ void gsv_begin(struct gsv *gsv, struct gsv_rpc *rpc, const struct h2_request *re
     rpc_init(gsv, rpc, method_of(request->path));
     int rc = gsv_context_fill(rpc, request) ? admit(rpc, request, &err) : STI_E_NO_MEMORY;
     if (rc != STI_OK) {
-        gsv_rpc_finish(rpc, rc, &err);
-        /* Nobody is charged for its headers, and the client may never read the status. */
-        rpc->request.trace_id = "";
-        net_arena_fini(&rpc->arena);
+        refuse(rpc, rc, &err);
     } else if (rpc->method->payload) {
         gsv->wire->read(rpc);
     } else {

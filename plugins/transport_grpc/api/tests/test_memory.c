@@ -194,6 +194,7 @@ static void test_request_above_the_share_is_served_alone(void **state)
     assert_int_equal(atomic_load(&start("10.0.0.1:2", "Produce")->code),
                      GSV_GRPC_RESOURCE_EXHAUSTED);
     assert_null(calls[1].rpc.arena.blocks); /* a refused call keeps none of its headers */
+    assert_string_equal(calls[1].rpc.request.peer, "");
 }
 
 static void test_waiting_fetches(void **state)
