@@ -166,14 +166,14 @@ enum ledger_verdict ledger_check(struct ledger_account *account, uint64_t amount
     uint64_t share = ledger->limits.share, total = ledger->limits.total;
     uint64_t held = ledger_held(account);
     uint64_t used = atomic_load_explicit(&ledger->used, memory_order_relaxed);
-    uint64_t room = total_for(&ledger->limits, held + amount);
+    uint64_t wanted = held + amount;
     held = held > own ? held - own : 0;
     used = used > own ? used - own : 0;
     if ((share == 0 || held <= share / 4) && (total == 0 || used <= total - total / 4)) {
         return LEDGER_OK;
     }
     bool over_share = share != 0 && held + amount > share;
-    if (!over_share && (total == 0 || used + amount <= room)) {
+    if (!over_share && (total == 0 || used + amount <= total_for(&ledger->limits, wanted))) {
         return LEDGER_OK;
     }
     atomic_fetch_add_explicit(&ledger->refusals, 1, memory_order_relaxed);

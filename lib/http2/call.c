@@ -65,7 +65,17 @@ void h2_call_set_message_max(struct h2_call *call, uint64_t bytes)
 
 void h2_call_set_account(struct h2_call *call, struct ledger_account *account)
 {
+    struct conn *conn = call->conn;
     call->account = ledger_ref(account);
+    if (conn->last_account != account) {
+        ledger_close(conn->last_account);
+        conn->last_account = ledger_ref(account);
+    }
+}
+
+struct ledger_account *h2_call_last_account(const struct h2_call *call)
+{
+    return call->conn->last_account;
 }
 
 static void run_requests(struct net_task *task);

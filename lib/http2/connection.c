@@ -108,6 +108,8 @@ static void on_closed(struct net_conn *base)
     conn->session = NULL;
     free(conn->headers);
     conn->headers = NULL;
+    ledger_close(conn->last_account);
+    conn->last_account = NULL;
 }
 
 /* ---- timeouts -------------------------------------------------------------------------------- */

@@ -3,7 +3,6 @@
  * On the wire, the value of a name that ends with "-bin" is base64, and grpc-message is
  * percent-encoded. The user sees both decoded.
  */
-#include <stdio.h>
 #include <string.h>
 
 #include "http2_internal.h"
@@ -200,12 +199,17 @@ struct final_status *h2_final_status_put(void *at, const struct h2_status *statu
     final_status->message = text;
     memcpy(text, status->message, len + 1);
     text += len + 1;
-    int digits = snprintf(final_status->digits, sizeof final_status->digits, "%u",
-                          (unsigned)status->code % 100);
+    unsigned code = (unsigned)status->code % 100;
+    size_t digits = 0;
+    if (code >= 10) {
+        final_status->digits[digits++] = (char)('0' + code / 10);
+    }
+    final_status->digits[digits++] = (char)('0' + code % 10);
+    final_status->digits[digits] = '\0';
     final_status->fields[0] = H2_FIELD(":status", "200", 3);
     final_status->fields[1] = H2_FIELD("content-type", "application/grpc", 16);
     final_status->fields[2] = H2_FIELD("grpc-accept-encoding", "identity", 8);
-    final_status->fields[3] = H2_FIELD("grpc-status", final_status->digits, (size_t)digits);
+    final_status->fields[3] = H2_FIELD("grpc-status", final_status->digits, digits);
     final_status->count = 4;
     if (len > 0) {
         size_t coded = percent_encode(text, status->message);

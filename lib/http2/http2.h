@@ -157,9 +157,13 @@ void *h2_call_user(const struct h2_call *call);
  * if its unread messages exceed twice the limit. @thread the loop of the call */
 void h2_call_set_message_max(struct h2_call *call, uint64_t bytes);
 /* Charge the call's incoming messages to a client, and also outgoing ones that outlast the call.
- * The call takes a reference; the ledger must outlive the call and the slices that it delivers.
+ * The call takes a reference; the ledger must outlive the call, the slices that it delivers, and
+ * its connection.
  * @thread the loop of the call, in `begin` */
 void h2_call_set_account(struct h2_call *call, struct ledger_account *account);
+/* The account that was last set for a call of this connection, or NULL. It is borrowed until the
+ * next h2_call_set_account. @thread the loop of the call, in `begin` */
+struct ledger_account *h2_call_last_account(const struct h2_call *call);
 /* The node ID in the peer's certificate, or -1 if there is none.
  * @thread the loop of the call, in `begin` or `received` */
 int32_t h2_call_node(const struct h2_call *call);

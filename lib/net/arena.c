@@ -53,6 +53,24 @@ int net_arena_reserve(struct net_arena *arena, uint64_t bytes, struct sti_err *e
     return rc;
 }
 
+/* This is not inlined, so that an allocation that fits needs no stack frame. */
+__attribute__((noinline)) static void *alloc_in_new_block(struct net_arena *arena, size_t len)
+{
+    size_t least = arena->blocks == NULL ? FIRST_BYTES : BLOCK_BYTES;
+    size_t capacity = len > least ? len : least;
+    struct net_arena_block *block = malloc(sizeof *block + capacity);
+    if (block == NULL) {
+        return NULL;
+    }
+    block->capacity = capacity;
+    block->next = arena->blocks;
+    arena->blocks = block;
+    arena->used = len;
+    arena->spent += sizeof *block + capacity + MALLOC_BYTES;
+    net_arena_cover(arena, 0);
+    return block->bytes;
+}
+
 void *net_arena_alloc_raw(struct net_arena *arena, size_t len)
 {
     const size_t align = _Alignof(max_align_t);
@@ -62,18 +80,7 @@ void *net_arena_alloc_raw(struct net_arena *arena, size_t len)
     len = (len + align - 1) / align * align;
     struct net_arena_block *block = arena->blocks;
     if (block == NULL || block->capacity - arena->used < len) {
-        size_t least = block == NULL ? FIRST_BYTES : BLOCK_BYTES;
-        size_t capacity = len > least ? len : least;
-        block = malloc(sizeof *block + capacity);
-        if (block == NULL) {
-            return NULL;
-        }
-        block->capacity = capacity;
-        block->next = arena->blocks;
-        arena->blocks = block;
-        arena->used = 0;
-        arena->spent += sizeof *block + capacity + MALLOC_BYTES;
-        net_arena_cover(arena, 0);
+        return alloc_in_new_block(arena, len);
     }
     void *out = (char *)block->bytes + arena->used;
     arena->used += len;

@@ -13,6 +13,7 @@
  * Their number also bounds their memory, so no login or health check is refused for lack of it.
  */
 #include <stdio.h>
+#include <string.h>
 
 #include "rpc.h"
 
@@ -49,8 +50,12 @@ static int open_account(struct gsv_rpc *rpc, struct sti_err *err)
     struct gsv *gsv = rpc->gsv;
     char owner[LEDGER_OWNER_SIZE];
     ledger_owner_of(&rpc->request, owner);
-    struct ledger_account *account =
-        ledger_open(&gsv->memory, gsv_is_public(rpc) ? "unauthenticated" : owner);
+    const char *name = gsv_is_public(rpc) ? "unauthenticated" : owner;
+    struct ledger_account *last =
+        gsv->wire->last_account != NULL ? gsv->wire->last_account(rpc) : NULL;
+    struct ledger_account *account = last != NULL && strcmp(last->owner, name) == 0
+                                         ? ledger_ref(last)
+                                         : ledger_open(&gsv->memory, name);
     if (account == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory for a call");
     }

@@ -73,7 +73,8 @@ const char *const gsv_header_names[] = {"authorization", "x-client-id",  "x-trac
 static const struct h2_header *header_of(const struct h2_request *from, const char *name)
 {
     size_t i = from->header_count;
-    while (i > 0 && strcmp(from->headers[i - 1].name, name) != 0) {
+    while (i > 0 && (from->headers[i - 1].name[0] != name[0] ||
+                     strcmp(from->headers[i - 1].name, name) != 0)) {
         i--;
     }
     return i == 0 ? NULL : &from->headers[i - 1];

@@ -60,6 +60,9 @@ struct gsv_wire {
      * transport cannot; the services then charge a message when it is complete.
      * @thread within gsv_begin */
     void (*charge)(struct gsv_rpc *rpc, struct ledger_account *account);
+    /* The account that `charge` last got on the connection of this call, borrowed, or NULL. It
+     * saves a lookup. The function is NULL if the transport keeps none. @thread within gsv_begin */
+    struct ledger_account *(*last_account)(struct gsv_rpc *rpc);
     /* Free the call. Its last reference is gone. */
     void (*free)(struct gsv_rpc *rpc);
     size_t call_bytes;       /* about what the transport allocates for a call, with the gsv_rpc */

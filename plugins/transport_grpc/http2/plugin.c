@@ -90,6 +90,11 @@ static void wire_charge(struct gsv_rpc *rpc, struct ledger_account *account)
     h2_call_set_account(h2_of(rpc), account);
 }
 
+static struct ledger_account *wire_last_account(struct gsv_rpc *rpc)
+{
+    return h2_call_last_account(h2_of(rpc));
+}
+
 static void wire_free(struct gsv_rpc *rpc)
 {
     h2_call_unref(h2_of(rpc));
@@ -104,6 +109,7 @@ static const struct gsv_wire wire = {.read = wire_read,
                                      .cut = wire_cut,
                                      .later = wire_later,
                                      .charge = wire_charge,
+                                     .last_account = wire_last_account,
                                      .call_bytes = sizeof(struct call) + H2_CALL_BYTES,
                                      .free = wire_free,
                                      .files = true,
