@@ -37,9 +37,11 @@ int64_t h2_window_increment(const struct h2_call *call)
     int64_t window = h2_is_tight(call) ? TIGHT_WINDOW : STREAM_WINDOW;
     int64_t unread = MIN((int64_t)call->ready_bytes, window);
     int64_t rest = call->in != NULL ? (int64_t)(call->in->len - call->in_have) : 0;
-    int64_t more = window - unread + rest - call->window_in;
+    /* A frame is subtracted from window_in when it begins, but `rest` includes its unread part. */
+    int64_t granted = call->window_in + (call->conn->in.call == call ? call->conn->in.left : 0);
+    int64_t more = window - unread + rest - granted;
     if (call->in_ended || !call->has_stream || net_waiter_is_queued(&call->waiter) ||
-        (call->in != NULL ? rest <= call->window_in : more < window / 2)) {
+        (call->in != NULL ? rest <= granted : more < window / 2)) {
         return 0;
     }
     return more;
