@@ -195,6 +195,7 @@ static void table_put(struct producers *producers, struct producer_table *t)
     }
     uint32_t at = table_index(producers, t->tag);
     STI_ASSERT(producers->tables != NULL && producers->tables[at] == t);
+    /* NOLINTNEXTLINE(clang-analyzer-core.NonNullParamChecker): the array contains `t` */
     memmove((void *)(producers->tables + at), (void *)(producers->tables + at + 1),
             (--producers->table_count - at) * sizeof(struct producer_table *));
     table_free(t);

@@ -136,7 +136,7 @@ static inline void list_move_all(struct list *to, struct list *from)
     struct list_node *first = list_first(from), *last = list_last(from);
     if (first != NULL) {
         struct list_node *end = list_sentinel(to);
-        APR_RING_UNSPLICE(first, last, ring);
+        APR_RING_UNSPLICE(first, last, ring); /* NOLINT(clang-analyzer-core.NullDereference) */
         APR_RING_SPLICE_BEFORE(end, first, last, ring);
     }
 }

@@ -35,6 +35,7 @@ static struct turn *take_next(struct turns *turns)
         return NULL;
     }
     LIST_FOR_EACH (turn, &turns->waiting, struct turn, node) {
+        /* NOLINTNEXTLINE(clang-analyzer-core.CallAndMessage): it takes the sentinel for a turn */
         if (may_start(turns, turn->owner)) {
             struct turn *next = LIST_OBJECT(list_pop_front(&turn->later), struct turn, node);
             list_remove(&turn->node);
