@@ -680,6 +680,12 @@ void sim_clients_start(struct sim *sim)
     }
 }
 
+void sim_clients_undo_deletion(struct sim *sim, int32_t partition, int64_t start)
+{
+    struct client *deleter = &sim->clients->deleters[partition];
+    deleter->offset = start < deleter->offset ? start : deleter->offset;
+}
+
 void sim_clients_finish(struct sim *sim)
 {
     sim->clients->finish = true;

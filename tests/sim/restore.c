@@ -242,6 +242,35 @@ static void recover(struct sim_node *node, bool join)
     (void)closedir(dir);
 }
 
+/* The state of a stored log. A log that does not exist is empty. */
+static struct sti_storage_state stored_state(const struct sim_node *node, int32_t partition)
+{
+    struct sti_storage_partition *part = sim_disk_find(node->disk, partition);
+    struct sti_storage_state state = {.struct_size = sizeof state, .last_epoch = -1};
+    if (part != NULL) {
+        sim_disk_storage->state(part, &state);
+    }
+    return state;
+}
+
+/* The survivor has missed the last deletions. If its log is longer than all others, and none has a
+ * newer epoch, it must lead nevertheless. The deleted records then come back (decision 0066). */
+static void allow_missed_deletions(struct sim *sim, const struct sim_node *survivor)
+{
+    for (int32_t p = 0; sim->deletions && p < sim->partition_count; p++) {
+        const struct sti_storage_state own = stored_state(survivor, p);
+        bool longest = true;
+        for (int32_t i = 0; longest && i < sim->node_count; i++) {
+            const struct sti_storage_state other = stored_state(&sim->nodes[i], p);
+            longest = &sim->nodes[i] == survivor ||
+                      (other.written_end < own.written_end && other.last_epoch <= own.last_epoch);
+        }
+        if (longest) {
+            sim_clients_undo_deletion(sim, p, own.log_start);
+        }
+    }
+}
+
 /* The survivor fails first, and the others go on without it. One of them may lose its disk. */
 void sim_faults_recover(struct sim *sim)
 {
@@ -259,6 +288,7 @@ void sim_faults_recover(struct sim *sim)
     if (lost != survivor) {
         sim_node_replace_disk(lost);
     }
+    allow_missed_deletions(sim, survivor);
     sim_node_boot(survivor);
     pass_time(sim);
     sim_faults_during_repair(sim);

@@ -149,6 +149,8 @@ extern const struct sti_broker *sim_broker;
 /* ---- client.c: producers and consumers */
 
 void sim_clients_start(struct sim *sim);
+/* Accept that the records from `start` on come back, if their deletion was confirmed before now. */
+void sim_clients_undo_deletion(struct sim *sim, int32_t partition, int64_t start);
 /* Stop the producers from starting new batches. */
 void sim_clients_finish(struct sim *sim);
 /* True if every batch was acknowledged and every record was read. */
