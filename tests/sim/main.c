@@ -133,11 +133,12 @@ static void sim_init(struct sim *sim, uint64_t seed)
 /* After the last fault, the cluster must recover without help. */
 static void sim_settle(struct sim *sim)
 {
-    for (int i = 0; i < SETTLE_S * 10; i++) {
+    for (int i = 0; i < SETTLE_S * 10;) {
         if (sim_clients_done(sim) && sim_group_done(sim, false) &&
             sim_history_settled(sim, false) && sim_nodes_problem(sim) == NULL) {
             return;
         }
+        i += virtual_host_now_us(sim->vh) < sim->slow_until_us ? 0 : 1;
         virtual_host_run(sim->vh, 100000);
     }
     (void)sim_history_settled(sim, true);

@@ -8,17 +8,22 @@
 enum {
     SCENARIOS_RUN = 2,
     FAULTS_US = 4000000,
-    SLOW_LINK_MIN = 20000, /* bytes per second */
+    SLOW_LINK_MIN = 20000,        /* bytes per second */
+    RESPONSE_BYTES_MAX = 4 << 20, /* the option fetch_bytes of replication_isr */
     STEP_US = 50000,
     STEPS_MAX = 1200,
     HEALTHY_STEPS = 10
 };
 
-/* The links become fast again, because an empty replica cannot overtake the producers otherwise. */
+/* The links become fast again, because an empty replica cannot overtake the producers otherwise.
+ * A message in transit stays slow, so the time for the recovery starts when it must have arrived. */
 static void random_faults(struct sim *sim)
 {
     if (sim_chance(sim, 3)) {
-        sim_network_limit(sim, SLOW_LINK_MIN + sim_random(sim, 2 * SLOW_LINK_MIN));
+        uint64_t rate = SLOW_LINK_MIN + sim_random(sim, 2 * SLOW_LINK_MIN);
+        sim_network_limit(sim, rate);
+        sim->slow_until_us = virtual_host_now_us(sim->vh) + FAULTS_US +
+                             RESPONSE_BYTES_MAX * UINT64_C(1000000) / rate;
     }
     sim_faults_start(sim);
     virtual_host_run(sim->vh, FAULTS_US);
@@ -28,13 +33,14 @@ static void random_faults(struct sim *sim)
 
 static void wait_healthy(struct sim *sim)
 {
-    for (int step = 0, healthy_steps = 0; healthy_steps < HEALTHY_STEPS; step++) {
+    for (int step = 0, healthy_steps = 0; healthy_steps < HEALTHY_STEPS;) {
         const char *problem = sim_nodes_problem(sim);
         if (problem != NULL && step >= STEPS_MAX) {
             (void)sim_history_settled(sim, true);
             sim_fail(sim, "between two scenarios %s", problem);
         }
         healthy_steps = problem == NULL ? healthy_steps + 1 : 0;
+        step += virtual_host_now_us(sim->vh) < sim->slow_until_us ? 0 : 1;
         virtual_host_run(sim->vh, STEP_US);
     }
 }

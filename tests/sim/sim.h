@@ -56,6 +56,7 @@ struct sim {
     bool cuts_refuse;    /* a cut of the network refuses connections instead of dropping packets */
     void *network;       /* any instance of peer_sim, even one of a killed process */
     char *dir;
+    uint64_t slow_until_us;       /* a message of a slow link may be in transit until then */
     const char *const *addresses; /* the addresses of all nodes */
     struct sim_history *history;
     struct sim_clients *clients;
