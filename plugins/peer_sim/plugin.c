@@ -90,6 +90,7 @@ static int start(void *self, struct sti_err *err)
     pthread_mutex_unlock(&node->network->mu);
     if (rc != STI_OK) {
         psi_network_leave(node->network);
+        node->network = NULL;
         return rc;
     }
     pco_start(&node->core, node->address);
@@ -129,7 +130,6 @@ static int stop(void *self, uint32_t deadline_ms, struct sti_err *err)
         return sti_err_set(err, STI_E_TIMED_OUT, "simulated connections did not end within %u ms",
                            deadline_ms);
     }
-    psi_network_leave(net);
     return STI_OK;
 }
 
@@ -137,6 +137,9 @@ static void destroy(void *self)
 {
     struct psi_node *node = self;
     pco_fini(&node->core);
+    if (node->network != NULL) { /* a stopped instance can still cut and heal its network */
+        psi_network_leave(node->network);
+    }
     free(node);
 }
 
