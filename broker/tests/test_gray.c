@@ -1,4 +1,4 @@
-/* test_gray.c -- a leader without followers: when it hands over, to whom, and for how long.
+/* test_gray.c -- a leader without followers: when it hands over, to which replica, and how long.
  *
  * The watchdog is stopped, and the tests make its checks.
  */

@@ -4,7 +4,7 @@
  * majority that lacks committed entries. So it regains its rights in steps (decision 0062):
  *
  *   MRA_ASKING   It ignores all Raft messages, and collects the term and the end of the log of
- *                other voters from their hellos. It needs so many that every majority of the past
+ *                other voters from their hellos. It needs enough that every majority of the past
  *                includes one of them: both others of three, three others of five.
  *   MRA_BEHIND   It has adopted the highest of these terms, without a free vote. It follows a
  *                leader, does not stand for election, and votes only for a log that is at least as
