@@ -71,12 +71,19 @@ class Gray(ClusterCase):
             cluster.network.cut(follower, 4)
         self.cli(cluster.servers, "produce", "t", data=b"after\n")
         self.assertEqual(self.read(cluster[followers[0]]), ["before", "after"])
-        # On a slow machine a follower may have become the controller. It fences the leader instead.
-        if not any(node.events("node_fenced", node_id=4) for node in cluster.running):
-            self.visible(cluster[4], "the followers of a leader cannot reach it")
-            follower = cluster[followers[0]]
-            if harness.until("node 4 is impaired", lambda: self.impairment(cluster, follower, 4)) == "followers_lost":
-                self.assertIn("followers_lost", self.cli(follower, "doctor", options=["--json"], status=1).out)
+
+        def fenced():
+            """On a slow machine a follower can become the controller at any time. It fences the leader instead."""
+            return any(node.events("node_fenced", node_id=4) for node in cluster.running)
+
+        def reported():
+            result = self.cli(follower, "doctor", options=["--json"], status=None)
+            return result.status == 1 and "followers_lost" in result.out
+
+        follower = cluster[followers[0]]
+        self.visible(cluster[4], "the followers of a leader cannot reach it", unless=fenced)
+        harness.until("node 4 is impaired", lambda: fenced() or self.impairment(cluster, follower, 4) == "followers_lost")
+        harness.until("doctor reports followers_lost", lambda: fenced() or reported())
 
     def test_a_node_that_is_cut_off_stops_cleanly(self):
         """Calls wait at the node for acknowledgements and for the metadata, which never come."""

@@ -432,11 +432,11 @@ class TestCase(unittest.TestCase):
             self.assertEqual(process.returncode, status, repr(result))
         return result
 
-    def visible(self, node, failure):
-        """The failure shows in metrics, log and /ready as its row of docs/OPERATIONS.md says."""
+    def visible(self, node, failure, unless=lambda: False):
+        """The failure shows in metrics, log and /ready as its row of docs/OPERATIONS.md says. The wait also ends when unless() is true."""
         metrics, events, ready, _ = failures()[failure]
         for event in re.findall(r"`(\w+)`", events):
-            node.wait_log(event)
+            until(lambda event=event: f"event {event}:\n{node.log_text()}", lambda event=event: node.events(event) or unless())
         if ready == "none":
             return
         status, condition = ready.partition(", ")[::2]
@@ -450,7 +450,7 @@ class TestCase(unittest.TestCase):
             if code != int(status) or not expected <= listed or (listed and not expected):
                 found.append(f"/ready is {code}, {body}")
             return found
-        until(lambda: f"{failure}: {wrong()}", lambda: not wrong())
+        until(lambda: f"{failure}: {wrong()}", lambda: not wrong() or unless())
 
     def error(self, result, code):
         """`error: CODE: sentence` on standard error; returns the sentence."""
