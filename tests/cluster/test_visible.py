@@ -12,7 +12,7 @@ sys.path.insert(0, os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(
 
 import faultfs  # noqa: E402
 import harness  # noqa: E402
-from cluster import ClusterCase  # noqa: E402
+from cluster import PATIENT_VOTERS, ClusterCase  # noqa: E402
 
 
 class Visible(ClusterCase):
@@ -104,7 +104,7 @@ class Visible(ClusterCase):
 
     def forget_a_topic(self, folder):
         """Two nodes create a topic. One of them is paused, and the other gets an older copy of `folder`."""
-        cluster = self.formed(patient=False)
+        cluster = self.formed(patient=False, sets=[PATIENT_VOTERS])
         harness.until("all nodes vote", lambda: all(node["voter"] for node in cluster.wait_formed()["nodes"]))
         complete = cluster[cluster.wait_formed()["controller"]]
         restored, behind = (node for node in cluster.running if node is not complete)
@@ -115,6 +115,7 @@ class Visible(ClusterCase):
         restored.resume()
         behind.kill()
         self.assertIsNotNone(cluster.ask("create-topic", "--name", "t", "--replication", 1))
+        harness.until("the complete node has committed the topic", lambda: cluster.ask("describe-topic", "t", server=complete.server))
         complete.pause()
         restored.kill()
         shutil.rmtree(folder)

@@ -22,9 +22,9 @@ import time
 import harness
 
 CLIENTS, PEERS, DIRECT, HTTP = 7080, 7081, 7082, 7090
+PATIENT_VOTERS = "plugins.metadata_raft.election_timeout_ms=1500"
 # A starved node is not taken for a failed one. The end of a process is detected at once all the same.
-PATIENT = [f"broker.session_timeout_ms={2 * harness.EXPIRY_MS}", "plugins.replication_isr.replica_lag_max_ms=30s",
-           "plugins.metadata_raft.election_timeout_ms=1500"]
+PATIENT = [f"broker.session_timeout_ms={2 * harness.EXPIRY_MS}", "plugins.replication_isr.replica_lag_max_ms=30s", PATIENT_VOTERS]
 PIECE = 1 << 18
 _hosts = itertools.cycle(range(1, 255))
 
