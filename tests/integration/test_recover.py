@@ -26,6 +26,14 @@ class Recover(cluster.ClusterCase):
         out = self.cli(node, "cluster", *words, "--config", config, status=status)
         return out.out + out.err
 
+    def rejoin(self, nodes, *ids):
+        """Start nodes, and wait until they have registered. `wait_formed` is not enough: recovered metadata can list their former
+        processes as up."""
+        before = {i: len(nodes[i].events("node_joined")) for i in ids}
+        nodes.start(*ids)
+        harness.until(f"nodes {ids} have joined", lambda: all(len(nodes[i].events("node_joined")) > before[i] for i in ids))
+        nodes.wait_formed()
+
     def test_a_standalone_node_becomes_a_cluster(self):
         alone = self.node().start()
         self.cli(alone, "create-topic", "--name", "t", "--partitions", "2")
@@ -88,7 +96,7 @@ class Recover(cluster.ClusterCase):
         self.offline(nodes[1], "recover")
         nodes.start(1)
         harness.until("t is offline", lambda: [row["leader"] for row in nodes.partitions("t")] == [-1] * 3)
-        nodes.start(2, 3).wait_formed()
+        self.rejoin(nodes, 2, 3)
         self.cli(nodes[2], *accept_loss)
         nodes.wait_in_sync("t")
         self.assertEqual(self.consume(nodes, "t"), ["0", "1", "2"])
@@ -284,7 +292,7 @@ class Recover(cluster.ClusterCase):
         harness.until("t is offline", lambda: [row["leader"] for row in nodes.partitions("t")] == [-1])
         for node_id in (2, 3):
             self.offline(nodes[node_id], "recover", "--join", nodes[1].server)
-        nodes.start(2, 3).wait_formed()
+        self.rejoin(nodes, 2, 3)
         self.cli(nodes[1], "elect-leaders", "--topic", "t", "--allow-data-loss")
         self.assertGreater(nodes.wait_in_sync("t")[0]["leader_epoch"], 100000)
         self.assertEqual(self.consume(nodes, "t"), ["a", "b"])
