@@ -121,7 +121,7 @@ class Compacted(ClusterCase):
             cluster.wait_in_sync("t")
             self.assertEqual({r.key for r in self.stored(node)}, {*KEYS, b"other"} - GONE)
             node.restart()
-        self.assertEqual(node.log_text().count("stale_log_renewed"), 1)
+        self.assertEqual(len(node.events("stale_log_renewed")), 1)
 
     def test_a_new_disk(self):
         """A replica is copied from others that compact meanwhile."""

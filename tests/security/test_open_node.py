@@ -56,7 +56,7 @@ class OpenNode(Case, cluster.ClusterCase):
         self.assertEqual(nodes[3].stop(), 0)
         nodes[3].wipe()
         nodes[3].start()
-        harness.until("node 3 has joined again", lambda: nodes[3].log_text().count('"node_joined"') == 2)
+        harness.until("node 3 has joined again", lambda: len(nodes[3].events("node_joined")) == 2)
         stranger = self.caller(nodes[3])
         all_is_refused()
         anonymous("allow")
