@@ -13,6 +13,9 @@
  * compaction_bytes_per_s. It keeps the storage of the partition open. It ends early when the
  * partition closes, when it finds corruption, or when the log was truncated or repaired, because
  * the data that it has read is then stale.
+ *
+ * A few bytes on disk can decompress to gigabytes. A run that decompresses far more than it reads
+ * therefore fails when another owner waits for its place.
  */
 #include <stdlib.h>
 #include <string.h>
@@ -23,6 +26,9 @@
 
 enum {
     READ_BYTES = 256 << 10,       /* bytes that one task reads */
+    TASK_INFLATED = 4 << 20,      /* a task takes no more batches after it has decompressed this */
+    RUN_INFLATED = 64 << 20,      /* bytes that a run may decompress while another owner waits, */
+    INFLATED_PER_BYTE = 200,      /* and this many more for each byte that it has read */
     HEADERS = 2000,               /* batch headers that one task reads */
     GROUP_BYTES = 512 << 20,      /* limit on segments that are rewritten together */
     RETRY_CANCELLED_US = 1000000, /* delay before the next run, after a cancellation */
@@ -36,6 +42,7 @@ struct run {
     void (*step)(struct run *run);
     struct broker *broker;
     struct brk_partition *part;
+    struct brk_compact_place *place;
     const struct sti_storage *vt;
     struct sti_storage_partition *store, *staged;
     struct brk_compacted checkpoint; /* read at the start; the run updates and saves it */
@@ -52,8 +59,8 @@ struct run {
     struct sti_storage_read read;
     struct sti_slice slice;
     struct sti_storage_sync sync;
-    uint64_t started_us, read_bytes, written_bytes;
-    uint64_t removed_bytes;
+    uint64_t started_us, read_bytes, removed_bytes;
+    uint64_t paced_bytes; /* what counts against compaction_bytes_per_s */
 };
 
 static void run_end(struct run *run);
@@ -67,6 +74,16 @@ static void run_task(struct sti_task *task)
         (run->status == STI_OK && brk_partition_snapshot(run->part).closing)) {
         run->status = STI_E_CANCELLED;
     }
+    if (run->status == STI_OK && run->step != run_end &&
+        run->filter.inflated > RUN_INFLATED + run->read_bytes * INFLATED_PER_BYTE &&
+        atomic_exchange(&run->broker->compaction->crowded, false)) {
+        run->status =
+            sti_err_set(&run->err, STI_E_THROTTLED,
+                        "stopped because other topics wait (broker.compaction_parallel): "
+                        "%llu bytes were decompressed to %llu, more than %d times as many",
+                        (unsigned long long)run->read_bytes,
+                        (unsigned long long)run->filter.inflated, INFLATED_PER_BYTE);
+    }
     if (run->status == STI_OK) {
         run->step(run);
     } else {
@@ -74,13 +91,20 @@ static void run_task(struct sti_task *task)
     }
 }
 
+/* Count bytes against the rate limit. A run in the extra place does not raise the total rate. */
+static void pace(struct run *run, uint64_t bytes)
+{
+    const struct brk_compaction *all = run->broker->compaction;
+    uint64_t parallel = (uint64_t)all->conf->parallel;
+    run->paced_bytes += bytes + (atomic_load(&all->running) > parallel ? bytes / parallel : 0);
+}
+
 /* Schedule the next step, delayed by the rate limit. The caller must not use `run` afterwards. */
 static void resume(struct run *run)
 {
     const struct sti_host *host = run->broker->host;
     uint64_t rate = (uint64_t)run->broker->compaction->conf->bytes_per_s;
-    uint64_t due_us =
-        run->started_us + (run->read_bytes + run->written_bytes) * 1000 / (rate / 1000);
+    uint64_t due_us = run->started_us + run->paced_bytes * 1000 / (rate / 1000);
     if (due_us > sti_now_us(host)) {
         host->timer_arm(host->ctx, &run->timer, due_us);
     } else {
@@ -107,9 +131,7 @@ static void io_done(struct run *run, int status, const struct sti_err *err)
 
 static void read_done(struct sti_storage_read *read, int status, const struct sti_err *err)
 {
-    struct run *run = STI_CONTAINER_OF(read, struct run, read);
-    run->read_bytes += status == STI_OK ? read->bytes : 0;
-    io_done(run, status, err);
+    io_done(STI_CONTAINER_OF(read, struct run, read), status, err);
 }
 
 /* Read the batches from `offset` up to `end`, and continue with `step`. At `end` it gets no
@@ -131,7 +153,8 @@ static void read_next(struct run *run, int64_t end, void (*step)(struct run *run
     }
 }
 
-/* Check each batch of the last read and pass it to `visit`, until one fails. Releases the slice. */
+/* Check each batch of the last read and pass it to `visit`, until one fails or the task has
+ * decompressed enough. The next read then repeats the rest. Releases the slice. */
 static int each_batch(struct run *run, int (*visit)(struct run *run, const uint8_t *data,
                                                     const struct sti_batch_header *header))
 {
@@ -139,7 +162,8 @@ static int each_batch(struct run *run, int (*visit)(struct run *run, const uint8
     if (run->read.slice_count == 0) {
         return rc;
     }
-    for (uint64_t pos = 0; rc == STI_OK && pos < run->slice.len;) {
+    uint64_t pos = 0, inflated_end = run->filter.inflated + TASK_INFLATED;
+    while (rc == STI_OK && pos < run->slice.len && run->filter.inflated < inflated_end) {
         struct sti_batch_header header;
         const uint8_t *data = run->slice.data + pos;
         rc = sti_batch_header_decode(data, (size_t)(run->slice.len - pos), &header, &run->err);
@@ -155,9 +179,11 @@ static int each_batch(struct run *run, int (*visit)(struct run *run, const uint8
         }
         if (rc == STI_OK) {
             rc = visit(run, data, &header);
+            pos += header.total_len;
         }
-        pos += header.total_len;
     }
+    run->read_bytes += pos;
+    pace(run, pos);
     sti_slice_release(&run->slice);
     run->read.slice_count = 0;
     return rc;
@@ -207,16 +233,17 @@ static void run_end(struct run *run)
         (void)run->vt->close(run->staged, NULL);
     }
     report(run);
-    atomic_store(&part->compaction.retry_us, run->status == STI_OK ? 0
+    atomic_store(&part->compaction.retry_us, run->status == STI_OK ? now
                                              : run->status == STI_E_CANCELLED
                                                  ? now + RETRY_CANCELLED_US
                                                  : now + RETRY_FAILED_US);
     /* Clear `running` after retry_us is set: the ticker reads them in the opposite order. */
     atomic_store(&part->compaction.running, false);
-    atomic_fetch_sub(&broker->compaction->running, 1);
-    brk_ticker_schedule(&broker->compaction->ticker, now); /* start the next run */
     filter_fini(&run->filter);
     output_fini(&run->output);
+    atomic_store(&run->place->taken, false);
+    atomic_fetch_sub(&broker->compaction->running, 1);
+    brk_ticker_schedule(&broker->compaction->ticker, now); /* start the next run */
     free(run);
     brk_partition_read_end(part); /* after this call the broker may be freed */
     brk_partition_unref(part);
@@ -323,7 +350,7 @@ static void append(struct run *run, void (*step)(struct run *run))
 {
     run->step = step;
     run->output.append.done = append_done;
-    run->written_bytes += run->output.bytes.len;
+    pace(run, run->output.bytes.len);
     int rc =
         output_append(&run->output) ? run->vt->append(run->staged, &run->output.append) : STI_E_END;
     if (rc != STI_OK) {
@@ -542,6 +569,7 @@ bool brk_compact_begin(const struct brk_compact_plan *plan)
     run->timer.task.run = run_task;
     run->broker = broker;
     run->part = part;
+    run->place = plan->place;
     run->vt = sti_storage_of(&part->storage);
     run->store = plan->store;
     run->started_us = sti_now_us(broker->host);
@@ -553,7 +581,7 @@ bool brk_compact_begin(const struct brk_compact_plan *plan)
     run->checkpoint = brk_partition_snapshot(part).compacted;
     int64_t first = MAX(run->offset, run->checkpoint.end);
     /* The base leaves a margin, because the first batch may begin before the log start offset. */
-    if (!offset_map_init(&run->filter.map, (size_t)(conf->memory_bytes / conf->parallel),
+    if (!offset_map_init(&run->filter.map, (size_t)(conf->memory_bytes / (conf->parallel + 1)),
                          first > INT32_MAX ? first - INT32_MAX : 0, secret)) {
         free(run);
         return false;

@@ -1,8 +1,13 @@
 /* compaction.c -- chooses the partitions to compact.
  *
- * A ticker checks all partitions of compacted topics, and starts the due one with the highest dirty
- * ratio, until compaction_parallel runs are in progress. It also runs when a run ends. The dirty
- * part of a log is the part that was never compacted. A partition is due when
+ * A ticker checks all partitions of compacted topics, and starts a due one, until
+ * compaction_parallel runs are in progress. One more place is kept for an owner that has no run, so
+ * the long runs of one owner do not block the others. The ticker also runs when a run ends.
+ *
+ * Owners take turns, and so do the partitions of an owner. The owner is the client that created the
+ * topic. A topic that counts for no client is its own owner.
+ *
+ * The dirty part of a log is the part that was never compacted. A partition is due when
  *   - its dirty ratio is at least min.cleanable.dirty.ratio, or
  *   - its first dirty batch is older than max.compaction.lag.ms, or
  *   - a tombstone may be removed.
@@ -12,9 +17,11 @@
 #include "broker/compaction/compaction.h"
 
 #include <stdlib.h>
+#include <string.h>
 #include <sys/param.h>
 
 #include "broker/catalog/catalog.h"
+#include "lib/base/hash.h"
 
 enum { RATIO_ONE = 1000000 /* topic settings store ratios in millionths */ };
 
@@ -56,16 +63,14 @@ static int first_time(void *arg, const struct sti_batch_header *header)
     return 1;
 }
 
-/* Return the priority of a partition: higher is more urgent, and 0 means that it is not due. */
-static uint64_t urgency(struct brk_partition *part, struct sti_storage_partition *store,
-                        const struct topic_config *values, int64_t now_ms,
-                        const struct usage *usage)
+static bool is_due(struct brk_partition *part, struct sti_storage_partition *store,
+                   const struct topic_config *values, int64_t now_ms, const struct usage *usage)
 {
     uint64_t ratio =
         usage->dirty == 0 ? 0 : usage->dirty * RATIO_ONE / (usage->clean + usage->dirty);
     int64_t first_ms = now_ms;
     if (usage->dirty > 0 && ratio >= (uint64_t)values->min_cleanable_dirty_ratio) {
-        return ratio + 1;
+        return true;
     }
     if (usage->dirty > 0 && values->max_compaction_lag_ms < now_ms) {
         (void)sti_storage_of(&part->storage)
@@ -73,15 +78,42 @@ static uint64_t urgency(struct brk_partition *part, struct sti_storage_partition
                       NULL);
     }
     bool expired = usage->compacted.horizon_ms > 0 && usage->compacted.horizon_ms <= now_ms;
-    return first_ms < now_ms - values->max_compaction_lag_ms || expired ? 1 : 0;
+    return first_ms < now_ms - values->max_compaction_lag_ms || expired;
 }
 
-/* The most urgent partition so far, and the dirty bytes of all partitions that were checked. */
+/* The partition that is next in turn so far, and the dirty bytes of all that were checked. */
 struct candidate {
     struct brk_compact_plan plan;
-    uint64_t urgency, dirty;
+    uint64_t owner, dirty, ready_us; /* of the partition in `plan` */
+    uint64_t all_dirty;
     int64_t now_ms;
+    uint32_t running; /* runs in progress before the check */
 };
+
+static uint64_t owner_of(const struct cat_topic *topic)
+{
+    const char *name = topic->owner[0] != '\0' ? topic->owner : topic->name;
+    return hash64_bytes(HASH64_INIT, name, strlen(name));
+}
+
+/* True if a due partition of `owner` goes before the candidate. Owners go round in the order of
+ * their hashes. Among the partitions of one owner, the one that has waited longest goes first. */
+static bool goes_first(const struct brk_compaction *all, const struct candidate *candidate,
+                       uint64_t owner, uint64_t ready_us)
+{
+    for (int64_t i = 0; candidate->running >= all->conf->parallel && i <= all->conf->parallel;
+         i++) {
+        if (atomic_load(&all->places[i].taken) && all->places[i].owner == owner) {
+            return false;
+        }
+    }
+    if (candidate->plan.part == NULL) {
+        return true;
+    }
+    return owner == candidate->owner
+               ? ready_us < candidate->ready_us
+               : owner - all->last_owner - 1 < candidate->owner - all->last_owner - 1;
+}
 
 static void plan_release(struct brk_compact_plan *plan)
 {
@@ -93,37 +125,40 @@ static void plan_release(struct brk_compact_plan *plan)
     }
 }
 
-/* Make a partition the candidate if it is more urgent. Takes over the caller's reference. */
-static void consider(struct candidate *candidate, struct brk_partition *part,
+/* Make a partition the candidate if it is due and goes first. Takes over the caller's reference. */
+static void consider(struct candidate *candidate, struct brk_partition *part, uint64_t owner,
                      const struct topic_config *values)
 {
     struct brk_compact_plan plan = {.part = part,
                                     .store = brk_partition_read_begin(part),
                                     .now_ms = candidate->now_ms,
                                     .delete_retention_ms = values->delete_retention_ms};
-    uint64_t now_us = sti_now_us(part->broker->host), urgent = 0;
+    uint64_t now_us = sti_now_us(part->broker->host);
+    struct usage usage = {.dirty = 0};
+    bool due = false;
     if (plan.store == NULL) {
         brk_partition_unref(part);
         return;
     }
     struct brk_partition_snapshot snapshot = brk_partition_snapshot(part);
     bool possible = snapshot.state == BRK_PART_ONLINE && !snapshot.closing &&
-                    !atomic_load(&part->compaction.running) &&
-                    atomic_load(&part->compaction.retry_us) <= now_us;
-    if (possible && STI_IFACE_HAS(sti_storage_of(&part->storage), replace)) {
-        struct usage usage;
+                    !atomic_load(&part->compaction.running);
+    uint64_t ready_us = atomic_load(&part->compaction.retry_us);
+    if (possible && ready_us <= now_us && STI_IFACE_HAS(sti_storage_of(&part->storage), replace)) {
         measure(part, plan.store, values, candidate->now_ms, &usage);
-        candidate->dirty += usage.dirty;
+        candidate->all_dirty += usage.dirty;
         plan.end = usage.end;
-        urgent = urgency(part, plan.store, values, candidate->now_ms, &usage);
+        due = is_due(part, plan.store, values, candidate->now_ms, &usage);
         if (values->max_compaction_lag_ms < candidate->now_ms && usage.end < snapshot.written_end) {
             brk_retention_post(part);
         }
     }
-    if (urgent > candidate->urgency) {
+    if (due && goes_first(part->broker->compaction, candidate, owner, ready_us)) {
         struct brk_compact_plan other = candidate->plan;
         candidate->plan = plan;
-        candidate->urgency = urgent;
+        candidate->owner = owner;
+        candidate->dirty = usage.dirty;
+        candidate->ready_us = ready_us;
         plan = other;
     }
     plan_release(&plan);
@@ -140,36 +175,62 @@ static void choose(struct broker *broker, struct candidate *candidate)
         topic_config_of(broker->defaults, topic, &values);
         for (int32_t i = 0; topic_config_compacts(&values) && i < topic->partition_count; i++) {
             if (brk_lookup(broker, topic->name, topic->id, i, &part, NULL) == STI_OK) {
-                consider(candidate, part, &values);
+                consider(candidate, part, owner_of(topic), &values);
             }
         }
     }
     cat_unref(image);
 }
 
+static struct brk_compact_place *free_place(struct brk_compaction *all)
+{
+    for (int64_t i = 0; i <= all->conf->parallel; i++) {
+        if (!atomic_load(&all->places[i].taken)) {
+            return &all->places[i];
+        }
+    }
+    return NULL;
+}
+
+/* Start a run in the place of the plan. @return false if memory has run out */
+static bool start(struct brk_compaction *all, struct candidate *candidate)
+{
+    struct brk_partition *part = candidate->plan.part;
+    struct brk_compact_place *place = candidate->plan.place;
+    place->owner = all->last_owner = candidate->owner;
+    place->dirty = candidate->dirty;
+    atomic_store(&place->taken, true);
+    atomic_store(&part->compaction.running, true);
+    atomic_fetch_add(&all->running, 1);
+    if (brk_compact_begin(&candidate->plan)) {
+        return true;
+    }
+    atomic_store(&place->taken, false);
+    atomic_fetch_sub(&all->running, 1);
+    atomic_store(&part->compaction.running, false);
+    return false;
+}
+
 static uint64_t tick(void *ctx)
 {
     struct broker *broker = ctx;
     struct brk_compaction *all = broker->compaction;
-    struct candidate candidate = {.urgency = 0};
+    struct candidate candidate = {.running = atomic_load(&all->running)};
     uint64_t next = sti_now_us(broker->host) + (uint64_t)all->conf->interval_ms * 1000u;
-    if (atomic_load(&all->running) >= (uint64_t)all->conf->parallel ||
-        !brk_clock_read(broker, &candidate.now_ms)) {
+    if (!brk_clock_read(broker, &candidate.now_ms)) {
         return next;
+    }
+    for (int64_t i = 0; i <= all->conf->parallel; i++) {
+        candidate.all_dirty += atomic_load(&all->places[i].taken) ? all->places[i].dirty : 0;
     }
     choose(broker, &candidate);
-    sti_metric_set(broker->metrics.compaction_dirty, candidate.dirty);
-    struct brk_partition *part = candidate.plan.part;
-    if (part == NULL) {
-        return next;
-    }
-    atomic_store(&part->compaction.running, true);
-    atomic_fetch_add(&all->running, 1);
-    if (brk_compact_begin(&candidate.plan)) {
+    candidate.plan.place = free_place(all);
+    bool found = candidate.plan.part != NULL, full = candidate.plan.place == NULL;
+    atomic_store(&all->crowded, found && full);
+    sti_metric_set(broker->metrics.compaction_dirty, candidate.all_dirty);
+    if (found && !full && start(all, &candidate)) {
         return sti_now_us(broker->host); /* look for another partition at once */
     }
-    atomic_fetch_sub(&all->running, 1);
-    atomic_store(&part->compaction.running, false);
     plan_release(&candidate.plan);
     return next;
 }

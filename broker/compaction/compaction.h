@@ -14,11 +14,22 @@ struct brk_compaction_conf {
     int64_t bytes_per_s, interval_ms, memory_bytes, parallel;
 };
 
+enum { BRK_COMPACTION_PARALLEL_MAX = 64 };
+
+/* The place of one run. The ticker takes it, and the run clears `taken` when it ends. */
+struct brk_compact_place {
+    _Atomic bool taken;
+    uint64_t owner, dirty; /* of the partition; only the ticker uses them */
+};
+
 struct brk_compaction {
     const struct brk_compaction_conf *conf;
     struct brk_ticker ticker;
-    struct brk_ticker stale; /* stale_replica.c */
-    _Atomic uint32_t running;
+    struct brk_ticker stale;  /* stale_replica.c */
+    _Atomic uint32_t running; /* at least the number of taken places */
+    _Atomic bool crowded;     /* all places are taken, and an owner without one waits */
+    uint64_t last_owner;      /* of the newest run; only the ticker uses it */
+    struct brk_compact_place places[BRK_COMPACTION_PARALLEL_MAX + 1];
 };
 
 /* Initialize and free broker->compaction. `conf` is borrowed until brk_compaction_fini. */
@@ -68,6 +79,7 @@ struct brk_compact_plan {
     struct sti_storage_partition *store; /* from brk_partition_read_begin */
     int64_t end;                         /* compact up to this segment boundary */
     int64_t now_ms, delete_retention_ms;
+    struct brk_compact_place *place;
 };
 /* Start a run, which takes over the reference and the read of the plan.
  * @return false if memory has run out; the caller then releases both */

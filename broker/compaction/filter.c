@@ -14,10 +14,21 @@ void filter_fini(struct filter *filter)
     sti_batch_builder_free(filter->builder);
 }
 
+/* Begin to read the records of a batch, and count what that has decompressed. */
+static int open_batch(struct filter *filter, const uint8_t *data, size_t len, struct sti_err *err)
+{
+    struct sti_batch_iter *iter = &filter->iter;
+    int rc = sti_batch_iter_init(iter, data, len, FILTER_INFLATED_MAX, err);
+    if (rc == STI_OK && (iter->header.attributes & STI_BATCH_CODEC_MASK) != STI_CODEC_NONE) {
+        filter->inflated += (uintptr_t)iter->end - (uintptr_t)iter->pos;
+    }
+    return rc;
+}
+
 int filter_map_batch(struct filter *filter, const uint8_t *data, size_t len, struct sti_err *err)
 {
     struct sti_record record;
-    int rc = sti_batch_iter_init(&filter->iter, data, len, FILTER_INFLATED_MAX, err);
+    int rc = open_batch(filter, data, len, err);
     if ((filter->iter.header.attributes & STI_BATCH_CONTROL) != 0) {
         return rc;
     }
@@ -56,8 +67,7 @@ static int count(struct filter *filter, const struct sti_batch_header *header, c
 {
     int64_t horizon_ms = horizon_of(filter, header);
     struct sti_record record;
-    int rc = sti_batch_iter_init(&filter->iter, data, (size_t)header->total_len,
-                                 FILTER_INFLATED_MAX, err);
+    int rc = open_batch(filter, data, (size_t)header->total_len, err);
     *kept = *tombstones = 0;
     while (rc == STI_OK && (rc = sti_batch_iter_next(&filter->iter, &record, err)) == STI_OK) {
         bool keep = is_kept(filter, &record, horizon_ms);
@@ -85,8 +95,7 @@ static int rewrite(struct filter *filter, const struct sti_batch_header *header,
     }
     if (rc == STI_OK) {
         sti_batch_builder_rewrite(filter->builder, &now);
-        rc = sti_batch_iter_init(&filter->iter, data, (size_t)header->total_len,
-                                 FILTER_INFLATED_MAX, err);
+        rc = open_batch(filter, data, (size_t)header->total_len, err);
     }
     while (rc == STI_OK && (rc = sti_batch_iter_next(&filter->iter, &record, err)) == STI_OK) {
         if (is_kept(filter, &record, horizon_ms)) {

@@ -25,6 +25,7 @@ struct filter {
     int64_t now_ms, delete_retention_ms; /* their sum does not overflow */
     int64_t horizon_ms; /* out: earliest time to remove a kept tombstone; 0: none */
     uint64_t removed;   /* out: number of records removed */
+    uint64_t inflated;  /* out: bytes that were decompressed */
     struct sti_batch_iter iter;
     struct sti_batch_builder *builder;
 };

@@ -4,6 +4,7 @@
  * Afterwards a reader must see the same keys as the model, no offset may occur twice, and every
  * possible retry must be recognized. The program is built once for each engine.
  */
+#include <stdatomic.h>
 #include <stdlib.h>
 #include <string.h>
 #include <time.h>
@@ -55,11 +56,46 @@ static void engine_stop(struct engine *e)
 
 static struct engine engine;
 
+/* The engine, with reads that a test can hold back. */
+static struct {
+    struct sti_storage vtable;
+    _Atomic bool wanted; /* hold the next read */
+    struct flag count;
+    struct sti_storage_partition *stores[2];
+    struct sti_storage_read *reads[2];
+} held;
+
+static int engine_read(struct sti_storage_partition *store, struct sti_storage_read *read)
+{
+    return ((const struct sti_storage *)(const void *)sti_plugin.provides[0])->read(store, read);
+}
+
+static int read_or_hold(struct sti_storage_partition *store, struct sti_storage_read *read)
+{
+    if (!atomic_exchange(&held.wanted, false)) {
+        return engine_read(store, read);
+    }
+    held.stores[flag_get(&held.count)] = store;
+    held.reads[flag_get(&held.count)] = read;
+    flag_raise(&held.count);
+    return STI_OK;
+}
+
+static void release_reads(void)
+{
+    for (unsigned i = 0; i < flag_get(&held.count); i++) {
+        assert_int_equal(engine_read(held.stores[i], held.reads[i]), STI_OK);
+    }
+}
+
 static int setup(void **state)
 {
     struct fixture *fix = fix_new();
     engine_start(&engine);
-    test_host_provide(fix->th, "storage_mmap", sti_plugin.provides[0], engine.self);
+    held.vtable = *(const struct sti_storage *)(const void *)sti_plugin.provides[0];
+    held.vtable.read = read_or_hold;
+    held.count = (struct flag){0};
+    test_host_provide(fix->th, "storage_mmap", &held.vtable.iface, engine.self);
     test_host_provide(fix->th, "metadata", &fix->fm->vtable.iface, fix->fm);
     test_host_provide(fix->th, "replication", &fix->fr->vtable.iface, fix->fr);
     test_host_provide(fix->th, "peer", &fix->fp->vtable.iface, fix->fp);
@@ -96,6 +132,7 @@ struct writer {
 
 struct world {
     struct fixture *fix;
+    const char *topic;
     unsigned seed;
     int64_t end;
     int64_t value[KEYS]; /* of each key; 0: it is deleted */
@@ -112,8 +149,10 @@ static int send_record(struct world *w, const struct sent *sent, int64_t *offset
     struct produce_call p;
     produce_init(&p, STI_ACKS_LEADER);
     p.slices[0] = sti_slice_borrow(sent->data, sent->len);
-    p.rows[0] = (struct sti_produce_row){
-        .struct_size = sizeof p.rows[0], .topic = "t", .slices = &p.slices[0], .slice_count = 1};
+    p.rows[0] = (struct sti_produce_row){.struct_size = sizeof p.rows[0],
+                                         .topic = w->topic,
+                                         .slices = &p.slices[0],
+                                         .slice_count = 1};
     p.row_ptrs[0] = &p.rows[0];
     p.call.row_count = 1;
     produce_send(w->fix, &p);
@@ -243,7 +282,7 @@ static struct seen check(struct world *w)
 
 static void world_begin(struct world *w, struct fixture *fix, unsigned seed)
 {
-    *w = (struct world){.fix = fix, .seed = seed};
+    *w = (struct world){.fix = fix, .topic = "t", .seed = seed};
     for (int i = 0; i < PRODUCERS; i++) {
         w->writers[i].id = i == 0 ? -1 : 1000 + i;
     }
@@ -319,7 +358,7 @@ static void test_little_memory(void **state)
     struct fixture *fix = *state;
     struct world w;
     fix_stop(fix);
-    fix->conf.compaction.memory_bytes = 24 * 50 + 100;
+    fix->conf.compaction.memory_bytes = 2 * (24 * 50 + 100);
     fix_start(fix);
     world_begin(&w, fix, 5);
     for (int i = 0; i < 1000; i++) {
@@ -327,6 +366,84 @@ static void test_little_memory(void **state)
     }
     (void)settle(&w, KEYS + 400);
     assert_int_equal(test_host_metric(fix->th, "streamit_compactions_failed_total", NULL), 0);
+    world_end(&w);
+}
+
+/* ---- fairness ------------------------------------------------------------------------------ */
+
+static void write_zeros(struct world *w, int codec, size_t len)
+{
+    struct sti_batch_builder *builder;
+    const uint8_t *data;
+    struct sent sent;
+    void *zeros = calloc(1, len);
+    assert_int_equal(sti_batch_builder_new(&builder, codec, 0, NULL), STI_OK);
+    assert_int_equal(sti_batch_builder_append(builder, sti_now_ms(&w->fix->host), &w->end,
+                                              sizeof w->end, zeros, len, NULL, 0, NULL),
+                     STI_OK);
+    assert_int_equal(sti_batch_builder_finish(builder, &data, &sent.len, NULL), STI_OK);
+    sent.data = (uint8_t *)(uintptr_t)data;
+    assert_int_equal(send_record(w, &sent, &sent.offset), STI_OK);
+    w->end++;
+    sti_batch_builder_free(builder);
+    free(zeros);
+}
+
+/* Create a topic with a segment of 3 KB that decompresses to 48 MB. Its compaction starts, and
+ * stays at its first read. */
+static void begin_long_run(struct fixture *fix, const char *topic)
+{
+    struct world w = {.fix = fix, .topic = topic};
+    unsigned before = flag_get(&held.count);
+    assert_int_equal(fix_create(fix, topic, 1, NULL, NULL), STI_OK);
+    for (int i = 0; i < 12; i++) {
+        write_zeros(&w, STI_CODEC_ZSTD, 4 << 20);
+    }
+    held.wanted = true;
+    write_zeros(&w, STI_CODEC_NONE, 16000); /* closes the segment */
+    flag_wait(&held.count, before + 1);
+}
+
+static void wait_for_metric(struct fixture *fix, const char *name, uint64_t least)
+{
+    const struct timespec moment = {.tv_nsec = 2000000};
+    for (int i = 0; test_host_metric(fix->th, name, NULL) < least; i++) {
+        assert_true(i < FIX_PATIENCE_S * 500);
+        nanosleep(&moment, NULL);
+    }
+}
+
+static void test_a_long_run_does_not_block_another_topic(void **state)
+{
+    struct fixture *fix = *state;
+    struct world w;
+    begin_long_run(fix, "a");
+    world_begin(&w, fix, 5);
+    for (int i = 0; i < 100; i++) {
+        write_records(&w);
+    }
+    wait_for_metric(fix, "streamit_compaction_removed_records_total", 1);
+    release_reads();
+    fix_wait_metric(fix, "streamit_compaction_dirty_bytes", 0);
+    assert_int_equal(test_host_metric(fix->th, "streamit_compactions_failed_total", NULL), 0);
+    world_end(&w);
+}
+
+static void test_a_run_that_inflates_much_gives_way(void **state)
+{
+    struct fixture *fix = *state;
+    struct world w;
+    begin_long_run(fix, "a");
+    begin_long_run(fix, "b");
+    world_begin(&w, fix, 5);
+    for (int i = 0; i < 100; i++) {
+        write_records(&w);
+    }
+    wait_for_metric(fix, "streamit_compaction_dirty_bytes", 12000); /* "t" waits */
+    release_reads();
+    wait_for_metric(fix, "streamit_compaction_removed_records_total", 1);
+    assert_true(test_host_metric(fix->th, "streamit_compactions_failed_total", NULL) > 0);
+    (void)check(&w);
     world_end(&w);
 }
 
@@ -365,6 +482,9 @@ int main(void)
         cmocka_unit_test_setup_teardown(test_model, setup, teardown),
         cmocka_unit_test_setup_teardown(test_idle_log, setup, teardown),
         cmocka_unit_test_setup_teardown(test_little_memory, setup, teardown),
+        cmocka_unit_test_setup_teardown(test_a_long_run_does_not_block_another_topic, setup,
+                                        teardown),
+        cmocka_unit_test_setup_teardown(test_a_run_that_inflates_much_gives_way, setup, teardown),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
