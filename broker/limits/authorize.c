@@ -24,9 +24,11 @@ int brk_audit(struct broker *broker, struct sti_audit event, struct sti_err *err
     event.struct_size = sizeof event;
     return !STI_HAS(host, audit) || host->audit(host->ctx, &event) == STI_OK
                ? STI_OK
-               : sti_err_set(err, STI_E_THROTTLED,
-                             "too many different requests for the audit log "
-                             "(node.audit_entries_max); try again later");
+               : sti_err_set(
+                     err, STI_E_THROTTLED,
+                     "too many different requests of %.60s for the audit log "
+                     "(node.audit_bytes_per_client_max, node.audit_entries_max); try again later",
+                     event.principal == NULL ? "a client" : event.principal);
 }
 
 int brk_check_auth_plugin(const struct broker *broker, struct sti_err *err)

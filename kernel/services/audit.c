@@ -15,6 +15,7 @@ enum {
     BUCKETS = 512,    /* in each shard */
     CLIENTS = 4096,   /* counters; clients with the same hash share one */
     FIELD_MAX = 600,  /* bytes; longer texts are cut */
+    LINE_BYTES = 200, /* the longest line, without the texts of its fields */
     SOON_US = 20000,  /* delay from a new event to its line */
     TICK_US = 1000000 /* between writes while there are entries */
 };
@@ -28,12 +29,16 @@ enum kind { ALLOWED, DONE, DENIED, UNAUTHENTICATED, KINDS };
 static const struct {
     const char *result;
     int part, client_part; /* shares of entries_max: in total, and for one client */
+    int bytes_part;        /* share of bytes_per_client_max; 0: no limit */
     int client;            /* the fields up to this one identify a client */
     size_t name_max;
-} kinds[KINDS] = {[ALLOWED] = {"allowed", 1, 1, PRINCIPAL, 256},
-                  [DONE] = {"done", 1, 1, PRINCIPAL, FIELD_MAX},
-                  [DENIED] = {"denied", 10, 500, RESOURCE, 256},
-                  [UNAUTHENTICATED] = {"denied", 50, 1000, ADDRESS, 64}};
+} kinds[KINDS] = {[ALLOWED] = {"allowed", 1, 1, 1, PRINCIPAL, 256},
+                  [DONE] = {"done", 1, 1, 0, PRINCIPAL, FIELD_MAX},
+                  [DENIED] = {"denied", 10, 500, 64, RESOURCE, 256},
+                  [UNAUTHENTICATED] = {"denied", 50, 1000, 64, ADDRESS, 64}};
+
+/* A factor on the limits. Summaries get more room than the events that they stand for. */
+enum room { ROOM_UNLIMITED = 0, ROOM_NORMAL = 1, ROOM_DOUBLE = 2 };
 
 struct entry {
     struct entry *chain; /* in its bucket */
@@ -44,6 +49,7 @@ struct entry {
     uint64_t seen, seen_us;     /* `count` at the writer's last change of it, and the time */
     uint64_t written_us;        /* time of its last line; 0: none yet */
     uint32_t client, len;
+    uint32_t line_len; /* upper bound on the bytes of one line */
     enum kind kind;
     bool stopped; /* its repeats have paused at least once */
     char text[];  /* the fields, each with a terminating zero */
@@ -62,10 +68,11 @@ struct shard {
     struct entry *entries;
 };
 
-/* The numbers of entries in use. */
+/* The numbers of entries in use, and the bytes of one line of each. */
 struct usage {
     _Atomic int64_t all;
     _Atomic int32_t clients[CLIENTS];
+    _Atomic int64_t client_bytes[CLIENTS];
 };
 
 struct krn_audit {
@@ -158,30 +165,54 @@ static void schedule_writer(struct krn_audit *audit, uint64_t due_us)
     pthread_mutex_unlock(&audit->timer_mu);
 }
 
-/* Create an entry. @return NULL if the total limit or the client's limit is reached */
-static struct entry *entry_new(struct krn_audit *audit, const struct key *key, int64_t all_max,
-                               int64_t client_max)
+/* An upper bound on the bytes of a line. An escape takes up to six bytes. */
+static uint32_t line_len_of(const struct key *key)
+{
+    uint32_t len = LINE_BYTES;
+    for (uint32_t i = 0; i < key->len; i++) {
+        uint8_t c = (uint8_t)key->text[i];
+        len += c >= 0x7f || c == '"' || c == '\\' ? 6 : 1;
+    }
+    return len;
+}
+
+/* True if the total limit and the limits of the client allow one more entry. */
+static bool has_room(const struct krn_audit *audit, enum kind kind, uint32_t client,
+                     uint32_t line_len, enum room room)
+{
+    const struct usage *usage = &audit->usage[kind];
+    int64_t max = audit->conf.entries_max * room, own = usage->clients[client];
+    int64_t bytes = (usage->client_bytes[client] + line_len) * kinds[kind].bytes_part;
+    return room == ROOM_UNLIMITED ||
+           (own < max / kinds[kind].client_part && own < max / kinds[kind].part - usage->all &&
+            bytes <= audit->conf.bytes_per_client_max * room);
+}
+
+/* Create an entry. @return NULL if there is no room for it */
+static struct entry *entry_new(struct krn_audit *audit, const struct key *key, enum room room)
 {
     struct usage *usage = &audit->usage[key->kind];
     uint32_t client = (uint32_t)(hash_of(audit->seed, key->text, key->client_len) % CLIENTS);
-    int64_t own = usage->clients[client];
-    struct entry *entry =
-        own < client_max && own < all_max - usage->all ? calloc(1, sizeof *entry + key->len) : NULL;
+    uint32_t line_len = line_len_of(key);
+    struct entry *entry = has_room(audit, key->kind, client, line_len, room)
+                              ? calloc(1, sizeof *entry + key->len)
+                              : NULL;
     if (entry != NULL) {
         entry->hash = key->hash;
         entry->client = client;
         entry->len = key->len;
+        entry->line_len = line_len;
         entry->kind = key->kind;
         memcpy(entry->text, key->text, key->len);
         usage->all++;
         usage->clients[client]++;
+        usage->client_bytes[client] += line_len;
     }
     return entry;
 }
 
 /* Count an event in its entry. @return false if it needs a new entry and the table is full */
-static bool count(struct krn_audit *audit, const struct sti_audit *event, int64_t all_max,
-                  int64_t client_max)
+static bool count(struct krn_audit *audit, const struct sti_audit *event, enum room room)
 {
     struct key key;
     key_fill(&key, audit->seed, event);
@@ -193,7 +224,7 @@ static bool count(struct krn_audit *audit, const struct sti_audit *event, int64_
                            (*at)->len != key.len || memcmp((*at)->text, key.text, key.len) != 0)) {
         at = &(*at)->chain;
     }
-    bool is_new = *at == NULL && (*at = entry_new(audit, &key, all_max, client_max)) != NULL;
+    bool is_new = *at == NULL && (*at = entry_new(audit, &key, room)) != NULL;
     struct entry *entry = *at;
     if (is_new) {
         entry->next = shard->entries;
@@ -214,20 +245,18 @@ static bool count(struct krn_audit *audit, const struct sti_audit *event, int64_
 
 int krn_audit_add(struct krn_audit *audit, const struct sti_audit *event)
 {
-    int64_t max = audit->conf.entries_max;
     enum kind kind = kind_of(event);
-    if (count(audit, event, max / kinds[kind].part, max / kinds[kind].client_part)) {
+    if (count(audit, event, ROOM_NORMAL)) {
         return STI_OK;
     }
     struct sti_audit rest = *event;
     rest.allowed = kind == DONE;
     rest.name = "*";
     rest.reason = "too many different events to list";
-    if (!count(audit, &rest, 2 * max / kinds[kind_of(&rest)].part,
-               2 * max / kinds[kind_of(&rest)].client_part)) {
+    if (!count(audit, &rest, ROOM_DOUBLE)) {
         rest.principal = kind == UNAUTHENTICATED ? NULL : "*";
         rest.peer = "*";
-        (void)count(audit, &rest, INT64_MAX, INT64_MAX);
+        (void)count(audit, &rest, ROOM_UNLIMITED);
     }
     audit->refused += kind == ALLOWED;
     return kind == ALLOWED ? STI_E_THROTTLED : STI_OK;
@@ -245,6 +274,7 @@ static void entry_free(struct krn_audit *audit, struct entry *entry)
     *at = entry->chain;
     audit->usage[entry->kind].all--;
     audit->usage[entry->kind].clients[entry->client]--;
+    audit->usage[entry->kind].client_bytes[entry->client] -= entry->line_len;
     free(entry);
 }
 

@@ -10,6 +10,10 @@
  *   - an allowed event is refused, and counted as denied. One principal gets at most half of the
  *     free entries. So nothing is allowed without a line that names it.
  *
+ * Growth. An entry is charged the length of its line, and stays for `repeat_ms` after each line. So
+ * the allowed events of a principal write at most `bytes_per_client_max` in that time. Denials get a
+ * 64th of it for each action and kind of resource.
+ *
  * Failure. Lines that cannot be written are retried every second, and entries stay meanwhile. What
  * is left at the end goes to the node's log. A crash loses the counts that were not due yet. The
  * file is opened for each write, so it can be rotated by renaming it.
@@ -27,7 +31,7 @@ struct krn_audit;
 
 struct krn_audit_conf {
     const char *path; /* valid until krn_audit_free */
-    int64_t repeat_ms, entries_max;
+    int64_t repeat_ms, entries_max, bytes_per_client_max;
 };
 
 struct krn_audit_stats {

@@ -18,7 +18,7 @@
 #include "kernel/services/audit.h"
 #include "test_host.h"
 
-enum { ENTRIES_MAX = 1000, REPEATS = 20000, THREADS = 4 };
+enum { ENTRIES_MAX = 1000, BYTES_MAX = 256 << 10, REPEATS = 20000, THREADS = 4 };
 
 static char *dir, path[600];
 static FILE *log_file;
@@ -139,6 +139,25 @@ static void test_floods_are_counted_and_leave_room(void **state)
     assert_true(sum_of("result", "denied").lines < 300);
 }
 
+static void test_long_names_have_a_share_of_the_file(void **state)
+{
+    (void)state;
+    char name[256];
+    struct stat st;
+    int allowed = 0;
+    for (int i = 0; i < 2000; i++) {
+        snprintf(name, sizeof name, "%255d", i);
+        memset(name, 0x7f, 250); /* each is escaped */
+        allowed += add(true, "User:greedy", "h:1", name) == STI_OK;
+    }
+    krn_audit_flush(audit);
+    assert_int_equal(stat(path, &st), 0);
+    assert_in_range(st.st_size, BYTES_MAX / 2, BYTES_MAX);
+    assert_int_equal(sum_of("result", "allowed").lines, allowed);
+    assert_int_equal(sum_of("name", "*").events, 2000 - allowed);
+    assert_int_equal(sum_of("principal", "User:greedy").events, 2000);
+}
+
 static void test_lines_wait_for_the_file(void **state)
 {
     (void)state;
@@ -189,7 +208,8 @@ static int set_up(void **state)
     log_file = tmpfile();
     node_log = krn_log_new(fileno(log_file), KRN_LOG_JSON, STI_LOG_INFO);
     assert_int_equal(krn_executor_new(&executor, 2, NULL), STI_OK);
-    audit = krn_audit_new(&(struct krn_audit_conf){path, 600000, ENTRIES_MAX}, executor, node_log);
+    audit = krn_audit_new(&(struct krn_audit_conf){path, 600000, ENTRIES_MAX, BYTES_MAX}, executor,
+                          node_log);
     return 0;
 }
 
@@ -208,10 +228,13 @@ static int tear_down(void **state)
 
 int main(void)
 {
-    const struct CMUnitTest tests[] = {
-        TEST(test_repeats_become_one_line),           TEST(test_denials_are_written_when_they_stop),
-        TEST(test_names_cannot_forge_lines),          TEST(test_floods_are_counted_and_leave_room),
-        TEST(test_lines_wait_for_the_file),           TEST(test_the_last_lines_go_to_the_log),
-        TEST(test_a_cut_line_does_not_spoil_the_next)};
+    const struct CMUnitTest tests[] = {TEST(test_repeats_become_one_line),
+                                       TEST(test_denials_are_written_when_they_stop),
+                                       TEST(test_names_cannot_forge_lines),
+                                       TEST(test_floods_are_counted_and_leave_room),
+                                       TEST(test_lines_wait_for_the_file),
+                                       TEST(test_the_last_lines_go_to_the_log),
+                                       TEST(test_a_cut_line_does_not_spoil_the_next),
+                                       TEST(test_long_names_have_a_share_of_the_file)};
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
