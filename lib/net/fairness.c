@@ -33,7 +33,8 @@ void net_fair_charge(struct net_fairness *fair, uint64_t client, uint64_t began_
     uint64_t took_us = ended_us - began_us;
     uint64_t from_us = MAX(slot->paid_us, began_us - MIN(began_us, CREDIT_US));
     slot->paid_us = MIN(from_us + took_us * 100 / fair->percent, ended_us + DEBT_MAX_US);
-    slot->turn_us = MAX(MIN(took_us, WAIT_MAX_US), slot->turn_us * 15 / 16);
+    slot->spent_us += took_us;
+    slot->turn_us = MAX(slot->turn_us, MIN(slot->spent_us, WAIT_MAX_US));
     int i = 0;
     while (i < NET_FAIR_RECENT - 1 && fair->recent[i].client != client) {
         i++;
@@ -55,12 +56,20 @@ static uint64_t lighter_turn_us(const struct net_fairness *fair, uint64_t client
     return 0;
 }
 
+/* A read begins a turn. The tasks and flushes that follow belong to it, however short each is. */
+static uint64_t turn_grant(struct net_fair_slot *slot, uint64_t now_us)
+{
+    slot->spent_us = 0;
+    slot->turn_us = slot->turn_us * 15 / 16;
+    return now_us;
+}
+
 uint64_t net_fair_ready_us(struct net_fairness *fair, uint64_t client, uint64_t pass_us,
                            uint64_t now_us)
 {
     struct net_fair_slot *slot = slot_of(fair, client);
     if (slot->paid_us <= now_us) {
-        return now_us;
+        return turn_grant(slot, now_us);
     }
     uint64_t quiet_us = lighter_turn_us(fair, client, slot->paid_us) + slot->turn_us;
     if (slot->turn_us >= SHORT_US && quiet_us > now_us) {
@@ -70,5 +79,5 @@ uint64_t net_fair_ready_us(struct net_fairness *fair, uint64_t client, uint64_t 
         return now_us + 1;
     }
     slot->paid_us = MIN(slot->paid_us, now_us + DEBT_KEPT_US);
-    return now_us;
+    return turn_grant(slot, now_us);
 }

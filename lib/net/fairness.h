@@ -1,7 +1,8 @@
 /* fairness.h -- shares the time of one loop between clients, whatever their connections.
  *
  * A loop cannot interrupt a callback, and one large request can take milliseconds. So it measures
- * the turns of each client. A client that has used more than its share of the time is in debt:
+ * the turns of each client. A turn is one read, and all that the loop does for the client until its
+ * next read. A client that has used more than its share of the time is in debt:
  *   - After a client with less debt had a turn, it waits as long as its own turns take. A client
  *     that sends its next request after each response thus keeps the loop until the debt is paid.
  *   - Otherwise it goes on, but only at the start of a pass, so that others wait for one turn.
@@ -25,20 +26,21 @@ struct net_fairness {
         uint64_t client, ended_us, paid_us;
     } recent[NET_FAIR_RECENT]; /* the last turns of different clients, the newest first */
     struct net_fair_slot {
-        uint64_t paid_us; /* the client is in debt until then */
-        uint64_t turn_us; /* the length of its longest recent turn */
+        uint64_t paid_us;  /* the client is in debt until then */
+        uint64_t spent_us; /* the length of its current turn */
+        uint64_t turn_us;  /* the length of its longest recent turn */
     } slots[NET_FAIR_SLOTS];
 };
 
 /* Note that a client wants a turn. @return true if the loop has had several clients lately */
 bool net_fair_is_shared(struct net_fairness *fair, uint64_t client, uint64_t now_us);
 
-/* Count a turn. */
+/* Count a part of a turn. */
 void net_fair_charge(struct net_fairness *fair, uint64_t client, uint64_t began_us,
                      uint64_t ended_us);
 
 /* @param pass_us  the start of this pass of the loop
- * @return `now_us` if the client may read; otherwise the time at which to ask again */
+ * @return `now_us` if the client may read, which begins a turn; otherwise when to ask again */
 uint64_t net_fair_ready_us(struct net_fairness *fair, uint64_t client, uint64_t pass_us,
                            uint64_t now_us);
 

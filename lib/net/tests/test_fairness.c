@@ -11,8 +11,9 @@
 enum { FLOOD = 1, POLITE = 2, START_US = 1000000, RUN_US = 1000000, FLOOD_US = 5000 };
 
 /* Run a loop with a flood that always has requests, and a client whose requests take 20 us and
- * follow each other after `pause_us`. @return the number of that client's requests */
-static uint64_t run(uint64_t pause_us, uint64_t *flood_us)
+ * follow each other after `pause_us`. A read of the flood costs FLOOD_US, in tasks of `task_us`.
+ * @return the number of that client's requests */
+static uint64_t run(uint64_t pause_us, uint64_t task_us, uint64_t *flood_us)
 {
     struct net_fairness fair = {.percent = 50};
     uint64_t served = 0, next_us = START_US;
@@ -21,8 +22,9 @@ static uint64_t run(uint64_t pause_us, uint64_t *flood_us)
         uint64_t pass_us = now;
         bool asks = next_us <= now;
         while (net_fair_ready_us(&fair, FLOOD, pass_us, now) == now) {
-            net_fair_charge(&fair, FLOOD, now, now + FLOOD_US);
-            now += FLOOD_US;
+            for (uint64_t end_us = now + FLOOD_US; now < end_us; now += task_us) {
+                net_fair_charge(&fair, FLOOD, now, now + task_us);
+            }
             *flood_us += FLOOD_US;
         }
         if (asks) {
@@ -40,7 +42,15 @@ static void test_a_flood_leaves_half(void **state)
 {
     uint64_t flood_us;
     (void)state;
-    assert_true(run(180, &flood_us) >= RUN_US / 200 * 45 / 100);
+    assert_true(run(180, FLOOD_US, &flood_us) >= RUN_US / 200 * 45 / 100);
+    assert_true(flood_us >= RUN_US * 45 / 100);
+}
+
+static void test_a_flood_of_small_requests_leaves_half(void **state)
+{
+    uint64_t flood_us;
+    (void)state;
+    assert_true(run(180, 10, &flood_us) >= RUN_US / 200 * 45 / 100);
     assert_true(flood_us >= RUN_US * 45 / 100);
 }
 
@@ -48,7 +58,7 @@ static void test_a_rare_client_costs_little(void **state)
 {
     uint64_t flood_us;
     (void)state;
-    assert_true(run(100000, &flood_us) >= 9);
+    assert_true(run(100000, FLOOD_US, &flood_us) >= 9);
     assert_true(flood_us >= RUN_US * 90 / 100);
 }
 
@@ -65,6 +75,7 @@ static void test_one_client_is_not_measured(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {cmocka_unit_test(test_a_flood_leaves_half),
+                                       cmocka_unit_test(test_a_flood_of_small_requests_leaves_half),
                                        cmocka_unit_test(test_a_rare_client_costs_little),
                                        cmocka_unit_test(test_one_client_is_not_measured)};
     return cmocka_run_group_tests(tests, NULL, NULL);
