@@ -43,6 +43,11 @@ void h2_call_set_client(struct h2_call *call, uint64_t client)
     net_conn_set_client(&call->conn->base, client);
 }
 
+void h2_call_charge(struct h2_call *call, uint64_t work_us)
+{
+    net_conn_charge(&call->conn->base, work_us);
+}
+
 void h2_call_set_user(struct h2_call *call, void *user)
 {
     call->user = user;

@@ -216,6 +216,15 @@ static uint64_t turn_begin(struct net_conn *conn)
     return measured ? sti_now_us(loop->net->host) : 0;
 }
 
+void net_conn_charge(struct net_conn *conn, uint64_t work_us)
+{
+    STI_ASSERT(net_on_loop(conn));
+    uint64_t now_us = turn_begin(conn);
+    if (now_us != 0) {
+        net_fair_charge(&conn->loop->fair, conn->client, now_us, now_us + work_us);
+    }
+}
+
 /* True if the connection must wait for its client's turn. The loop then wakes up for it. */
 static bool must_wait(struct net_conn *conn, uint64_t now_us)
 {

@@ -210,6 +210,9 @@ void net_conn_set_idle(struct net_conn *conn);
  * address. */
 void net_conn_set_client(struct net_conn *conn, uint64_t client);
 
+/* Charge that client for work that other threads will do, as if the loop did it. */
+void net_conn_charge(struct net_conn *conn, uint64_t work_us);
+
 /* Set conn->error, unless it is already set. The text is copied. */
 void net_conn_set_error(struct net_conn *conn, const char *error);
 

@@ -6,6 +6,7 @@
 #include "status_map.h"
 
 enum { RESULT_BYTES = 512 }; /* memory for the result of a row, with an error */
+enum { OFFSETS_ROW_US = 2 }; /* about what the executor needs to answer and encode a row */
 
 /* ---- list offsets, delete records ---- */
 
@@ -77,6 +78,10 @@ static int offsets_new(struct gsv_rpc *rpc, size_t count, struct sti_list_offset
                                       .done = on_offsets,
                                       .user = rpc};
     *out = call;
+    /* Otherwise a client could keep a thread of the executor busy on top of its share. */
+    if (rpc->gsv->wire->work != NULL) {
+        rpc->gsv->wire->work(rpc, count * OFFSETS_ROW_US);
+    }
     return STI_OK;
 }
 

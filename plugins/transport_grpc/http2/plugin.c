@@ -54,6 +54,11 @@ static void wire_limit(struct gsv_rpc *rpc, uint64_t bytes)
     h2_call_set_message_max(h2_of(rpc), bytes);
 }
 
+static void wire_work(struct gsv_rpc *rpc, uint64_t work_us)
+{
+    h2_call_charge(h2_of(rpc), work_us);
+}
+
 static void wire_open(struct gsv_rpc *rpc)
 {
     h2_call_open(h2_of(rpc));
@@ -104,6 +109,7 @@ static void wire_free(struct gsv_rpc *rpc)
 static const struct gsv_wire wire = {.read = wire_read,
                                      .open = wire_open,
                                      .limit = wire_limit,
+                                     .work = wire_work,
                                      .send = wire_send,
                                      .finish = wire_finish,
                                      .cut = wire_cut,

@@ -22,7 +22,7 @@ struct call {
     struct gsv_rpc rpc; /* first */
     atomic_int code;    /* the gRPC status; -1: not finished */
     char text[320];
-    uint64_t answer_bytes;
+    uint64_t answer_bytes, work_us;
 };
 
 static const struct gsv_conf conf = {.host = "127.0.0.1",
@@ -61,6 +61,11 @@ static bool wire_later(struct gsv_rpc *rpc)
     return false;
 }
 
+static void wire_work(struct gsv_rpc *rpc, uint64_t work_us)
+{
+    ((struct call *)(void *)rpc)->work_us += work_us;
+}
+
 static int wire_send(struct gsv_rpc *rpc, struct sti_slice *slices, size_t count)
 {
     ((struct call *)(void *)rpc)->answer_bytes = sti_slices_len(slices, count);
@@ -85,6 +90,7 @@ static const struct gsv_wire wire = {.read = wire_read,
                                      .send = wire_send,
                                      .finish = wire_finish,
                                      .later = wire_later,
+                                     .work = wire_work,
                                      .free = no_event};
 
 static int setup(void **state)
@@ -197,6 +203,14 @@ static void test_request_above_the_share_is_served_alone(void **state)
     assert_string_equal(calls[1].rpc.request.peer, "");
 }
 
+static void test_rows_of_offsets_are_charged_as_time(void **state)
+{
+    (void)state;
+    ADD("\x0a\x03\x0a\x01t", ROWS);
+    assert_true(start("10.0.0.1:1", "ListOffsets")->work_us >= ROWS);
+    assert_true(start("10.0.0.2:1", "DeleteRecords")->work_us >= ROWS);
+}
+
 static void test_waiting_fetches(void **state)
 {
     (void)state;
@@ -274,6 +288,7 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {TEST(test_unread_answers_keep_no_rows),
                                        TEST(test_request_above_the_share_is_served_alone),
+                                       TEST(test_rows_of_offsets_are_charged_as_time),
                                        TEST(test_waiting_fetches),
                                        TEST(test_waiting_fetch_gives_back_its_message),
                                        TEST(test_record_beyond_max_bytes_is_charged),
