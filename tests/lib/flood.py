@@ -97,12 +97,14 @@ class Connection:
     """Sends calls as fast as flow control allows, and drops what it receives. It decodes no header, and never blocks.
 
     calls: an iterator that several connections can share. Each call is its header block and a list of bytes.
-    read: False keeps the window of every stream at 0, so that no response can be sent.
+    reading: "read"; "unread" keeps the window of every stream at 0, so that no response can be sent; "deaf" opens the windows, but
+    stops reading the socket when the server has opened its own.
     """
 
-    def __init__(self, address, tls, calls, read, timeout):
+    def __init__(self, address, tls, calls, reading, timeout):
         self.wire = http2.Wire(address, timeout=timeout, tls=tls)
-        self.wire.begin(initial_window=http2.WINDOW_MOST if read else 0)
+        self.wire.begin(initial_window=0 if reading == "unread" else http2.WINDOW_MOST)
+        self.reading, self.listens = reading, True
         self.socket, self.calls = self.wire.socket, calls
         self.socket.setblocking(False)
         self.input, self.output = bytearray(), bytearray()
@@ -156,6 +158,7 @@ class Connection:
             self.output += http2.frame(http2.PING, http2.ACK, 0, payload)
         elif kind == http2.WINDOW_UPDATE and stream == 0:
             self.window += int.from_bytes(payload, "big")
+            self.listens = self.reading != "deaf"
         elif kind == http2.WINDOW_UPDATE:
             self.sent[stream] -= int.from_bytes(payload, "big")
         elif kind == http2.RST_STREAM or (kind == http2.HEADERS and flags & http2.END_STREAM):
@@ -189,7 +192,7 @@ class Connection:
                 for _ in range(16):
                     if action == self._send and not self.output:
                         self._fill()
-                    if self.closed or (action == self._send and not self.output):
+                    if self.closed or not (self.output if action == self._send else self.listens):
                         break
                     action()
                     moved = True
@@ -202,4 +205,4 @@ class Connection:
 
 def wait(connections, timeout):
     """Wait until one of the connections can go on."""
-    select.select([c.socket for c in connections], [c.socket for c in connections if c.output], [], timeout)
+    select.select([c.socket for c in connections if c.listens], [c.socket for c in connections if c.output], [], timeout)

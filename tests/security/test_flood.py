@@ -13,7 +13,6 @@ import multiprocessing
 import os
 import re
 import shutil
-import statistics
 import sys
 import time
 
@@ -33,7 +32,8 @@ ONLY = os.environ.get("STREAMIT_FLOOD_ONLY", "")
 MB = 1 << 20
 
 # The limits on the node's memory. Each has a share for one client among the SETTINGS.
-LIMITS = {"plugins.transport_grpc.memory_bytes_max": 32 * MB, "broker.group_bytes_max": MB, "broker.group_query_bytes_max": 2 * MB}
+LIMITS = {"plugins.transport_grpc.memory_bytes_max": 32 * MB, "broker.group_bytes_max": MB, "broker.group_query_bytes_max": 2 * MB,
+          "broker.producer_state_bytes_max": MB}
 GROWTH_MAX = 1.25 * sum(LIMITS.values())
 SETTINGS = {
     **LIMITS,
@@ -43,14 +43,17 @@ SETTINGS = {
     "plugins.auth_acl.password_iterations": 4096,
     "broker.group_bytes_per_client_max": MB // 4,
     "broker.group_query_bytes_per_client_max": MB // 2,
+    "broker.producer_state_bytes_per_client_max": MB // 4,
     "broker.topics_per_client_max": 32,
     "broker.offsets_partitions": 1,
 }
 CONNECTIONS = 4
 # The calls of a flood would hold this much if the node kept them all. A row counts as ROW_BYTES, and a call as at least CALL_BYTES.
-FLOOD_BYTES = int(GROWTH_MAX * (10 if MEASURE else 0.2 if harness.SANITIZED else 1.5))
+FLOOD_BYTES = int(GROWTH_MAX * (0.2 if harness.SANITIZED else 1.5))
 ROW_BYTES, CALL_BYTES = 512, 512 << 10
 PARTITIONS = 4  # of the flooder's topics
+PRODUCERS = 32  # new producer IDs in one request
+GLANCE_S, MEASURE_S, GLANCE_ENOUGH = 0.15, 1, 0.45  # a flood is measured for longer unless a short one leaves this part of the rate
 TOO_MUCH = ("INVALID_ARGUMENT", "MESSAGE_TOO_LARGE", "RESOURCE_EXHAUSTED")
 
 
@@ -99,7 +102,8 @@ def waiting_value_of(field, row, path):
 
 REQUESTS, WAITING = flood.Requests(value_of), flood.Requests(waiting_value_of)
 Method = collections.namedtuple("Method", "name path input output client_streaming")
-# `path` is the field that is grown; None grows nothing, and () an unknown field. `more` is appended to the request.
+# `path` is the field that is grown; None grows nothing, and () an unknown field. `more` is appended to the request; a function gets
+# the number of the request.
 Shape = collections.namedtuple("Shape", "name path more waits", defaults=(b"", False))
 Plan = collections.namedtuple("Plan", "user size count")
 
@@ -113,6 +117,26 @@ def methods():
                              getattr(module, method.output_type.name), row.client_streaming)
 
 
+@functools.cache
+def inflating_batch():
+    return record_batch.encode([bytes(MB // 2)] * 2, record_batch.GZIP)
+
+
+def produce_rows(method, batches):
+    field = method.input.fields_by_name["partitions"]
+    return b"".join(flood.encode(field.number, pb.ProducePartition(topic="eve", partition=row % PARTITIONS, batch=records).SerializeToString())
+                    for row, records in enumerate(batches))
+
+
+def batch_shapes(method):
+    """Costs that are inside a batch, where the descriptors do not show them."""
+    def producers(n):
+        return produce_rows(method, (record_batch.encode([b""], producer_id=n * PRODUCERS + row, producer_epoch=0, base_sequence=0)
+                                     for row in range(PRODUCERS)))
+
+    return [Shape("inflating", None, produce_rows(method, [inflating_batch()] * PARTITIONS)), Shape("producers", None, producers)]
+
+
 def shapes(method):
     out = [Shape("plain", None), Shape("padded", ())]
     out += [Shape(f.name, None, flood.encode(f.number, 1)) for f in method.input.fields if f.type == f.TYPE_BOOL]
@@ -122,10 +146,10 @@ def shapes(method):
             out.append(Shape(("many " if flood.is_repeated(path[-1]) else "long ") + name, path))
     if "max_wait_ms" in method.input.fields_by_name:
         out += [shape._replace(name=shape.name + ", waits", waits=True) for shape in out if not shape.path]
-    return out
+    return out + (batch_shapes(method) if method.name.startswith("Produce") else [])
 
 
-def other_user(pipe, parents_pipe, progress):
+def other_user(pipe, parents_pipe, rounds):
     """The process of the other user. For each node that it gets from the pipe, it works until the next message."""
     parents_pipe.close()
     small = batch(10, 100)
@@ -151,13 +175,11 @@ def other_user(pipe, parents_pipe, progress):
         last = False
         while not last:
             last = pipe.poll(0 if MEASURE else 0.005)
-            begin = time.monotonic()
             try:
                 work(callers[job], STORED_BATCH if last else small)
             except (AssertionError, grpc.RpcError) as error:
                 errors.append(error.details() if isinstance(error, grpc.RpcError) else str(error))
-            progress[1] += time.monotonic() - begin
-            progress[0] += 1
+            rounds.value += 1
         pipe.recv()
         pipe.send(errors[:1])
 
@@ -166,29 +188,31 @@ class Other:
     """The other user has its own process, so that it does not wait for the interpreter of the flood."""
 
     def __init__(self):
-        self.first = None  # `progress` at the start
         context = multiprocessing.get_context("fork")  # before gRPC has threads
-        self.progress = context.RawArray("d", 2)  # rounds, and the seconds that they took
+        self.counter = context.RawValue("q")
         self.pipe, theirs = context.Pipe()
-        self.process = context.Process(target=other_user, args=(theirs, self.pipe, self.progress), daemon=True)
+        self.process = context.Process(target=other_user, args=(theirs, self.pipe, self.counter), daemon=True)
         self.process.start()
         theirs.close()
 
     @property
     def rounds(self):
-        return self.progress[0]
+        return self.counter.value
 
     def start(self, job):
-        self.first = self.progress[:]
         self.pipe.send(job)
 
     def wait_rounds(self, count):
         goal = self.rounds + count
         harness.until("the other user goes on", lambda: self.rounds >= goal)
 
-    def rate(self, progress):
-        """Rounds per second of work, from the start up to this copy of `progress`."""
-        return (progress[0] - self.first[0]) / (progress[1] - self.first[1])
+    def rate(self, seconds, connections=()):
+        """Rounds per second, while these connections flood."""
+        first, begin = self.rounds, time.monotonic()
+        while time.monotonic() < begin + seconds:
+            if not any([c.step() for c in connections]):
+                flood.wait([c for c in connections if not c.closed], 0.01)
+        return (self.rounds - first) / (time.monotonic() - begin)
 
     def stop(self):
         """Ends with a round of a large batch. Returns a list with the first error, if there was one."""
@@ -206,20 +230,28 @@ def tearDownModule():
     OTHER.process.join()
 
 
-class Flood(collections.namedtuple("Flood", "method shape role read")):
+class Flood(collections.namedtuple("Flood", "method shape role reading")):
     def __str__(self):
-        return f"{self.method.name} {self.shape.name} {self.role} {'read' if self.read else 'unread'}"
+        return f"{self.method.name} {self.shape.name} {self.role} {self.reading}"
+
+
+def readings(method, shape, role):
+    """Long texts and strangers are tried only without reading. A socket fills up only with the responses to fetches and to many rows."""
+    if role == "stranger" or shape.name.startswith("long"):
+        return ["unread"]
+    large = method.name in ("Fetch", "FetchStream") and shape.name in ("plain", "decode") or shape.name == "many partitions"
+    return ["unread", "read"] + ["deaf"] * (large and role == "allowed")
 
 
 def all_floods():
-    """Long texts and strangers are tried only without reading, and strangers only with the plain and the padded request."""
-    return [Flood(method, shape, role, read) for method in methods() for shape in shapes(method)
+    """Strangers are tried only with the plain and the padded request."""
+    return [Flood(method, shape, role, reading) for method in methods() for shape in shapes(method)
             for role in ("allowed", "denied", "stranger") if role != "stranger" or shape.name in ("plain", "padded")
-            for read in (False, True) if not read or not (role == "stranger" or shape.name.startswith("long"))]
+            for reading in readings(method, shape, role)]
 
 
 def body_of(method, shape, size):
-    return (WAITING if shape.waits else REQUESTS).message(method.input, shape.path or (), size) + shape.more
+    return (WAITING if shape.waits else REQUESTS).message(method.input, shape.path or (), size) + (b"" if callable(shape.more) else shape.more)
 
 
 class Target:
@@ -242,8 +274,8 @@ class Target:
         harness.until("groups work", lambda: admin.code("CommitOffsets", group="eve", partitions=[{"topic": "eve", "offset": 0}]) == "OK")
         self.job = (self.node.server, harness.read(test.ca.file), self.tokens["shop"])
         OTHER.start(self.job)
-        OTHER.wait_rounds(1000 if MEASURE else 10)
-        self.quiet_rate = OTHER.rate(OTHER.progress[:])
+        OTHER.wait_rounds(10)
+        self.quiet_rate = OTHER.rate(2 * GLANCE_S) if MEASURE else None
         test.assertEqual(OTHER.stop(), [])
         self.memory_before = self.memory()
 
@@ -262,8 +294,9 @@ class Target:
     def tail(self, method, shape):
         """The SERIAL fields of the next request. The last value of a field counts."""
         n = next(self.serial)
-        return b"".join(flood.encode(field.number, SERIAL[field.full_name](n)) for field in method.input.fields
-                        if field.full_name in SERIAL and shape.path != (field,))
+        more = shape.more(n) if callable(shape.more) else b""
+        return more + b"".join(flood.encode(field.number, SERIAL[field.full_name](n)) for field in method.input.fields
+                               if field.full_name in SERIAL and shape.path != (field,))
 
     def probe(self, user, method, shape, size):
         """Make one call. Returns the name of its error or of the error of its first row, and the size of its first response."""
@@ -300,29 +333,43 @@ class Target:
             tails = [self.tail(method, shape) for _ in range(each)]
             yield headers, [piece for tail in tails for piece in (http2.message(b"", len(body) + len(tail)), body, tail)]
 
-    def flood(self, calls, read):
-        """Send the calls, until all have ended or the node takes and sends no more. A slow machine can only make the flood weaker.
-        Returns the growth of the node since its start, the other user's rate, its errors, and the number of calls that were begun."""
-        connections = [flood.Connection(self.node.server, self.tls, calls, read, harness.WAIT_S) for _ in range(CONNECTIONS)]
+    def connect(self, calls, reading):
+        return [flood.Connection(self.node.server, self.tls, calls, reading, harness.WAIT_S) for _ in range(CONNECTIONS)]
+
+    def finish(self, connections):
+        """Returns the growth of the node since its start, the other user's errors, and the number of calls that were begun."""
+        errors = OTHER.stop()  # the calls are still open
+        growth = self.memory() - self.memory_before
+        for connection in connections:
+            connection.wire.close(reset=True)
+        return growth, errors, sum(c.begun for c in connections)
+
+    def measure(self, calls, reading):
+        """Flood for a fixed time. Returns the other user's rate as a part of its rate without a flood, and the results of `finish`."""
+        connections = self.connect(calls, reading)
         OTHER.start(self.job)
-        most, moved_at, progress = 0, time.monotonic(), OTHER.progress[:]
+        part = OTHER.rate(GLANCE_S, connections) / self.quiet_rate
+        if part < GLANCE_ENOUGH:
+            part = OTHER.rate(MEASURE_S, connections) / self.quiet_rate
+        return part, *self.finish(connections)
+
+    def flood(self, calls, reading):
+        """Send the calls, until all have ended or the node takes and sends no more. A slow machine can only make the flood weaker.
+        Returns the results of `finish`, with the largest growth."""
+        connections = self.connect(calls, reading)
+        OTHER.start(self.job)
+        most, moved_at, rounds = 0, time.monotonic(), OTHER.rounds
         while busy := [c for c in connections if not c.done]:
             most = max(most, self.memory())
             if any([c.step() for c in busy]):
-                moved_at, progress = time.monotonic(), OTHER.progress[:]
-            elif OTHER.rounds >= progress[0] + 3 and time.monotonic() > moved_at + (0.2 if MEASURE else 0.03):
+                moved_at, rounds = time.monotonic(), OTHER.rounds
+            elif OTHER.rounds >= rounds + 3 and time.monotonic() > moved_at + 0.03:
                 break
             else:
                 assert OTHER.process.is_alive()
                 flood.wait(busy, 0.01)
-        if progress[0] <= OTHER.first[0]:
-            OTHER.wait_rounds(1)
-            progress = OTHER.progress[:]
-        errors = OTHER.stop()  # the calls are still open
-        most = max(most, self.memory())
-        for connection in connections:
-            connection.wire.close(reset=True)
-        return most - self.memory_before, OTHER.rate(progress), errors, sum(c.begun for c in connections)
+        growth, errors, begun = self.finish(connections)
+        return max(growth, most - self.memory_before), errors, begun
 
 
 class FloodCase(Case):
@@ -337,20 +384,20 @@ class FloodCase(Case):
             if plan.count * len(body_of(row.method, row.shape, plan.size)) > self.sent_bytes_max:
                 print(f"{row!s:72} {plan.size:8} left out")
                 continue
-            growths, rates, errors, begun = zip(*(target.flood(target.calls(row.method, row.shape, *plan), row.read)
-                                                  for _ in range(5 if MEASURE else 1)))
-            faults = [f"the other user got {error}" for error in sum(errors, [])[:1]]
-            if max(growths) > reported and not harness.SANITIZED:
-                reported = max(growths) + MB  # the node keeps freed memory, so later floods are not to blame for it
-                faults.append(f"the node has grown by {max(growths) / MB:.1f} MB, over {GROWTH_MAX / MB:.1f} MB")
-            rate = statistics.median(rates) / target.quiet_rate
-            print(f"{row!s:72} {plan.size:8} {min(begun):6} {max(growths) / MB:7.1f} {rate:6.0%}", *faults, flush=True)
+            calls = target.calls(row.method, row.shape, *(plan._replace(count=sys.maxsize) if MEASURE else plan))
+            part, growth, errors, begun = target.measure(calls, row.reading) if MEASURE else (None, *target.flood(calls, row.reading))
+            faults = [f"the other user got {error}" for error in errors]
+            if growth > reported and not harness.SANITIZED:
+                reported = growth + MB  # the node keeps freed memory, so later floods are not to blame for it
+                faults.append(f"the node has grown by {growth / MB:.1f} MB, over {GROWTH_MAX / MB:.1f} MB")
+            rate = [f"{part:6.0%} of {target.quiet_rate:.0f}/s"] if MEASURE else []
+            print(f"{row!s:72} {plan.size:8} {begun:6} {growth / MB:7.1f}", *rate, *faults, flush=True)
             wrong += [f"{row}: {fault}" for fault in faults]
         self.assertEqual(target.close(), 0)
         return wrong
 
     def check(self, floods, node_of=lambda row: row.method.name):
-        print(f"\n{'flood':72} {'size':>8} {'calls':>6} {'MB':>7} {'rate':>6}")
+        print(f"\n{'flood':72} {'size':>8} {'calls':>6} {'MB':>7}" + "   rate" * MEASURE)
         floods = [row for row in floods if re.search(ONLY, str(row))]
         wrong = [line for _, rows in itertools.groupby(floods, node_of) for line in self.run_on_one_node(list(rows))]
         if wrong:
@@ -358,11 +405,13 @@ class FloodCase(Case):
 
 
 def is_quick(row):
-    if row.read or row.role == "stranger":
+    if row.reading == "deaf":
+        return row.shape.name == "plain"
+    if row.reading == "read" or row.role == "stranger":
         return False
     if row.shape.name.startswith("many"):
         return row.role == "allowed" or len(row.shape.path) == 1
-    return row.role == "allowed" and row.shape.name in ("plain", "decode", "padded, waits")
+    return row.role == "allowed" and row.shape.name in ("plain", "decode", "padded, waits", "inflating", "producers")
 
 
 class Quick(FloodCase):
