@@ -115,6 +115,28 @@ static int transfer(struct producer_table *t, const char *owner, uint64_t more, 
     return rc;
 }
 
+/* The bits of an owner in producers->forgot. IDs without an owner have none. */
+static uint64_t forgot_bits(int64_t id)
+{
+    uint32_t tag = producer_id_tag(id);
+    return tag == 0 ? 0 : UINT64_C(1) << tag % 64 | UINT64_C(1) << tag / 64 % 64;
+}
+
+/* True if producers of this ID's owner may have been forgotten for lack of memory. */
+static bool may_be_forgotten(const struct producers *producers, int64_t id)
+{
+    uint64_t bits = forgot_bits(id);
+    return bits != 0 && (producers->forgot & bits) == bits;
+}
+
+static void mark_forgotten(struct producers *producers, uint64_t bits, uint32_t now_s)
+{
+    if (bits != 0) {
+        producers->forgot |= bits;
+        producers->forgot_s = now_s;
+    }
+}
+
 /* ---- the tables of the owners ---------------------------------------------------------------- */
 
 /* Return the index of the first table whose tag is not below `tag`. */
@@ -372,6 +394,9 @@ static void expire_table(struct producers *producers, struct producer_table *t,
 void producers_expire(struct producers *producers, const struct producers_limits *limits,
                       uint32_t now_s)
 {
+    if (now_s - producers->forgot_s > MIN(limits->idle_max_s, PRODUCERS_CROWDED_IDLE_S)) {
+        producers->forgot = 0;
+    }
     for (uint32_t i = producers->table_count; i > 0 && producers->tables != NULL; i--) {
         expire_table(producers, producers->tables[i - 1], limits, now_s);
     }
@@ -417,6 +442,13 @@ void producers_claim(struct producers *producers, int64_t producer_id, const cha
 int producers_reserve(struct producers *producers, const struct producers_limits *limits,
                       int64_t producer_id, const char *owner, struct sti_err *err)
 {
+    if (may_be_forgotten(producers, producer_id)) {
+        return sti_err_set(err, STI_E_THROTTLED,
+                           "new producers of %.40s must wait: no room "
+                           "for earlier ones (broker.producer_state_bytes_max or "
+                           "producer_state_bytes_per_client_max)",
+                           owner);
+    }
     struct producer_table *t = table_get(producers, limits->ledger, producer_id);
     if (t == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
@@ -502,7 +534,7 @@ bool producers_needs(const struct producers *producers, int64_t producer_id, int
             return true;
         }
     }
-    return false;
+    return p == NULL && may_be_forgotten(producers, producer_id);
 }
 
 /* Add a producer, and evict others of its table as needed.
@@ -516,6 +548,9 @@ static int note_new(struct producers *producers, const struct producers_limits *
         return STI_E_NO_MEMORY;
     }
     uint32_t room = room_of(t, limits);
+    if (room <= t->count && room < limits->max) {
+        mark_forgotten(producers, forgot_bits(id), now_s);
+    }
     *out = room == 0 ? NULL : add(t, id);
     if (*out != NULL) {
         producers->count++;
@@ -569,6 +604,7 @@ int producers_note(struct producers *producers, const struct producers_limits *l
 /* docs/FORMAT.md describes the layout. There is one row for each batch, so a snapshot is loaded by
  * passing its rows to producers_note. */
 enum { SNAP_VERSION = 1, SNAP_HEAD = 10, SNAP_CRC_FROM = 6, SNAP_ROW = 46, SNAP_TAIL = 16 };
+enum { SNAP_FORGOT = -2 }; /* the last offset of the row that has producers->forgot as its ID */
 
 static void put_row(struct buffer *buf, int64_t id, int32_t epoch, int32_t last_sequence,
                     int64_t last_offset, int32_t offset_delta)
@@ -619,6 +655,9 @@ uint8_t *producers_save(const struct producers *producers, const struct producer
     for (uint32_t i = 0; i < producers->table_count; i++) {
         put_table(&buf, producers->tables[i]);
     }
+    if (producers->forgot != 0) {
+        put_row(&buf, (int64_t)producers->forgot, -1, -1, SNAP_FORGOT, 0);
+    }
     buffer_put64(&buf, (uint64_t)end->offset);
     buffer_put32(&buf, (uint32_t)end->leader_epoch);
     buffer_put32(&buf, end->crc);
@@ -640,6 +679,10 @@ static int load_row(struct producers *producers, const struct producers_limits *
     int32_t last_sequence = (int32_t)cursor_get32(&cur);
     int64_t last_offset = (int64_t)cursor_get64(&cur);
     header.last_offset_delta = (int32_t)cursor_get32(&cur);
+    if (last_offset == SNAP_FORGOT) {
+        mark_forgotten(producers, (uint64_t)header.producer_id, now_s);
+        return STI_OK;
+    }
     if (last_offset < 0) {
         struct producer_table *t = table_get(producers, limits->ledger, header.producer_id);
         if (t == NULL) {

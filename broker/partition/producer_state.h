@@ -18,6 +18,10 @@
  * producer. A batch that is already in a log cannot be refused: its producer replaces the oldest of
  * the same table. Producers expire after minutes while their account is crowded.
  *
+ * Such a replica cannot tell a new producer from the retry of a first batch that it has forgotten.
+ * So it marks the owner, and producers_reserve refuses that owner for PRODUCERS_CROWDED_IDLE_S.
+ * IDs without an owner are never refused, and have only their tombstones.
+ *
  * A producer takes 128 bytes. The caller serializes all calls; nothing here does I/O.
  */
 #ifndef STREAMIT_BROKER_PARTITION_PRODUCER_STATE_H
@@ -38,8 +42,10 @@ struct producer_table;
 struct producers {
     struct producer_table **tables; /* one for each owner, sorted by tag */
     uint32_t table_count;
-    uint32_t count;   /* the producers of all tables */
-    uint32_t evicted; /* producers evicted before their expiry; the caller resets it */
+    uint32_t count;    /* the producers of all tables */
+    uint32_t evicted;  /* producers evicted before their expiry; the caller resets it */
+    uint32_t forgot_s; /* when a producer was last forgotten for lack of memory */
+    uint64_t forgot;   /* the owners of such producers: a Bloom filter of their tags */
 };
 
 struct producers_limits {
@@ -76,14 +82,14 @@ bool producers_is_claimed(const struct producers *producers, int64_t producer_id
 /* Charge the table for an ID to `owner`, if the table exists and `owner` has room for it. */
 void producers_claim(struct producers *producers, int64_t producer_id, const char *owner);
 /* Charge `owner` for a producer that is not remembered yet, before producers_note adds it.
- * @return STI_OK, STI_E_THROTTLED (the share or the total is used up), STI_E_NO_MEMORY */
+ * @return STI_OK, STI_E_THROTTLED (the share or the total is used up, or was recently), STI_E_NO_MEMORY */
 int producers_reserve(struct producers *producers, const struct producers_limits *limits,
                       int64_t producer_id, const char *owner, struct sti_err *err);
 /* True if the producer is remembered. */
 bool producers_has(const struct producers *producers, int64_t producer_id);
 
-/* True if the batch at `offset` is one of the producer's remembered batches. Compaction must keep
- * those, so that the state can be rebuilt. */
+/* True if the batch at `offset` is one of the producer's remembered batches, or might be one
+ * with more memory. Compaction must keep those, so that the state can be rebuilt. */
 bool producers_needs(const struct producers *producers, int64_t producer_id, int64_t offset);
 
 /* Record a batch that is in the log or is about to be appended. Ignores batches without a producer.

@@ -2,6 +2,7 @@
 #include <malloc.h>
 #include <setjmp.h>
 #include <stdarg.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -397,6 +398,50 @@ static void test_share_on_a_follower(void **state)
     ledger_fini(&ledger);
 }
 
+/* What a leader does with the first batch of a producer, before it notes it. */
+static int admit(struct producers *p, const struct producers_limits *limits, int64_t id)
+{
+    struct sti_batch_header header = batch(id, 0, 0, 1);
+    int64_t first;
+    int rc = producers_check(p, &header, &first);
+    return rc == STI_OK ? producers_reserve(p, limits, id, "a", NULL) : rc;
+}
+
+/* A follower had no room for some producers. As the leader, it must not take them for new ones. */
+static void test_forgotten_producers_are_not_new(void **state)
+{
+    enum { MANY = 40 };
+    (void)state;
+    for (int node_is_full = 0; node_is_full < 2; node_is_full++) {
+        struct ledger ledger;
+        const struct producers_limits limits = generous_topic(&ledger);
+        struct producers p = {.tables = NULL}, restarted = {.tables = NULL};
+        char name[32];
+        (void)snprintf(name, sizeof name, "producer IDs 0x%x*",
+                       (unsigned)producer_id_tag(owned(1, 0)));
+        struct ledger_account *filler = ledger_open(&ledger, node_is_full ? "b" : name);
+        ledger_force(filler, node_is_full ? TOTAL : SHARE);
+        for (int64_t n = 0; n < MANY; n++) {
+            note(&p, &limits, owned(1, n));
+        }
+        ledger_give(filler, node_is_full ? TOTAL : SHARE);
+        ledger_close(filler);
+        load(&restarted, &p);
+        producers_expire(&p, &limits, PRODUCERS_CROWDED_IDLE_S);
+        for (int64_t n = 0; n < MANY; n++) {
+            assert_int_not_equal(admit(&p, &limits, owned(1, n)), STI_OK);
+            assert_int_not_equal(admit(&restarted, &limits, owned(1, n)), STI_OK);
+            assert_true(producers_needs(&p, owned(1, n), 0));
+        }
+        assert_int_equal(admit(&p, &limits, owned(2, 0)), STI_OK);
+        producers_expire(&p, &limits, PRODUCERS_CROWDED_IDLE_S + 1);
+        assert_int_equal(admit(&p, &limits, owned(1, MANY)), STI_OK);
+        producers_clear(&p);
+        producers_clear(&restarted);
+        ledger_fini(&ledger);
+    }
+}
+
 /* 10,000 partitions with 10 producers each: at most 200 bytes for each of them. */
 static void test_memory(void **state)
 {
@@ -435,6 +480,7 @@ int main(void)
         cmocka_unit_test(test_owners_are_separate),
         cmocka_unit_test(test_share_on_a_leader),
         cmocka_unit_test(test_share_on_a_follower),
+        cmocka_unit_test(test_forgotten_producers_are_not_new),
         cmocka_unit_test(test_memory),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
