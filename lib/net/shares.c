@@ -149,10 +149,12 @@ bool net_share_charge(struct net_share *share, uint64_t bytes, uint64_t unread_b
 {
     struct net_client *client = share->client;
     pthread_mutex_lock(&client->shard->mu);
-    bool fits = unread_bytes_max == 0 || client->unread_bytes == 0 ||
-                client->unread_bytes + bytes <= unread_bytes_max;
-    share->unread_bytes = fits ? bytes : 0;
-    client->unread_bytes += share->unread_bytes;
+    uint64_t others = client->unread_bytes - share->unread_bytes;
+    bool fits = unread_bytes_max == 0 || others == 0 || others + bytes <= unread_bytes_max;
+    if (fits) {
+        share->unread_bytes = bytes;
+        client->unread_bytes = others + bytes;
+    }
     pthread_mutex_unlock(&client->shard->mu);
     return fits;
 }

@@ -69,9 +69,9 @@ void net_share_leave(struct net_share *share);
  * @return false if the client already has `waiting_max` such requests */
 bool net_share_wait(struct net_share *share, uint64_t waiting_max);
 
-/* Charge the client for a response of `bytes`. A request has one response at a time. A client
- * without unread responses is granted any size.
- * @return false if the client would have more than `unread_bytes_max` */
+/* Charge the client for a response of `bytes`. A request has one response at a time, so this
+ * replaces its charge. A client without other unread responses is granted any size.
+ * @return false if the client would have more than `unread_bytes_max`; the old charge then stays */
 bool net_share_charge(struct net_share *share, uint64_t bytes, uint64_t unread_bytes_max);
 
 /* Reduce the charge of a request to at most `keep` bytes. @return the number of bytes released */

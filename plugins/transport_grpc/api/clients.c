@@ -167,15 +167,25 @@ int gsv_client_charge(struct gsv_rpc *rpc, uint64_t bytes, bool made, struct sti
     if (lock_if_open(rpc, err) != STI_OK) {
         return STI_E_CANCELLED;
     }
-    if (made && net_arena_check(&rpc->arena, bytes, err) != STI_OK) {
+    uint64_t before = rpc->share.unread_bytes;
+    STI_ASSERT(before == 0 || rpc->made == made);
+    int rc = STI_OK;
+    if (made && bytes > before) {
+        struct net_arena with_response = rpc->arena;
+        with_response.message_bytes += before;
+        rc = net_arena_check(&with_response, bytes, err);
+    }
+    if (rc != STI_OK || bytes <= before) {
         pthread_mutex_unlock(&rpc->mu);
-        return STI_E_THROTTLED;
+        return rc;
     }
     bool fits = net_share_charge(&rpc->share, bytes, (uint64_t)limit);
-    sti_metric_add(gsv->unread_bytes, rpc->share.unread_bytes);
-    rpc->made = fits && made;
-    if (rpc->made) {
-        ledger_force(rpc->arena.account, bytes);
+    if (fits) {
+        sti_metric_add(gsv->unread_bytes, bytes - before);
+        rpc->made = made;
+    }
+    if (fits && made) {
+        ledger_force(rpc->arena.account, bytes - before);
     }
     pthread_mutex_unlock(&rpc->mu);
     return fits ? STI_OK

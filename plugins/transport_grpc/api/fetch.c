@@ -223,20 +223,6 @@ static void row_check(const struct gsv_fetch *fetch, struct sti_fetch_row *row)
     sti_metric_add(fetch->rpc->gsv->copied_bytes, copied);
 }
 
-/* Raise the charge of a response to `bytes`. Its first record can be longer than what was charged
- * in advance, because it is returned even beyond max_bytes. @return as gsv_client_charge */
-static int charge_at_least(struct gsv_rpc *rpc, uint64_t bytes, struct sti_err *err)
-{
-    pthread_mutex_lock(&rpc->mu);
-    bool covered = bytes <= rpc->share.unread_bytes;
-    pthread_mutex_unlock(&rpc->mu);
-    if (covered) {
-        return STI_OK;
-    }
-    gsv_client_reduce_charge(rpc, 0);
-    return gsv_client_charge(rpc, bytes, true, err);
-}
-
 /* A row decompresses a batch even if none of its records fit. So after STI_BATCH_INFLATED_MAX bytes
  * the remaining rows stay empty, as if the message were full. */
 static void row_decode(struct gsv_fetch *fetch, struct sti_fetch_row *row, uint64_t left,
@@ -259,8 +245,10 @@ static void row_decode(struct gsv_fetch *fetch, struct sti_fetch_row *row, uint6
     fetch->inflated += d.inflated;
     sti_metric_add(fetch->rpc->gsv->copied_bytes, d.copied);
     row_release(row);
+    /* The records can be longer than what was charged in advance, and the first even than max_bytes. */
     uint64_t bytes = fetch->call.max_bytes - left + d.records.len;
-    if (d.records.len > 0 && (rc = charge_at_least(fetch->rpc, bytes, &row->err)) != STI_OK) {
+    if (d.records.len > 0 &&
+        (rc = gsv_client_charge(fetch->rpc, bytes, true, &row->err)) != STI_OK) {
         sti_slice_release(&d.records);
         row->status = fetch->streamed ? STI_OK : rc; /* a stream tries again by itself */
         fetch->pause_ms = MAX(fetch->pause_ms, GSV_RETRY_AFTER_MS);

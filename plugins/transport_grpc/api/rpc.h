@@ -197,7 +197,8 @@ void gsv_client_leave(struct gsv_rpc *rpc);
 /* Count the call as a waiting fetch until it is closed. @return STI_OK, STI_E_THROTTLED */
 int gsv_client_wait(struct gsv_rpc *rpc, struct sti_err *err);
 /* Charge a response of `bytes` to the client's share until it has been sent. A call has one such
- * response at a time. A client's first response is always accepted.
+ * response at a time. A client's first response is always accepted. Another call for the same
+ * response, with the same `made`, raises the charge to `bytes`; after a refusal the old one stays.
  * @param made  the response is built in memory, so it also counts towards the client's memory
  * @return STI_OK, STI_E_THROTTLED */
 int gsv_client_charge(struct gsv_rpc *rpc, uint64_t bytes, bool made, struct sti_err *err);

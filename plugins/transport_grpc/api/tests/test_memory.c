@@ -242,6 +242,22 @@ static void test_record_beyond_max_bytes_is_charged(void **state)
     assert_true(start("10.0.0.1:1", "Fetch")->rpc.share.unread_bytes > 100);
 }
 
+static void test_refused_raise_keeps_the_charge(void **state)
+{
+    struct sti_err err;
+    (void)state;
+    ADD("\x08\xe0\xa7\x12\x2a\x03\x0a\x01t", 1); /* wait for 300 s */
+    struct gsv_rpc *rpc = &start("10.0.0.1:1", "Fetch")->rpc;
+    assert_int_equal(gsv_client_charge(&start("10.0.0.1:2", "Fetch")->rpc, SHARE / 2, true, &err),
+                     STI_OK);
+    uint64_t before = gsv_memory_bytes(gsv);
+    assert_int_equal(gsv_client_charge(rpc, SHARE / 4, true, &err), STI_OK);
+    assert_int_equal(gsv_client_charge(rpc, SHARE / 3, true, &err), STI_OK);
+    assert_int_equal(gsv_client_charge(rpc, SHARE, true, &err), STI_E_THROTTLED);
+    assert_int_equal(rpc->share.unread_bytes, SHARE / 3);
+    assert_int_equal(gsv_memory_bytes(gsv), before + SHARE / 3);
+}
+
 static void test_stream_is_slowed_down(void **state)
 {
     (void)state;
@@ -292,6 +308,7 @@ int main(void)
                                        TEST(test_waiting_fetches),
                                        TEST(test_waiting_fetch_gives_back_its_message),
                                        TEST(test_record_beyond_max_bytes_is_charged),
+                                       TEST(test_refused_raise_keeps_the_charge),
                                        TEST(test_stream_is_slowed_down),
                                        TEST(test_rows_of_records_keep_no_builders)};
     return cmocka_run_group_tests(tests, NULL, NULL);
