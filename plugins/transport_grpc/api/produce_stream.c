@@ -16,7 +16,8 @@
  * at stream_requests_max, when two requests wait for the runner, or while the broker admits
  * nothing. So a client that does not read its responses cannot send more. While the client holds
  * over half of its share of memory, a stream has one request at a time. A request for which the
- * share has no room ends the stream with THROTTLED.
+ * share has no room is tried again after growing pauses. After about 5 s it ends the stream with
+ * THROTTLED, because the memory may be held by other requests that wait too.
  *
  * The end. `ended` is set by the client's half-close, an invalid message, a drain, or the loss of
  * the call. The stream always waits for the requests that the broker has. It then sends its status
@@ -27,7 +28,7 @@
 #include "produce.h"
 #include "stream_order.h"
 
-enum { QUEUED_MAX = 2, RESPONSE_BYTES_MAX = 1 << 20 };
+enum { QUEUED_MAX = 2, RESPONSE_BYTES_MAX = 1 << 20, FIRST_PAUSE_US = 5000, PAUSES_MAX = 10 };
 
 /* One request. */
 struct item {
@@ -39,6 +40,7 @@ struct item {
     struct gsv_batches batches;
     struct sti_request request;
     uint32_t retry_after_ms; /* set by the broker if it refuses the whole call */
+    uint8_t pauses;          /* how often it has waited for memory */
     bool opened, encoded;
 };
 
@@ -48,6 +50,7 @@ struct stream {
     struct sti_admit admit;
     struct item *current; /* the item that the runner has started; only the runner uses it */
     /* This and the next fields: @locks rpc->mu */
+    struct sti_timer pause; /* continues the runner when `current` has waited for memory */
     struct list queued, open, answered;
     uint32_t queued_count, answered_count;
     uint32_t count;         /* requests whose response is not written yet */
@@ -468,6 +471,39 @@ static void on_admitted(struct sti_admit *admit)
     pass_on(stream, stream->current);
 }
 
+static void on_pause_over(struct sti_task *task)
+{
+    struct stream *stream = STI_CONTAINER_OF(task, struct stream, pause.task);
+    pass_on(stream, stream->current);
+}
+
+/* Pass the role of the runner to a timer. @return false if the request cannot wait any longer */
+static bool wait_for_memory(struct stream *stream, struct item *item)
+{
+    struct gsv_rpc *rpc = stream->rpc;
+    const struct sti_host *host = rpc->gsv->host;
+    pthread_mutex_lock(&rpc->mu);
+    bool waits = item->pauses < PAUSES_MAX && !rpc->closed && !atomic_load(&rpc->gsv->draining);
+    if (waits) {
+        uint64_t pause_us = (uint64_t)FIRST_PAUSE_US << item->pauses++;
+        stream->current = item;
+        stream->pause = (struct sti_timer){.task.run = on_pause_over};
+        host->timer_arm(host->ctx, &stream->pause, sti_now_us(host) + pause_us);
+    }
+    pthread_mutex_unlock(&rpc->mu);
+    return waits;
+}
+
+/* End a pause now. @locks rpc->mu held */
+static void pause_cut(struct stream *stream)
+{
+    const struct sti_host *host = stream->rpc->gsv->host;
+    if (stream->pause.task.run != NULL && host->timer_cancel(host->ctx, &stream->pause)) {
+        stream->pause = (struct sti_timer){.task.run = on_pause_over};
+        host->timer_arm(host->ctx, &stream->pause, 0);
+    }
+}
+
 /* Process one request as far as possible. @return false if the runner's role was passed on */
 static bool advance(struct stream *stream, struct item *item, enum place place)
 {
@@ -485,7 +521,10 @@ static bool advance(struct stream *stream, struct item *item, enum place place)
     if (rc == STI_OK && item->produce->record_bytes > 0 && !item->encoded) {
         rc =
             gsv_produce_encode(stream->rpc->gsv, &item->arena, item->produce, &item->batches, &err);
-        item->encoded = true;
+        item->encoded = rc == STI_OK;
+    }
+    if (rc == STI_E_THROTTLED && wait_for_memory(stream, item)) {
+        return false;
     }
     if (rc != STI_OK) {
         refuse(stream, item, rc, &err);
@@ -544,6 +583,7 @@ void gsv_produce_stream_closed(struct gsv_rpc *rpc)
     }
     pthread_mutex_lock(&rpc->mu);
     end_locked(stream, STI_E_CANCELLED, NULL);
+    pause_cut(stream);
     LIST_FOR_EACH (item, &stream->open, struct item, node) {
         __atomic_store_n(&item->request.cancelled, 1, __ATOMIC_RELAXED);
     }
@@ -559,6 +599,7 @@ void gsv_produce_stream_drain(struct gsv_rpc *rpc)
     int rc = gsv_context_continues(rpc, &err);
     pthread_mutex_lock(&rpc->mu);
     end_locked(stream, rc, &err);
+    pause_cut(stream);
     settle_unlock(stream);
 }
 

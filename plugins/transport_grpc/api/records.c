@@ -263,15 +263,18 @@ int gsv_records_encode(struct net_arena *arena, struct gsv_produce *produce, uin
 {
     struct encoder enc = {.bytes_max = bytes_max, .now_ms = now_ms};
     uint32_t rows = produce->call.row_count;
-    *batches = (struct gsv_batches){
-        .builders = (struct sti_batch_builder **)net_arena_alloc(arena, rows, sizeof(void *))};
-    struct sti_slice *slices = net_arena_alloc(arena, rows, sizeof *slices);
+    *batches = (struct gsv_batches){.builders = NULL};
     *copied = 0;
+    int rc = reserve_batches(arena, produce, bytes_max, err);
+    if (rc != STI_OK) { /* nothing has changed, so the caller may try again */
+        return rc;
+    }
+    batches->builders = (struct sti_batch_builder **)net_arena_alloc(arena, rows, sizeof(void *));
+    struct sti_slice *slices = net_arena_alloc(arena, rows, sizeof *slices);
     if (batches->builders == NULL || slices == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory for the records of %u partitions",
                            rows);
     }
-    int rc = reserve_batches(arena, produce, bytes_max, err);
     for (uint32_t i = 0; rc == STI_OK && i < rows; i++) {
         struct gsv_produce_row *row = &produce->rows[i];
         if (row->record_count == 0) {

@@ -2,6 +2,7 @@
  * needed. The transport is the test itself. It never sends an answer, like one whose client does
  * not read.
  */
+#include <sched.h>
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>
@@ -276,6 +277,24 @@ static void test_stream_is_slowed_down(void **state)
     assert_int_equal(atomic_load(&call->code), -1);
 }
 
+static void test_stream_waits_for_memory(void **state)
+{
+    (void)state;
+    ADD("\x08\x01", 1); /* the id */
+    ADD("\x7a\x09\x0a\x04hold\x7a\x01x", ROWS);
+    struct ledger_account *account = ledger_open(&gsv->memory, "10.0.0.1");
+    ledger_force(account, SHARE - SHARE / 16);
+    struct call *call = start("10.0.0.1:1", "ProduceStream");
+    int held = (int)fake_broker_facts(fb).held;
+    ledger_give(account, SHARE - SHARE / 16);
+    ledger_close(account);
+    assert_int_equal(held, 0);
+    while (fake_broker_facts(fb).held == 0 && atomic_load(&call->code) == -1) {
+        (void)sched_yield();
+    }
+    assert_int_equal(atomic_load(&call->code), -1);
+}
+
 /* A compressor for each row would take hundreds of megabytes. */
 static void test_rows_of_records_keep_no_builders(void **state)
 {
@@ -310,6 +329,7 @@ int main(void)
                                        TEST(test_record_beyond_max_bytes_is_charged),
                                        TEST(test_refused_raise_keeps_the_charge),
                                        TEST(test_stream_is_slowed_down),
+                                       TEST(test_stream_waits_for_memory),
                                        TEST(test_rows_of_records_keep_no_builders)};
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
