@@ -172,3 +172,37 @@ uint64_t net_share_release(struct net_share *share, uint64_t keep)
     pthread_mutex_unlock(&client->shard->mu);
     return bytes;
 }
+
+static void client_measure(struct net_client *client, enum net_share_kind kind,
+                           bool (*name)(struct net_share *share, struct sti_meter_reading *out),
+                           struct sti_meter_reading *out)
+{
+    uint64_t held = kind == NET_SHARE_REQUESTS  ? client->request_count
+                    : kind == NET_SHARE_WAITING ? client->waiting_count
+                                                : client->unread_bytes;
+    out->used += held;
+    if (held > out->top_used) {
+        out->top_used = held;
+        LIST_FOR_EACH (share, &client->requests, struct net_share, node) {
+            if (name(share, out)) {
+                break;
+            }
+        }
+    }
+}
+
+void net_shares_measure(struct net_shares *shares, enum net_share_kind kind,
+                        bool (*name)(struct net_share *share, struct sti_meter_reading *out),
+                        struct sti_meter_reading *out)
+{
+    for (unsigned i = 0; i < NET_SHARES_SHARDS; i++) {
+        struct net_shares_shard *shard = &shares->shards[i];
+        pthread_mutex_lock(&shard->mu);
+        for (unsigned b = 0; b < NET_SHARES_BUCKETS; b++) {
+            for (struct net_client *c = shard->buckets[b]; c != NULL; c = c->next) {
+                client_measure(c, kind, name, out);
+            }
+        }
+        pthread_mutex_unlock(&shard->mu);
+    }
+}

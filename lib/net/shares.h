@@ -17,6 +17,7 @@
 #include <stdint.h>
 
 #include "lib/base/list.h"
+#include "streamit/plugin.h"
 
 enum { NET_SHARES_SHARDS = 16, NET_SHARES_BUCKETS = 64 };
 
@@ -76,6 +77,16 @@ bool net_share_charge(struct net_share *share, uint64_t bytes, uint64_t unread_b
 
 /* Reduce the charge of a request to at most `keep` bytes. @return the number of bytes released */
 uint64_t net_share_release(struct net_share *share, uint64_t keep);
+
+enum net_share_kind { NET_SHARE_REQUESTS, NET_SHARE_WAITING, NET_SHARE_UNREAD, NET_SHARE_KINDS };
+
+/* Add what all clients hold of one kind to out->used, and find the largest holder. This visits
+ * every client.
+ * @param name  writes out->top_owner. It is called under the lock, with the requests of that client
+ * until it returns true */
+void net_shares_measure(struct net_shares *shares, enum net_share_kind kind,
+                        bool (*name)(struct net_share *share, struct sti_meter_reading *out),
+                        struct sti_meter_reading *out);
 
 /* Record that the request has received or sent a message. Needs no serialization. */
 static inline void net_share_touch(struct net_share *share)

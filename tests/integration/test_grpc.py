@@ -153,6 +153,7 @@ class Api(harness.TestCase):
         self.assertEqual((row.batches, row.high_watermark), (b"", 0))
         self.assertGreater(waited, 0.25)
         call = self.parked_fetch()
+        self.host.wait_metric('streamit_resource_largest_holder{resource="waiting_fetches",owner="127.0.0.1"}', 1)
         self.client.produce("t", 0, [b"wake up"])
         self.assertEqual(record_batch.decode_one(call.result(harness.WAIT_S).partitions[0].batches).records[0].value, b"wake up")
 

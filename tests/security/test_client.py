@@ -73,6 +73,7 @@ class Commands(Case):
                                                                                     "--partitions", "2"))
         report = self.cli(node, "doctor", "--json", status=None).json
         self.assertIn({"node": 1, "resource": "topics", "what": "User:eve holds 1 of the 1 topics in use"}, report["holders"])
+        self.assertRegex(" ".join(h["what"] for h in report["holders"] if h["resource"] == "calls"), r"\w holds \d+ of the \d+ calls in use")
         self.assertEqual([f["what"] for f in report["findings"] if f["name"] == "share_nearly_used:partitions"],
                          ["User:eve holds 4 of the 4 partitions in use (broker.partitions_per_client_max = 5)"])
         self.assertIn("node 1: User:eve holds 1 of the 1 topics in use", self.cli(node, "doctor", status=None).out)

@@ -44,6 +44,58 @@ uint64_t gsv_memory_bytes(const struct gsv *gsv)
     return atomic_load(&gsv->memory.used);
 }
 
+/* A call that needs no credentials has the common account, so another call has a better name. */
+static bool name_holder(struct net_share *share, struct sti_meter_reading *out)
+{
+    const struct gsv_rpc *rpc = STI_CONTAINER_OF(share, struct gsv_rpc, share);
+    (void)snprintf(out->top_owner, sizeof out->top_owner, "%s", rpc->arena.account->owner);
+    return rpc->gsv->auth || !gsv_is_public(rpc);
+}
+
+static void measure(struct sti_meter *resource, struct sti_meter_reading *out)
+{
+    static const char *const texts[NET_SHARE_KINDS][3] = {
+        {"calls", "calls", "calls_per_client_max"},
+        {"waiting_fetches", "waiting fetches", "waiting_fetches_per_client_max"},
+        {"unread_bytes", "bytes of unread responses", "unread_bytes_per_client_max"}};
+    struct gsv_meter *meter = STI_CONTAINER_OF(resource, struct gsv_meter, meter);
+    const struct gsv_conf *conf = meter->gsv->conf;
+    const int64_t shares[NET_SHARE_KINDS] = {conf->calls_per_client_max,
+                                             conf->waiting_fetches_per_client_max,
+                                             conf->unread_bytes_per_client_max};
+    enum net_share_kind kind = (enum net_share_kind)(meter - meter->gsv->meters);
+    out->name = texts[kind][0];
+    out->what = texts[kind][1];
+    out->share_option = texts[kind][2];
+    out->share = (uint64_t)shares[kind];
+    if (kind == NET_SHARE_REQUESTS) {
+        out->total_option = "calls_in_flight_max";
+        out->total = (uint64_t)conf->calls_in_flight_max;
+    }
+    out->refusals = atomic_load(&meter->refusals);
+    net_shares_measure(&meter->gsv->shares, kind, name_holder, out);
+}
+
+void gsv_clients_publish(struct gsv *gsv)
+{
+    const struct sti_host *host = gsv->host;
+    ledger_publish(&gsv->memory, host);
+    for (int i = 0; i < NET_SHARE_KINDS && STI_HAS(host, resource_add); i++) {
+        gsv->meters[i].meter.measure = measure;
+        gsv->meters[i].gsv = gsv;
+        host->resource_add(host->ctx, &gsv->meters[i].meter);
+    }
+}
+
+void gsv_clients_unpublish(struct gsv *gsv)
+{
+    ledger_unpublish(&gsv->memory);
+    for (int i = 0; i < NET_SHARE_KINDS && gsv->meters[i].gsv != NULL; i++) {
+        gsv->host->resource_remove(gsv->host->ctx, &gsv->meters[i].meter);
+        gsv->meters[i].gsv = NULL;
+    }
+}
+
 /* Charge a new call to its client. @return STI_OK, STI_E_THROTTLED, STI_E_NO_MEMORY */
 static int open_account(struct gsv_rpc *rpc, struct sti_err *err)
 {
@@ -83,12 +135,16 @@ static int64_t public_calls_max(const struct gsv *gsv)
     return (fit > 0 ? MIN(calls, fit) : calls) + 1;
 }
 
-static int refuse(const struct gsv_rpc *rpc, struct sti_metric *metric, struct sti_err *err,
+static int refuse(const struct gsv_rpc *rpc, enum net_share_kind kind, struct sti_err *err,
                   const char *what, const char *option, int64_t limit)
 {
     char owner[LEDGER_OWNER_SIZE];
+    struct gsv *gsv = rpc->gsv;
+    struct sti_metric *metrics[NET_SHARE_KINDS] = {gsv->refused_calls, gsv->refused_waits,
+                                                   gsv->refused_bytes};
     ledger_owner_of(&rpc->request, owner);
-    sti_metric_add(metric, 1);
+    sti_metric_add(metrics[kind], 1);
+    (void)atomic_fetch_add(&gsv->meters[kind].refusals, 1);
     return sti_err_set(err, STI_E_THROTTLED, "%.80s has too many %s (%s = %lld)", owner, what,
                        option, (long long)limit);
 }
@@ -115,7 +171,7 @@ int gsv_client_enter(struct gsv_rpc *rpc, uint64_t address, struct sti_err *err)
         return sti_err_set(err, rc, "no memory for a call");
     }
     if (rc == STI_E_THROTTLED || displaced != NULL) {
-        (void)refuse(rpc, gsv->refused_calls, err, "calls in flight",
+        (void)refuse(rpc, NET_SHARE_REQUESTS, err, "calls in flight",
                      unauthenticated ? "limit without credentials" : "calls_per_client_max", limit);
     }
     if (displaced != NULL) {
@@ -156,7 +212,7 @@ int gsv_client_wait(struct gsv_rpc *rpc, struct sti_err *err)
     bool fits = net_share_wait(&rpc->share, (uint64_t)limit);
     pthread_mutex_unlock(&rpc->mu);
     return fits ? STI_OK
-                : refuse(rpc, rpc->gsv->refused_waits, err, "waiting fetches",
+                : refuse(rpc, NET_SHARE_WAITING, err, "waiting fetches",
                          "waiting_fetches_per_client_max", limit);
 }
 
@@ -189,7 +245,7 @@ int gsv_client_charge(struct gsv_rpc *rpc, uint64_t bytes, bool made, struct sti
     }
     pthread_mutex_unlock(&rpc->mu);
     return fits ? STI_OK
-                : refuse(rpc, gsv->refused_bytes, err, "bytes of responses that it has not read",
+                : refuse(rpc, NET_SHARE_UNREAD, err, "bytes of responses that it has not read",
                          "unread_bytes_per_client_max", limit);
 }
 

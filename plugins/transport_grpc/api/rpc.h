@@ -84,6 +84,13 @@ struct gsv_shard {
     uint32_t member_count;
 };
 
+/* Reports one count of gsv->shares in the metrics and to `streamit doctor`. */
+struct gsv_meter {
+    struct sti_meter meter;
+    struct gsv *gsv; /* NULL unless it is published */
+    _Atomic uint64_t refusals;
+};
+
 #define GSV_LABELS_MAX 192
 
 struct gsv {
@@ -112,6 +119,7 @@ struct gsv {
 
     struct gsv_shard shards[GSV_SHARDS];
     struct net_shares shares;
+    struct gsv_meter meters[NET_SHARE_KINDS];
     struct ledger memory;                  /* of calls; see clients.c */
     char memory_options[2][GSV_HOST_SIZE]; /* the names of its limits */
     struct gsv_watch_list *watches;
@@ -187,6 +195,9 @@ struct gsv_shard *gsv_shard_at(struct gsv *gsv, uint64_t connection);
 /* ---- clients.c: limits for each client */
 /* Set up gsv->memory. */
 void gsv_memory_init(struct gsv *gsv);
+/* Start and end the reports of what clients hold. gsv_clients_unpublish may be called again. */
+void gsv_clients_publish(struct gsv *gsv);
+void gsv_clients_unpublish(struct gsv *gsv);
 /* Count a new call for its client, and charge its memory to that client from now on.
  * @param address  a hash of the client's address
  * @return STI_OK; STI_E_THROTTLED (the client has no memory left, or has too many calls and none

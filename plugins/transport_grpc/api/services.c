@@ -47,6 +47,7 @@ int gsv_new(const struct sti_host *host, const struct gsv_conf *conf, const stru
 
 void gsv_free(struct gsv *gsv)
 {
+    gsv_clients_unpublish(gsv);
     for (unsigned i = 0; i < GSV_SHARDS; i++) {
         pthread_mutex_destroy(&gsv->shards[i].mu);
     }
@@ -134,7 +135,7 @@ void gsv_listening(struct gsv *gsv, int port)
     int advertised = conf->advertised_port > 0 ? (int)conf->advertised_port : port;
     atomic_store(&gsv->advertised_port, advertised);
     sweep_arm(gsv);
-    ledger_publish(&gsv->memory, host);
+    gsv_clients_publish(gsv);
     host->announce(host->ctx, address);
     const struct sti_broker *broker = gsv_broker(gsv);
     if (STI_IFACE_HAS(broker, listener) &&
@@ -275,7 +276,7 @@ void gsv_end(struct gsv *gsv)
         sti_work_end(gsv->sweeping);
     }
     pthread_mutex_unlock(&gsv->wait_mu);
-    ledger_unpublish(&gsv->memory);
+    gsv_clients_unpublish(gsv);
     gsv_watches_end(gsv);
     gsv_parked_each(gsv, drain);
 }
