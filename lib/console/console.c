@@ -6,6 +6,8 @@
 #include <string.h>
 #include <time.h>
 
+#include "lib/base/escape.h"
+
 /* ---- arguments and texts ------------------------------------------------------------------- */
 
 const char *con_arg(const struct con_query *q, const char *name)
@@ -174,10 +176,19 @@ void con_finish_text(struct con_query *q, char *body, size_t len)
     end(q);
 }
 
+char *con_dump(json_t *value)
+{
+    char *raw = value == NULL ? NULL : json_dumps(value, JSON_COMPACT | JSON_REAL_PRECISION(12));
+    char *escaped = escape_copy(raw);
+    json_decref(value);
+    free(raw);
+    char *fitted = escaped == NULL ? NULL : realloc(escaped, strlen(escaped) + 1);
+    return fitted != NULL ? fitted : escaped;
+}
+
 void con_finish(struct con_query *q, json_t *out)
 {
-    char *body = out == NULL ? NULL : json_dumps(out, JSON_COMPACT | JSON_REAL_PRECISION(12));
-    json_decref(out);
+    char *body = con_dump(out);
     con_finish_text(q, body, body == NULL ? 0 : strlen(body));
 }
 

@@ -91,4 +91,8 @@ void con_free(struct con *con);
 /* A JSON string of a text from a client. If it is not UTF-8, its non-ASCII bytes become '?'. */
 json_t *con_text(const char *text);
 
+/* Write compact JSON in which unsafe characters are escaped. Takes over `value`, which may be NULL.
+ * @return the text, which the caller frees; NULL without a value, or if memory has run out */
+char *con_dump(json_t *value);
+
 #endif /* STREAMIT_LIB_CONSOLE_CONSOLE_H */

@@ -45,10 +45,16 @@ function duration(s) {
 
 // ---- elements ----
 
+// Show control characters and the marks that change the direction of text as codes, like lib/base/escape.c.
+// Newlines and tabs stay. Anything but a string is unchanged.
+const UNSAFE = /[\0-\x08\x0b-\x1f\x7f-\x9f\u061c\u200e\u200f\u2028-\u202e\u2066-\u2069]/g;
+const visible = text => typeof text !== 'string' ? text
+  : text.replace(UNSAFE, c => `\\u${c.charCodeAt(0).toString(16).padStart(4, '0')}`);
+
 function element(tag, className, ...content) {
   const out = document.createElement(tag);
   if (className) out.className = className;
-  out.append(...content);
+  out.append(...content.map(visible));
   return out;
 }
 
@@ -62,8 +68,8 @@ function link(text, args) {
 function setCell(td, cell) {
   const {text, more, cls = '', href, title = ''} = typeof cell === 'object' ? cell : {text: cell};
   td.className = cls;
-  td.title = title;
-  td.replaceChildren(href ? link(text, href) : text, ...more ? [element('span', 'dim', ` ${more}`)] : []);
+  td.title = visible(title);
+  td.replaceChildren(href ? link(text, href) : visible(text), ...more ? [element('span', 'dim', ` ${more}`)] : []);
 }
 
 // Show rows [key, cells]. What has not changed stays as it is, with the focus and the selection.
@@ -336,7 +342,7 @@ async function pollGroups() {
 // Show blocks {title, text, head, rows, none}. Tables that are there already are only brought up to date.
 function showBlocks(name, blocks) {
   const body = $('detail-body'), shape = JSON.stringify([name, blocks.map(block => [block.title, block.text, block.head])]);
-  $('detail-name').textContent = name;
+  $('detail-name').textContent = visible(name);
   if (body.shape !== shape) {
     body.shape = shape;
     body.replaceChildren(...blocks.flatMap(({title, text, head, links}) => [

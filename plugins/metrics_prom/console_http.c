@@ -173,9 +173,8 @@ struct MHD_Response *mpr_query_response(struct mpr_query *query, unsigned *statu
     if (q->status != STI_OK) {
         json_t *error =
             json_pack("{s:o,s:b}", "error", con_text(q->err.msg), "login", (int)q->login);
-        q->body = json_dumps(error, JSON_COMPACT);
+        q->body = con_dump(error);
         q->len = q->body == NULL ? 0 : strlen(q->body);
-        json_decref(error);
     }
     struct MHD_Response *response =
         MHD_create_response_from_buffer(q->len, q->body, MHD_RESPMEM_MUST_FREE);

@@ -6,6 +6,8 @@
 #include <stdio_ext.h>
 #include <string.h>
 
+#include "lib/base/escape.h"
+
 /* Names are valid until the kernel ends, so a pointer to the last one is enough. */
 struct walk {
     FILE *out;
@@ -51,12 +53,40 @@ static void family_begin(struct walk *walk, const char *name, const char *suffix
     (void)fprintf(walk->out, "# TYPE %s%s %s\n", name, suffix, type_name(type));
 }
 
+/* Write labels, which may contain text from a client. The format has no escape for an unsafe
+ * character, so the value gets the text of its code. A backslash that would look like the start of
+ * such a code gets one too: two names must not become the same series. */
+static void put_labels(FILE *out, const char *at)
+{
+    for (const char *end = at + strlen(at); at < end;) {
+        char shown[16];
+        uint32_t point;
+        size_t len = 0;
+        while (at[len] >= ' ' && at[len] <= '~' && at[len] != '\\') {
+            len++;
+        }
+        if (len > 0) {
+            (void)fwrite(at, 1, len, out);
+        } else if (at[0] == '\\') {
+            len = at[1] == '\0' ? 1 : 2;
+            bool like_code = at[1] == '\\' && (at[2] == 'u' || at[2] == 'x');
+            (void)fprintf(out, "%.*s%s", (int)len, at, like_code ? "u005c" : "");
+        } else {
+            len = utf8_decode((const uint8_t *)at, (size_t)(end - at), &point);
+            len = escape_text(shown, sizeof shown, at, len == 0 ? 1 : len);
+            (void)fprintf(out, "%s%s", shown[0] == '\\' ? "\\" : "", shown);
+        }
+        at += len;
+    }
+}
+
 /* Write the beginning of a line: name, suffix, labels and an optional `le`. */
 static void line_begin(FILE *out, const char *name, const char *suffix, const char *labels,
                        const char *le)
 {
     bool some = labels != NULL && labels[0] != '\0';
-    (void)fprintf(out, "%s%s%s%s", name, suffix, some || le != NULL ? "{" : "", some ? labels : "");
+    (void)fprintf(out, "%s%s%s", name, suffix, some || le != NULL ? "{" : "");
+    put_labels(out, some ? labels : "");
     if (le != NULL) {
         (void)fprintf(out, "%sle=\"%s\"", some ? "," : "", le);
     }

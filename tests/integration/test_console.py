@@ -26,6 +26,7 @@ LIST = """plugins: {
     rights: ( { principal = "User:root"; operation = "all"; }, { principal = "User:anonymous"; operation = "describe"; topic = "open"; } );
   };"""
 HOSTILE = '<img src=x onerror="document.title=1"><script>document.title=1</script>\'"`${1}&amp;\u202e'
+SHOWN = HOSTILE.replace("\u202e", "\\u202e")
 TEXT_LIMIT, PAGE_LIMIT, PAINT_LIMIT_MS = 1024, 150_000, 1000
 
 
@@ -188,12 +189,12 @@ class Page(InBrowser, harness.TestCase):
         self.cli(node, "produce", "--topic", "__proto__", "--key-separator", "|", data=f"{HOSTILE}|{HOSTILE}\n".encode())
         self.cli(node, "consume", "--topic", "__proto__", "--group", HOSTILE, "--from", "beginning", "--until-end")
         page = self.page(node)
-        page.wait(f"{rows('#groups')}.some(row => row[0] === {json.dumps(HOSTILE)})")
+        page.wait(f"{rows('#groups')}.some(row => row[0] === {json.dumps(SHOWN)})")
         self.assertLessEqual(set(names), {row[0] for row in page.run(rows("#topics"))})
         page.run("document.querySelector('#groups a').click()")
-        page.wait(f"document.querySelector('#detail[open] h2')?.innerText === {json.dumps('Group ' + HOSTILE)}")
+        page.wait(f"document.querySelector('#detail[open] h2')?.innerText === {json.dumps('Group ' + SHOWN)}")
         page.run("location.hash = new URLSearchParams({topic: '__proto__', partition: 0})")
-        page.wait(f"{rows('#detail tbody')}.some(row => row[2] === {json.dumps(HOSTILE)} && row[3] === {json.dumps(HOSTILE)})")
+        page.wait(f"{rows('#detail tbody')}.some(row => row[2] === {json.dumps(SHOWN)} && row[3] === {json.dumps(SHOWN)})")
         self.assertEqual(page.run("document.querySelectorAll('img, main script, dialog script').length"), 0)
         self.assertIn("StreamIt", page.run("document.title"))
         # What an injected script could do is forbidden anyhow.

@@ -255,15 +255,17 @@ static void test_lag_names_only_what_the_broker_lists(void **state)
 {
     (void)state;
     const struct sti_group_info group = {.name = "a\"b", .state = STI_GROUP_EMPTY};
-    const struct sti_group_info *groups[] = {&group};
+    const struct sti_group_info unsafe = {.name = "\xc2\x9b\xe2\x80\x8f", .state = STI_GROUP_EMPTY};
+    const struct sti_group_info *groups[] = {&group, &unsafe};
     struct asked asked;
     ask(&asked, "groups", "none");
     wait_held();
     held->groups = groups;
-    held->group_count = 1;
+    held->group_count = 2;
     held->done(held);
     assert_int_equal(wait_for(&asked), STI_OK);
     assert_non_null(strstr(asked.body, "own\\\"\":[7.0,null]}"));
+    assert_non_null(strstr(asked.body, "\"\\u009b\\u200f\""));
     assert_null(strstr(asked.body, "secret"));
     assert_null(strstr(asked.body, "*"));
 }

@@ -47,6 +47,8 @@ static void test_values(void **state)
         {STI_METRIC_GAUGE, "c", "", "Back\\slash\nand line.", -1.5, NULL},
         {STI_METRIC_GAUGE, "d", NULL, "", 9007199254740991.0, NULL},
         {STI_METRIC_GAUGE, "e", "l=\"quote \\\" and \\\\\"", NULL, 1e300, NULL},
+        {STI_METRIC_GAUGE, "f", "g=\"\xc2\x9b\xe2\x80\x8f\xff\xc3\xa9\"", NULL, 1, NULL},
+        {STI_METRIC_GAUGE, "f", "g=\"\\\\u009b\"", NULL, 2, NULL},
         {0, NULL, NULL, NULL, 0, NULL}};
     fake.metrics = metrics;
     parse_metrics();
@@ -54,6 +56,8 @@ static void test_values(void **state)
     assert_value("a_total", "acks=\"quorum\"", 4);
     assert_value("b_total", "", 5);
     assert_value("c", "", -1.5);
+    assert_value("f", "g=\"\\\\u009b\\\\u200f\\\\xff\xc3\xa9\"", 1);
+    assert_value("f", "g=\"\\\\u005cu009b\"", 2);
     assert_true(prom_value(&parsed, "d", "") >= 9007199254740991.0);
     assert_true(prom_value(&parsed, "e", "l=\"quote \\\" and \\\\\"") >= 1e300);
     assert_string_equal(prom_family_of(&parsed, "c")->help, "Back\\\\slash\\nand line.");
