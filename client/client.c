@@ -241,8 +241,8 @@ static void conn_record_failure(struct cl_conn *conn, const char *details, size_
     /* With TLS 1.3 a server refuses a client after the handshake, and gRPC drops the reason. */
     bool tls = conn->client->tls;
     if (tls && (plain == closed || strstr(text, "Endpoint read failed") != NULL)) {
-        plain = "TLS: the server closed the connection; is the client certificate missing or not "
-                "accepted?";
+        plain = "TLS: the server closed the connection; is the client certificate missing, "
+                "revoked or not trusted?";
     }
     pthread_mutex_lock(&conn->client->mu);
     (void)snprintf(conn->reason, sizeof conn->reason, "%.119s", plain);

@@ -127,7 +127,10 @@ static int verify(gnutls_session_t gnutls)
     if (reason == NULL) {
         session->holder.fd = session->fd;
         session->holder.count = count;
-        reason = tls_holder_add(session->tls, &session->holder) ? NULL : "has been revoked";
+        if (!tls_holder_add(session->tls, &session->holder)) {
+            reason = "has been revoked";
+            atomic_store(&session->holder.revoked, true);
+        }
     }
     if (reason != NULL) {
         fail(session, "the certificate ", reason);
@@ -216,7 +219,10 @@ enum tls_step tls_handshake(struct tls_session *session)
     }
     if (code < 0) {
         fail_code(session, code);
-        (void)gnutls_alert_send_appropriate(session->gnutls, code);
+        (void)(atomic_load(&session->holder.revoked)
+                   ? gnutls_alert_send(session->gnutls, GNUTLS_AL_FATAL,
+                                       GNUTLS_A_CERTIFICATE_REVOKED)
+                   : gnutls_alert_send_appropriate(session->gnutls, code));
         if (session->peer_uses_tls) {
             tls_refused(session->tls, session->peer, tls_name(session), session->error);
         }

@@ -7,6 +7,7 @@ import os
 import resource
 import shutil
 import signal
+import socket
 import ssl
 import subprocess
 import sys
@@ -183,6 +184,10 @@ class Revoking:
         self.assertFalse(wires[0].ended(0.05))
         self.assertEqual([self.serves(node, self.ca, pair) for pair in (bob, first, alice, carol)], [True, False, False, False])
         self.refused(node, "has been revoked")
+        with socket.create_connection(node.listeners[self.instance].rsplit(":", 1), timeout=30) as plain:
+            with self.assertRaisesRegex(ssl.SSLError, "certificate revoked"):
+                with self.ca.context(alice).wrap_socket(plain, server_hostname="127.0.0.1") as connection:
+                    connection.recv(1)
         self.assertTrue(self.serves(node, self.ca, self.ca.client("alice")), "a new certificate has the same name")
         self.assertEqual(node.stop(), 0)
 
