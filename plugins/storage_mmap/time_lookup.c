@@ -17,7 +17,9 @@ static bool time_entry_is_valid(struct sti_storage_partition *part, struct smm_v
 /* The position at which to start the search for `timestamp`: that of the last older time entry.
  * Many batches can lie between two time entries if their timestamps do not increase. The search
  * then starts at the last offset index entry before the next time entry. That index entry was
- * written without a time entry, so all batches up to it are older too. */
+ * written without a time entry, so all batches up to it are older too. That holds only if this
+ * process wrote both indexes: they are never synced, so a power failure can leave two versions that
+ * do not belong together. */
 static uint32_t time_start(struct sti_storage_partition *part, struct smm_view *view,
                            int64_t timestamp)
 {
@@ -29,7 +31,8 @@ static uint32_t time_start(struct sti_storage_partition *part, struct smm_view *
     if (!time_entry_is_valid(part, view, &range.older, &pos, &header)) {
         return 0;
     }
-    if (time_entry_is_valid(part, view, &range.reached, &at, &header) &&
+    if (view->checked_to == UINT32_MAX &&
+        time_entry_is_valid(part, view, &range.reached, &at, &header) &&
         header.base_offset > view->base_offset) {
         smm_walk_init(&walk, view->file->log_fd, view->size, false);
         struct smm_time_range again;

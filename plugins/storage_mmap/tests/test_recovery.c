@@ -329,7 +329,7 @@ static void test_index_floor(void **unused)
 }
 
 /* Where a time is, found by looking at few bytes however many batches are no newer than the one
- * before them: in the segment that is written, after another start, and when it is closed. */
+ * before them: in the segment that is written, and when it is closed. */
 static void test_times_are_found_by_the_index(void **unused)
 {
     enum { MANY = 20000, AT = 7 * MANY / 8 };
@@ -343,7 +343,7 @@ static void test_times_are_found_by_the_index(void **unused)
         int64_t timestamp = i == AT ? TIME_0 + 500 : i == MANY - 1 ? TIME_0 + 900 : TIME_0;
         assert_int_equal(fx_append(&fx, part, i, 1, 20, timestamp, 1), STI_OK);
     }
-    for (int round = 0; round < 3; round++) {
+    for (int round = 0; round < 2; round++) {
         static const int64_t times[][2] = {{0, 0}, {1, AT}, {500, AT}, {501, MANY - 1}};
         for (int i = 0; i < 4; i++) {
             int64_t at, found;
@@ -354,14 +354,45 @@ static void test_times_are_found_by_the_index(void **unused)
             assert_in_range(smm_pread_total() - read, 0, 128 * 1024);
         }
         if (round == 0) {
-            assert_int_equal(fx.api->close(part, NULL), STI_OK);
-            assert_int_equal(fx_open(&fx, "t", 0, &part, &state), STI_OK);
-        } else if (round == 1) {
             fx.settings.segment_bytes = 16384;
             assert_int_equal(fx.api->configure(part, &fx.settings, NULL), STI_OK);
             assert_int_equal(fx_append(&fx, part, MANY, 1, 20, TIME_0, 1), STI_OK);
             assert_int_equal(part->seg_count, 2);
         }
+    }
+    assert_int_equal(fx.api->close(part, NULL), STI_OK);
+}
+
+/* After a power failure, the time index may lack entries that belong to the offset index. */
+static void test_time_index_with_a_gap(void **unused)
+{
+    enum { MANY = 200 };
+    (void)unused;
+    struct sti_storage_partition *part;
+    struct sti_storage_state state;
+    char path[512];
+    size_t len;
+    fx.settings.segment_bytes = 8 << 20;
+    fx.settings.index_interval_bytes = 256;
+    assert_int_equal(fx_open(&fx, "t", STI_STORAGE_CREATE, &part, &state), STI_OK);
+    for (int i = 0; i < MANY; i++) {
+        assert_int_equal(fx_append(&fx, part, i, 1, 20, TIME_0 + i, 1), STI_OK);
+    }
+    assert_int_equal(fx.api->close(part, NULL), STI_OK);
+
+    fx_segment_path(&fx, "t", 0, ".timeindex", path, sizeof path);
+    uint8_t *data = fx_slurp(path, &len);
+    int fd = open(path, O_WRONLY | O_TRUNC | O_CLOEXEC);
+    assert_int_equal(write(fd, data, SMM_TIME_ENTRY), SMM_TIME_ENTRY);
+    assert_int_equal(write(fd, data + len - SMM_TIME_ENTRY, SMM_TIME_ENTRY), SMM_TIME_ENTRY);
+    assert_int_equal(close(fd), 0);
+    free(data);
+
+    assert_int_equal(fx_open(&fx, "t", 0, &part, &state), STI_OK);
+    for (int i = 0; i < MANY; i++) {
+        int64_t at, found;
+        assert_int_equal(fx.api->offset_for_time(part, TIME_0 + i, &at, &found, NULL), STI_OK);
+        assert_int_equal(at, i);
     }
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
 }
@@ -755,6 +786,7 @@ int main(void)
         CASE(test_indexes_are_not_trusted),
         CASE(test_index_floor),
         CASE(test_times_are_found_by_the_index),
+        CASE(test_time_index_with_a_gap),
         CASE(test_times_that_were_lost),
         CASE(test_clean_end_reads_nothing),
         CASE(test_small_files_garbled),
