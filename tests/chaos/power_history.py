@@ -377,9 +377,9 @@ class Checker:
         stood = sum(len(self.image["crash"][path]) for base, path in self.segments(self.image["crash"], part)
                     if base >= log_start)
         if stood > served:
-            told = [line for line in self.node.logs() if line.get("event") == "tail_cut" and
-                    (line.get("partition") == part.name() or (line.get("topic"), line.get("partition")) == (part.topic, part.index))]
-            self.test.assertTrue(told, f"{part.name()}: {stood - served} bytes were cut, and nothing was said of it")
+            harness.until(f"{part.name()}: a log line about the {stood - served} bytes that were cut",
+                          lambda: self.node.events("tail_cut", partition=part.name()) or
+                          self.node.events("tail_cut", topic=part.topic, partition=part.index))
             self.cut_bytes += stood - served
 
     def check_lookups(self, part, batches, rng):

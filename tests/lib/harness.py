@@ -375,6 +375,8 @@ class TestCase(unittest.TestCase):
                     node.kill()
         complaints += [line for node in self.nodes for line in node.complaints()]
         failed = self._failed() or bool(complaints)
+        for report in self._reports():  # before the logs, because a CI system may cut the output
+            print(report[-3000:], file=sys.stderr)
         for node in self.nodes if failed else []:
             print(f"---- log of {node.name}\n{node.log_text()[-6000:]}", file=sys.stderr)
         if os.environ.get("STREAMIT_KEEP") in ["1", "failed" if failed else "1"]:
@@ -385,12 +387,16 @@ class TestCase(unittest.TestCase):
         self.assertEqual(complaints, [], "a daemon's own complaints")
         self.assertEqual(self._left_over(), [], "processes stayed")
 
+    def _reports(self):
+        """The tracebacks of this test's failures so far."""
+        result = getattr(getattr(self, "_outcome", None), "result", None)
+        return [text for test, text in getattr(result, "failures", []) + getattr(result, "errors", [])
+                if getattr(test, "test_case", test) is self]
+
     def _failed(self):
         outcome = getattr(self, "_outcome", None)
-        result = getattr(outcome, "result", None)
-        broken = [test for test, _ in getattr(result, "failures", []) + getattr(result, "errors", [])]
         pending = [e for _, e in getattr(outcome, "errors", []) or [] if e]
-        return any(test is self for test in broken) or bool(pending) or not getattr(outcome, "success", True)
+        return bool(self._reports()) or bool(pending) or not getattr(outcome, "success", True)
 
     def _left_over(self):
         found = []
