@@ -105,8 +105,9 @@ const struct sti_option *const brk_options[] = {
     OPTION_INT(CONF, "group_bytes_per_client_max", groups.bytes_per_client_max, "64M", 0, INT64_MAX,
                "bytes",
                "Share of group_bytes_max for one principal, or for one address without "
-               "authentication. A member takes about 2 KB, and each partition of a group about 200 "
-               "bytes. 0: no limit."),
+               "authentication. A member takes about 2 KB, 16 bytes for each topic that it "
+               "subscribes to, and 10 bytes plus the length for each name or pattern. A partition "
+               "of a group takes about 200 bytes. 0: no limit."),
     OPTION_INT(
         CONF, "group_members_max", groups.members_max, "10000", 1, 1000000, NULL,
         "Limit on the members of one consumer group. Beyond it, only a client with less than "

@@ -192,19 +192,31 @@ bool grp_has_topics(const struct grp_subscription *subscription, const char *con
     return same;
 }
 
+struct grp_subscription *grp_find_subscription(const struct grp_group *group,
+                                               const char *const *topics, uint32_t count)
+{
+    struct grp_subscription *s = group->subscriptions;
+    size_t len = grp_topics_len(topics, count);
+    while (s != NULL && (s->len != len || !grp_has_topics(s, topics, count))) {
+        s = s->next;
+    }
+    return s;
+}
+
 /* Find or create the subscription with these names. @return NULL if memory has run out */
 static struct grp_subscription *subscription_get(struct grp_group *group, const char *const *topics,
                                                  uint32_t count)
 {
+    struct grp_subscription *made = grp_find_subscription(group, topics, count);
+    if (made != NULL) {
+        return made;
+    }
     struct grp_subscription **at = &group->subscriptions;
     size_t bytes = grp_topics_len(topics, count);
-    while (*at != NULL && ((*at)->len != bytes || !grp_has_topics(*at, topics, count))) {
+    while (*at != NULL) {
         at = &(*at)->next;
     }
-    if (*at != NULL) {
-        return *at;
-    }
-    struct grp_subscription *made = calloc(1, sizeof *made);
+    made = calloc(1, sizeof *made);
     char **copy = malloc(count * sizeof(*copy) + bytes + 1);
     if (made == NULL || copy == NULL) {
         free(made);
@@ -285,8 +297,7 @@ struct grp_subscription *grp_subscribe(struct grp_group *group, struct grp_membe
     if (subscription != NULL && member != NULL) {
         subscription_set(group, member, subscription);
         /* The shard charges the matches of a new subscription, if the owner has room for them. */
-        grp_charge_set(&member->charge, payer,
-                       GRP_MEMBER_BYTES + grp_subscription_cost(subscription->len, count));
+        grp_charge_set(&member->charge, payer, grp_member_cost(subscription));
     } else if (subscription != NULL && subscription->members == 0) {
         make_past(group, subscription, payer);
     }
@@ -359,11 +370,10 @@ bool grp_rename_member(struct grp_member *member, const char *id, const char *cl
     return ok;
 }
 
-size_t grp_member_cost(const struct grp_member *member)
+size_t grp_member_cost(const struct grp_subscription *subscription)
 {
-    const struct grp_subscription *s = member->subscription;
-    return GRP_MEMBER_BYTES + grp_subscription_cost(s->len, s->topic_count) +
-           (size_t)s->match_count * GRP_MATCH_BYTES;
+    return GRP_MEMBER_BYTES + grp_subscription_cost(subscription->len, subscription->topic_count) +
+           (size_t)subscription->match_count * GRP_MATCH_BYTES;
 }
 
 size_t grp_unstored_len(const struct grp_group *group)

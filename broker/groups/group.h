@@ -179,8 +179,8 @@ int grp_poll(struct grp_group *group, const struct sti_group_poll *call,
 /* Replace the id, client ID and host of a member. @return false if memory has run out */
 bool grp_rename_member(struct grp_member *member, const char *id, const char *client_id,
                        const char *host);
-/* The cost of a member with its subscription and matches. */
-size_t grp_member_cost(const struct grp_member *member);
+/* The cost of a member with this subscription and its known matches. */
+size_t grp_member_cost(const struct grp_subscription *subscription);
 /* The bytes of the subscriptions of those members whose records are not stored yet. */
 size_t grp_unstored_len(const struct grp_group *group);
 /* Take all partitions from a member, without changing an epoch that it sees. */
@@ -190,6 +190,9 @@ void grp_release(const struct grp_group *group, struct grp_partition *p);
 /* True if the subscription has exactly these names. */
 bool grp_has_topics(const struct grp_subscription *subscription, const char *const *topics,
                     uint32_t count);
+/* Find the subscription with exactly these names. @return NULL if there is none */
+struct grp_subscription *grp_find_subscription(const struct grp_group *group,
+                                               const char *const *topics, uint32_t count);
 /* Add a member without changing the epoch. Strings are cut to GRP_NAME_MAX bytes.
  * @return NULL if memory has run out */
 struct grp_member *grp_add_member(struct grp_group *group, const char *id, const char *instance_id,

@@ -177,10 +177,10 @@ static int match_topics(struct grp_shard *shard, struct grp_group *group, struct
         s->checked_index = image->index;
     }
     if (rc == STI_OK && !member->restored) {
-        rc = grp_check_room(&member->charge, member->charge.account, grp_member_cost(member), err);
+        rc = grp_check_room(&member->charge, member->charge.account, grp_member_cost(s), err);
     }
     if (rc == STI_OK) {
-        grp_charge_set(&member->charge, member->charge.account, grp_member_cost(member));
+        grp_charge_set(&member->charge, member->charge.account, grp_member_cost(s));
         member->restored = false;
     }
     return rc;

@@ -191,16 +191,20 @@ static int check_write_len(struct broker *broker, const struct grp_group *group,
     return STI_OK;
 }
 
-/* What a member will cost after a poll, without the matches of a new subscription. */
-static size_t poll_cost(const struct grp_member *member, bool same_topics, size_t len,
-                        uint32_t count)
+/* What a member will cost with the subscription of a poll, whose names take `len` bytes. Its
+ * matches are known only if another member has the same subscription. */
+static size_t poll_cost(const struct grp_group *group, const struct grp_member *member,
+                        const struct sti_group_poll *call, size_t len)
 {
-    if (member != NULL && same_topics) {
+    const struct grp_subscription *s =
+        grp_find_subscription(group, call->topics, call->topic_count);
+    const struct grp_subscription *old = member == NULL ? NULL : member->subscription;
+    if (member != NULL && old == s) {
         return member->charge.bytes;
     }
-    const struct grp_subscription *old = member == NULL ? NULL : member->subscription;
     bool stays = old != NULL && old->members == 1 && old->len <= GRP_PAST_LEN_MAX;
-    return GRP_MEMBER_BYTES + grp_subscription_cost(len, count) +
+    return (s != NULL ? grp_member_cost(s)
+                      : GRP_MEMBER_BYTES + grp_subscription_cost(len, call->topic_count)) +
            (stays ? grp_subscription_cost(old->len, old->topic_count) : 0);
 }
 
@@ -232,7 +236,7 @@ int grp_admit_poll(struct grp_shard *shard, struct grp_group *group, struct sti_
     int rc = check_write_len(broker, group, member, len, call, err);
     if (rc == STI_OK) {
         rc = grp_check_room(member == NULL ? NULL : &member->charge, payer,
-                            poll_cost(member, same, len, call->topic_count), err);
+                            poll_cost(group, member, call, len), err);
     }
     if (rc == STI_OK) {
         rc = grp_quota_check(broker, call->request, &call->retry_after_ms, err);

@@ -435,11 +435,21 @@ static void patterns_match_topic_names(void **state)
     assert_true(grp_matches("__consumer_offsets", "__consumer_offsets"));
 }
 
+static void a_thousand_members_of_a_thousand_topics_fit_into_the_default_share(void **state)
+{
+    (void)state;
+    const char *name = "a.topic.name.of.32.characters.v1";
+    const struct grp_subscription s = {
+        .topic_count = 1000, .match_count = 1000, .len = 1000 * grp_topics_len(&name, 1)};
+    assert_in_range(1000 * (grp_member_cost(&s) + grp_topic_cost(name, 10)), 1, 64 << 20);
+}
+
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(a_partition_has_one_reader_in_every_history),
         cmocka_unit_test(patterns_match_topic_names),
+        cmocka_unit_test(a_thousand_members_of_a_thousand_topics_fit_into_the_default_share),
     };
     if (argc > 1) {
         history(strtoull(argv[1], NULL, 10), true);

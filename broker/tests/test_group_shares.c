@@ -2,7 +2,7 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "broker/groups/groups.h"
+#include "broker/groups/shard.h"
 #include "group_fixture.h"
 
 #define USER(name)                                                                                 \
@@ -20,6 +20,15 @@ static uint64_t held(struct fixture *fix, const struct sti_request *who)
     uint64_t bytes = ledger_held(account);
     ledger_close(account);
     return bytes;
+}
+
+/* The group "g". The shard is idle while the test runs. */
+static const struct grp_group *group_g(struct fixture *fix)
+{
+    const struct broker *broker = fix->self;
+    const struct grp_group *group = grp_find(&broker->groups->shards['g' % 2]->groups, "g");
+    assert_non_null(group);
+    return group;
 }
 
 /* Commit an offset of topic "t" without a member. */
@@ -171,6 +180,21 @@ static void a_join_writes_what_has_changed_and_counts_against_the_quota(void **s
     assert_int_equal(run_as(fix, &eve, STI_GROUP_LEAVE, "g", &large), STI_OK);
 }
 
+static void a_join_without_room_for_its_topics_does_not_change_the_group(void **state)
+{
+    struct fixture *fix = *state;
+    struct reader r, refused;
+    assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
+    assert_int_equal(join_as(fix, &r, &eve, "g", "t"), STI_OK);
+    reader_await(fix, &r, 1);
+    int32_t epoch = group_g(fix)->epoch;
+    const struct broker *broker = fix->self;
+    broker->groups->state.limits.share =
+        held(fix, &eve) + group_g(fix)->members[0]->charge.bytes - 1;
+    assert_int_equal(join_as(fix, &refused, &eve, "g", "t"), STI_E_RESOURCE_EXHAUSTED);
+    assert_int_equal(group_g(fix)->epoch, epoch);
+}
+
 static void the_queries_of_a_client_are_limited(void **state)
 {
     struct fixture *fix = *state;
@@ -250,6 +274,7 @@ int main(void)
         TEST(new_partitions_do_not_take_a_member_beyond_its_share),
         TEST(one_client_cannot_use_up_the_groups_or_members),
         TEST(a_join_writes_what_has_changed_and_counts_against_the_quota),
+        TEST(a_join_without_room_for_its_topics_does_not_change_the_group),
         TEST(the_queries_of_a_client_are_limited),
         TEST(clients_take_turns_at_a_shard),
     };
