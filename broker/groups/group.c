@@ -326,6 +326,12 @@ struct grp_member *grp_find_instance(const struct grp_group *group, const char *
     return NULL;
 }
 
+struct grp_member *grp_find_caller(const struct grp_group *group, const struct sti_group_poll *call)
+{
+    return call->member_id[0] == '\0' ? grp_find_instance(group, call->instance_id)
+                                      : grp_find_member(group, call->member_id);
+}
+
 struct grp_member *grp_add_member(struct grp_group *group, const char *id, const char *instance_id,
                                   const char *client_id, const char *host)
 {
@@ -506,8 +512,8 @@ static int join(struct grp_group *group, const struct sti_group_poll *call, cons
 }
 
 /* Set *out to the member with the id in the poll. Fails if it was removed or replaced. */
-static int find_caller(const struct grp_group *group, const struct sti_group_poll *call,
-                       struct grp_member **out, struct sti_err *err)
+static int check_caller(const struct grp_group *group, const struct sti_group_poll *call,
+                        struct grp_member **out, struct sti_err *err)
 {
     *out = grp_find_member(group, call->member_id);
     if (*out == NULL && grp_find_instance(group, call->instance_id) != NULL) {
@@ -530,7 +536,7 @@ int grp_poll(struct grp_group *group, const struct sti_group_poll *call,
 {
     struct grp_member *member;
     int rc = call->member_id[0] == '\0' ? join(group, call, new_id, &member, err)
-                                        : find_caller(group, call, &member, err);
+                                        : check_caller(group, call, &member, err);
     if (rc == STI_OK && member->subscription != NULL && member->charge.account != payer) {
         rc = rename_member(group, member, call, member->id, err);
         if (rc == STI_OK) {

@@ -168,6 +168,9 @@ void grp_clear(struct grp_table *table);
 struct grp_member *grp_find_member(const struct grp_group *group, const char *id);
 /* Find a static member. @return NULL if there is none, or if `instance_id` is "" */
 struct grp_member *grp_find_instance(const struct grp_group *group, const char *instance_id);
+/* Find the member of a poll, or the static member that a join replaces. @return NULL if none */
+struct grp_member *grp_find_caller(const struct grp_group *group,
+                                   const struct sti_group_poll *call);
 /* Process a poll: add a new member, release revoked partitions and renew the session.
  * @param new_id  the id for a joining member. A static member replaces its predecessor, whose id
  * becomes unknown; the caller answers a waiting poll of the predecessor

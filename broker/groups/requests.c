@@ -79,9 +79,14 @@ static bool is_text(const char *text, size_t max)
     return len <= max;
 }
 
+static bool is_set(const char *text)
+{
+    return text != NULL && text[0] != '\0';
+}
+
 static int name_check(const char *group, struct sti_err *err)
 {
-    return group != NULL && group[0] != '\0' && is_text(group, GRP_NAME_MAX)
+    return is_set(group) && is_text(group, GRP_NAME_MAX)
                ? STI_OK
                : sti_err_set(err, STI_E_INVALID_ARGUMENT,
                              "a group name must have 1 to %d bytes and no control characters",
@@ -133,6 +138,18 @@ static void new_id(const struct broker *broker, char id[33])
     }
 }
 
+/* A throttled poll shows that its member is alive. Renew the session, and have the client retry
+ * well before that ends. */
+static void keep_session(struct grp_shard *shard, struct sti_group_poll *call, uint64_t now)
+{
+    const struct grp_group *group = grp_find(&shard->groups, call->group);
+    struct grp_member *member = group == NULL ? NULL : grp_find_caller(group, call);
+    if (member != NULL) {
+        member->session_due_us = now + member->session_ms * UINT64_C(1000);
+        call->retry_after_ms = MIN(call->retry_after_ms, member->session_ms / 3 + 1);
+    }
+}
+
 static void poll_run(struct sti_task *task)
 {
     struct sti_group_poll *call = STI_CONTAINER_OF(task, struct sti_group_poll, state);
@@ -151,6 +168,10 @@ static void poll_run(struct sti_task *task)
     struct ledger_account *payer = NULL;
     char id[33];
     int rc = grp_check_serving(shard, &call->leader_hint, &err);
+    if (rc == STI_OK && call->err.code != STI_OK) { /* throttled by brk_group_poll */
+        err = call->err;
+        rc = err.code;
+    }
     if (rc == STI_OK) {
         rc = grp_payer_open(shard->broker, call->request, &payer, &err);
     }
@@ -171,6 +192,9 @@ static void poll_run(struct sti_task *task)
         rc = grp_poll(group, call, &times, id, payer, &member, &err);
     }
     ledger_close(payer);
+    if (rc == STI_E_THROTTLED) {
+        keep_session(shard, call, now);
+    }
     if (rc == STI_OK && group != NULL) {
         poll_wait(shard, group, member, call, now);
         grp_flush(shard);
@@ -248,6 +272,10 @@ int brk_group_poll(void *self, struct sti_group_poll *call, struct sti_err *err)
                                &call->retry_after_ms, &reason);
     if (rc == STI_E_UNAVAILABLE) {
         return sti_err_set(err, rc, "%s", reason.msg);
+    }
+    if (rc == STI_E_THROTTLED && (is_set(call->member_id) || is_set(call->instance_id))) {
+        call->err = reason; /* the shard renews the session, and then refuses the poll */
+        rc = STI_OK;
     }
     if (rc == STI_OK) {
         rc = poll_check(broker, call, &reason);
@@ -377,7 +405,7 @@ static size_t rows_admit(struct grp_shard *shard, struct grp_group *group,
 /* Validate a commit and queue it. After STI_OK the call completes when the batch is written. */
 static int commit_begin(struct grp_shard *shard, struct sti_group_call *call, struct sti_err *err)
 {
-    bool of_member = call->member_id != NULL && call->member_id[0] != '\0';
+    bool of_member = is_set(call->member_id);
     struct grp_group *group = grp_find(&shard->groups, call->group);
     struct ledger_account *payer = NULL;
     const struct grp_member *member =

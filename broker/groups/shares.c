@@ -214,8 +214,7 @@ int grp_admit_poll(struct grp_shard *shard, struct grp_group *group, struct sti_
     struct broker *broker = shard->broker;
     int64_t max = broker->groups->conf->members_max;
     bool joins = call->member_id[0] == '\0';
-    const struct grp_member *member = joins ? grp_find_instance(group, call->instance_id)
-                                            : grp_find_member(group, call->member_id);
+    const struct grp_member *member = grp_find_caller(group, call);
     if (!joins && (member == NULL || call->member_epoch > member->notified_epoch)) {
         return STI_OK; /* grp_poll rejects the unknown member */
     }

@@ -195,6 +195,31 @@ static void a_join_without_room_for_its_topics_does_not_change_the_group(void **
     assert_int_equal(group_g(fix)->epoch, epoch);
 }
 
+static void a_throttled_member_keeps_its_session(void **state)
+{
+    static const struct quota_rule rules[] = {
+        {.principal = "User:eve", .rate = {[QUOTA_PRODUCE_BYTES] = 1}},
+        {.principal = "User:bob", .rate = {[QUOTA_REQUESTS] = 1}}};
+    static const void *const rows[] = {&rules[0], &rules[1]};
+    struct fixture *fix = *state;
+    struct reader r[2];
+    fix->conf.limits.quota.rules = (struct sti_option_rows){.rows = rows, .count = 2};
+    fix_restart(fix);
+    const struct broker *broker = fix->self;
+    assert_int_equal(join_as(fix, &r[0], &eve, "g", "none"), STI_OK);
+    assert_int_equal(join_as(fix, &r[1], &bob, "g", "none"), STI_OK);
+    int32_t epoch = group_g(fix)->epoch;
+    quota_charge(&broker->limits->quota, &eve, QUOTA_PRODUCE_BYTES, 1000, sti_now_us(broker->host));
+    quota_charge(&broker->limits->quota, &bob, QUOTA_REQUESTS, 1000, sti_now_us(broker->host));
+    r[0].topics[0] = "other"; /* only a change needs the produce quota */
+    for (int i = 0; i < 10; i++) {
+        assert_int_equal(reader_poll(fix, &r[i % 2]), STI_E_THROTTLED);
+        assert_in_range(r[i % 2].call.retry_after_ms, 1, 10001);
+        virtual_host_run(vh, 5000000);
+    }
+    assert_int_equal(group_g(fix)->epoch, epoch);
+}
+
 static void the_queries_of_a_client_are_limited(void **state)
 {
     struct fixture *fix = *state;
@@ -275,6 +300,7 @@ int main(void)
         TEST(one_client_cannot_use_up_the_groups_or_members),
         TEST(a_join_writes_what_has_changed_and_counts_against_the_quota),
         TEST(a_join_without_room_for_its_topics_does_not_change_the_group),
+        TEST(a_throttled_member_keeps_its_session),
         TEST(the_queries_of_a_client_are_limited),
         TEST(clients_take_turns_at_a_shard),
     };
