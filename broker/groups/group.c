@@ -76,8 +76,16 @@ static char *text_copy(const char *text)
     return strndup(text, MIN(strlen(text), GRP_NAME_MAX));
 }
 
+void grp_free_loaded(struct grp_member *member)
+{
+    free(member->loaded);
+    member->loaded = NULL;
+    member->loaded_len = 0;
+}
+
 static void member_free(struct grp_member *member)
 {
+    grp_free_loaded(member);
     grp_charge_end(&member->charge);
     free(member->id);
     free(member->instance_id);
@@ -578,7 +586,7 @@ int grp_poll(struct grp_group *group, const struct sti_group_poll *call,
     return STI_OK;
 }
 
-void grp_release_all(struct grp_group *group, struct grp_member *member)
+void grp_remove_member(struct grp_group *group, struct grp_member *member)
 {
     for (uint32_t t = 0; t < group->topic_count; t++) {
         for (int32_t i = 0; i < group->topics[t]->count; i++) {
@@ -591,13 +599,13 @@ void grp_release_all(struct grp_group *group, struct grp_member *member)
             }
         }
     }
-    STI_ASSERT(member->revoking == 0);
+    grp_remove_released(group, member);
 }
 
-void grp_remove_member(struct grp_group *group, struct grp_member *member)
+void grp_remove_released(struct grp_group *group, struct grp_member *member)
 {
     STI_ASSERT(member->poll == NULL && group->members[member->index] == member);
-    grp_release_all(group, member);
+    STI_ASSERT(member->revoking == 0);
     struct grp_member *last = group->members[--group->member_count];
     group->members[member->index] = last;
     last->index = member->index;

@@ -66,6 +66,8 @@ struct grp_member {
     char *id, *instance_id, *client_id, *host;
     struct grp_charge charge;
     struct grp_member *next_removed;
+    uint8_t *loaded; /* during a load: the partitions as its last record lists them */
+    size_t loaded_len;
     bool embedded;                /* it was loaded from the record of the group */
     bool restored;                /* it was loaded, and its matches are not charged yet */
     bool polled;                  /* it has polled since the load, so `start` is known */
@@ -186,8 +188,8 @@ bool grp_rename_member(struct grp_member *member, const char *id, const char *cl
 size_t grp_member_cost(const struct grp_subscription *subscription);
 /* The bytes of the subscriptions of those members whose records are not stored yet. */
 size_t grp_unstored_len(const struct grp_group *group);
-/* Take all partitions from a member, without changing an epoch that it sees. */
-void grp_release_all(struct grp_group *group, struct grp_member *member);
+/* Free `loaded` of a member. */
+void grp_free_loaded(struct grp_member *member);
 /* Take a partition from its assignee. */
 void grp_release(const struct grp_group *group, struct grp_partition *p);
 /* True if the subscription has exactly these names. */
@@ -212,6 +214,8 @@ struct grp_subscription *grp_subscribe(struct grp_group *group, struct grp_membe
 void grp_subscriptions_trim(struct grp_group *group);
 /* Remove a member and release its partitions at once. It must have no waiting poll. */
 void grp_remove_member(struct grp_group *group, struct grp_member *member);
+/* The same for a member that is neither assignee nor target of a partition. */
+void grp_remove_released(struct grp_group *group, struct grp_member *member);
 
 /* Find a topic of the group. @return NULL if there is none */
 struct grp_topic *grp_find_topic(const struct grp_group *group, const char *name);

@@ -522,6 +522,33 @@ static int read_offset(struct grp_table *table, const char *name, struct cursor 
     return STI_OK;
 }
 
+/* Release what the last record of a member has assigned to it. grp_release_all would visit all
+ * partitions of the group for each record. */
+static void release_loaded(struct grp_group *group, struct grp_member *member)
+{
+    char name[GRP_NAME_MAX + 1];
+    struct cursor in = cursor_of_bytes(member->loaded, member->loaded_len);
+    for (int64_t t = (int32_t)cursor_get32(&in); t > 0 && !in.failed; t--) {
+        get_name(&in, name);
+        const struct grp_topic *topic = grp_find_topic(group, name);
+        for (int64_t left = (int32_t)cursor_get32(&in); left > 0 && !in.failed; left--) {
+            uint32_t i = cursor_get32(&in);
+            if (topic != NULL && i < (uint32_t)topic->count &&
+                topic->partitions[i].assignee == member) {
+                topic->partitions[i].target = NULL;
+                grp_release(group, &topic->partitions[i]);
+            }
+        }
+    }
+    grp_free_loaded(member);
+}
+
+static void remove_member(struct grp_group *group, struct grp_member *member)
+{
+    release_loaded(group, member);
+    grp_remove_released(group, member);
+}
+
 /* Read the assignment of a member: its partitions, and their epochs from the user data. */
 static int read_assignment(const struct grp_table *table, struct grp_group *group,
                            struct grp_member *member, struct cursor in, struct sti_err *err)
@@ -535,10 +562,17 @@ static int read_assignment(const struct grp_table *table, struct grp_group *grou
         int64_t partitions = (int32_t)cursor_get32(&in);
         (void)cursor_get_bytes(&in, partitions < 0 ? SIZE_MAX : (size_t)partitions * 4);
     }
+    size_t len = topics.left - in.left;
     struct cursor data = get_block(&in);
     if ((int16_t)cursor_get16(&data) != DATA_VERSION) {
         return malformed(err, "an assignment");
     }
+    member->loaded = malloc(len);
+    if (member->loaded == NULL) {
+        return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
+    }
+    memcpy(member->loaded, topics.at, len);
+    member->loaded_len = len;
     member->epoch = member->notified_epoch = (int32_t)cursor_get32(&data);
     count = (int32_t)cursor_get32(&topics);
     for (int64_t t = 0; t < count && !data.failed; t++) {
@@ -703,7 +737,7 @@ static int read_group(struct grp_table *table, const char *name, struct cursor *
     group->split = count == 0 && is_split(*value);
     for (uint32_t i = group->member_count; i > 0 && !(was_split && group->split); i--) {
         if (!group->split || group->members[i - 1]->embedded) {
-            grp_remove_member(group, group->members[i - 1]);
+            remove_member(group, group->members[i - 1]);
         }
     }
     if (!group->split) {
@@ -722,7 +756,7 @@ static int read_group(struct grp_table *table, const char *name, struct cursor *
         ledger_close(payer);
     }
     while (rc != STI_OK && group->member_count > 0) { /* the members must join again */
-        grp_remove_member(group, group->members[0]);
+        remove_member(group, group->members[0]);
     }
     set_loaded(group, rc == STI_OK || epoch > group->epoch ? epoch : group->epoch);
     group->active_ms = MAX(group->active_ms, active_ms);
@@ -754,7 +788,7 @@ static int read_split_member(const struct grp_table *table, struct grp_group *gr
     member->embedded = false;
     int rc = read_subscription(table, group, member, subscription, err);
     if (rc != STI_OK) {
-        grp_remove_member(group, member);
+        remove_member(group, member);
     }
     return rc;
 }
@@ -764,7 +798,7 @@ static int read_assigned(const struct grp_table *table, struct grp_group *group,
 {
     int64_t rebalance_ms = (int32_t)cursor_get32(value), session_ms = (int32_t)cursor_get32(value);
     struct cursor assignment = get_block(value);
-    grp_release_all(group, member);
+    release_loaded(group, member);
     member->rebalance_ms = (uint32_t)rebalance_ms;
     member->session_ms = (uint32_t)session_ms;
     int rc = value->failed || rebalance_ms < 0 || session_ms < 0
@@ -772,7 +806,7 @@ static int read_assigned(const struct grp_table *table, struct grp_group *group,
                  : read_assignment(table, group, member, assignment, err);
     member->release_epoch = 0;
     if (rc != STI_OK) {
-        grp_remove_member(group, member);
+        remove_member(group, member);
     }
     return rc;
 }
@@ -809,7 +843,7 @@ static int read_part(struct grp_table *table, const char *name, int64_t kind, st
     } else if (kind == KEY_MEMBER && !gone) {
         rc = read_split_member(table, group, member, instance_id, value, err);
     } else if (member != NULL && gone) {
-        grp_remove_member(group, member);
+        remove_member(group, member);
     } else if (member != NULL) {
         rc = read_assigned(table, group, member, value, err);
     }

@@ -96,6 +96,7 @@ void grp_shard_loaded(struct grp_shard *shard, int status, const struct sti_err 
         }
         for (uint32_t k = 0; k < group->member_count; k++) {
             struct grp_member *member = group->members[k];
+            grp_free_loaded(member);
             member->restored = true;
             member->session_due_us = now + member->session_ms * UINT64_C(1000);
             if (member->revoking > 0) {
