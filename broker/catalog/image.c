@@ -5,7 +5,7 @@
 #include <string.h>
 
 #include "lib/base/assert.h"
-#include "lib/base/hash.h"
+#include "lib/base/siphash.h"
 
 /* ---- topics --------------------------------------------------------------------------------- */
 
@@ -129,10 +129,10 @@ int cat_replica_index(const struct cat_partition *partition, int32_t node)
 
 /* ---- pages ---------------------------------------------------------------------------------- */
 
+/* It differs from run to run, so topics are listed by the pages of their IDs. */
 static uint32_t hash_name(const char *name)
 {
-    uint32_t hash = hash32_text(HASH32_INIT, name);
-    return hash ^ hash >> 16;
+    return (uint32_t)siphash_slot(0, name, strlen(name));
 }
 
 /* The first four bytes of an ID are random; the version bits of the UUID come later. */

@@ -6,7 +6,7 @@
 #include <sys/param.h>
 
 #include "lib/base/assert.h"
-#include "lib/base/hash.h"
+#include "lib/base/siphash.h"
 
 /* ---- the table ----------------------------------------------------------------------------- */
 
@@ -14,7 +14,7 @@ enum { SLOTS_FIRST = 64 };
 
 static struct grp_group **slot_of(const struct grp_table *table, const char *name)
 {
-    return &table->slots[hash32_text(HASH32_INIT, name) & (table->size - 1)];
+    return &table->slots[siphash_slot(0, name, strlen(name)) & (table->size - 1)];
 }
 
 struct grp_group *grp_find(const struct grp_table *table, const char *name)
@@ -28,26 +28,22 @@ struct grp_group *grp_find(const struct grp_table *table, const char *name)
 
 static bool table_grow(struct grp_table *table)
 {
-    struct grp_table grown = *table;
     if (table->count < table->size) {
         return true;
     }
-    grown.size = table->size == 0 ? SLOTS_FIRST : table->size * 2;
-    grown.slots = calloc(grown.size, sizeof(*grown.slots));
-    if (grown.slots == NULL) {
+    uint32_t size = table->size == 0 ? SLOTS_FIRST : table->size * 2;
+    struct grp_group **slots = calloc(size, sizeof(*slots));
+    if (slots == NULL) {
         return table->size > 0; /* a full table still works, with longer chains */
     }
-    for (uint32_t i = 0; i < table->size; i++) {
-        struct grp_group *next;
-        for (struct grp_group *group = table->slots[i]; group != NULL; group = next) {
-            struct grp_group **slot = slot_of(&grown, group->name);
-            next = group->next;
-            group->next = *slot;
-            *slot = group;
-        }
-    }
     free(table->slots);
-    *table = grown;
+    table->slots = slots;
+    table->size = size;
+    GRP_FOR_EACH (group, table) {
+        struct grp_group **slot = slot_of(table, group->name);
+        group->next = *slot;
+        *slot = group;
+    }
     return true;
 }
 
@@ -66,6 +62,7 @@ struct grp_group *grp_get(struct grp_table *table, const char *name, struct ledg
     grp_charge_set(&group->charge, payer, GRP_GROUP_BYTES + strlen(name));
     group->next = *slot;
     *slot = group;
+    list_push_back(&table->all, &group->node);
     table->count++;
     return group;
 }
@@ -147,6 +144,7 @@ void grp_drop(struct grp_table *table, struct grp_group *group)
         at = &(*at)->next;
     }
     *at = group->next;
+    list_remove(&group->node);
     table->count--;
     for (uint32_t i = 0; i < group->member_count; i++) {
         member_free(group->members[i]);
@@ -170,10 +168,8 @@ void grp_drop(struct grp_table *table, struct grp_group *group)
 
 void grp_clear(struct grp_table *table)
 {
-    for (uint32_t i = 0; i < table->size; i++) {
-        while (table->slots[i] != NULL) {
-            grp_drop(table, table->slots[i]);
-        }
+    LIST_FOR_EACH_SAFE (group, &table->all, struct grp_group, node) {
+        grp_drop(table, group);
     }
     free(table->slots);
     *table = (struct grp_table){.ledger = table->ledger};

@@ -20,6 +20,7 @@
 #include <stdint.h>
 
 #include "broker/groups/charge.h"
+#include "lib/base/list.h"
 #include "streamit/assignment.h"
 #include "streamit/broker.h"
 
@@ -113,6 +114,7 @@ struct grp_topic {
 
 struct grp_group {
     struct grp_group *next; /* in the hash chain */
+    struct list_node node;  /* in table->all */
     char *name;
     int32_t epoch;        /* grows with each change that must be stored */
     int32_t stored_epoch; /* the newest epoch that is in the log */
@@ -139,16 +141,14 @@ struct grp_group {
 /* A hash table of groups, by name. */
 struct grp_table {
     struct grp_group **slots;
+    struct list all; /* the oldest first; the order of the slots differs from run to run */
     uint32_t size, count;
     struct ledger *ledger;  /* for the owners in records; NULL: nothing is charged */
     int32_t partitions_max; /* limit on partition numbers in records; 0: the default */
 };
 
-/* Visit all groups of a table, as `struct grp_group *var`. The body must not add or delete groups,
- * and must not use `break`. */
-#define GRP_FOR_EACH(var, table)                                                                   \
-    for (uint32_t var##_slot = 0; var##_slot < (table)->size; var##_slot++)                        \
-        for (struct grp_group *var = (table)->slots[var##_slot]; var != NULL; var = var->next)
+/* Visit all groups of a table, as `struct grp_group *var`. The body must not add or delete any. */
+#define GRP_FOR_EACH(var, table) LIST_FOR_EACH (var, &(table)->all, struct grp_group, node)
 
 struct grp_times {
     uint64_t now_us;

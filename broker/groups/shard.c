@@ -437,34 +437,30 @@ static void expire(struct grp_shard *shard)
     static const uint8_t any[16];
     const struct broker *broker = shard->broker;
     int64_t since_ms = sti_now_ms(broker->host) - broker->groups->conf->retention_ms;
-    for (uint32_t i = 0; i < shard->groups.size; i++) {
-        struct grp_group *next;
-        for (struct grp_group *group = shard->groups.slots[i]; group != NULL; group = next) {
-            next = group->next;
-            if (!group->stale) {
-                grp_topics_trim(group);
-            }
-            if (group->member_count > 0) {
-                expire_topics(shard, group);
-            }
-            if (group->member_count > 0 || group->deleting || group->dirty) {
-                continue;
-            }
-            if (is_empty(group)) {
-                grp_drop(&shard->groups, group);
-                continue;
-            }
-            if (group->active_ms >= since_ms || atomic_load(&broker->clock_differs)) {
-                continue;
-            }
-            struct sti_group_call *call = grp_internal_call(group->name, "", any, 0, 0, NULL);
-            if (call != NULL) {
-                sti_log(broker->host, STI_LOG_INFO, "group_expired",
-                        "the group was not used for offsets_retention_ms: its offsets are deleted",
-                        STI_F_STR("group", group->name));
-                call->operation = STI_GROUP_DELETE;
-                grp_delete(shard, group, call);
-            }
+    LIST_FOR_EACH_SAFE (group, &shard->groups.all, struct grp_group, node) {
+        if (!group->stale) {
+            grp_topics_trim(group);
+        }
+        if (group->member_count > 0) {
+            expire_topics(shard, group);
+        }
+        if (group->member_count > 0 || group->deleting || group->dirty) {
+            continue;
+        }
+        if (is_empty(group)) {
+            grp_drop(&shard->groups, group);
+            continue;
+        }
+        if (group->active_ms >= since_ms || atomic_load(&broker->clock_differs)) {
+            continue;
+        }
+        struct sti_group_call *call = grp_internal_call(group->name, "", any, 0, 0, NULL);
+        if (call != NULL) {
+            sti_log(broker->host, STI_LOG_INFO, "group_expired",
+                    "the group was not used for offsets_retention_ms: its offsets are deleted",
+                    STI_F_STR("group", group->name));
+            call->operation = STI_GROUP_DELETE;
+            grp_delete(shard, group, call);
         }
     }
 }

@@ -115,10 +115,11 @@ static bool may_add_group(const struct grp_table *table, const struct ledger_acc
                           int64_t max)
 {
     int64_t left = guaranteed(max);
-    for (uint32_t i = 0; table->count >= max && left > 0 && i < table->size; i++) {
-        for (const struct grp_group *group = table->slots[i]; group != NULL; group = group->next) {
-            left -= group->charge.account == payer;
+    GRP_FOR_EACH (group, table) {
+        if (table->count < max || left == 0) {
+            break;
         }
+        left -= group->charge.account == payer;
     }
     return left > 0;
 }

@@ -16,6 +16,7 @@
 
 #include "lib/base/hash.h"
 #include "lib/base/option_row.h"
+#include "lib/base/siphash.h"
 #include "streamit/status.h"
 
 enum { SLOTS_MIN = 16, LOG_INTERVAL_S = 10 };
@@ -236,13 +237,13 @@ static bool bucket_lock(struct quota *q, const struct sti_request *request, enum
         name = "";
     }
     size_t len = strlen(name);
-    uint64_t hash = HASH64_INIT;
+    uint64_t owner = HASH64_INIT;
     if (by == QUOTA_CLIENT_ID && request != NULL && request->principal != NULL) {
-        hash = hash64_text(hash, request->principal); /* nobody can use up another's bucket */
+        owner = hash64_text(owner, request->principal); /* nobody can use up another's bucket */
     }
-    hash = hash64_bytes(hash, name, len);
-    hash ^= hash >> 32;
-    b->shard = &q->shards[by][hash % QUOTA_SHARDS];
+    /* The shard decides which client is evicted, so it is the same in every run. */
+    uint64_t shard = hash64_bytes(owner, name, len), hash = siphash_slot(owner, name, len);
+    b->shard = &q->shards[by][(shard ^ shard >> 32) % QUOTA_SHARDS];
     b->now_ns = now_us * 1000u;
     pthread_mutex_lock(&b->shard->mu);
     const struct quota_rules *rules = atomic_load_explicit(&q->rules, memory_order_acquire);

@@ -83,6 +83,7 @@ struct brk_verify {
 struct brk_table_shard {
     pthread_rwlock_t lock;
     struct brk_topic *topics;
+    struct brk_topic *slots[64]; /* the same topics, by a hash that clients cannot predict */
 };
 
 /* Partitions that wait to be opened: open_queue.c. */
@@ -425,6 +426,7 @@ enum brk_removal { BRK_REMOVING = 0, BRK_REMOVED = 1, BRK_REMOVAL_FAILED = 2 };
 /* A topic in the table. broker/topics creates it, and owns the fields from `deleted` on. */
 struct brk_topic {
     struct brk_topic *next; /* the next topic in the shard */
+    struct brk_topic *slot_next;
     _Atomic uint32_t refs;
     char *name;
     uint8_t id[16];

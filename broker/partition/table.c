@@ -11,6 +11,7 @@
 #include "broker/partition/internal.h"
 #include "lib/base/buffer.h"
 #include "lib/base/hash.h"
+#include "lib/base/siphash.h"
 
 void brk_table_clear(struct broker *broker)
 {
@@ -21,6 +22,7 @@ void brk_table_clear(struct broker *broker)
             shard->topics = topic->next;
             brk_topic_unref(topic);
         }
+        memset((void *)shard->slots, 0, sizeof shard->slots);
     }
 }
 
@@ -29,14 +31,15 @@ struct brk_table_shard *brk_shard_of(struct broker *broker, const char *name)
     return &broker->partitions->table[hash32_text(HASH32_INIT, name) % BRK_SHARDS];
 }
 
-/* Return the topic with this name, or NULL. @locks shard lock held */
-static struct brk_topic *shard_find(struct brk_table_shard *shard, const char *name)
+/* Return the link to the topic with this name. It is NULL if there is none. @locks shard lock held */
+static struct brk_topic **shard_find(struct brk_table_shard *shard, const char *name)
 {
-    struct brk_topic *topic = shard->topics;
-    while (topic != NULL && strcmp(topic->name, name) != 0) {
-        topic = topic->next;
+    size_t count = sizeof shard->slots / sizeof(struct brk_topic *);
+    struct brk_topic **at = &shard->slots[siphash_slot(0, name, strlen(name)) % count];
+    while (*at != NULL && strcmp((*at)->name, name) != 0) {
+        at = &(*at)->slot_next;
     }
-    return topic;
+    return at;
 }
 
 int brk_lookup(struct broker *broker, const char *name, const uint8_t topic_id[16],
@@ -46,7 +49,7 @@ int brk_lookup(struct broker *broker, const char *name, const uint8_t topic_id[1
     int32_t count = -1;
     *out = NULL;
     pthread_rwlock_rdlock(&shard->lock);
-    struct brk_topic *topic = shard_find(shard, name);
+    struct brk_topic *topic = *shard_find(shard, name);
     if (topic != NULL && (brk_id_is_zero(topic_id) || memcmp(topic->id, topic_id, 16) == 0)) {
         count = topic->partition_count;
         if (partition >= 0 && partition < count) {
@@ -81,7 +84,7 @@ struct brk_topic *brk_topic_get(struct broker *broker, const char *name)
 {
     struct brk_table_shard *shard = brk_shard_of(broker, name);
     pthread_rwlock_rdlock(&shard->lock);
-    struct brk_topic *topic = shard_find(shard, name);
+    struct brk_topic *topic = *shard_find(shard, name);
     if (topic != NULL) {
         atomic_fetch_add_explicit(&topic->refs, 1, memory_order_relaxed);
     }
@@ -136,6 +139,9 @@ void brk_table_add(struct broker *broker, struct brk_topic *topic)
     pthread_rwlock_wrlock(&shard->lock);
     topic->next = shard->topics;
     shard->topics = topic;
+    struct brk_topic **at = shard_find(shard, topic->name);
+    topic->slot_next = *at;
+    *at = topic;
     pthread_rwlock_unlock(&shard->lock);
 }
 
@@ -146,6 +152,13 @@ void brk_table_remove(struct broker *broker, struct brk_topic *topic)
     for (struct brk_topic **at = &shard->topics; *at != NULL; at = &(*at)->next) {
         if (*at == topic) {
             *at = topic->next;
+            break;
+        }
+    }
+    for (struct brk_topic **at = shard_find(shard, topic->name); *at != NULL;
+         at = &(*at)->slot_next) {
+        if (*at == topic) {
+            *at = topic->slot_next;
             break;
         }
     }

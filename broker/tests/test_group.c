@@ -22,6 +22,7 @@
 
 #include "broker/groups/records.h"
 #include "fakes.h"
+#include "lib/base/hash.h"
 
 enum { CLIENTS = 6, TOPICS = 3, PARTITIONS = 5, STEPS = 400, SEEDS = 60, LOG_MAX = 4096 };
 
@@ -444,11 +445,39 @@ static void a_thousand_members_of_a_thousand_topics_fit_into_the_default_share(v
     assert_in_range(1000 * (grp_member_cost(&s) + grp_topic_cost(name, 10)), 1, 64 << 20);
 }
 
+static void chosen_names_do_not_collide_and_groups_keep_their_order(void **state)
+{
+    enum { COUNT = 128 };
+    struct grp_table table = {.size = 0};
+    const struct grp_group *made[COUNT];
+    char name[16];
+    unsigned count = 0, used = 0;
+    (void)state;
+    for (unsigned i = 0; count < COUNT; i++) {
+        snprintf(name, sizeof name, "g%u", i);
+        if (hash32_text(HASH32_INIT, name) % COUNT == 0) {
+            made[count++] = grp_get(&table, name, NULL);
+        }
+    }
+    for (uint32_t i = 0; i < table.size; i++) {
+        used += table.slots[i] != NULL;
+    }
+    assert_true(used > 8); /* about 80; the chance of 8 or fewer is below 10^-140 */
+    count = 0;
+    GRP_FOR_EACH (group, &table) {
+        assert_ptr_equal(group, made[count++]);
+        assert_ptr_equal(group, grp_find(&table, group->name));
+    }
+    assert_int_equal(count, COUNT);
+    grp_clear(&table);
+}
+
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(a_partition_has_one_reader_in_every_history),
         cmocka_unit_test(patterns_match_topic_names),
+        cmocka_unit_test(chosen_names_do_not_collide_and_groups_keep_their_order),
         cmocka_unit_test(a_thousand_members_of_a_thousand_topics_fit_into_the_default_share),
     };
     if (argc > 1) {

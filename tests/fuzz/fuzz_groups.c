@@ -47,28 +47,26 @@ static void read_input(struct grp_table *table, const uint8_t *data, size_t len)
 /* Encode the whole table as one batch. */
 static void write_table(const struct grp_table *table, struct sti_batch_builder *builder)
 {
-    for (uint32_t s = 0; s < table->size; s++) {
-        for (struct grp_group *group = table->slots[s]; group != NULL; group = group->next) {
-            for (uint32_t t = 0; t < group->topic_count; t++) {
-                const struct grp_topic *topic = group->topics[t];
-                for (int32_t i = 0; i < topic->count; i++) {
-                    const struct grp_partition *p = &topic->partitions[i];
-                    struct sti_group_row row = {.topic = topic->name,
-                                                .partition = i,
-                                                .offset = p->offset,
-                                                .last_epoch = p->last_epoch,
-                                                .metadata = p->metadata};
-                    memcpy(row.topic_id, topic->id, sizeof row.topic_id);
-                    if (p->offset >= 0) {
-                        FUZZ_EXPECT(grp_write_offset(builder, group->name, group, &row, 0, NULL) ==
-                                    STI_OK);
-                    }
+    GRP_FOR_EACH (group, table) {
+        for (uint32_t t = 0; t < group->topic_count; t++) {
+            const struct grp_topic *topic = group->topics[t];
+            for (int32_t i = 0; i < topic->count; i++) {
+                const struct grp_partition *p = &topic->partitions[i];
+                struct sti_group_row row = {.topic = topic->name,
+                                            .partition = i,
+                                            .offset = p->offset,
+                                            .last_epoch = p->last_epoch,
+                                            .metadata = p->metadata};
+                memcpy(row.topic_id, topic->id, sizeof row.topic_id);
+                if (p->offset >= 0) {
+                    FUZZ_EXPECT(grp_write_offset(builder, group->name, group, &row, 0, NULL) ==
+                                STI_OK);
                 }
             }
-            /* The whole group is written as one record, which keeps the order of its members. */
-            group->split = false;
-            FUZZ_EXPECT(grp_write_group(builder, group, 1, NULL) == STI_OK);
         }
+        /* The whole group is written as one record, which keeps the order of its members. */
+        group->split = false;
+        FUZZ_EXPECT(grp_write_group(builder, group, 1, NULL) == STI_OK);
     }
 }
 

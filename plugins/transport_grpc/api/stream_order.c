@@ -4,7 +4,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "lib/base/hash.h"
+#include "lib/base/siphash.h"
 
 enum { BUCKETS_FIRST = 16, ENTRY_EXTRA_BYTES = 32 /* for malloc and the buckets */ };
 
@@ -28,10 +28,9 @@ static size_t entry_bytes(const struct gsv_order *order)
 
 static uint64_t row_hash(const struct sti_produce_row *row)
 {
-    uint64_t h = hash64_bytes(HASH64_INIT, &row->partition, sizeof row->partition);
-    h = row->topic[0] != '\0' ? hash64_bytes(h, row->topic, strlen(row->topic))
-                              : hash64_bytes(h, row->topic_id, sizeof row->topic_id);
-    return h ^ (h >> 32);
+    uint32_t partition = (uint32_t)row->partition;
+    return row->topic[0] != '\0' ? siphash_slot(partition, row->topic, strlen(row->topic))
+                                 : siphash_slot(partition, row->topic_id, sizeof row->topic_id);
 }
 
 static bool matches(const struct gsv_order *order, const struct sti_produce_row *row, uint64_t hash)
