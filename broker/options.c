@@ -109,6 +109,12 @@ const struct sti_option *const brk_options[] = {
                "subscribes to, and 10 bytes plus the length for each name or pattern. A partition "
                "of a group takes about 200 bytes. 0: no limit."),
     OPTION_INT(
+        CONF, "group_match_steps_per_client_per_s", groups.match_steps_per_client_per_s,
+        "100000000", 0, INT64_C(1000000000000), NULL,
+        "Limit on the work of finding the topics that the subscriptions of one client match. "
+        "A step takes a few nanoseconds, and a pattern about 10 to 100 steps for each topic "
+        "of the cluster. Beyond it, the assignments of its groups are delayed. 0: no limit."),
+    OPTION_INT(
         CONF, "group_members_max", groups.members_max, "10000", 1, 1000000, NULL,
         "Limit on the members of one consumer group. Beyond it, only a client with less than "
         "a sixteenth of this number can add one."),

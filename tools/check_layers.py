@@ -63,7 +63,7 @@ FILE_ORDER = {
                        "maintenance", "describe", "producer_ids", "cluster"],
 
     # "broker/groups"
-    "broker/groups": ["charge", "group", "assign", "records", "state", "shares", "reply", "offsets_topic",
+    "broker/groups": ["charge", "pattern", "group", "assign", "records", "state", "shares", "reply", "offsets_topic",
                       "shard load writer log_offsets offset_reset lag", "describe", "requests", "groups"],
 }
 

@@ -776,9 +776,8 @@ bool grp_subscribed_before(const struct grp_group *group, const char *topic, uin
         }
         if (s->checked_index != 0) { /* the matches are known, and faster to search */
             (void)topic_index(s->matches, s->match_count, topic, &found);
-        }
-        for (uint32_t i = 0; s->checked_index == 0 && !found && i < s->topic_count; i++) {
-            found = grp_matches(s->topics[i], topic);
+        } else {
+            found = grp_matches((const char *const *)s->topics, s->topic_count, topic);
         }
         if (found) {
             return true;
@@ -811,32 +810,6 @@ void grp_topic_drop(struct grp_group *group, struct grp_topic *topic)
     memmove(&group->topics[at], &group->topics[at + 1],
             (group->topic_count - at) * sizeof(*group->topics));
     topic_free(topic);
-}
-
-bool grp_matches(const char *subscription, const char *topic)
-{
-    const char *star = NULL, *resume = NULL;
-    if (strpbrk(subscription, "*?") == NULL) {
-        return strcmp(subscription, topic) == 0;
-    }
-    if (strncmp(topic, "__", 2) == 0) {
-        return false;
-    }
-    while (*topic != '\0') {
-        if (*subscription == '*') {
-            star = ++subscription;
-            resume = topic;
-        } else if (*subscription == *topic || *subscription == '?') {
-            subscription++;
-            topic++;
-        } else if (star != NULL) { /* backtrack: the star matches one more character */
-            subscription = star;
-            topic = ++resume;
-        } else {
-            return false;
-        }
-    }
-    return subscription[strspn(subscription, "*")] == '\0';
 }
 
 bool grp_is_read(const struct grp_topic *topic)

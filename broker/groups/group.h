@@ -20,6 +20,7 @@
 #include <stdint.h>
 
 #include "broker/groups/charge.h"
+#include "broker/groups/pattern.h"
 #include "lib/base/list.h"
 #include "streamit/assignment.h"
 #include "streamit/broker.h"
@@ -233,8 +234,6 @@ struct grp_topic *grp_topic_put(struct grp_group *group, const char *name, const
 void grp_topics_trim(struct grp_group *group);
 /* Free a deleted topic with its offsets, and take its partitions from their assignees. */
 void grp_topic_drop(struct grp_group *group, struct grp_topic *topic);
-/* True if a name or pattern matches the topic. Patterns never match internal topics. */
-bool grp_matches(const char *subscription, const char *topic);
 /* Add a topic to the matches of a subscription. @return false if memory has run out */
 bool grp_match_add(struct grp_subscription *subscription, struct grp_topic *topic);
 /* True if the topic is among the matches of the subscription. */

@@ -3,6 +3,20 @@
 
 #include <string.h>
 
+enum { BURST_MS = 1000, CLIENTS_MAX = 10000 /* the clients whose rate is tracked */ };
+
+static bool matching_init(struct brk_groups *groups)
+{
+    groups->matching_rule.principal = "*";
+    groups->matching_rule.rate[QUOTA_REQUESTS] = groups->conf->match_steps_per_client_per_s;
+    groups->matching_rules[0] = &groups->matching_rule;
+    const struct quota_conf rate = {.rules = {.count = 1, .rows = groups->matching_rules},
+                                    .window_ms = BURST_MS,
+                                    .entities_max = CLIENTS_MAX};
+    quota_init(&groups->matching, groups->broker->host);
+    return quota_set(&groups->matching, &rate, NULL) == STI_OK;
+}
+
 bool brk_groups_init(struct broker *broker, const struct brk_groups_conf *conf)
 {
     struct brk_groups *groups = broker->groups;
@@ -25,7 +39,7 @@ bool brk_groups_init(struct broker *broker, const struct brk_groups_conf *conf)
     pthread_mutex_init(&groups->mu, NULL);
     brk_ticker_init(&groups->maintenance, broker->host, grp_maintain_topic, broker);
     groups->pending = sti_work_new();
-    return groups->pending != NULL;
+    return matching_init(groups) && groups->pending != NULL;
 }
 
 void brk_groups_fini(struct broker *broker)
@@ -36,6 +50,7 @@ void brk_groups_fini(struct broker *broker)
     }
     ledger_fini(&groups->state);
     ledger_fini(&groups->queries);
+    quota_fini(&groups->matching);
     brk_ticker_fini(&groups->maintenance);
     sti_work_free(groups->pending);
     pthread_mutex_destroy(&groups->mu);

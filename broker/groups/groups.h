@@ -3,6 +3,7 @@
 #define STREAMIT_BROKER_GROUPS_GROUPS_H
 
 #include "broker/catalog/catalog.h"
+#include "broker/limits/quota.h"
 #include "broker/requests/requests.h"
 #include "lib/base/ledger.h"
 #include "streamit/peer.h"
@@ -22,6 +23,7 @@ struct brk_groups_conf {
     int64_t members_max; /* per group */
     int64_t groups_max;  /* per partition of the offsets topic */
     int64_t bytes_max, bytes_per_client_max;
+    int64_t match_steps_per_client_per_s;
     int64_t query_bytes_max, query_bytes_per_client_max;
 };
 
@@ -30,6 +32,9 @@ struct brk_groups {
     struct sti_binding assignment; /* the vtable is NULL if no plugin is loaded */
     struct ledger state;           /* the bytes of all groups: see charge.h */
     struct ledger queries;         /* the bytes of descriptions, listings and resets in progress */
+    struct quota matching;         /* the rate at which each owner's subscriptions are matched */
+    struct quota_rule matching_rule;
+    const void *matching_rules[1];
     /* Protects `shards`, the flags, `create_us`, and the `lags` and `waiting` of each shard. */
     pthread_mutex_t mu;
     struct grp_shard *shards[BRK_OFFSETS_PARTITIONS_MAX]; /* created on first use */

@@ -9,10 +9,7 @@
 #include <string.h>
 #include <sys/param.h>
 
-enum {
-    FINISHING_MS = 100,    /* longest wait of a poll while its member has revoked partitions */
-    PATTERNS_LEN_MAX = 500 /* per member; a join compares the patterns with every topic */
-};
+enum { FINISHING_MS = 100 /* longest wait of a poll while its member has revoked partitions */ };
 
 /* ---- routing -------------------------------------------------------------------------------- */
 
@@ -214,12 +211,12 @@ static int topics_check(struct broker *broker, const struct sti_group_poll *call
                              "a subscription is the name of a topic or a pattern, of at most %u "
                              "characters",
                              STI_TOPIC_NAME_MAX);
-        } else if (strpbrk(call->topics[i], "*?") == NULL) {
+        } else if (!grp_is_pattern(call->topics[i])) {
             rc = brk_authorize(broker, call->request, STI_OP_READ, call->topics[i], err);
-        } else if ((len += strlen(call->topics[i])) > PATTERNS_LEN_MAX) {
+        } else if ((len += strlen(call->topics[i])) > GRP_PATTERNS_LEN_MAX) {
             rc = sti_err_set(err, STI_E_INVALID_ARGUMENT,
                              "the patterns of a member have at most %d characters together",
-                             PATTERNS_LEN_MAX);
+                             GRP_PATTERNS_LEN_MAX);
         } else { /* authorize all topics with the prefix before the first wildcard */
             char prefix[STI_TOPIC_NAME_MAX + 1] = "";
             memcpy(prefix, call->topics[i], strcspn(call->topics[i], "*?"));
@@ -544,8 +541,12 @@ static int delete_offsets_begin(struct grp_shard *shard, struct sti_group_call *
     if (group == NULL || group->deleting) {
         return sti_err_set(err, STI_E_NOT_FOUND, "there is no group %.80s", call->group);
     }
-    grp_refresh(shard, group);
+    bool refreshed = grp_refresh(shard, group);
     grp_mark_dirty(shard, group);
+    if (!refreshed) {
+        return sti_err_set(err, STI_E_UNAVAILABLE,
+                           "the group's topics are not known yet; try again");
+    }
     const struct grp_topic *topic = grp_find_topic(group, name);
     if (topic != NULL && grp_is_read(topic)) {
         return sti_err_set(err, STI_E_PRECONDITION,

@@ -17,7 +17,10 @@
 enum {
     LATE_US = 500000, /* a timer that is this late indicates a pause of the process */
     VISIT_US = 2,     /* the pause after a tick, for each group and member that it has visited */
-    DAY_MS = 86400000
+    DAY_MS = 86400000,
+    /* The work of matching, in steps of a pattern: to visit a topic, and to find one by name. */
+    VISIT_STEPS = 8,
+    FIND_STEPS = 64
 };
 
 /* ---- roles --------------------------------------------------------------------------------- */
@@ -148,29 +151,46 @@ static int add_match(struct grp_group *group, const struct grp_member *member,
     return topic != NULL && grp_match_add(member->subscription, topic) ? STI_OK : STI_E_NO_MEMORY;
 }
 
-/* Add the matching topics to the subscription of a member, and charge them to its owner. Nothing is
- * compared unless a topic is new, and patterns are compared with new topics only.
- * @return STI_OK, STI_E_RESOURCE_EXHAUSTED, STI_E_NO_MEMORY (`err` is not set) */
+/* Add the matching topics to the subscription of a member, if its owner may spend the time.
+ * Patterns are compared with new topics only. @return as match_topics */
+static int find_matches(struct grp_shard *shard, struct grp_group *group,
+                        const struct grp_member *member, const struct cat_image *image,
+                        struct sti_err *err)
+{
+    const struct grp_subscription *s = member->subscription;
+    const struct cat_topic *cat = NULL;
+    struct grp_patterns patterns;
+    struct cat_cursor at = {0};
+    uint64_t steps = (uint64_t)s->topic_count * FIND_STEPS;
+    int rc = STI_OK;
+    if (!grp_may_match(shard->broker, group, member)) {
+        return STI_E_THROTTLED;
+    }
+    for (uint32_t i = 0; rc == STI_OK && i < s->topic_count; i++) {
+        cat = cat_find(image, s->topics[i]);
+        rc = cat == NULL ? STI_OK : add_match(group, member, cat, err);
+    }
+    grp_patterns_init(&patterns, (const char *const *)s->topics, s->topic_count);
+    while (patterns.word_count > 0 && rc == STI_OK && (cat = cat_next(image, &at)) != NULL) {
+        steps += VISIT_STEPS;
+        if (created_index(cat) > s->checked_index && grp_patterns_match(&patterns, cat->name)) {
+            steps += FIND_STEPS;
+            rc = add_match(group, member, cat, err);
+        }
+    }
+    grp_charge_matching(shard->broker, member, steps + patterns.steps);
+    return rc;
+}
+
+/* Update the matches of a member's subscription, and charge them to its owner. Nothing is compared
+ * unless a topic is new.
+ * @return STI_OK, STI_E_RESOURCE_EXHAUSTED; STI_E_THROTTLED, STI_E_NO_MEMORY (`err` is not set) */
 static int match_topics(struct grp_shard *shard, struct grp_group *group, struct grp_member *member,
                         const struct cat_image *image, struct sti_err *err)
 {
     struct grp_subscription *s = member->subscription;
     bool changed = s->checked_index == 0 || s->checked_index < last_created_index(shard, image);
-    int rc = STI_OK;
-    for (uint32_t i = 0; changed && rc == STI_OK && i < s->topic_count; i++) {
-        const char *name = s->topics[i];
-        struct cat_cursor at = {0};
-        size_t prefix = strcspn(name, "*?");
-        bool pattern = name[prefix] != '\0';
-        const struct cat_topic *cat = pattern ? NULL : cat_find(image, name);
-        rc = cat == NULL ? STI_OK : add_match(group, member, cat, err);
-        while (pattern && rc == STI_OK && (cat = cat_next(image, &at)) != NULL) {
-            if (created_index(cat) > s->checked_index && strncmp(name, cat->name, prefix) == 0 &&
-                grp_matches(name, cat->name)) {
-                rc = add_match(group, member, cat, err);
-            }
-        }
-    }
+    int rc = changed ? find_matches(shard, group, member, image, err) : STI_OK;
     if (s->since_index == 0) {
         s->since_index = image->index;
     }
@@ -188,14 +208,18 @@ static int match_topics(struct grp_shard *shard, struct grp_group *group, struct
 }
 
 /* Match the subscriptions of all members. A member whose owner has no room for its topics is
- * removed: it would otherwise miss their records without an error. */
-static void match_members(struct grp_shard *shard, struct grp_group *group,
+ * removed: it would otherwise miss their records without an error.
+ * @return false if a subscription must wait for the time of its owner */
+static bool match_members(struct grp_shard *shard, struct grp_group *group,
                           const struct cat_image *image)
 {
     struct sti_err err;
+    bool all = true;
     for (uint32_t i = 0; i < group->member_count; i++) {
         struct grp_member *member = group->members[i];
-        if (match_topics(shard, group, member, image, &err) != STI_E_RESOURCE_EXHAUSTED) {
+        int rc = match_topics(shard, group, member, image, &err);
+        all = all && rc != STI_E_THROTTLED;
+        if (rc != STI_E_RESOURCE_EXHAUSTED) {
             continue;
         }
         if (member->poll != NULL) {
@@ -204,6 +228,7 @@ static void match_members(struct grp_shard *shard, struct grp_group *group,
         grp_evict(shard, group, member, err.msg);
         i--;
     }
+    return all;
 }
 
 /* True if a partition of the topic has an offset or an assignee.
@@ -250,7 +275,7 @@ static void init_offsets(struct grp_shard *shard, struct grp_group *group,
     }
 }
 
-void grp_refresh(struct grp_shard *shard, struct grp_group *group)
+bool grp_refresh(struct grp_shard *shard, struct grp_group *group)
 {
     STI_ASSERT_ON_STRAND(&shard->strand);
     struct broker *broker = shard->broker;
@@ -273,7 +298,11 @@ void grp_refresh(struct grp_shard *shard, struct grp_group *group)
             }
         }
     }
-    match_members(shard, group, image);
+    if (!match_members(shard, group, image)) {
+        group->stale = true; /* each tick tries again */
+        cat_unref(image);
+        return false;
+    }
     group->stale = grp_mark_subscribed(group) || group->stale;
     if (group->stale && broker->groups->assignment.vtable != NULL &&
         grp_assign(group, &broker->groups->assignment, &err) != STI_OK) {
@@ -282,6 +311,7 @@ void grp_refresh(struct grp_shard *shard, struct grp_group *group)
     }
     init_offsets(shard, group, image);
     cat_unref(image);
+    return true;
 }
 
 /* ---- time ---------------------------------------------------------------------------------- */

@@ -155,6 +155,11 @@ int grp_admit_group(struct grp_shard *shard, const char *name, struct ledger_acc
  * always passes. @return STI_OK, STI_E_RESOURCE_EXHAUSTED, STI_E_THROTTLED */
 int grp_admit_poll(struct grp_shard *shard, struct grp_group *group, struct sti_group_poll *call,
                    struct ledger_account *payer, struct sti_err *err);
+/* True if the owner of a member has time left to match its subscription. Logs it if not. */
+bool grp_may_match(struct broker *broker, const struct grp_group *group,
+                   const struct grp_member *member);
+/* Charge the work of matching to the owner of a member. */
+void grp_charge_matching(struct broker *broker, const struct grp_member *member, uint64_t steps);
 /* Charge the working memory of a description, listing or reset, until grp_charge_end.
  * @return STI_OK, STI_E_THROTTLED, STI_E_UNAVAILABLE @thread any */
 int grp_admit_query(struct broker *broker, struct sti_group_call *call, size_t bytes,
@@ -209,8 +214,9 @@ void grp_evict_denied(struct grp_shard *shard, struct grp_group *group);
 /* Start serving after the replay. If `status` is an error, unload and retry later. */
 void grp_shard_loaded(struct grp_shard *shard, int status, const struct sti_err *err);
 /* Update the topics of a group from the cluster metadata, and compute a new assignment if
- * needed. A member is removed if its owner has no room for its topics. */
-void grp_refresh(struct grp_shard *shard, struct grp_group *group);
+ * needed. A member is removed if its owner has no room for its topics.
+ * @return false if the matches are incomplete (grp_may_match); the assignment then stays */
+bool grp_refresh(struct grp_shard *shard, struct grp_group *group);
 
 /* ---- load.c ---- */
 

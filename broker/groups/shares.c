@@ -248,6 +248,39 @@ int grp_admit_poll(struct grp_shard *shard, struct grp_group *group, struct sti_
     return rc;
 }
 
+/* ---- the time to match subscriptions -------------------------------------------------------- */
+
+static struct sti_request owner_request(const struct grp_member *member)
+{
+    struct sti_request request = brk_internal_request;
+    request.principal = grp_owner(&member->charge);
+    return request;
+}
+
+bool grp_may_match(struct broker *broker, const struct grp_group *group,
+                   const struct grp_member *member)
+{
+    const struct sti_request request = owner_request(member);
+    struct quota_refusal refusal;
+    bool may = quota_take(&broker->groups->matching, &request, QUOTA_REQUESTS, 0,
+                          sti_now_us(broker->host), &refusal);
+    if (!may && refusal.should_log) {
+        sti_log(broker->host, STI_LOG_WARN, "group_matching_delayed",
+                "the subscriptions of a client exceed broker.group_match_steps_per_client_per_s: "
+                "the assignments of its groups are delayed",
+                STI_F_STR("group", group->name), STI_F_STR("principal", request.principal),
+                STI_F_INT("limit", refusal.rate));
+    }
+    return may;
+}
+
+void grp_charge_matching(struct broker *broker, const struct grp_member *member, uint64_t steps)
+{
+    const struct sti_request request = owner_request(member);
+    quota_charge(&broker->groups->matching, &request, QUOTA_REQUESTS, steps,
+                 sti_now_us(broker->host));
+}
+
 /* ---- queries -------------------------------------------------------------------------------- */
 
 int grp_admit_query(struct broker *broker, struct sti_group_call *call, size_t bytes,

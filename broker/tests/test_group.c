@@ -12,6 +12,7 @@
  *
  * After the faults stop, every partition must have exactly one reader.
  */
+#include <fnmatch.h>
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stdio.h>
@@ -182,8 +183,9 @@ static void work(struct world *w)
         assert_non_null(topic);
         topic->ready = true;
         for (struct grp_subscription *s = group->subscriptions; s != NULL; s = s->next) {
-            for (uint32_t i = 0; s->members > 0 && i < s->topic_count; i++) {
-                assert_true(!grp_matches(s->topics[i], names[t]) || grp_match_add(s, topic));
+            if (s->members > 0 &&
+                grp_matches((const char *const *)s->topics, s->topic_count, names[t])) {
+                assert_true(grp_match_add(s, topic));
             }
         }
     }
@@ -423,17 +425,54 @@ static void a_partition_has_one_reader_in_every_history(void **state)
     }
 }
 
+static bool matches(const char *name, const char *topic)
+{
+    return grp_matches(&name, 1, topic);
+}
+
+static void random_text(struct world *w, char *text, uint32_t len, const char *letters)
+{
+    text[len] = '\0';
+    while (len-- > 0) {
+        text[len] = letters[any(w, (uint32_t)strlen(letters))];
+    }
+}
+
+static void patterns_match_like_fnmatch_and_read_a_name_once(void **state)
+{
+    enum { LEN = 10, COUNT = GRP_PATTERNS_LEN_MAX / LEN };
+    static struct world w;
+    struct grp_patterns patterns;
+    char texts[COUNT][LEN + 1], topic[LEN + 3];
+    const char *list[COUNT];
+    (void)state;
+    for (int round = 0; round < 2000; round++) {
+        uint32_t count = 1 + any(&w, COUNT);
+        bool expected = false;
+        random_text(&w, topic, 1 + any(&w, LEN + 2), "abc");
+        for (uint32_t i = 0; i < count; i++) {
+            random_text(&w, texts[i], LEN - any(&w, 4), "aabbcc*?");
+            list[i] = texts[i];
+            expected = expected || fnmatch(texts[i], topic, 0) == 0;
+        }
+        assert_int_equal(grp_matches(list, count, topic), expected);
+        grp_patterns_init(&patterns, list, count);
+        (void)grp_patterns_match(&patterns, topic);
+        assert_true(patterns.steps <= strlen(topic) * GRP_PATTERN_WORDS);
+    }
+}
+
 static void patterns_match_topic_names(void **state)
 {
     (void)state;
-    assert_true(grp_matches("orders", "orders"));
-    assert_false(grp_matches("orders", "order"));
-    assert_true(grp_matches("o*s", "orders"));
-    assert_true(grp_matches("*", "x"));
-    assert_true(grp_matches("*a*b?", "xxaxbxbc"));
-    assert_false(grp_matches("a?", "a"));
-    assert_false(grp_matches("*", "__consumer_offsets"));
-    assert_true(grp_matches("__consumer_offsets", "__consumer_offsets"));
+    assert_true(matches("orders", "orders"));
+    assert_false(matches("orders", "order"));
+    assert_true(matches("o*s", "orders"));
+    assert_true(matches("*", "x"));
+    assert_true(matches("*a*b?", "xxaxbxbc"));
+    assert_false(matches("a?", "a"));
+    assert_false(matches("*", "__consumer_offsets"));
+    assert_true(matches("__consumer_offsets", "__consumer_offsets"));
 }
 
 static void a_thousand_members_of_a_thousand_topics_fit_into_the_default_share(void **state)
@@ -477,6 +516,7 @@ int main(int argc, char **argv)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(a_partition_has_one_reader_in_every_history),
         cmocka_unit_test(patterns_match_topic_names),
+        cmocka_unit_test(patterns_match_like_fnmatch_and_read_a_name_once),
         cmocka_unit_test(chosen_names_do_not_collide_and_groups_keep_their_order),
         cmocka_unit_test(a_thousand_members_of_a_thousand_topics_fit_into_the_default_share),
     };

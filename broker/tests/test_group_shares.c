@@ -220,6 +220,27 @@ static void a_throttled_member_keeps_its_session(void **state)
     assert_int_equal(group_g(fix)->epoch, epoch);
 }
 
+static void a_client_that_has_used_its_matching_time_delays_only_itself(void **state)
+{
+    struct fixture *fix = *state;
+    struct reader first, delayed, other;
+    fix->conf.groups.match_steps_per_client_per_s = 10;
+    fix_restart(fix);
+    assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
+    assert_int_equal(join_as(fix, &first, &eve, "e", "*"), STI_OK); /* c, e, g: the same shard */
+    assert_int_equal(join_as(fix, &delayed, &eve, "g", "t*"), STI_OK);
+    assert_int_equal(join_as(fix, &other, &bob, "c", "t*"), STI_OK);
+    reader_await(fix, &other, 1);
+    assert_int_equal(group_g(fix)->topic_count, 0);
+    reader_await(fix, &delayed, 1);
+    /* A new coordinator must wait too, and takes no partition away meanwhile. */
+    fix_restart(fix);
+    assert_int_equal(run_as(fix, &bob, STI_GROUP_LIST, NULL, NULL), STI_OK);
+    virtual_host_run(vh, TICK_US);
+    assert_true(group_g(fix)->stale);
+    assert_int_equal(group_g(fix)->moving, 0);
+}
+
 static void the_queries_of_a_client_are_limited(void **state)
 {
     struct fixture *fix = *state;
@@ -301,6 +322,7 @@ int main(void)
         TEST(a_join_writes_what_has_changed_and_counts_against_the_quota),
         TEST(a_join_without_room_for_its_topics_does_not_change_the_group),
         TEST(a_throttled_member_keeps_its_session),
+        TEST(a_client_that_has_used_its_matching_time_delays_only_itself),
         TEST(the_queries_of_a_client_are_limited),
         TEST(clients_take_turns_at_a_shard),
     };

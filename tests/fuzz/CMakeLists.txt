@@ -29,7 +29,7 @@ endfunction()
 streamit_fuzzer(batch LINK streamit_batch)
 streamit_fuzzer(files SOURCES "${PROJECT_SOURCE_DIR}/broker/partition/producer_state.c" LINK streamit_batch
   INCLUDE "${PROJECT_SOURCE_DIR}")
-streamit_fuzzer(groups SOURCES "${PROJECT_SOURCE_DIR}/broker/groups/charge.c"
+streamit_fuzzer(groups SOURCES "${PROJECT_SOURCE_DIR}/broker/groups/charge.c" "${PROJECT_SOURCE_DIR}/broker/groups/pattern.c"
   "${PROJECT_SOURCE_DIR}/broker/groups/group.c" "${PROJECT_SOURCE_DIR}/broker/groups/records.c"
   LINK streamit_batch INCLUDE "${PROJECT_SOURCE_DIR}")
 streamit_fuzzer(storage WORLD LINK storage_mmap_tested streamit_batch)
