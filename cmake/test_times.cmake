@@ -12,7 +12,7 @@ set(STREAMIT_TEST_TIMES
   "conformance_storage_mmap      44 1"
   "sdk_install                   40 1"
   "chaos_disk_full               40 1"
-  "sim_cluster                   40 2"
+  "sim_cluster                   25 2"
   "chaos_kill_points             39 1"
   "integration_dump              33 2"
   "integration_client            32 1"

@@ -21,9 +21,8 @@ endfunction()
 sim_program(sim_cluster)
 
 # A seed takes some 0.1 s of a core.
-streamit_test(sim_cluster LABELS sim COMMAND sim_cluster --seeds 1-200)
-streamit_test(sim_cluster_slow LABELS sim slow
-  COMMAND sim_cluster --seeds 201-$<IF:$<BOOL:${STREAMIT_SANITIZED}>,300,1000>)
+streamit_test(sim_cluster LABELS sim COMMAND sim_cluster --seeds 1-100)
+streamit_test(sim_cluster_slow LABELS sim slow release COMMAND sim_cluster --seeds 101-1000)
 streamit_test(sim_cluster_full LABELS sim full TIMEOUT 3600 COMMAND sim_cluster --seeds 1001-2000)
 streamit_test(sim_files LABELS sim COMMAND sim_cluster --files --seeds 1-50)
 streamit_test(sim_controllers LABELS sim COMMAND sim_cluster --controllers --seeds 1-20)
