@@ -179,6 +179,13 @@ static int node_check(const struct tls *tls, const struct tls_files *files, cons
     struct tls_identity identity;
     char text[64];
     const char *reason = tls_identify(files, TLS_PORT_PEER, own->items, own->count, &identity);
+    gnutls_datum_t der;
+    size_t elements = 0;
+    for (unsigned i = 0;
+         reason == NULL && gnutls_certificate_get_crt_raw(files->credentials, 0, i, &der) == 0;
+         i++) {
+        reason = tls_cost_check(&der, &elements);
+    }
     if (reason == NULL && identity.node != tls->host->node->node_id) {
         (void)snprintf(text, sizeof text, "names node %d, but this is node %d", (int)identity.node,
                        (int)tls->host->node->node_id);

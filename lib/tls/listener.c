@@ -16,7 +16,8 @@
 
 enum { CHECK_US = 1000000, DAY_S = 86400, EXPIRY_WARNING_DAYS = 14 };
 
-/* TLS 1.3, and TLS 1.2 with the ciphers that HTTP/2 allows. The fastest one comes first. */
+/* TLS 1.3, and TLS 1.2 with the ciphers that HTTP/2 allows. The fastest one comes first.
+ * Finite-field groups are left out: a client could choose one that is slow to compute with. */
 static const char priority[] =
     "SECURE128:-VERS-ALL:+VERS-TLS1.3:+VERS-TLS1.2:"
     "-CIPHER-ALL:+AES-128-GCM:+AES-256-GCM:+CHACHA20-POLY1305:"

@@ -102,6 +102,46 @@ static ssize_t push(gnutls_transport_ptr_t arg, const giovec_t *iov, int count)
     return (ssize_t)(session->ciphertext_len - before);
 }
 
+/* Move a vector from the front of `in` to `out`. Its length is in its first `width` bytes. */
+static bool vector_take(gnutls_datum_t *in, unsigned width, gnutls_datum_t *out)
+{
+    unsigned len = 0;
+    for (unsigned i = 0; i < width && i < in->size; i++) {
+        len = len << 8 | in->data[i];
+    }
+    if (width + len > in->size) {
+        return false;
+    }
+    *out = (gnutls_datum_t){in->data + width, len};
+    *in = (gnutls_datum_t){out->data + len, in->size - width - len};
+    return true;
+}
+
+/* Check a Certificate message (RFC 8446, 4.4.2) before GnuTLS reads it. `verify` is too late. */
+static int screen(gnutls_session_t gnutls, unsigned type, unsigned when, unsigned incoming,
+                  const gnutls_datum_t *message)
+{
+    (void)type;
+    (void)when;
+    if (!incoming) {
+        return 0;
+    }
+    bool tls13 = gnutls_protocol_get_version(gnutls) == GNUTLS_TLS1_3;
+    gnutls_datum_t rest = *message, list = {0}, der, skipped;
+    size_t elements = 0;
+    bool ok = (!tls13 || vector_take(&rest, 1, &skipped)) && vector_take(&rest, 3, &list);
+    const char *reason = ok && rest.size == 0 ? NULL : TLS_MALFORMED;
+    for (unsigned count = 0; reason == NULL && list.size > 0; count++) {
+        ok = count < TLS_CHAIN_MAX && vector_take(&list, 3, &der) &&
+             (!tls13 || vector_take(&list, 2, &skipped));
+        reason = ok ? tls_cost_check(&der, &elements) : TLS_MALFORMED;
+    }
+    if (reason != NULL) {
+        fail(gnutls_transport_get_ptr(gnutls), "the certificate ", reason);
+    }
+    return reason == NULL ? 0 : GNUTLS_E_CERTIFICATE_ERROR;
+}
+
 static int verify(gnutls_session_t gnutls)
 {
     struct tls_session *session = gnutls_transport_get_ptr(gnutls);
@@ -120,7 +160,7 @@ static int verify(gnutls_session_t gnutls)
     }
     const char *reason =
         ok ? tls_identify(session->files, session->tls->port, chain, count, &session->identity)
-           : "is malformed, or has a chain of more than 8";
+           : TLS_MALFORMED;
     while (imported > 0) {
         gnutls_x509_crt_deinit(chain[--imported]);
     }
@@ -167,6 +207,8 @@ static bool begin(struct tls_session *session)
     gnutls_transport_set_vec_push_function(gnutls, push);
     gnutls_handshake_set_timeout(gnutls, 0); /* the owner of the socket applies a timeout */
     gnutls_handshake_set_max_packet_length(gnutls, HANDSHAKE_BYTES_MAX);
+    gnutls_handshake_set_hook_function(gnutls, GNUTLS_HANDSHAKE_CERTIFICATE_PKT, GNUTLS_HOOK_PRE,
+                                       screen);
     gnutls_session_set_verify_function(gnutls, verify);
     if (!session->dialed && tls->client_certificate != TLS_OFF) {
         gnutls_certificate_server_set_request(gnutls, tls->client_certificate == TLS_REQUIRE

@@ -118,6 +118,7 @@ class Peers(Case, cluster_load.LoadCase):
         names = "plugins.peer_grpc.tls_node_names="
         for pair, sets, text in [(self.ca.node(2), [], "names node 2, but this is node 1"), (self.ca.client("alice"), [], "for clients only"),
                                  (certificates.Authority(self.path("other")).node(1), [], "not signed by a CA"),
+                                 (self.ca.custom("many", "/CN=node-1", "subjectAltName=DNS:a" + ",DNS:a" * 1024), [], "1024 ASN.1 elements"),
                                  (None, [names + "a"], "is not ID=NAME"), (None, [names + "1=a,2=a"], "listed for two nodes")]:
             out = self.daemon(*self.one(*sets, pair=pair)[1].args()[1:], "--check")
             self.assertEqual(out.status, 2, out)

@@ -9,6 +9,8 @@
 
 #include <arpa/inet.h>
 #include <cmocka.h>
+#include <errno.h>
+#include <gnutls/abstract.h>
 #include <gnutls/gnutls.h>
 #include <gnutls/x509.h>
 #include <signal.h>
@@ -329,7 +331,9 @@ static int pem_file(gnutls_datum_t pem, char path[32])
 static struct tls *tls_with_certificate(void)
 {
     static char paths[2][32];
-    static const struct tls_conf conf = {.mode = TLS_REQUIRE, .paths = {paths[0], paths[1]}};
+    static const struct tls_conf conf = {.mode = TLS_REQUIRE,
+                                         .client_certificate = TLS_ACCEPT,
+                                         .paths = {paths[0], paths[1], paths[0]}};
     gnutls_x509_privkey_t key;
     gnutls_x509_crt_t crt;
     gnutls_datum_t pem[2] = {0};
@@ -389,6 +393,174 @@ static void test_tls(void **state)
     tls_free(tls);
 }
 
+/* A session of lib/tls and a stranger, on a socket pair. One thread runs both. */
+struct duel {
+    int fds[2];
+    struct tls_session *session;
+    gnutls_session_t stranger;
+    gnutls_certificate_credentials_t credentials;
+};
+
+static const char *const versions[] = {"NORMAL:-VERS-ALL:+VERS-TLS1.2",
+                                       "NORMAL:-VERS-ALL:+VERS-TLS1.3"};
+static gnutls_pcert_st forged[9]; /* the chain that the stranger sends */
+static unsigned forged_count;
+static gnutls_privkey_t forger; /* signs, but matches no certificate */
+
+static int forged_get(gnutls_session_t session, const gnutls_datum_t *names, int name_count,
+                      const gnutls_pk_algorithm_t *kinds, int kind_count, gnutls_pcert_st **chain,
+                      unsigned *count, gnutls_privkey_t *key)
+{
+    (void)session, (void)names, (void)name_count, (void)kinds, (void)kind_count;
+    *chain = forged;
+    *count = forged_count;
+    *key = forger;
+    return 0;
+}
+
+/* Append a certificate to `forged`. It has a DSA key if `exponent_len` is 0.
+ * @param names  the number of alternative names: 0, or 100 to 600 */
+static void forge(unsigned modulus_len, unsigned exponent_len, unsigned names)
+{
+    static uint8_t ones[2048];
+    const gnutls_datum_t modulus = {ones, modulus_len}, exponent = {ones, exponent_len};
+    gnutls_pubkey_t key, signer;
+    gnutls_x509_crt_t crt, issuer;
+    uint8_t list[4 + 3 * 600] = {0x30, 0x82, (uint8_t)(3 * names >> 8), (uint8_t)(3 * names)};
+    memset(ones, 0xff, sizeof ones);
+    for (size_t i = 0; i < names; i++) {
+        memcpy(list + 4 + 3 * i, (uint8_t[]){0x82, 1, 'a'}, 3);
+    }
+    assert_int_equal(gnutls_pubkey_init(&key) | gnutls_pubkey_init(&signer), 0);
+    assert_int_equal(gnutls_x509_crt_init(&crt) | gnutls_x509_crt_init(&issuer), 0);
+    assert_int_equal(exponent_len > 0 ? gnutls_pubkey_import_rsa_raw(key, &modulus, &exponent)
+                                      : gnutls_pubkey_import_dsa_raw(key, &modulus, &modulus,
+                                                                     &modulus, &modulus),
+                     0);
+    assert_true(gnutls_x509_crt_set_pubkey(crt, key) == 0 &&
+                gnutls_x509_crt_set_version(crt, 3) == 0 &&
+                gnutls_x509_crt_set_serial(crt, "\1", 1) == 0 &&
+                gnutls_x509_crt_set_dn(crt, "CN=forged", NULL) == 0 &&
+                gnutls_x509_crt_set_activation_time(crt, 1) == 0 &&
+                gnutls_x509_crt_set_expiration_time(crt, 2) == 0 &&
+                (names == 0 || gnutls_x509_crt_set_extension_by_oid(crt, "2.5.29.17", list,
+                                                                    4 + 3 * names, 0) == 0) &&
+                gnutls_pubkey_import_privkey(signer, forger, 0, 0) == 0 &&
+                gnutls_x509_crt_set_pubkey(issuer, signer) == 0 &&
+                gnutls_x509_crt_set_dn(issuer, "CN=forger", NULL) == 0 &&
+                gnutls_x509_crt_privkey_sign(crt, issuer, forger, GNUTLS_DIG_SHA256, 0) == 0 &&
+                gnutls_pcert_import_x509(&forged[forged_count++], crt, 0) == 0);
+    gnutls_x509_crt_deinit(crt);
+    gnutls_x509_crt_deinit(issuer);
+    gnutls_pubkey_deinit(key);
+    gnutls_pubkey_deinit(signer);
+}
+
+/* Run the handshake. @return the last step of the session */
+static enum tls_step duel_begin(struct duel *duel, struct tls *tls, const char *priority,
+                                bool dialed)
+{
+    enum tls_step step = TLS_WANTS_READ;
+    unsigned side = dialed ? GNUTLS_SERVER : GNUTLS_CLIENT;
+    assert_int_equal(socketpair(AF_UNIX, SOCK_STREAM | SOCK_NONBLOCK, 0, duel->fds), 0);
+    duel->session = tls_session_new(tls, duel->fds[0], "stranger", dialed);
+    assert_int_equal(gnutls_certificate_allocate_credentials(&duel->credentials), 0);
+    gnutls_certificate_set_retrieve_function2(duel->credentials, forged_get);
+    assert_true(gnutls_init(&duel->stranger, side | GNUTLS_NONBLOCK) == 0 &&
+                gnutls_priority_set_direct(duel->stranger, priority, NULL) == 0 &&
+                gnutls_credentials_set(duel->stranger, GNUTLS_CRD_CERTIFICATE, duel->credentials) ==
+                    0);
+    gnutls_transport_set_int(duel->stranger, duel->fds[1]);
+    gnutls_handshake_set_timeout(duel->stranger, 0);
+    for (int i = 0, code = GNUTLS_E_AGAIN; i < 10; i++) {
+        code = code == GNUTLS_E_AGAIN ? gnutls_handshake(duel->stranger) : code;
+        step = step == TLS_WANTS_READ ? tls_handshake(duel->session) : step;
+    }
+    return step;
+}
+
+static void duel_end(struct duel *duel, const char *error)
+{
+    if (strstr(tls_error(duel->session), error) == NULL) {
+        fail_msg("expected \"%s\", got \"%s\"", error, tls_error(duel->session));
+    }
+    tls_session_free(duel->session);
+    gnutls_deinit(duel->stranger);
+    gnutls_certificate_free_credentials(duel->credentials);
+    (void)close(duel->fds[0]);
+    (void)close(duel->fds[1]);
+}
+
+/* Send `forged` in both versions and directions, and empty it. */
+static void expect_refusal(struct tls *tls, const char *error)
+{
+    for (int i = 0; i < 4; i++) {
+        struct duel duel;
+        assert_int_equal(duel_begin(&duel, tls, versions[i % 2], i >= 2), TLS_FAILED);
+        duel_end(&duel, error != NULL ? error : i % 2 == 0 ? "not signed by a CA" : "TLS failed");
+    }
+    while (forged_count > 0) {
+        gnutls_pcert_deinit(&forged[--forged_count]);
+    }
+}
+
+/* The stranger's signature is wrong, so each reason shows that no key was used before it. */
+static void test_tls_refuses_expensive_certificates(void **state)
+{
+    (void)state;
+    struct tls *tls = tls_with_certificate();
+    assert_int_equal(gnutls_privkey_init(&forger), 0);
+    assert_int_equal(gnutls_privkey_generate(forger, GNUTLS_PK_RSA, 1280, 0), 0);
+    forge(1024, 8, 600); /* within the limits */
+    expect_refusal(tls, NULL);
+    forge(1025, 3, 0);
+    expect_refusal(tls, "over 8192 bits");
+    forge(256, 9, 0);
+    expect_refusal(tls, "over 64 bits");
+    forge(256, 3, 0);
+    forge(2048, 2048, 0);
+    expect_refusal(tls, "over 8192 bits");
+    forge(256, 3, 0);
+    forge(256, 0, 0);
+    expect_refusal(tls, "not RSA, ECDSA or EdDSA");
+    forge(256, 3, 600);
+    forge(256, 3, 600);
+    expect_refusal(tls, "more than 1024 ASN.1 elements");
+    while (forged_count < 9) {
+        forge(256, 3, 0);
+    }
+    expect_refusal(tls, "chain of more than 8");
+    gnutls_privkey_deinit(forger);
+    forger = NULL;
+    tls_free(tls);
+}
+
+static void test_tls_refuses_expensive_key_exchanges(void **state)
+{
+    (void)state;
+    struct duel duel;
+    const struct iovec iov = {response, 1};
+    struct tls *tls = tls_with_certificate();
+    assert_int_not_equal(duel_begin(&duel, tls, "NORMAL:-GROUP-ALL:+GROUP-FFDHE2048", false),
+                         TLS_DONE);
+    duel_end(&duel, "");
+
+    assert_int_equal(duel_begin(&duel, tls, versions[0], false), TLS_DONE);
+    assert_int_equal(gnutls_handshake(duel.stranger), GNUTLS_E_AGAIN);
+    assert_true(tls_read(duel.session, &iov, 1) < 0 && errno == EPROTO);
+    duel_end(&duel, "Rehandshake");
+
+    assert_int_equal(duel_begin(&duel, tls, versions[1], false), TLS_DONE);
+    for (int i = 0; i < 100; i++) {
+        assert_int_equal(gnutls_session_key_update(duel.stranger, 0), 0);
+    }
+    for (int i = 0; i < 100; i++) {
+        assert_int_equal(tls_read(duel.session, &iov, 1), -1);
+    }
+    duel_end(&duel, "Too many handshake packets");
+    tls_free(tls);
+}
+
 /* ---- stop ------------------------------------------------------------------------------------ */
 
 static void *stop_on_thread(void *rc)
@@ -445,6 +617,8 @@ int main(void)
         cmocka_unit_test_teardown(test_connection_limit_holds_back_only_its_connection, stop),
         cmocka_unit_test_teardown(test_share_holds_back_only_its_client, stop),
         cmocka_unit_test_teardown(test_tls, stop),
+        cmocka_unit_test(test_tls_refuses_expensive_certificates),
+        cmocka_unit_test(test_tls_refuses_expensive_key_exchanges),
         cmocka_unit_test_teardown(test_stop_lets_requests_finish, stop),
         cmocka_unit_test_teardown(test_request_outlives_the_loops, stop)};
     (void)signal(SIGPIPE, SIG_IGN);
