@@ -306,6 +306,8 @@ class Http(Revoking, Port, Case):
             args = ["--tls-max", version, f"https://{node.http}/metrics"]
             self.assertIn(b"streamit_tls_handshakes_total", curl("--cert", alice.certificate, "--key", alice.key, *args))
             self.assertEqual(curl(*args), b"")
+        for group, served in ("X25519", True), ("ffdhe2048:ffdhe8192", False):  # finite-field groups are slow
+            self.assertEqual(bool(curl("--cert", alice.certificate, "--key", alice.key, "--curves", group, *args)), served)
         self.assertEqual(curl(f"http://{node.http}/metrics"), b"this port requires TLS: use https://\n")
 
     def ask_much(self, node):

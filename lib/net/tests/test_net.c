@@ -535,16 +535,12 @@ static void test_tls_refuses_expensive_certificates(void **state)
     tls_free(tls);
 }
 
-static void test_tls_refuses_expensive_key_exchanges(void **state)
+static void test_tls_refuses_repeated_key_exchanges(void **state)
 {
     (void)state;
     struct duel duel;
     const struct iovec iov = {response, 1};
     struct tls *tls = tls_with_certificate();
-    assert_int_not_equal(duel_begin(&duel, tls, "NORMAL:-GROUP-ALL:+GROUP-FFDHE2048", false),
-                         TLS_DONE);
-    duel_end(&duel, "");
-
     assert_int_equal(duel_begin(&duel, tls, versions[0], false), TLS_DONE);
     assert_int_equal(gnutls_handshake(duel.stranger), GNUTLS_E_AGAIN);
     assert_true(tls_read(duel.session, &iov, 1) < 0 && errno == EPROTO);
@@ -618,7 +614,7 @@ int main(void)
         cmocka_unit_test_teardown(test_share_holds_back_only_its_client, stop),
         cmocka_unit_test_teardown(test_tls, stop),
         cmocka_unit_test(test_tls_refuses_expensive_certificates),
-        cmocka_unit_test(test_tls_refuses_expensive_key_exchanges),
+        cmocka_unit_test(test_tls_refuses_repeated_key_exchanges),
         cmocka_unit_test_teardown(test_stop_lets_requests_finish, stop),
         cmocka_unit_test_teardown(test_request_outlives_the_loops, stop)};
     (void)signal(SIGPIPE, SIG_IGN);
