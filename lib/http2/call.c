@@ -148,6 +148,10 @@ static void call_close(struct h2_call *call, const struct h2_status *status)
     list_remove(&call->window_update_node);
     list_remove(&call->conn_node);
     (void)atomic_fetch_sub(&conn->h2->calls, 1);
+    if (call->refused) {
+        conn->refused_calls--;
+        h2_conn_resume(conn);
+    }
     conn->h2->events->closed(call, status);
     if (call->dialed) {
         h2_conn_goaway(conn, NGHTTP2_NO_ERROR);
@@ -323,6 +327,8 @@ void h2_call_begin(struct conn *conn, int32_t stream, bool ended)
     h2_headers_keep_metadata(headers);
     request.header_count = headers->count;
     conn->h2->events->begin(conn->h2->ctx, call, &request);
+    call->refused = atomic_load(&call->finish_requested);
+    conn->refused_calls += call->refused ? 1 : 0;
 }
 
 void h2_call_in_ended(struct h2_call *call)

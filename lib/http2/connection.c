@@ -106,6 +106,8 @@ static void on_closed(struct net_conn *base)
     }
     nghttp2_session_del(conn->session);
     conn->session = NULL;
+    free(conn->in.rest);
+    conn->in.rest = NULL;
     free(conn->headers);
     conn->headers = NULL;
     ledger_close(conn->last_account);

@@ -11,7 +11,11 @@
  *
  * A message that arrives within the window can only be accepted or refused. So a client that holds
  * over half of its share gets just TIGHT_WINDOW, and its messages wait for the budget instead.
+ *
+ * Refusals and control frames are charged to no account. While UNSENT_MAX of them wait to be sent,
+ * no further frame is handled. A peer that reads nothing is closed by lib/net after stall_ms.
  */
+#include <stdlib.h>
 #include <string.h>
 
 #include "http2_internal.h"
@@ -19,7 +23,7 @@
 enum {
     DIRECT_MIN = 4096,     /* fewer bytes are read into the scratch buffer and copied */
     LOOKAHEAD_BYTES = 256, /* enough for the frames that precede the next payload */
-    UNSENT_MAX = 10000,    /* queued frames, in addition to four for each call */
+    UNSENT_MAX = 64,       /* refusals and control frames */
     READS_PER_TURN = 4,    /* then other connections get their turn */
     WINDOW_UPDATE = 4,     /* the payload size of a WINDOW_UPDATE frame */
     TLS_HANDSHAKE = 22     /* the first byte from a TLS client */
@@ -170,11 +174,41 @@ static int payload(struct conn *conn, const uint8_t *data, size_t len)
     return 0;
 }
 
+static bool is_backlogged(const struct conn *conn)
+{
+    return conn->refused_calls + nghttp2_session_get_outbound_queue_size(conn->session) >=
+           UNSENT_MAX;
+}
+
+/* Stop reading, and keep the input that is not handled yet. @return 0; -1 if memory has run out */
+static int pause_input(struct conn *conn, const uint8_t *data, size_t len)
+{
+    conn->in.rest = malloc(len);
+    if (conn->in.rest == NULL) {
+        net_conn_set_error(&conn->base, "out of memory");
+        return -1;
+    }
+    memcpy(conn->in.rest, data, len);
+    conn->in.rest_len = len;
+    net_pause_reading(&conn->base, false);
+    return 0;
+}
+
+void h2_conn_resume(struct conn *conn)
+{
+    if (conn->base.paused && !is_backlogged(conn)) {
+        net_resume_reading(&conn->base);
+    }
+}
+
 static int parse_input(struct conn *conn, const uint8_t *data, size_t len)
 {
     while (len > 0 && !conn->base.closing) {
         size_t n;
         int rc = 0;
+        if (conn->in.have == 0 && is_backlogged(conn)) {
+            return pause_input(conn, data, len);
+        }
         if (conn->in.preface_left > 0) {
             if (conn->in.preface_left == PREFACE && data[0] != 'P') {
                 conn->in.mismatch = data[0] == TLS_HANDSHAKE
@@ -248,11 +282,19 @@ bool h2_conn_read(struct net_conn *base)
 {
     struct conn *conn = h2_conn_of(base);
     struct loop *loop = conn->loop;
-    size_t unsent = nghttp2_session_get_outbound_queue_size(conn->session);
-    if (unsent / 4 > UNSENT_MAX / 4 + conn->h2->conf.calls_per_connection_max) {
-        h2_conn_reject(conn, NGHTTP2_ENHANCE_YOUR_CALM); /* the peer reads nothing */
+    uint8_t *rest = conn->in.rest;
+    int reads = READS_PER_TURN;
+    if (rest != NULL) {
+        conn->in.rest = NULL;
+        conn->pinged_us = 0;
+        int rc = parse_input(conn, rest, conn->in.rest_len);
+        free(rest);
+        if (rc != 0) {
+            return false;
+        }
+        reads = 0; /* the end of a pause is not a new turn */
     }
-    for (int i = 0; (i < READS_PER_TURN || net_read_pending(base)) && !conn->base.closing; i++) {
+    for (int i = 0; (i < reads || net_read_pending(base)) && !base->closing && !base->paused; i++) {
         struct iovec iov[2] = {direct_target(conn), {loop->scratch, 0}};
         size_t direct = iov[0].iov_len, scratch = scratch_size(conn, direct);
         iov[1].iov_len = scratch;

@@ -73,7 +73,10 @@ struct conn {
         bool bulk;            /* the latest message was large */
         const char *mismatch; /* for the log: why the client's preface is not HTTP/2 */
         struct h2_call *call; /* the receiver of a DATA frame, or NULL */
+        uint8_t *rest;        /* input that was read before a pause, or NULL */
+        size_t rest_len;
     } in;
+    uint32_t refused_calls;  /* calls with `refused` */
     int32_t last_stream;     /* the highest stream ID for which headers have arrived */
     uint32_t block_bytes;    /* HEADERS and CONTINUATION since the last END_HEADERS */
     struct headers *headers; /* the header block that is being received, or NULL */
@@ -132,6 +135,7 @@ struct h2_call {
     bool has_stream; /* the stream exists in nghttp2 */
     bool in_ended;   /* the peer has ended its side of the stream */
     bool open;       /* the user has called h2_call_open */
+    bool refused;    /* the user has finished the call in `begin` */
     bool headers_sent;
     bool last_queued; /* the end of the stream is in the output, or has been sent */
     uint64_t deadline_us;
@@ -202,6 +206,8 @@ void h2_schedule_stall_check(struct conn *conn);
 
 /* The callback `read` of lib/net. */
 bool h2_conn_read(struct net_conn *base);
+/* Continue to read, if the input was paused and enough refusals have been sent. */
+void h2_conn_resume(struct conn *conn);
 /* The number of bytes by which the call's receive window should grow now, or 0. */
 int64_t h2_window_increment(const struct h2_call *call);
 /* Have a WINDOW_UPDATE sent for the call, if one is due. */

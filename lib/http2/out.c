@@ -206,6 +206,7 @@ enum net_fill h2_conn_fill(struct net_conn *base)
         if (rc < 0) {
             return NET_FILL_FAILED;
         }
+        h2_conn_resume(conn);
         if (has_output(conn)) {
             return NET_FILL_MORE;
         }
@@ -216,7 +217,9 @@ enum net_fill h2_conn_fill(struct net_conn *base)
 void h2_window_update_received(struct conn *conn, int32_t stream, uint32_t increment)
 {
     struct h2_call *call = NULL;
-    if (stream != 0) {
+    if (increment == 0) { /* RFC 9113, 6.9 */
+        h2_conn_reject(conn, NGHTTP2_PROTOCOL_ERROR);
+    } else if (stream != 0) {
         call = nghttp2_session_get_stream_user_data(conn->session, stream);
         if (call != NULL) {
             call->window_out += increment;

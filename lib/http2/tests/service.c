@@ -114,7 +114,11 @@ static void on_begin(void *ctx, struct h2_call *call, const struct h2_request *r
     if (account != NULL) {
         h2_call_set_account(call, account);
     }
-    (void)atomic_fetch_add(&rpc->service->begun, 1);
+    unsigned open = atomic_fetch_add(&rpc->service->begun, 1) + 1;
+    open -= atomic_load(&rpc->service->closed);
+    if (open > atomic_load(&rpc->service->open_most)) {
+        atomic_store(&rpc->service->open_most, open);
+    }
     if (strcmp(request->path, "/t/fail") == 0) {
         const struct h2_header trailer = {"why-bin", "\0\1\377", 3};
         struct h2_status status = {

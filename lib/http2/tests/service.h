@@ -25,6 +25,7 @@ struct service {
     atomic_int file;                        /* the descriptor for /t/file */
     _Atomic(const uint8_t *) file_data;     /* its bytes, or NULL */
     atomic_uint begun, closed, answered;    /* counts of calls; answered: closed with OK */
+    atomic_uint open_most;                  /* the most calls at one time, if there is one loop */
     atomic_uint owners;                     /* slices that lib/http2 has not released */
     struct ledger_account *_Atomic account; /* is charged for new calls, or NULL */
     atomic_int last_code;                   /* the status code of the latest `closed` */

@@ -12,6 +12,7 @@
 
 #include <sys/resource.h>
 #include <sys/socket.h>
+#include <sys/time.h>
 #include <sys/wait.h>
 
 #include "raw_client.h"
@@ -129,7 +130,9 @@ static void test_resets_by_us(void **state)
  * nothing: what the node would tell it must not pile up. */
 static void test_resets_unread(void **state)
 {
-    enum { CALLS = 100000 };
+    enum { CALLS = 200000 };
+    const struct timeval patience = {.tv_usec = 100000};
+    const int small = 1 << 16;
     struct service s;
     struct h2_conf conf;
     struct raw_frame frame;
@@ -145,13 +148,62 @@ static void test_resets_unread(void **state)
     assert_true(raw_call(fd, 1, "/t/flood", false) && raw_message(fd, 1, "x", 1, 1, false));
     assert_true(raw_until(fd, &frame, RAW_DATA, 1, WAIT_MS));
     pause_ms(200);
+    assert_int_equal(setsockopt(fd, SOL_SOCKET, SO_SNDBUF, &small, sizeof small), 0);
+    assert_int_equal(setsockopt(fd, SOL_SOCKET, SO_SNDTIMEO, &patience, sizeof patience), 0);
     while (sent < CALLS && raw_call(fd, 2 * sent + 3, "/t/hang", false)) {
         sent++;
     }
     assert_true(sent < CALLS);
-    (void)close(fd);
-    assert_int_equal(stats(&s).abuse_total, 1);
     assert_true(served(s.port));
+    (void)close(fd);
+    end(&s);
+}
+
+/* Of a burst of calls that are refused, few exist at one time, and all get their status. */
+static void test_refusals_do_not_pile_up(void **state)
+{
+    enum { CALLS = 900 };
+    static uint8_t burst[CALLS * 128];
+    struct service s;
+    struct h2_conf conf;
+    struct raw_frame frame;
+    size_t len = 0;
+    (void)state;
+    for (uint32_t stream = 1; stream < 2 * CALLS; stream += 2) {
+        uint8_t *header = burst + len;
+        header[2] = (uint8_t)raw_request(header + 9, "/t/fail");
+        header[3] = RAW_HEADERS;
+        header[4] = RAW_END_HEADERS;
+        header[7] = (uint8_t)(stream >> 8);
+        header[8] = (uint8_t)stream;
+        len += 9u + header[2];
+    }
+    service_defaults(&conf);
+    service_start(&s, &conf);
+    int fd = raw_open(s.port);
+    assert_true(raw_send(fd, burst, len));
+    for (uint32_t stream = 1; stream < 2 * CALLS; stream += 2) {
+        assert_true(raw_until(fd, &frame, RAW_HEADERS, stream, WAIT_MS));
+    }
+    assert_in_range(atomic_load(&s.open_most), 1, 64);
+    (void)close(fd);
+    end(&s);
+}
+
+/* While the window is closed, each such frame would visit all calls of the connection. */
+static void test_window_update_of_zero(void **state)
+{
+    struct service s;
+    struct h2_conf conf;
+    struct raw_frame frame;
+    (void)state;
+    service_defaults(&conf);
+    service_start(&s, &conf);
+    int fd = raw_open(s.port);
+    assert_true(raw_frame(fd, RAW_WINDOW, 0, 0, "\0\0\0\0", 4));
+    assert_true(raw_until(fd, &frame, RAW_GOAWAY, 0, WAIT_MS));
+    assert_memory_equal(frame.payload + 4, "\0\0\0\1", 4); /* PROTOCOL_ERROR */
+    (void)close(fd);
     end(&s);
 }
 
@@ -814,6 +866,8 @@ int main(void)
         cmocka_unit_test(test_reset_of_no_call),
         cmocka_unit_test(test_resets_by_us),
         cmocka_unit_test(test_resets_unread),
+        cmocka_unit_test(test_refusals_do_not_pile_up),
+        cmocka_unit_test(test_window_update_of_zero),
         cmocka_unit_test(test_header_too_long),
         cmocka_unit_test(test_headers_too_large),
         cmocka_unit_test(test_pings),
