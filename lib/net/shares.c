@@ -25,14 +25,14 @@ struct net_client {
 
 void net_shares_init(struct net_shares *shares)
 {
-    for (unsigned i = 0; i < NET_SHARES_SHARDS; i++) {
+    for (unsigned i = 0; i <= NET_SHARES_SHARDS; i++) {
         pthread_mutex_init(&shares->shards[i].mu, NULL);
     }
 }
 
 void net_shares_fini(struct net_shares *shares)
 {
-    for (unsigned i = 0; i < NET_SHARES_SHARDS; i++) {
+    for (unsigned i = 0; i <= NET_SHARES_SHARDS; i++) {
         struct net_shares_shard *shard = &shares->shards[i];
         for (unsigned b = 0; b < NET_SHARES_BUCKETS; b++) {
             while (shard->buckets[b] != NULL) {
@@ -86,7 +86,8 @@ static struct net_share *find_idle_request(struct net_client *client)
         struct net_share *share =
             STI_CONTAINER_OF(list_first(&client->requests), struct net_share, node);
         bool progressed = atomic_exchange_explicit(&share->progressed, false, memory_order_relaxed);
-        if (!progressed && !atomic_load_explicit(&share->pinned, memory_order_relaxed)) {
+        if (!progressed && !share->displaced &&
+            !atomic_load_explicit(&share->pinned, memory_order_relaxed)) {
             return share;
         }
         list_remove(&share->node);
@@ -95,24 +96,54 @@ static struct net_share *find_idle_request(struct net_client *client)
     return NULL;
 }
 
-int net_share_enter(struct net_shares *shares, struct net_share *share, uint64_t key,
-                    uint64_t requests_max, void (*ref)(struct net_share *displaced),
-                    struct net_share **displaced)
+/* @locks shard->mu held */
+static uint64_t count_requests(const struct net_shares_shard *shard)
 {
-    struct net_shares_shard *shard = &shares->shards[(key >> 32) % NET_SHARES_SHARDS];
+    uint64_t count = 0;
+    for (unsigned b = 0; b < NET_SHARES_BUCKETS; b++) {
+        for (const struct net_client *c = shard->buckets[b]; c != NULL; c = c->next) {
+            count += c->request_count;
+        }
+    }
+    return count;
+}
+
+/* An idle request of the largest client of the shard that has one, or NULL. Clients that are smaller
+ * than `client` are spared. @locks client->shard->mu held */
+static struct net_share *find_idle_of_largest(struct net_client *client)
+{
+    struct net_share *found = find_idle_request(client);
+    uint32_t most = client->request_count;
+    for (unsigned b = 0; b < NET_SHARES_BUCKETS; b++) {
+        for (struct net_client *c = client->shard->buckets[b]; c != NULL; c = c->next) {
+            struct net_share *idle = c->request_count > most ? find_idle_request(c) : NULL;
+            if (idle != NULL) {
+                found = idle;
+                most = c->request_count;
+            }
+        }
+    }
+    return found;
+}
+
+static int enter(struct net_shares_shard *shard, bool common, struct net_share *share, uint64_t key,
+                 uint64_t requests_max, void (*ref)(struct net_share *displaced),
+                 struct net_share **displaced)
+{
     int rc = STI_OK;
     *displaced = NULL;
     pthread_mutex_lock(&shard->mu);
     struct net_client *client = client_get(shard, key);
     if (client == NULL) {
         rc = STI_E_NO_MEMORY;
-    } else if (requests_max > 0 && client->request_count >= requests_max) {
-        *displaced = find_idle_request(client);
+    } else if (requests_max > 0 &&
+               (common ? count_requests(shard) : client->request_count) >= requests_max) {
+        *displaced = common ? find_idle_of_largest(client) : find_idle_request(client);
         rc = *displaced != NULL ? STI_OK : STI_E_THROTTLED;
     }
     if (*displaced != NULL) {
         ref(*displaced);
-        net_share_touch(*displaced); /* it stays listed, but the next search skips it */
+        (*displaced)->displaced = true; /* it stays listed until it leaves */
     }
     if (rc == STI_OK) {
         share->client = client;
@@ -121,6 +152,22 @@ int net_share_enter(struct net_shares *shares, struct net_share *share, uint64_t
     }
     pthread_mutex_unlock(&shard->mu);
     return rc;
+}
+
+int net_share_enter(struct net_shares *shares, struct net_share *share, uint64_t key,
+                    uint64_t requests_max, void (*ref)(struct net_share *displaced),
+                    struct net_share **displaced)
+{
+    return enter(&shares->shards[(key >> 32) % NET_SHARES_SHARDS], false, share, key, requests_max,
+                 ref, displaced);
+}
+
+int net_share_enter_common(struct net_shares *shares, struct net_share *share,
+                           uint64_t address_hash, uint64_t requests_max,
+                           void (*ref)(struct net_share *displaced), struct net_share **displaced)
+{
+    return enter(&shares->shards[NET_SHARES_SHARDS], true, share, address_hash, requests_max, ref,
+                 displaced);
 }
 
 void net_share_leave(struct net_share *share)
@@ -195,7 +242,7 @@ void net_shares_measure(struct net_shares *shares, enum net_share_kind kind,
                         bool (*name)(struct net_share *share, struct sti_meter_reading *out),
                         struct sti_meter_reading *out)
 {
-    for (unsigned i = 0; i < NET_SHARES_SHARDS; i++) {
+    for (unsigned i = 0; i <= NET_SHARES_SHARDS; i++) {
         struct net_shares_shard *shard = &shares->shards[i];
         pthread_mutex_lock(&shard->mu);
         for (unsigned b = 0; b < NET_SHARES_BUCKETS; b++) {

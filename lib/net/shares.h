@@ -28,7 +28,7 @@ struct net_shares {
     struct net_shares_shard {
         pthread_mutex_t mu;
         struct net_client *buckets[NET_SHARES_BUCKETS];
-    } shards[NET_SHARES_SHARDS];
+    } shards[NET_SHARES_SHARDS + 1]; /* the last one is for net_share_enter_common */
 };
 
 /* The part that one request has in its client's share. It is a member of the request, and starts as
@@ -38,6 +38,7 @@ struct net_share {
     struct list_node node;     /* in the client's requests */
     atomic_bool progressed;    /* see net_share_touch */
     atomic_bool pinned;        /* see net_share_pin */
+    bool displaced;            /* guarded by the lock of the table */
     bool waiting;              /* see net_share_wait */
     uint64_t unread_bytes;     /* see net_share_charge */
 };
@@ -61,6 +62,13 @@ uint64_t net_share_key(const char *principal, uint64_t address_hash);
 int net_share_enter(struct net_shares *shares, struct net_share *share, uint64_t key,
                     uint64_t requests_max, void (*ref)(struct net_share *displaced),
                     struct net_share **displaced);
+
+/* Like net_share_enter, for requests of all addresses that have `requests_max` in common. The
+ * displaced request belongs to the address that has most, and never to one that has fewer than the
+ * new request's address. This visits every such address. */
+int net_share_enter_common(struct net_shares *shares, struct net_share *share,
+                           uint64_t address_hash, uint64_t requests_max,
+                           void (*ref)(struct net_share *displaced), struct net_share **displaced);
 
 /* Remove a request that has entered, with all that it was charged for. Afterwards only
  * net_share_touch, net_share_pin and net_share_release may be called; they have no effect. */

@@ -123,7 +123,8 @@ static int admit(struct gsv_rpc *rpc, const struct h2_request *request, struct s
     if (method->broker && atomic_load(&gsv->draining)) {
         return gsv_shutting_down(gsv, err);
     }
-    if ((int64_t)atomic_load(&gsv->active) > gsv->conf->calls_in_flight_max) {
+    rpc->has_place = true;
+    if ((int64_t)atomic_fetch_add(&gsv->places, 1) >= gsv->conf->calls_in_flight_max) {
         return sti_err_set(err, STI_E_THROTTLED,
                            "too many calls in flight (calls_in_flight_max = %lld)",
                            (long long)gsv->conf->calls_in_flight_max);
@@ -159,12 +160,13 @@ static void rpc_init(struct gsv *gsv, struct gsv_rpc *rpc, const struct gsv_meth
     sti_metric_add(gsv_metrics_of(rpc)->open, 1);
 }
 
-/* End a call that is not admitted, and free its headers. Nobody is charged for them, and the client
- * may never read the status. The lock keeps another thread from closing the call meanwhile. */
+/* End a call that is not admitted, and free its headers and its place. Nobody is charged for them,
+ * and the client may never read the status. The lock keeps another thread from closing the call. */
 static void refuse(struct gsv_rpc *rpc, int code, const struct sti_err *err)
 {
     struct sti_request *request = &rpc->request;
     pthread_mutex_lock(&rpc->mu);
+    gsv_rpc_leave_place(rpc);
     gsv_rpc_finish(rpc, code, err);
     request->principal = request->client_id = request->trace_id = request->peer = "";
     net_arena_fini(&rpc->arena);

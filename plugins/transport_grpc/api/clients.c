@@ -8,8 +8,9 @@
  * in gsv->memory. Each step whose size the client controls is checked first (lib/net/arena.h). All
  * calls that need no credentials have one account.
  *
- * On a node with authentication, all calls that need no credentials count as one client with a
- * small share. Unauthenticated clients then cannot starve users, from any number of addresses.
+ * On a node with authentication, all calls that need no credentials have one small share in
+ * common. Unauthenticated clients then cannot starve users, from any number of addresses. When it is
+ * full, the address that holds most loses a call.
  * Their number also bounds their memory, so no login or health check is refused for lack of it.
  */
 #include <stdio.h>
@@ -145,6 +146,14 @@ static int refuse(const struct gsv_rpc *rpc, enum net_share_kind kind, struct st
     ledger_owner_of(&rpc->request, owner);
     sti_metric_add(metrics[kind], 1);
     (void)atomic_fetch_add(&gsv->meters[kind].refusals, 1);
+    if (kind == NET_SHARE_REQUESTS && gsv->auth && gsv_is_public(rpc)) {
+        /* Another client may get this text, so it names no address. */
+        return sti_err_set(
+            err, STI_E_THROTTLED,
+            "clients without credentials have too many %s (the limit of %lld follows "
+            "from calls_in_flight_max and memory_bytes_per_client_max)",
+            what, (long long)limit);
+    }
     return sti_err_set(err, STI_E_THROTTLED, "%.80s has too many %s (%s = %lld)", owner, what,
                        option, (long long)limit);
 }
@@ -158,21 +167,21 @@ int gsv_client_enter(struct gsv_rpc *rpc, uint64_t address, struct sti_err *err)
 {
     struct gsv *gsv = rpc->gsv;
     bool unauthenticated = gsv->auth && gsv_is_public(rpc);
-    uint64_t key = unauthenticated ? 0 : net_share_key(rpc->request.principal, address);
+    uint64_t key = unauthenticated ? address : net_share_key(rpc->request.principal, address);
     int64_t limit = unauthenticated ? public_calls_max(gsv) : gsv->conf->calls_per_client_max;
     struct net_share *displaced;
     int rc = open_account(rpc, err);
     if (rc != STI_OK) {
         return rc;
     }
-    rc =
-        net_share_enter(&gsv->shares, &rpc->share, key, (uint64_t)limit, ref_displaced, &displaced);
+    rc = (unauthenticated ? net_share_enter_common : net_share_enter)(
+        &gsv->shares, &rpc->share, key, (uint64_t)limit, ref_displaced, &displaced);
     if (rc == STI_E_NO_MEMORY) {
         return sti_err_set(err, rc, "no memory for a call");
     }
     if (rc == STI_E_THROTTLED || displaced != NULL) {
-        (void)refuse(rpc, NET_SHARE_REQUESTS, err, "calls in flight",
-                     unauthenticated ? "limit without credentials" : "calls_per_client_max", limit);
+        (void)refuse(rpc, NET_SHARE_REQUESTS, err, "calls in flight", "calls_per_client_max",
+                     limit);
     }
     if (displaced != NULL) {
         struct gsv_rpc *victim = STI_CONTAINER_OF(displaced, struct gsv_rpc, share);

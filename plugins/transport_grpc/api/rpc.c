@@ -36,6 +36,14 @@ static void trim(struct gsv_rpc *rpc)
     pthread_mutex_unlock(&rpc->mu);
 }
 
+void gsv_rpc_leave_place(struct gsv_rpc *rpc)
+{
+    if (rpc->has_place) {
+        rpc->has_place = false;
+        (void)atomic_fetch_sub(&rpc->gsv->places, 1);
+    }
+}
+
 void gsv_rpc_unref(struct gsv_rpc *rpc)
 {
     if (rpc->method->kind == GSV_UNARY &&
@@ -51,6 +59,7 @@ void gsv_rpc_unref(struct gsv_rpc *rpc)
     gsv_answer_release(rpc);
     net_arena_fini(&rpc->arena);
     ledger_close(rpc->arena.account);
+    gsv_rpc_leave_place(rpc);
     pthread_mutex_destroy(&rpc->mu);
     gsv->wire->free(rpc);
     gsv_active_drop(gsv, method);

@@ -108,6 +108,7 @@ struct gsv {
     atomic_bool ended;    /* end every stream */
     atomic_uint active;   /* calls in progress */
     atomic_uint streams;  /* health watches and reflection streams among them */
+    atomic_uint places;   /* calls that count for calls_in_flight_max: all but the refused ones */
     struct turns turns;   /* see gsv_rpc_post */
     pthread_mutex_t wait_mu;
     pthread_cond_t wait_cond; /* signalled when `active` falls */
@@ -133,6 +134,8 @@ struct gsv {
 /* ---- rpc.c: the call object ---- */
 void gsv_rpc_ref(struct gsv_rpc *rpc);
 void gsv_rpc_unref(struct gsv_rpc *rpc);
+/* Stop counting the call in gsv->places. Has no effect if it is not counted. */
+void gsv_rpc_leave_place(struct gsv_rpc *rpc);
 /* Run long work of a call on the executor, when its client has a turn. The call is kept until the
  * task has returned. It may post again once the task has started. */
 void gsv_rpc_post(struct gsv_rpc *rpc, struct sti_task *task);

@@ -153,6 +153,7 @@ struct gsv_rpc {
     bool order_suspended; /* @thread the handler's */
 
     struct net_share share; /* see clients.c; guarded by mu */
+    bool has_place;         /* counted in gsv->places */
     bool made;              /* the unread bytes are also charged to the client's memory */
 };
 

@@ -38,7 +38,7 @@ static const struct gsv_conf conf = {.host = "127.0.0.1",
 static struct test_host *th;
 static struct fake_broker *fb;
 static struct gsv *gsv;
-static struct call calls[CALLS_MAX];
+static struct call calls[CALLS_MAX + 1];
 static size_t call_count, request_len;
 static uint8_t request[BYTES_MAX];
 static atomic_int reads;
@@ -86,10 +86,16 @@ static int wire_finish(struct gsv_rpc *rpc, struct sti_slice *slices, size_t cou
     return STI_OK;
 }
 
+static void wire_cut(struct gsv_rpc *rpc, const struct h2_status *status)
+{
+    (void)wire_finish(rpc, NULL, 0, status);
+}
+
 static const struct gsv_wire wire = {.read = wire_read,
                                      .open = no_event,
                                      .send = wire_send,
                                      .finish = wire_finish,
+                                     .cut = wire_cut,
                                      .later = wire_later,
                                      .work = wire_work,
                                      .free = no_event};
@@ -147,7 +153,7 @@ static void deliver(struct call *call)
 static struct call *start(const char *peer, const char *method)
 {
     char path[64];
-    assert_true(call_count < CALLS_MAX);
+    assert_true(call_count <= CALLS_MAX);
     struct call *call = &calls[call_count++];
     atomic_store(&call->code, -1);
     (void)snprintf(path, sizeof path, "/streamit.v1.StreamIt/%s", method);
@@ -202,6 +208,49 @@ static void test_request_above_the_share_is_served_alone(void **state)
                      GSV_GRPC_RESOURCE_EXHAUSTED);
     assert_null(calls[1].rpc.arena.blocks); /* a refused call keeps none of its headers */
     assert_string_equal(calls[1].rpc.request.peer, "");
+}
+
+static void test_unread_refusals_take_no_place(void **state)
+{
+    (void)state;
+    for (int i = 0; i < CALLS_MAX; i++) {
+        assert_int_equal(atomic_load(&start("10.0.0.1:1", "Unknown")->code),
+                         GSV_GRPC_UNIMPLEMENTED);
+    }
+    ADD(ACKS_LEADER "\x7a\x06\x0a\x01u\x7a\x01x", 1);
+    assert_int_equal(atomic_load(&start("10.0.0.2:1", "Produce")->code), GSV_GRPC_OK);
+}
+
+static struct call *watch(const char *peer, uint64_t address)
+{
+    struct call *call = &calls[call_count++];
+    gsv_begin(gsv, &call->rpc,
+              &(struct h2_request){.path = "/grpc.health.v1.Health/Watch",
+                                   .authority = "",
+                                   .peer = peer,
+                                   .address = address,
+                                   .deadline_us = UINT64_MAX});
+    return call;
+}
+
+static void test_largest_address_loses_its_calls_without_credentials(void **state)
+{
+    enum { LIMIT = CALLS_MAX / GSV_PUBLIC_CALLS_PART + 1 };
+    (void)state;
+    gsv->auth = true;
+    struct call *oldest = watch("10.0.0.1:1", 1);
+    for (int i = 0; i < 3 * LIMIT; i++) {
+        (void)watch("10.0.0.2:1", 2);
+    }
+    struct call *newest = watch("10.0.0.3:1", 3);
+    assert_string_equal(oldest->text, "");
+    assert_string_equal(newest->text, "");
+    size_t open = 0;
+    for (size_t i = 0; i < call_count; i++) {
+        open += calls[i].text[0] == '\0' ? 1 : 0;
+        assert_null(strstr(calls[i].text, "10.0.0"));
+    }
+    assert_int_equal(open, LIMIT);
 }
 
 static void test_rows_of_offsets_are_charged_as_time(void **state)
@@ -321,15 +370,18 @@ static void test_rows_of_records_keep_no_builders(void **state)
 
 int main(void)
 {
-    const struct CMUnitTest tests[] = {TEST(test_unread_answers_keep_no_rows),
-                                       TEST(test_request_above_the_share_is_served_alone),
-                                       TEST(test_rows_of_offsets_are_charged_as_time),
-                                       TEST(test_waiting_fetches),
-                                       TEST(test_waiting_fetch_gives_back_its_message),
-                                       TEST(test_record_beyond_max_bytes_is_charged),
-                                       TEST(test_refused_raise_keeps_the_charge),
-                                       TEST(test_stream_is_slowed_down),
-                                       TEST(test_stream_waits_for_memory),
-                                       TEST(test_rows_of_records_keep_no_builders)};
+    const struct CMUnitTest tests[] = {
+        TEST(test_unread_answers_keep_no_rows),
+        TEST(test_request_above_the_share_is_served_alone),
+        TEST(test_unread_refusals_take_no_place),
+        TEST(test_largest_address_loses_its_calls_without_credentials),
+        TEST(test_rows_of_offsets_are_charged_as_time),
+        TEST(test_waiting_fetches),
+        TEST(test_waiting_fetch_gives_back_its_message),
+        TEST(test_record_beyond_max_bytes_is_charged),
+        TEST(test_refused_raise_keeps_the_charge),
+        TEST(test_stream_is_slowed_down),
+        TEST(test_stream_waits_for_memory),
+        TEST(test_rows_of_records_keep_no_builders)};
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
