@@ -145,7 +145,7 @@ const struct sti_option *const brk_options[] = {
                "remaining batches fail with THROTTLED."),
     OPTION_INT(CONF, "inflate_threads_max", requests.inflate_threads_max, "4", 1, TURNS_MAX, NULL,
                "Limit on the threads that decompress produced batches, each with up to 128 MiB of "
-               "memory. Clients take turns, and one client leaves a thread for the others."),
+               "memory. Clients take turns. One client leaves a thread and a core for the others."),
     OPTION_INT(
         CONF, "inflight_bytes_max", limits.inflight_bytes_max, "64M", 1, INT64_MAX, "bytes",
         "Limit on the bytes of produce requests in flight; further requests fail with THROTTLED."),

@@ -5,7 +5,8 @@ void brk_requests_init(struct broker *broker, const struct brk_requests_conf *co
 {
     struct brk_requests *requests = broker->requests;
     requests->conf = conf;
-    turns_init(&requests->inflating, broker->host, (uint32_t)conf->inflate_threads_max, TURNS_MAX);
+    turns_init(&requests->inflating, broker->host, (uint32_t)conf->inflate_threads_max,
+               turns_cores_but_one());
     turns_init(&requests->searching, broker->host, BRK_SEARCHES_MAX, 1);
     for (int i = 0; i < BRK_SHARDS; i++) {
         pthread_mutex_init(&requests->parked_mu[i], NULL);

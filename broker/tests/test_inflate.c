@@ -63,6 +63,8 @@ static void test_a_busy_client_delays_only_its_connection(void **state)
     static struct produce_call first, cancelled, behind, plain, polite;
     struct busy busy[BUSY];
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
+    assert_int_equal(turns->per_owner_max, turns_cores_but_one());
+    turns->per_owner_max = BUSY; /* as on a machine with four cores */
     for (int i = 0; i < BUSY; i++) {
         busy[i] = (struct busy){.turn = {.task.run = on_busy, .owner = ledger_owner_key(&heavy)}};
         turns_enter(turns, &busy[i].turn);

@@ -1,7 +1,15 @@
 /* turns.c -- a list of waiting owners, each represented by its first turn. */
 #include "lib/base/turns.h"
 
+#include <unistd.h>
+
 #include "lib/base/assert.h"
+
+uint32_t turns_cores_but_one(void)
+{
+    long cores = sysconf(_SC_NPROCESSORS_ONLN);
+    return cores > 2 ? (uint32_t)(cores - 1) : 1;
+}
 
 void turns_init(struct turns *turns, const struct sti_host *host, uint32_t max,
                 uint32_t per_owner_max)

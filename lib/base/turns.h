@@ -36,6 +36,9 @@ struct turns {
     uint64_t owners[TURNS_MAX]; /* of the running turns */
 };
 
+/* A `per_owner_max` for work that keeps a core busy. A free thread is no use without a free core. */
+uint32_t turns_cores_but_one(void);
+
 /* @param max  1 to TURNS_MAX */
 void turns_init(struct turns *turns, const struct sti_host *host, uint32_t max,
                 uint32_t per_owner_max);

@@ -36,7 +36,7 @@ int gsv_new(const struct sti_host *host, const struct gsv_conf *conf, const stru
     net_shares_init(&gsv->shares);
     gsv_memory_init(gsv);
     pthread_mutex_init(&gsv->wait_mu, NULL);
-    turns_init(&gsv->turns, host, GSV_TURNS_MAX, GSV_TURNS_MAX);
+    turns_init(&gsv->turns, host, GSV_TURNS_MAX, turns_cores_but_one());
     pthread_cond_init(&gsv->wait_cond, NULL);
     for (unsigned i = 0; i < GSV_SHARDS; i++) {
         pthread_mutex_init(&gsv->shards[i].mu, NULL);
