@@ -25,6 +25,7 @@
 enum {
     ENTRY_VERSION = 1,
     RETRY_DELAY_US = 20000,
+    CALLS_MAX = 16, /* unanswered groups; more could fill the link, which Raft's messages share */
     STOPPING_ELECTIONS = 4 /* election timeouts that a stopping node waits for a leader */
 };
 
@@ -313,7 +314,9 @@ static bool send_group(struct mra *mra, struct list *from, struct mra_link *lead
 {
     struct list group = {0};
     struct buffer entry = MRA_BUFFER;
-    build_group(mra, from, term, &group, &entry);
+    if (leader == NULL || mra->proposals.calls < CALLS_MAX) {
+        build_group(mra, from, term, &group, &entry);
+    }
     if (list_is_empty(&group)) {
         return false;
     }

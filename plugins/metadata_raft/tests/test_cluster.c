@@ -14,6 +14,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "../internal.h"
 #include "cluster.h"
 
 enum { SEEDS = 100 };
@@ -436,6 +437,23 @@ static void test_a_long_message_is_split(void **state)
     cluster_free(cluster);
 }
 
+static void test_proposals_leave_room_on_the_link_to_the_leader(void **state)
+{
+    (void)state;
+    struct cluster *cluster = formed(3, 3, 3);
+    struct node *other = &cluster->nodes[cluster_leader(cluster)->id % 3];
+    cluster_cut(other, true);
+    for (int i = 0; i < 50; i++) {
+        node_propose(other);
+        cluster_run(cluster, 1);
+    }
+    assert_in_range(((const struct mra *)other->metadata)->proposals.calls, 1, 16);
+    cluster_heal(cluster);
+    cluster_run(cluster, 3000);
+    assert_int_equal(cluster->acknowledged, cluster->proposed);
+    cluster_free(cluster);
+}
+
 static bool all_up(const struct cluster *cluster)
 {
     unsigned up = 0;
@@ -584,6 +602,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(test_fast_failover),
         cmocka_unit_test(test_the_voters_lead_in_turn),
         cmocka_unit_test(test_a_long_message_is_split),
+        cmocka_unit_test(test_proposals_leave_room_on_the_link_to_the_leader),
         cmocka_unit_test(test_replaced_twice),
         cmocka_unit_test(test_two_of_five_replaced),
         cmocka_unit_test(test_removal_outlasts_a_timeout),
