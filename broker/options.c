@@ -118,6 +118,14 @@ const struct sti_option *const brk_options[] = {
         CONF, "group_members_max", groups.members_max, "10000", 1, 1000000, NULL,
         "Limit on the members of one consumer group. Beyond it, only a client with less than "
         "a sixteenth of this number can add one."),
+    OPTION_INT(CONF, "group_lookups_max", groups.lookups_max, "768", 0, INT32_MAX, NULL,
+               "Limit on the descriptions, resets and joins of groups that wait for offsets from "
+               "leaders. Further calls fail with THROTTLED, and joins wait. Keep it below "
+               "calls_in_flight_max of the peer plugin. 0: no limit."),
+    OPTION_INT(CONF, "group_lookups_per_client_max", groups.lookups_per_client_max, "128", 0,
+               INT32_MAX, NULL,
+               "Share of group_lookups_max for one principal, or for one address without "
+               "authentication. 0: no limit."),
     OPTION_INT(CONF, "group_query_bytes_max", groups.query_bytes_max, "128M", 0, INT64_MAX, "bytes",
                "Limit on the memory of calls that describe, list or reset consumer groups; further "
                "calls fail with THROTTLED. 0: no limit."),

@@ -81,6 +81,7 @@ struct brk_member {
     _Atomic uint32_t refs; /* one for the list, and one for a command in flight */
     struct broker *broker;
     struct sti_peer_connection *connection; /* NULL for this node itself, or if dialing failed */
+    struct sti_peer_connection *queries;    /* see brk_query_call. @locks the controller's mu */
     struct sti_peer_call ping;              /* in flight while `pinging` */
     struct brk_proposal decision;           /* a command in flight while `deciding` */
     enum cat_node_action action;            /* the action of that command */
@@ -286,9 +287,13 @@ int brk_listener(void *self, const char *instance, const char *host, int32_t por
 void brk_controller_init(struct broker *broker);
 void brk_controller_stop(struct broker *broker);
 void brk_controller_fini(struct broker *broker);
-/* Send a peer call to a node. call->done runs later, and only after STI_OK.
+/* Send a peer call to a node, on the connection of the pings. The node must answer it at once, and
+ * clients must not be able to multiply it. call->done runs later, and only after STI_OK.
  * @return STI_OK, STI_E_UNAVAILABLE (no connection), or an error of sti_peer.call */
 int brk_controller_call(struct broker *broker, int32_t node_id, struct sti_peer_call *call);
+/* The same for a call that may take long, or that clients cause. It uses a second connection, which
+ * the first such call dials, so it cannot delay a ping. */
+int brk_query_call(struct broker *broker, int32_t node_id, struct sti_peer_call *call);
 /* Ping the other nodes if the controller has not been in contact for half a session timeout. */
 void brk_probe_peers_if_no_controller(struct broker *broker, uint64_t now_us);
 /* True if none of these nodes can have taken over a partition that this node leads. This is a

@@ -496,6 +496,9 @@ static void member_remove(struct broker *broker, struct brk_member **at)
     if (member->connection != NULL) {
         sti_peer_of(&broker->cluster->peer)->hang_up(member->connection);
     }
+    if (member->queries != NULL) {
+        sti_peer_of(&broker->cluster->peer)->hang_up(member->queries);
+    }
     member_unref(member);
 }
 
@@ -515,9 +518,13 @@ static uint64_t connections_run(void *ctx)
         }
         pthread_mutex_lock(&c->mu);
         bool stuck = is_stuck(member, sti_now_us(broker->host));
+        struct sti_peer_connection *queries = member->queries;
         pthread_mutex_unlock(&c->mu);
         if (stuck) {
             sti_peer_of(&broker->cluster->peer)->sever(member->connection);
+        }
+        if (stuck && queries != NULL) {
+            sti_peer_of(&broker->cluster->peer)->sever(queries);
         }
         at = &member->next;
     }
@@ -539,6 +546,25 @@ int brk_controller_call(struct broker *broker, int32_t node_id, struct sti_peer_
     const struct brk_member *member = brk_member_find(c, node_id);
     if (member != NULL && member->connection != NULL) {
         rc = sti_peer_of(&broker->cluster->peer)->call(member->connection, call, NULL);
+    }
+    pthread_mutex_unlock(&c->mu);
+    return rc;
+}
+
+int brk_query_call(struct broker *broker, int32_t node_id, struct sti_peer_call *call)
+{
+    struct brk_controller *c = &broker->cluster->controller;
+    const struct sti_binding *peer = &broker->cluster->peer;
+    pthread_mutex_lock(&c->mu);
+    struct brk_member *member = brk_member_find(c, node_id);
+    int rc = member != NULL && member->connection != NULL ? STI_OK : STI_E_UNAVAILABLE;
+    if (rc == STI_OK && member->queries == NULL) {
+        const struct sti_peer_dial dial = {
+            .struct_size = sizeof dial, .node_id = node_id, .address = member->address};
+        rc = sti_peer_of(peer)->dial(peer->self, &dial, &member->queries, NULL);
+    }
+    if (rc == STI_OK) {
+        rc = sti_peer_of(peer)->call(member->queries, call, NULL);
     }
     pthread_mutex_unlock(&c->mu);
     return rc;

@@ -36,6 +36,13 @@ bool brk_groups_init(struct broker *broker, const struct brk_groups_conf *conf)
                                         .share_option = "broker.group_query_bytes_per_client_max",
                                         .total = (uint64_t)conf->query_bytes_max,
                                         .share = (uint64_t)conf->query_bytes_per_client_max});
+    ledger_init(&groups->lookups,
+                &(struct ledger_limits){.resource = "group_lookups",
+                                        .what = "offset lookups of groups",
+                                        .total_option = "broker.group_lookups_max",
+                                        .share_option = "broker.group_lookups_per_client_max",
+                                        .total = (uint64_t)conf->lookups_max,
+                                        .share = (uint64_t)conf->lookups_per_client_max});
     pthread_mutex_init(&groups->mu, NULL);
     brk_ticker_init(&groups->maintenance, broker->host, grp_maintain_topic, broker);
     groups->pending = sti_work_new();
@@ -50,6 +57,7 @@ void brk_groups_fini(struct broker *broker)
     }
     ledger_fini(&groups->state);
     ledger_fini(&groups->queries);
+    ledger_fini(&groups->lookups);
     quota_fini(&groups->matching);
     brk_ticker_fini(&groups->maintenance);
     sti_work_free(groups->pending);
@@ -108,6 +116,7 @@ void brk_groups_start(struct broker *broker)
     grp_metrics_start(broker);
     ledger_publish(&broker->groups->state, broker->host);
     ledger_publish(&broker->groups->queries, broker->host);
+    ledger_publish(&broker->groups->lookups, broker->host);
     if (broker->clustered) {
         brk_ticker_schedule(&broker->groups->maintenance, sti_now_us(broker->host));
     } else {
@@ -126,6 +135,7 @@ void brk_groups_stop(struct broker *broker)
     grp_metrics_stop(broker);
     ledger_unpublish(&broker->groups->state);
     ledger_unpublish(&broker->groups->queries);
+    ledger_unpublish(&broker->groups->lookups);
     post_all(broker, true);
 }
 

@@ -25,6 +25,7 @@ struct brk_groups_conf {
     int64_t bytes_max, bytes_per_client_max;
     int64_t match_steps_per_client_per_s;
     int64_t query_bytes_max, query_bytes_per_client_max;
+    int64_t lookups_max, lookups_per_client_max;
 };
 
 struct brk_groups {
@@ -32,6 +33,7 @@ struct brk_groups {
     struct sti_binding assignment; /* the vtable is NULL if no plugin is loaded */
     struct ledger state;           /* the bytes of all groups: see charge.h */
     struct ledger queries;         /* the bytes of descriptions, listings and resets in progress */
+    struct ledger lookups;         /* counts open queries for offsets: see grp_query_open */
     struct quota matching;         /* the rate at which each owner's subscriptions are matched */
     struct quota_rule matching_rule;
     const void *matching_rules[1];

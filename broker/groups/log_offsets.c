@@ -3,10 +3,15 @@
  * A query starts on the strand of a shard. It sends one request to each remote leader, over the
  * peer service "cluster". Each leader, including this node, runs a lookup: it searches timestamps
  * with requests/list_offsets.c, and takes the other offsets from the state of the partition.
+ *
+ * Fairness. A lookup takes turns as the client that has caused it, and ends when that client no
+ * longer waits. The open queries of a client are limited, so that it cannot fill the connection to
+ * a leader. A query stays open until the leaders answer, however short the client's deadline is.
  */
 #include "broker/cluster/cluster.h"
 #include "broker/groups/shard.h"
 
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
@@ -22,12 +27,14 @@ enum {
 
 /* A lookup of partitions that this node leads. It shares one allocation with its arrays. */
 struct lookup {
-    struct sti_task task;
+    struct turn turn;
+    struct sti_request request; /* the owner and the deadline, if there is no client's request */
     struct broker *broker;
     void (*done)(struct lookup *lookup); /* runs on the executor, and frees the lookup */
     void *user;
     struct grp_log_offset **rows;
     uint32_t count;
+    uint32_t resolved, found;     /* how many rows have their answer, and how many had a search */
     struct sti_list_offsets list; /* the search for the rows that have a timestamp */
     struct sti_list_offsets_row *searches, **search_rows;
 };
@@ -53,13 +60,15 @@ static bool header_at(struct brk_partition *part, int64_t offset, struct sti_bat
 }
 
 /* Fill in the answer of a row. @param found  the result of its timestamp search, or NULL */
-static void resolve_row(struct broker *broker, struct grp_log_offset *row,
+static void resolve_row(const struct lookup *lookup, struct grp_log_offset *row,
                         const struct sti_list_offsets_row *found)
 {
+    struct broker *broker = lookup->broker;
     struct brk_partition *part;
     struct sti_err err;
     struct sti_batch_header header;
-    row->status = found == NULL ? STI_OK : found->status;
+    row->status =
+        found == NULL ? brk_request_check_alive(broker, lookup->list.request) : found->status;
     row->time_ms = -1;
     row->last_epoch = -1;
     if (row->status == STI_OK) {
@@ -102,22 +111,34 @@ static bool needs_search(const struct grp_log_offset *row)
     return row->from.offset < 0 && row->from.timestamp_ms >= 0;
 }
 
-static void lookup_run(struct sti_task *task)
-{
-    struct lookup *lookup = STI_CONTAINER_OF(task, struct lookup, task);
-    const struct sti_list_offsets_row *found = lookup->searches;
-    for (uint32_t i = 0; i < lookup->count; i++) {
-        bool searched = needs_search(lookup->rows[i]);
-        resolve_row(lookup->broker, lookup->rows[i], searched ? found : NULL);
-        found += searched;
-    }
-    lookup->done(lookup);
-}
-
 static void lookup_searched(struct sti_list_offsets *list)
 {
     struct lookup *lookup = list->user;
-    lookup->broker->host->post(lookup->broker->host->ctx, &lookup->task);
+    if (lookup->count > BRK_QUICK_ROWS_MAX) {
+        turns_enter(&lookup->broker->requests->searching, &lookup->turn);
+    } else {
+        lookup->broker->host->post(lookup->broker->host->ctx, &lookup->turn.task);
+    }
+}
+
+static void lookup_run(struct sti_task *task)
+{
+    struct lookup *lookup = STI_CONTAINER_OF(task, struct lookup, turn.task);
+    const struct sti_host *host = lookup->broker->host;
+    uint64_t turn_ends_us = sti_now_us(host) + TURN_US;
+    for (bool more = true; more && lookup->resolved < lookup->count;) {
+        struct grp_log_offset *row = lookup->rows[lookup->resolved++];
+        resolve_row(lookup, row, needs_search(row) ? &lookup->searches[lookup->found++] : NULL);
+        more = lookup->count <= BRK_QUICK_ROWS_MAX || sti_now_us(host) < turn_ends_us;
+    }
+    if (lookup->count > BRK_QUICK_ROWS_MAX) {
+        turns_leave(&lookup->broker->requests->searching, lookup->turn.owner);
+    }
+    if (lookup->resolved < lookup->count) {
+        lookup_searched(&lookup->list);
+    } else {
+        lookup->done(lookup);
+    }
 }
 
 /* Allocate a lookup; the caller sets `rows` before lookup_start. @return NULL if memory has run
@@ -128,7 +149,8 @@ static struct lookup *lookup_new(struct broker *broker, uint32_t count,
     size_t search = sizeof(struct sti_list_offsets_row) + 2 * sizeof(void *);
     struct lookup *lookup = calloc(1, sizeof *lookup + count * search);
     if (lookup != NULL) {
-        lookup->task.run = lookup_run;
+        lookup->turn.task.run = lookup_run;
+        lookup->request = brk_internal_request;
         lookup->broker = broker;
         lookup->done = done;
         lookup->count = count;
@@ -139,7 +161,8 @@ static struct lookup *lookup_new(struct broker *broker, uint32_t count,
     return lookup;
 }
 
-static void lookup_start(struct lookup *lookup)
+/* @param request  borrowed until the lookup is done */
+static void lookup_start(struct lookup *lookup, const struct sti_request *request)
 {
     struct sti_err err;
     uint32_t searches = 0;
@@ -156,13 +179,14 @@ static void lookup_start(struct lookup *lookup)
             lookup->search_rows[searches++] = search;
         }
     }
+    lookup->turn.owner = ledger_owner_key(request);
     lookup->list = (struct sti_list_offsets){.struct_size = sizeof lookup->list,
                                              .row_count = searches,
-                                             .request = &brk_internal_request,
+                                             .request = request,
                                              .rows = lookup->search_rows,
                                              .done = lookup_searched,
                                              .user = lookup};
-    if (searches == 0 || brk_list_offsets(lookup->broker, &lookup->list, &err) != STI_OK) {
+    if (searches == 0 || brk_search_offsets(lookup->broker, &lookup->list, &err) != STI_OK) {
         lookup_searched(&lookup->list);
     }
 }
@@ -173,6 +197,7 @@ static void lookup_start(struct lookup *lookup)
 struct peer_query {
     struct sti_peer_incoming *incoming;
     const struct cat_image *image;
+    char owner[LEDGER_OWNER_SIZE];
     struct grp_log_offset rows[];
 };
 
@@ -234,10 +259,14 @@ void brk_groups_serve_log_offsets(struct broker *broker, struct sti_peer_incomin
         }
         lookup->rows[i] = row;
     }
+    uint64_t timeout_ms = request->timeout_ms != 0 ? request->timeout_ms : TIMEOUT_MS;
+    (void)snprintf(peer_query->owner, sizeof peer_query->owner, "%s", request->owner);
     streamit__internal__positions_request__free_unpacked(request, NULL);
+    lookup->request.principal = peer_query->owner;
+    lookup->request.deadline_us = sti_now_us(broker->host) + timeout_ms * 1000u;
     lookup->user = peer_query;
     sti_work_begin(broker->groups->pending);
-    lookup_start(lookup);
+    lookup_start(lookup, &lookup->request);
 }
 
 /* ---- queries of this node ------------------------------------------------------------------- */
@@ -265,6 +294,7 @@ static void query_run(struct sti_task *task)
     struct grp_shard *shard = query->shard;
     STI_ASSERT(shard->queries > 0);
     shard->queries--;
+    grp_charge_end(&query->place);
     query->done(query);
     grp_flush(shard);
     grp_shard_finish_stop(shard);
@@ -300,12 +330,22 @@ static void peer_request_done(struct sti_peer_call *call, int status, const stru
     query_part_done(query);
 }
 
+/* The time for which the client of a query still waits, from 1 ms to TIMEOUT_MS. */
+static uint32_t remaining_ms(const struct grp_offset_query *query)
+{
+    uint64_t now_us = sti_now_us(query->shard->broker->host);
+    uint64_t left_us = MAX(brk_deadline_us(query->request), now_us) - now_us;
+    return (uint32_t)MIN(left_us / 1000u + 1u, (uint64_t)TIMEOUT_MS);
+}
+
 /* Send a request to another node. @return false on failure; the rows keep STI_E_UNAVAILABLE */
 static bool peer_request_send(struct peer_request *req, int32_t node)
 {
     Streamit__Internal__PositionsRequest m = STREAMIT__INTERNAL__POSITIONS_REQUEST__INIT;
     m.rows = cat_alloc_rows(req->count, sizeof **m.rows);
     m.n_rows = req->count;
+    m.owner = (char *)(uintptr_t)grp_owner(&req->query->place);
+    m.timeout_ms = remaining_ms(req->query);
     for (uint32_t i = 0; m.rows != NULL && i < req->count; i++) {
         streamit__internal__position_of__init(m.rows[i]);
         m.rows[i]->topic_id = (ProtobufCBinaryData){.len = sizeof req->rows[i]->topic_id,
@@ -328,7 +368,7 @@ static bool peer_request_send(struct peer_request *req, int32_t node)
                                            .request = &slice,
                                            .request_count = 1,
                                            .done = peer_request_done};
-        sent = brk_controller_call(req->query->shard->broker, node, &req->call) == STI_OK;
+        sent = brk_query_call(req->query->shard->broker, node, &req->call) == STI_OK;
     }
     free(data);
     free(m.rows);
@@ -352,6 +392,25 @@ struct grp_offset_query *grp_query_new(struct grp_shard *shard, size_t rows, siz
     return query;
 }
 
+int grp_query_open(struct grp_offset_query *query, const struct sti_request *request,
+                   struct sti_err *err)
+{
+    char owner[LEDGER_OWNER_SIZE];
+    ledger_owner_of(request, owner);
+    struct ledger_account *account = ledger_open(&query->shard->broker->groups->lookups, owner);
+    if (account == NULL) {
+        return sti_err_set(err, STI_E_UNAVAILABLE, "out of memory");
+    }
+    enum ledger_verdict verdict = ledger_take(account, 1);
+    if (verdict != LEDGER_OK) {
+        int rc = ledger_refusal(account, verdict, STI_E_THROTTLED, err);
+        ledger_close(account);
+        return rc;
+    }
+    query->place = (struct grp_charge){.account = account, .bytes = 1};
+    return STI_OK;
+}
+
 int grp_query_for(struct grp_shard *shard, struct sti_group_call *call, size_t rows,
                   size_t text_len, void (*done)(struct grp_offset_query *query),
                   struct grp_offset_query **query, struct sti_err *err)
@@ -365,7 +424,14 @@ int grp_query_for(struct grp_shard *shard, struct sti_group_call *call, size_t r
     }
     (*query)->charge = charge;
     (*query)->user = call;
-    return STI_OK;
+    (*query)->request = call->request;
+    rc = grp_query_open(*query, call->request, err);
+    if (rc != STI_OK) {
+        call->retry_after_ms = GRP_RETRY_US / 1000;
+        grp_query_free(*query);
+        *query = NULL;
+    }
+    return rc;
 }
 
 void grp_query_free(struct grp_offset_query *query)
@@ -414,8 +480,9 @@ static void query_node(struct grp_offset_query *query, int32_t *leaders, int32_t
     }
     if (lookup != NULL) {
         lookup->user = query;
+        lookup->request.principal = grp_owner(&query->place);
         atomic_fetch_add(&query->pending, 1);
-        lookup_start(lookup);
+        lookup_start(lookup, query->request != NULL ? query->request : &lookup->request);
     } else if (req != NULL) {
         req->query = query;
         req->count = count;

@@ -122,12 +122,17 @@ static void init_resolved(struct grp_offset_query *query)
 }
 
 void grp_init_offsets(struct grp_shard *shard, struct grp_group *group, struct grp_topic *topic,
-                      const struct sti_group_start *from, bool subscribed_before)
+                      const struct grp_member *member, bool subscribed_before)
 {
+    const struct sti_group_start *from = &member->start;
+    const struct sti_request request = grp_member_request(member);
+    struct sti_err err;
     struct grp_offset_query *query = grp_query_new(
         shard, (size_t)topic->count, strlen(group->name) + strlen(topic->name) + 2, init_resolved);
-    if (query == NULL) {
-        return; /* the timer retries */
+    if (query == NULL || grp_query_open(query, &request, &err) != STI_OK) {
+        free(query);
+        grp_shard_schedule(shard, sti_now_us(shard->broker->host) + GRP_RETRY_US);
+        return;
     }
     const char *group_name = grp_query_text(query, group->name);
     const char *topic_name = grp_query_text(query, topic->name);

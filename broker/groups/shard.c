@@ -244,14 +244,14 @@ static bool is_started(const struct grp_topic *topic, bool *all)
     return any;
 }
 
-/* The start position of a member that subscribes to the topic. NULL if none has polled yet. */
-static const struct sti_group_start *start_position(const struct grp_group *group,
-                                                    const struct grp_topic *topic)
+/* The member whose start position applies to the topic. NULL if no subscriber has polled yet. */
+static const struct grp_member *starter_of(const struct grp_group *group,
+                                           const struct grp_topic *topic)
 {
     for (uint32_t i = 0; i < group->member_count; i++) {
         const struct grp_member *member = group->members[i];
         if (member->polled && grp_is_matched(member->subscription, topic)) {
-            return &member->start;
+            return member;
         }
     }
     return NULL;
@@ -265,11 +265,11 @@ static void init_offsets(struct grp_shard *shard, struct grp_group *group,
         struct grp_topic *topic = group->topics[t];
         bool all;
         topic->ready = is_started(topic, &all) || topic->ready;
-        const struct sti_group_start *start =
-            topic->subscribed && !all && !topic->initializing ? start_position(group, topic) : NULL;
-        const struct cat_topic *cat = start == NULL ? NULL : cat_find(image, topic->name);
+        const struct grp_member *starter =
+            topic->subscribed && !all && !topic->initializing ? starter_of(group, topic) : NULL;
+        const struct cat_topic *cat = starter == NULL ? NULL : cat_find(image, topic->name);
         if (cat != NULL) {
-            grp_init_offsets(shard, group, topic, start,
+            grp_init_offsets(shard, group, topic, starter,
                              grp_subscribed_before(group, topic->name, created_index(cat)));
         }
     }

@@ -276,8 +276,10 @@ struct grp_offset_query {
     _Atomic uint32_t pending;
     void (*done)(struct grp_offset_query *query); /* runs on the strand, frees the query */
     void *user;
-    struct grp_charge charge; /* of a client's query: see grp_admit_query */
-    char *text;               /* free space for grp_query_text */
+    struct grp_charge charge;          /* of a client's query: see grp_admit_query */
+    struct grp_charge place;           /* from grp_query_open until `done` starts */
+    const struct sti_request *request; /* of the client that waits for the query, or NULL */
+    char *text;                        /* free space for grp_query_text */
     uint32_t count;
     struct grp_log_offset rows[];
 };
@@ -285,7 +287,11 @@ struct grp_offset_query {
  * @return NULL if memory has run out */
 struct grp_offset_query *grp_query_new(struct grp_shard *shard, size_t rows, size_t text_len,
                                        void (*done)(struct grp_offset_query *query));
-/* Like grp_query_new for the query of a client, which becomes its `user`.
+/* Make a query count for a client, and take its turns. After STI_OK the query must be sent.
+ * @return STI_OK, STI_E_THROTTLED, STI_E_UNAVAILABLE */
+int grp_query_open(struct grp_offset_query *query, const struct sti_request *request,
+                   struct sti_err *err);
+/* Like grp_query_new and grp_query_open for the query of a client, which becomes its `user`.
  * @return as grp_admit_query */
 int grp_query_for(struct grp_shard *shard, struct sti_group_call *call, size_t rows,
                   size_t text_len, void (*done)(struct grp_offset_query *query),
@@ -303,11 +309,11 @@ void grp_query_send(struct grp_offset_query *query);
 
 /* ---- offset_reset.c ---- */
 
-/* Look up and store the start offsets of those partitions of a topic that have no offset. `from`
- * applies only if the topic is not `ready` yet.
+/* Look up and store the start offsets of those partitions of a topic that have no offset. The
+ * start position of `member` applies only if the topic is not `ready` yet.
  * @param subscribed_before  the subscription is older than the topic: "latest" means "earliest" */
 void grp_init_offsets(struct grp_shard *shard, struct grp_group *group, struct grp_topic *topic,
-                      const struct sti_group_start *from, bool subscribed_before);
+                      const struct grp_member *member, bool subscribed_before);
 /* Run STI_GROUP_RESET on a group without members, and complete the call. */
 void grp_reset(struct grp_shard *shard, struct sti_group_call *call);
 

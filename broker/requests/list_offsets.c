@@ -19,8 +19,6 @@
 #include "broker/requests/await.h"
 #include "lib/base/ledger.h"
 
-enum { QUICK_ROWS_MAX = 64 }; /* a request with more rows takes turns even without a search */
-
 struct brk_list_offsets {
     struct turn turn;
     struct turns *turns; /* NULL: the request is quick */
@@ -453,7 +451,7 @@ static void offsets_resume(struct brk_await *await)
 static struct turns *turns_of(struct broker *broker, const struct sti_list_offsets *call,
                               bool deletes)
 {
-    bool slow = call->row_count > QUICK_ROWS_MAX;
+    bool slow = call->row_count > BRK_QUICK_ROWS_MAX;
     for (uint32_t i = 0; i < call->row_count && !slow && !deletes; i++) {
         slow = call->rows[i]->timestamp_ms >= 0;
     }
@@ -473,6 +471,26 @@ static void offsets_throttle(struct sti_list_offsets *call, const char *reason,
     call->done(call);
 }
 
+/* @param authorized  the number of rows that need no authorization */
+static int offsets_start(struct broker *broker, struct sti_list_offsets *call, bool deletes,
+                         uint32_t authorized, struct sti_err *err)
+{
+    struct brk_list_offsets *o = calloc(1, sizeof *o);
+    if (o == NULL) {
+        return sti_err_set(err, STI_E_NO_MEMORY, "list offsets: out of memory");
+    }
+    o->turn.task.run = offsets_run;
+    o->turn.owner = ledger_owner_key(call->request);
+    o->broker = broker;
+    o->call = call;
+    o->authorized = authorized;
+    o->deletes = deletes;
+    o->turns = turns_of(broker, call, deletes);
+    brk_await_init(&o->await, broker, brk_deadline_us(call->request), offsets_resume);
+    turn_enter(o);
+    return STI_OK;
+}
+
 static int offsets_call(struct broker *broker, struct sti_list_offsets *call, bool deletes,
                         struct sti_err *err)
 {
@@ -490,24 +508,18 @@ static int offsets_call(struct broker *broker, struct sti_list_offsets *call, bo
     if (rc != STI_OK) {
         return rc;
     }
-    struct brk_list_offsets *o = calloc(1, sizeof *o);
-    if (o == NULL) {
-        return sti_err_set(err, STI_E_NO_MEMORY, "list offsets: out of memory");
-    }
-    o->turn.task.run = offsets_run;
-    o->turn.owner = ledger_owner_key(call->request);
-    o->broker = broker;
-    o->call = call;
-    o->deletes = deletes;
-    o->turns = turns_of(broker, call, deletes);
-    brk_await_init(&o->await, broker, brk_deadline_us(call->request), offsets_resume);
-    turn_enter(o);
-    return STI_OK;
+    return offsets_start(broker, call, deletes, 0, err);
 }
 
 int brk_list_offsets(void *self, struct sti_list_offsets *call, struct sti_err *err)
 {
     return offsets_call(self, call, false, err);
+}
+
+int brk_search_offsets(struct broker *broker, struct sti_list_offsets *call, struct sti_err *err)
+{
+    int rc = brk_check_serving(broker, err);
+    return rc != STI_OK ? rc : offsets_start(broker, call, false, call->row_count, err);
 }
 
 int brk_delete_records(void *self, struct sti_list_offsets *call, struct sti_err *err)

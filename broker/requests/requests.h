@@ -7,8 +7,9 @@
 #include "lib/base/turns.h"
 
 enum {
-    BRK_INLINE_ROWS = 4, /* the most rows of a produce request that is appended inline */
-    BRK_SEARCHES_MAX = 4 /* the most threads that searches by timestamp may use */
+    BRK_QUICK_ROWS_MAX = 64, /* a lookup of more offsets takes turns even without a search */
+    BRK_INLINE_ROWS = 4,     /* the most rows of a produce request that is appended inline */
+    BRK_SEARCHES_MAX = 4     /* the most threads that searches by timestamp may use */
 };
 
 struct brk_requests_conf {
@@ -43,6 +44,8 @@ int brk_produce(void *self, struct sti_produce *call, struct sti_err *err);
 int brk_fetch(void *self, struct sti_fetch *call, struct sti_err *err);
 void brk_fetch_cancel(void *self, struct sti_fetch *call);
 int brk_list_offsets(void *self, struct sti_list_offsets *call, struct sti_err *err);
+/* brk_list_offsets as a part of another request, which is already authorized and counted. */
+int brk_search_offsets(struct broker *broker, struct sti_list_offsets *call, struct sti_err *err);
 int brk_delete_records(void *self, struct sti_list_offsets *call, struct sti_err *err);
 int brk_await_topic(void *self, struct sti_await *call, struct sti_err *err);
 

@@ -8,6 +8,7 @@
 struct sti_peer_connection {
     struct fake_peer *fp;
     int32_t node;
+    bool queries; /* the second connection, which reports no state */
 };
 
 static int fake_serve(void *self, const struct sti_peer_service *service, struct sti_err *err)
@@ -36,8 +37,12 @@ static int fake_dial(void *self, const struct sti_peer_dial *args, struct sti_pe
     if (connection == NULL || args->node_id < 0 || args->node_id >= FP_NODES) {
         abort();
     }
-    *connection = (struct sti_peer_connection){.fp = fp, .node = args->node_id};
+    *connection = (struct sti_peer_connection){
+        .fp = fp, .node = args->node_id, .queries = args->state == NULL};
     *out = connection;
+    if (connection->queries) {
+        return STI_OK;
+    }
     pthread_mutex_lock(&fp->mu);
     struct fp_node *node = &fp->nodes[args->node_id];
     fp->violations += node->dialed;
@@ -56,6 +61,7 @@ static int fake_call(struct sti_peer_connection *connection, struct sti_peer_cal
     if (up) {
         struct sti_peer_call **held = &node->held[strcmp(call->method, "ping") == 0];
         fp->violations += *held != NULL;
+        fp->violations += connection->queries != (strcmp(call->method, "positions") == 0);
         *held = call;
         node->calls++;
     }
@@ -66,6 +72,9 @@ static int fake_call(struct sti_peer_connection *connection, struct sti_peer_cal
 static void fake_sever(struct sti_peer_connection *connection)
 {
     struct fake_peer *fp = connection->fp;
+    if (connection->queries) {
+        return;
+    }
     pthread_mutex_lock(&fp->mu);
     fp->nodes[connection->node].severed++;
     pthread_mutex_unlock(&fp->mu);

@@ -1,4 +1,5 @@
 /* test_gray.c -- a leader without followers: when it hands over, to which replica, and how long.
+ * And the queries of clients, which must not make a healthy node look impaired.
  *
  * The watchdog is stopped, and the tests make its checks.
  */
@@ -7,7 +8,9 @@
 #include <time.h>
 
 #include "broker/cluster/cluster.h"
+#include "broker/requests/requests.h"
 #include "cluster_fixture.h"
+#include "lib/base/ledger.h"
 
 enum { ALONE_CHECKS = 6, PATIENT_CHECKS = 60, MANY_CHECKS = 200 };
 
@@ -243,6 +246,91 @@ static void test_a_leader_that_lost_its_followers_is_not_preferred(void **state)
     fix_free(fix);
 }
 
+/* ---- the queries of clients ---------------------------------------------------------------- */
+
+struct positions {
+    struct sti_peer_incoming incoming; /* first */
+    struct flag done;
+    _Atomic bool answered;
+};
+
+static void on_positions(struct sti_peer_incoming *incoming, int status, const struct sti_err *err,
+                         const struct sti_slice *response, uint32_t count)
+{
+    struct positions *p = (struct positions *)(void *)incoming;
+    (void)err;
+    (void)response;
+    atomic_store(&p->answered, status == STI_OK && count == 1);
+    flag_raise(&p->done);
+}
+
+/* Another node asks for a search by time. */
+static void ask_positions(struct fixture *fix, struct positions *p, const char *owner)
+{
+    Streamit__Internal__PositionsRequest m = STREAMIT__INTERNAL__POSITIONS_REQUEST__INIT;
+    Streamit__Internal__PositionOf row = STREAMIT__INTERNAL__POSITION_OF__INIT, *rows[] = {&row};
+    uint8_t data[64];
+    row.offset = -1;
+    m.rows = rows;
+    m.n_rows = 1;
+    m.owner = (char *)(uintptr_t)owner;
+    const struct sti_slice slice =
+        sti_slice_borrow(data, streamit__internal__positions_request__pack(&m, data));
+    *p = (struct positions){
+        .incoming = {.method = "positions", .request = &slice, .request_count = 1}};
+    fix->fp->service.handle(fix->fp->service.ctx, &p->incoming);
+}
+
+static void keep_turn(struct sti_task *task)
+{
+    (void)task;
+}
+
+static void test_searches_for_other_nodes_take_the_turns_of_their_clients(void **state)
+{
+    struct fixture *fix = fix_new();
+    const struct sti_request eve = {.principal = "User:eve"};
+    struct turn turn = {.task.run = keep_turn, .owner = ledger_owner_key(&eve)};
+    struct positions slow, other;
+    (void)state;
+    cl_start(fix);
+    struct turns *turns = &((struct broker *)fix->self)->requests->searching;
+    fix->fp->vtable.respond = on_positions;
+    turns_enter(turns, &turn);
+    ask_positions(fix, &slow, eve.principal);
+    ask_positions(fix, &other, ""); /* an older version names no client */
+    flag_wait(&other.done, 1);
+    test_host_settle(fix->th, NULL);
+    assert_true(other.answered && !slow.answered);
+    turns_leave(turns, turn.owner);
+    flag_wait(&slow.done, 1);
+    fix_free(fix);
+}
+
+static void on_query(struct sti_peer_call *call, int status, const struct sti_err *err)
+{
+    (void)err;
+    *(int *)call->user = status;
+}
+
+/* The fake peer counts a query on the connection of the pings as a violation. */
+static void test_queries_have_their_own_connection(void **state)
+{
+    struct fixture *fix = fix_new();
+    int status = STI_OK;
+    struct sti_peer_call call = {.method = "positions", .done = on_query, .user = &status};
+    (void)state;
+    cl_start(fix);
+    for (int i = 0; brk_query_call(fix->self, SECOND, &call) != STI_OK; i++) {
+        pthread_mutex_lock(&fix->fp->mu);
+        fix->fp->nodes[SECOND].up = true;
+        pthread_mutex_unlock(&fix->fp->mu);
+        pause_or_fail(i);
+    }
+    fix_free(fix);
+    assert_int_equal(status, STI_E_CANCELLED);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -252,6 +340,8 @@ int main(void)
         cmocka_unit_test(test_keeps_a_partition_whose_other_replicas_have_all_restarted),
         cmocka_unit_test(test_keeps_a_partition_that_is_being_opened),
         cmocka_unit_test(test_a_leader_that_lost_its_followers_is_not_preferred),
+        cmocka_unit_test(test_searches_for_other_nodes_take_the_turns_of_their_clients),
+        cmocka_unit_test(test_queries_have_their_own_connection),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

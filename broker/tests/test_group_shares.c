@@ -267,6 +267,62 @@ static void the_queries_of_a_client_are_limited(void **state)
     assert_int_equal(run_as(fix, &eve, STI_GROUP_DESCRIBE, "g", NULL), STI_OK);
 }
 
+static void the_lookups_of_a_client_are_limited(void **state)
+{
+    struct fixture *fix = *state;
+    struct reader r;
+    fix->conf.groups.lookups_per_client_max = 1;
+    fix_restart(fix);
+    struct broker *broker = fix->self;
+    assert_int_equal(fix_create(fix, "t", 2, NULL, NULL), STI_OK);
+    assert_int_equal(fix_create(fix, "u", 2, NULL, NULL), STI_OK);
+    struct ledger_account *account = ledger_open(&broker->groups->lookups, eve.principal);
+    assert_int_equal(ledger_take(account, 1), LEDGER_OK);
+    assert_int_equal(run_as(fix, &eve, STI_GROUP_RESET, "e", NULL), STI_E_THROTTLED);
+    assert_int_equal(run_as(fix, &bob, STI_GROUP_RESET, "b", NULL), STI_OK);
+    assert_int_equal(join_as(fix, &r, &eve, "g", "u"), STI_OK);
+    virtual_host_run(vh, TICK_US);
+    assert_false(group_g(fix)->topics[0]->ready);
+    ledger_give(account, 1);
+    reader_await(fix, &r, 2);
+    assert_int_equal(run_as(fix, &eve, STI_GROUP_RESET, "e", NULL), STI_OK);
+    assert_int_equal(ledger_held(account), 0);
+    ledger_close(account);
+}
+
+static void keep_turn(struct sti_task *task)
+{
+    (void)task;
+}
+
+static void a_search_takes_the_turns_of_its_client_until_its_deadline(void **state)
+{
+    struct fixture *fix = *state;
+    struct turns *turns = &((struct broker *)fix->self)->requests->searching;
+    struct turn turn = {.task.run = keep_turn, .owner = ledger_owner_key(&eve)};
+    struct sti_request hurried = eve;
+    struct offsets slow, o;
+    struct sti_err err;
+    assert_int_equal(fix_create(fix, "t", 2, NULL, NULL), STI_OK);
+    assert_int_equal(commit_as(fix, &eve, "g", 0, NULL), STI_OK);
+    turns_enter(turns, &turn);
+    hurried.deadline_us = sti_now_us(((struct broker *)fix->self)->host) + TICK_US;
+    offsets_init(&slow, STI_GROUP_RESET, "g", NULL);
+    offsets_init(&o, STI_GROUP_RESET, "g", NULL);
+    offsets_add(&slow, "t", -1, 0);
+    offsets_add(&o, "t", -1, 0);
+    slow.call.start = o.call.start = (struct sti_group_start){.timestamp_ms = 1, .offset = -1};
+    slow.call.request = &hurried;
+    o.call.request = &bob;
+    assert_int_equal(fix->vt->group_call(fix->self, &slow.call, &err), STI_OK);
+    assert_int_equal(offsets_run(fix, &o), STI_OK);
+    virtual_host_run(vh, 2 * TICK_US);
+    turns_leave(turns, turn.owner);
+    flag_wait(&slow.done, 1);
+    assert_int_equal(slow.call.status, STI_E_UNAVAILABLE);
+    assert_non_null(strstr(slow.call.err.msg, sti_status_text(STI_E_TIMED_OUT)));
+}
+
 enum { FLOOD = 20 };
 
 struct flood {
@@ -324,6 +380,8 @@ int main(void)
         TEST(a_throttled_member_keeps_its_session),
         TEST(a_client_that_has_used_its_matching_time_delays_only_itself),
         TEST(the_queries_of_a_client_are_limited),
+        TEST(the_lookups_of_a_client_are_limited),
+        TEST(a_search_takes_the_turns_of_its_client_until_its_deadline),
         TEST(clients_take_turns_at_a_shard),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
