@@ -21,6 +21,8 @@ struct gsv_fetch {
     bool streamed;
     bool epochs_wanted;     /* the first message reports epochs that the client did not send */
     uint32_t wait_ms;       /* longest time without a message */
+    uint32_t min_bytes;     /* of the request */
+    bool idle;              /* the last round waited and found nothing */
     uint64_t round;         /* counts the calls to the broker. @locks rpc->mu */
     bool writing;           /* a message is being sent. @locks rpc->mu */
     struct sti_timer pause; /* delays the next round when a quota is exceeded */

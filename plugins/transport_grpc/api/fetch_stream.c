@@ -9,6 +9,10 @@
  * waits and retries by itself, unless the wait is longer than max_wait_ms; then the client gets the
  * error.
  *
+ * An idle stream needs no input from its client, so it must not repeat quickly. After an empty
+ * message, a stream with a short max_wait_ms waits IDLE_MS_MIN instead, but for the first record
+ * and not for min_bytes. So no record is sent later because of that.
+ *
  * `round` counts the calls to the broker, so that a late event of one round cannot cancel the next.
  */
 #include <string.h>
@@ -16,7 +20,7 @@
 #include "fetch.h"
 #include "status_map.h"
 
-enum { MESSAGE_BYTES_DEFAULT = 1 << 20, WAIT_MS_DEFAULT = 30000 };
+enum { MESSAGE_BYTES_DEFAULT = 1 << 20, WAIT_MS_DEFAULT = 30000, IDLE_MS_MIN = 500 };
 
 static void begin(struct gsv_fetch *fetch);
 
@@ -171,6 +175,7 @@ static int answer(struct gsv_fetch *fetch, bool *sent, struct sti_err *err)
     uint64_t silent_ms = fetch->silent_ms + fetch->pause_ms;
     *sent = n > 0 || (!progress && fetch->pause_ms == 0) || silent_ms > fetch->wait_ms;
     fetch->silent_ms = *sent ? 0 : silent_ms; /* nothing was sent: continue to fetch */
+    fetch->idle = n == 0 && !progress && !fetch->epochs_wanted;
     fetch->epochs_wanted = fetch->epochs_wanted && !*sent;
     struct sti_slice *slices =
         rc == STI_OK && *sent ? gsv_fetch_encode(&arena, updates, n, &slice_count) : NULL;
@@ -279,6 +284,11 @@ static void begin(struct gsv_fetch *fetch)
     pthread_mutex_unlock(&rpc->mu);
     fetch->call.state[0] = fetch->call.state[1] = NULL;
     fetch->call.max_wait_ms = fetch->epochs_wanted ? 0 : fetch->wait_ms;
+    fetch->call.min_bytes = fetch->min_bytes;
+    if (fetch->idle && fetch->wait_ms < IDLE_MS_MIN) {
+        fetch->call.max_wait_ms = IDLE_MS_MIN;
+        fetch->call.min_bytes = 1;
+    }
     /* The arrival time is that of this round, not of the stream. */
     rpc->request.received_us = sti_now_us(gsv->host);
     gsv_rpc_ref(rpc); /* the stream may end within the call */
@@ -331,6 +341,7 @@ void gsv_fetch_stream_handle(struct gsv_rpc *rpc)
         return;
     }
     fetch->streamed = true;
+    fetch->min_bytes = fetch->call.min_bytes;
     fetch->wait_ms = fetch->call.max_wait_ms == 0 ? WAIT_MS_DEFAULT : fetch->call.max_wait_ms;
     sti_err_clear(&err);
     if (gsv_client_wait(rpc, &err) != STI_OK) {

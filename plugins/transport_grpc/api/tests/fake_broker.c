@@ -238,6 +238,8 @@ static int fake_fetch(void *self, struct sti_fetch *call, struct sti_err *err)
     }
     pthread_mutex_lock(&fb->mu);
     fb->facts.fetches++;
+    fb->facts.wait_ms = call->max_wait_ms;
+    fb->facts.min_bytes = call->min_bytes;
     note_request(fb, call->request);
     bool now = fetch_try(fb, call, call->max_wait_ms == 0);
     if (!now) {

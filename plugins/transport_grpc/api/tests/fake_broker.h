@@ -18,6 +18,7 @@ struct fake_broker;
 struct fake_broker_facts {
     uint64_t produces, fetches, cancels; /* calls taken */
     uint64_t waiting;                    /* fetches that wait */
+    uint64_t wait_ms, min_bytes;         /* of the last fetch */
     uint64_t held;                       /* produce calls that wait for release */
     uint64_t no_room;                    /* callers that wait for room */
     uint64_t slices_out;                 /* fetched slices whose reference is still held */

@@ -206,6 +206,21 @@ static void test_gone(void **state)
     AWAIT(f, waiting, 0);
 }
 
+static void test_idle_stream_slows_down(void **state)
+{
+    struct served *f = *state;
+    struct test_stream s;
+    test_stream_open(&s, f->channel, API "FetchStream", LIMIT_MS);
+    /* max_wait_ms = 1, min_bytes = 100 */
+    grpc_slice request = grpc_slice_from_static_string("\x08\x01\x10\x64\x2a\x08\x0a\x06orders");
+    assert_true(test_stream_send_slices(&s, &request, 1));
+    AWAIT(f, wait_ms, 500);
+    AWAIT(f, min_bytes, 1);
+    assert_int_equal(grpc_call_cancel(s.call, NULL), GRPC_CALL_OK);
+    expect_end(&s, GRPC_STATUS_CANCELLED, "");
+    AWAIT(f, waiting, 0);
+}
+
 static void test_drain(void **state)
 {
     struct served *f = *state;
@@ -298,6 +313,7 @@ int main(int argc, char **argv)
         cmocka_unit_test_setup_teardown(test_half_close, setup, teardown),
         cmocka_unit_test_setup_teardown(test_gone, setup, teardown),
         cmocka_unit_test_setup_teardown(test_gone, setup_many, teardown),
+        cmocka_unit_test_setup_teardown(test_idle_stream_slows_down, setup, teardown),
         cmocka_unit_test_setup_teardown(test_drain, setup, teardown),
         cmocka_unit_test_setup_teardown(test_many, setup, teardown),
         cmocka_unit_test_setup_teardown(test_many, setup_many, teardown),
