@@ -28,7 +28,7 @@ struct broker {
     _Atomic int state; /* enum brk_state */
     struct brk_metrics metrics;
     struct brk_timeouts timeouts;
-    struct sti_work *pending; /* partitions that are being opened or closed */
+    struct sti_work *pending; /* partitions that are being opened or closed; turns of fetches */
     struct sti_binding metadata;
     bool clustered; /* metadata is shared with other nodes; constant after start */
     _Atomic uint64_t contact_until_us; /* see brk_is_cut_off */

@@ -128,6 +128,13 @@ void brk_budget_leave(struct brk_budget *budget, const struct brk_claim *claim)
     sti_metric_sub(budget->gauge, claim->amount);
 }
 
+bool brk_budget_others_exceed(struct brk_budget *budget, const struct brk_claim *claim,
+                              uint64_t amount)
+{
+    return atomic_load_explicit(&budget->used, memory_order_relaxed) > amount &&
+           held_by(&budget->owners, claim->owner) > claim->amount + amount;
+}
+
 /* ---- transports that wait for the produce budget -------------------------------------------- */
 
 void brk_admission_leave(struct broker *broker, const struct brk_claim *claim)

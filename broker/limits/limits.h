@@ -76,6 +76,9 @@ int brk_budget_enter(struct broker *broker, struct brk_budget *budget,
                      const struct sti_request *request, uint64_t amount, struct brk_claim *claim,
                      struct sti_err *err);
 void brk_budget_leave(struct brk_budget *budget, const struct brk_claim *claim);
+/* True if the other requests of the claim's client hold more than `amount`. */
+bool brk_budget_others_exceed(struct brk_budget *budget, const struct brk_claim *claim,
+                              uint64_t amount);
 /* Return a claim to the produce budget, and resume the transports that wait for it. */
 void brk_admission_leave(struct broker *broker, const struct brk_claim *claim);
 /* Implements sti_broker.admit. @return STI_OK, STI_E_THROTTLED (admit->resume will run) */

@@ -15,6 +15,7 @@
 #include "broker/common/propose.h"
 #include "broker/limits/limits.h"
 #include "broker/partition/producer_state.h"
+#include "lib/base/turns.h"
 #include "streamit/broker.h"
 #include "streamit/log_files.h"
 #include "streamit/replication.h"
@@ -323,7 +324,10 @@ struct brk_partition {
     } acks;
 
     struct {
-        struct list waiters;     /* parked fetches: requests/fetch.c */
+        struct list waiters;   /* parked fetches: requests/fetch.c */
+        struct list unchecked; /* more of them, which `turn` will check for new records */
+        struct turn turn;
+        bool checking;           /* `turn` is in use, and holds a reference */
         uint64_t readable_bytes; /* the part of counts.bytes below the high watermark */
         int64_t mark;            /* an earlier log end offset */
         uint64_t mark_bytes;     /* the part of counts.bytes below `mark` */

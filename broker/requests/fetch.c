@@ -28,6 +28,12 @@
  * it reads no more than is left of the quota, except for its first batch, and is charged for what
  * it returns.
  *
+ * Turns. One append or one tick can wake all fetches of a client. So if its other fetches hold more
+ * than BRK_FETCH_ROWS_FREE partitions, a fetch begins and continues in the turns of that client. It
+ * does not wait for the disk in a turn. The thread that moves a high watermark also replicates
+ * other topics, so it checks only BRK_FETCH_CHECKS_MAX waiting rows. If there are more, they move
+ * to the list `unchecked`, and come back in turns of that size.
+ *
  * Lifetime. `refs` counts the owner, the timeout, and each call of fetch_park in progress.
  */
 #include <stdlib.h>
@@ -40,7 +46,7 @@ enum fetch_state { FETCH_RUNNING = 0, FETCH_PARKED = 1 };
 enum { INLINE_ROWS_MAX = 16 }; /* the most rows of a fetch that an appending thread may serve */
 
 struct brk_fetch_row {
-    struct list_node node; /* in part->fetch.waiters while the fetch is parked. @locks part->mu */
+    struct list_node node; /* in a list of part->fetch while it is parked. @locks part->mu */
     struct brk_fetch *fetch;
     struct sti_fetch_row *row;
     struct brk_partition *part; /* holds a reference, or NULL */
@@ -52,7 +58,7 @@ struct brk_fetch_row {
 struct brk_fetch {
     struct broker *broker;
     struct sti_fetch *call;
-    struct sti_task task; /* continues the fetch on the executor */
+    struct turn turn; /* its task continues the fetch on the executor, also without a turn */
     struct brk_timeout timeout;
     struct brk_claim claim;
     _Atomic uint32_t refs;
@@ -61,7 +67,7 @@ struct brk_fetch {
     _Atomic bool cancelled;
     _Atomic bool timer_armed;
     _Atomic int64_t bytes_needed; /* while parked: bytes still needed; 0: any record is enough */
-    bool may_wait, respond_now, parked, on_executor, would_block;
+    bool may_wait, respond_now, parked, on_executor, would_block, takes_turns;
     uint32_t row_count, next_row;
     uint64_t started_us, due_us, open_due_us, bytes;
     struct brk_fetch_times times;
@@ -84,8 +90,10 @@ static struct fetch_call_state *call_state(struct sti_fetch *call)
     return (struct fetch_call_state *)(void *)call->state;
 }
 
+static void fetch_begin_in_turn(struct brk_fetch *f);
 static void read_rows(struct brk_fetch *f);
 static void fetch_continue(struct brk_fetch *f);
+static void fetch_task_run(struct sti_task *task);
 
 static void fetch_unref(struct brk_fetch *f)
 {
@@ -253,11 +261,52 @@ static bool fetch_claim(struct brk_fetch *f)
     return atomic_compare_exchange_strong(&f->state, &expected, FETCH_RUNNING);
 }
 
-/* Continue a claimed fetch on the executor. */
-static void fetch_resume(struct brk_fetch *f)
+/* Continue a claimed fetch on the executor, where it may wait for the disk. */
+static void fetch_post(struct brk_fetch *f)
 {
     const struct sti_host *host = f->broker->host;
-    host->post(host->ctx, &f->task);
+    f->turn.task.run = fetch_task_run;
+    host->post(host->ctx, &f->turn.task);
+}
+
+/* A turn ends after its fetch has responded, so the broker's stop must wait for it. */
+static void turn_enter(struct broker *broker, struct turn *turn, uint64_t owner,
+                       void (*run)(struct sti_task *))
+{
+    turn->task.run = run;
+    turn->owner = owner;
+    sti_work_begin(broker->pending);
+    turns_enter(&broker->requests->fetching, turn);
+}
+
+static void turn_leave(struct broker *broker, uint64_t owner)
+{
+    turns_leave(&broker->requests->fetching, owner);
+    sti_work_end(broker->pending);
+}
+
+static void fetch_turn_run(struct sti_task *task)
+{
+    struct brk_fetch *f = STI_CONTAINER_OF(task, struct brk_fetch, turn.task);
+    struct broker *broker = f->broker;
+    uint64_t owner = f->turn.owner;
+    f->on_executor = false;
+    if (f->parked) {
+        fetch_continue(f);
+    } else {
+        fetch_begin_in_turn(f);
+    }
+    turn_leave(broker, owner);
+}
+
+/* Continue a claimed fetch on another thread. */
+static void fetch_resume(struct brk_fetch *f)
+{
+    if (f->takes_turns) {
+        turn_enter(f->broker, &f->turn, f->claim.owner, fetch_turn_run);
+    } else {
+        fetch_post(f);
+    }
 }
 
 static void on_timeout(struct brk_timeout *timeout)
@@ -313,12 +362,58 @@ static void fetch_park(struct brk_fetch *f, uint64_t bytes_needed)
     fetch_unref(f);
 }
 
+static void check_turn_run(struct sti_task *task);
+
+/* Ask for a turn for the unchecked rows, if there are any. The client of the first one pays.
+ * @locks part->mu held */
+static void check_later(struct brk_partition *part)
+{
+    const struct brk_fetch_row *row =
+        LIST_OBJECT(list_first(&part->fetch.unchecked), struct brk_fetch_row, node);
+    if (row != NULL && !part->fetch.checking) {
+        part->fetch.checking = true;
+        brk_partition_ref(part);
+        turn_enter(part->broker, &part->fetch.turn, row->fetch->claim.owner, check_turn_run);
+    }
+}
+
+static void check_turn_run(struct sti_task *task)
+{
+    struct brk_partition *part = STI_CONTAINER_OF(task, struct brk_partition, fetch.turn.task);
+    struct broker *broker = part->broker;
+    pthread_mutex_lock(&part->mu);
+    uint64_t owner = part->fetch.turn.owner;
+    for (int i = 0; i < BRK_FETCH_CHECKS_MAX && !list_is_empty(&part->fetch.unchecked); i++) {
+        struct brk_fetch_row *row =
+            STI_CONTAINER_OF(list_pop_front(&part->fetch.unchecked), struct brk_fetch_row, node);
+        list_push_back(&part->fetch.waiters, &row->node);
+        if (row_should_wake(row) && fetch_claim(row->fetch)) {
+            fetch_resume(row->fetch);
+        }
+    }
+    part->fetch.checking = false;
+    check_later(part);
+    pthread_mutex_unlock(&part->mu);
+    brk_partition_unref(part);
+    turn_leave(broker, owner);
+}
+
 void brk_fetch_wake(struct brk_partition *part, enum brk_wake reason)
 {
     struct brk_fetch *inline_fetch = NULL;
+    uint32_t checks_left = BRK_FETCH_CHECKS_MAX;
     /* A claimed fetch stays in the list until its owner unlinks it. */
     pthread_mutex_lock(&part->mu);
+    if (reason == BRK_WAKE_ALL) {
+        list_move_all(&part->fetch.waiters, &part->fetch.unchecked);
+        checks_left = UINT32_MAX;
+    }
     LIST_FOR_EACH (row, &part->fetch.waiters, struct brk_fetch_row, node) {
+        if (checks_left-- == 0) {
+            list_move_all(&part->fetch.unchecked, &part->fetch.waiters);
+            check_later(part);
+            break;
+        }
         if ((reason != BRK_WAKE_ALL && !row_should_wake(row)) || !fetch_claim(row->fetch)) {
             continue;
         }
@@ -644,7 +739,7 @@ static void read_rows(struct brk_fetch *f)
     uint32_t memory = (f->call->flags & STI_FETCH_MEMORY) != 0 ? STI_READ_MEMORY : 0u;
     while (f->next_row < f->row_count) {
         if (f->would_block && !f->on_executor) {
-            fetch_resume(f);
+            fetch_post(f);
             return;
         }
         f->would_block = false;
@@ -704,7 +799,7 @@ static void fetch_continue(struct brk_fetch *f)
 
 static void fetch_task_run(struct sti_task *task)
 {
-    struct brk_fetch *f = STI_CONTAINER_OF(task, struct brk_fetch, task);
+    struct brk_fetch *f = STI_CONTAINER_OF(task, struct brk_fetch, turn.task);
     f->on_executor = true;
     fetch_continue(f);
 }
@@ -780,6 +875,28 @@ static int check_unique_rows(const struct brk_fetch *f, struct sti_err *err)
     return rc;
 }
 
+/* @return as check_unique_rows */
+static inline int rows_open(struct brk_fetch *f, struct sti_err *err)
+{
+    for (uint32_t i = 0; i < f->row_count; i++) {
+        f->rows[i].fetch = f;
+        f->rows[i].row = f->call->rows[i];
+        row_open(f, &f->rows[i]);
+    }
+    return f->row_count > 1 ? check_unique_rows(f, err) : STI_OK;
+}
+
+/* The call has already been accepted, so an error of the whole request goes into each row. */
+static void fetch_begin_in_turn(struct brk_fetch *f)
+{
+    struct sti_err err;
+    int rc = rows_open(f, &err);
+    for (uint32_t i = 0; rc != STI_OK && i < f->row_count; i++) {
+        row_fail(&f->rows[i], rc, &err);
+    }
+    read_begin(f);
+}
+
 /* Fail every row with STI_E_THROTTLED, and respond. */
 static void fetch_throttle(struct broker *broker, struct sti_fetch *call, const char *reason,
                            uint32_t retry_after_ms)
@@ -832,7 +949,6 @@ static struct brk_fetch *fetch_new(struct broker *broker, struct sti_fetch *call
     f->broker = broker;
     f->call = call;
     f->row_count = call->row_count;
-    f->task.run = fetch_task_run;
     f->timeout.expire = on_timeout;
     f->started_us = now_us;
     f->times.mark_us = now_us;
@@ -868,12 +984,12 @@ int brk_fetch(void *self, struct sti_fetch *call, struct sti_err *err)
     }
     f->claim = claim;
     sti_metric_add(broker->metrics.fetch_requests, 1);
-    for (uint32_t i = 0; i < call->row_count; i++) {
-        f->rows[i].fetch = f;
-        f->rows[i].row = call->rows[i];
-        row_open(f, &f->rows[i]);
+    if (brk_budget_others_exceed(&broker->limits->fetch_budget, &claim, BRK_FETCH_ROWS_FREE)) {
+        f->takes_turns = true;
+        fetch_resume(f);
+        return STI_OK;
     }
-    rc = call->row_count > 1 ? check_unique_rows(f, err) : STI_OK;
+    rc = rows_open(f, err);
     if (rc != STI_OK) {
         brk_budget_leave(&broker->limits->fetch_budget, &claim);
         fetch_unref(f);

@@ -1,6 +1,8 @@
 /* requests.c -- initializes and destroys the state of this folder. */
 #include "broker/requests/requests.h"
 
+#include <unistd.h>
+
 void brk_requests_init(struct broker *broker, const struct brk_requests_conf *conf)
 {
     struct brk_requests *requests = broker->requests;
@@ -8,6 +10,10 @@ void brk_requests_init(struct broker *broker, const struct brk_requests_conf *co
     turns_init(&requests->inflating, broker->host, (uint32_t)conf->inflate_threads_max,
                turns_cores_but_one());
     turns_init(&requests->searching, broker->host, BRK_SEARCHES_MAX, 1);
+    /* These turns never wait for the disk, so each one keeps a core busy. */
+    long cores = sysconf(_SC_NPROCESSORS_ONLN);
+    uint32_t half = (uint32_t)MIN(MAX(cores / 2, 1), TURNS_MAX / 2);
+    turns_init(&requests->fetching, broker->host, 2 * half, half);
     for (int i = 0; i < BRK_SHARDS; i++) {
         pthread_mutex_init(&requests->parked_mu[i], NULL);
         pthread_mutex_init(&requests->queues[i].mu, NULL);
@@ -19,6 +25,7 @@ void brk_requests_fini(struct broker *broker)
     struct brk_requests *requests = broker->requests;
     turns_fini(&requests->inflating);
     turns_fini(&requests->searching);
+    turns_fini(&requests->fetching);
     for (int i = 0; i < BRK_SHARDS; i++) {
         pthread_mutex_destroy(&requests->parked_mu[i]);
         pthread_mutex_destroy(&requests->queues[i].mu);

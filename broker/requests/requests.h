@@ -7,9 +7,11 @@
 #include "lib/base/turns.h"
 
 enum {
-    BRK_QUICK_ROWS_MAX = 64, /* a lookup of more offsets takes turns even without a search */
-    BRK_INLINE_ROWS = 4,     /* the most rows of a produce request that is appended inline */
-    BRK_SEARCHES_MAX = 4     /* the most threads that searches by timestamp may use */
+    BRK_QUICK_ROWS_MAX = 64,    /* a lookup of more offsets takes turns even without a search */
+    BRK_INLINE_ROWS = 4,        /* the most rows of a produce request that is appended inline */
+    BRK_FETCH_ROWS_FREE = 1024, /* the partitions that a client's fetches hold without turns */
+    BRK_FETCH_CHECKS_MAX = 128, /* the most waiting rows that are checked under one lock */
+    BRK_SEARCHES_MAX = 4        /* the most threads that searches by timestamp may use */
 };
 
 struct brk_requests_conf {
@@ -30,7 +32,7 @@ struct brk_requests {
     /* For cancelling fetches; chosen by the call's address. */
     pthread_mutex_t parked_mu[BRK_SHARDS];
     struct brk_produce_queue queues[BRK_SHARDS];
-    struct turns inflating, searching;
+    struct turns inflating, searching, fetching;
 };
 
 void brk_requests_init(struct broker *broker, const struct brk_requests_conf *conf);

@@ -2,7 +2,9 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "broker/requests/requests.h"
 #include "fixture.h"
+#include "lib/base/ledger.h"
 
 static struct fixture *with_topic(void **state, int32_t partitions)
 {
@@ -541,6 +543,121 @@ static void test_many_wait(void **state)
     free(f);
 }
 
+static void do_nothing(struct sti_task *task)
+{
+    (void)task;
+}
+
+/* Occupy all turns of the client of fetch_init, or give them back. */
+static void turns_hold(struct fixture *fix, bool hold)
+{
+    static struct turn held[TURNS_MAX];
+    struct turns *turns = &((struct broker *)fix->self)->requests->fetching;
+    for (uint32_t i = 0; i < turns->per_owner_max; i++) {
+        if (hold) {
+            held[i] = (struct turn){.task.run = do_nothing, .owner = ledger_owner_key(NULL)};
+            turns_enter(turns, &held[i]);
+        } else {
+            turns_leave(turns, ledger_owner_key(NULL));
+        }
+    }
+}
+
+/* Send fetches for partition 0 of "t", and wait until they are parked. */
+static struct fetch_call *park_many(struct fixture *fix, int count)
+{
+    struct fetch_call *f = calloc((size_t)count, sizeof *f);
+    assert_non_null(f);
+    for (int i = 0; i < count; i++) {
+        fetch_init(&f[i], 300000);
+        fetch_add(&f[i], "t", 0, 0);
+        fetch_send(fix, &f[i]);
+    }
+    fix_wait_parked(fix, (uint64_t)count);
+    return f;
+}
+
+static void finish_many(struct fetch_call *f, int count, uint32_t slices)
+{
+    for (int i = 0; i < count; i++) {
+        fetch_wait(&f[i]);
+        assert_int_equal(f[i].rows[0].slice_count, slices);
+        fetch_fini(&f[i]);
+    }
+    free(f);
+}
+
+static void test_a_client_with_many_fetches_takes_turns(void **state)
+{
+    enum { MANY = BRK_FETCH_ROWS_FREE + 1 };
+    const struct sti_request bob = {.struct_size = sizeof bob,
+                                    .principal = "User:bob",
+                                    .client_id = "",
+                                    .peer = "",
+                                    .listener = "",
+                                    .trace_id = ""};
+    struct fixture *fix = with_topic(state, 2);
+    struct fetch_call own, twice, other;
+    fix_produce(fix, "t", 1, 1);
+    turns_hold(fix, true);
+    struct fetch_call *many = park_many(fix, MANY); /* these need no turn */
+    fetch_init(&own, 0);
+    fetch_add(&own, "t", 1, 0);
+    fetch_send(fix, &own);
+    fetch_init(&twice, 300000);
+    fetch_add(&twice, "t", 1, 0);
+    fetch_add(&twice, "t", 1, 0);
+    fetch_send(fix, &twice);
+    fetch_init(&other, 0);
+    other.call.request = &bob;
+    fetch_add(&other, "t", 1, 0);
+    fetch_send(fix, &other);
+    unsigned own_done = flag_get(&own.done), other_done = flag_get(&other.done);
+    turns_hold(fix, false);
+    fix_produce(fix, "t", 0, 1);
+    finish_many(many, MANY, 1);
+    fetch_wait(&own);
+    assert_int_equal(own.rows[0].slice_count, 1);
+    fetch_wait(&twice);
+    assert_int_equal(twice.rows[0].status, STI_E_INVALID_ARGUMENT);
+    fetch_fini(&twice);
+    fetch_fini(&own);
+    fetch_fini(&other);
+    assert_int_equal(own_done, 0);
+    assert_int_equal(other_done, 1);
+}
+
+enum { LONG_LIST = 3 * BRK_FETCH_CHECKS_MAX + 1 };
+
+/* Append while no turn is free, so that only the first rows of a long list are checked. */
+static struct fetch_call *leave_unchecked(struct fixture *fix)
+{
+    struct fetch_call *f = park_many(fix, LONG_LIST);
+    turns_hold(fix, true);
+    fix_produce(fix, "t", 0, 1);
+    fix_wait_parked(fix, LONG_LIST - BRK_FETCH_CHECKS_MAX);
+    assert_int_equal(flag_get(&f[0].done), 0);
+    return f;
+}
+
+static void test_a_long_list_is_checked_in_turns(void **state)
+{
+    struct fixture *fix = with_topic(state, 1);
+    struct fetch_call *f = leave_unchecked(fix);
+    turns_hold(fix, false);
+    finish_many(f, LONG_LIST, 1);
+    assert_int_equal(test_host_metric(fix->th, "streamit_fetch_parked", NULL), 0);
+}
+
+static void test_drain_wakes_unchecked_rows(void **state)
+{
+    struct fixture *fix = with_topic(state, 1);
+    struct fetch_call *f = leave_unchecked(fix);
+    assert_int_equal(sti_broker_plugin.life->drain(fix->self, 1000, NULL), STI_OK);
+    finish_many(f, LONG_LIST, 1);
+    turns_hold(fix, false);
+}
+
 #define TEST(name) cmocka_unit_test_setup_teardown(test_##name, fix_setup, fix_teardown)
 
 int main(void)
@@ -566,6 +683,9 @@ int main(void)
         TEST(cancel_while_reading),
         TEST(drain_wakes),
         TEST(many_wait),
+        TEST(a_client_with_many_fetches_takes_turns),
+        TEST(a_long_list_is_checked_in_turns),
+        TEST(drain_wakes_unchecked_rows),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -653,8 +653,8 @@ struct sti_broker {
      * Row statuses: UNKNOWN_TOPIC, UNKNOWN_PARTITION, NOT_LEADER, OFFSET_OUT_OF_RANGE, STALE_EPOCH,
      * UNKNOWN_EPOCH, DATA_LOSS, IO, RESOURCE_EXHAUSTED, PERMISSION_DENIED, THROTTLED, TIMED_OUT,
      * CANCELLED, NO_MEMORY, UNAVAILABLE (for example, the partition is still being opened).
-     * @return STI_OK; STI_E_UNAVAILABLE, STI_E_INVALID_ARGUMENT (for example, a partition is
-     * listed twice), STI_E_TIMED_OUT, STI_E_NO_MEMORY */
+     * @return STI_OK; STI_E_UNAVAILABLE, STI_E_TIMED_OUT, STI_E_NO_MEMORY, STI_E_INVALID_ARGUMENT
+     * (for example, a partition is listed twice; a client with many fetches gets it in each row) */
     int (*fetch)(void *self, struct sti_fetch *call, struct sti_err *err);
     /* Cancel a fetch: done runs soon, if it has not run yet. Allowed after fetch has returned
      * STI_OK, until done has run. */
