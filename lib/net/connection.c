@@ -3,6 +3,10 @@
  * Every connection ends in net_conn_close_now. Only the loop calls it, never a callback of the
  * protocol, so a callback can rely on its connection until it returns. The memory is released at
  * the end of the pass, because a later event of the same pass may point to it.
+ *
+ * A refused connection is open only so that the protocol can answer its first request with an
+ * error. After REFUSED_BYTES_MAX it is no longer read. It is not closed then, because the reset
+ * could keep a client with a long request from reading the error. It is closed after REFUSED_US.
  */
 #include <errno.h>
 #include <netinet/tcp.h>
@@ -15,7 +19,19 @@
 
 #include "net_internal.h"
 
+enum { REFUSED_BYTES_MAX = 8192, REFUSED_US = 2000000 };
+
 static const char peer_closed[] = "the other side closed it";
+
+static bool is_refused(const struct net_conn *conn)
+{
+    return conn->refusal != NULL || conn->lacks_tls;
+}
+
+static bool may_read(const struct net_conn *conn)
+{
+    return !conn->paused && conn->refused_bytes < REFUSED_BYTES_MAX;
+}
 
 /* ---- open ------------------------------------------------------------------------------------ */
 
@@ -70,7 +86,7 @@ void net_conn_open(struct net_conn *conn)
     net_dial_free(conn);
     conn->open = true;
     conn->client = conn->address_hash;
-    conn->read_us = conn->loop->now_us;
+    conn->open_us = conn->read_us = conn->loop->now_us;
     conn->lacks_tls = conn->tls == NULL && tls_required(conn->net->conf.tls);
     (void)setsockopt(conn->fd, IPPROTO_TCP, TCP_NODELAY, &on, sizeof on);
     if (!net_conn_watch(conn, watched ? EPOLL_CTL_MOD : EPOLL_CTL_ADD, EPOLLIN) ||
@@ -113,8 +129,19 @@ void net_conn_set_idle(struct net_conn *conn)
 
 ssize_t net_read(struct net_conn *conn, const struct iovec *iov, int count)
 {
+    struct iovec allowed;
+    if (is_refused(conn)) {
+        allowed.iov_base = iov->iov_base;
+        allowed.iov_len = MIN(iov->iov_len, REFUSED_BYTES_MAX - conn->refused_bytes);
+        if (allowed.iov_len == 0) {
+            return 0;
+        }
+        iov = &allowed;
+        count = 1;
+    }
     ssize_t len = conn->tls == NULL ? readv(conn->fd, iov, count) : tls_read(conn->tls, iov, count);
     if (len > 0) {
+        conn->refused_bytes += is_refused(conn) ? (uint32_t)len : 0;
         conn->read_us = conn->loop->now_us;
         return len;
     }
@@ -132,7 +159,7 @@ ssize_t net_read(struct net_conn *conn, const struct iovec *iov, int count)
 
 bool net_read_pending(const struct net_conn *conn)
 {
-    return conn->tls != NULL && tls_pending(conn->tls);
+    return conn->tls != NULL && conn->refused_bytes < REFUSED_BYTES_MAX && tls_pending(conn->tls);
 }
 
 /* The flush updates the epoll events, so a pause that ends in the same pass costs no system
@@ -171,7 +198,7 @@ void net_conn_event(struct net_conn *conn, uint32_t events)
     if ((events & EPOLLOUT) != 0) {
         conn->blocked = false;
     }
-    if (!conn->paused) {
+    if (may_read(conn)) {
         if ((events & ~(uint32_t)EPOLLOUT) != 0) {
             (void)run_read(conn);
         }
@@ -200,7 +227,7 @@ void net_conn_flush(struct net_conn *conn)
         net_conn_close_now(conn, NULL);
         return;
     }
-    bool reads = !conn->paused && !list_is_linked(&conn->held_node);
+    bool reads = may_read(conn) && !list_is_linked(&conn->held_node);
     uint32_t events = reads ? EPOLLIN : conn->close_on_eof ? EPOLLRDHUP : 0;
     events |= conn->blocked ? EPOLLOUT : 0;
     if (!conn->open || events == conn->events) {
@@ -310,6 +337,13 @@ uint64_t net_conn_check(struct net_conn *conn)
         (void)atomic_fetch_add(&net->stalled, 1);
         net_conn_close_now(conn, "the other side did not read in time");
         return UINT64_MAX;
+    }
+    if (is_refused(conn)) {
+        due_us = MIN(due_us, conn->open_us + REFUSED_US);
+        if (conn->loop->now_us >= due_us) {
+            net_conn_abort(conn, NET_ABORT_IDLE);
+            return UINT64_MAX;
+        }
     }
     uint64_t protocol_us = net->protocol->check != NULL ? net->protocol->check(conn) : UINT64_MAX;
     uint64_t idle_us = check_idle(conn);

@@ -75,8 +75,10 @@ struct net_conn {
     bool blocked;                /* the socket's send buffer is full */
     bool paused, close_on_eof;   /* see net_pause_reading */
     bool resumed;                /* `read` must run even if the socket is not readable */
+    uint32_t refused_bytes;      /* read so far, if `refusal` or `lacks_tls` is set */
     uint32_t events;             /* what epoll watches once the connection is open */
     uint64_t handshake_us, idle_us, write_us; /* start of the handshake, of idleness; last write */
+    uint64_t open_us;                         /* when `open` was called */
     struct net_output *out;                   /* NULL while nothing is queued */
     uint64_t queued_bytes, sent_bytes;        /* totals */
     struct net_mark *marks, **marks_end;      /* in the order of their positions */
@@ -95,7 +97,7 @@ enum net_fill {
 
 /* Why the loop closes a working connection. */
 enum net_abort {
-    NET_ABORT_IDLE,    /* a new connection needs its place, and it was idle for the longest time */
+    NET_ABORT_IDLE,    /* it was refused, or it is the longest idle and a new one needs its place */
     NET_ABORT_CROWDED, /* a new connection needs its place, and its address has the most */
     NET_ABORT_STOP     /* the deadline of net_stop is near */
 };
@@ -106,7 +108,8 @@ struct net_protocol {
 
     /* The connection is established and its TLS handshake has finished. If conn->refusal or
      * conn->lacks_tls is set, the protocol must serve no request: it reports the error if it can,
-     * and closes. @return false to close the connection now */
+     * and closes. It gets only the first 8 KiB of input and 2 seconds for that.
+     * @return false to close the connection now */
     bool (*open)(struct net_conn *conn);
 
     /* Bytes may have arrived. Call net_read a few times at most, so that other connections get

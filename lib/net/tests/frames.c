@@ -214,7 +214,7 @@ static enum net_fill on_fill(struct net_conn *base)
 static bool on_open(struct net_conn *base)
 {
     const char *refusal = base->lacks_tls ? "TLS is required" : base->refusal;
-    if (refusal != NULL) {
+    if (refusal != NULL && !((struct frames *)base->ctx)->ignores_refusal) {
         request_new(conn_of(base), 1)->slices[0] = sti_slice_borrow(refusal, strlen(refusal));
         net_conn_close(base);
     }

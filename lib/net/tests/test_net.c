@@ -393,6 +393,21 @@ static void test_tls(void **state)
     tls_free(tls);
 }
 
+static void test_refused_connections_get_few_bytes_and_little_time(void **state)
+{
+    struct tls *tls = tls_with_certificate();
+    frames.ignores_refusal = true;
+    serve((struct net_conf){.tls = tls});
+    struct client *slow = connect_socket(1), *flooding = connect_socket(1);
+    assert_int_equal(send(slow->fd, "", 1, 0), 1);
+    send_request(flooding, pattern, 9000);
+    expect_closed(flooding); /* the request was not read, or it would be echoed */
+    expect_closed(slow);
+    (void)stop(state);
+    frames.ignores_refusal = false;
+    tls_free(tls);
+}
+
 /* A session of lib/tls and a stranger, on a socket pair. One thread runs both. */
 struct duel {
     int fds[2];
@@ -613,6 +628,7 @@ int main(void)
         cmocka_unit_test_teardown(test_connection_limit_holds_back_only_its_connection, stop),
         cmocka_unit_test_teardown(test_share_holds_back_only_its_client, stop),
         cmocka_unit_test_teardown(test_tls, stop),
+        cmocka_unit_test_teardown(test_refused_connections_get_few_bytes_and_little_time, stop),
         cmocka_unit_test(test_tls_refuses_expensive_certificates),
         cmocka_unit_test(test_tls_refuses_repeated_key_exchanges),
         cmocka_unit_test_teardown(test_stop_lets_requests_finish, stop),
