@@ -4,6 +4,10 @@
  * in the order in which they began. Progress only sets a flag; the search clears the flag and moves
  * the request to the end of the list.
  *
+ * A closed request holds its memory until the broker has finished with it, and displacing another
+ * request does not free that. So a client with more than CLOSED_MAX of them is refused as soon as
+ * its open and closed requests together reach the limit.
+ *
  * The entry of a client without requests is reused for the next new client of the same bucket.
  */
 #include "shares.h"
@@ -14,12 +18,14 @@
 #include "lib/base/hash.h"
 #include "streamit/auth.h"
 
+enum { CLOSED_MAX = 64 };
+
 struct net_client {
     struct net_shares_shard *shard; /* constant; its lock guards the other fields */
     struct net_client *next;        /* in its bucket */
     uint64_t key;
-    struct list requests;
-    uint32_t request_count, waiting_count;
+    struct list requests, closed;
+    uint32_t request_count, closed_count, waiting_count;
     uint64_t unread_bytes;
 };
 
@@ -58,7 +64,7 @@ static struct net_client *client_get(struct net_shares_shard *shard, uint64_t ke
     struct net_client **bucket = &shard->buckets[key % NET_SHARES_BUCKETS], *unused = NULL;
     STI_ASSERT_LOCKED(&shard->mu);
     for (struct net_client *client = *bucket; client != NULL; client = client->next) {
-        if (client->request_count == 0) {
+        if (client->request_count + client->closed_count == 0) {
             unused = client;
         } else if (client->key == key) {
             return client;
@@ -136,6 +142,9 @@ static int enter(struct net_shares_shard *shard, bool common, struct net_share *
     struct net_client *client = client_get(shard, key);
     if (client == NULL) {
         rc = STI_E_NO_MEMORY;
+    } else if (requests_max > 0 && client->closed_count > CLOSED_MAX &&
+               client->request_count + client->closed_count >= requests_max) {
+        rc = STI_E_THROTTLED;
     } else if (requests_max > 0 &&
                (common ? count_requests(shard) : client->request_count) >= requests_max) {
         *displaced = common ? find_idle_of_largest(client) : find_idle_request(client);
@@ -143,7 +152,7 @@ static int enter(struct net_shares_shard *shard, bool common, struct net_share *
     }
     if (*displaced != NULL) {
         ref(*displaced);
-        (*displaced)->displaced = true; /* it stays listed until it leaves */
+        (*displaced)->displaced = true; /* it stays listed until it is closed */
     }
     if (rc == STI_OK) {
         share->client = client;
@@ -170,7 +179,7 @@ int net_share_enter_common(struct net_shares *shares, struct net_share *share,
                  displaced);
 }
 
-void net_share_leave(struct net_share *share)
+void net_share_close(struct net_share *share)
 {
     struct net_client *client = share->client;
     (void)net_share_release(share, 0);
@@ -178,6 +187,17 @@ void net_share_leave(struct net_share *share)
     list_remove(&share->node);
     client->request_count--;
     client->waiting_count -= share->waiting ? 1 : 0;
+    list_push_back(&client->closed, &share->node);
+    client->closed_count++;
+    pthread_mutex_unlock(&client->shard->mu);
+}
+
+void net_share_leave(struct net_share *share)
+{
+    struct net_client *client = share->client;
+    pthread_mutex_lock(&client->shard->mu);
+    list_remove(&share->node);
+    client->closed_count--;
     pthread_mutex_unlock(&client->shard->mu);
 }
 
@@ -224,13 +244,14 @@ static void client_measure(struct net_client *client, enum net_share_kind kind,
                            bool (*name)(struct net_share *share, struct sti_meter_reading *out),
                            struct sti_meter_reading *out)
 {
-    uint64_t held = kind == NET_SHARE_REQUESTS  ? client->request_count
+    uint64_t held = kind == NET_SHARE_REQUESTS  ? client->request_count + client->closed_count
                     : kind == NET_SHARE_WAITING ? client->waiting_count
                                                 : client->unread_bytes;
     out->used += held;
     if (held > out->top_used) {
         out->top_used = held;
-        LIST_FOR_EACH (share, &client->requests, struct net_share, node) {
+        struct list *list = client->request_count > 0 ? &client->requests : &client->closed;
+        LIST_FOR_EACH (share, list, struct net_share, node) {
             if (name(share, out)) {
                 break;
             }

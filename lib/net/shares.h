@@ -57,8 +57,8 @@ uint64_t net_share_key(const char *principal, uint64_t address_hash);
  * new one displaces the request that has made no progress for the longest time.
  * @param ref        called with the displaced request, under the lock, to take a reference to it
  * @param displaced  out: the request that the caller must now cancel, or NULL
- * @return STI_OK; STI_E_THROTTLED if the client is at its limit and no request can be displaced;
- * STI_E_NO_MEMORY */
+ * @return STI_OK; STI_E_THROTTLED if the client is at its limit and no request can be displaced,
+ * or many of its requests are closed; STI_E_NO_MEMORY */
 int net_share_enter(struct net_shares *shares, struct net_share *share, uint64_t key,
                     uint64_t requests_max, void (*ref)(struct net_share *displaced),
                     struct net_share **displaced);
@@ -70,11 +70,15 @@ int net_share_enter_common(struct net_shares *shares, struct net_share *share,
                            uint64_t address_hash, uint64_t requests_max,
                            void (*ref)(struct net_share *displaced), struct net_share **displaced);
 
-/* Remove a request that has entered, with all that it was charged for. Afterwards only
- * net_share_touch, net_share_pin and net_share_release may be called; they have no effect. */
+/* The client of a request that has entered no longer waits for it. Release all that it was charged
+ * for, except its place among the requests. It can no longer be displaced. Afterwards
+ * net_share_touch, net_share_pin and net_share_release have no effect. */
+void net_share_close(struct net_share *share);
+
+/* Remove a closed request, before it is freed. */
 void net_share_leave(struct net_share *share);
 
-/* Count the request as one that waits for data, until it leaves. Call this at most once.
+/* Count the request as one that waits for data, until it is closed. Call this at most once.
  * @return false if the client already has `waiting_max` such requests */
 bool net_share_wait(struct net_share *share, uint64_t waiting_max);
 

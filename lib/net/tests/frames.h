@@ -36,7 +36,7 @@ struct frames {
     struct ledger *ledger;       /* charges requests to the address of their client, or NULL */
     sem_t events[FRAMES_EVENTS]; /* posted once for each event */
     struct request *held;        /* the request of the latest FRAMES_HELD */
-    bool ignores_refusal; /* read a refused connection like any other */
+    bool ignores_refusal;        /* read a refused connection like any other */
 };
 
 extern const struct net_protocol frames_protocol;

@@ -294,7 +294,7 @@ void gsv_closed(struct gsv_rpc *rpc)
                              sti_now_us(rpc->gsv->host) - rpc->answered_us);
     }
     pthread_mutex_unlock(&rpc->mu);
-    gsv_client_leave(rpc);
+    gsv_client_close(rpc);
     if (method->closed != NULL && (rpc->handled || !method->payload)) {
         method->closed(rpc);
     }

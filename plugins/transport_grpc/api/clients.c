@@ -191,15 +191,15 @@ int gsv_client_enter(struct gsv_rpc *rpc, uint64_t address, struct sti_err *err)
     return rc;
 }
 
-void gsv_client_leave(struct gsv_rpc *rpc)
+void gsv_client_close(struct gsv_rpc *rpc)
 {
     if (rpc->share.client != NULL) {
         gsv_client_reduce_charge(rpc, 0);
-        net_share_leave(&rpc->share);
+        net_share_close(&rpc->share);
     }
 }
 
-/* Lock rpc->mu, unless the call is closed: a closed call has left its client.
+/* Lock rpc->mu, unless the call is closed: a closed call cannot be charged.
  * @return STI_OK; STI_E_CANCELLED, with nothing locked */
 static int lock_if_open(struct gsv_rpc *rpc, struct sti_err *err)
 {

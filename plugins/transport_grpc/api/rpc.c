@@ -55,6 +55,9 @@ void gsv_rpc_unref(struct gsv_rpc *rpc)
     }
     struct gsv *gsv = rpc->gsv;
     const struct gsv_method *method = rpc->method;
+    if (rpc->share.client != NULL) {
+        net_share_leave(&rpc->share);
+    }
     gsv_payload_release(&rpc->payload);
     gsv_answer_release(rpc);
     net_arena_fini(&rpc->arena);

@@ -30,6 +30,7 @@ static const struct gsv_conf conf = {.host = "127.0.0.1",
                                      .max_message_bytes = BYTES_MAX,
                                      .fetch_response_bytes_max = BYTES_MAX,
                                      .calls_in_flight_max = CALLS_MAX,
+                                     .calls_per_client_max = CALLS_MAX / 2,
                                      .partitions_per_call_max = 10 * (int64_t)ROWS,
                                      .stream_requests_max = 64,
                                      .stream_partitions_max = ROWS,
@@ -119,7 +120,9 @@ static int teardown(void **state)
     (void)state;
     fake_broker_release(fb);
     for (size_t i = 0; i < call_count; i++) {
-        gsv_closed(&calls[i].rpc);
+        if (!calls[i].rpc.closed) {
+            gsv_closed(&calls[i].rpc);
+        }
     }
     assert_int_equal(gsv_wait(gsv, UINT32_MAX, NULL), STI_OK);
     assert_int_equal(gsv_memory_bytes(gsv), 0);
@@ -161,6 +164,7 @@ static struct call *start(const char *peer, const char *method)
               &(struct h2_request){.path = path,
                                    .authority = "",
                                    .peer = peer,
+                                   .address = (uint64_t)peer[strcspn(peer, ":") - 1],
                                    .connection = call_count,
                                    .deadline_us = UINT64_MAX});
     if (atomic_load(&call->code) == -1) {
@@ -219,6 +223,24 @@ static void test_unread_refusals_take_no_place(void **state)
     }
     ADD(ACKS_LEADER "\x7a\x06\x0a\x01u\x7a\x01x", 1);
     assert_int_equal(atomic_load(&start("10.0.0.2:1", "Produce")->code), GSV_GRPC_OK);
+}
+
+static void test_cancelled_calls_stay_in_the_share(void **state)
+{
+    (void)state;
+    ADD("\x7a\x09\x0a\x04hold\x7a\x01x", 1);
+    for (int i = 0; i < CALLS_MAX / 2; i++) {
+        gsv_closed(&start("10.0.0.1:1", "Produce")->rpc);
+    }
+    assert_string_equal(start("10.0.0.1:1", "Produce")->text,
+                        "THROTTLED: 10.0.0.1 has too many calls in flight "
+                        "(calls_per_client_max = 100)");
+    assert_int_equal(atomic_load(&start("10.0.0.2:1", "Produce")->code), -1);
+    fake_broker_release(fb);
+    while (atomic_load(&gsv->places) > 1) {
+        (void)sched_yield();
+    }
+    assert_string_equal(start("10.0.0.1:1", "Produce")->text, "");
 }
 
 static struct call *watch(const char *peer, uint64_t address)
@@ -374,6 +396,7 @@ int main(void)
         TEST(test_unread_answers_keep_no_rows),
         TEST(test_request_above_the_share_is_served_alone),
         TEST(test_unread_refusals_take_no_place),
+        TEST(test_cancelled_calls_stay_in_the_share),
         TEST(test_largest_address_loses_its_calls_without_credentials),
         TEST(test_rows_of_offsets_are_charged_as_time),
         TEST(test_waiting_fetches),
