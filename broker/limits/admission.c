@@ -15,12 +15,14 @@
  * is too high only if both are shared with other active keys. Unlike a ledger, a sketch needs no
  * lock and no allocation, which matters because every request passes here.
  */
+#include <stdlib.h>
 #include <sys/param.h>
 
 #include "broker/limits/limits.h"
+#include "lib/base/hash.h"
 #include "lib/base/ledger.h"
 
-enum { OWNER_TIMES = 2, OWNER_TIMES_IDLE = 3 };
+enum { OWNER_TIMES = 2, OWNER_TIMES_IDLE = 3, CLIENT_QUEUES = 16 };
 
 static _Atomic uint64_t *counter(struct brk_sketch *sketch, uint64_t key, int row)
 {
@@ -137,57 +139,138 @@ bool brk_budget_others_exceed(struct brk_budget *budget, const struct brk_claim 
 
 /* ---- transports that wait for the produce budget -------------------------------------------- */
 
+/* Each client has its own queues, one for each hash of a connection. When a request ends, at most
+ * one waiter of each client is resumed, and only if it fits. So the cost does not depend on how
+ * many wait. A resumed transport asks again, and that resumes the next one. The chain continues
+ * even if the request then fails before it takes anything from the budget. */
+
+struct waiter {
+    struct list_node node;
+    struct sti_admit *admit;
+    struct brk_claim claim;
+};
+
+struct waiting_client {
+    struct list_node node; /* in admit_clients */
+    uint64_t owner;
+    uint32_t count, next_queue;
+    struct list queues[CLIENT_QUEUES]; /* of struct waiter */
+};
+
+static bool must_wait(struct brk_limits *limits, const struct brk_claim *claim)
+{
+    struct brk_budget *budget = &limits->produce_budget;
+    return verdict_of(budget, (uint64_t)limits->conf->inflight_share_percent,
+                      atomic_load(&budget->used), claim) != BRK_BUDGET_TAKEN;
+}
+
+/* @return NULL if memory has run out. @locks admit_mu held */
+static struct waiting_client *client_of(struct brk_limits *limits, uint64_t owner)
+{
+    LIST_FOR_EACH (client, &limits->admit_clients, struct waiting_client, node) {
+        if (client->owner == owner) {
+            return client;
+        }
+    }
+    struct waiting_client *client = calloc(1, sizeof *client);
+    if (client != NULL) {
+        client->owner = owner;
+        list_push_back(&limits->admit_clients, &client->node);
+    }
+    return client;
+}
+
+/* @return false if memory has run out. @locks admit_mu held */
+static bool waiter_add(struct brk_limits *limits, struct sti_admit *admit,
+                       const struct brk_claim *claim)
+{
+    struct waiter *waiter = malloc(sizeof *waiter);
+    struct waiting_client *client = waiter == NULL ? NULL : client_of(limits, claim->owner);
+    if (client == NULL) {
+        free(waiter);
+        return false;
+    }
+    *waiter = (struct waiter){.admit = admit, .claim = *claim};
+    uint64_t hash = hash64_bytes(HASH64_INIT, &claim->connection, sizeof claim->connection);
+    list_push_back(&client->queues[hash % CLIENT_QUEUES], &waiter->node);
+    client->count++;
+    return true;
+}
+
+/* Remove a waiter that fits. Only the first of each queue is tried; if it does not fit, it goes to
+ * the end. @return NULL if none was found. @locks admit_mu held */
+static struct waiter *waiter_take(struct brk_limits *limits, struct waiting_client *client)
+{
+    for (int i = 0; i < CLIENT_QUEUES; i++) {
+        struct list *queue = &client->queues[client->next_queue++ % CLIENT_QUEUES];
+        struct waiter *waiter = LIST_OBJECT(list_pop_front(queue), struct waiter, node);
+        if (waiter == NULL) {
+            continue;
+        }
+        if (!must_wait(limits, &waiter->claim)) {
+            client->count--;
+            return waiter;
+        }
+        list_push_back(queue, &waiter->node);
+    }
+    return NULL;
+}
+
+static void resume_waiters(struct brk_limits *limits)
+{
+    if (!atomic_load(&limits->admit_waiting)) {
+        return;
+    }
+    struct list ready = {0}, served = {0};
+    pthread_mutex_lock(&limits->admit_mu);
+    LIST_FOR_EACH_SAFE (client, &limits->admit_clients, struct waiting_client, node) {
+        struct waiter *waiter = waiter_take(limits, client);
+        if (waiter == NULL) {
+            continue;
+        }
+        list_push_back(&ready, &waiter->node);
+        list_remove(&client->node);
+        if (client->count == 0) {
+            free(client);
+        } else {
+            list_push_front(&served, &client->node); /* reversed, so that none is always first */
+        }
+    }
+    list_move_all(&limits->admit_clients, &served);
+    atomic_store(&limits->admit_waiting, !list_is_empty(&limits->admit_clients));
+    pthread_mutex_unlock(&limits->admit_mu);
+    LIST_FOR_EACH_SAFE (waiter, &ready, struct waiter, node) {
+        struct sti_admit *admit = waiter->admit;
+        free(waiter);
+        admit->resume(admit);
+    }
+}
+
 void brk_admission_leave(struct broker *broker, const struct brk_claim *claim)
 {
     brk_budget_leave(&broker->limits->produce_budget, claim);
-    if (!atomic_load(&broker->limits->admit_waiting)) {
-        return;
-    }
-    pthread_mutex_lock(&broker->limits->admit_mu);
-    struct sti_admit *admit = broker->limits->admit_head;
-    broker->limits->admit_head = broker->limits->admit_tail = NULL;
-    atomic_store(&broker->limits->admit_waiting, false);
-    pthread_mutex_unlock(&broker->limits->admit_mu);
-    while (admit != NULL) {
-        struct sti_admit *next = admit->next;
-        admit->resume(admit);
-        admit = next;
-    }
-}
-
-static bool admit_must_wait(struct broker *broker, const struct sti_admit *admit)
-{
-    struct brk_budget *budget = &broker->limits->produce_budget;
-    uint64_t percent = (uint64_t)broker->limits->conf->inflight_share_percent;
-    uint64_t now = atomic_load(&budget->used);
-    if (fits_anybody(budget, percent, now, admit->bytes)) {
-        return false;
-    }
-    struct brk_claim claim = claim_of(admit->request, admit->bytes);
-    return verdict_of(budget, percent, now, &claim) != BRK_BUDGET_TAKEN;
+    resume_waiters(broker->limits);
 }
 
 /* The flag admit_waiting is set before the second check. A request that ends meanwhile is therefore
- * either seen by that check, or sees the flag. */
+ * either seen by that check, or sees the flag. Without memory to wait, the request goes on, and
+ * brk_budget_enter refuses it. */
 int brk_admit(void *self, struct sti_admit *admit)
 {
-    struct broker *broker = self;
-    int rc = STI_OK;
-    if (!admit_must_wait(broker, admit)) {
+    struct brk_limits *limits = ((struct broker *)self)->limits;
+    struct brk_budget *budget = &limits->produce_budget;
+    resume_waiters(limits);
+    if (fits_anybody(budget, (uint64_t)limits->conf->inflight_share_percent,
+                     atomic_load(&budget->used), admit->bytes)) {
         return STI_OK;
     }
-    pthread_mutex_lock(&broker->limits->admit_mu);
-    atomic_store(&broker->limits->admit_waiting, true);
-    if (admit_must_wait(broker, admit)) {
-        admit->next = NULL;
-        if (broker->limits->admit_tail != NULL) {
-            broker->limits->admit_tail->next = admit;
-        } else {
-            broker->limits->admit_head = admit;
-        }
-        broker->limits->admit_tail = admit;
-        rc = STI_E_THROTTLED;
+    struct brk_claim claim = claim_of(admit->request, admit->bytes);
+    if (!must_wait(limits, &claim)) {
+        return STI_OK;
     }
-    pthread_mutex_unlock(&broker->limits->admit_mu);
-    return rc;
+    pthread_mutex_lock(&limits->admit_mu);
+    atomic_store(&limits->admit_waiting, true);
+    bool waits = must_wait(limits, &claim) && waiter_add(limits, admit, &claim);
+    pthread_mutex_unlock(&limits->admit_mu);
+    return waits ? STI_E_THROTTLED : STI_OK;
 }

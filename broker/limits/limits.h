@@ -6,6 +6,7 @@
 #include "broker/common/broker.h"
 #include "broker/limits/diskspace.h"
 #include "broker/limits/quota.h"
+#include "lib/base/list.h"
 #include "streamit/auth.h"
 #include "streamit/broker.h"
 
@@ -52,9 +53,9 @@ struct brk_limits {
     struct brk_budget produce_budget; /* counts bytes */
     struct brk_budget fetch_budget;   /* counts partitions */
     pthread_mutex_t admit_mu;
-    struct sti_admit *admit_head, *admit_tail; /* @locks admit_mu */
-    _Atomic bool admit_waiting;                /* the list of waiting transports may have entries */
-    struct brk_disk *disks; /* one for each storage instance; constant after start */
+    struct list admit_clients;  /* those whose transports wait. @locks admit_mu */
+    _Atomic bool admit_waiting; /* admit_clients may have entries */
+    struct brk_disk *disks;     /* one for each storage instance; constant after start */
     uint32_t disk_count;
     struct brk_ticker disk_ticker;
     /* Callback: apply retention to the partitions on this disk now. No lock is held. */
@@ -79,7 +80,7 @@ void brk_budget_leave(struct brk_budget *budget, const struct brk_claim *claim);
 /* True if the other requests of the claim's client hold more than `amount`. */
 bool brk_budget_others_exceed(struct brk_budget *budget, const struct brk_claim *claim,
                               uint64_t amount);
-/* Return a claim to the produce budget, and resume the transports that wait for it. */
+/* Return a claim to the produce budget, and resume waiting transports that now fit. */
 void brk_admission_leave(struct broker *broker, const struct brk_claim *claim);
 /* Implements sti_broker.admit. @return STI_OK, STI_E_THROTTLED (admit->resume will run) */
 int brk_admit(void *self, struct sti_admit *admit);

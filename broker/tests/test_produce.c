@@ -271,6 +271,60 @@ static void test_throttled(void **state)
     assert_int_equal(fs_check_dense(fix->fs, "t", 0), 1);
 }
 
+enum { WAITERS = 100 };
+
+/* Waiting streams, in the order in which they were resumed. */
+static struct sti_admit *resumed[2 * WAITERS];
+static int resumed_count;
+
+static void note_resumed(struct sti_admit *admit)
+{
+    resumed[resumed_count++] = admit;
+}
+
+static struct brk_claim take(struct broker *broker, const struct sti_request *request,
+                             uint64_t bytes)
+{
+    struct brk_claim claim;
+    assert_int_equal(
+        brk_budget_enter(broker, &broker->limits->produce_budget, request, bytes, &claim, NULL),
+        STI_OK);
+    return claim;
+}
+
+static void test_only_waiters_that_fit_are_resumed(void **state)
+{
+    struct fixture *fix = *state;
+    struct broker *broker = fix->self;
+    const struct sti_request flood = {.principal = "a", .connection = 1};
+    const struct sti_request sibling = {.principal = "a", .connection = 2};
+    const struct sti_request other = {.principal = "b", .connection = 3};
+    struct sti_admit floods[WAITERS];
+    struct sti_admit small = {.bytes = 10, .resume = note_resumed, .request = &sibling};
+    broker->limits->produce_budget.limit = 1000;
+    struct brk_claim held = take(broker, &flood, 500);
+    for (int i = 0; i < WAITERS; i++) {
+        floods[i] = (struct sti_admit){.bytes = 10, .resume = note_resumed, .request = &flood};
+        assert_int_equal(brk_admit(broker, &floods[i]), STI_E_THROTTLED);
+    }
+    /* The end of another client's request resumes only the connection that has room. */
+    struct brk_claim rest = take(broker, &other, 500);
+    assert_int_equal(brk_admit(broker, &small), STI_E_THROTTLED);
+    brk_admission_leave(broker, &rest);
+    assert_int_equal(resumed_count, 1);
+    assert_ptr_equal(resumed[0], &small);
+    assert_int_equal(brk_admit(broker, &small), STI_OK);
+    assert_int_equal(resumed_count, 1);
+    /* All get their turn, one at a time, even if none of them goes on to produce. */
+    brk_admission_leave(broker, &held);
+    for (int i = 1; i <= WAITERS; i++) {
+        assert_int_equal(resumed_count, i + 1);
+        assert_int_equal(brk_admit(broker, resumed[i]), STI_OK);
+    }
+    assert_int_equal(resumed_count, WAITERS + 1);
+    assert_false(atomic_load(&broker->limits->admit_waiting));
+}
+
 static void test_not_serving(void **state)
 {
     struct fixture *fix = with_topic(state, "t");
@@ -291,7 +345,7 @@ int main(void)
         TEST(appends_in_order), TEST(call_errors),       TEST(unknown_places),
         TEST(bad_batches),      TEST(transactions),      TEST(scattered_batch),
         TEST(combining),        TEST(append_is_bounded), TEST(rows_answer_alone),
-        TEST(throttled),        TEST(not_serving),
+        TEST(throttled),        TEST(not_serving),       TEST(only_waiters_that_fit_are_resumed),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
