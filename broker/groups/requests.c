@@ -9,7 +9,10 @@
 #include <string.h>
 #include <sys/param.h>
 
-enum { FINISHING_MS = 100 /* longest wait of a poll while its member has revoked partitions */ };
+enum {
+    FINISHING_MS = 100,   /* longest wait of a poll while its member has revoked partitions */
+    QUICK_TOPICS_MAX = 32 /* with more topics, a poll does not run on the caller's thread */
+};
 
 /* ---- routing -------------------------------------------------------------------------------- */
 
@@ -25,11 +28,11 @@ static int32_t partition_of(const char *group, int32_t count)
     return (code == INT32_MIN ? 0 : code < 0 ? -code : code) % count;
 }
 
-/* Run a task on the strand of the group's shard: on this thread if the strand is idle.
+/* Run a task on the strand of the group's shard: see grp_shard_run.
  * @return STI_OK (the task is posted or has run), STI_E_COORDINATOR_MOVED, STI_E_UNAVAILABLE */
 static int dispatch(struct broker *broker, const struct sti_request *request, const char *group,
-                    struct sti_task *task, struct grp_shard **shard_out, int32_t *leader,
-                    struct sti_err *err)
+                    struct sti_task *task, bool quick, struct grp_shard **shard_out,
+                    int32_t *leader, struct sti_err *err)
 {
     const struct sti_host *host = broker->host;
     const struct cat_image *image = cat_get(broker->catalog);
@@ -59,7 +62,7 @@ static int dispatch(struct broker *broker, const struct sti_request *request, co
     if (shard == NULL) {
         return sti_err_set(err, STI_E_UNAVAILABLE, "the node is stopping");
     }
-    grp_shard_run(shard, request, task);
+    grp_shard_run(shard, request, task, quick);
     return STI_OK;
 }
 
@@ -278,8 +281,9 @@ int brk_group_poll(void *self, struct sti_group_poll *call, struct sti_err *err)
         rc = poll_check(broker, call, &reason);
     }
     if (rc == STI_OK) {
-        rc = dispatch(broker, call->request, call->group, &state->task, &state->shard,
-                      &call->leader_hint, &reason);
+        rc = dispatch(broker, call->request, call->group, &state->task,
+                      call->topic_count <= QUICK_TOPICS_MAX, &state->shard, &call->leader_hint,
+                      &reason);
     }
     if (rc != STI_OK) {
         grp_poll_complete(broker, call, rc, &reason);
@@ -692,8 +696,8 @@ int brk_group_call(void *self, struct sti_group_call *call, struct sti_err *err)
         return STI_OK;
     }
     if (rc == STI_OK) {
-        rc = dispatch(broker, call->request, call->group, &state->task, &state->shard, &leader,
-                      &reason);
+        rc = dispatch(broker, call->request, call->group, &state->task, true, &state->shard,
+                      &leader, &reason);
     }
     if (rc != STI_OK) {
         grp_call_end(call, rc, leader, &reason);

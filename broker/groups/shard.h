@@ -135,10 +135,10 @@ void grp_shard_schedule(struct grp_shard *shard, uint64_t due_us);
 int grp_check_serving(struct grp_shard *shard, int32_t *leader, struct sti_err *err);
 /* If the shard is stopping and idle, end its strand. The shard may be freed afterwards. */
 void grp_shard_finish_stop(struct grp_shard *shard);
-/* Run the task of a client's call on the strand: on this thread if the strand is idle. Otherwise
- * clients take turns, and the calls of each client keep their order. @thread any */
+/* Run the task of a client's call on the strand: on this thread if it is `quick` and the strand is
+ * idle. Otherwise clients take turns, and the calls of each client keep their order. @thread any */
 void grp_shard_run(struct grp_shard *shard, const struct sti_request *request,
-                   struct sti_task *task);
+                   struct sti_task *task, bool quick);
 /* Queue a group, so that the next grp_flush reconciles it and stores any change. */
 void grp_mark_dirty(struct grp_shard *shard, struct grp_group *group);
 

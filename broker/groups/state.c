@@ -104,11 +104,12 @@ static void waiting_run(struct sti_task *task)
 }
 
 void grp_shard_run(struct grp_shard *shard, const struct sti_request *request,
-                   struct sti_task *task)
+                   struct sti_task *task, bool quick)
 {
     const struct sti_host *host = shard->broker->host;
     struct grp_waiting *w = &shard->waiting;
-    if (!atomic_load(&w->posted) && host->strand_try_run(host->ctx, &shard->strand, task)) {
+    if (quick && !atomic_load(&w->posted) &&
+        host->strand_try_run(host->ctx, &shard->strand, task)) {
         return;
     }
     size_t i = (size_t)(ledger_owner_key(request) % GRP_QUEUES);

@@ -368,6 +368,27 @@ static void clients_take_turns_at_a_shard(void **state)
     assert_in_range(f.bobs_place, 1, 2);
 }
 
+/* The shard refuses an unknown member at once, which shows where the poll has run. */
+static void a_poll_with_many_topics_leaves_the_callers_thread(void **state)
+{
+    struct fixture *fix = *state;
+    const char *topics[100];
+    struct reader r;
+    reader_init(&r, "g", "t");
+    memcpy(r.id, "unknown", sizeof "unknown");
+    assert_int_equal(reader_poll(fix, &r), STI_E_UNKNOWN_MEMBER);
+    virtual_host_run(vh, RETRY_US);
+    for (int i = 0; i < 100; i++) {
+        topics[i] = "t";
+    }
+    r.call.topics = topics;
+    r.call.topic_count = 100;
+    reader_send(fix, &r);
+    assert_int_equal(flag_get(&r.done), r.polls - 1);
+    flag_wait(&r.done, r.polls);
+    assert_int_equal(r.call.status, STI_E_UNKNOWN_MEMBER);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -383,6 +404,7 @@ int main(void)
         TEST(the_lookups_of_a_client_are_limited),
         TEST(a_search_takes_the_turns_of_its_client_until_its_deadline),
         TEST(clients_take_turns_at_a_shard),
+        TEST(a_poll_with_many_topics_leaves_the_callers_thread),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
