@@ -623,7 +623,7 @@ struct sti_await {
 struct sti_admit {
     struct sti_admit *next;                  /* for the broker */
     uint64_t bytes;                          /* sti_produce_cost */
-    void (*resume)(struct sti_admit *admit); /* called when the transport should ask again */
+    void (*resume)(struct sti_admit *admit); /* called when the transport must ask again */
     /* since 0.4 */
     /* Selects the client's share; valid until admit returns. */
     const struct sti_request *request;
@@ -699,7 +699,8 @@ struct sti_broker {
                        int32_t partition, struct sti_node_info *out, struct sti_err *err);
 
     /* Check whether `bytes` more may be in flight.
-     * @return STI_OK; STI_E_THROTTLED: `resume` will run once, when the caller should ask again */
+     * @return STI_OK; STI_E_THROTTLED: `resume` will run once. The caller must then ask again, even
+     * if it has nothing to send any more, because that resumes the next one that waits. */
     int (*admit)(void *self, struct sti_admit *admit);
 
     /* Since minor 2. After a start, open the partitions of this topic before others. done runs when
