@@ -8,6 +8,7 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "broker/catalog/image.h"
 #include "broker/limits/limits.h"
 
 #define REQUEST_OF(who)                                                                            \
@@ -217,6 +218,30 @@ int brk_authorize(struct broker *broker, const struct sti_request *request, int 
     return brk_authorize_action(broker, request, operation,
                                 topic[0] == '\0' ? STI_RESOURCE_CLUSTER : STI_RESOURCE_TOPIC, topic,
                                 NULL, err);
+}
+
+int brk_authorize_row(struct broker *broker, const struct sti_request *request, int operation,
+                      const char *action, const char **name, const uint8_t id[16],
+                      char buffer[STI_TOPIC_NAME_MAX + 1], struct sti_err *err)
+{
+    bool by_id = (*name)[0] == '\0' && !brk_id_is_zero(id);
+    if (by_id) {
+        const struct cat_image *image = cat_get(broker->catalog);
+        const struct cat_topic *topic = cat_find_id(image, id);
+        size_t len = topic == NULL ? 0 : strnlen(topic->name, STI_TOPIC_NAME_MAX);
+        *name = memcpy(buffer, topic == NULL ? "" : topic->name, len);
+        buffer[len] = '\0';
+        cat_unref(image);
+        if (len == 0) {
+            return sti_err_set(err, STI_E_UNKNOWN_TOPIC, "no topic has this ID");
+        }
+    }
+    int rc =
+        brk_authorize_action(broker, request, operation, STI_RESOURCE_TOPIC, *name, action, err);
+    return by_id && rc == STI_E_PERMISSION_DENIED
+               ? sti_err_set(err, rc, "the client may not %s the topic with this ID",
+                             sti_operation_name(operation))
+               : rc;
 }
 
 int brk_authorize_resource(void *self, const struct sti_request *request, int operation,

@@ -101,6 +101,13 @@ int brk_authorize_action(struct broker *broker, const struct sti_request *reques
 /* brk_authorize_action for a topic, or for the cluster if `topic` is "". */
 int brk_authorize(struct broker *broker, const struct sti_request *request, int operation,
                   const char *topic, struct sti_err *err);
+/* brk_authorize_action for the topic of a row, which may have an ID and no name. Rules name topics,
+ * so the name is looked up first. A refusal does not reveal it.
+ * @param name    in: the name in the row. Out: the name of the topic, possibly in `buffer`
+ * @return as brk_authorize_action; STI_E_UNKNOWN_TOPIC if the row has only an unknown ID */
+int brk_authorize_row(struct broker *broker, const struct sti_request *request, int operation,
+                      const char *action, const char **name, const uint8_t id[16],
+                      char buffer[STI_TOPIC_NAME_MAX + 1], struct sti_err *err);
 /* Authorize without an audit event, for example to filter a list or to repeat a check. */
 bool brk_is_authorized(struct broker *broker, const struct sti_request *request, int operation,
                        int resource, const char *name);

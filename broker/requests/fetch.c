@@ -769,10 +769,10 @@ static void read_begin(struct brk_fetch *f)
 /* Check the permission again, because it may have been revoked while the fetch was parked. */
 static void row_authorize_again(struct brk_fetch *f, struct brk_fetch_row *row)
 {
+    const char *topic = row->part == NULL ? row->row->topic : row->part->topic;
     struct sti_err err;
-    if (!brk_is_authorized(f->broker, f->call->request, STI_OP_READ, STI_RESOURCE_TOPIC,
-                           row->row->topic) &&
-        brk_authorize(f->broker, f->call->request, STI_OP_READ, row->row->topic, &err) != STI_OK) {
+    if (!brk_is_authorized(f->broker, f->call->request, STI_OP_READ, STI_RESOURCE_TOPIC, topic) &&
+        brk_authorize(f->broker, f->call->request, STI_OP_READ, topic, &err) != STI_OK) {
         row_fail(row, err.code, &err);
     }
 }
@@ -826,14 +826,17 @@ static void row_open(struct brk_fetch *f, struct brk_fetch_row *row)
 {
     struct broker *broker = f->broker;
     struct sti_fetch_row *in = row->row;
+    const char *topic = in->topic;
+    char name[STI_TOPIC_NAME_MAX + 1];
     struct sti_err err;
     row_clear(in);
-    int rc = brk_authorize(broker, f->call->request, STI_OP_READ, in->topic, &err);
+    int rc = brk_authorize_row(broker, f->call->request, STI_OP_READ, NULL, &topic, in->topic_id,
+                               name, &err);
     if (rc == STI_OK) {
-        rc = brk_lookup(broker, in->topic, in->topic_id, in->partition, &row->part, &err);
+        rc = brk_lookup(broker, topic, in->topic_id, in->partition, &row->part, &err);
     }
     if (rc == STI_E_NOT_LEADER) {
-        rc = brk_not_leader_error(broker, in->topic, in->partition, &in->leader_hint,
+        rc = brk_not_leader_error(broker, topic, in->partition, &in->leader_hint,
                                   &in->current_leader_epoch, &err);
     }
     if (rc != STI_OK) {

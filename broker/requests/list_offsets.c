@@ -274,22 +274,24 @@ static struct brk_partition *row_partition(struct brk_list_offsets *o,
     int64_t before = row->offset;
     row_clear(row);
     row->offset = o->deletes ? before : -1; /* for a deletion the offset is an input */
-    if (o->authorized <= o->next) {         /* a wait repeats this function, but not the check */
-        row->status = brk_authorize_action(
-            o->broker, o->call->request, o->deletes ? STI_OP_DELETE : STI_OP_DESCRIBE,
-            STI_RESOURCE_TOPIC, row->topic, o->deletes ? "delete records" : NULL, &row->err);
-        o->authorized = o->next + 1;
-    }
+    /* A wait repeats this function, but not the check. */
+    const struct sti_request *request =
+        o->authorized <= o->next ? o->call->request : &brk_internal_request;
+    const char *topic = row->topic;
+    char name[STI_TOPIC_NAME_MAX + 1];
+    row->status = brk_authorize_row(
+        o->broker, request, o->deletes ? STI_OP_DELETE : STI_OP_DESCRIBE,
+        o->deletes ? "delete records" : NULL, &topic, row->topic_id, name, &row->err);
+    o->authorized = MAX(o->authorized, o->next + 1);
     if (row->status == STI_OK && o->deletes) {
-        row->status = brk_topic_check_not_reserved(row->topic, &row->err);
+        row->status = brk_topic_check_not_reserved(topic, &row->err);
     }
     if (row->status == STI_OK) {
-        row->status =
-            brk_lookup(o->broker, row->topic, row->topic_id, row->partition, &part, &row->err);
+        row->status = brk_lookup(o->broker, topic, row->topic_id, row->partition, &part, &row->err);
     }
     if (row->status == STI_E_NOT_LEADER) {
         int32_t leader;
-        row->status = brk_not_leader_error(o->broker, row->topic, row->partition, &leader,
+        row->status = brk_not_leader_error(o->broker, topic, row->partition, &leader,
                                            &row->leader_epoch, &row->err);
     }
     return part;

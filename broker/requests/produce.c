@@ -172,19 +172,22 @@ static int batch_submit(struct brk_produce *p, struct brk_batch *batch, struct s
     struct broker *broker = p->broker;
     const struct sti_produce *call = p->call;
     const struct sti_produce_row *in = batch->row;
-    int rc = brk_authorize(broker, call->request, STI_OP_WRITE, in->topic, err);
+    const char *topic = in->topic;
+    char name[STI_TOPIC_NAME_MAX + 1];
+    int rc = brk_authorize_row(broker, call->request, STI_OP_WRITE, NULL, &topic, in->topic_id,
+                               name, err);
     if (rc == STI_OK) {
-        rc = brk_lookup(broker, in->topic, in->topic_id, in->partition, &batch->part, err);
+        rc = brk_lookup(broker, topic, in->topic_id, in->partition, &batch->part, err);
     }
     if (rc == STI_E_UNKNOWN_TOPIC && brk_id_is_zero(in->topic_id)) {
         return brk_auto_create(broker, call->request, in->topic, err); /* the topic is missing */
     }
     if (rc == STI_E_NOT_LEADER) {
-        return brk_not_leader_error(broker, in->topic, in->partition, &batch->row->leader_hint,
+        return brk_not_leader_error(broker, topic, in->partition, &batch->row->leader_hint,
                                     &batch->row->leader_epoch, err);
     }
     if (rc == STI_OK) {
-        rc = brk_topic_check_not_reserved(in->topic, err);
+        rc = brk_topic_check_not_reserved(topic, err);
     }
     if (rc == STI_OK) {
         rc = batch_check(p, batch, err);
@@ -193,7 +196,7 @@ static int batch_submit(struct brk_produce *p, struct brk_batch *batch, struct s
         rc = brk_disk_admit(batch->part->disk, batch->header.total_len, &batch->row->retry_after_ms,
                             err);
         if (rc != STI_OK) {
-            (void)sti_err_wrap(err, rc, "%.80s-%d", in->topic, in->partition);
+            (void)sti_err_wrap(err, rc, "%.80s-%d", topic, in->partition);
         }
         batch->row->bytes_needed = rc == STI_E_DISK_FULL ? batch->header.total_len : 0;
         if (rc == STI_E_DISK_FULL) {

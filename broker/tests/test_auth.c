@@ -308,6 +308,51 @@ static void test_allow_all(void **state)
     fix_free(fix);
 }
 
+static void copy_id(void *arg, const struct sti_topic_info *topic)
+{
+    memcpy(arg, topic->topic_id, sizeof topic->topic_id);
+}
+
+/* Rows 0 to 2 have the IDs of an allowed, a forbidden and a missing topic, and no names. */
+static void test_rows_by_id(void **state)
+{
+    static const int expected[] = {STI_OK, STI_E_PERMISSION_DENIED, STI_E_UNKNOWN_TOPIC};
+    struct fixture *fix = *state;
+    const struct sti_request root = who("User:root"), alice = who("User:alice");
+    uint8_t ids[3][16] = {[2] = {1}};
+    struct produce_call p;
+    struct fetch_call f;
+    assert_int_equal(create(fix, "open-id", "User:root"), STI_OK);
+    assert_int_equal(create(fix, "hidden", "User:root"), STI_OK);
+    assert_int_equal(fix->vt->describe_topic(fix->self, &root, "open-id", copy_id, ids[0], NULL),
+                     STI_OK);
+    assert_int_equal(fix->vt->describe_topic(fix->self, &root, "hidden", copy_id, ids[1], NULL),
+                     STI_OK);
+    produce_init(&p, STI_ACKS_LEADER);
+    fetch_init(&f, 0);
+    p.call.request = f.call.request = &alice;
+    for (int i = 0; i < 3; i++) {
+        produce_add(&p, "", 0, 1, 10, 1);
+        fetch_add(&f, "", 0, 0);
+        memcpy(p.rows[i].topic_id, ids[i], sizeof ids[i]);
+        memcpy(f.rows[i].topic_id, ids[i], sizeof ids[i]);
+    }
+    atomic_store(&guard.allowed, STI_OP_WRITE);
+    produce_send(fix, &p);
+    produce_wait(&p);
+    atomic_store(&guard.allowed, STI_OP_READ);
+    fetch_send(fix, &f);
+    fetch_wait(&f);
+    for (int i = 0; i < 3; i++) {
+        assert_int_equal(p.rows[i].status, expected[i]);
+        assert_int_equal(f.rows[i].status, expected[i]);
+    }
+    assert_null(strstr(p.rows[1].err.msg, "hidden"));
+    assert_null(strstr(f.rows[1].err.msg, "hidden"));
+    produce_fini(&p);
+    fetch_fini(&f);
+}
+
 #define TEST(name) cmocka_unit_test_setup_teardown(test_##name, setup, fix_teardown)
 
 int main(void)
@@ -315,6 +360,7 @@ int main(void)
     const struct CMUnitTest tests[] = {
         TEST(produce),
         TEST(fetch),
+        TEST(rows_by_id),
         TEST(looks),
         TEST(changes),
         TEST(authenticate),
