@@ -64,7 +64,7 @@ FILE_ORDER = {
 
     # "broker/groups"
     "broker/groups": ["charge", "pattern", "group", "assign", "records", "state", "shares", "reply", "offsets_topic",
-                      "shard load writer log_offsets offset_reset lag", "describe", "requests", "groups"],
+                      "shard load writer log_offsets offset_reset lag", "offsets", "describe", "requests", "groups"],
 }
 
 # The host that the tests of every folder may use.

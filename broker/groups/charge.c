@@ -61,8 +61,7 @@ size_t grp_topic_cost(const char *name, int32_t count)
     return GRP_TOPIC_BYTES + strlen(name) + (size_t)count * GRP_PARTITION_BYTES;
 }
 
-size_t grp_metadata_cost(const char *metadata)
+size_t grp_metadata_cost(size_t len)
 {
-    size_t len = metadata == NULL ? 0 : strlen(metadata);
     return len == 0 ? 0 : (len / METADATA_STEP + 2) * METADATA_STEP;
 }

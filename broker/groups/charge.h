@@ -51,7 +51,7 @@ const char *grp_owner(const struct grp_charge *charge);
 size_t grp_subscription_cost(size_t len, uint32_t count);
 /* The cost of a topic with `count` partitions. */
 size_t grp_topic_cost(const char *name, int32_t count);
-/* The cost of the metadata of an offset, which may be NULL. */
-size_t grp_metadata_cost(const char *metadata);
+/* The cost of the metadata of an offset. */
+size_t grp_metadata_cost(size_t len);
 
 #endif /* STREAMIT_BROKER_GROUPS_CHARGE_H */

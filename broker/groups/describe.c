@@ -41,6 +41,7 @@ static uint32_t rows_fill(const struct grp_offset_query *query, const struct grp
             .last_epoch = p->last_epoch,
             .status = from->status,
             .metadata = p->metadata,
+            .metadata_len = p->metadata_len,
             .message =
                 from->status == STI_OK ? NULL : "the leader of the partition has not answered",
             .member_id = p->assignee == NULL ? NULL : p->assignee->id,

@@ -99,16 +99,25 @@ static void subscription_free(struct grp_subscription *subscription)
     free(subscription);
 }
 
-void grp_set_metadata(struct grp_partition *partition, const char *metadata)
+void grp_set_metadata(struct grp_partition *partition, const void *metadata, size_t len)
 {
+    char *copy = len == 0 ? NULL : calloc(1, len + 1);
     free(partition->metadata);
-    partition->metadata = metadata == NULL || metadata[0] == '\0' ? NULL : strdup(metadata);
+    partition->metadata = copy == NULL ? NULL : memcpy(copy, metadata, len);
+    partition->metadata_len = copy == NULL ? 0 : (uint32_t)len;
+}
+
+size_t grp_metadata_len(const struct sti_group_row *row)
+{
+    return row->metadata == NULL   ? 0
+           : row->metadata_len > 0 ? row->metadata_len
+                                   : strlen(row->metadata);
 }
 
 void grp_charge_metadata(struct grp_partition *partition, struct ledger_account *payer)
 {
     grp_charge_set(&partition->charge, partition->metadata == NULL ? NULL : payer,
-                   grp_metadata_cost(partition->metadata));
+                   grp_metadata_cost(partition->metadata_len));
 }
 
 void grp_set_stored(struct grp_group *group, int32_t epoch)

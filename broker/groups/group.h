@@ -72,6 +72,7 @@ struct grp_member {
     size_t loaded_len;
     bool embedded;                /* it was loaded from the record of the group */
     bool restored;                /* it was loaded, and its matches are not charged yet */
+    bool kafka;                   /* it sends the heartbeats of KIP-848 */
     bool polled;                  /* it has polled since the load, so `start` is known */
     struct sti_group_start start; /* where to start in topics without offsets */
     /* The shard sets these fields: the waiting poll, and when it times out. */
@@ -88,10 +89,11 @@ struct grp_partition {
     int32_t last_epoch;          /* leader epoch of the record before `offset`; -1: not known */
     int64_t offset;              /* the committed offset; -1: none */
     char *metadata;              /* the metadata of the commit, or NULL */
-    struct grp_charge charge;    /* for `metadata`, and for that of pending commits */
-    int64_t skipped_to;  /* the log start offset at the last warning about skipped records */
-    int32_t read_status; /* why the assignee cannot read it, as of its last poll; not stored */
-    bool reported;       /* the poll that is being processed lists it as owned */
+    uint32_t metadata_len;
+    struct grp_charge charge; /* for `metadata`, and for that of pending commits */
+    int64_t skipped_to;       /* the log start offset at the last warning about skipped records */
+    int32_t read_status;      /* why the assignee cannot read it, as of its last poll; not stored */
+    bool reported;            /* the poll that is being processed lists it as owned */
 };
 
 struct grp_topic {
@@ -252,8 +254,10 @@ bool grp_mark_subscribed(struct grp_group *group);
 int grp_assign(struct grp_group *group, const struct sti_binding *assignment, struct sti_err *err);
 /* Move partitions towards their targets: revoke them, and assign those that are free. */
 void grp_reconcile(struct grp_group *group, uint64_t now_us);
-/* Store a copy of the commit metadata of a partition. NULL or "" removes it. */
-void grp_set_metadata(struct grp_partition *partition, const char *metadata);
+/* Store a copy of the commit metadata of a partition. A `len` of 0 removes it. */
+void grp_set_metadata(struct grp_partition *partition, const void *metadata, size_t len);
+/* The bytes of the metadata of a row. */
+size_t grp_metadata_len(const struct sti_group_row *row);
 /* Charge exactly the metadata that the partition has, to `payer`. */
 void grp_charge_metadata(struct grp_partition *partition, struct ledger_account *payer);
 /* True if a member has reported that it cannot read one of its partitions. */

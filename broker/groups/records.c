@@ -76,7 +76,7 @@ static void put_offset_tags(struct buffer *out, const struct grp_group *group,
 {
     const struct grp_topic *topic = group == NULL ? NULL : grp_find_topic(group, row->topic);
     const char *owner = topic == NULL ? "" : grp_owner(&topic->charge), *other = owner;
-    if (topic != NULL && row->partition < topic->count && grp_metadata_cost(row->metadata) > 0) {
+    if (topic != NULL && row->partition < topic->count && grp_metadata_len(row) > 0) {
         other = grp_owner(&topic->partitions[row->partition].charge);
     }
     bool differs = strcmp(owner, other) != 0;
@@ -92,7 +92,6 @@ int grp_write_offset(struct sti_batch_builder *builder, const char *name,
                      const struct grp_group *group, const struct sti_group_row *row, int64_t now_ms,
                      struct sti_err *err)
 {
-    const char *metadata = row->metadata == NULL ? "" : row->metadata;
     struct buffer key = {.len = 0}, value = {.len = 0};
     buffer_put16(&key, KEY_OFFSET);
     put_text(&key, name);
@@ -102,8 +101,8 @@ int grp_write_offset(struct sti_batch_builder *builder, const char *name,
         buffer_put16(&value, OFFSET_VERSION);
         buffer_put64(&value, (uint64_t)row->offset);
         buffer_put32(&value, (uint32_t)row->last_epoch);
-        buffer_put_uvarint(&value, strlen(metadata) + 1);
-        buffer_put(&value, metadata, strlen(metadata));
+        buffer_put_uvarint(&value, grp_metadata_len(row) + 1);
+        buffer_put(&value, row->metadata, grp_metadata_len(row));
         buffer_put64(&value, (uint64_t)now_ms);
         put_offset_tags(&value, group, row);
     }
@@ -479,7 +478,7 @@ static struct grp_topic *offset_topic(struct grp_table *table, const char *name,
 static int read_offset(struct grp_table *table, const char *name, struct cursor *key,
                        struct cursor *value, struct sti_err *err)
 {
-    char topic_name[GRP_NAME_MAX + 1], metadata[INT16_MAX + 1];
+    char topic_name[GRP_NAME_MAX + 1];
     struct offset_tags tags = {.id = {0}};
     get_name(key, topic_name);
     int32_t i = (int32_t)cursor_get32(key);
@@ -493,12 +492,13 @@ static int read_offset(struct grp_table *table, const char *name, struct cursor 
     int64_t len = gone           ? 0
                   : version >= 4 ? (int64_t)get_varint(value) - 1
                                  : (int16_t)cursor_get16(value);
-    get_text(value, len, metadata, sizeof metadata);
+    const uint8_t *metadata = len <= 0 ? NULL : cursor_get_bytes(value, (size_t)len);
     int64_t commit_ms = gone ? 0 : (int64_t)cursor_get64(value);
     if (version >= 4) {
         get_offset_tags(value, &tags);
     }
-    if (key->failed || (value->failed && !gone) || !is_partition(table, i) || offset < -1) {
+    if (key->failed || (value->failed && !gone) || !is_partition(table, i) || offset < -1 ||
+        len > INT16_MAX) {
         return malformed(err, "an offset");
     }
     struct grp_topic *topic = gone ? NULL : offset_topic(table, name, topic_name, i + 1, &tags);
@@ -512,7 +512,7 @@ static int read_offset(struct grp_table *table, const char *name, struct cursor 
     struct grp_partition *p = &topic->partitions[i];
     struct ledger_account *other =
         tags.metadata_owner[0] == '\0' ? NULL : account_of(table, tags.metadata_owner);
-    grp_set_metadata(p, metadata);
+    grp_set_metadata(p, metadata, metadata == NULL ? 0 : (size_t)len);
     grp_charge_metadata(p, other == NULL ? topic->charge.account : other);
     ledger_close(other);
     p->offset = offset;

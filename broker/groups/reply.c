@@ -79,6 +79,7 @@ static void send_assignment(struct grp_shard *shard, const struct grp_group *gro
                                                      .offset = p->offset < 0 ? 0 : p->offset,
                                                      .last_epoch = p->last_epoch,
                                                      .metadata = p->metadata,
+                                                     .metadata_len = p->metadata_len,
                                                      .end = -1,
                                                      .lag_ms = -1};
                 memcpy(rows[count].topic_id, topic->id, sizeof topic->id);

@@ -28,17 +28,15 @@ static int32_t partition_of(const char *group, int32_t count)
     return (code == INT32_MIN ? 0 : code < 0 ? -code : code) % count;
 }
 
-/* Run a task on the strand of the group's shard: see grp_shard_run.
- * @return STI_OK (the task is posted or has run), STI_E_COORDINATOR_MOVED, STI_E_UNAVAILABLE */
-static int dispatch(struct broker *broker, const struct sti_request *request, const char *group,
-                    struct sti_task *task, bool quick, struct grp_shard **shard_out,
-                    int32_t *leader, struct sti_err *err)
+/* Find the partition of the offsets topic for a group, and its leader.
+ * @return STI_OK, STI_E_UNAVAILABLE */
+static int find_coordinator(struct broker *broker, const char *group, int32_t *index,
+                            int32_t *leader, struct sti_err *err)
 {
-    const struct sti_host *host = broker->host;
     const struct cat_image *image = cat_get(broker->catalog);
     const struct cat_topic *topic = cat_find(image, BRK_OFFSETS_TOPIC);
-    int32_t index = topic == NULL ? 0 : partition_of(group, topic->partition_count);
-    *leader = topic == NULL ? -1 : topic->partitions[index].leader;
+    *index = topic == NULL ? 0 : partition_of(group, topic->partition_count);
+    *leader = topic == NULL ? -1 : topic->partitions[*index].leader;
     bool exists = topic != NULL;
     cat_unref(image);
     if (!exists) {
@@ -48,7 +46,22 @@ static int dispatch(struct broker *broker, const struct sti_request *request, co
     }
     if (*leader < 0) {
         return sti_err_set(err, STI_E_UNAVAILABLE, BRK_OFFSETS_TOPIC "-%d has no leader now",
-                           index);
+                           *index);
+    }
+    return STI_OK;
+}
+
+/* Run a task on the strand of the group's shard: see grp_shard_run.
+ * @return STI_OK (the task is posted or has run), STI_E_COORDINATOR_MOVED, STI_E_UNAVAILABLE */
+static int dispatch(struct broker *broker, const struct sti_request *request, const char *group,
+                    struct sti_task *task, bool quick, struct grp_shard **shard_out,
+                    int32_t *leader, struct sti_err *err)
+{
+    const struct sti_host *host = broker->host;
+    int32_t index;
+    int rc = find_coordinator(broker, group, &index, leader, err);
+    if (rc != STI_OK) {
+        return rc;
     }
     if (*leader != host->node->node_id) {
         return sti_err_set(err, STI_E_COORDINATOR_MOVED, "node %d owns group %.80s", *leader,
@@ -305,42 +318,13 @@ void brk_group_poll_cancel(void *self, struct sti_group_poll *call)
 
 /* ---- other calls --------------------------------------------------------------------------- */
 
-static void row_fail(struct sti_group_row *row, int status, const char *reason)
+static bool is_kafka(const struct sti_group_call *call)
 {
-    row->status = status;
-    row->message = reason;
+    return (call->flags & STI_GROUP_KAFKA) != 0;
 }
 
-/* Validate a row against the cluster metadata, and fill in its topic id.
- * @return false on failure; the row then holds the error */
-static bool row_check(const struct grp_group *group, const struct cat_image *image,
-                      struct sti_group_row *row)
-{
-    const struct cat_topic *cat = cat_find(image, row->topic);
-    bool known = brk_id_is_zero(row->topic_id);
-    if (cat == NULL || (!known && memcmp(cat->id, row->topic_id, sizeof cat->id) != 0)) {
-        row_fail(
-            row, STI_E_UNKNOWN_TOPIC,
-            cat == NULL
-                ? "the topic does not exist"
-                : "the topic was deleted and created again: the request refers to the old one");
-        return false;
-    }
-    if (row->partition < 0 || row->partition >= cat->partition_count) {
-        row_fail(row, STI_E_UNKNOWN_PARTITION, "the topic has no such partition");
-        return false;
-    }
-    memcpy(row->topic_id, cat->id, sizeof cat->id);
-    const struct grp_topic *topic = grp_find_topic(group, row->topic);
-    if (topic != NULL && memcmp(topic->id, cat->id, sizeof cat->id) != 0) {
-        row_fail(row, STI_E_UNKNOWN_TOPIC, "the topic has just been created again; try again");
-        return false;
-    }
-    return true;
-}
-
-/* Find the partition of a valid row, and charge what the commit adds. Only a commit without a
- * member adds partitions.
+/* Find the partition of a valid row, and charge what the commit adds. With a `member`, the
+ * partition must be assigned to it; only other commits add partitions.
  * @return STI_OK, STI_E_FENCED, STI_E_RESOURCE_EXHAUSTED, STI_E_NO_MEMORY */
 static int row_admit(struct grp_group *group, const struct grp_member *member, int32_t epoch,
                      const struct sti_group_row *row, struct ledger_account *payer,
@@ -358,7 +342,7 @@ static int row_admit(struct grp_group *group, const struct grp_member *member, i
     if (member != NULL && (p == NULL || !grp_is_assignee(p, member, epoch))) {
         return STI_E_FENCED;
     }
-    size_t cost = grp_metadata_cost(row->metadata);
+    size_t cost = grp_metadata_cost(grp_metadata_len(row));
     if (p == NULL || cost == 0) {
         return p == NULL ? STI_E_NO_MEMORY : STI_OK;
     }
@@ -380,49 +364,59 @@ static size_t rows_admit(struct grp_shard *shard, struct grp_group *group,
     size_t len = 0, owner_len = strlen(payer->owner);
     for (uint32_t i = 0; i < call->row_count; i++) {
         struct sti_group_row *row = call->rows[i];
-        if (row->status != STI_OK || !row_check(group, image, row)) {
+        if (row->status != STI_OK || !grp_row_check(group, image, row)) {
             continue;
         }
         if (len > GRP_WRITE_MAX) {
-            row_fail(row, STI_E_RESOURCE_EXHAUSTED,
-                     "a commit stores at most 8 MiB: commit fewer partitions at once");
+            grp_row_fail(row, STI_E_RESOURCE_EXHAUSTED,
+                         "a commit stores at most 8 MiB: commit fewer partitions at once");
             continue;
         }
         int rc = row_admit(group, member, call->member_epoch, row, payer, &call->err);
         if (rc == STI_OK) {
-            len += grp_offset_len(group->name, row->topic) + owner_len +
-                   (row->metadata == NULL ? 0 : strlen(row->metadata));
+            len += grp_offset_len(group->name, row->topic) + owner_len + grp_metadata_len(row);
         } else {
-            row_fail(row, rc,
-                     rc == STI_E_FENCED      ? "the partition is not this member's"
-                     : rc == STI_E_NO_MEMORY ? "out of memory"
-                                             : call->err.msg);
+            grp_row_fail(row, rc == STI_E_FENCED && is_kafka(call) ? STI_E_STALE_EPOCH : rc,
+                         rc == STI_E_FENCED      ? "the partition is not this member's"
+                         : rc == STI_E_NO_MEMORY ? "out of memory"
+                                                 : call->err.msg);
         }
     }
     cat_unref(image);
     return len;
 }
 
-/* Validate a commit and queue it. After STI_OK the call completes when the batch is written. */
-static int commit_begin(struct grp_shard *shard, struct sti_group_call *call, struct sti_err *err)
+/* Check that the caller may commit. @param member  out: its member, or NULL */
+static int committer_check(const struct grp_group *group, const struct sti_group_call *call,
+                           const struct grp_member **member, struct sti_err *err)
 {
     bool of_member = is_set(call->member_id);
-    struct grp_group *group = grp_find(&shard->groups, call->group);
-    struct ledger_account *payer = NULL;
-    const struct grp_member *member =
-        group == NULL || !of_member ? NULL : grp_find_member(group, call->member_id);
-    if (of_member && member == NULL) {
+    *member = group == NULL || !of_member ? NULL : grp_find_member(group, call->member_id);
+    if (of_member && *member == NULL) {
         return sti_err_set(err, STI_E_UNKNOWN_MEMBER, "group %.80s has no member %.80s",
                            call->group, call->member_id);
-    }
-    if (group != NULL && group->deleting) {
-        return sti_err_set(err, STI_E_UNAVAILABLE, "the group is being deleted; try again");
     }
     if (group != NULL && !of_member && group->member_count > 0) {
         return sti_err_set(err, STI_E_PRECONDITION,
                            "group %.80s has members: only they commit offsets", call->group);
     }
-    int rc = grp_quota_check(shard->broker, call->request, &call->retry_after_ms, err);
+    return STI_OK;
+}
+
+/* Validate a commit and queue it. After STI_OK the call completes when the batch is written. */
+static int commit_begin(struct grp_shard *shard, struct sti_group_call *call, struct sti_err *err)
+{
+    struct grp_group *group = grp_find(&shard->groups, call->group);
+    struct ledger_account *payer = NULL;
+    const struct grp_member *member = NULL;
+    int rc = is_kafka(call) ? grp_kafka_committer_check(group, call, &member, err)
+                            : committer_check(group, call, &member, err);
+    if (rc == STI_OK && group != NULL && group->deleting) {
+        rc = sti_err_set(err, STI_E_UNAVAILABLE, "the group is being deleted; try again");
+    }
+    if (rc == STI_OK) {
+        rc = grp_quota_check(shard->broker, call->request, &call->retry_after_ms, err);
+    }
     if (rc == STI_OK) {
         rc = grp_payer_open(shard->broker, call->request, &payer, err);
     }
@@ -437,28 +431,6 @@ static int commit_begin(struct grp_shard *shard, struct sti_group_call *call, st
     }
     ledger_close(payer);
     return rc;
-}
-
-static void offsets_find(const struct grp_shard *shard, struct sti_group_call *call)
-{
-    const struct grp_group *group = grp_find(&shard->groups, call->group);
-    for (uint32_t i = 0; i < call->row_count; i++) {
-        struct sti_group_row *row = call->rows[i];
-        const struct grp_topic *topic = group == NULL ? NULL : grp_find_topic(group, row->topic);
-        row->offset = -1;
-        row->last_epoch = -1;
-        row->metadata = NULL;
-        if (row->status == STI_OK && topic != NULL && row->partition >= 0 &&
-            row->partition < topic->count &&
-            (brk_id_is_zero(row->topic_id) ||
-             memcmp(row->topic_id, topic->id, sizeof topic->id) == 0)) {
-            const struct grp_partition *p = &topic->partitions[row->partition];
-            memcpy(row->topic_id, topic->id, sizeof topic->id);
-            row->offset = p->offset;
-            row->last_epoch = p->last_epoch;
-            row->metadata = p->metadata;
-        }
-    }
 }
 
 static int leave(struct grp_shard *shard, const struct sti_group_call *call, struct sti_err *err)
@@ -601,14 +573,14 @@ static void call_run(struct sti_task *task)
     } else if (operation == STI_GROUP_DELETE) {
         rc = delete_begin(shard, call, &err);
     } else if (operation == STI_GROUP_DELETE_OFFSETS) {
-        rc = delete_offsets_begin(shard, call, &err);
+        rc = is_kafka(call) ? grp_delete_partitions(shard, call, &err)
+                            : delete_offsets_begin(shard, call, &err);
     } else if (operation == STI_GROUP_DESCRIBE) {
         grp_describe(shard, call);
     } else if (operation == STI_GROUP_RESET) {
         grp_reset(shard, call);
     } else if (operation == STI_GROUP_OFFSETS) {
-        offsets_find(shard, call);
-        ends = true;
+        rc = grp_fetch_offsets(shard, call, &err);
     } else if (operation == STI_GROUP_LEAVE) {
         rc = leave(shard, call, &err);
         ends = true;
@@ -622,6 +594,22 @@ static void call_run(struct sti_task *task)
     grp_flush(shard);
 }
 
+/* Check the offset and the metadata of a row of a commit. */
+static void value_check(const struct sti_group_call *call, struct sti_group_row *row)
+{
+    if (is_kafka(call) && grp_metadata_len(row) > GRP_METADATA_MAX) {
+        grp_row_fail(row, STI_E_MESSAGE_TOO_LARGE, "metadata can have at most 4096 bytes");
+    } else if (is_kafka(call) && row->offset < 0) {
+        grp_row_clear(row);
+    } else if (row->offset < 0) {
+        grp_row_fail(row, STI_E_INVALID_ARGUMENT, "an offset cannot be negative");
+    } else if (!is_kafka(call) && row->metadata != NULL &&
+               !is_text(row->metadata, GRP_METADATA_MAX)) {
+        grp_row_fail(row, STI_E_INVALID_ARGUMENT,
+                     "metadata can have at most 4096 bytes and no control characters");
+    }
+}
+
 static int call_check(struct broker *broker, struct sti_group_call *call, struct sti_err *err)
 {
     static const int operations[] = {
@@ -630,19 +618,24 @@ static int call_check(struct broker *broker, struct sti_group_call *call, struct
         [STI_GROUP_DESCRIBE] = STI_OP_DESCRIBE,    [STI_GROUP_RESET] = STI_OP_READ,
         [STI_GROUP_DELETE] = STI_OP_DELETE,        [STI_GROUP_GONE] = STI_OP_READ,
         [STI_GROUP_DELETE_OFFSETS] = STI_OP_DELETE};
-    if (call->operation < STI_GROUP_COMMIT || call->operation > STI_GROUP_DELETE_OFFSETS) {
+    if (call->operation < STI_GROUP_COMMIT || call->operation > STI_GROUP_FIND) {
         return sti_err_set(err, STI_E_UNSUPPORTED, "unknown group operation %d", call->operation);
     }
     if (call->operation == STI_GROUP_LIST) {
         return brk_audit_unrestricted(broker, call->request, "list", STI_RESOURCE_GROUP, err);
     }
+    if (call->operation == STI_GROUP_FIND) { /* the coordinator checks the name */
+        return brk_authorize_action(broker, call->request, STI_OP_DESCRIBE, STI_RESOURCE_GROUP,
+                                    call->group, NULL, err);
+    }
+    bool deletes = call->operation == STI_GROUP_DELETE_OFFSETS;
     int rc = name_check(call->group, err);
     if (rc == STI_OK) {
         rc = brk_authorize_action(broker, call->request, operations[call->operation],
                                   STI_RESOURCE_GROUP, call->group,
                                   call->operation == STI_GROUP_RESET ? "reset offsets" : NULL, err);
     }
-    if (rc == STI_OK && call->operation == STI_GROUP_DELETE_OFFSETS) {
+    if (rc == STI_OK && deletes && !is_kafka(call)) {
         /* Who may delete the group needs no right for the topic. */
         return call->row_count == 1 ? STI_OK
                                     : sti_err_set(err, STI_E_INVALID_ARGUMENT,
@@ -653,19 +646,15 @@ static int call_check(struct broker *broker, struct sti_group_call *call, struct
         struct sti_err reason;
         row->message = NULL;
         row->status =
-            brk_authorize(broker, call->request, operations[call->operation], row->topic, &reason);
+            brk_authorize(broker, call->request,
+                          deletes ? STI_OP_READ : operations[call->operation], row->topic, &reason);
         if (row->status != STI_OK && call->operation == STI_GROUP_RESET) {
             rc = sti_err_set(err, row->status, "%s", reason.msg);
         } else if (row->status != STI_OK) {
             row->message =
                 row->status == STI_E_PERMISSION_DENIED ? "no permission for the topic" : NULL;
-        } else if (call->operation == STI_GROUP_COMMIT &&
-                   (row->offset < 0 ||
-                    (row->metadata != NULL && !is_text(row->metadata, GRP_METADATA_MAX)))) {
-            row_fail(row, STI_E_INVALID_ARGUMENT,
-                     row->offset < 0
-                         ? "an offset cannot be negative"
-                         : "metadata can have at most 4096 bytes and no control characters");
+        } else if (call->operation == STI_GROUP_COMMIT) {
+            value_check(call, row);
         }
     }
     return rc;
@@ -693,6 +682,12 @@ int brk_group_call(void *self, struct sti_group_call *call, struct sti_err *err)
     state->task.run = call_run;
     if (rc == STI_OK && call->operation == STI_GROUP_LIST) {
         grp_list(broker, call);
+        return STI_OK;
+    }
+    if (rc == STI_OK && call->operation == STI_GROUP_FIND) {
+        int32_t index;
+        rc = find_coordinator(broker, call->group, &index, &leader, &reason);
+        grp_call_end(call, rc, leader, &reason);
         return STI_OK;
     }
     if (rc == STI_OK) {

@@ -344,6 +344,28 @@ void grp_metrics_stop(struct broker *broker);
 /* Count and log the start or the end of a rebalance, after grp_reconcile. */
 void grp_track_rebalance(struct grp_shard *shard, struct grp_group *group, uint64_t now_us);
 
+/* ---- offsets.c ---- */
+
+/* Set the error of a row. `reason` must outlive the call. */
+void grp_row_fail(struct sti_group_row *row, int status, const char *reason);
+/* Make a row say "no offset". */
+void grp_row_clear(struct sti_group_row *row);
+/* Validate a row against the cluster metadata, and fill in its topic id.
+ * @return false on failure; the row then holds the error */
+bool grp_row_check(const struct grp_group *group, const struct cat_image *image,
+                   struct sti_group_row *row);
+/* Check the caller of a commit with STI_GROUP_KAFKA. `group` may be NULL.
+ * @param limited  out: the member if it may commit only its own partitions, else NULL
+ * @return STI_OK, STI_E_NOT_FOUND, STI_E_UNKNOWN_MEMBER, STI_E_STALE_EPOCH */
+int grp_kafka_committer_check(const struct grp_group *group, const struct sti_group_call *call,
+                              const struct grp_member **limited, struct sti_err *err);
+/* Run STI_GROUP_OFFSETS. After STI_OK the call is complete. */
+int grp_fetch_offsets(struct grp_shard *shard, struct sti_group_call *call, struct sti_err *err);
+/* Run STI_GROUP_DELETE_OFFSETS with STI_GROUP_KAFKA. After STI_OK the call completes when the batch
+ * is written. */
+int grp_delete_partitions(struct grp_shard *shard, struct sti_group_call *call,
+                          struct sti_err *err);
+
 /* ---- describe.c ---- */
 
 /* Run STI_GROUP_DESCRIBE, and complete the call. */

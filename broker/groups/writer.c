@@ -323,7 +323,7 @@ static void apply_call(struct grp_shard *shard, const struct sti_group_call *cal
         }
         p->commits_pending -= p->commits_pending > 0;
         if (stored) {
-            grp_set_metadata(p, row->metadata);
+            grp_set_metadata(p, row->metadata, grp_metadata_len(row));
             p->offset = row->offset;
             p->last_epoch = row->last_epoch;
             sti_metric_add(shard->broker->groups->commits, 1);
@@ -343,11 +343,10 @@ static void apply_call(struct grp_shard *shard, const struct sti_group_call *cal
 
 /* ---- too few replicas ---------------------------------------------------------------------- */
 
-static const char *copy_text(char **at, const char *text)
+static const char *copy_text(char **at, const char *text, size_t len)
 {
-    size_t len = text == NULL ? 0 : strlen(text) + 1;
     const char *copy = text == NULL ? NULL : memcpy(*at, text, len);
-    *at += len;
+    *at += len + 1; /* the memory is zeroed, which terminates the copy */
     return copy;
 }
 
@@ -358,8 +357,7 @@ static struct sti_group_call *call_copy(struct sti_group_call *call)
     static const uint8_t any[16];
     size_t text = 0;
     for (uint32_t i = 0; i < call->row_count; i++) {
-        const char *metadata = call->rows[i]->metadata;
-        text += strlen(call->rows[i]->topic) + 1 + (metadata == NULL ? 0 : strlen(metadata) + 1);
+        text += strlen(call->rows[i]->topic) + grp_metadata_len(call->rows[i]) + 2;
     }
     struct sti_group_call *copy =
         grp_internal_call(call->group, "", any, (int32_t)call->row_count, text, NULL);
@@ -371,8 +369,9 @@ static struct sti_group_call *call_copy(struct sti_group_call *call)
         row->partition = from->partition;
         row->offset = from->offset;
         row->last_epoch = from->last_epoch;
-        row->topic = copy_text(&at, from->topic);
-        row->metadata = copy_text(&at, from->metadata);
+        row->topic = copy_text(&at, from->topic, strlen(from->topic));
+        row->metadata = copy_text(&at, from->metadata, grp_metadata_len(from));
+        row->metadata_len = from->metadata_len;
         memcpy(row->topic_id, from->topic_id, sizeof row->topic_id);
     }
     if (copy != NULL) {

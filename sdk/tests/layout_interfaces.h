@@ -177,7 +177,7 @@ LAYOUT_VALUE(STI_CONFIG_NODE, 1);
 LAYOUT_VALUE(STI_CONFIG_TOPIC, 2);
 LAYOUT_VALUE(STI_CONFIG_CLUSTER, 3);
 LAYOUT_VALUE(STI_BROKER_MAJOR, 0);
-LAYOUT_VALUE(STI_BROKER_MINOR, 14);
+LAYOUT_VALUE(STI_BROKER_MINOR, 15);
 LAYOUT_VALUE(STI_TOPIC_NAME_MAX, 249);
 LAYOUT_VALUE(STI_FETCH_SLICES_MAX, 16);
 LAYOUT_VALUE(STI_FETCH_MEMORY, 1);
@@ -450,9 +450,9 @@ LAYOUT_FIELD(sti_group_row, end, 72, 8);
 LAYOUT_FIELD(sti_group_row, lag_ms, 80, 8);
 LAYOUT_FIELD(sti_group_row, start, 88, 8);
 LAYOUT_FIELD(sti_group_row, read_status, 96, 4);
-LAYOUT_FIELD(sti_group_row, reserved, 100, 4);
+LAYOUT_FIELD(sti_group_row, metadata_len, 100, 4);
 
-LAYOUT_SIZE(sti_group_poll, 432);
+LAYOUT_SIZE(sti_group_poll, 440);
 LAYOUT_FIELD(sti_group_poll, struct_size, 0, 4);
 LAYOUT_FIELD(sti_group_poll, member_epoch, 4, 4);
 LAYOUT_FIELD(sti_group_poll, request, 8, 8);
@@ -478,6 +478,15 @@ LAYOUT_FIELD(sti_group_poll, err, 128, 256);
 LAYOUT_FIELD(sti_group_poll, done, 384, 8);
 LAYOUT_FIELD(sti_group_poll, user, 392, 8);
 LAYOUT_FIELD(sti_group_poll, state, 400, 32);
+LAYOUT_FIELD(sti_group_poll, heartbeat, 432, 8);
+
+LAYOUT_SIZE(sti_group_heartbeat, 40);
+LAYOUT_FIELD(sti_group_heartbeat, struct_size, 0, 4);
+LAYOUT_FIELD(sti_group_heartbeat, interval_ms, 4, 4);
+LAYOUT_FIELD(sti_group_heartbeat, regex, 8, 8);
+LAYOUT_FIELD(sti_group_heartbeat, assignor, 16, 8);
+LAYOUT_FIELD(sti_group_heartbeat, rack, 24, 8);
+LAYOUT_FIELD(sti_group_heartbeat, topic_denied, 32, 1);
 
 LAYOUT_SIZE(sti_group_member, 40);
 LAYOUT_FIELD(sti_group_member, struct_size, 0, 4);

@@ -56,7 +56,8 @@ static void write_table(const struct grp_table *table, struct sti_batch_builder 
                                             .partition = i,
                                             .offset = p->offset,
                                             .last_epoch = p->last_epoch,
-                                            .metadata = p->metadata};
+                                            .metadata = p->metadata,
+                                            .metadata_len = p->metadata_len};
                 memcpy(row.topic_id, topic->id, sizeof row.topic_id);
                 if (p->offset >= 0) {
                     FUZZ_EXPECT(grp_write_offset(builder, group->name, group, &row, 0, NULL) ==

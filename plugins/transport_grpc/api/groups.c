@@ -11,6 +11,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "lib/base/escape.h"
 #include "rpc.h"
 #include "status_map.h"
 
@@ -89,6 +90,16 @@ static struct sti_group_row **rows_in(struct gsv_rpc *rpc, size_t count,
     return pointers;
 }
 
+static bool is_utf8(const char *text)
+{
+    uint32_t point;
+    size_t left = strlen(text);
+    for (size_t len = 1; left > 0 && len > 0; text += len, left -= len) {
+        len = utf8_decode((const uint8_t *)text, left, &point);
+    }
+    return left == 0;
+}
+
 /* Copy the offset of a row, and what is stored with it. */
 static void offset_out(const struct sti_group_row *row, Streamit__V1__GroupPartition *out)
 {
@@ -104,7 +115,7 @@ static void offset_out(const struct sti_group_row *row, Streamit__V1__GroupParti
         out->known_last_epoch_case = STREAMIT__V1__GROUP_PARTITION__KNOWN_LAST_EPOCH_LAST_EPOCH;
         out->last_epoch = row->last_epoch;
     }
-    if (row->metadata != NULL) {
+    if (row->metadata != NULL && is_utf8(row->metadata)) { /* Kafka clients commit any bytes */
         out->metadata = (char *)row->metadata;
     }
 }

@@ -59,7 +59,7 @@ extern "C" {
 
 #define STI_BROKER_ID    "streamit.broker"
 #define STI_BROKER_MAJOR 0
-#define STI_BROKER_MINOR 14
+#define STI_BROKER_MINOR 15
 
 #define STI_TOPIC_NAME_MAX 249u
 
@@ -458,13 +458,38 @@ struct sti_group_row {
                        is none; -1: not known */
     int64_t start;  /* since 0.13: the log start offset; records before it are no lag */
     int32_t read_status; /* since 0.14: the `status` with which the member lists it as owned */
-    uint32_t reserved;
+    /* Since 0.15: the bytes of `metadata`, which may be any with STI_GROUP_KAFKA. 0: it ends at its
+     * first zero byte. In a result, a zero byte always follows it. */
+    uint32_t metadata_len;
 };
 
 /* Where a group begins to read. */
 struct sti_group_start {
     int64_t timestamp_ms; /* STI_OFFSET_*, or a time: the first record at or after it */
     int64_t offset;       /* -1, or this offset instead */
+};
+
+#define STI_MEMBER_LEAVES (-1) /* member_epoch: the member leaves the group */
+#define STI_MEMBER_PAUSES (-2) /* member_epoch: a static member stops, and keeps its partitions */
+
+/* Since 0.15: makes a poll a heartbeat of Kafka's KIP-848. It differs from other polls:
+ * - It waits only until its changes are stored. The member calls again after `interval_ms`.
+ * - The member may choose its id. It joins with member_epoch 0; see also STI_MEMBER_*.
+ * - `topics` and `owned` with NULL, and rebalance_timeout_ms 0, mean "unchanged". `topics` has no
+ *   patterns. The rows of `owned` need only topic_id and partition.
+ * - The member needs DESCRIBE for its topics, and finds its own start offsets.
+ * - A closed connection does not shorten its session.
+ * More statuses: UNKNOWN_EPOCH (the member never had that epoch, or has paused); IN_USE (a member
+ * that has not paused has the instance id); NOT_FOUND (no such assignor); CONFIG (`regex` is not
+ * valid, or too slow); PRECONDITION (the group is of another kind). */
+struct sti_group_heartbeat {
+    uint32_t struct_size;
+    uint32_t interval_ms; /* result */
+    /* NULL means "unchanged" in each of these, and "" means "none". */
+    const char *regex;    /* also subscribe to the topics whose whole name matches */
+    const char *assignor; /* "uniform" or "range" */
+    const char *rack;     /* only shown in descriptions */
+    bool topic_denied;    /* result: PERMISSION_DENIED is about a topic, not the group */
 };
 
 /* A member of a group polls for its assignment. The first call joins the group. The member calls
@@ -502,6 +527,8 @@ struct sti_group_poll {
     void (*done)(struct sti_group_poll *call);
     void *user;     /* for the caller */
     void *state[4]; /* for the broker; zero before the call */
+    /* Since 0.15. NULL, or the poll is a heartbeat of KIP-848. */
+    struct sti_group_heartbeat *heartbeat;
 };
 
 enum sti_group_operation {
@@ -521,7 +548,9 @@ enum sti_group_operation {
      * waiting, use group_poll_cancel. */
     STI_GROUP_GONE = 8,
     /* Since 0.13: delete the offsets in the topic of the only row. Refused while a member reads it. */
-    STI_GROUP_DELETE_OFFSETS = 9
+    STI_GROUP_DELETE_OFFSETS = 9,
+    /* Since 0.15: return the coordinator of `group` in leader_hint. Any node can answer. */
+    STI_GROUP_FIND = 10
 };
 
 enum sti_group_state {
@@ -548,6 +577,16 @@ struct sti_group_info {
 };
 
 #define STI_GROUP_VALIDATE_ONLY 0x1u /* RESET: change nothing */
+/* Since 0.15: Kafka's rules apply.
+ * COMMIT: a member with its current epoch may commit any partition; otherwise the status is
+ * STALE_EPOCH. A negative offset deletes the stored one. Too much metadata is MESSAGE_TOO_LARGE.
+ * With a negative member_epoch, an empty group accepts any member_id. Otherwise a missing group is
+ * NOT_FOUND, and a missing member UNKNOWN_MEMBER.
+ * OFFSETS: member_id and member_epoch are checked, unless they are "" and negative. With `rows`
+ * NULL, the result is one group with all offsets that the caller may see.
+ * DELETE_OFFSETS: each row is a partition, and needs READ for its topic. Row statuses: IN_USE (a
+ * member subscribes to the topic), NOT_FOUND (there was no offset). */
+#define STI_GROUP_KAFKA 0x100u
 
 /* All other operations on groups. Caller's memory until `done`. */
 struct sti_group_call {
