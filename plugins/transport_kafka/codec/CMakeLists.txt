@@ -1,0 +1,2 @@
+add_library(kafka_codec STATIC decode.c encode.c messages.c)
+target_link_libraries(kafka_codec PUBLIC streamit_flags lib_net lib_base)

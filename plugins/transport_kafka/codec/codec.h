@@ -1,0 +1,139 @@
+/* codec.h -- turns Kafka's requests into C structs, and C structs into responses.
+ *
+ * One decoder and one encoder interpret the descriptors that messages.h makes from the tables. They
+ * keep no state, and may run on any thread that owns the arena. README.md says how each type of the
+ * protocol appears in C.
+ */
+#ifndef STREAMIT_KAFKA_CODEC_CODEC_H
+#define STREAMIT_KAFKA_CODEC_CODEC_H
+
+#include <stdbool.h>
+#include <stddef.h>
+#include <stdint.h>
+
+#include "lib/base/cursor.h"
+#include "lib/net/arena.h"
+#include "streamit/slice.h"
+#include "streamit/status.h"
+
+enum {
+    KFK_UUID_LEN = 16,
+    KFK_STRING_LEN_MAX = INT16_MAX,
+    /* A C string holds a zero byte as these two bytes, which never occur in UTF-8. */
+    KFK_ZERO_FIRST = 0xC0,
+    KFK_ZERO_SECOND = 0x80
+};
+
+/* Borrowed bytes. `data` is NULL for null. */
+struct kfk_bytes {
+    const uint8_t *data;
+    uint32_t len;
+};
+
+/* Record batches. The codec neither takes nor releases a reference to a slice. */
+struct kfk_records {
+    struct sti_slice *slices;
+    uint32_t count;
+};
+
+enum kfk_kind {
+    KFK_KIND_BOOL,
+    KFK_KIND_INT8,
+    KFK_KIND_INT16,
+    KFK_KIND_INT32,
+    KFK_KIND_INT64,
+    KFK_KIND_FLOAT64,
+    KFK_KIND_UUID,
+    KFK_KIND_STRING,
+    KFK_KIND_TEXT, /* a string on the wire, and bytes in C */
+    KFK_KIND_BYTES,
+    KFK_KIND_RECORDS,
+    KFK_KIND_STRUCT,
+    KFK_KIND_POINTER, /* a struct that may be null */
+    KFK_KIND_ARRAY    /* a pointer, and directly after it a count of 32 bits */
+};
+
+struct kfk_field {
+    const char *name;
+    const struct kfk_type *type; /* of a struct, a pointer, or the items of an array */
+    uint32_t versions, nullable; /* bit N: the field exists, or may be null, in version N */
+    int32_t default_number;
+    uint16_t offset; /* in the C struct */
+    uint8_t kind;    /* enum kfk_kind */
+    uint8_t tag;
+    bool tagged, default_null;
+};
+
+struct kfk_type {
+    const struct kfk_field *fields; /* in wire order; tags ascend */
+    uint16_t field_count;
+    uint16_t size; /* of the C struct */
+    bool bare;     /* a number or a string in an array: no tagged fields follow it */
+};
+
+/* The layouts of one API. */
+struct kfk_schema {
+    const char *name; /* "ListOffsets" */
+    const struct kfk_type *request, *response;
+    int16_t key, version_min, version_max;
+    int16_t flexible_from; /* the first version with compact lengths and tagged fields */
+};
+
+struct kfk_header {
+    int16_t key, version;
+    int32_t correlation_id;
+    struct kfk_bytes client_id;
+};
+
+/* Encoded bytes: pieces of the arena, and between them copies of the message's record slices. */
+struct kfk_encoded {
+    struct sti_slice *slices; /* in the arena; none is empty */
+    uint32_t count;
+    uint64_t len;
+};
+
+/* All schemas, then NULL. */
+extern const struct kfk_schema *const kfk_schemas[];
+
+/* The items of arrays of numbers and of strings. */
+extern const struct kfk_type kfk_int32_type, kfk_string_type;
+
+/* @return NULL if there is no table for this API key */
+const struct kfk_schema *kfk_schema_find(int16_t key);
+
+/* Allocate `count` structs that hold their defaults. @return NULL only if memory has run out */
+void *kfk_new(struct net_arena *arena, const struct kfk_type *type, size_t count);
+
+/* Set `throttle_time_ms` of a response, if the API has that field. */
+void kfk_set_throttle_time(const struct kfk_schema *schema, void *response, int32_t ms);
+
+/* Read the part of a request header that is the same in all versions. `in` starts after the size
+ * of the frame, and must cover one piece of memory. @return false if the header is malformed */
+bool kfk_decode_header(struct cursor *in, struct kfk_header *header);
+
+/* Read the rest of a request after kfk_decode_header. Like Kafka, ignore bytes after its end.
+ *
+ * Bytes and records point into the frame. The slice of records names the owner of the cursor's
+ * slice, but holds no reference. After an error the caller may rewind the arena, and try again with
+ * a copy of the cursor.
+ *
+ * @param version    must be in the range of the schema
+ * @param bytes_max  the most that may be allocated from the arena
+ * @return STI_OK; STI_E_INVALID_ARGUMENT if the request is malformed; STI_E_RESOURCE_EXHAUSTED if
+ *         it needs more than `bytes_max`; STI_E_NO_MEMORY */
+int kfk_decode_request(const struct kfk_schema *schema, int16_t version, struct cursor *in,
+                       struct net_arena *arena, uint64_t bytes_max, void **request);
+
+/* Encode a whole frame: size, header and response. Everything but the records is copied.
+ * @return STI_OK; STI_E_MESSAGE_TOO_LARGE if a string or the frame is too long for the protocol;
+ *         STI_E_NO_MEMORY */
+int kfk_encode_response(const struct kfk_schema *schema, int16_t version, int32_t correlation_id,
+                        const void *response, struct net_arena *arena, struct kfk_encoded *out);
+
+/* The same for a message without a header. `type` is the request or the response of the schema. */
+int kfk_decode(const struct kfk_schema *schema, const struct kfk_type *type, int16_t version,
+               struct cursor *in, struct net_arena *arena, uint64_t bytes_max, void **message);
+int kfk_encode(const struct kfk_schema *schema, const struct kfk_type *type, int16_t version,
+               const void *message, struct net_arena *arena, struct kfk_encoded *out);
+
+#endif /* STREAMIT_KAFKA_CODEC_CODEC_H */

@@ -1,0 +1,170 @@
+/* messages.c -- the descriptors of all tables, and the defaults of fields. */
+#include "messages.h"
+
+#include "members.h"
+
+/* clang-format off */
+
+/* The words of the tables. */
+#define ALL                 UINT32_MAX
+#define FROM(first)         (UINT32_MAX << (first))
+#define UP_TO(last)         (~FROM((last) + 1))
+#define RANGE(first, last)  (FROM(first) & UP_TO(last))
+#define NULLABLE            .nullable = ALL
+#define NULLABLE_FROM(v)    .nullable = FROM(v)
+#define TAG(number)         .tagged = true, .tag = (number)
+#define DEFAULT(number)     .default_number = (number)
+#define DEFAULT_NULL        .default_null = true
+#define KEY(number)         .key = (number)
+#define VERSIONS(min, max)  .version_min = (min), .version_max = (max)
+#define FLEXIBLE_FROM(v)    .flexible_from = (v)
+#define NEVER_FLEXIBLE      .flexible_from = INT16_MAX
+
+/* NOLINTBEGIN(bugprone-macro-parentheses): the arguments are names and initializers */
+#define FIELD(s, row) FIELD_OF_ROW(s, KFK_UNPACK row, )
+#define FIELD_OF_ROW(...) FIELD_OF_COLUMNS(__VA_ARGS__)
+#define FIELD_OF_COLUMNS(s, member, in_versions, of_type, ...) \
+    {.name = #member, .offset = offsetof(struct kfk_##s, member), .versions = in_versions, \
+     KFK_CALL(FIELD_TYPE, KFK_TYPE_##of_type), __VA_ARGS__},
+#define FIELD_TYPE(form, c_type, of_kind, descriptor) .kind = of_kind, .type = descriptor
+/* NOLINTEND(bugprone-macro-parentheses) */
+
+#define KFK_STRUCT(s, ...) \
+    static const struct kfk_field s##_fields[] = {KFK_EACH(FIELD, s, __VA_ARGS__)}; \
+    const struct kfk_type kfk_##s##_type = { \
+        s##_fields, sizeof s##_fields / sizeof s##_fields[0], sizeof(struct kfk_##s), false};
+#define KFK_API(title, api, ...) \
+    const struct kfk_schema kfk_schema_##api = { \
+        #title, &kfk_##api##_request_type, &kfk_##api##_response_type, __VA_ARGS__};
+#include "tables/all.def"
+
+const struct kfk_schema *const kfk_schemas[] = {
+#define KFK_STRUCT(...)
+#define KFK_API(title, api, ...) &kfk_schema_##api,
+#include "tables/all.def"
+    NULL};
+
+/* clang-format on */
+
+static const struct kfk_field int32_item = {.name = "", .versions = ALL, .kind = KFK_KIND_INT32};
+static const struct kfk_field string_item = {.name = "", .versions = ALL, .kind = KFK_KIND_STRING};
+const struct kfk_type kfk_int32_type = {&int32_item, 1, sizeof(int32_t), true};
+const struct kfk_type kfk_string_type = {&string_item, 1, sizeof(const char *), true};
+
+/* What an empty string, empty bytes and an empty array point to. */
+static const union {
+    max_align_t align;
+    char text[1];
+} empty;
+
+const struct kfk_schema *kfk_schema_find(int16_t key)
+{
+    const struct kfk_schema *const *schema = kfk_schemas;
+    while (*schema != NULL && (*schema)->key != key) {
+        schema++;
+    }
+    return *schema;
+}
+
+void kfk_set_throttle_time(const struct kfk_schema *schema, void *response, int32_t ms)
+{
+    for (size_t i = 0; i < schema->response->field_count; i++) {
+        const struct kfk_field *field = &schema->response->fields[i];
+        if (field->kind == KFK_KIND_INT32 && strcmp(field->name, "throttle_time_ms") == 0) {
+            memcpy((uint8_t *)response + field->offset, &ms, sizeof ms);
+            return;
+        }
+    }
+}
+
+/* Write the default of a field of fixed length into zeroed memory. */
+static void set_default_number(const struct kfk_field *field, void *member)
+{
+    switch (field->kind) {
+    case KFK_KIND_BOOL:
+    case KFK_KIND_INT8:
+        *(int8_t *)member = (int8_t)field->default_number;
+        break;
+    case KFK_KIND_INT16:
+        *(int16_t *)member = (int16_t)field->default_number;
+        break;
+    case KFK_KIND_INT32:
+        *(int32_t *)member = field->default_number;
+        break;
+    case KFK_KIND_INT64:
+        *(int64_t *)member = field->default_number;
+        break;
+    default:
+        break;
+    }
+}
+
+/* NOLINTBEGIN(misc-no-recursion): as deep as the tables, whatever the input */
+
+/* Write the defaults into a zeroed struct. */
+static void set_defaults(const struct kfk_type *type, uint8_t *object)
+{
+    for (size_t i = 0; i < type->field_count; i++) {
+        const struct kfk_field *field = &type->fields[i];
+        uint8_t *member = object + field->offset;
+        if (fixed_len(field) > 0) {
+            set_default_number(field, member);
+        } else if (field->kind == KFK_KIND_STRUCT) {
+            set_defaults(field->type, member);
+        } else if (!field->default_null && field->kind != KFK_KIND_RECORDS &&
+                   field->kind != KFK_KIND_POINTER) {
+            store_pointer(member, &empty);
+        }
+    }
+}
+
+bool kfk_member_is_default(const struct kfk_field *field, const uint8_t *member)
+{
+    if (fixed_len(field) > 0) {
+        union {
+            int8_t int8;
+            int16_t int16;
+            int32_t int32;
+            int64_t int64[2];
+        } initial = {.int64 = {0}};
+        set_default_number(field, &initial);
+        return memcmp(member, &initial, fixed_len(field)) == 0;
+    }
+    if (field->kind == KFK_KIND_STRUCT) {
+        for (size_t i = 0; i < field->type->field_count; i++) {
+            const struct kfk_field *inner = &field->type->fields[i];
+            if (!kfk_member_is_default(inner, member + inner->offset)) {
+                return false;
+            }
+        }
+        return true;
+    }
+    const char *pointer = load_pointer(member);
+    if (pointer == NULL) {
+        return field->default_null || field->nullable == 0;
+    }
+    if (field->default_null || field->kind == KFK_KIND_POINTER) {
+        return false;
+    }
+    return field->kind == KFK_KIND_STRING ? *pointer == '\0' : load_count(member) == 0;
+}
+
+/* NOLINTEND(misc-no-recursion) */
+
+void *kfk_new(struct net_arena *arena, const struct kfk_type *type, size_t count)
+{
+    size_t len;
+    if (__builtin_mul_overflow(count, type->size, &len)) {
+        return NULL;
+    }
+    uint8_t *items = net_arena_alloc_raw(arena, len);
+    if (items == NULL || count == 0) {
+        return items;
+    }
+    memset(items, 0, type->size);
+    set_defaults(type, items);
+    for (size_t done = type->size; done < len; done *= 2) {
+        memcpy(items + done, items, done < len - done ? done : len - done);
+    }
+    return items;
+}
