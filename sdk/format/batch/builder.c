@@ -281,11 +281,14 @@ static void builder_write_header(const struct sti_batch_builder *builder, uint8_
     const struct sti_batch_header *old = &builder->old;
     bool rewritten = old->total_len > 0;
     bool timed = builder->count == 0 || (old->attributes & STI_BATCH_LOG_APPEND_TIME) != 0;
+    uint32_t attributes = rewritten ? old->attributes : (uint32_t)builder->codec;
+    if (builder->count == 0) { /* Kafka's clients would try to decompress zero bytes */
+        attributes &= ~STI_BATCH_CODEC_MASK;
+    }
     sti_batch_patch(data, rewritten ? old->base_offset : 0, len,
                     rewritten ? old->leader_epoch : -1);
     data[BATCH_POS_MAGIC] = STI_BATCH_MAGIC;
-    batch_store16(data + BATCH_POS_ATTRIBUTES,
-                  (uint16_t)(rewritten ? old->attributes : (uint32_t)builder->codec));
+    batch_store16(data + BATCH_POS_ATTRIBUTES, (uint16_t)attributes);
     batch_store32(data + BATCH_POS_LAST_DELTA,
                   (uint32_t)(rewritten ? old->last_offset_delta : builder->count - 1));
     batch_store64(data + BATCH_POS_BASE_TIMESTAMP, (uint64_t)builder->base_timestamp);

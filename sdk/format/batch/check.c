@@ -57,14 +57,13 @@ static int slices_verify(const struct sti_slice *slices, size_t count, uint64_t 
 /* Check that the producer ID, the producer epoch and the sequence are consistent. */
 static int check_identity(const struct sti_batch_header *header, struct sti_err *err)
 {
-    bool none =
-        header->producer_id == -1 && header->producer_epoch == -1 && header->base_sequence == -1;
+    bool none = header->producer_id == -1; /* several clients then send epoch or sequence 0 */
     bool all =
         header->producer_id >= 0 && header->producer_epoch >= 0 && header->base_sequence >= 0;
     if (!none && !all) {
         return sti_err_set(
             err, STI_E_INVALID_ARGUMENT,
-            "producer id %lld, producer epoch %d, base sequence %d: expected all set or all -1",
+            "producer id %lld, producer epoch %d, base sequence %d: expected all set, or id -1",
             (long long)header->producer_id, (int)header->producer_epoch,
             (int)header->base_sequence);
     }

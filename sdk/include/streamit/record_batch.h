@@ -120,7 +120,8 @@ STI_API int sti_batch_header_decode(const uint8_t *data, size_t len, struct sti_
  *
  * PRODUCER: the rules for clients. The base offset is 0, and the record count is the last offset
  * delta + 1 > 0. The control bit, the log append time bit, the delete horizon and bits 7-15 of the
- * attributes are not set. The codec is 0-4. Producer id, epoch and sequence are all set or all -1.
+ * attributes are not set. The codec is 0-4. Producer id, epoch and sequence are all set, or the id
+ * is -1.
  *
  * RECORDS: decompress and decode every record. Lengths and count must be right, with no byte left
  * over. Offset deltas must grow and must not exceed the last offset delta. Every consumer can read
