@@ -437,7 +437,7 @@ const struct cli_command cli_acl_add = {
     RULES_HELP
     "A producer needs write on its topic. A consumer needs read on its topic and its "
     "group. A rule that allows any operation also allows describe. A rule with * does not allow "
-    "anything on internal topics (__...). " SUPERUSERS_HELP "Example:\n"
+    "anything on internal topics (__consumer_offsets). " SUPERUSERS_HELP "Example:\n"
     "  streamit acl add --principal alice --allow write --topic 'orders.*'\n"
     "  streamit acl add --principal alice --allow read --topic orders --group billing\n",
     run_acl_change};

@@ -3,6 +3,8 @@
 
 #include <string.h>
 
+#include "streamit/auth.h"
+
 bool grp_is_pattern(const char *text)
 {
     return strpbrk(text, "*?") != NULL;
@@ -58,7 +60,7 @@ void grp_patterns_init(struct grp_patterns *patterns, const char *const *names, 
 
 bool grp_patterns_match(struct grp_patterns *patterns, const char *topic)
 {
-    uint64_t states[GRP_PATTERN_WORDS], alive = strncmp(topic, "__", 2) != 0, ended = 0;
+    uint64_t states[GRP_PATTERN_WORDS], alive = !sti_topic_is_internal(topic), ended = 0;
     uint32_t count = patterns->word_count;
     for (uint32_t i = 0; i < count; i++) {
         states[i] = patterns->words[i].start;

@@ -472,6 +472,7 @@ static void patterns_match_topic_names(void **state)
     assert_true(matches("*a*b?", "xxaxbxbc"));
     assert_false(matches("a?", "a"));
     assert_false(matches("*", "__consumer_offsets"));
+    assert_true(matches("*", "__debezium-heartbeat.a"));
     assert_true(matches("__consumer_offsets", "__consumer_offsets"));
 }
 

@@ -5,8 +5,8 @@
  * retry finds the topic. Describing, listing, fetching and listing offsets never create a topic.
  *
  * Concurrent requests for a topic create it once. At most broker.auto_create_parallel topics are
- * created at a time, and the usual limits on topics and partitions apply. Names that begin with two
- * underscores are reserved for internal topics, and are never created here.
+ * created at a time, and the usual limits on topics and partitions apply. Internal topics are never
+ * created here.
  */
 #include <stdlib.h>
 #include <string.h>
@@ -100,7 +100,7 @@ int brk_auto_create(struct broker *broker, const struct sti_request *request, co
         return STI_E_UNKNOWN_TOPIC;
     }
     int rc = brk_topic_name_check(name, err);
-    if (rc == STI_OK && strncmp(name, "__", 2) == 0) {
+    if (rc == STI_OK && sti_topic_is_internal(name)) {
         return sti_err_set(
             err, STI_E_UNKNOWN_TOPIC,
             "topic %s does not exist, and internal topics are never created on demand", name);

@@ -4,10 +4,6 @@
 
 #include "broker/topics/admin.h"
 
-/* The names of Kafka's internal topics. Only the node itself may create them. */
-static const char *const reserved_names[] = {"__consumer_offsets", "__transaction_state",
-                                             "__cluster_metadata", NULL};
-
 int brk_topic_name_check(const char *name, struct sti_err *err)
 {
     size_t len = strlen(name);
@@ -66,11 +62,9 @@ int brk_topic_storage_check(const struct sti_host *host, const struct topic_conf
 
 int brk_topic_check_not_reserved(const char *name, struct sti_err *err)
 {
-    for (size_t i = 0; name[0] == '_' && reserved_names[i] != NULL; i++) {
-        if (strcmp(name, reserved_names[i]) == 0) {
-            return sti_err_set(err, STI_E_INVALID_ARGUMENT,
-                               "topic name \"%s\" is reserved for the node itself", name);
-        }
+    if (sti_topic_is_internal(name)) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                           "topic name \"%s\" is reserved for the node itself", name);
     }
     return STI_OK;
 }

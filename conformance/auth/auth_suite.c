@@ -312,11 +312,12 @@ static void case_prefixes(struct cfm *cfm)
     CFM_CHECK(may(ALICE, STI_OP_READ, STI_RESOURCE_TOPIC_PREFIX, "a.b"));
     ALLOW("User:*", STI_OP_ALL, TOPIC, "*");
     ALLOW(ALICE, STI_OP_ALL, TOPIC, "_*");
-    CFM_CHECK(may(ALICE, STI_OP_READ, TOPIC, "z") && !may(ALICE, STI_OP_DESCRIBE, TOPIC, "__z"));
+    CFM_CHECK(may(ALICE, STI_OP_READ, TOPIC, "z") && may(ALICE, STI_OP_READ, TOPIC, "__y"));
+    CFM_CHECK(!may(ALICE, STI_OP_DESCRIBE, TOPIC, "__consumer_offsets"));
     CFM_CHECK(!may(STI_PRINCIPAL_ANONYMOUS, STI_OP_READ, TOPIC, "z") &&
               !may("Cert:c", STI_OP_READ, TOPIC, "z"));
-    ALLOW(ALICE, STI_OP_READ, TOPIC, "__z");
-    CFM_CHECK(may(ALICE, STI_OP_READ, TOPIC, "__z"));
+    ALLOW(ALICE, STI_OP_READ, TOPIC, "__consumer_offsets");
+    CFM_CHECK(may(ALICE, STI_OP_READ, TOPIC, "__consumer_offsets"));
     cfm_stop(cfm);
 }
 

@@ -16,7 +16,7 @@ struct verdict {
 
 static bool is_internal(int resource, const char *name)
 {
-    return resource == STI_RESOURCE_TOPIC && name[0] == '_' && name[1] == '_';
+    return resource == STI_RESOURCE_TOPIC && sti_topic_is_internal(name);
 }
 
 /* ---- checks and entries -------------------------------------------------------------------- */
@@ -60,11 +60,6 @@ static int name_check(const struct sti_acl *rule, struct sti_err *err)
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                            "a rule needs the name of a %s, a prefix that ends with *, or * alone",
                            sti_resource_name(rule->resource));
-    }
-    if (prefix && !rule->deny && is_internal(rule->resource, name)) {
-        return sti_err_set(err, STI_E_INVALID_ARGUMENT,
-                           "%.100s: prefixes do not cover internal topics; use the full name",
-                           name);
     }
     return STI_OK;
 }

@@ -93,8 +93,8 @@ static void authorize(const struct sti_acl *ask)
         if (rule->resource == ask->resource && matches(rule->principal, ask->principal) &&
             matches(rule->name, ask->name)) {
             bool same = rule->operation == ask->operation || rule->operation == STI_OP_ALL;
-            bool hidden = rule->resource == STI_RESOURCE_TOPIC && matches("__*", ask->name) &&
-                          strchr(rule->name, '*') != NULL;
+            bool hidden = rule->resource == STI_RESOURCE_TOPIC &&
+                          sti_topic_is_internal(ask->name) && strchr(rule->name, '*') != NULL;
             denied |= rule->deny && same;
             allowed |= !rule->deny && !hidden && (same || ask->operation == STI_OP_DESCRIBE);
         }

@@ -243,7 +243,7 @@ class OnDemand(TestCase):
         with Client(node) as client:
             self.assertEqual(len(client.api.DescribeTopic(pb.DescribeTopicRequest(name="t")).topic.partitions), 3)
         self.error(self.cli(node, "describe-topic", "--name", "u", status=1), "UNKNOWN_TOPIC")
-        self.error(self.cli(node, "produce", "--topic", "__mine", data=b"a\n", status=1), "UNKNOWN_TOPIC")
+        self.error(self.cli(node, "produce", "--topic", "__transaction_state", data=b"a\n", status=1), "UNKNOWN_TOPIC")
         self.assertEqual(self.cli(node, "list-topics").out.count("t"), 1)
 
     def test_off_by_default(self):

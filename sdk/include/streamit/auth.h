@@ -50,6 +50,8 @@
 #ifndef STREAMIT_AUTH_H
 #define STREAMIT_AUTH_H
 
+#include <string.h>
+
 #include "streamit/plugin.h"
 #include "streamit/request.h"
 
@@ -112,8 +114,16 @@ struct sti_token {
     char text[STI_TOKEN_MAX + 1]; /* printable ASCII; a secret for the mechanism "bearer" */
 };
 
+/* True for the three topic names that are reserved for the node itself. */
+static inline bool sti_topic_is_internal(const char *name)
+{
+    return name[0] == '_' &&
+           (strcmp(name, "__consumer_offsets") == 0 || strcmp(name, "__transaction_state") == 0 ||
+            strcmp(name, "__cluster_metadata") == 0);
+}
+
 /* An operation is allowed if a rule allows it and none denies it. A rule that allows any operation
- * also allows DESCRIBE. A name with * allows nothing on internal topics, which begin with "__". */
+ * also allows DESCRIBE. A name with * allows nothing on internal topics (sti_topic_is_internal). */
 struct sti_acl {
     uint32_t struct_size;
     int32_t resource;      /* STI_RESOURCE_CLUSTER, _TOPIC or _GROUP */
