@@ -291,10 +291,25 @@ static void bucket_refuse(struct bucket *b, enum quota_by by, enum quota_kind ki
     }
 }
 
+/* Tell the transport of a request with STI_REQUEST_DELAY how long an empty bucket stays empty. */
+static void bucket_delay(const struct bucket *b, enum quota_kind kind,
+                         const struct sti_request *request)
+{
+    uint32_t ms = (uint32_t)((b->entity->full_ns[kind] - b->window_ns - b->now_ns) / 1000000u + 1u);
+    uint32_t seen = __atomic_load_n(request->delay_ms, __ATOMIC_RELAXED);
+    while (seen < ms && !__atomic_compare_exchange_n(request->delay_ms, &seen, ms, true,
+                                                     __ATOMIC_RELAXED, __ATOMIC_RELAXED)) {
+    }
+}
+
 bool quota_take(struct quota *q, const struct sti_request *request, enum quota_kind kind,
                 uint64_t amount, uint64_t now_us, struct quota_refusal *refusal)
 {
     struct bucket b;
+    if (sti_request_delays(request)) {
+        quota_charge(q, request, kind, amount, now_us);
+        return true;
+    }
     for (enum quota_by by = 0; by < QUOTA_BYS; by++) {
         if (bucket_lock(q, request, kind, by, now_us, &b)) {
             if (bucket_empty(&b, kind)) {
@@ -319,6 +334,10 @@ void quota_charge(struct quota *q, const struct sti_request *request, enum quota
     for (enum quota_by by = 0; by < QUOTA_BYS; by++) {
         if (bucket_lock(q, request, kind, by, now_us, &b)) {
             bucket_use(&b, kind, amount);
+            if (sti_request_delays(request) && bucket_empty(&b, kind)) {
+                bucket_delay(&b, kind, request);
+                sti_metric_add(q->throttled[by][kind], amount > 0 ? 1 : 0);
+            }
             pthread_mutex_unlock(&b.shard->mu);
         }
     }

@@ -92,7 +92,8 @@ int quota_set(struct quota *q, const struct quota_conf *conf, struct sti_err *er
 /* Check the rules without using them. @return STI_OK, STI_E_CONFIG */
 int quota_check(const struct quota_conf *conf, struct sti_err *err);
 
-/* Check the quotas of the request's client ID and principal, then charge `amount` to both.
+/* Check the quotas of the request's client ID and principal, then charge `amount` to both. A
+ * request with STI_REQUEST_DELAY is never refused; it gets a delay, also from quota_charge.
  * @return false if one is exceeded; `refusal` is then filled, and nothing is charged */
 bool quota_take(struct quota *q, const struct sti_request *request, enum quota_kind kind,
                 uint64_t amount, uint64_t now_us, struct quota_refusal *refusal);

@@ -273,6 +273,9 @@ static void append_succeeded(struct brk_partition *part, struct brk_batch *batch
     for (struct brk_batch *batch = batches; batch != NULL; batch = batch->next) {
         STI_ASSERT(batch->entry.base_offset == part->append.next_offset);
         part->append.next_offset = batch->entry.last_offset + 1;
+        if (batch->header.record_count == 0) {
+            part->compaction.copied_end = part->append.next_offset;
+        }
         epoch = batch->entry.leader_epoch;
         replicated = batch->replicated;
         batch->stamps.written = brk_stamp(batch->started_us, now);

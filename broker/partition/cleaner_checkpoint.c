@@ -63,6 +63,15 @@ void brk_compacted_load(struct brk_partition *part, struct sti_storage_partition
     pthread_mutex_unlock(&part->mu);
 }
 
+int64_t brk_compacted_empty_end(const struct brk_partition *part)
+{
+    STI_ASSERT_LOCKED(&part->mu);
+    const struct brk_compacted *progress = &part->compaction.progress;
+    return progress->known || !brk_has_blobs(part)
+               ? MAX(progress->changed_end, part->compaction.copied_end)
+               : -1;
+}
+
 int brk_compacted_save(struct brk_partition *part, const struct brk_compacted *progress,
                        struct sti_err *err)
 {

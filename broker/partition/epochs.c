@@ -184,6 +184,28 @@ int brk_epochs_load(struct brk_partition *part, struct sti_storage_partition *st
                : rc;
 }
 
+int brk_epochs_find_end(struct brk_partition *part, struct sti_storage_partition *store,
+                        int32_t epoch, int64_t *end, int32_t *found, struct sti_err *err)
+{
+    int rc = STI_OK;
+    *end = *found = -1;
+    pthread_mutex_lock(&part->mu);
+    while (rc == STI_OK && epoch >= 0 && !brk_epochs_known(part, epoch)) {
+        pthread_mutex_unlock(&part->mu);
+        rc = brk_epochs_load(part, store, err);
+        pthread_mutex_lock(&part->mu);
+    }
+    if (rc == STI_OK && epoch >= 0 && epoch <= part->role->leader_epoch) {
+        *end = brk_epochs_end(part, epoch, found);
+        /* A consumer takes -1 for a truncation. The current epoch exists even without records. */
+        if (*found < 0 || epoch == part->role->leader_epoch) {
+            *found = epoch;
+        }
+    }
+    pthread_mutex_unlock(&part->mu);
+    return rc;
+}
+
 void brk_epochs_save(struct brk_partition *part, struct sti_storage_partition *store)
 {
     struct sti_err err;

@@ -388,13 +388,16 @@ static int check_producer(struct brk_partition *part, struct brk_batch *batch, s
     if (!batch->replicated) {
         rc = producers_check(producers, header, &first);
     }
+    if (rc == STI_E_UNKNOWN_PRODUCER && brk_may_continue_unknown(part->broker, batch)) {
+        rc = STI_OK;
+    }
     if (rc == STI_E_IDEMPOTENT_REPLAY) {
         return answer_duplicate(part, batch, first);
     }
     if (rc != STI_OK) {
         return sequence_error(part, batch, rc, err);
     }
-    if (owned && header->base_sequence == 0 && !producers_has(producers, header->producer_id) &&
+    if (owned && !producers_has(producers, header->producer_id) &&
         (rc = reserve_producer(part, batch, err)) != STI_OK) {
         return rc;
     }

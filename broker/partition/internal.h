@@ -109,9 +109,6 @@ void brk_epochs_changed(struct brk_partition *part, int32_t last_epoch);
  * *found, like Kafka's OffsetForLeaderEpoch. If there is none, return the log start and store -1.
  * @locks part->mu held, and brk_epochs_known is true */
 int64_t brk_epochs_end(const struct brk_partition *part, int32_t epoch, int32_t *found);
-/* Read the header of the batch that contains `offset`. @return as storage's `headers` */
-int brk_read_header(struct brk_partition *part, struct sti_storage_partition *store, int64_t offset,
-                    struct sti_batch_header *out, struct sti_err *err);
 /* Write the epoch checkpoint if it is out of date. Blocks; the caller keeps `store` open. */
 void brk_epochs_save(struct brk_partition *part, struct sti_storage_partition *store);
 /* Lower the cleaner checkpoint to `offset`, and cancel a running compaction. Call it before
@@ -139,6 +136,8 @@ void brk_timestamp_append(struct brk_partition *part, struct brk_batch *batch);
 int brk_sequence_check(struct brk_partition *part, struct brk_batch *batch, struct sti_err *err);
 /* Undo brk_sequence_check for batches whose append has failed. */
 void brk_sequence_failed(struct brk_partition *part, const struct brk_batch *batches);
+/* True if a batch of an unknown producer may be appended whatever its sequence is: refusals.c. */
+bool brk_may_continue_unknown(struct broker *broker, const struct brk_batch *batch);
 /* Reset the producer state for a log that was opened or restarted. */
 void brk_producers_opened(struct brk_partition *part, const struct sti_storage_state *state);
 /* Drop the producer state. The next batch of an idempotent producer loads it again. */

@@ -13,6 +13,7 @@ void brk_partitions_init(struct broker *broker, const struct brk_partitions_conf
     pthread_mutex_init(&parts->offline_mu, NULL);
     pthread_mutex_init(&parts->epoch_bump.mu, NULL);
     pthread_mutex_init(&parts->isr.mu, NULL);
+    pthread_mutex_init(&parts->refusals.mu, NULL);
     ledger_init(
         &parts->producer_bytes,
         &(struct ledger_limits){.resource = "producer_state_bytes",
@@ -41,6 +42,7 @@ void brk_partitions_fini(struct broker *broker)
     brk_open_queue_fini(broker);
     ledger_fini(&parts->producer_bytes);
     pthread_mutex_destroy(&parts->clock.mu);
+    pthread_mutex_destroy(&parts->refusals.mu);
     pthread_mutex_destroy(&parts->isr.mu);
     pthread_mutex_destroy(&parts->epoch_bump.mu);
     pthread_mutex_destroy(&parts->offline_mu);

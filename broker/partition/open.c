@@ -300,6 +300,7 @@ static void load_offsets(struct brk_partition *part, struct sti_storage_partitio
     }
     pthread_mutex_lock(&part->mu);
     part->compaction.unchecked = compacted && !part->leads && !(empty && part->electable);
+    part->compaction.copied_end = compacted ? state->written_end : 0;
     part->compaction.opened_end = empty ? 0 : state->written_end;
     int32_t loss = part->role->loss_epoch;
     /* The old watermark is invalid if the log has passed an accepted data loss since then. */

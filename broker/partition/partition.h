@@ -24,6 +24,7 @@
 enum {
     BRK_APPEND_FEW = 8,       /* an append with up to this many batches does not allocate */
     BRK_WARNED_CLIENTS = 256, /* hash slots for clients that were warned about timestamps */
+    BRK_REFUSALS = 1024,      /* hash slots for refused sequences */
     BRK_STAMP_LEN = STI_BATCH_HEADER_LEN - STI_BATCH_PATCH_LEN,
     BRK_BATCH_COST = 16 << 10, /* the fixed cost of reading a batch, expressed in bytes */
     BRK_STORAGE_MINOR_MIN = 7  /* the oldest supported minor version of the storage interface */
@@ -142,6 +143,15 @@ struct brk_epoch_bump {
     struct sti_err err; /* the result of the last attempt */
 };
 
+/* The sequences that were refused recently: refusals.c. */
+struct brk_refusals {
+    pthread_mutex_t mu; /* a leaf */
+    struct brk_refusal {
+        uint64_t key, until_us;
+        int32_t sequence;
+    } slots[BRK_REFUSALS];
+};
+
 /* The state of this folder. */
 struct brk_partitions {
     const struct brk_partitions_conf *conf;
@@ -154,6 +164,7 @@ struct brk_partitions {
     struct brk_checkpoint checkpoint;
     struct brk_verify verify;
     struct brk_clock clock;
+    struct brk_refusals refusals;
     struct ledger producer_bytes;         /* the memory of remembered producers: producer_state.h */
     _Atomic uint64_t checks_without_read; /* runs of stall.c since a follower last read */
     _Atomic uint32_t offline;
@@ -358,6 +369,7 @@ struct brk_partition {
         bool unchecked;
         int64_t opened_end;    /* 0 if the log was empty */
         _Atomic bool checking; /* the check is in progress */
+        int64_t copied_end;    /* batches that a leader has compacted may lie below this offset */
     } compaction;
 
     struct { /* retention.c */
@@ -610,6 +622,13 @@ int brk_epochs_load(struct brk_partition *part, struct sti_storage_partition *st
  * @locks part->mu held, and brk_epochs_known is true */
 bool brk_epochs_diverge(const struct brk_partition *part, int64_t offset, int32_t last_epoch,
                         int64_t *end, int32_t *epoch);
+/* Find the end of an epoch for a consumer: see STI_OFFSET_EPOCH_END. Blocks on the disk; the caller
+ * keeps `store` open. @return as brk_epochs_load @locks none */
+int brk_epochs_find_end(struct brk_partition *part, struct sti_storage_partition *store,
+                        int32_t epoch, int64_t *end, int32_t *found, struct sti_err *err);
+/* Read the header of the batch that contains `offset`. @return as storage's `headers` */
+int brk_read_header(struct brk_partition *part, struct sti_storage_partition *store, int64_t offset,
+                    struct sti_batch_header *out, struct sti_err *err);
 
 /* ---- changing the log ------------------------------------------------------------------------ */
 
@@ -641,6 +660,9 @@ int brk_log_append(struct brk_partition *part, struct brk_batch *batches, enum b
  * completes after the write, without waiting for acknowledgements.
  * @return true if the batch was removed; false if `done` has run or will run */
 bool brk_batch_cancel(struct brk_partition *part, struct brk_batch *batch);
+/* Remember the sequence of a row that has failed, if it has STI_PRODUCE_ANY_SEQUENCE. */
+void brk_refusal_note(struct broker *broker, const struct sti_request *request,
+                      const struct sti_produce_row *row);
 /* Report to the cluster that the disk is full, if this node is the leader. @locks none */
 void brk_replica_report_disk_full(struct brk_partition *part);
 /* Run a task on the strand while no append is active. No append starts until brk_log_release.
@@ -682,6 +704,9 @@ struct brk_stalls brk_stall_check(struct broker *broker, bool may_hand_over);
 
 /* Load the cleaner checkpoint, unless it is loaded. Blocks; the caller keeps `store` open. */
 void brk_compacted_load(struct brk_partition *part, struct sti_storage_partition *store);
+/* Return the offset below which batches may have no records, or -1 if brk_compacted_load must run
+ * first. @locks part->mu held */
+int64_t brk_compacted_empty_end(const struct brk_partition *part);
 /* End the check of a follower's log (compaction.unchecked). The log is deleted if it ends before
  * the leader's `purged_end`. After a failure, the log stays unchecked.
  * @thread strand, with the log held */

@@ -38,44 +38,11 @@
  */
 #include <stdlib.h>
 
-#include "broker/requests/requests.h"
-#include "broker/requests/timings.h"
+#include "broker/requests/fetch.h"
 
 enum fetch_state { FETCH_RUNNING = 0, FETCH_PARKED = 1 };
 
 enum { INLINE_ROWS_MAX = 16 }; /* the most rows of a fetch that an appending thread may serve */
-
-struct brk_fetch_row {
-    struct list_node node; /* in a list of part->fetch while it is parked. @locks part->mu */
-    struct brk_fetch *fetch;
-    struct sti_fetch_row *row;
-    struct brk_partition *part; /* holds a reference, or NULL */
-    bool opening;               /* the partition was being opened at the last read */
-    int64_t seen;               /* the offset up to which a parked row has read. @locks part->mu */
-    uint64_t counted;           /* readable_bytes at the last check. @locks part->mu */
-};
-
-struct brk_fetch {
-    struct broker *broker;
-    struct sti_fetch *call;
-    struct turn turn; /* its task continues the fetch on the executor, also without a turn */
-    struct brk_timeout timeout;
-    struct brk_claim claim;
-    _Atomic uint32_t refs;
-    _Atomic int state;
-    _Atomic int read_step; /* decides which thread continues after a read: see read_done */
-    _Atomic bool cancelled;
-    _Atomic bool timer_armed;
-    _Atomic int64_t bytes_needed; /* while parked: bytes still needed; 0: any record is enough */
-    bool may_wait, respond_now, parked, on_executor, would_block, takes_turns;
-    uint32_t row_count, next_row;
-    uint64_t started_us, due_us, open_due_us, bytes;
-    struct brk_fetch_times times;
-    uint64_t quota_left;                 /* the client's remaining quota when reading began */
-    struct sti_storage_read read;        /* the read of row next_row */
-    struct sti_storage_partition *store; /* the log of that row */
-    struct brk_fetch_row rows[];
-};
 
 /* The broker's part of a struct sti_fetch. It lets a cancellation find the fetch. */
 struct fetch_call_state {
@@ -143,13 +110,6 @@ static void fetch_respond(struct brk_fetch *f)
     STI_ASSERT(atomic_load(&f->state) == FETCH_RUNNING && !f->parked);
     f->call->done(f->call);
     fetch_unref(f);
-}
-
-static void row_retry_after(struct sti_fetch_row *row, uint32_t retry_after_ms)
-{
-    if (row->struct_size >= offsetof(struct sti_fetch_row, retry_after_ms) + sizeof(uint32_t)) {
-        row->retry_after_ms = retry_after_ms;
-    }
 }
 
 static void row_fail(struct brk_fetch_row *row, int status, const struct sti_err *err)
@@ -502,43 +462,21 @@ static void row_fail_out_of_range(struct brk_fetch_row *row, int64_t log_start, 
     row->row->high_watermark = atomic_load(&row->part->offsets.high_known) ? end : -1;
 }
 
-/* Return the leader epoch that the client read last, or -1. */
-static int32_t row_last_epoch(const struct sti_fetch_row *row)
-{
-    bool present = row->struct_size >= offsetof(struct sti_fetch_row, last_epoch) + sizeof(int32_t);
-    return present ? row->last_epoch : -1;
-}
-
-/* Report where the log diverges from what the client has read; -1 means that it does not.
- * @return false if the transport's struct is too old to have these fields */
-static bool row_diverging(struct sti_fetch_row *row, int64_t offset, int32_t epoch)
-{
-    bool present = row->struct_size >= offsetof(struct sti_fetch_row, next_last_epoch);
-    if (present) {
-        row->diverging_offset = offset;
-        row->diverging_epoch = epoch;
-    }
-    return present;
-}
-
-/* Report where the next fetch must continue. */
-static void row_next(struct sti_fetch_row *row, int64_t offset, int32_t last_epoch)
-{
-    if (row->struct_size >= offsetof(struct sti_fetch_row, next_offset) + sizeof(int64_t)) {
-        row->next_offset = offset;
-        row->next_last_epoch = last_epoch;
-    }
-}
-
 enum row_step {
     ROW_ANSWERED, /* there is nothing to read */
     ROW_READ,
-    ROW_EPOCHS /* brk_epochs_load must run first */
+    ROW_LOAD /* row_load must run first */
 };
 
+static bool drops_empty(const struct brk_fetch_row *row)
+{
+    return (row->fetch->call->flags & STI_FETCH_NO_EMPTY) != 0;
+}
+
 /* Fill the row with the state of its partition, and decide what to do with it.
- * @param end  out: where reading stops */
-static enum row_step row_prepare(struct brk_fetch_row *row, int64_t *end)
+ * @param loaded  row_load has just run
+ * @param end     out: where reading stops */
+static enum row_step row_prepare(struct brk_fetch_row *row, bool loaded, int64_t *end)
 {
     struct brk_partition *part = row->part;
     struct sti_fetch_row *out = row->row;
@@ -547,6 +485,7 @@ static enum row_step row_prepare(struct brk_fetch_row *row, int64_t *end)
     int64_t epoch_end = -1;
     bool diverges = false;
     pthread_mutex_lock(&part->mu);
+    int64_t empty_end = drops_empty(row) ? brk_compacted_empty_end(part) : 0;
     int state = part->state;
     int64_t start = atomic_load(&part->offsets.log_start),
             high = atomic_load(&part->offsets.high_watermark);
@@ -566,14 +505,16 @@ static enum row_step row_prepare(struct brk_fetch_row *row, int64_t *end)
         row->opening = false;
     } else if (!readable || row->opening) {
         brk_partition_offline_reason(part, &err);
-    } else if (last_epoch >= 0 && !brk_epochs_known(part, last_epoch)) {
+    } else if ((last_epoch >= 0 && !brk_epochs_known(part, last_epoch)) ||
+               (empty_end < 0 && !loaded)) {
         pthread_mutex_unlock(&part->mu);
-        return ROW_EPOCHS;
+        return ROW_LOAD;
     } else {
         diverges = brk_epochs_diverge(part, out->offset, last_epoch, &epoch_end, &epoch);
     }
     pthread_mutex_unlock(&part->mu);
     *end = high;
+    row->compacted = empty_end < 0 || row->from < empty_end;
     out->bytes = 0; /* the row may be read for a second time */
     row_next(out, out->offset, -1);
     if (row->opening) {
@@ -594,18 +535,22 @@ static enum row_step row_prepare(struct brk_fetch_row *row, int64_t *end)
         row_fail_out_of_range(row, start, high);
         return ROW_ANSWERED;
     }
-    return out->offset < high ? ROW_READ : ROW_ANSWERED;
+    return row->from < high ? ROW_READ : ROW_ANSWERED;
 }
 
-/* Load the leader epochs of the partition. Returns false if the row has failed. */
-static bool row_load_epochs(struct brk_fetch_row *row)
+/* Load the leader epochs and the cleaner checkpoint, if the row needs them. Returns false if the row
+ * has failed. */
+static bool row_load(struct brk_fetch_row *row)
 {
     struct sti_storage_partition *store = brk_partition_read_begin(row->part);
     struct sti_err err;
     if (store == NULL) {
         return true; /* closed meanwhile: row_prepare reports it */
     }
-    int rc = brk_epochs_load(row->part, store, &err);
+    if (drops_empty(row)) {
+        brk_compacted_load(row->part, store);
+    }
+    int rc = row_last_epoch(row->row) < 0 ? STI_OK : brk_epochs_load(row->part, store, &err);
     brk_partition_read_end(row->part);
     if (rc != STI_OK) {
         row_fail(row, rc, &err);
@@ -650,6 +595,14 @@ static void read_done(struct sti_storage_read *op, int status, const struct sti_
         refresh_log_start(row->part, f->store);
     }
     brk_partition_read_end(row->part);
+    if (status == STI_OK && row->compacted && op->bytes > 0) {
+        status = brk_fetch_drop_empty(op);
+        f->copied += op->bytes;
+        if (status == STI_OK && op->bytes == 0) { /* read on behind them, on the executor */
+            row->from = op->next_offset;
+            status = STI_E_WOULD_BLOCK;
+        }
+    }
     if (status == STI_OK && f->bytes > 0 && f->bytes + op->bytes > fetch_limit(f)) {
         /* The batch exceeds the limit, and only the first one may do that. */
         for (uint32_t i = 0; i < op->slice_count; i++) {
@@ -698,19 +651,24 @@ static bool read_start(struct brk_fetch *f, uint32_t flags)
     if (out->status != STI_OK) {
         return false;
     }
-    enum row_step step = row_prepare(row, &end);
-    if (step == ROW_EPOCHS && !f->on_executor) {
+    enum row_step step = row_prepare(row, false, &end);
+    if (step == ROW_LOAD && !f->on_executor) {
         f->would_block = true;
         return false;
     }
-    if (step == ROW_EPOCHS && row_load_epochs(row)) {
-        step = row_prepare(row, &end);
+    if (step == ROW_LOAD && row_load(row)) {
+        step = row_prepare(row, true, &end);
     }
     if (step != ROW_READ) {
         return false;
     }
     uint64_t left = f->bytes < limit ? limit - f->bytes : 0;
+    if (row->compacted) {
+        left = MIN(left, BRK_FETCH_COPY_MAX - MIN(f->copied, BRK_FETCH_COPY_MAX));
+        flags |= STI_READ_MEMORY;
+    }
     if (f->bytes > 0 && left == 0) {
+        f->respond_now = true;
         return false;
     }
     struct sti_storage_partition *store = brk_partition_read_begin(row->part);
@@ -720,7 +678,7 @@ static bool read_start(struct brk_fetch *f, uint32_t flags)
     f->store = store;
     f->read = (struct sti_storage_read){.struct_size = sizeof f->read,
                                         .flags = flags,
-                                        .offset = out->offset,
+                                        .offset = row->from,
                                         .end_offset = end,
                                         .max_bytes = MIN(out->max_bytes, left),
                                         .slices = out->slices,
@@ -758,6 +716,10 @@ static void read_begin(struct brk_fetch *f)
 {
     struct quota *quota = &f->broker->limits->quota;
     f->next_row = 0;
+    f->copied = 0;
+    for (uint32_t i = 0; i < f->row_count; i++) {
+        f->rows[i].from = f->rows[i].row->offset;
+    }
     f->quota_left = UINT64_MAX;
     if (quota_active(quota, QUOTA_FETCH_BYTES)) {
         f->quota_left =
@@ -805,22 +767,6 @@ static void fetch_task_run(struct sti_task *task)
 }
 
 /* ---- the call ------------------------------------------------------------------------------ */
-
-static void row_clear(struct sti_fetch_row *row)
-{
-    row->status = STI_OK;
-    row->current_leader_epoch = -1;
-    row->leader_hint = -1;
-    row->slice_count = 0;
-    row->high_watermark = -1;
-    row->last_stable = -1;
-    row->log_start = -1;
-    row->bytes = 0;
-    sti_err_clear(&row->err);
-    row_retry_after(row, 0);
-    (void)row_diverging(row, -1, -1);
-    row_next(row, row->offset, -1);
-}
 
 static void row_open(struct brk_fetch *f, struct brk_fetch_row *row)
 {
@@ -973,7 +919,7 @@ int brk_fetch(void *self, struct sti_fetch *call, struct sti_err *err)
     }
     struct brk_claim claim = {0};
     int rc = fetch_enter(broker, call, now, &claim, &retry_after_ms, err);
-    if (rc == STI_E_THROTTLED) {
+    if (rc == STI_E_THROTTLED && !sti_request_delays(call->request)) {
         fetch_throttle(broker, call, err->msg, retry_after_ms);
         return STI_OK;
     }

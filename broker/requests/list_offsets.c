@@ -31,6 +31,7 @@ struct brk_list_offsets {
     /* The search of row `next`. */
     struct brk_partition *part; /* holds a reference and a read; NULL without a search */
     struct sti_storage_partition *store;
+    int64_t timestamp_ms;
     struct sti_storage_read read; /* reads one batch at a time */
     struct sti_slice slices[STI_FETCH_SLICES_MAX];
     struct sti_err read_err;
@@ -86,6 +87,46 @@ static void row_not_open(struct brk_partition *part, struct sti_list_offsets_row
     }
 }
 
+static bool has_epochs(const struct sti_list_offsets_row *row)
+{
+    return row->struct_size >=
+               offsetof(struct sti_list_offsets_row, ended_epoch) + sizeof(int32_t) &&
+           (row->flags & STI_OFFSETS_EPOCHS) != 0;
+}
+
+/* True if the row asks for this STI_OFFSET_*, which needs STI_OFFSETS_EPOCHS. */
+static bool asks_for(const struct sti_list_offsets_row *row, int64_t what)
+{
+    return row->timestamp_ms == what && has_epochs(row);
+}
+
+static bool is_search(const struct sti_list_offsets_row *row)
+{
+    return row->timestamp_ms >= 0 || asks_for(row, STI_OFFSET_MAX_TIMESTAMP);
+}
+
+/* Find the largest timestamp below `end` by a binary search in the time index; 0 if there is none.
+ * @return STI_OK, or an error of storage's `offset_for_time` */
+static int find_max_timestamp(struct brk_list_offsets *o, int64_t end, struct sti_err *err)
+{
+    int64_t low = 0, high = INT64_MAX;
+    while (low < high) {
+        int64_t middle = high - (high - low) / 2, offset = -1, found_ms = -1;
+        int rc = sti_storage_of(&o->part->storage)
+                     ->offset_for_time(o->store, middle, &offset, &found_ms, err);
+        if (rc == STI_OK && offset < end) {
+            low = MAX(middle, found_ms);
+        } else if (rc == STI_OK || rc == STI_E_NOT_FOUND) {
+            high = middle - 1;
+        } else {
+            return rc;
+        }
+    }
+    sti_err_clear(err);
+    o->timestamp_ms = low;
+    return STI_OK;
+}
+
 /* End the search with a result. Offset -1: no record has such a timestamp, which is no error. */
 static void search_end(struct brk_list_offsets *o, int status, int64_t offset, int64_t found_ms)
 {
@@ -93,6 +134,9 @@ static void search_end(struct brk_list_offsets *o, int status, int64_t offset, i
     row->status = status;
     row->offset = offset;
     row->found_ms = found_ms;
+    if (has_epochs(row)) {
+        row->leader_epoch = offset < 0 ? -1 : o->read.last_epoch;
+    }
     brk_partition_read_end(o->part);
     brk_partition_unref(o->part);
     o->part = NULL;
@@ -114,8 +158,12 @@ static void search_begin(struct brk_list_offsets *o, struct brk_partition *part,
     o->part = part;
     o->store = store;
     o->searched = true;
-    int rc = sti_storage_of(&part->storage)
-                 ->offset_for_time(store, row->timestamp_ms, &offset, &found_ms, &row->err);
+    o->timestamp_ms = row->timestamp_ms;
+    int rc = row->timestamp_ms < 0 ? find_max_timestamp(o, end, &row->err) : STI_OK;
+    if (rc == STI_OK) {
+        rc = sti_storage_of(&part->storage)
+                 ->offset_for_time(store, o->timestamp_ms, &offset, &found_ms, &row->err);
+    }
     if (rc == STI_E_NOT_FOUND || (rc == STI_OK && offset >= end)) {
         sti_err_clear(&row->err); /* consumers may not read any such record yet */
         search_end(o, STI_OK, -1, -1);
@@ -225,7 +273,7 @@ static void search_batch(struct brk_list_offsets *o)
         return;
     }
     int rc = o->read.bytes == 0 ? STI_E_END
-                                : batch_find(&o->read, row->timestamp_ms, &record, &next, &cause);
+                                : batch_find(&o->read, o->timestamp_ms, &record, &next, &cause);
     for (uint32_t i = 0; i < o->read.slice_count; i++) {
         sti_slice_release(&o->slices[i]);
     }
@@ -297,11 +345,31 @@ static struct brk_partition *row_partition(struct brk_list_offsets *o,
     return part;
 }
 
-/* True unless the row asks only for the log start offset. */
+/* True unless the row asks for the log start offset or the end of an epoch. */
 static bool needs_watermark(const struct brk_list_offsets *o,
                             const struct sti_list_offsets_row *row)
 {
-    return o->deletes || row->timestamp_ms != STI_OFFSET_EARLIEST;
+    return o->deletes ||
+           (row->timestamp_ms != STI_OFFSET_EARLIEST && !asks_for(row, STI_OFFSET_EPOCH_END));
+}
+
+/* Find the end of an epoch, or else the epoch of the batch at the row's offset. Both read headers. */
+static void row_read_epoch(struct brk_partition *part, struct sti_list_offsets_row *row)
+{
+    struct sti_batch_header header = {.leader_epoch = -1}; /* stays so if it was just deleted */
+    struct sti_storage_partition *store = brk_partition_read_begin(part);
+    if (store == NULL) {
+        row_not_open(part, row);
+        return;
+    }
+    if (row->timestamp_ms == STI_OFFSET_EPOCH_END) {
+        row->status = brk_epochs_find_end(part, store, row->ended_epoch, &row->offset,
+                                          &row->leader_epoch, &row->err);
+    } else {
+        (void)brk_read_header(part, store, row->offset, &header, NULL);
+        row->leader_epoch = header.leader_epoch;
+    }
+    brk_partition_read_end(part);
 }
 
 /* Process a row. It has its result afterwards, unless o->part is set for a search or deletion. */
@@ -309,7 +377,8 @@ static void row_answer(struct brk_list_offsets *o, struct brk_partition *part,
                        struct sti_list_offsets_row *row)
 {
     struct brk_partition_snapshot snapshot;
-    row->status = brk_partition_check_serving(part, -1, &snapshot, &row->err);
+    row->status = brk_partition_check_serving(part, has_epochs(row) ? row->known_epoch : -1,
+                                              &snapshot, &row->err);
     row->leader_epoch = snapshot.leader_epoch;
     if (row->status != STI_OK) {
         return;
@@ -322,12 +391,17 @@ static void row_answer(struct brk_list_offsets *o, struct brk_partition *part,
     } else if (o->deletes) {
         brk_partition_ref(part);
         o->part = part;
-    } else if (row->timestamp_ms >= 0) {
+    } else if (is_search(row)) {
         search_begin(o, part, row);
+    } else if (asks_for(row, STI_OFFSET_EPOCH_END)) {
+        row_read_epoch(part, row);
     } else if (row->timestamp_ms == STI_OFFSET_LATEST || row->timestamp_ms == STI_OFFSET_EARLIEST) {
         if (snapshot.readable) {
             bool latest = row->timestamp_ms == STI_OFFSET_LATEST;
             row->offset = latest ? snapshot.high_watermark : snapshot.log_start;
+            if (!latest && has_epochs(row) && row->offset < snapshot.written_end) {
+                row_read_epoch(part, row);
+            }
         } else {
             row_not_open(part, row);
         }
@@ -455,7 +529,7 @@ static struct turns *turns_of(struct broker *broker, const struct sti_list_offse
 {
     bool slow = call->row_count > BRK_QUICK_ROWS_MAX;
     for (uint32_t i = 0; i < call->row_count && !slow && !deletes; i++) {
-        slow = call->rows[i]->timestamp_ms >= 0;
+        slow = is_search(call->rows[i]);
     }
     return slow ? &broker->requests->searching : NULL;
 }

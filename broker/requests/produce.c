@@ -10,7 +10,8 @@
  *
  * A request that is over a quota (limits/quota.c) or a limit on requests in flight
  * (limits/admission.c) fails with THROTTLED in all rows. A disk that fills up only affects the rows
- * that use it (limits/diskspace.c).
+ * that use it (limits/diskspace.c). With STI_REQUEST_DELAY, a throttled row does not fail: its
+ * request pauses in the queue of its connection, so that no later batch overtakes it.
  *
  * Lifetime. A request has one block of memory. `pending` counts the rows without a result, plus one
  * while rows are being queued, so that the request is not answered too early. `refs` keeps the
@@ -22,6 +23,8 @@
 #include "broker/requests/produce.h"
 #include "broker/requests/timings.h"
 #include "lib/base/ledger.h"
+
+enum { PAUSE_MAX_MS = 100 }; /* a paused request sees a cancellation or a stop after this time */
 
 /* ---- answering ----------------------------------------------------------------------------- */
 
@@ -69,6 +72,7 @@ static void row_done(struct brk_batch *batch, int status, const struct sti_err *
         sti_metric_add(m->produce_rows_ok, 1);
     } else {
         brk_metrics_failed(p->broker, BRK_CALL_PRODUCE, status);
+        brk_refusal_note(p->broker, batch->request, out);
         if (err != NULL && err->msg[0] != '\0') {
             out->err = *err;
         } else {
@@ -179,7 +183,8 @@ static int batch_submit(struct brk_produce *p, struct brk_batch *batch, struct s
     if (rc == STI_OK) {
         rc = brk_lookup(broker, topic, in->topic_id, in->partition, &batch->part, err);
     }
-    if (rc == STI_E_UNKNOWN_TOPIC && brk_id_is_zero(in->topic_id)) {
+    if (rc == STI_E_UNKNOWN_TOPIC && brk_id_is_zero(in->topic_id) &&
+        (in->flags & STI_PRODUCE_NO_CREATE) == 0) {
         return brk_auto_create(broker, call->request, in->topic, err); /* the topic is missing */
     }
     if (rc == STI_E_NOT_LEADER) {
@@ -232,19 +237,47 @@ static int check_continues(const struct brk_produce *p, struct sti_produce_row *
     return rc;
 }
 
-/* Check the next row, and queue it at its partition. */
-static void row_submit(struct brk_produce *p, bool queued)
+static void pause_ended(struct sti_task *task)
 {
-    struct brk_batch *batch = &p->rows[p->next_row++].batch;
+    struct brk_produce *p = STI_CONTAINER_OF(task, struct brk_produce, pause.task);
+    turns_enter(&p->broker->requests->inflating, &p->turn);
+}
+
+/* Repeat the next row later. The request must be queued, and the caller must not use it any more. */
+static void produce_pause(struct brk_produce *p)
+{
+    const struct sti_host *host = p->broker->host;
+    struct brk_batch *batch = &p->rows[p->next_row].batch;
+    uint64_t pause_ms = MIN(MAX(batch->row->retry_after_ms, 1), PAUSE_MAX_MS);
+    if (batch->part != NULL) {
+        brk_partition_unref(batch->part);
+        batch->part = NULL;
+    }
+    batch->row->retry_after_ms = 0;
+    p->inflated = 0;
+    p->pause.task.run = pause_ended;
+    host->timer_arm(host->ctx, &p->pause, sti_now_us(host) + pause_ms * 1000u);
+}
+
+/* Check the next row, and queue it at its partition. Returns false if the request must pause. */
+static bool row_submit(struct brk_produce *p, bool queued)
+{
+    struct brk_batch *batch = &p->rows[p->next_row].batch;
     struct sti_err err;
     sti_err_clear(&err);
     int rc = queued ? check_continues(p, batch->row, &err) : STI_OK;
     if (rc == STI_OK) {
         rc = batch_submit(p, batch, &err);
     }
+    if (rc == STI_E_THROTTLED && sti_request_delays(p->call->request) &&
+        sti_now_us(p->broker->host) < produce_due_us(p)) {
+        return false;
+    }
+    p->next_row++;
     if (rc != STI_OK) {
         row_done(batch, rc, &err);
     }
+    return true;
 }
 
 /* Wait for the acks, after the last row was submitted. The caller must not use `p` afterwards. */
@@ -264,11 +297,14 @@ static void on_turn(struct sti_task *task)
     struct brk_produce *p = STI_CONTAINER_OF(task, struct brk_produce, turn.task);
     struct turns *turns = &p->broker->requests->inflating;
     uint64_t ends_us = sti_now_us(p->broker->host) + TURN_US;
+    bool submitted;
     do {
-        row_submit(p, true);
-    } while (p->next_row < p->row_count && sti_now_us(p->broker->host) < ends_us);
+        submitted = row_submit(p, true);
+    } while (submitted && p->next_row < p->row_count && sti_now_us(p->broker->host) < ends_us);
     turns_leave(turns, p->turn.owner);
-    if (p->next_row < p->row_count) {
+    if (!submitted) {
+        produce_pause(p);
+    } else if (p->next_row < p->row_count) {
         turns_enter(turns, &p->turn);
     } else {
         brk_produce_dequeue(p);
@@ -348,7 +384,9 @@ static bool produce_admit(struct broker *broker, struct brk_produce *p, struct s
     if (rc != STI_OK) {
         struct sti_produce *call = p->call;
         free(p);
-        produce_throttle(broker, call, err->msg, retry_after_ms);
+        if (!sti_request_delays(request)) {
+            produce_throttle(broker, call, err->msg, retry_after_ms);
+        }
     }
     return rc == STI_OK;
 }
@@ -393,8 +431,9 @@ int brk_produce(void *self, struct sti_produce *call, struct sti_err *err)
     if (p == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "produce: out of memory");
     }
+    bool delays = sti_request_delays(call->request);
     if (!produce_admit(broker, p, err)) {
-        return STI_OK;
+        return delays ? STI_E_THROTTLED : STI_OK;
     }
     if (call->timeout_ms == 0) {
         call->timeout_ms = (uint32_t)broker->requests->conf->produce_timeout_ms;
@@ -403,11 +442,16 @@ int brk_produce(void *self, struct sti_produce *call, struct sti_err *err)
                     p->bytes <= (uint64_t)broker->partitions->conf->inline_append_bytes_max;
     p->turn.task.run = on_turn;
     p->turn.owner = p->claim.owner;
-    if (!brk_produce_enqueue(p)) {
-        while (p->next_row < p->row_count) {
-            row_submit(p, false);
-        }
-        produce_submitted(p);
+    if (brk_produce_enqueue(p)) {
+        return STI_OK;
     }
+    while (p->next_row < p->row_count) {
+        if (!row_submit(p, false)) {
+            brk_produce_hold(p);
+            produce_pause(p);
+            return STI_OK;
+        }
+    }
+    produce_submitted(p);
     return STI_OK;
 }

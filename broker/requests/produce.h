@@ -21,8 +21,9 @@ struct brk_produce {
     uint64_t inflated;      /* bytes that its batches have decompressed to */
     struct brk_claim claim; /* the request's part of the produce budget */
     struct turn turn;
-    struct list_node node; /* in a queue. @locks its mu */
-    struct list later;     /* the requests that wait behind this one. @locks mu of its queue */
+    struct sti_timer pause; /* after a throttled row */
+    struct list_node node;  /* in a queue. @locks its mu */
+    struct list later;      /* the requests that wait behind this one. @locks mu of its queue */
     struct sti_slice *slices;
     struct brk_produce_row rows[];
 };
@@ -31,6 +32,8 @@ struct brk_produce {
  * starts after those of the connection's earlier requests.
  * @return true if it was queued; the caller must then not use it any more */
 bool brk_produce_enqueue(struct brk_produce *p);
+/* Queue a request for which brk_produce_enqueue has returned false, without starting its turn. */
+void brk_produce_hold(struct brk_produce *p);
 /* Remove a queued request whose rows are all submitted, and continue its connection. */
 void brk_produce_dequeue(struct brk_produce *p);
 

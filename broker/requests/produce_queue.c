@@ -75,6 +75,15 @@ bool brk_produce_enqueue(struct brk_produce *p)
     return first != NULL || compressed;
 }
 
+void brk_produce_hold(struct brk_produce *p)
+{
+    struct brk_produce_queue *queue = queue_of(p);
+    pthread_mutex_lock(&queue->mu);
+    list_push_back(&queue->firsts, &p->node);
+    atomic_fetch_add(&queue->count, 1);
+    pthread_mutex_unlock(&queue->mu);
+}
+
 void brk_produce_dequeue(struct brk_produce *p)
 {
     struct brk_produce_queue *queue = queue_of(p);

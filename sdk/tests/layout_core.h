@@ -82,7 +82,8 @@ LAYOUT_FIELD(sti_option, iface, 96, 8);
 
 /* ---- request.h */
 
-LAYOUT_SIZE(sti_request, 88);
+LAYOUT_VALUE(STI_REQUEST_DELAY, 1);
+LAYOUT_SIZE(sti_request, 96);
 LAYOUT_FIELD(sti_request, struct_size, 0, 4);
 LAYOUT_FIELD(sti_request, flags, 4, 4);
 LAYOUT_FIELD(sti_request, principal, 8, 8);
@@ -95,6 +96,7 @@ LAYOUT_FIELD(sti_request, received_us, 56, 8);
 LAYOUT_FIELD(sti_request, deadline_us, 64, 8);
 LAYOUT_FIELD(sti_request, retry_after_ms, 72, 8);
 LAYOUT_FIELD(sti_request, cancelled, 80, 4);
+LAYOUT_FIELD(sti_request, delay_ms, 88, 8);
 
 /* ---- plugin.h */
 

@@ -206,7 +206,7 @@ LAYOUT_FIELD(sti_produce_row, leader_hint, 76, 4);
 LAYOUT_FIELD(sti_produce_row, replicas, 80, 4);
 LAYOUT_FIELD(sti_produce_row, replicas_synced, 84, 4);
 LAYOUT_FIELD(sti_produce_row, retry_after_ms, 88, 4);
-LAYOUT_FIELD(sti_produce_row, reserved, 92, 4);
+LAYOUT_FIELD(sti_produce_row, flags, 92, 4);
 LAYOUT_FIELD(sti_produce_row, bytes_needed, 96, 8);
 LAYOUT_FIELD(sti_produce_row, err, 104, 256);
 LAYOUT_FIELD(sti_produce_row, order, 360, 8);
@@ -277,7 +277,7 @@ LAYOUT_FIELD(sti_fetch, done, 48, 8);
 LAYOUT_FIELD(sti_fetch, user, 56, 8);
 LAYOUT_FIELD(sti_fetch, state, 64, 16);
 
-LAYOUT_SIZE(sti_list_offsets_row, 328);
+LAYOUT_SIZE(sti_list_offsets_row, 336);
 LAYOUT_FIELD(sti_list_offsets_row, struct_size, 0, 4);
 LAYOUT_FIELD(sti_list_offsets_row, partition, 4, 4);
 LAYOUT_FIELD(sti_list_offsets_row, topic, 8, 8);
@@ -289,7 +289,9 @@ LAYOUT_FIELD(sti_list_offsets_row, offset, 48, 8);
 LAYOUT_FIELD(sti_list_offsets_row, found_ms, 56, 8);
 LAYOUT_FIELD(sti_list_offsets_row, err, 64, 256);
 LAYOUT_FIELD(sti_list_offsets_row, retry_after_ms, 320, 4);
-LAYOUT_FIELD(sti_list_offsets_row, reserved, 324, 4);
+LAYOUT_FIELD(sti_list_offsets_row, flags, 324, 4);
+LAYOUT_FIELD(sti_list_offsets_row, known_epoch, 328, 4);
+LAYOUT_FIELD(sti_list_offsets_row, ended_epoch, 332, 4);
 
 LAYOUT_SIZE(sti_list_offsets, 56);
 LAYOUT_FIELD(sti_list_offsets, struct_size, 0, 4);

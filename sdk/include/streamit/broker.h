@@ -28,7 +28,7 @@
  * Quotas. Client ids and principals may have quotas for bytes and calls (broker.quotas). A call
  * beyond a quota fails with THROTTLED and the time to wait before a retry. Both are in every row if
  * the call has rows; otherwise the call itself returns the error, and the time is in
- * request->retry_after_ms.
+ * request->retry_after_ms. STI_REQUEST_DELAY (request.h) changes this.
  *
  * Permissions. The transport calls `authenticate` once per call or per connection, as its protocol
  * requires. The broker checks permissions itself (auth.h). A row without permission gets
@@ -104,13 +104,18 @@ struct sti_produce_row {
     int32_t replicas;        /* replicas that have the batch when `done` runs */
     int32_t replicas_synced; /* replicas that have synced the batch */
     uint32_t retry_after_ms; /* with THROTTLED, UNAVAILABLE; else 0 */
-    uint32_t reserved;
-    uint64_t bytes_needed; /* with DISK_FULL; else 0 */
+    uint32_t flags;          /* since 0.15, an input: STI_PRODUCE_* */
+    uint64_t bytes_needed;   /* with DISK_FULL; else 0 */
     struct sti_err err;
     /* since 0.7: the order of a stream */
     struct sti_produce_order *order; /* NULL: the row needs no order */
     int32_t order_epoch, order_sequence;
 };
+
+/* A producer that the partition does not remember may continue with any sequence, unless this
+ * connection was just refused a lower one. A retry may then be stored twice. */
+#define STI_PRODUCE_ANY_SEQUENCE 0x1u
+#define STI_PRODUCE_NO_CREATE    0x2u /* do not create a missing topic */
 
 struct sti_produce {
     uint32_t struct_size;
@@ -219,6 +224,9 @@ struct sti_fetch {
 };
 
 #define STI_FETCH_MEMORY 0x1u /* the transport needs bytes in memory, not file ranges */
+/* Since 0.15. Leave out batches without records, which compaction creates. If there is no other
+ * batch up to the high watermark, the last one is returned, with codec 0. */
+#define STI_FETCH_NO_EMPTY 0x2u
 
 /* Release every slice of an answered fetch that has not been handed on. */
 static inline void sti_fetch_release(struct sti_fetch *call)
@@ -236,6 +244,14 @@ static inline void sti_fetch_release(struct sti_fetch *call)
 
 #define STI_OFFSET_LATEST   (-1) /* the high watermark */
 #define STI_OFFSET_EARLIEST (-2) /* the log start      */
+/* Since 0.15, with STI_OFFSETS_EPOCHS. The first record with the largest timestamp. */
+#define STI_OFFSET_MAX_TIMESTAMP (-3)
+/* Likewise. The offset at which `ended_epoch` ends, and in leader_epoch the largest epoch up to it
+ * that has records. Both are -1 for a future epoch. */
+#define STI_OFFSET_EPOCH_END INT64_MIN
+
+/* Check known_epoch, and return the leader epoch of the batch at `offset`, not the current one. */
+#define STI_OFFSETS_EPOCHS 0x1u
 
 struct sti_list_offsets_row {
     uint32_t struct_size;
@@ -251,7 +267,10 @@ struct sti_list_offsets_row {
     struct sti_err err;
     /* since 0.4 */
     uint32_t retry_after_ms; /* with THROTTLED, UNAVAILABLE; else 0 */
-    uint32_t reserved;
+    /* since 0.15: inputs */
+    uint32_t flags;      /* STI_OFFSETS_* */
+    int32_t known_epoch; /* the leader epoch that the caller knows; -1: do not check */
+    int32_t ended_epoch; /* for STI_OFFSET_EPOCH_END */
 };
 
 struct sti_list_offsets {
@@ -704,8 +723,8 @@ struct sti_broker {
      * turn.
      * Row statuses: UNKNOWN_TOPIC, UNKNOWN_PARTITION, NOT_LEADER, INVALID_ARGUMENT,
      * PERMISSION_DENIED, THROTTLED, UNAVAILABLE, IO, NO_MEMORY, RESOURCE_EXHAUSTED, DATA_LOSS (a
-     * corrupted batch). When the deadline passes or request->cancelled is set, the remaining rows
-     * get TIMED_OUT or CANCELLED.
+     * corrupted batch), STALE_EPOCH, UNKNOWN_EPOCH. When the deadline passes or request->cancelled
+     * is set, the remaining rows get TIMED_OUT or CANCELLED.
      * @return STI_OK; STI_E_UNAVAILABLE, STI_E_TIMED_OUT, STI_E_NO_MEMORY */
     int (*list_offsets)(void *self, struct sti_list_offsets *call, struct sti_err *err);
 

@@ -17,7 +17,7 @@ extern "C" {
 
 struct sti_request {
     uint32_t struct_size;
-    uint32_t flags;        /* 0 */
+    uint32_t flags;        /* STI_REQUEST_* */
     const char *principal; /* from the auth plugin: "User:alice", or "User:anonymous" */
     const char *client_id; /* the name that the client gives itself; "" if it gives none */
     const char *peer;      /* remote address, "127.0.0.1:60838" */
@@ -38,12 +38,28 @@ struct sti_request {
      * long call then ends early. For a fetch use fetch_cancel, which also wakes it. */
     uint32_t cancelled;
     uint32_t reserved;
+    /* since broker 0.15 */
+    /* With STI_REQUEST_DELAY: the caller's variable. Before `done`, the broker raises it atomically
+     * to the time for which the client is over a quota. */
+    uint32_t *delay_ms;
 };
+
+/* Since broker 0.15, for protocols that delay a client instead of refusing its requests. A call
+ * beyond a quota is served and charged; the transport must then not read from the client for
+ * *delay_ms. A produce call waits if a row is throttled, and later calls of its connection wait
+ * behind it. Produce and fetch return STI_E_THROTTLED if too many calls are in flight. */
+#define STI_REQUEST_DELAY 0x1u
 
 /* True if the request is large enough to have `field`, which a later version added. */
 #define STI_REQUEST_HAS(request, field)                                                            \
     ((request)->struct_size >=                                                                     \
      offsetof(struct sti_request, field) + sizeof(((struct sti_request *)0)->field))
+
+/* True if the request has STI_REQUEST_DELAY. `request` may be NULL. */
+static inline int sti_request_delays(const struct sti_request *request)
+{
+    return request != NULL && (request->flags & STI_REQUEST_DELAY) != 0;
+}
 
 #ifdef __cplusplus
 }

@@ -1,0 +1,102 @@
+/* fetch.h -- the state of a fetch request, shared with fetch_compacted.c, and access to the fields
+ * that the rows of an older transport lack. */
+#ifndef STREAMIT_BROKER_REQUESTS_FETCH_H
+#define STREAMIT_BROKER_REQUESTS_FETCH_H
+
+#include "broker/requests/requests.h"
+#include "broker/requests/timings.h"
+
+enum { BRK_FETCH_COPY_MAX = 1 << 20 }; /* what one response reads from compacted parts of logs */
+
+struct brk_fetch_row {
+    struct list_node node; /* in a list of part->fetch while it is parked. @locks part->mu */
+    struct brk_fetch *fetch;
+    struct sti_fetch_row *row;
+    struct brk_partition *part; /* holds a reference, or NULL */
+    bool opening;               /* the partition was being opened at the last read */
+    bool compacted;             /* the current read may return batches without records */
+    int64_t from;               /* the offset to read at; above row->offset after empty batches */
+    int64_t seen;               /* the offset up to which a parked row has read. @locks part->mu */
+    uint64_t counted;           /* readable_bytes at the last check. @locks part->mu */
+};
+
+struct brk_fetch {
+    struct broker *broker;
+    struct sti_fetch *call;
+    struct turn turn; /* its task continues the fetch on the executor, also without a turn */
+    struct brk_timeout timeout;
+    struct brk_claim claim;
+    _Atomic uint32_t refs;
+    _Atomic int state;
+    _Atomic int read_step; /* decides which thread continues after a read: see read_done */
+    _Atomic bool cancelled;
+    _Atomic bool timer_armed;
+    _Atomic int64_t bytes_needed; /* while parked: bytes still needed; 0: any record is enough */
+    bool may_wait, respond_now, parked, on_executor, would_block, takes_turns;
+    uint32_t row_count, next_row;
+    uint64_t started_us, due_us, open_due_us, bytes;
+    struct brk_fetch_times times;
+    uint64_t copied;                     /* bytes that fetch_compacted.c has copied */
+    uint64_t quota_left;                 /* the client's remaining quota when reading began */
+    struct sti_storage_read read;        /* the read of row next_row */
+    struct sti_storage_partition *store; /* the log of that row */
+    struct brk_fetch_row rows[];
+};
+
+/* Replace the slices of a completed read by one copy without the batches that have no records. If
+ * no batch is left and the read has reached its end offset, the last one stays, with codec 0.
+ * @return STI_OK; STI_E_NO_MEMORY, STI_E_DATA_LOSS: the slices were released */
+int brk_fetch_drop_empty(struct sti_storage_read *read);
+
+static inline void row_retry_after(struct sti_fetch_row *row, uint32_t retry_after_ms)
+{
+    if (row->struct_size >= offsetof(struct sti_fetch_row, retry_after_ms) + sizeof(uint32_t)) {
+        row->retry_after_ms = retry_after_ms;
+    }
+}
+
+/* Return the leader epoch that the client read last, or -1. */
+static inline int32_t row_last_epoch(const struct sti_fetch_row *row)
+{
+    bool present = row->struct_size >= offsetof(struct sti_fetch_row, last_epoch) + sizeof(int32_t);
+    return present ? row->last_epoch : -1;
+}
+
+/* Report where the log diverges from what the client has read; -1 means that it does not.
+ * @return false if the transport's struct is too old to have these fields */
+static inline bool row_diverging(struct sti_fetch_row *row, int64_t offset, int32_t epoch)
+{
+    bool present = row->struct_size >= offsetof(struct sti_fetch_row, next_last_epoch);
+    if (present) {
+        row->diverging_offset = offset;
+        row->diverging_epoch = epoch;
+    }
+    return present;
+}
+
+/* Report where the next fetch must continue. */
+static inline void row_next(struct sti_fetch_row *row, int64_t offset, int32_t last_epoch)
+{
+    if (row->struct_size >= offsetof(struct sti_fetch_row, next_offset) + sizeof(int64_t)) {
+        row->next_offset = offset;
+        row->next_last_epoch = last_epoch;
+    }
+}
+
+static inline void row_clear(struct sti_fetch_row *row)
+{
+    row->status = STI_OK;
+    row->current_leader_epoch = -1;
+    row->leader_hint = -1;
+    row->slice_count = 0;
+    row->high_watermark = -1;
+    row->last_stable = -1;
+    row->log_start = -1;
+    row->bytes = 0;
+    sti_err_clear(&row->err);
+    row_retry_after(row, 0);
+    (void)row_diverging(row, -1, -1);
+    row_next(row, row->offset, -1);
+}
+
+#endif /* STREAMIT_BROKER_REQUESTS_FETCH_H */
