@@ -218,7 +218,7 @@ static bool begin(struct tls_session *session)
     return gnutls_priority_set(gnutls, tls->priority) == 0 &&
            gnutls_credentials_set(gnutls, GNUTLS_CRD_CERTIFICATE, session->files->credentials) ==
                0 &&
-           gnutls_alpn_set_protocols(gnutls, &alpn, 1, 0) == 0;
+           (tls->port == TLS_PORT_KAFKA || gnutls_alpn_set_protocols(gnutls, &alpn, 1, 0) == 0);
 }
 
 /* Examine the peer's first byte. @return TLS_DONE if the peer uses TLS */

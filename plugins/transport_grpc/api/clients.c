@@ -18,28 +18,6 @@
 
 #include "rpc.h"
 
-enum { SHARE_BYTES_MIN = 4 << 20 }; /* room for the start of a few long messages */
-
-void gsv_memory_init(struct gsv *gsv)
-{
-    static const char *const names[] = {"memory_bytes_max", "memory_bytes_per_client_max"};
-    uint64_t total = (uint64_t)gsv->conf->memory_bytes_max;
-    uint64_t share = (uint64_t)gsv->conf->memory_bytes_per_client_max;
-    if (share != 0) {
-        share = MAX(total != 0 ? MIN(share, total / 2) : share, SHARE_BYTES_MIN);
-    }
-    for (int i = 0; i < 2; i++) {
-        (void)snprintf(gsv->memory_options[i], sizeof gsv->memory_options[i], "plugins.%.100s.%s",
-                       gsv->host->instance, names[i]);
-    }
-    ledger_init(&gsv->memory, &(struct ledger_limits){.resource = "call_bytes",
-                                                      .what = "bytes of memory for calls",
-                                                      .total_option = gsv->memory_options[0],
-                                                      .share_option = gsv->memory_options[1],
-                                                      .total = total,
-                                                      .share = share});
-}
-
 uint64_t gsv_memory_bytes(const struct gsv *gsv)
 {
     return atomic_load(&gsv->memory.used);

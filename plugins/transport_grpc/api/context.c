@@ -13,15 +13,6 @@
 
 enum { AUTHORITY_SIZE = GSV_HOST_SIZE + 8 }; /* a host name and a port; a longer one is ignored */
 
-static void copy_text(char *out, size_t out_max, const uint8_t *data, size_t len)
-{
-    size_t n = len < out_max - 1 ? len : out_max - 1;
-    for (size_t i = 0; i < n; i++) {
-        out[i] = data[i] >= 0x20 && data[i] < 0x7f ? (char)data[i] : '?';
-    }
-    out[n] = '\0';
-}
-
 /* True if these are `len` lower-case hex digits, and, unless `zero_allowed`, not all are 0. */
 static bool is_hex(const uint8_t *data, size_t len, bool zero_allowed)
 {
@@ -50,7 +41,7 @@ static void copy_traceparent(char *out, size_t out_max, const uint8_t *data, siz
     if (len > LEN && (memcmp(data, "00", 2) == 0 || data[LEN] != '-')) {
         return;
     }
-    copy_text(out, out_max, data + TRACE, TRACE_LEN);
+    net_listener_copy_text(out, out_max, data + TRACE, TRACE_LEN);
 }
 
 /* Generate a unique trace id from a random value of the instance and a counter. */
@@ -142,10 +133,10 @@ bool gsv_context_fill(struct gsv_rpc *rpc, const struct h2_request *from)
     char client[GSV_CLIENT_ID_MAX + 1] = "", trace[GSV_TRACE_ID_MAX + 1] = "";
     const struct h2_header *header = header_of(from, "x-client-id");
     if (header != NULL) {
-        copy_text(client, sizeof client, header->value, header->value_len);
+        net_listener_copy_text(client, sizeof client, header->value, header->value_len);
     }
     if ((header = header_of(from, "x-trace-id")) != NULL && header->value_len > 0) {
-        copy_text(trace, sizeof trace, header->value, header->value_len);
+        net_listener_copy_text(trace, sizeof trace, header->value, header->value_len);
     } else if ((header = header_of(from, "traceparent")) != NULL) {
         copy_traceparent(trace, sizeof trace, header->value, header->value_len);
     }

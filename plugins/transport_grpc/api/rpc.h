@@ -121,8 +121,8 @@ struct gsv {
     struct gsv_shard shards[GSV_SHARDS];
     struct net_shares shares;
     struct gsv_meter meters[NET_SHARE_KINDS];
-    struct ledger memory;                  /* of calls; see clients.c */
-    char memory_options[2][GSV_HOST_SIZE]; /* the names of its limits */
+    struct ledger memory;                         /* of calls; see clients.c */
+    char memory_options[2][NET_OPTION_NAME_SIZE]; /* the names of its limits */
     struct gsv_watch_list *watches;
 
     char labels[GSV_LABELS_MAX]; /* the metric labels of this listener */
@@ -196,8 +196,6 @@ struct gsv_shard *gsv_shard_of(struct gsv_rpc *rpc);
 struct gsv_shard *gsv_shard_at(struct gsv *gsv, uint64_t connection);
 
 /* ---- clients.c: limits for each client */
-/* Set up gsv->memory. */
-void gsv_memory_init(struct gsv *gsv);
 /* Start and end the reports of what clients hold. gsv_clients_unpublish may be called again. */
 void gsv_clients_publish(struct gsv *gsv);
 void gsv_clients_unpublish(struct gsv *gsv);

@@ -2,18 +2,14 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/resource.h>
 #include <time.h>
 
+#include "lib/base/address.h"
 #include "lib/base/timespec.h"
 #include "plugin.h"
 #include "rpc.h"
 
-enum {
-    SWEEP_US = 1000000,
-    WAIT_SLICE_MS = 20,
-    FILES_PERCENT = 75 /* of the file descriptors that the process may open */
-};
+enum { SWEEP_US = 1000000, WAIT_SLICE_MS = 20 };
 
 int gsv_new(const struct sti_host *host, const struct gsv_conf *conf, const struct gsv_wire *wire,
             struct gsv **out, struct sti_err *err)
@@ -34,7 +30,9 @@ int gsv_new(const struct sti_host *host, const struct gsv_conf *conf, const stru
         return rc;
     }
     net_shares_init(&gsv->shares);
-    gsv_memory_init(gsv);
+    net_listener_memory_init(&gsv->memory, gsv->memory_options, host,
+                             (uint64_t)conf->memory_bytes_max,
+                             (uint64_t)conf->memory_bytes_per_client_max);
     pthread_mutex_init(&gsv->wait_mu, NULL);
     turns_init(&gsv->turns, host, GSV_TURNS_MAX, turns_cores_but_one());
     pthread_cond_init(&gsv->wait_cond, NULL);
@@ -100,9 +98,7 @@ static void on_auth(void *arg, const struct sti_binding *binding)
 /* Implements sti_transport.offers. @param self  the instance of the plugin */
 static uint32_t offers(void *self)
 {
-    const struct tls_conf *tls = &(*(struct gsv **)self)->conf->tls;
-    uint32_t certificates = tls->client_certificate == TLS_OFF ? 0 : STI_OFFERS_CERTIFICATES;
-    return tls->mode == TLS_OFF ? 0 : STI_OFFERS_TLS | certificates;
+    return net_listener_offers(&(*(struct gsv **)self)->conf->tls);
 }
 
 int gsv_start(struct gsv *gsv, struct sti_err *err)
@@ -128,44 +124,16 @@ void gsv_listening(struct gsv *gsv, int port)
     const struct gsv_conf *conf = gsv->conf;
     const struct sti_host *host = gsv->host;
     char address[320];
-    struct sti_err err;
-    bool bare_ipv6 = strchr(conf->host, ':') != NULL && conf->host[0] != '[';
-    (void)snprintf(address, sizeof address, bare_ipv6 ? "[%.250s]:%d" : "%.250s:%d",
-                   conf->host[0] == '\0' ? "0.0.0.0" : conf->host, port);
+    address_format(address, sizeof address, conf->host, port);
     int advertised = conf->advertised_port > 0 ? (int)conf->advertised_port : port;
     atomic_store(&gsv->advertised_port, advertised);
     sweep_arm(gsv);
     gsv_clients_publish(gsv);
-    host->announce(host->ctx, address);
-    const struct sti_broker *broker = gsv_broker(gsv);
-    if (STI_IFACE_HAS(broker, listener) &&
-        broker->listener(gsv->broker.self, host->instance, gsv->advertised_host, advertised,
-                         &err) != STI_OK) {
-        sti_log(host, STI_LOG_ERROR, "listener_not_registered",
-                "this listener could not be registered: other nodes cannot refer clients to it",
-                STI_F_STR("error", err.msg));
-    }
+    net_listener_announce(host, &gsv->broker, address, gsv->advertised_host, advertised);
     sti_log(host, STI_LOG_INFO, "listening", "ready for gRPC clients",
             STI_F_STR("address", address), STI_F_STR("advertised_host", gsv->advertised_host),
             STI_F_INT("advertised_port", advertised),
             STI_F_BOOL("advertised_as_dialed", gsv->advertise_dialed));
-}
-
-uint32_t gsv_connections_max(const struct gsv *gsv)
-{
-    struct rlimit files;
-    int64_t most = gsv->conf->connections_max;
-    if (most == 0 || getrlimit(RLIMIT_NOFILE, &files) != 0 || files.rlim_cur == RLIM_INFINITY ||
-        (uint64_t)most <= files.rlim_cur / 100 * FILES_PERCENT) {
-        return (uint32_t)most;
-    }
-    uint32_t fit = (uint32_t)(files.rlim_cur * FILES_PERCENT / 100);
-    sti_log(gsv->host, STI_LOG_INFO, "connections_limited",
-            "connections_max is too high for the limit of open files of the process: using a lower "
-            "limit",
-            STI_F_INT("connections_max", most), STI_F_UINT("open_files_max", files.rlim_cur),
-            STI_F_UINT("connections", fit));
-    return fit;
 }
 
 /* Implements sti_transport.endpoint. @param self  the instance of the plugin */

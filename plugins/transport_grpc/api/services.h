@@ -24,6 +24,7 @@
 #include "lib/base/turns.h"
 #include "lib/http2/http2.h"
 #include "lib/net/arena.h"
+#include "lib/net/listener.h"
 #include "lib/net/shares.h"
 #include "lib/tls/tls.h"
 #include "streamit/auth.h"
@@ -190,9 +191,6 @@ void gsv_free(struct gsv *gsv);
 /* Find the broker and register metrics. Call it before the transport listens.
  * @return as host->bind; STI_E_CONFIG: no administrator could log in */
 int gsv_start(struct gsv *gsv, struct sti_err *err);
-/* The option connections_max, reduced so that enough file descriptors remain for other uses. 0: no
- * limit. */
-uint32_t gsv_connections_max(const struct gsv *gsv);
 /* Announce the port on which the transport now listens. */
 void gsv_listening(struct gsv *gsv, int port);
 /* Refuse new broker calls as UNAVAILABLE, report NOT_SERVING to health checks, cancel fetches that

@@ -1,0 +1,78 @@
+/* listener.c -- derives the limits of a listener from its options, and announces its address. */
+#include "listener.h"
+
+#include <stdio.h>
+#include <sys/param.h>
+#include <sys/resource.h>
+
+#include "streamit/broker.h"
+
+enum {
+    SHARE_BYTES_MIN = 4 << 20, /* room for the start of a few long messages */
+    FILES_PERCENT = 75         /* of the file descriptors that the process may open */
+};
+
+void net_listener_memory_init(struct ledger *ledger, char names[2][NET_OPTION_NAME_SIZE],
+                              const struct sti_host *host, uint64_t total, uint64_t share)
+{
+    static const char *const keys[] = {"memory_bytes_max", "memory_bytes_per_client_max"};
+    if (share != 0) {
+        share = MAX(total != 0 ? MIN(share, total / 2) : share, SHARE_BYTES_MIN);
+    }
+    for (int i = 0; i < 2; i++) {
+        (void)snprintf(names[i], NET_OPTION_NAME_SIZE, "plugins.%.100s.%s", host->instance,
+                       keys[i]);
+    }
+    ledger_init(ledger, &(struct ledger_limits){.resource = "call_bytes",
+                                                .what = "bytes of memory for calls",
+                                                .total_option = names[0],
+                                                .share_option = names[1],
+                                                .total = total,
+                                                .share = share});
+}
+
+uint32_t net_listener_connections_max(const struct sti_host *host, int64_t most)
+{
+    struct rlimit files;
+    if (most == 0 || getrlimit(RLIMIT_NOFILE, &files) != 0 || files.rlim_cur == RLIM_INFINITY ||
+        (uint64_t)most <= files.rlim_cur / 100 * FILES_PERCENT) {
+        return (uint32_t)most;
+    }
+    uint32_t fit = (uint32_t)(files.rlim_cur * FILES_PERCENT / 100);
+    sti_log(host, STI_LOG_INFO, "connections_limited",
+            "connections_max is too high for the limit of open files of the process: using a lower "
+            "limit",
+            STI_F_INT("connections_max", most), STI_F_UINT("open_files_max", files.rlim_cur),
+            STI_F_UINT("connections", fit));
+    return fit;
+}
+
+uint32_t net_listener_offers(const struct tls_conf *tls)
+{
+    uint32_t certificates = tls->client_certificate == TLS_OFF ? 0 : STI_OFFERS_CERTIFICATES;
+    return tls->mode == TLS_OFF ? 0 : STI_OFFERS_TLS | certificates;
+}
+
+void net_listener_announce(const struct sti_host *host, const struct sti_binding *broker,
+                           const char *address, const char *advertised_host, int advertised_port)
+{
+    const struct sti_broker *calls = sti_broker_of(broker);
+    struct sti_err err;
+    host->announce(host->ctx, address);
+    if (STI_IFACE_HAS(calls, listener) &&
+        calls->listener(broker->self, host->instance, advertised_host, advertised_port, &err) !=
+            STI_OK) {
+        sti_log(host, STI_LOG_ERROR, "listener_not_registered",
+                "this listener could not be registered: other nodes cannot refer clients to it",
+                STI_F_STR("error", err.msg));
+    }
+}
+
+void net_listener_copy_text(char *out, size_t size, const uint8_t *data, size_t len)
+{
+    size_t n = MIN(len, size - 1);
+    for (size_t i = 0; i < n; i++) {
+        out[i] = data[i] >= 0x20 && data[i] < 0x7f ? (char)data[i] : '?';
+    }
+    out[n] = '\0';
+}
