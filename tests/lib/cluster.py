@@ -21,7 +21,7 @@ import time
 
 import harness
 
-CLIENTS, PEERS, DIRECT, HTTP = 7080, 7081, 7082, 7090
+CLIENTS, PEERS, DIRECT, HTTP, KAFKA = 7080, 7081, 7082, 7090, 7092
 PATIENT_VOTERS = "plugins.metadata_raft.election_timeout_ms=1500"
 # A starved node is not taken for a failed one. The end of a process is detected at once all the same.
 PATIENT = [f"broker.session_timeout_ms={2 * harness.EXPIRY_MS}", "plugins.replication_isr.replica_lag_max_ms=30s", PATIENT_VOTERS]
@@ -170,11 +170,16 @@ class ClusterNode(harness.Node):
                      f"plugins.peer_grpc.advertised_host={self.host}", f"plugins.peer_grpc.advertised_port={PEERS}",
                      f"plugins.transport_grpc.host={self.host}", f"plugins.transport_grpc.port={CLIENTS}",
                      f"plugins.transport_grpc.advertised_host={self.host}",
-                     f"plugins.metrics_prom.address={self.host}", f"plugins.metrics_prom.port={HTTP}", *sets]
+                     f"plugins.metrics_prom.address={self.host}", f"plugins.metrics_prom.port={HTTP}",
+                     *harness.kafka_sets(self.config, host=self.host, port=KAFKA, advertised_host=self.host), *sets]
 
     @property
     def server(self):
         return f"{self.host}:{CLIENTS}"
+
+    @property
+    def kafka(self):
+        return f"{self.host}:{KAFKA}"
 
     @property
     def http(self):
@@ -243,6 +248,11 @@ class Cluster:
     def servers(self):
         """The list of servers that a client is given."""
         return ",".join(node.server for node in self.nodes.values())
+
+    @property
+    def kafka(self):
+        """The bootstrap servers for a Kafka client."""
+        return ",".join(node.kafka for node in self.nodes.values())
 
     def start(self, *ids):
         """Start nodes at the same time, in this order."""

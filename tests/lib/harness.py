@@ -107,6 +107,15 @@ def fixed_port():
     return f"plugins.transport_grpc.port={reserve_port()}"
 
 
+def kafka_sets(config, **options):
+    """Settings for the Kafka listener of a configuration file; none if it has no such listener, because they would add one."""
+    try:
+        listens = re.search(rb"^[^#\n]*\btransport_kafka\s*[:=]", read(config), re.M)
+    except OSError:
+        return []
+    return [f"plugins.transport_kafka.{key}={value}" for key, value in options.items()] if listens else []
+
+
 def can_mount():
     """May this machine give a test mounts of its own? Root may, but not in every container or chroot."""
     probe = ["unshare", "--mount", "--propagation", "private", "mount", "-t", "tmpfs", "streamit-test", "/mnt"]
@@ -156,6 +165,8 @@ class Node:
         sets = [f"node.data_dir={self.data_dir}"]
         if self.ports:
             sets += ["plugins.transport_grpc.port=0", "plugins.metrics_prom.port=0"]
+        if not any(item.startswith("plugins.transport_kafka.port=") for item in self.sets):
+            sets += kafka_sets(self.config, port=0)
         out = [*self.prefix, self.daemon, "--config", self.config]
         for item in sets + self.sets:
             out += ["--set", item]
@@ -198,6 +209,11 @@ class Node:
     def server(self):
         """HOST:PORT of the gRPC listener."""
         return self._address("transport_grpc")
+
+    @property
+    def kafka(self):
+        """HOST:PORT of the Kafka listener."""
+        return self._address("transport_kafka")
 
     @property
     def http(self):

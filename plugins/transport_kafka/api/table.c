@@ -1,0 +1,76 @@
+/* table.c -- the APIs that are served, and ApiVersions, which lists them. */
+#include "table.h"
+
+#include "../request.h"
+
+/* clang-format off */
+#define API(name, flags) {&kfk_schema_##name, kfk_handle_##name, flags}
+
+const struct kfk_served kfk_served[] = {
+    /* records */
+
+    /* cluster */
+    API(api_versions, KFK_API_PUBLIC),
+
+    /* topics */
+
+    /* offsets */
+
+    /* groups */
+
+    /* security */
+};
+/* clang-format on */
+
+const size_t kfk_served_count = sizeof kfk_served / sizeof *kfk_served;
+
+const struct kfk_served *kfk_served_find(int16_t key)
+{
+    for (size_t i = 0; i < kfk_served_count; i++) {
+        if (kfk_served[i].schema->key == key) {
+            return &kfk_served[i];
+        }
+    }
+    return NULL;
+}
+
+/* KIP-511: letters, digits, '-' and '.', with a letter or digit at each end. */
+static bool is_software_name(const char *text)
+{
+    static const char allowed[] =
+        "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-.";
+    size_t len = text != NULL ? strlen(text) : 0;
+    return len > 0 && strspn(text, allowed) == len && strchr("-.", text[0]) == NULL &&
+           strchr("-.", text[len - 1]) == NULL;
+}
+
+/* A request of an unknown version has no body here. Its response has version 0, and lists the
+ * versions of ApiVersions with which the client can try again. */
+void kfk_handle_api_versions(struct kfk_request *request)
+{
+    const struct kfk_api_versions_request *body = request->body;
+    struct kfk_api_versions_response *response = request->response;
+    const struct kfk_served *apis = kfk_served;
+    uint32_t count = (uint32_t)kfk_served_count;
+    if (body == NULL) {
+        response->error_code = KFK_UNSUPPORTED_VERSION;
+        apis = request->api;
+        count = 1;
+    } else if (request->version >= 3 && !(is_software_name(body->client_software_name) &&
+                                          is_software_name(body->client_software_version))) {
+        response->error_code = KFK_INVALID_REQUEST;
+        count = 0;
+    }
+    response->api_keys = KFK_NEW(request, kfk_api_versions_response_api_keys, count);
+    if (response->api_keys == NULL) {
+        kfk_disconnect(request, "out of memory");
+        return;
+    }
+    response->api_keys_count = count;
+    for (uint32_t i = 0; i < count; i++) {
+        response->api_keys[i].api_key = apis[i].schema->key;
+        response->api_keys[i].min_version = apis[i].schema->version_min;
+        response->api_keys[i].max_version = apis[i].schema->version_max;
+    }
+    kfk_respond(request);
+}

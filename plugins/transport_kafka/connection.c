@@ -1,0 +1,403 @@
+/* connection.c -- cuts the input into frames, and sends the responses in the order of the requests.
+ *
+ * Input. One readv fills the current frame and then the read area of the loop. So a large frame is
+ * read straight into its buffer, and many small ones cost one system call. If a request has to
+ * wait, the input behind it is kept in conn->rest. An idle connection has no buffer.
+ *
+ * A connection that cannot start a request is paused only when more input arrives. A client that
+ * waits for each response thus costs no changes of the epoll set.
+ */
+#include "connection.h"
+
+#include <arpa/inet.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/param.h>
+
+#include "lib/base/encoding.h"
+
+enum {
+    READS_PER_TURN = 4,
+    FRAMES_PER_TURN = 64,
+    SHORT_READ_BYTES = 1024, /* read ahead before a login, and after a large frame */
+    /* Smaller frames do not queue behind the large ones of a client that is short of memory. */
+    SMALL_FRAME_BYTES = 16 << 10,
+    UNSENT_BYTES_MAX = 256 << 10 /* no request starts while more than this has not been sent */
+};
+
+/* Bytes that have been read, but are not yet part of a frame. */
+struct input {
+    const uint8_t *data;
+    size_t len;
+};
+
+static struct kfk_conn *conn_of(struct net_conn *base)
+{
+    return STI_CONTAINER_OF(base, struct kfk_conn, base);
+}
+
+void kfk_conn_fail(struct kfk_conn *conn, enum kfk_close why, const char *reason)
+{
+    struct kfk_listener *listener = conn->listener;
+    if (conn->ending || conn->base.closed) {
+        return;
+    }
+    conn->ending = true;
+    sti_metric_add(listener->metrics.closed[why], 1);
+    sti_log(listener->host, STI_LOG_INFO, "connection_closed",
+            "closed the connection of a Kafka client", STI_F_STR("peer", conn->base.peer),
+            STI_F_STR("reason", reason));
+    net_schedule_flush(&conn->base);
+}
+
+/* ---- pauses ---------------------------------------------------------------------------------- */
+
+static bool has_complete_frame(const struct kfk_conn *conn)
+{
+    return conn->frame != NULL && conn->frame->funded && conn->have == conn->frame->len;
+}
+
+static bool must_wait(const struct kfk_conn *conn)
+{
+    int64_t active_max = conn->listener->conf->requests_per_connection_max;
+    return conn->holder != NULL || conn->ending || conn->throttled_us != 0 ||
+           conn->active >= (conn->session.authenticated ? active_max : 1) ||
+           conn->unsent_bytes > UNSENT_BYTES_MAX || net_waiter_is_queued(&conn->waiter) ||
+           (conn->running > 0 && has_complete_frame(conn) && !kfk_frame_overlaps(conn->frame));
+}
+
+/* A producer with acks=0 may close its connection right after its last request. So the end of the
+ * input closes a paused connection only if a request is waiting for the sake of the client. */
+static void pause_reading(struct kfk_conn *conn)
+{
+    conn->paused = true;
+    net_pause_reading(&conn->base, conn->holder != NULL && kfk_request_is_waiting(conn->holder));
+}
+
+void kfk_conn_update(struct kfk_conn *conn)
+{
+    if (conn->base.closed || conn->reading || !conn->paused) {
+        return;
+    }
+    if (must_wait(conn)) {
+        pause_reading(conn);
+        return;
+    }
+    conn->paused = false;
+    conn->resumed_us = net_now_us(&conn->base);
+    net_resume_reading(&conn->base);
+}
+
+/* When a frame that has begun to arrive counts as stalled; UINT64_MAX: never. */
+static uint64_t stall_us(const struct kfk_conn *conn)
+{
+    uint64_t timeout_us = (uint64_t)conn->listener->conf->stall_timeout_ms * 1000;
+    bool arriving = (conn->frame != NULL || conn->have > 0) && !conn->paused && !conn->ending;
+    return arriving && timeout_us > 0 ? MAX(conn->base.read_us, conn->resumed_us) + timeout_us
+                                      : UINT64_MAX;
+}
+
+static uint64_t on_check(struct net_conn *base)
+{
+    struct kfk_conn *conn = conn_of(base);
+    if (conn->throttled_us != 0 && net_now_us(base) >= conn->throttled_us) {
+        conn->throttled_us = 0;
+        kfk_conn_update(conn);
+    }
+    if (net_now_us(base) >= stall_us(conn)) {
+        kfk_conn_fail(conn, KFK_CLOSE_STALLED, "the rest of a request did not arrive in time");
+    }
+    return MIN(conn->throttled_us != 0 ? conn->throttled_us : UINT64_MAX, stall_us(conn));
+}
+
+/* ---- input ----------------------------------------------------------------------------------- */
+
+static void on_funded(struct net_waiter *waiter)
+{
+    kfk_conn_update(STI_CONTAINER_OF(waiter, struct kfk_conn, waiter));
+}
+
+/* Create a buffer that is charged in full, unless a limit that is not in `ignore` prevents that.
+ * @return NULL if memory has run out */
+static struct net_buffer *buffer_new(struct kfk_conn *conn, size_t len, unsigned ignore)
+{
+    struct ledger_account *account = conn->session.account;
+    uint64_t bytes = sizeof(struct net_buffer) + len;
+    if (net_budget_take(&conn->base, account, bytes, ignore) != 0) {
+        return net_buffer_new(&conn->base, account, len, 0);
+    }
+    struct net_buffer *buffer = net_buffer_new(&conn->base, account, len, bytes);
+    if (buffer == NULL) {
+        net_budget_give(&conn->base, account, bytes);
+    }
+    return buffer;
+}
+
+/* Check the size of a frame, and get its buffer. The few bytes of a login are never refused, so
+ * clients without credentials cannot keep users out by holding memory. */
+static void frame_begin(struct kfk_conn *conn)
+{
+    struct kfk_session *session = &conn->session;
+    uint32_t len = load_be32(conn->size);
+    conn->have = 0;
+    if (len > conn->listener->conf->max_message_bytes) {
+        kfk_conn_fail(conn, KFK_CLOSE_TOO_LARGE,
+                      "a request exceeds max_message_bytes, or the client uses another protocol");
+        return;
+    }
+    if (len > KFK_PUBLIC_BYTES_MAX && !session->authenticated &&
+        kfk_session_check(session, "request", NULL) != STI_OK) {
+        kfk_conn_fail(conn, KFK_CLOSE_TOO_LARGE, "a request before authentication exceeds 64 KiB");
+        return;
+    }
+    bool login = !session->authenticated && len <= SHORT_READ_BYTES;
+    conn->frame = len <= SMALL_FRAME_BYTES ? buffer_new(conn, len, login ? ~0u : 0)
+                                           : net_buffer_new(&conn->base, session->account, len, 0);
+    if (conn->frame == NULL) {
+        kfk_conn_fail(conn, KFK_CLOSE_FAILED, "out of memory");
+    } else {
+        (void)net_buffer_fund(conn->frame, &conn->waiter, on_funded);
+    }
+}
+
+/* Move input into frames, and start their requests while *frames_left allows it. */
+static void consume(struct kfk_conn *conn, struct input *input, unsigned *frames_left)
+{
+    while (*frames_left > 0 && !must_wait(conn)) {
+        struct net_buffer *frame = conn->frame;
+        if (has_complete_frame(conn)) {
+            conn->frame = NULL;
+            conn->have = 0;
+            --*frames_left;
+            kfk_request_begin(conn, frame);
+            continue;
+        }
+        if (input->len == 0) {
+            return;
+        }
+        size_t len = MIN(input->len, (frame != NULL ? frame->len : KFK_SIZE_BYTES) - conn->have);
+        memcpy((frame != NULL ? frame->data : conn->size) + conn->have, input->data, len);
+        conn->have += len;
+        input->data += len;
+        input->len -= len;
+        if (frame == NULL && conn->have == KFK_SIZE_BYTES) {
+            frame_begin(conn);
+        }
+    }
+}
+
+/* Keep input that cannot be used now. It is already in memory, so no limit applies. */
+static void keep_rest(struct kfk_conn *conn, struct input input)
+{
+    conn->rest = buffer_new(conn, input.len, ~0u);
+    conn->rest_pos = 0;
+    if (conn->rest == NULL) {
+        kfk_conn_fail(conn, KFK_CLOSE_FAILED, "out of memory");
+    } else {
+        memcpy(conn->rest->data, input.data, input.len);
+    }
+}
+
+static void consume_rest(struct kfk_conn *conn, unsigned *frames_left)
+{
+    struct net_buffer *rest = conn->rest;
+    struct input input = {rest->data + conn->rest_pos, rest->len - conn->rest_pos};
+    consume(conn, &input, frames_left);
+    conn->rest_pos = rest->len - input.len;
+    if (input.len == 0) {
+        net_buffer_free(rest);
+        conn->rest = NULL;
+    }
+}
+
+/* Read once, and consume what has arrived.
+ * @return 1 if the socket may have more; 0 if not; -1 if the connection has ended */
+static int read_once(struct kfk_conn *conn, unsigned *frames_left)
+{
+    struct net_buffer *frame = conn->frame;
+    size_t missing = frame != NULL ? frame->len - conn->have : 0;
+    bool far = conn->session.authenticated && !ledger_is_tight(conn->session.account) &&
+               (frame == NULL || frame->len <= KFK_READ_BYTES);
+    uint8_t *area = conn->listener->read_areas + (size_t)conn->base.loop_index * KFK_READ_BYTES;
+    struct iovec iov[2] = {{frame != NULL ? frame->data + conn->have : NULL, missing},
+                           {area, far ? KFK_READ_BYTES : SHORT_READ_BYTES}};
+    ssize_t got = missing > 0 ? net_read(&conn->base, iov, 2) : net_read(&conn->base, iov + 1, 1);
+    if (got <= 0) {
+        return (int)got;
+    }
+    size_t direct = MIN((size_t)got, missing);
+    struct input input = {area, (size_t)got - direct};
+    bool filled = input.len == iov[1].iov_len;
+    conn->have += direct;
+    consume(conn, &input, frames_left);
+    if (input.len > 0 && !conn->ending) {
+        keep_rest(conn, input);
+    }
+    return filled ? 1 : 0;
+}
+
+/* True if there is input that epoll does not report. */
+static bool has_input(const struct kfk_conn *conn)
+{
+    return conn->rest != NULL || has_complete_frame(conn) || net_read_pending(&conn->base);
+}
+
+/* A turn that continues with earlier input does not read from the socket. Only the turns that epoll
+ * starts are subject to the client's share of the loop. */
+static bool on_read(struct net_conn *base)
+{
+    struct kfk_conn *conn = conn_of(base);
+    unsigned frames_left = FRAMES_PER_TURN;
+    bool waited = must_wait(conn);
+    int more = has_input(conn) ? 0 : 1;
+    conn->reading = true;
+    if (conn->rest != NULL) {
+        consume_rest(conn, &frames_left);
+    } else {
+        consume(conn, &(struct input){NULL, 0}, &frames_left);
+    }
+    for (int i = 0; i < READS_PER_TURN && more >= 0 && (more > 0 || net_read_pending(base)) &&
+                    frames_left > 0 && !must_wait(conn);
+         i++) {
+        more = read_once(conn, &frames_left);
+    }
+    conn->reading = false;
+    if (more < 0) {
+        return false;
+    }
+    if (waited || has_input(conn) || net_waiter_is_queued(&conn->waiter)) {
+        pause_reading(conn);
+        kfk_conn_update(conn); /* resumes at once if only the turn is over */
+    }
+    net_check_at(base, stall_us(conn));
+    return true;
+}
+
+/* ---- output ---------------------------------------------------------------------------------- */
+
+static void on_sent(struct net_mark *mark, bool sent)
+{
+    (void)sent;
+    kfk_request_free(STI_CONTAINER_OF(mark, struct kfk_request, mark));
+}
+
+static enum net_fill on_fill(struct net_conn *base)
+{
+    struct kfk_conn *conn = conn_of(base);
+    LIST_FOR_EACH_SAFE (request, &conn->queue, struct kfk_request, node) {
+        if (conn->finished || !request->ended) {
+            break;
+        }
+        for (; request->out_count > 0; request->out++, request->out_count--) {
+            if (!net_out_has_room(base, 0)) {
+                return NET_FILL_MORE;
+            }
+            if (request->out->len > 0 && !net_out_slice(base, request->out, 0, request->out->len)) {
+                return NET_FILL_FAILED;
+            }
+        }
+        conn->finished = request->close_reason != NULL;
+        list_remove(&request->node);
+        net_out_mark(base, &request->mark, on_sent);
+    }
+    return conn->finished || (conn->ending && list_is_empty(&conn->queue)) ? NET_FILL_LAST
+                                                                           : NET_FILL_DONE;
+}
+
+/* ---- open and close -------------------------------------------------------------------------- */
+
+static void find_local_host(struct kfk_conn *conn)
+{
+    union {
+        struct sockaddr any;
+        struct sockaddr_in v4;
+        struct sockaddr_in6 v6;
+    } local = {.v6.sin6_family = AF_UNSPEC};
+    socklen_t len = sizeof local;
+    if (getsockname(conn->base.fd, &local.any, &len) != 0) {
+        return;
+    }
+    const void *ip = &local.v4.sin_addr;
+    int family = local.any.sa_family;
+    if (family == AF_INET6 && IN6_IS_ADDR_V4MAPPED(&local.v6.sin6_addr)) {
+        ip = local.v6.sin6_addr.s6_addr + 12;
+        family = AF_INET;
+    } else if (family == AF_INET6) {
+        ip = &local.v6.sin6_addr;
+    }
+    (void)inet_ntop(family, ip, conn->local_host, sizeof conn->local_host);
+}
+
+/* The protocol has no message that refuses a connection, so a refused one is just closed. */
+static bool on_open(struct net_conn *base)
+{
+    struct kfk_conn *conn = conn_of(base);
+    pthread_mutexattr_t attr;
+    if (base->refusal != NULL || base->lacks_tls) {
+        return false;
+    }
+    conn->listener = base->ctx;
+    sti_work_begin(conn->listener->work);
+    atomic_init(&conn->users, 1);
+    net_conn_ref(base);
+    pthread_mutexattr_init(&attr);
+    pthread_mutexattr_settype(&attr, PTHREAD_MUTEX_RECURSIVE);
+    pthread_mutex_init(&conn->cancel_mu, &attr);
+    pthread_mutexattr_destroy(&attr);
+    if (conn->listener->advertise_local) {
+        find_local_host(conn);
+    }
+    return kfk_session_init(&conn->session, conn->listener, base);
+}
+
+void kfk_conn_leave(struct kfk_conn *conn)
+{
+    if (atomic_fetch_sub_explicit(&conn->users, 1, memory_order_acq_rel) == 1) {
+        struct sti_work *work = conn->listener->work;
+        kfk_session_fini(&conn->session);
+        pthread_mutex_destroy(&conn->cancel_mu);
+        net_conn_unref(&conn->base);
+        sti_work_end(work);
+    }
+}
+
+static void on_drain(struct net_conn *base)
+{
+    struct kfk_conn *conn = conn_of(base);
+    conn->ending = true;
+    LIST_FOR_EACH (request, &conn->queue, struct kfk_request, node) {
+        kfk_request_cancel(request);
+    }
+}
+
+static void on_closed(struct net_conn *base)
+{
+    struct kfk_conn *conn = conn_of(base);
+    if (conn->listener == NULL) {
+        return;
+    }
+    net_waiter_cancel(&conn->waiter);
+    if (conn->frame != NULL) {
+        net_buffer_free(conn->frame);
+    }
+    if (conn->rest != NULL) {
+        net_buffer_free(conn->rest);
+    }
+    LIST_FOR_EACH_SAFE (request, &conn->queue, struct kfk_request, node) {
+        list_remove(&request->node);
+        if (request->ended) {
+            kfk_request_free(request);
+        } else {
+            kfk_request_cancel(request); /* it is freed when its handler ends */
+        }
+    }
+    kfk_conn_leave(conn);
+}
+
+const struct net_protocol kfk_protocol = {.conn_size = sizeof(struct kfk_conn),
+                                          .open = on_open,
+                                          .read = on_read,
+                                          .fill = on_fill,
+                                          .drain = on_drain,
+                                          .closed = on_closed,
+                                          .check = on_check};

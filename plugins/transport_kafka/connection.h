@@ -1,0 +1,71 @@
+/* connection.h -- a connection and the queue of its requests. Handlers need only request.h. */
+#ifndef STREAMIT_TRANSPORT_KAFKA_CONNECTION_H
+#define STREAMIT_TRANSPORT_KAFKA_CONNECTION_H
+
+#include <netinet/in.h>
+
+#include "lib/net/budget.h"
+#include "request.h"
+
+enum {
+    KFK_SIZE_BYTES = 4,       /* the size in front of each frame */
+    KFK_READ_BYTES = 64 << 10 /* the most that is read beyond the current frame */
+};
+
+/* Only the loop uses these fields, unless a comment says otherwise. */
+struct kfk_conn {
+    struct net_conn base; /* first */
+    struct kfk_listener *listener;
+    struct kfk_session session;
+    char local_host[INET6_ADDRSTRLEN]; /* constant; "" unless listener->advertise_local */
+    atomic_uint users;                 /* any thread: the requests, and the loop until `closed` */
+    /* Any thread. Keeps a handler from ending while its `cancel` runs. It is recursive, because
+     * `cancel` may end the handler itself. */
+    pthread_mutex_t cancel_mu;
+
+    /* input */
+    uint8_t size[KFK_SIZE_BYTES];
+    struct net_buffer *frame; /* the frame that is arriving; NULL while its size is */
+    size_t have;              /* bytes received of `size` or of `frame` */
+    struct net_waiter waiter; /* for the memory of `frame` */
+    struct net_buffer *rest;  /* input that was read ahead and has to wait, or NULL */
+    size_t rest_pos;
+    bool reading, paused;
+    bool ending;           /* no further request is read */
+    uint64_t resumed_us;   /* when the last pause ended */
+    uint64_t throttled_us; /* nothing is read before this time; 0: not throttled */
+
+    /* requests */
+    struct list queue;          /* those that are not completely in the output, in order */
+    struct kfk_request *holder; /* the request that the next one waits for, or NULL */
+    uint32_t running;           /* requests whose handlers have not ended */
+    uint32_t active;            /* those, and requests whose responses have not been sent */
+    uint64_t unsent_bytes;
+    bool finished; /* the last response is in the output */
+};
+
+extern const struct net_protocol kfk_protocol;
+
+/* ---- connection.c */
+
+/* Read no further request, and close after the responses to the earlier ones. */
+void kfk_conn_fail(struct kfk_conn *conn, enum kfk_close why, const char *reason);
+/* A request has made progress: continue reading, if that is possible now. */
+void kfk_conn_update(struct kfk_conn *conn);
+/* Drop one of conn->users. @thread any */
+void kfk_conn_leave(struct kfk_conn *conn);
+
+/* ---- request.c */
+
+/* True if the frame has a request that may start while earlier ones run. */
+bool kfk_frame_overlaps(const struct net_buffer *frame);
+/* Take over a complete frame, and start its request. */
+void kfk_request_begin(struct kfk_conn *conn, struct net_buffer *frame);
+/* True if the request waits for something that only its client needs. */
+bool kfk_request_is_waiting(const struct kfk_request *request);
+/* The connection drains or has closed: make the request end soon. */
+void kfk_request_cancel(struct kfk_request *request);
+/* Free a request that has ended and is not in the queue. */
+void kfk_request_free(struct kfk_request *request);
+
+#endif /* STREAMIT_TRANSPORT_KAFKA_CONNECTION_H */

@@ -1,0 +1,90 @@
+/* listener.h -- one instance of the plugin: its options, and what its connections share. */
+#ifndef STREAMIT_TRANSPORT_KAFKA_LISTENER_H
+#define STREAMIT_TRANSPORT_KAFKA_LISTENER_H
+
+#include "lib/base/turns.h"
+#include "lib/net/listener.h"
+#include "lib/net/net.h"
+#include "lib/net/shares.h"
+#include "streamit/broker.h"
+#include "streamit/engine.h"
+#include "streamit/metrics.h"
+
+enum {
+    KFK_HOST_SIZE = 256, /* bytes for a host name, with the terminating zero */
+    KFK_API_KEYS = 128   /* above the key of every API that is served */
+};
+
+/* The options; plugin.c has their rows. */
+struct kfk_conf {
+    const char *host, *advertised_host;
+    int64_t port, advertised_port;
+    int64_t poller_threads, loop_share_percent;
+    int64_t max_message_bytes, fetch_response_bytes_max, requests_per_connection_max;
+    int64_t memory_bytes_max, memory_bytes_per_client_max, unread_bytes_per_client_max;
+    int64_t connections_max, connections_per_address_max;
+    int64_t connection_idle_ms, stall_timeout_ms;
+    struct tls_conf tls;
+};
+
+/* Why the node has closed or refused a connection. */
+enum kfk_close {
+    KFK_CLOSE_MALFORMED,
+    KFK_CLOSE_TOO_LARGE,
+    KFK_CLOSE_UNSUPPORTED,
+    KFK_CLOSE_UNAUTHENTICATED,
+    KFK_CLOSE_FAILED, /* the failure of a request could not be reported in a response */
+    KFK_CLOSE_STALLED,
+    KFK_CLOSE_EVICTED,
+    KFK_CLOSE_CONNECTIONS,
+    KFK_CLOSE_ADDRESS,
+    KFK_CLOSE_REASONS
+};
+
+/* The metrics of one API. */
+struct kfk_api_metrics {
+    struct sti_metric *requests, *received_bytes, *sent_bytes;
+    struct sti_histogram *duration_us;
+};
+
+struct kfk_metrics {
+    struct kfk_api_metrics apis[KFK_API_KEYS];
+    struct sti_metric *connections, *in_flight, *closed[KFK_CLOSE_REASONS];
+    struct sti_collector collector;
+    struct net_stats reported; /* what `closed` already has of the counters of the loops */
+    struct sti_meter unread;
+    _Atomic uint64_t unread_refusals;
+};
+
+/* A handler may read the fields up to `advertised_port`. They are constant while the loops run. */
+struct kfk_listener {
+    const struct sti_host *host;
+    const struct kfk_conf *conf;
+    struct sti_binding broker;
+    bool auth; /* the node has an auth plugin */
+    char advertised_host[KFK_HOST_SIZE];
+    atomic_int advertised_port; /* 0: it does not listen yet */
+
+    bool advertise_local;     /* advertise the address that the client has connected to */
+    bool published;           /* the metrics are being collected */
+    uint64_t connection_base; /* keeps sti_request.connection apart from other listeners */
+    struct tls *tls;
+    struct net *net;
+    uint8_t *read_areas;   /* KFK_READ_BYTES for each loop */
+    struct sti_work *work; /* the connections that are open or have requests left */
+    struct turns turns;    /* for kfk_offload */
+    struct net_shares shares;
+    struct ledger memory;
+    char memory_options[2][NET_OPTION_NAME_SIZE];
+    struct kfk_metrics metrics;
+};
+
+/* ---- metrics.c */
+
+/* Create the metrics. Call this before the loops start. */
+void kfk_metrics_init(struct kfk_listener *listener);
+/* Start and end the reports of connections, memory and unread bytes. */
+void kfk_metrics_publish(struct kfk_listener *listener);
+void kfk_metrics_unpublish(struct kfk_listener *listener);
+
+#endif /* STREAMIT_TRANSPORT_KAFKA_LISTENER_H */

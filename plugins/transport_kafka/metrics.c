@@ -1,0 +1,124 @@
+/* metrics.c -- the metrics of a listener, each labelled with its instance. */
+#include <stdio.h>
+
+#include "api/table.h"
+#include "request.h"
+
+enum { LABELS_SIZE = 256 };
+
+static void api_init(struct kfk_listener *listener, const struct kfk_served *api)
+{
+    const struct sti_host *host = listener->host;
+    struct kfk_api_metrics *metrics = &listener->metrics.apis[api->schema->key];
+    char labels[LABELS_SIZE];
+    (void)snprintf(labels, sizeof labels, "listener=\"%s\",api=\"%s\"", host->instance,
+                   api->schema->name);
+    metrics->requests = host->metric(host->ctx, STI_METRIC_COUNTER, "streamit_kafka_requests_total",
+                                     labels, "Kafka requests received.");
+    metrics->received_bytes =
+        host->metric(host->ctx, STI_METRIC_COUNTER, "streamit_kafka_received_bytes_total", labels,
+                     "Bytes of Kafka requests.");
+    metrics->sent_bytes =
+        host->metric(host->ctx, STI_METRIC_COUNTER, "streamit_kafka_sent_bytes_total", labels,
+                     "Bytes of Kafka responses.");
+    metrics->duration_us =
+        host->histogram(host->ctx, "streamit_kafka_request_duration_seconds", labels,
+                        "Time from the start of a Kafka request until its response is ready.");
+}
+
+void kfk_metrics_init(struct kfk_listener *listener)
+{
+    static const char *const reasons[KFK_CLOSE_REASONS] = {
+        [KFK_CLOSE_MALFORMED] = "malformed",
+        [KFK_CLOSE_TOO_LARGE] = "too_large",
+        [KFK_CLOSE_UNSUPPORTED] = "unsupported",
+        [KFK_CLOSE_UNAUTHENTICATED] = "unauthenticated",
+        [KFK_CLOSE_FAILED] = "failed",
+        [KFK_CLOSE_STALLED] = "stalled",
+        [KFK_CLOSE_EVICTED] = "evicted",
+        [KFK_CLOSE_CONNECTIONS] = "connections_max",
+        [KFK_CLOSE_ADDRESS] = "connections_per_address_max"};
+    const struct sti_host *host = listener->host;
+    struct kfk_metrics *metrics = &listener->metrics;
+    char labels[LABELS_SIZE];
+    for (size_t i = 0; i < kfk_served_count; i++) {
+        api_init(listener, &kfk_served[i]);
+    }
+    for (int i = 0; i < KFK_CLOSE_REASONS; i++) {
+        (void)snprintf(labels, sizeof labels, "listener=\"%s\",reason=\"%s\"", host->instance,
+                       reasons[i]);
+        metrics->closed[i] = host->metric(
+            host->ctx, STI_METRIC_COUNTER, "streamit_kafka_connections_closed_total", labels,
+            "Kafka connections that the node closed or refused because of an error or a limit.");
+    }
+    (void)snprintf(labels, sizeof labels, "listener=\"%s\"", host->instance);
+    metrics->connections = host->metric(host->ctx, STI_METRIC_GAUGE, "streamit_kafka_connections",
+                                        labels, "Open Kafka connections when last counted.");
+    metrics->in_flight =
+        host->metric(host->ctx, STI_METRIC_GAUGE, "streamit_kafka_requests_in_flight", labels,
+                     "Kafka requests that are running, or whose responses have not been sent.");
+}
+
+static void collect(struct sti_collector *collector, const struct sti_metrics_visitor *visitor,
+                    void *arg)
+{
+    struct kfk_listener *listener =
+        STI_CONTAINER_OF(collector, struct kfk_listener, metrics.collector);
+    struct sti_metric **closed = listener->metrics.closed;
+    struct net_stats now, *before = &listener->metrics.reported;
+    (void)visitor;
+    (void)arg;
+    net_stats(listener->net, &now);
+    sti_metric_set(listener->metrics.connections, now.connections);
+    sti_metric_add(closed[KFK_CLOSE_STALLED], now.stalled_total - before->stalled_total);
+    sti_metric_add(closed[KFK_CLOSE_EVICTED], now.evicted_total - before->evicted_total);
+    sti_metric_add(closed[KFK_CLOSE_CONNECTIONS], now.refused_total - before->refused_total);
+    sti_metric_add(closed[KFK_CLOSE_ADDRESS],
+                   now.refused_address_total - before->refused_address_total);
+    *before = now;
+}
+
+static bool name_holder(struct net_share *share, struct sti_meter_reading *out)
+{
+    const struct kfk_request *request = STI_CONTAINER_OF(share, struct kfk_request, share);
+    (void)snprintf(out->top_owner, sizeof out->top_owner, "%s", request->arena.account->owner);
+    return true;
+}
+
+static void measure_unread(struct sti_meter *meter, struct sti_meter_reading *out)
+{
+    struct kfk_listener *listener = STI_CONTAINER_OF(meter, struct kfk_listener, metrics.unread);
+    out->name = "unread_bytes";
+    out->what = "bytes of unread responses";
+    out->share_option = "unread_bytes_per_client_max";
+    out->share = (uint64_t)listener->conf->unread_bytes_per_client_max;
+    out->refusals = atomic_load(&listener->metrics.unread_refusals);
+    net_shares_measure(&listener->shares, NET_SHARE_UNREAD, name_holder, out);
+}
+
+void kfk_metrics_publish(struct kfk_listener *listener)
+{
+    const struct sti_host *host = listener->host;
+    listener->published = true;
+    listener->metrics.collector.collect = collect;
+    listener->metrics.unread.measure = measure_unread;
+    host->collector_add(host->ctx, &listener->metrics.collector);
+    ledger_publish(&listener->memory, host);
+    if (STI_HAS(host, resource_add)) {
+        host->resource_add(host->ctx, &listener->metrics.unread);
+    }
+}
+
+void kfk_metrics_unpublish(struct kfk_listener *listener)
+{
+    const struct sti_host *host = listener->host;
+    if (!listener->published) {
+        return;
+    }
+    listener->published = false;
+    host->collector_remove(host->ctx, &listener->metrics.collector);
+    ledger_unpublish(&listener->memory);
+    if (STI_HAS(host, resource_remove)) {
+        host->resource_remove(host->ctx, &listener->metrics.unread);
+    }
+}

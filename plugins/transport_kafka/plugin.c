@@ -1,0 +1,242 @@
+/* plugin.c -- transport_kafka: the options and the life of a listener for Kafka clients. */
+#include <stdlib.h>
+
+#include "connection.h"
+#include "lib/base/address.h"
+#include "lib/tls/options.h"
+#include "streamit/transport.h"
+
+enum {
+    CONNECTION_PART = 8, /* one connection may hold an eighth of memory_bytes_max */
+    OFFLOADS_MAX = 4     /* steps that run on the executor at a time */
+};
+
+static void destroy(void *self)
+{
+    struct kfk_listener *listener = self;
+    net_free(listener->net);
+    tls_free(listener->tls);
+    ledger_fini(&listener->memory);
+    net_shares_fini(&listener->shares);
+    turns_fini(&listener->turns);
+    sti_work_free(listener->work);
+    free(listener->read_areas);
+    free(listener);
+}
+
+static int create(const struct sti_host *host, const void *options, void **self,
+                  struct sti_err *err)
+{
+    const struct kfk_conf *conf = options;
+    struct kfk_listener *listener = calloc(1, sizeof *listener);
+    *self = NULL;
+    if (listener == NULL) {
+        return sti_err_set(err, STI_E_NO_MEMORY, "out of memory for a listener");
+    }
+    listener->host = host;
+    listener->conf = conf;
+    turns_init(&listener->turns, host, OFFLOADS_MAX, turns_cores_but_one());
+    net_shares_init(&listener->shares);
+    net_listener_memory_init(&listener->memory, listener->memory_options, host,
+                             (uint64_t)conf->memory_bytes_max,
+                             (uint64_t)conf->memory_bytes_per_client_max);
+    listener->work = sti_work_new();
+    listener->read_areas = malloc((size_t)conf->poller_threads * KFK_READ_BYTES);
+    int rc = listener->work != NULL && listener->read_areas != NULL
+                 ? tls_new(host, &conf->tls, TLS_PORT_KAFKA, &listener->tls, err)
+                 : sti_err_set(err, STI_E_NO_MEMORY, "out of memory for a listener");
+    if (rc != STI_OK) {
+        destroy(listener);
+        return rc;
+    }
+    *self = listener;
+    return STI_OK;
+}
+
+static uint32_t offers(void *self)
+{
+    return net_listener_offers(&((struct kfk_listener *)self)->conf->tls);
+}
+
+static int endpoint(void *self, struct sti_endpoint *out, struct sti_err *err)
+{
+    struct kfk_listener *listener = self;
+    out->host = listener->advertised_host;
+    out->port = atomic_load(&listener->advertised_port);
+    return out->port != 0 ? STI_OK
+                          : sti_err_set(err, STI_E_PRECONDITION, "%s has not started",
+                                        listener->host->instance);
+}
+
+static void on_auth(void *arg, const struct sti_binding *binding)
+{
+    (void)binding;
+    ((struct kfk_listener *)arg)->auth = true;
+}
+
+static int listen_for_clients(struct kfk_listener *listener, int *port, struct sti_err *err)
+{
+    const struct kfk_conf *conf = listener->conf;
+    const struct net_conf net = {
+        .thread_name = "kafka",
+        .loops = (uint32_t)conf->poller_threads,
+        .connections_max = net_listener_connections_max(listener->host, conf->connections_max),
+        .connections_per_address_max = (uint32_t)conf->connections_per_address_max,
+        .memory_bytes_max = (uint64_t)conf->memory_bytes_max,
+        .connection_bytes_max = (uint64_t)conf->memory_bytes_max / CONNECTION_PART,
+        .idle_ms = (uint32_t)conf->connection_idle_ms,
+        .stall_ms = (uint32_t)conf->stall_timeout_ms,
+        .loop_share_percent = (uint32_t)conf->loop_share_percent,
+        .handshake_ms = (uint32_t)conf->stall_timeout_ms,
+        .tls = listener->tls};
+    int rc = net_new(listener->host, &net, &kfk_protocol, listener, &listener->net, err);
+    return rc == STI_OK ? net_listen(listener->net, conf->host, port, err) : rc;
+}
+
+static int start(void *self, struct sti_err *err)
+{
+    struct kfk_listener *listener = self;
+    const struct sti_host *host = listener->host;
+    const struct kfk_conf *conf = listener->conf;
+    char address[KFK_HOST_SIZE + 16];
+    int port = (int)conf->port;
+    host->each(host->ctx, STI_AUTH_ID, on_auth, listener);
+    host->random(host->ctx, &listener->connection_base, sizeof listener->connection_base);
+    listener->advertise_local =
+        !address_advertised_host(listener->advertised_host, sizeof listener->advertised_host,
+                                 conf->advertised_host, conf->host);
+    kfk_metrics_init(listener);
+    int rc = host->bind(host->ctx, STI_BROKER_ID, NULL, STI_BROKER_MAJOR, STI_BROKER_MINOR,
+                        &listener->broker, err);
+    if (rc == STI_OK && listener->auth) {
+        rc = sti_broker_of(&listener->broker)->offer(listener->broker.self, offers(self), err);
+    }
+    rc = rc == STI_OK ? listen_for_clients(listener, &port, err) : rc;
+    if (rc != STI_OK) {
+        return rc;
+    }
+    int advertised = conf->advertised_port > 0 ? (int)conf->advertised_port : port;
+    atomic_store(&listener->advertised_port, advertised);
+    kfk_metrics_publish(listener);
+    tls_start(listener->tls);
+    address_format(address, sizeof address, conf->host, port);
+    net_listener_announce(host, &listener->broker, address, listener->advertised_host, advertised);
+    sti_log(host, STI_LOG_INFO, "listening", "ready for Kafka clients",
+            STI_F_STR("address", address), STI_F_STR("advertised_host", listener->advertised_host),
+            STI_F_INT("advertised_port", advertised),
+            STI_F_BOOL("advertised_as_dialed", listener->advertise_local));
+    return STI_OK;
+}
+
+static int reload(void *self, const void *conf, struct sti_err *err)
+{
+    struct kfk_listener *listener = self;
+    return tls_reload(listener->tls, &((const struct kfk_conf *)conf)->tls, err);
+}
+
+/* The protocol cannot announce a shutdown. Each connection closes after its last response, which
+ * makes the client ask another node. */
+static int drain(void *self, uint32_t deadline_ms, struct sti_err *err)
+{
+    return net_stop(((struct kfk_listener *)self)->net, deadline_ms / 2, err);
+}
+
+static int stop(void *self, uint32_t deadline_ms, struct sti_err *err)
+{
+    struct kfk_listener *listener = self;
+    tls_stop(listener->tls);
+    kfk_metrics_unpublish(listener);
+    int rc = net_stop(listener->net, deadline_ms, err);
+    return rc == STI_OK ? sti_work_wait(listener->work, deadline_ms, err) : rc;
+}
+
+#define INT(name, ...) OPTION_INT(struct kfk_conf, #name, name, __VA_ARGS__)
+
+static const struct sti_option *const options[] = {
+    OPTION_STRING(struct kfk_conf, "host", host, "0.0.0.0", 0, 250,
+                  "Address to listen on. 0.0.0.0: all addresses, including IPv6."),
+    INT(port, "9092", 0, 65535, NULL, "TCP port to listen on. 0: any free port."),
+    OPTION_STRING(struct kfk_conf, "advertised_host", advertised_host, NULL, 0, 250,
+                  "Host name that clients are told to connect to. Default: `host`. If that is "
+                  "0.0.0.0, a single node uses the local address of the connection, and a node "
+                  "of a cluster the name of the machine."),
+    INT(advertised_port, "0", 0, 65535, NULL,
+        "Port that clients are told to connect to. 0: the port of the listener."),
+    INT(poller_threads, "1", 1, 64, NULL,
+        "Threads that serve the connections. One is enough for up to two cores."),
+    INT(loop_share_percent, "40", 1, 100, "%",
+        "Share of the time of a network thread that one client (a principal, or else an address) "
+        "may use while other clients send requests. 100: no limit."),
+    INT(max_message_bytes, "100M", 65536, 1 << 30, "bytes",
+        "Limit on the size of a request, like Kafka's socket.request.max.bytes. A larger request "
+        "closes its connection."),
+    INT(fetch_response_bytes_max, "64M", 1024, 1 << 30, "bytes",
+        "Limit on the bytes of records in one Fetch response. The first batch is returned even if "
+        "it is larger."),
+    INT(requests_per_connection_max, "128", 1, 65536, NULL,
+        "Limit on the requests in flight on one connection. At the limit, the node stops reading "
+        "from the connection until a response has been sent."),
+    INT(memory_bytes_max, "1G", 0, INT64_C(1) << 40, "bytes",
+        "Memory for requests and for responses other than stored batches. The requests of one "
+        "connection may use an eighth of it. When it is used up, requests wait. 0: no limit."),
+    INT(memory_bytes_per_client_max, "512M", 0, INT64_C(1) << 40, "bytes",
+        "The part of memory_bytes_max that one client may use, but never more than half of it. "
+        "Beyond half of this value the client's large requests are read one at a time; beyond all "
+        "of it, its requests wait. 0: no limit."),
+    INT(unread_bytes_per_client_max, "128M", 0, INT64_C(1) << 40, "bytes",
+        "Limit on the bytes of fetched records that one client has not read yet. Beyond it, its "
+        "Fetch requests wait. One response is always sent. 0: no limit."),
+    INT(connections_max, "15000", 0, 1 << 20, NULL,
+        "Limit on open connections. Beyond it, idle connections are closed; if there are none, the "
+        "new one is. Never more than three quarters of the open files that the process may have. "
+        "0: no limit."),
+    INT(connections_per_address_max, "0", 0, 1 << 20, NULL,
+        "Limit on open connections per client address. 0: no limit."),
+    INT(connection_idle_ms, "600000", 0, 86400000, "ms",
+        "A connection without requests for this long is closed; clients reconnect by themselves. "
+        "0: never."),
+    INT(stall_timeout_ms, "30000", 0, 86400000, "ms",
+        "A connection is closed if a request is incomplete or waits for memory, or a response is "
+        "not read, and nothing moves for this long. A new connection has the same time to "
+        "authenticate and send its first request. 0: never."),
+    TLS_CLIENT_OPTION_ROWS(struct kfk_conf),
+    NULL};
+
+static const struct sti_transport transport = {.iface = {.struct_size = sizeof transport,
+                                                         .major = STI_TRANSPORT_MAJOR,
+                                                         .minor = STI_TRANSPORT_MINOR,
+                                                         .id = STI_TRANSPORT_ID},
+                                               .endpoint = endpoint,
+                                               .offers = offers};
+static const struct sti_iface *const provides[] = {&transport.iface, NULL};
+
+static const struct sti_requirement need_broker = {.struct_size = sizeof need_broker,
+                                                   .major = STI_BROKER_MAJOR,
+                                                   .minor = STI_BROKER_MINOR,
+                                                   .iface = STI_BROKER_ID};
+static const struct sti_requirement *const needs[] = {&need_broker, NULL};
+
+static const struct sti_lifecycle life = {.struct_size = sizeof life,
+                                          .create = create,
+                                          .start = start,
+                                          .reload = reload,
+                                          .drain = drain,
+                                          .stop = stop,
+                                          .destroy = destroy};
+
+extern const struct sti_plugin sti_plugin;
+STI_PLUGIN_EXPORT const struct sti_plugin sti_plugin = {
+    .magic = STI_PLUGIN_MAGIC,
+    .struct_size = sizeof(struct sti_plugin),
+    .abi_major = STI_ABI_MAJOR,
+    .abi_minor = STI_ABI_MINOR,
+    .flags = STI_PLUGIN_RESIDENT,
+    .name = "transport_kafka",
+    .version = "0.1.0",
+    .license = "Apache-2.0",
+    .summary = "The Kafka protocol, for unmodified Kafka clients and tools.",
+    .options = options,
+    .conf_size = sizeof(struct kfk_conf),
+    .provides = provides,
+    .needs = needs,
+    .life = &life};

@@ -1,0 +1,618 @@
+/* request.c -- checks and decodes a request, runs its steps, and encodes its response.
+ *
+ * A request belongs either to the loop or to its handler. The handler gives it back with end_step.
+ * Inside a step on the loop that only sets a flag, and `advance` goes on when the step has
+ * returned. So steps never nest, and a request that needs no other thread costs no task. From
+ * anywhere else, end_step posts a task.
+ */
+#include <stdlib.h>
+#include <sys/param.h>
+
+#include "connection.h"
+#include "lib/base/encoding.h"
+
+enum {
+    CLIENT_ID_MAX = 255,
+    STEPS_PER_TURN = 32,
+    /* A request that is too large to decode gets DECODE_FACTOR times the memory, up to the limit.
+     * The limit also bounds the time for which it occupies the loop. */
+    DECODE_BYTES_MIN = 8 << 10,
+    DECODE_BYTES_MAX = 32 << 20,
+    DECODE_FACTOR = 16,
+    RETRY_MS_MIN = 5,
+    RETRY_MS_MAX = 500
+};
+
+static const char no_memory[] = "out of memory";
+
+static void advance(struct kfk_request *request);
+
+static bool overlaps(const struct kfk_request *request)
+{
+    return (request->api->flags & KFK_API_OVERLAPS) != 0;
+}
+
+static struct kfk_api_metrics *metrics_of(const struct kfk_request *request)
+{
+    return &request->listener->metrics.apis[request->api->schema->key];
+}
+
+/* ---- the end of a request -------------------------------------------------------------------- */
+
+static void release_frame(struct kfk_request *request)
+{
+    if (request->frame != NULL) {
+        struct sti_slice slice = net_buffer_slice(request->frame);
+        request->frame = NULL;
+        sti_slice_release(&slice);
+    }
+}
+
+/* Free a request that no longer counts in its connection. @thread any */
+static void destroy(struct kfk_request *request)
+{
+    struct kfk_conn *conn = request->conn;
+    if (request->release != NULL) {
+        request->release(request);
+    }
+    if (request->share.client != NULL) {
+        net_share_close(&request->share);
+        net_share_leave(&request->share);
+    }
+    release_frame(request);
+    net_arena_fini(&request->arena);
+    ledger_close(request->arena.account);
+    net_budget_wake(&conn->base);
+    sti_metric_sub(request->listener->metrics.in_flight, 1);
+    free(request);
+    kfk_conn_leave(conn);
+}
+
+void kfk_request_free(struct kfk_request *request)
+{
+    struct kfk_conn *conn = request->conn;
+    conn->unsent_bytes -= request->out_bytes;
+    if (--conn->active == 0) {
+        net_conn_set_idle(&conn->base);
+    }
+    kfk_conn_update(conn);
+    destroy(request);
+}
+
+/* Let the next request of the connection start. */
+static void unhold(struct kfk_request *request)
+{
+    if (request->conn->holder == request) {
+        request->conn->holder = NULL;
+    }
+}
+
+/* The handler has ended: queue the response. */
+static void finish(struct kfk_request *request)
+{
+    struct kfk_conn *conn = request->conn;
+    uint64_t now_us = sti_now_us(request->listener->host);
+    request->ended = true;
+    unhold(request);
+    release_frame(request);
+    conn->running--;
+    conn->unsent_bytes += request->out_bytes;
+    sti_metric_add(metrics_of(request)->sent_bytes, request->out_bytes);
+    sti_histogram_record(metrics_of(request)->duration_us, now_us - request->context.received_us);
+    if (conn->base.closed) {
+        kfk_request_free(request);
+        return;
+    }
+    if (conn->session.authenticated) { /* also right after a login */
+        net_conn_set_busy(&conn->base);
+    }
+    if (request->throttle_ms > 0) {
+        conn->throttled_us =
+            MAX(conn->throttled_us, now_us + (uint64_t)request->throttle_ms * 1000);
+        net_check_at(&conn->base, conn->throttled_us);
+    }
+    if (request->close_reason != NULL) {
+        kfk_conn_fail(conn, KFK_CLOSE_FAILED, request->close_reason);
+    }
+    net_schedule_flush(&conn->base);
+    kfk_conn_update(conn);
+}
+
+/* ---- steps ----------------------------------------------------------------------------------- */
+
+static void on_posted(struct net_task *task)
+{
+    struct kfk_request *request = STI_CONTAINER_OF(task, struct kfk_request, task);
+    request->delayed = false;
+    advance(request);
+}
+
+/* Have the loop go on with the request, or free it if the loop has stopped. @thread any */
+static void post(struct kfk_request *request)
+{
+    struct net_conn *base = &request->conn->base;
+    request->task.run = on_posted;
+    net_conn_ref(base);
+    if (!net_post(base, &request->task)) {
+        destroy(request);
+    }
+    net_conn_unref(base);
+}
+
+static void on_timer(struct sti_task *task)
+{
+    post(STI_CONTAINER_OF(task, struct kfk_request, timer.task));
+}
+
+/* An offloaded step both returns and ends, in either order. The later event posts the request.
+ * @return true if the caller has that duty, or the step was not offloaded */
+static bool offload_leave(struct kfk_request *request)
+{
+    return atomic_load(&request->offload_refs) == 0 ||
+           atomic_fetch_sub(&request->offload_refs, 1) == 1;
+}
+
+/* Give the request back to the loop. `step` is the next one, or NULL if the handler has ended. */
+static void end_step(struct kfk_request *request, void (*step)(struct kfk_request *request))
+{
+    struct kfk_conn *conn = request->conn;
+    request->step = step;
+    if (net_on_loop(&conn->base) && request->in_step) {
+        request->pending = false;
+        request->step_ended = true;
+        return;
+    }
+    pthread_mutex_lock(&conn->cancel_mu);
+    request->pending = false;
+    pthread_mutex_unlock(&conn->cancel_mu);
+    if (offload_leave(request)) {
+        post(request);
+    }
+}
+
+/* An offloaded step has returned. If it has not ended, the request has reached the broker. */
+static void on_offload_returned(struct net_task *task)
+{
+    struct kfk_request *request = STI_CONTAINER_OF(task, struct kfk_request, offload_task);
+    struct kfk_conn *conn = request->conn;
+    if (offload_leave(request)) {
+        advance(request);
+    } else if (overlaps(request) && !request->held) { /* only this loop frees the request */
+        unhold(request);
+        kfk_conn_update(conn);
+    }
+}
+
+static void on_turn(struct sti_task *task)
+{
+    struct kfk_request *request = STI_CONTAINER_OF(task, struct kfk_request, turn.task);
+    struct net_conn *base = &request->conn->base;
+    request->step(request);
+    turns_leave(&request->listener->turns, request->turn.owner);
+    request->offload_task.run = on_offload_returned;
+    net_conn_ref(base);
+    if (!net_post(base, &request->offload_task) && offload_leave(request)) {
+        destroy(request);
+    }
+    net_conn_unref(base);
+}
+
+/* Hand the request to a timer or to the executor, if its next step asks for that. */
+static bool defer(struct kfk_request *request)
+{
+    const struct sti_host *host = request->listener->host;
+    if (request->offloads) {
+        request->offloads = request->held = false;
+        atomic_store(&request->offload_refs, 2);
+        request->turn =
+            (struct turn){.task.run = on_turn, .owner = ledger_owner_key(&request->context)};
+        turns_enter(&request->listener->turns, &request->turn);
+        return true;
+    }
+    if (request->delay_ms == 0) {
+        return false;
+    }
+    uint64_t due_us = sti_now_us(host) + (uint64_t)request->delay_ms * 1000;
+    request->delay_ms = 0;
+    request->delayed = true;
+    request->timer.task.run = on_timer;
+    host->timer_arm(host->ctx, &request->timer, due_us);
+    return true;
+}
+
+/* Run the next step. @return true if it has ended before it returned */
+static bool run_step(struct kfk_request *request)
+{
+    request->held = request->step_ended = false;
+    request->in_step = request->pending = true;
+    request->step(request);
+    request->in_step = false;
+    if (!request->step_ended && !request->held && overlaps(request)) {
+        unhold(request);
+    }
+    return request->step_ended;
+}
+
+/* Run steps until the handler ends or waits. The loop has the request. */
+static void advance(struct kfk_request *request)
+{
+    struct kfk_conn *conn = request->conn;
+    for (unsigned steps = 0; request->step != NULL && !conn->base.closed; steps++) {
+        conn->holder = conn->holder == NULL ? request : conn->holder;
+        if (steps == STEPS_PER_TURN) {
+            post(request);
+        } else if (!defer(request) && run_step(request)) {
+            continue;
+        }
+        if (conn->base.draining) {
+            kfk_request_cancel(request);
+        }
+        kfk_conn_update(conn);
+        return;
+    }
+    finish(request);
+}
+
+bool kfk_request_is_waiting(const struct kfk_request *request)
+{
+    return !overlaps(request) && (request->cancel != NULL || request->delayed);
+}
+
+void kfk_request_cancel(struct kfk_request *request)
+{
+    struct kfk_conn *conn = request->conn;
+    const struct sti_host *host = request->listener->host;
+    if (conn->base.closed && !overlaps(request)) { /* an append with acks=0 must complete */
+        __atomic_store_n(&request->context.cancelled, 1, __ATOMIC_RELAXED);
+    }
+    if (request->delayed && host->timer_cancel(host->ctx, &request->timer)) {
+        request->close_reason = "the connection is closing";
+        request->step = NULL;
+        post(request);
+        return;
+    }
+    pthread_mutex_lock(&conn->cancel_mu);
+    void (*cancel)(struct kfk_request *) = request->pending ? request->cancel : NULL;
+    if (cancel != NULL) {
+        request->cancel = NULL;
+        cancel(request);
+    }
+    pthread_mutex_unlock(&conn->cancel_mu);
+}
+
+void kfk_continue(struct kfk_request *request, uint32_t delay_ms,
+                  void (*step)(struct kfk_request *request))
+{
+    request->delay_ms = delay_ms;
+    end_step(request, step);
+}
+
+void kfk_offload(struct kfk_request *request, void (*step)(struct kfk_request *request))
+{
+    request->offloads = true;
+    end_step(request, step);
+}
+
+void kfk_hold(struct kfk_request *request)
+{
+    request->held = true;
+}
+
+static void each_step(struct kfk_request *request)
+{
+    if (request->each.next < request->each.count) {
+        request->each.begin(request, request->each.next++);
+    } else {
+        request->each.finish(request);
+    }
+}
+
+void kfk_each(struct kfk_request *request, uint32_t count,
+              void (*begin)(struct kfk_request *request, uint32_t i),
+              void (*finish_step)(struct kfk_request *request))
+{
+    request->each.next = 0;
+    request->each.count = count;
+    request->each.begin = begin;
+    request->each.finish = finish_step;
+    end_step(request, each_step);
+}
+
+void kfk_each_next(struct kfk_request *request)
+{
+    end_step(request, each_step);
+}
+
+/* ---- responses ------------------------------------------------------------------------------- */
+
+/* The response to a raw SASL token is the next token alone. */
+static int encode_token(struct kfk_request *request, struct kfk_encoded *out)
+{
+    const struct kfk_sasl_authenticate_response *response = request->response;
+    if (response->error_code != KFK_NONE) {
+        request->close_reason = "SASL authentication failed";
+        return STI_OK;
+    }
+    size_t len = KFK_SIZE_BYTES + (size_t)response->auth_bytes.len;
+    uint8_t *frame = net_arena_alloc_raw(&request->arena, len);
+    struct sti_slice *slice = kfk_alloc(request, 1, sizeof *slice);
+    if (frame == NULL || slice == NULL) {
+        return STI_E_NO_MEMORY;
+    }
+    store_be32(frame, response->auth_bytes.len);
+    if (response->auth_bytes.len > 0) {
+        memcpy(frame + KFK_SIZE_BYTES, response->auth_bytes.data, response->auth_bytes.len);
+    }
+    *slice = sti_slice_borrow(frame, len);
+    *out = (struct kfk_encoded){.slices = slice, .count = 1, .len = len};
+    return STI_OK;
+}
+
+void kfk_respond(struct kfk_request *request)
+{
+    const struct kfk_schema *schema = request->api->schema;
+    struct kfk_encoded encoded = {.count = 0};
+    if (request->throttle_ms > 0) {
+        kfk_set_throttle_time(schema, request->response, (int32_t)request->throttle_ms);
+    }
+    int rc = request->raw ? encode_token(request, &encoded)
+                          : kfk_encode_response(schema, request->version, request->correlation_id,
+                                                request->response, &request->arena, &encoded);
+    if (rc != STI_OK) {
+        kfk_disconnect(request, rc == STI_E_NO_MEMORY ? no_memory : "a response is too large");
+        return;
+    }
+    request->out = encoded.slices;
+    request->out_count = encoded.count;
+    request->out_bytes = encoded.len;
+    end_step(request, NULL);
+}
+
+void kfk_respond_and_close(struct kfk_request *request, const char *reason)
+{
+    request->close_reason = reason;
+    kfk_respond(request);
+}
+
+void kfk_respond_nothing(struct kfk_request *request)
+{
+    end_step(request, NULL);
+}
+
+void kfk_disconnect(struct kfk_request *request, const char *reason)
+{
+    const char *copy = kfk_strdup(request, reason);
+    request->close_reason = copy != NULL ? copy : no_memory;
+    end_step(request, NULL);
+}
+
+void kfk_throttle(struct kfk_request *request, uint32_t ms)
+{
+    request->throttle_ms = MAX(request->throttle_ms, MIN(ms, (uint32_t)INT32_MAX));
+}
+
+void kfk_node_address(const struct kfk_request *request, const char **host, int32_t *port)
+{
+    const char *local = request->conn->local_host;
+    if (*host == NULL || (*host)[0] == '\0') {
+        *host = local[0] != '\0' ? local : request->listener->advertised_host;
+        *port = atomic_load(&request->listener->advertised_port);
+    }
+}
+
+/* ---- shares ---------------------------------------------------------------------------------- */
+
+/* Try again later, at longer intervals. The wait is limited, because requests that hold their
+ * frames could otherwise wait for each other forever. */
+static void starve(struct kfk_request *request, const struct sti_err *err,
+                   void (*again)(struct kfk_request *request))
+{
+    uint64_t now_us = sti_now_us(request->listener->host);
+    uint64_t timeout_ms = (uint64_t)request->listener->conf->stall_timeout_ms;
+    request->starved_us = request->starved_us != 0 ? request->starved_us : now_us;
+    uint64_t waited_ms = (now_us - request->starved_us) / 1000;
+    if (timeout_ms > 0 && waited_ms >= timeout_ms) {
+        kfk_disconnect(request, err->msg);
+    } else {
+        kfk_continue(request, (uint32_t)MIN(RETRY_MS_MIN + waited_ms / 4, RETRY_MS_MAX), again);
+    }
+}
+
+bool kfk_reserve(struct kfk_request *request, uint64_t bytes,
+                 void (*again)(struct kfk_request *request))
+{
+    struct sti_err err;
+    if (net_arena_reserve(&request->arena, bytes, &err) != STI_OK) {
+        starve(request, &err, again);
+        return false;
+    }
+    return true;
+}
+
+bool kfk_charge_unread(struct kfk_request *request, uint64_t bytes)
+{
+    struct kfk_listener *listener = request->listener;
+    uint64_t key = net_share_key(request->context.principal, request->conn->base.address_hash);
+    struct net_share *displaced;
+    if (request->share.client == NULL &&
+        (bytes == 0 ||
+         net_share_enter(&listener->shares, &request->share, key, 0, NULL, &displaced) != STI_OK)) {
+        return bytes == 0;
+    }
+    bool fits = net_share_charge(&request->share, bytes,
+                                 (uint64_t)listener->conf->unread_bytes_per_client_max);
+    (void)atomic_fetch_add(&listener->metrics.unread_refusals, fits ? 0 : 1);
+    return fits;
+}
+
+void kfk_charge_work(struct kfk_request *request, uint64_t work_us)
+{
+    net_conn_charge(&request->conn->base, work_us);
+}
+
+/* ---- the start of a request ------------------------------------------------------------------ */
+
+static void reject(struct kfk_request *request, enum kfk_close why, const char *problem)
+{
+    char reason[128];
+    (void)snprintf(reason, sizeof reason, "a request (%s, version %d) %s",
+                   request->api->schema->name, request->version, problem);
+    kfk_conn_fail(request->conn, why, reason);
+    kfk_respond_nothing(request);
+}
+
+static int decode_body(struct kfk_request *request)
+{
+    struct sti_slice slice = net_buffer_slice(request->frame);
+    struct cursor in = cursor_of_slices(&slice, 1);
+    struct kfk_header header;
+    if (request->raw) {
+        struct kfk_sasl_authenticate_request *body =
+            KFK_NEW(request, kfk_sasl_authenticate_request, 1);
+        if (body == NULL) {
+            return STI_E_NO_MEMORY;
+        }
+        body->auth_bytes = (struct kfk_bytes){slice.data, (uint32_t)slice.len};
+        request->body = body;
+        return STI_OK;
+    }
+    (void)kfk_decode_header(&in, &header);
+    if (header.version != request->version) {
+        return STI_OK; /* see kfk_handle_api_versions */
+    }
+    return kfk_decode_request(request->api->schema, request->version, &in, &request->arena,
+                              request->decode_bytes, &request->body);
+}
+
+/* The first step. */
+static void decode(struct kfk_request *request)
+{
+    struct net_arena_mark mark = net_arena_mark(&request->arena);
+    struct sti_err err;
+    if (net_arena_check(&request->arena, request->decode_bytes, &err) != STI_OK) {
+        starve(request, &err, decode);
+        return;
+    }
+    int rc = decode_body(request);
+    if (rc == STI_E_RESOURCE_EXHAUSTED && request->decode_bytes < DECODE_BYTES_MAX &&
+        !request->arena.unchecked) {
+        net_arena_rewind(&request->arena, mark);
+        request->decode_bytes *= DECODE_FACTOR;
+        kfk_continue(request, 0, decode);
+    } else if (rc == STI_E_RESOURCE_EXHAUSTED) {
+        reject(request, KFK_CLOSE_TOO_LARGE, "has too many items");
+    } else if (rc == STI_E_INVALID_ARGUMENT) {
+        reject(request, KFK_CLOSE_MALFORMED, "is malformed");
+    } else if (rc != STI_OK || (request->response = kfk_new(
+                                    &request->arena, request->api->schema->response, 1)) == NULL) {
+        kfk_disconnect(request, no_memory);
+    } else {
+        request->api->handle(request);
+    }
+}
+
+bool kfk_frame_overlaps(const struct net_buffer *frame)
+{
+    const struct kfk_served *api =
+        frame->len >= 2 ? kfk_served_find((int16_t)load_be16(frame->data)) : NULL;
+    return api != NULL && (api->flags & KFK_API_OVERLAPS) != 0;
+}
+
+/* Read the header, and check that the client may send this request.
+ * @return its API; NULL if the connection has failed */
+static const struct kfk_served *admit(struct kfk_conn *conn, struct net_buffer *frame,
+                                      struct kfk_header *header)
+{
+    struct sti_slice slice = net_buffer_slice(frame);
+    struct cursor in = cursor_of_slices(&slice, 1);
+    struct sti_err err;
+    if (conn->session.raw_tokens) {
+        *header = (struct kfk_header){.key = kfk_schema_sasl_authenticate.key};
+    } else if (!kfk_decode_header(&in, header)) {
+        kfk_conn_fail(conn, KFK_CLOSE_MALFORMED, "the header of a request is malformed");
+        return NULL;
+    }
+    const struct kfk_served *api = kfk_served_find(header->key);
+    bool known = api != NULL && header->version >= api->schema->version_min &&
+                 header->version <= api->schema->version_max;
+    if (!known && (api == NULL || api->schema != &kfk_schema_api_versions)) {
+        (void)snprintf(err.msg, sizeof err.msg, "API key %d is not supported in version %d",
+                       header->key, header->version);
+        kfk_conn_fail(conn, KFK_CLOSE_UNSUPPORTED, err.msg);
+        return NULL;
+    }
+    if (!known) {
+        header->version = 0;
+    }
+    sti_err_clear(&err);
+    if ((api->flags & KFK_API_PUBLIC) == 0 &&
+        kfk_session_check(&conn->session, api->schema->name, &err) != STI_OK) {
+        kfk_conn_fail(conn, KFK_CLOSE_UNAUTHENTICATED, err.msg);
+        return NULL;
+    }
+    return api;
+}
+
+/* @return NULL if memory has run out */
+static struct kfk_request *request_new(struct kfk_conn *conn, const struct kfk_header *header)
+{
+    struct kfk_session *session = &conn->session;
+    size_t client_id_size = MIN(header->client_id.len, (size_t)CLIENT_ID_MAX) + 1;
+    struct kfk_request *request = calloc(1, sizeof *request + client_id_size);
+    if (request == NULL) {
+        return NULL;
+    }
+    char *client_id = (char *)(request + 1);
+    net_listener_copy_text(client_id, client_id_size, header->client_id.data,
+                           header->client_id.len);
+    request->listener = conn->listener;
+    request->session = session;
+    request->conn = conn;
+    request->context = (struct sti_request){.struct_size = sizeof request->context,
+                                            .principal = session->principal,
+                                            .client_id = client_id,
+                                            .peer = conn->base.peer,
+                                            .listener = session->credentials.listener,
+                                            .trace_id = "",
+                                            .connection = session->credentials.connection,
+                                            .received_us = sti_now_us(conn->listener->host),
+                                            .retry_after_ms = &request->retry_after_ms};
+    request->version = header->version;
+    request->correlation_id = header->correlation_id;
+    request->raw = session->raw_tokens;
+    request->decode_bytes = DECODE_BYTES_MIN;
+    request->step = decode;
+    net_arena_set_account(&request->arena, ledger_ref(session->account),
+                          sizeof *request + client_id_size);
+    return request;
+}
+
+void kfk_request_begin(struct kfk_conn *conn, struct net_buffer *frame)
+{
+    struct kfk_header header;
+    const struct kfk_served *api = admit(conn, frame, &header);
+    struct kfk_request *request = api != NULL ? request_new(conn, &header) : NULL;
+    if (request == NULL) {
+        kfk_conn_fail(conn, KFK_CLOSE_FAILED, no_memory); /* unless it has failed already */
+        net_buffer_free(frame);
+        return;
+    }
+    request->api = api;
+    request->frame = frame;
+    request->arena.message_bytes = frame->len;
+    /* The number of connections bounds this memory, so no login is refused for lack of it. */
+    request->arena.unchecked = !conn->session.authenticated;
+    if (conn->session.authenticated) {
+        net_conn_set_busy(&conn->base);
+        net_conn_set_client(&conn->base,
+                            net_share_key(conn->session.principal, conn->base.address_hash));
+    }
+    (void)atomic_fetch_add_explicit(&conn->users, 1, memory_order_relaxed);
+    conn->running++;
+    conn->active++;
+    list_push_back(&conn->queue, &request->node);
+    sti_metric_add(conn->listener->metrics.in_flight, 1);
+    sti_metric_add(metrics_of(request)->requests, 1);
+    sti_metric_add(metrics_of(request)->received_bytes, KFK_SIZE_BYTES + frame->len);
+    advance(request);
+}

@@ -1,0 +1,178 @@
+/* request.h -- one Kafka request, and all that its handler needs.
+ *
+ * The handler of an API (api/table.c) is the first step of a request, and is called on the loop of
+ * the connection. Each step leads to exactly one of these calls, at once or later, on any thread:
+ *
+ *     kfk_respond, kfk_respond_and_close, kfk_respond_nothing, kfk_disconnect    end the handler
+ *     kfk_continue, kfk_offload, kfk_each, kfk_each_next, a failed kfk_reserve   name the next step
+ *
+ * After that call the request may be gone, unless the caller is still inside a step on the loop.
+ * Likewise, a step must not use the arena after it has made a call whose `done` may use it.
+ *
+ * Order. The next request of the connection starts when the handler has ended. With
+ * KFK_API_OVERLAPS it starts earlier: when a step returns that has neither named a next step nor
+ * called kfk_hold. Responses are sent in the order of the requests.
+ *
+ * When the connection has closed, no further step runs, and the response is dropped. `release` runs
+ * in any case.
+ */
+#ifndef STREAMIT_TRANSPORT_KAFKA_REQUEST_H
+#define STREAMIT_TRANSPORT_KAFKA_REQUEST_H
+
+#include "api/table.h"
+#include "errors.h"
+#include "lib/net/output.h"
+#include "session.h"
+
+struct kfk_conn;
+struct net_buffer;
+
+struct kfk_request {
+    struct kfk_listener *listener;
+    struct kfk_session *session; /* of the connection */
+    struct sti_request context;  /* for calls of the broker */
+    struct net_arena arena;      /* charged to the client; freed after `release` */
+    const struct kfk_served *api;
+    int16_t version;
+    uint32_t retry_after_ms; /* the broker sets it through `context` */
+    void *body;     /* struct kfk_X_request; its bytes and records last until the handler ends */
+    void *response; /* struct kfk_X_response, with its defaults */
+    void *state;    /* for the handler */
+
+    /* Optional, for a request that waits. Set it in a step on the loop. If the connection closes or
+     * drains, it is cleared and called on the loop, but only between the return of a step and the
+     * call that ends the step. That call waits for it, so it never runs after a `done` has
+     * returned. It may make that call itself. */
+    void (*cancel)(struct kfk_request *request);
+    /* Optional: the response has been sent or dropped. Runs on the loop, unless that has stopped. */
+    void (*release)(struct kfk_request *request);
+
+    /* The rest is private. */
+    struct kfk_conn *conn;
+    struct list_node node; /* in conn->queue */
+    struct net_buffer *frame;
+    int32_t correlation_id;
+    bool raw; /* see kfk_session.raw_tokens */
+
+    bool in_step;    /* @thread loop: a step is on the stack */
+    bool step_ended; /* @thread loop: and it has already ended */
+    bool held;       /* the step has called kfk_hold */
+    bool delayed;    /* @thread loop: `timer` is armed, or has just fired */
+    bool ended;      /* @thread loop: the handler has ended */
+    bool pending;    /* a step has begun and not ended. @locks conn->cancel_mu, or in a step */
+
+    void (*step)(struct kfk_request *request); /* the next one; NULL: the handler ends */
+    uint32_t delay_ms, throttle_ms;
+    bool offloads;
+    struct net_task task;
+    struct sti_timer timer;
+    struct turn turn;
+    atomic_uint offload_refs; /* an offloaded step has yet to return; to end */
+    struct net_task offload_task;
+    uint64_t starved_us;   /* since when it waits for memory; 0: it does not */
+    uint64_t decode_bytes; /* the memory that the next attempt to decode it may use */
+    struct {
+        uint32_t next, count;
+        void (*begin)(struct kfk_request *request, uint32_t i);
+        void (*finish)(struct kfk_request *request);
+    } each;
+
+    const struct sti_slice *out; /* the part of the response that is not in the output yet */
+    uint32_t out_count;
+    uint64_t out_bytes;       /* of the whole response */
+    const char *close_reason; /* NULL, or why the connection closes after this request */
+    struct net_share share;
+    struct net_mark mark;
+};
+
+/* ---- the broker ------------------------------------------------------------------------------ */
+
+static inline const struct sti_broker *kfk_broker(const struct kfk_request *request)
+{
+    return sti_broker_of(&request->listener->broker);
+}
+
+static inline void *kfk_broker_self(const struct kfk_request *request)
+{
+    return request->listener->broker.self;
+}
+
+/* If *host is NULL or "", which stands for this node, replace it and *port by the address that this
+ * client should use. The host lasts as long as the request. */
+void kfk_node_address(const struct kfk_request *request, const char **host, int32_t *port);
+
+/* ---- memory; the functions return NULL only if it has run out -------------------------------- */
+
+/* An array of `struct type`, with its defaults. */
+#define KFK_NEW(request, type, count)                                                              \
+    ((struct type *)kfk_new(&(request)->arena, &type##_type, count))
+
+/* A zeroed array. */
+static inline void *kfk_alloc(struct kfk_request *request, size_t count, size_t size)
+{
+    return net_arena_alloc(&request->arena, count, size);
+}
+
+static inline const char *kfk_strdup(struct kfk_request *request, const char *text)
+{
+    return net_arena_strndup(&request->arena, text, strlen(text));
+}
+
+/* Charge the client for `bytes` before allocating them. Call this for each size that the client
+ * controls, and before the request has an effect.
+ * @return false if the client has used up its share. The step has then ended: `again` is the next
+ * one, or the connection closes if the request has waited for stall_timeout_ms */
+bool kfk_reserve(struct kfk_request *request, uint64_t bytes,
+                 void (*again)(struct kfk_request *request));
+
+/* Charge the client for `bytes` of records until the response has been sent. This replaces an
+ * earlier charge of the request.
+ * @return false if that exceeds unread_bytes_per_client_max: release the records, and try later */
+bool kfk_charge_unread(struct kfk_request *request, uint64_t bytes);
+
+/* Count work that other threads will do against the client's share of the loop. @thread loop */
+void kfk_charge_work(struct kfk_request *request, uint64_t work_us);
+
+/* ---- ending the handler ---------------------------------------------------------------------- */
+
+/* Encode request->response now, so it may point to borrowed memory. Only its records must last
+ * until `release`. */
+void kfk_respond(struct kfk_request *request);
+
+/* Like kfk_respond, and close the connection afterwards. `reason` is for the log, and must last as
+ * long as the arena. */
+void kfk_respond_and_close(struct kfk_request *request, const char *reason);
+
+/* Send no response, as for Produce with acks=0. */
+void kfk_respond_nothing(struct kfk_request *request);
+
+/* Send no response, and close the connection after the responses to earlier requests. */
+void kfk_disconnect(struct kfk_request *request, const char *reason);
+
+/* Before the handler ends: set throttle_time_ms of the response, and read nothing from the
+ * connection for that long after it. The longest of several times applies. */
+void kfk_throttle(struct kfk_request *request, uint32_t ms);
+
+/* ---- further steps --------------------------------------------------------------------------- */
+
+/* Run `step` on the loop, after the delay. A connection that drains does not wait for a delay: it
+ * closes without a response. */
+void kfk_continue(struct kfk_request *request, uint32_t delay_ms,
+                  void (*step)(struct kfk_request *request));
+
+/* Run `step` on the executor, where clients take turns. It is for work that would delay a loop.
+ * `cancel` is not called for such a step. */
+void kfk_offload(struct kfk_request *request, void (*step)(struct kfk_request *request));
+
+/* In a step of a request that overlaps: keep the next request waiting when this step
+ * returns, because this one has not reached the broker yet. */
+void kfk_hold(struct kfk_request *request);
+
+/* Run `begin` as a step for each of `count` items, and then `finish`. The step of an item ends with
+ * kfk_each_next. */
+void kfk_each(struct kfk_request *request, uint32_t count,
+              void (*begin)(struct kfk_request *request, uint32_t i),
+              void (*finish)(struct kfk_request *request));
+void kfk_each_next(struct kfk_request *request);
+
+#endif /* STREAMIT_TRANSPORT_KAFKA_REQUEST_H */

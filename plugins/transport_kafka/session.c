@@ -1,0 +1,133 @@
+/* session.c -- keeps the credentials of a connection, and the account of its client. */
+#include "session.h"
+
+#include <stdlib.h>
+#include <string.h>
+
+static int no_memory(struct sti_err *err)
+{
+    return sti_err_set(err, STI_E_NO_MEMORY, "out of memory for a connection");
+}
+
+/* Point the credentials to a copy of the identity and the secret. @return the copy, or NULL */
+static char *login_new(struct sti_credentials *credentials, const char *identity,
+                       const void *secret, uint32_t secret_len)
+{
+    size_t identity_size = strlen(identity) + 1;
+    char *login = calloc(1, identity_size + secret_len + 1);
+    if (login == NULL) {
+        return NULL;
+    }
+    credentials->identity = memcpy(login, identity, identity_size);
+    credentials->secret = secret_len > 0 ? memcpy(login + identity_size, secret, secret_len) : NULL;
+    credentials->secret_len = secret_len;
+    return login;
+}
+
+static void login_free(char *login, uint32_t secret_len)
+{
+    if (login != NULL) {
+        explicit_bzero(login, strlen(login) + 1 + secret_len);
+        free(login);
+    }
+}
+
+bool kfk_session_init(struct kfk_session *session, struct kfk_listener *listener,
+                      const struct net_conn *conn)
+{
+    const char *certificate = conn->tls != NULL ? tls_name(conn->tls) : NULL;
+    session->listener = listener;
+    session->credentials =
+        (struct sti_credentials){.struct_size = sizeof session->credentials,
+                                 .mechanism = certificate != NULL ? "x509" : "none",
+                                 .identity = "",
+                                 .peer = conn->peer,
+                                 .listener = listener->host->instance,
+                                 .connection = listener->connection_base + conn->id,
+                                 .encrypted = conn->tls != NULL};
+    if (certificate != NULL &&
+        (session->login = login_new(&session->credentials, certificate, NULL, 0)) == NULL) {
+        return false;
+    }
+    /* Without credentials the check waits for a request that needs it. Otherwise each client that
+     * is about to use SASL would leave a failure in the audit log. */
+    if ((certificate != NULL || !listener->auth) &&
+        kfk_session_check(session, "connect", NULL) == STI_OK) {
+        return true;
+    }
+    session->account = ledger_open(&listener->memory, "unauthenticated");
+    return session->account != NULL;
+}
+
+void kfk_session_fini(struct kfk_session *session)
+{
+    if (session->sasl_free != NULL) {
+        session->sasl_free(session->sasl);
+    }
+    free(session->produce);
+    login_free(session->login, session->credentials.secret_len);
+    ledger_close(session->account);
+}
+
+/* Check credentials, and make their principal that of the session. */
+static int authenticate(struct kfk_session *session, const struct sti_credentials *credentials,
+                        bool may_change, struct sti_err *err)
+{
+    struct kfk_listener *listener = session->listener;
+    char principal[sizeof session->principal], owner[LEDGER_OWNER_SIZE];
+    int rc =
+        sti_broker_of(&listener->broker)
+            ->authenticate(listener->broker.self, credentials, principal, sizeof principal, err);
+    if (rc != STI_OK || strcmp(principal, session->principal) == 0) {
+        return rc;
+    }
+    if (!may_change) {
+        return sti_err_set(err, STI_E_UNAUTHENTICATED,
+                           "the connection belongs to %.150s and cannot change its principal",
+                           session->principal);
+    }
+    ledger_owner_of(&(struct sti_request){.principal = principal, .peer = credentials->peer},
+                    owner);
+    struct ledger_account *account = ledger_open(&listener->memory, owner);
+    if (account == NULL) {
+        return no_memory(err);
+    }
+    ledger_close(session->account);
+    session->account = account;
+    session->authenticated = true;
+    memcpy(session->principal, principal, strlen(principal) + 1);
+    return STI_OK;
+}
+
+int kfk_session_check(struct kfk_session *session, const char *target, struct sti_err *err)
+{
+    struct sti_credentials credentials = session->credentials;
+    if (session->exchanging || session->raw_tokens) {
+        return sti_err_set(err, STI_E_UNAUTHENTICATED, "the SASL exchange is not complete");
+    }
+    credentials.target = target;
+    return authenticate(session, &credentials, !session->authenticated, err);
+}
+
+int kfk_session_login(struct kfk_session *session, const char *mechanism, const char *identity,
+                      const void *secret, uint32_t secret_len, struct sti_err *err)
+{
+    struct sti_credentials credentials = session->credentials;
+    char *login = login_new(&credentials, identity, secret, secret_len);
+    if (login == NULL) {
+        return no_memory(err);
+    }
+    credentials.mechanism = mechanism;
+    credentials.target = "SaslAuthenticate";
+    int rc = authenticate(session, &credentials, !session->logged_in, err);
+    if (rc != STI_OK) {
+        login_free(login, secret_len);
+        return rc;
+    }
+    login_free(session->login, session->credentials.secret_len);
+    session->login = login;
+    session->credentials = credentials;
+    session->logged_in = true;
+    session->exchanging = false;
+    return STI_OK;
+}

@@ -1,0 +1,59 @@
+/* session.h -- who the client of a connection is.
+ *
+ * A connection starts with the credentials of its TLS certificate, or with none. SASL replaces them
+ * with kfk_session_login. The broker checks the credentials again before each request that is not
+ * KFK_API_PUBLIC, and the connection closes if they are not valid. Until a check has succeeded, a
+ * request has at most KFK_PUBLIC_BYTES_MAX, and the connection counts as unused: it is the first to
+ * be evicted, and is closed after stall_timeout_ms.
+ *
+ * Threads. A request that does not overlap has the session for itself until its handler ends, and
+ * may use it on any thread. The session outlives all requests of its connection.
+ */
+#ifndef STREAMIT_TRANSPORT_KAFKA_SESSION_H
+#define STREAMIT_TRANSPORT_KAFKA_SESSION_H
+
+#include "listener.h"
+
+enum { KFK_PUBLIC_BYTES_MAX = 64 << 10 };
+
+struct kfk_session {
+    /* For the handlers of SASL. */
+    void *sasl;                    /* their state */
+    void (*sasl_free)(void *sasl); /* optional; runs when the session ends */
+    bool exchanging;               /* a login has begun: only KFK_API_PUBLIC is served */
+    /* After SaslHandshake 0, frames are tokens without Kafka headers. Each reaches the handler of
+     * SaslAuthenticate as a request of version 0. Of the response only auth_bytes is sent, and an
+     * error closes the connection. The handler clears this flag with the last token. */
+    bool raw_tokens;
+
+    void *produce; /* for the handler of Produce; the session calls free() on it */
+
+    /* Handlers may read the rest. */
+    struct kfk_listener *listener;
+    struct sti_credentials credentials;
+    bool authenticated; /* a check of the credentials has succeeded */
+    bool logged_in;     /* kfk_session_login has succeeded */
+    char principal[STI_PRINCIPAL_MAX + 1];
+    struct ledger_account *account; /* unauthenticated clients have one in common */
+    char *login;                    /* the memory of the identity and the secret */
+};
+
+/* Start the session of a connection that has just opened. @return false if memory has run out */
+bool kfk_session_init(struct kfk_session *session, struct kfk_listener *listener,
+                      const struct net_conn *conn);
+
+/* Free a session, also after a failed kfk_session_init. */
+void kfk_session_fini(struct kfk_session *session);
+
+/* Have the broker check the credentials.
+ * @param target  the name of the request, for the audit log
+ * @return as sti_broker.authenticate; STI_E_NO_MEMORY */
+int kfk_session_check(struct kfk_session *session, const char *target, struct sti_err *err);
+
+/* Replace the credentials, if the broker accepts the new ones. A later login must have the same
+ * principal. `mechanism` is a constant; the identity and the secret are copied.
+ * @return as kfk_session_check */
+int kfk_session_login(struct kfk_session *session, const char *mechanism, const char *identity,
+                      const void *secret, uint32_t secret_len, struct sti_err *err);
+
+#endif /* STREAMIT_TRANSPORT_KAFKA_SESSION_H */

@@ -1,0 +1,2 @@
+# Real daemons and the Kafka protocol.
+streamit_scripts(kafka connections LABELS integration kafka)
