@@ -292,6 +292,7 @@ static const struct sti_broker vtable = {
     .login = brk_login,
     .access = brk_access,
     .offer = brk_offer,
+    .metadata = brk_metadata,
 };
 static const struct sti_iface *const provides[] = {&vtable.iface, NULL};
 

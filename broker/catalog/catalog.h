@@ -236,6 +236,11 @@ int cat_check_replication(const struct cat_image *image, uint32_t expected, int3
 int cat_place(const struct cat_image *image, const char *name, int32_t self, int32_t partitions,
               int32_t replication, int32_t *out, struct sti_err *err);
 
+/* Check that an existing partition may move to these nodes.
+ * @return STI_OK, STI_E_INVALID_ARGUMENT */
+int cat_check_move(const struct cat_image *image, const struct cat_topic *topic, int32_t partition,
+                   const int32_t *replicas, size_t count, struct sti_err *err);
+
 /* Allocate a repeated field for protobuf-c: an array of `count` pointers, each to a zeroed message
  * of `size` bytes. Returns one block that the caller frees, or NULL if out of memory. */
 void *cat_alloc_rows(size_t count, size_t size);

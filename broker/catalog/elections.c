@@ -544,32 +544,32 @@ static bool move_change(void *ctx, const struct cat_image *image, struct cat_top
     return true;
 }
 
-static int move_check(const struct cat_image *image, const struct cat_topic *topic,
-                      const Streamit__Internal__ReassignRow *row, struct sti_err *err)
+int cat_check_move(const struct cat_image *image, const struct cat_topic *topic, int32_t partition,
+                   const int32_t *replicas, size_t count, struct sti_err *err)
 {
-    const struct cat_partition *now = &topic->partitions[row->partition];
+    const struct cat_partition *now = &topic->partitions[partition];
     bool own = false;
     const char *value = cat_setting(topic, "min.insync.replicas", &own);
     unsigned long minimum = own ? strtoul(value, NULL, 10) : 1;
-    if (row->n_replicas < 1 || row->n_replicas + now->replica_count > CAT_REPLICATION_MAX) {
+    if (count < 1 || count + now->replica_count > CAT_REPLICATION_MAX) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                            "%s-%d cannot have %zu replicas: the limit is %d while they are moved",
-                           topic->name, row->partition, row->n_replicas, CAT_REPLICATION_MAX);
+                           topic->name, partition, count, CAT_REPLICATION_MAX);
     }
-    if (row->n_replicas < minimum) {
+    if (count < minimum) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                            "%s-%d: %zu replicas are fewer than min.insync.replicas = %lu",
-                           topic->name, row->partition, row->n_replicas, minimum);
+                           topic->name, partition, count, minimum);
     }
-    for (size_t i = 0; i < row->n_replicas; i++) {
-        const struct cat_node *node = cat_node(image, row->replicas[i]);
+    for (size_t i = 0; i < count; i++) {
+        const struct cat_node *node = cat_node(image, replicas[i]);
         bool twice = false;
         for (size_t k = 0; k < i; k++) {
-            twice = twice || row->replicas[k] == row->replicas[i];
+            twice = twice || replicas[k] == replicas[i];
         }
         if (node == NULL || node->controller_only || twice) {
             return sti_err_set(err, STI_E_INVALID_ARGUMENT, "%s-%d: node %d %s", topic->name,
-                               row->partition, row->replicas[i],
+                               partition, replicas[i],
                                twice ? "is listed twice" : "is unknown, or takes no partitions");
         }
     }
@@ -587,7 +587,8 @@ int cat_apply_reassign(const struct cat_image *image, struct cat_image *next,
         int rc = find_partition(next, &move.row->topic_id, move.row->partition,
                                 move.row->partition_epoch, &topic, &cause);
         if (rc == STI_OK) {
-            rc = move_check(image, topic, move.row, &cause);
+            rc = cat_check_move(image, topic, move.row->partition, move.row->replicas,
+                                move.row->n_replicas, &cause);
         }
         if (rc == STI_OK &&
             !cat_change_topic(next, topic, move.row->partition, move_change, &move)) {

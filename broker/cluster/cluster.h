@@ -379,6 +379,9 @@ void brk_cluster_stats_start(struct broker *broker);
 void brk_cluster_stats_stop(struct broker *broker);
 /* Account for the time without leaders after an image was published. @thread state machine */
 void brk_cluster_stats_update(struct broker *broker);
+/* Returns the node's listener that has the same name as the request's listener, or NULL. */
+const struct cat_listener *brk_listener_of(const struct cat_node *node,
+                                           const struct sti_request *request);
 /* Implements sti_broker.find_node. @return STI_OK, STI_E_NOT_FOUND */
 int brk_find_node(void *self, const struct sti_request *request, int32_t node_id, char *host,
                   struct sti_node_info *out);

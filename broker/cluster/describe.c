@@ -13,9 +13,8 @@ enum { HOST_MAX = 256 /* the size of the buffer in sti_broker.find_node */ };
 
 /* ---- where clients reach a node ------------------------------------------------------------- */
 
-/* Returns the node's listener that has the same name as the request's listener, or NULL. */
-static const struct cat_listener *listener_of(const struct cat_node *node,
-                                              const struct sti_request *request)
+const struct cat_listener *brk_listener_of(const struct cat_node *node,
+                                           const struct sti_request *request)
 {
     const char *name = request == NULL ? "" : request->listener;
     for (uint32_t i = 0; i < node->listener_count; i++) {
@@ -32,7 +31,7 @@ int brk_find_node(void *self, const struct sti_request *request, int32_t node_id
     struct broker *broker = self;
     const struct cat_image *image = cat_get(broker->catalog);
     const struct cat_node *node = cat_node(image, node_id);
-    const struct cat_listener *listener = node == NULL ? NULL : listener_of(node, request);
+    const struct cat_listener *listener = node == NULL ? NULL : brk_listener_of(node, request);
     host[0] = '\0';
     *out = (struct sti_node_info){
         .struct_size = sizeof *out, .node_id = node_id, .host = host, .leader_epoch = -1};
@@ -92,7 +91,7 @@ static void nodes_fill(struct broker *broker, const struct sti_request *request,
 {
     for (uint32_t i = 0; image->nodes != NULL && i < image->nodes->count; i++) {
         const struct cat_node *from = image->nodes->rows[i];
-        const struct cat_listener *listener = listener_of(from, request);
+        const struct cat_listener *listener = brk_listener_of(from, request);
         bool self = from->id == broker->host->node->node_id;
         nodes[i] = (struct sti_cluster_node){.struct_size = sizeof nodes[i],
                                              .node_id = from->id,

@@ -32,6 +32,7 @@ struct change {
     struct brk_log_search search;
     struct cat_elect *elects;
     uint32_t elect_count, at; /* `at` is the number of rows proposed so far */
+    bool listed;              /* the call lists partitions, and they have been checked */
 };
 
 /* ---- elections ------------------------------------------------------------------------------ */
@@ -144,6 +145,139 @@ static int check_outcome(struct broker *broker, const struct sti_cluster_change 
     return name == NULL ? STI_OK : STI_E_PRECONDITION;
 }
 
+/* ---- lists of partitions -------------------------------------------------------------------- */
+
+static bool has_rows(const struct sti_cluster_change *call)
+{
+    return call->struct_size > offsetof(struct sti_cluster_change, row_count) &&
+           call->rows != NULL && call->operation >= STI_CLUSTER_ELECT &&
+           call->operation <= STI_CLUSTER_CANCEL;
+}
+
+/* Returns NULL and sets the status if the row's partition does not exist. */
+static const struct cat_topic *row_topic(const struct cat_image *image, struct sti_cluster_row *row)
+{
+    const struct cat_topic *topic = cat_find(image, row->topic);
+    if (topic == NULL) {
+        row->status =
+            sti_err_set(&row->err, STI_E_UNKNOWN_TOPIC, "topic %.200s does not exist", row->topic);
+    } else if (row->partition < 0 || row->partition >= topic->partition_count) {
+        row->status = sti_err_set(&row->err, STI_E_UNKNOWN_PARTITION,
+                                  "topic %.200s has no partition %d", row->topic, row->partition);
+        return NULL;
+    }
+    return topic;
+}
+
+/* True if a partition is in the state that a row asks for, or is moving there. */
+static bool row_is_reached(const struct sti_cluster_change *call, const struct sti_cluster_row *row,
+                           const struct cat_partition *p)
+{
+    if (call->operation == STI_CLUSTER_ELECT) {
+        return (call->flags & STI_CLUSTER_ACCEPT_LOSS) != 0 ? p->leader >= 0
+                                                            : p->leader == p->replicas[0];
+    }
+    if (call->operation == STI_CLUSTER_CANCEL || row->replicas == NULL) {
+        return p->target == 0;
+    }
+    return row->replica_count == cat_final_replica_count(p) &&
+           memcmp(row->replicas, p->replicas, row->replica_count * sizeof *p->replicas) == 0;
+}
+
+static int row_elect(struct change *change, const struct cat_topic *topic,
+                     struct sti_cluster_row *row)
+{
+    const struct cat_partition *p = &topic->partitions[row->partition];
+    bool accept_loss = (change->call->flags & STI_CLUSTER_ACCEPT_LOSS) != 0;
+    if (row_is_reached(change->call, row, p)) {
+        return sti_err_set(&row->err, STI_E_NOT_FOUND, "no election is needed");
+    }
+    if (!is_electable(change->image, p, accept_loss)) {
+        return sti_err_set(&row->err, STI_E_PRECONDITION,
+                           accept_loss ? "no replica is up"
+                                       : "the preferred leader is down, draining or not in sync");
+    }
+    change->elects[change->elect_count++] = (struct cat_elect){
+        .id = topic->id, .partition = row->partition, .partition_epoch = p->epoch, .leader = -1};
+    return STI_OK;
+}
+
+/* @param spare  room for the replicas of one partition */
+static int row_move(struct change *change, const struct cat_topic *topic,
+                    struct sti_cluster_row *row, int32_t *spare)
+{
+    const struct cat_partition *p = &topic->partitions[row->partition];
+    bool cancels = change->call->operation == STI_CLUSTER_CANCEL || row->replicas == NULL;
+    struct cat_move move = {.id = topic->id,
+                            .partition = row->partition,
+                            .partition_epoch = p->epoch,
+                            .replicas = cancels ? spare : row->replicas,
+                            .replica_count = cancels ? 0 : row->replica_count};
+    if (row_is_reached(change->call, row, p)) {
+        return cancels ? sti_err_set(&row->err, STI_E_NOT_FOUND, "no reassignment is in progress")
+                       : STI_OK;
+    }
+    for (uint32_t i = 0; cancels && i < p->replica_count; i++) {
+        if ((p->joining >> i & 1u) == 0) {
+            spare[move.replica_count++] = p->replicas[i];
+        }
+    }
+    int rc = cat_check_move(change->image, topic, move.partition, move.replicas, move.replica_count,
+                            &row->err);
+    if (rc == STI_OK) {
+        change->moves.rows[change->moves.count++] = move;
+    }
+    return rc;
+}
+
+/* Check the listed partitions, and plan the change of those that pass. */
+static int rows_plan(struct change *change, struct sti_err *err)
+{
+    struct sti_cluster_change *call = change->call;
+    size_t room = (size_t)call->row_count + 1;
+    int32_t *spare = NULL;
+    if (call->operation == STI_CLUSTER_ELECT) {
+        change->elects = calloc(room, sizeof *change->elects);
+    } else {
+        change->moves.rows =
+            calloc(room, sizeof(struct cat_move) + CAT_REPLICATION_MAX * sizeof *spare);
+        spare = change->moves.rows == NULL ? NULL : (int32_t *)(void *)(change->moves.rows + room);
+    }
+    if (change->elects == NULL && spare == NULL) {
+        return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
+    }
+    for (size_t i = 0; i < call->row_count; i++) {
+        struct sti_cluster_row *row = call->rows[i];
+        sti_err_clear(&row->err);
+        const struct cat_topic *topic = row_topic(change->image, row);
+        if (topic != NULL) {
+            row->status = spare == NULL
+                              ? row_elect(change, topic, row)
+                              : row_move(change, topic, row, spare + i * CAT_REPLICATION_MAX);
+        }
+    }
+    call->changed = (int32_t)(change->elect_count + change->moves.count);
+    change->listed = true;
+    return STI_OK;
+}
+
+/* Pass an error on to the rows that were not carried out. A command has only one verdict, and its
+ * other rows are applied all the same, so each row is compared with the new state. */
+static void rows_fail(struct broker *broker, struct sti_cluster_change *call, int status,
+                      const struct sti_err *err)
+{
+    const struct cat_image *image = cat_get(broker->catalog);
+    for (uint32_t i = 0; i < call->row_count; i++) {
+        struct sti_cluster_row *row = call->rows[i];
+        const struct cat_topic *topic = row->status == STI_OK ? row_topic(image, row) : NULL;
+        if (topic != NULL && !row_is_reached(call, row, &topic->partitions[row->partition])) {
+            row->status = status;
+            row->err = *err;
+        }
+    }
+    cat_unref(image);
+}
+
 /* ---- calls ---------------------------------------------------------------------------------- */
 
 static void change_end(struct change *change, int status, const struct sti_err *err)
@@ -157,8 +291,10 @@ static void change_end(struct change *change, int status, const struct sti_err *
         status = check_outcome(broker, call, &outcome);
         err = &outcome;
     }
-    call->status = status;
-    if (status != STI_OK) {
+    call->status = change->listed ? STI_OK : status;
+    if (status != STI_OK && change->listed) {
+        rows_fail(broker, call, status, err);
+    } else if (status != STI_OK) {
         call->err = *err;
     }
     if ((call->flags & STI_CLUSTER_VALIDATE_ONLY) == 0) {
@@ -333,13 +469,15 @@ int brk_change_cluster(void *self, struct sti_cluster_change *call, struct sti_e
     change->image = cat_get(broker->catalog);
     rc = change_authorize(broker, call, &cause);
     bool finalize = call->operation == STI_CLUSTER_FINALIZE;
-    if (rc == STI_OK && change->image->nodes == NULL && !finalize) {
+    if (rc == STI_OK && change->image->nodes == NULL && !finalize && !has_rows(call)) {
         rc = sti_err_set(&cause, STI_E_PRECONDITION, "this node is not part of a cluster");
     }
     if (rc == STI_OK && finalize) {
         uint32_t level = newest_level(change->image);
         call->changed = (int32_t)level;
         command = brk_level_command(broker, level, &len); /* refused if a node is too old */
+    } else if (rc == STI_OK && has_rows(call)) {
+        rc = rows_plan(change, &cause);
     } else if (rc == STI_OK) {
         rc = call->operation <= STI_CLUSTER_REMOVE ? change_node(change, &command, &len, &cause)
                                                    : change_partitions(change, &cause);
@@ -349,7 +487,7 @@ int brk_change_cluster(void *self, struct sti_cluster_change *call, struct sti_e
         change_end(change, rc, &cause);
     } else if (command != NULL) {
         brk_propose(broker, &change->proposal, 0, command, len);
-    } else if (change->elects != NULL) {
+    } else if (change->elect_count > 0) {
         change->search = (struct brk_log_search){.image = change->image,
                                                  .rows = change->elects,
                                                  .count = change->elect_count,

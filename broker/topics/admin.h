@@ -14,8 +14,6 @@ struct brk_change;
 void brk_topic_create(struct broker *broker, struct sti_topic_change *call);
 /* Like brk_topic_create, within the limits of a client. `owner` is borrowed until the return. */
 void brk_topic_create_for(struct broker *broker, struct sti_topic_change *call, const char *owner);
-/* Check the length and the characters of a topic name. @return STI_OK, STI_E_INVALID_ARGUMENT */
-int brk_topic_name_check(const char *name, struct sti_err *err);
 /* Check that each setting of a call is known, valid and given only once. With `alter`, a NULL value
  * resets a setting to its default.
  * @return STI_OK, STI_E_INVALID_ARGUMENT, STI_E_UNSUPPORTED */

@@ -103,6 +103,8 @@ void brk_topic_metrics_stop(struct broker *broker);
 /* Close all partitions, and wait for them. Returns false if `deadline_ms` passes first. */
 bool brk_topics_close_all(struct broker *broker, uint32_t deadline_ms);
 
+/* Check the length and the characters of a topic name. @return STI_OK, STI_E_INVALID_ARGUMENT */
+int brk_topic_name_check(const char *name, struct sti_err *err);
 /* Fail if the name belongs to an internal topic, which clients may not change.
  * @return STI_OK, STI_E_INVALID_ARGUMENT */
 int brk_topic_check_not_reserved(const char *name, struct sti_err *err);

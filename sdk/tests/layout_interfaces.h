@@ -418,7 +418,85 @@ LAYOUT_FIELD(sti_cluster_info, below_min_insync, 40, 4);
 LAYOUT_FIELD(sti_cluster_info, moving, 44, 4);
 LAYOUT_FIELD(sti_cluster_info, feature_level, 48, 4);
 
-LAYOUT_SIZE(sti_cluster_change, 352);
+LAYOUT_SIZE(sti_cluster_row, 288);
+LAYOUT_FIELD(sti_cluster_row, struct_size, 0, 4);
+LAYOUT_FIELD(sti_cluster_row, partition, 4, 4);
+LAYOUT_FIELD(sti_cluster_row, topic, 8, 8);
+LAYOUT_FIELD(sti_cluster_row, replicas, 16, 8);
+LAYOUT_FIELD(sti_cluster_row, replica_count, 24, 4);
+LAYOUT_FIELD(sti_cluster_row, status, 28, 4);
+LAYOUT_FIELD(sti_cluster_row, err, 32, 256);
+
+LAYOUT_SIZE(sti_topology_node, 32);
+LAYOUT_FIELD(sti_topology_node, struct_size, 0, 4);
+LAYOUT_FIELD(sti_topology_node, node_id, 4, 4);
+LAYOUT_FIELD(sti_topology_node, host, 8, 8);
+LAYOUT_FIELD(sti_topology_node, rack, 16, 8);
+LAYOUT_FIELD(sti_topology_node, port, 24, 4);
+LAYOUT_FIELD(sti_topology_node, reserved, 28, 4);
+
+LAYOUT_SIZE(sti_topology_disk, 32);
+LAYOUT_FIELD(sti_topology_disk, struct_size, 0, 4);
+LAYOUT_FIELD(sti_topology_disk, reserved, 4, 4);
+LAYOUT_FIELD(sti_topology_disk, name, 8, 8);
+LAYOUT_FIELD(sti_topology_disk, total_bytes, 16, 8);
+LAYOUT_FIELD(sti_topology_disk, free_bytes, 24, 8);
+
+LAYOUT_SIZE(sti_topology_cluster, 64);
+LAYOUT_FIELD(sti_topology_cluster, struct_size, 0, 4);
+LAYOUT_FIELD(sti_topology_cluster, controller, 4, 4);
+LAYOUT_FIELD(sti_topology_cluster, cluster_id, 8, 8);
+LAYOUT_FIELD(sti_topology_cluster, nodes, 16, 8);
+LAYOUT_FIELD(sti_topology_cluster, disks, 24, 8);
+LAYOUT_FIELD(sti_topology_cluster, node_count, 32, 4);
+LAYOUT_FIELD(sti_topology_cluster, disk_count, 36, 4);
+LAYOUT_FIELD(sti_topology_cluster, topic_count, 40, 8);
+LAYOUT_FIELD(sti_topology_cluster, partition_count, 48, 8);
+LAYOUT_FIELD(sti_topology_cluster, operations, 56, 4);
+LAYOUT_FIELD(sti_topology_cluster, reserved, 60, 4);
+
+LAYOUT_SIZE(sti_topology_topic, 40);
+LAYOUT_FIELD(sti_topology_topic, struct_size, 0, 4);
+LAYOUT_FIELD(sti_topology_topic, status, 4, 4);
+LAYOUT_FIELD(sti_topology_topic, name, 8, 8);
+LAYOUT_FIELD(sti_topology_topic, topic_id, 16, 16);
+LAYOUT_FIELD(sti_topology_topic, partition_count, 32, 4);
+LAYOUT_FIELD(sti_topology_topic, operations, 36, 4);
+
+LAYOUT_SIZE(sti_topology_partition, 64);
+LAYOUT_FIELD(sti_topology_partition, struct_size, 0, 4);
+LAYOUT_FIELD(sti_topology_partition, partition, 4, 4);
+LAYOUT_FIELD(sti_topology_partition, leader, 8, 4);
+LAYOUT_FIELD(sti_topology_partition, leader_epoch, 12, 4);
+LAYOUT_FIELD(sti_topology_partition, replicas, 16, 8);
+LAYOUT_FIELD(sti_topology_partition, replica_count, 24, 4);
+LAYOUT_FIELD(sti_topology_partition, in_sync, 28, 4);
+LAYOUT_FIELD(sti_topology_partition, offline, 32, 4);
+LAYOUT_FIELD(sti_topology_partition, adding, 36, 4);
+LAYOUT_FIELD(sti_topology_partition, removing, 40, 4);
+LAYOUT_FIELD(sti_topology_partition, moving, 44, 1);
+LAYOUT_FIELD(sti_topology_partition, disk, 48, 4);
+LAYOUT_FIELD(sti_topology_partition, reserved, 52, 4);
+LAYOUT_FIELD(sti_topology_partition, bytes, 56, 8);
+
+LAYOUT_SIZE(sti_topology, 344);
+LAYOUT_FIELD(sti_topology, struct_size, 0, 4);
+LAYOUT_FIELD(sti_topology, flags, 4, 4);
+LAYOUT_FIELD(sti_topology, request, 8, 8);
+LAYOUT_FIELD(sti_topology, names, 16, 8);
+LAYOUT_FIELD(sti_topology, ids, 24, 8);
+LAYOUT_FIELD(sti_topology, count, 32, 4);
+LAYOUT_FIELD(sti_topology, cluster_operations, 36, 4);
+LAYOUT_FIELD(sti_topology, topic_operations, 40, 4);
+LAYOUT_FIELD(sti_topology, status, 44, 4);
+LAYOUT_FIELD(sti_topology, begin, 48, 8);
+LAYOUT_FIELD(sti_topology, topic, 56, 8);
+LAYOUT_FIELD(sti_topology, partition, 64, 8);
+LAYOUT_FIELD(sti_topology, done, 72, 8);
+LAYOUT_FIELD(sti_topology, user, 80, 8);
+LAYOUT_FIELD(sti_topology, err, 88, 256);
+
+LAYOUT_SIZE(sti_cluster_change, 368);
 LAYOUT_FIELD(sti_cluster_change, struct_size, 0, 4);
 LAYOUT_FIELD(sti_cluster_change, operation, 4, 4);
 LAYOUT_FIELD(sti_cluster_change, request, 8, 8);
@@ -436,6 +514,9 @@ LAYOUT_FIELD(sti_cluster_change, err, 64, 256);
 LAYOUT_FIELD(sti_cluster_change, done, 320, 8);
 LAYOUT_FIELD(sti_cluster_change, user, 328, 8);
 LAYOUT_FIELD(sti_cluster_change, state, 336, 16);
+LAYOUT_FIELD(sti_cluster_change, rows, 352, 8);
+LAYOUT_FIELD(sti_cluster_change, row_count, 360, 4);
+LAYOUT_FIELD(sti_cluster_change, reserved, 364, 4);
 
 LAYOUT_SIZE(sti_group_row, 104);
 LAYOUT_FIELD(sti_group_row, struct_size, 0, 4);
@@ -530,7 +611,7 @@ LAYOUT_FIELD(sti_group_call, done, 352, 8);
 LAYOUT_FIELD(sti_group_call, user, 360, 8);
 LAYOUT_FIELD(sti_group_call, state, 368, 32);
 
-LAYOUT_SIZE(sti_broker, 232);
+LAYOUT_SIZE(sti_broker, 240);
 LAYOUT_FIELD(sti_broker, iface, 0, 24);
 LAYOUT_FIELD(sti_broker, produce, 24, 8);
 LAYOUT_FIELD(sti_broker, fetch, 32, 8);
@@ -558,6 +639,7 @@ LAYOUT_FIELD(sti_broker, authorize, 200, 8);
 LAYOUT_FIELD(sti_broker, login, 208, 8);
 LAYOUT_FIELD(sti_broker, access, 216, 8);
 LAYOUT_FIELD(sti_broker, offer, 224, 8);
+LAYOUT_FIELD(sti_broker, metadata, 232, 8);
 
 LAYOUT_SIZE(sti_login, 1104);
 LAYOUT_FIELD(sti_login, struct_size, 0, 4);

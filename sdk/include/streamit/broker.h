@@ -43,12 +43,14 @@
  * Caveats. Rows are answered individually: a produce call may succeed for one partition and fail
  * for the next. TIMED_OUT means that the acknowledgement did not arrive in time; the records may be
  * stored. topic_id, if not zero, takes precedence over the name; if they do not match, the status
- * is UNKNOWN_TOPIC.
+ * is UNKNOWN_TOPIC. Since minor 15, rows of produce, fetch and list_offsets may have a topic_id and
+ * the name "".
  */
 #ifndef STREAMIT_BROKER_H
 #define STREAMIT_BROKER_H
 
 #include "streamit/auth.h"
+#include "streamit/broker_topology.h"
 #include "streamit/plugin.h"
 #include "streamit/request.h"
 #include "streamit/slice.h"
@@ -435,6 +437,20 @@ enum sti_cluster_operation {
 #define STI_CLUSTER_ACCEPT_LOSS   0x1u /* ELECT: allow an unclean election */
 #define STI_CLUSTER_VALIDATE_ONLY 0x2u /* only count what would change */
 
+/* A partition in a change of the cluster. Since minor 15. */
+struct sti_cluster_row {
+    uint32_t struct_size;
+    int32_t partition;
+    const char *topic;
+    const int32_t *replicas; /* MOVE: exactly these nodes; NULL: cancel the reassignment */
+    uint32_t replica_count;
+    /* Result: STI_OK, UNKNOWN_TOPIC, UNKNOWN_PARTITION, INVALID_ARGUMENT (replicas), NOT_FOUND (no
+     * election is needed, or no reassignment is in progress), PRECONDITION (no replica can be
+     * elected), or a status of the call. */
+    int32_t status;
+    struct sti_err err;
+};
+
 /* A change of the cluster that an operator asks for. Caller's memory until `done`. */
 struct sti_cluster_change {
     uint32_t struct_size;
@@ -454,6 +470,12 @@ struct sti_cluster_change {
     void (*done)(struct sti_cluster_change *call);
     void *user;
     void *state[2]; /* for the broker; zero before the call */
+    /* Since minor 15, for ELECT, MOVE and CANCEL. Unless `rows` is NULL, it replaces `topic`,
+     * `partition` and `replicas`, and each row gets its own result if `status` is STI_OK. With
+     * STI_CLUSTER_ACCEPT_LOSS, only partitions without a leader then get a new one. */
+    struct sti_cluster_row *const *rows;
+    uint32_t row_count;
+    uint32_t reserved;
 };
 
 /* ---- consumer groups */
@@ -863,6 +885,12 @@ struct sti_broker {
      * @return STI_OK; STI_E_CONFIG if this was the last transport and no administrator can
      * authenticate through any of them. `start` must then return that error. */
     int (*offer)(void *self, uint32_t offers, struct sti_err *err);
+    /* Since minor 15. Show the nodes, and topics by name, by id or all: see broker_topology.h.
+     * Statuses: RESOURCE_EXHAUSTED (`begin` has refused), UNAVAILABLE, THROTTLED, TIMED_OUT,
+     * CANCELLED, NO_MEMORY.
+     * @return STI_OK; STI_E_UNAVAILABLE (also if the node is cut off from its cluster: ask another
+     * node), STI_E_PERMISSION_DENIED, STI_E_THROTTLED, STI_E_NO_MEMORY: done never runs */
+    int (*metadata)(void *self, struct sti_topology *call, struct sti_err *err);
 };
 
 /* The vtable behind a binding. */
