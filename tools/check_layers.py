@@ -63,8 +63,8 @@ FILE_ORDER = {
                        "maintenance", "describe", "producer_ids", "cluster"],
 
     # "broker/groups"
-    "broker/groups": ["charge", "pattern", "group", "assign", "records", "state", "shares", "reply", "offsets_topic",
-                      "shard load writer log_offsets offset_reset lag", "offsets", "describe", "requests", "groups"],
+    "broker/groups": ["charge", "pattern", "regex", "group", "assign", "records", "state", "shares", "reply", "offsets_topic",
+                      "shard load writer log_offsets offset_reset lag", "offsets", "heartbeat", "describe", "requests", "groups"],
 }
 
 # The host that the tests of every folder may use.
@@ -82,6 +82,7 @@ LIBRARIES = [
     (re.compile(r"^grpc/"), ("plugins/*", "client", "bench", "tests")),  # bench: a bare server, as a limit
     (re.compile(r"^microhttpd\.h"), ("plugins/*",)),
     (re.compile(r"^nghttp2/"), ("lib",)),
+    (re.compile(r"^pcre2\.h"), ("broker",)),
     (re.compile(r"^raft\.h"), ("plugins/*",)),
     (re.compile(r"^google/protobuf"), ("proto", "plugins/*", "client")),
 ]

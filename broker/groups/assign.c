@@ -3,6 +3,19 @@
 
 #include <stdlib.h>
 
+const char *const grp_assignor_names[GRP_ASSIGNORS] = {"", "uniform", "range"};
+
+enum grp_assignor grp_assignor_of(const struct grp_group *group)
+{
+    uint32_t votes[GRP_ASSIGNORS] = {0};
+    for (uint32_t i = 0; i < group->member_count; i++) {
+        votes[group->members[i]->assignor]++;
+    }
+    return votes[GRP_ASSIGNOR_RANGE] > votes[GRP_ASSIGNOR_UNIFORM] ? GRP_ASSIGNOR_RANGE
+           : votes[GRP_ASSIGNOR_UNIFORM] > 0                       ? GRP_ASSIGNOR_UNIFORM
+                                                                   : GRP_ASSIGNOR_DEFAULT;
+}
+
 /* The input of the assignment plugin, the arrays that it points to, and the output. */
 struct assignor_input {
     struct sti_assignment_input input;

@@ -88,6 +88,7 @@ static void member_free(struct grp_member *member)
     free(member->instance_id);
     free(member->client_id);
     free(member->host);
+    free(member->rack);
     free(member);
 }
 
@@ -199,10 +200,18 @@ bool grp_has_topics(const struct grp_subscription *subscription, const char *con
                     uint32_t count)
 {
     bool same = subscription->topic_count == count;
-    for (uint32_t i = 0; same && i < count; i++) {
+    bool is_own = topics == (const char *const *)subscription->topics;
+    for (uint32_t i = 0; same && !is_own && i < count; i++) {
         same = strcmp(subscription->topics[i], topics[i]) == 0;
     }
     return same;
+}
+
+const char *grp_regex_of(const struct grp_subscription *subscription)
+{
+    uint32_t count = subscription->topic_count;
+    const char *last = count == 0 ? "" : subscription->topics[count - 1];
+    return last[0] == GRP_REGEX_MARK ? strrchr(last, GRP_REGEX_MARK) + 1 : NULL;
 }
 
 struct grp_subscription *grp_find_subscription(const struct grp_group *group,
@@ -389,6 +398,12 @@ bool grp_rename_member(struct grp_member *member, const char *id, const char *cl
     return ok;
 }
 
+void grp_set_rack(struct grp_member *member, const char *rack)
+{
+    free(member->rack);
+    member->rack = rack[0] == '\0' ? NULL : text_copy(rack);
+}
+
 size_t grp_member_cost(const struct grp_subscription *subscription)
 {
     return GRP_MEMBER_BYTES + grp_subscription_cost(subscription->len, subscription->topic_count) +
@@ -502,6 +517,7 @@ static int replace_static_member(struct grp_group *group, struct grp_member *mem
         return rc;
     }
     member->epoch = member->join_epoch = ++group->epoch;
+    member->paused = false;
     release_revoked(group, member, INT32_MAX);
     return STI_OK;
 }
@@ -534,7 +550,8 @@ static int check_caller(const struct grp_group *group, const struct sti_group_po
                            "group %s: another member has taken over the instance id %.80s",
                            group->name, call->instance_id);
     }
-    if (*out == NULL || call->member_epoch > (*out)->notified_epoch) {
+    if (*out == NULL || call->member_epoch > (*out)->notified_epoch ||
+        (*out)->kafka != grp_is_heartbeat(call)) {
         return sti_err_set(err, STI_E_UNKNOWN_MEMBER,
                            "group %s: member %.80s was removed, for example because it had not "
                            "polled for its session timeout",
@@ -561,6 +578,7 @@ int grp_poll(struct grp_group *group, const struct sti_group_poll *call,
     if (rc != STI_OK) {
         return rc;
     }
+    member->kafka = grp_is_heartbeat(call);
     if (member->subscription == NULL ||
         !grp_has_topics(member->subscription, call->topics, call->topic_count)) {
         if (grp_subscribe(group, member, call->topics, call->topic_count, payer) == NULL) {
@@ -830,6 +848,11 @@ bool grp_is_read(const struct grp_topic *topic)
     return is_read;
 }
 
+bool grp_needs_start(const struct grp_partition *p)
+{
+    return p->offset < 0 && (p->target == NULL || !p->target->kafka);
+}
+
 bool grp_has_offsets(const struct grp_topic *topic)
 {
     bool any = false;
@@ -874,7 +897,7 @@ static bool reconcile_assignee(const struct grp_group *group, struct grp_partiti
     if (stays) { /* the revocation was not sent yet */
         p->revoke_epoch = 0;
         assignee->revoking--;
-    } else if (p->assign_epoch > assignee->notified_epoch) { /* the assignment was never sent */
+    } else if (p->assign_epoch > assignee->notified_epoch || assignee->paused) { /* not read */
         grp_release(group, p);
     } else {
         p->revoke_epoch = epoch;
@@ -899,7 +922,8 @@ void grp_reconcile(struct grp_group *group, uint64_t now_us)
                 changed = reconcile_assignee(group, p, epoch, now_us) || changed;
             }
             if (p->assignee == NULL && p->target != NULL && p->commits_pending == 0 &&
-                topic->ready && (p->offset >= 0 || i >= topic->start_count)) {
+                (p->target->kafka ||
+                 (topic->ready && (p->offset >= 0 || i >= topic->start_count)))) {
                 p->assignee = p->target;
                 p->assign_epoch = p->assignee->epoch = epoch;
                 changed = true;

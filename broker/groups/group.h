@@ -37,6 +37,10 @@ enum {
 
 struct grp_topic;
 
+/* The assignment plugin that a member asks for. The numbers are stored. */
+enum grp_assignor { GRP_ASSIGNOR_DEFAULT, GRP_ASSIGNOR_UNIFORM, GRP_ASSIGNOR_RANGE, GRP_ASSIGNORS };
+extern const char *const grp_assignor_names[GRP_ASSIGNORS];
+
 /* A list of topic names and patterns, shared by all members with that list. It outlives its last
  * member, so that the group skips no records of a matching topic that is created later. */
 struct grp_subscription {
@@ -47,6 +51,7 @@ struct grp_subscription {
     size_t len;             /* grp_topics_len of `topics` */
     uint64_t since_index;   /* metadata index of the first use; 0: not known yet */
     uint64_t checked_index; /* topics created up to this metadata index were matched */
+    uint64_t searched_index, searched_us; /* when all topics were last matched */
     uint32_t match_count, match_capacity;
     struct grp_topic **matches; /* the matching topics, sorted by name */
     uint32_t *topic_indexes;    /* the index of each match in the plugin's input */
@@ -75,6 +80,11 @@ struct grp_member {
     bool kafka;                   /* it sends the heartbeats of KIP-848 */
     bool polled;                  /* it has polled since the load, so `start` is known */
     struct sti_group_start start; /* where to start in topics without offsets */
+    /* Only with `kafka`. */
+    bool paused; /* a static member has stopped; another one may take its place */
+    enum grp_assignor assignor;
+    char *rack;            /* or NULL */
+    int32_t awaited_epoch; /* the waiting heartbeat is answered when this epoch is stored */
     /* The shard sets these fields: the waiting poll, and when it times out. */
     struct sti_group_poll *poll;
     uint64_t poll_due_us;
@@ -158,6 +168,13 @@ struct grp_times {
     uint32_t session_ms, rebalance_ms;
 };
 
+/* True if a poll is a heartbeat of KIP-848. */
+static inline bool grp_is_heartbeat(const struct sti_group_poll *call)
+{
+    return call->struct_size > offsetof(struct sti_group_poll, heartbeat) &&
+           call->heartbeat != NULL;
+}
+
 /* Find a group. @return NULL if there is none */
 struct grp_group *grp_find(const struct grp_table *table, const char *name);
 /* Find a group, or create it at the cost of `payer`. @return NULL if memory has run out */
@@ -187,6 +204,10 @@ int grp_poll(struct grp_group *group, const struct sti_group_poll *call,
 /* Replace the id, client ID and host of a member. @return false if memory has run out */
 bool grp_rename_member(struct grp_member *member, const char *id, const char *client_id,
                        const char *host);
+/* Replace the rack of a member. It has none if `rack` is "", or if memory has run out. */
+void grp_set_rack(struct grp_member *member, const char *rack);
+/* The regular expression of a subscription, or NULL. */
+const char *grp_regex_of(const struct grp_subscription *subscription);
 /* The cost of a member with this subscription and its known matches. */
 size_t grp_member_cost(const struct grp_subscription *subscription);
 /* The bytes of the subscriptions of those members whose records are not stored yet. */
@@ -244,11 +265,15 @@ bool grp_is_matched(const struct grp_subscription *subscription, const struct gr
 bool grp_subscribed_before(const struct grp_group *group, const char *topic, uint64_t added);
 /* True if a member subscribes to the topic, or has not released one of its partitions yet. */
 bool grp_is_read(const struct grp_topic *topic);
+/* True if the partition lacks a start offset. Kafka members choose theirs themselves. */
+bool grp_needs_start(const struct grp_partition *p);
 /* True if a partition of the topic has a committed offset. */
 bool grp_has_offsets(const struct grp_topic *topic);
 /* Update `subscribed` in all topics. @return true if any of them has changed */
 bool grp_mark_subscribed(struct grp_group *group);
 
+/* The assignor that most members ask for. */
+enum grp_assignor grp_assignor_of(const struct grp_group *group);
 /* Call the assignment plugin, and set the target of every partition.
  * @return STI_OK, STI_E_NO_MEMORY, or the error of the plugin */
 int grp_assign(struct grp_group *group, const struct sti_binding *assignment, struct sti_err *err);

@@ -64,6 +64,22 @@ void brk_groups_fini(struct broker *broker)
     pthread_mutex_destroy(&groups->mu);
 }
 
+/* Kafka's names of assignors stand for what a plugin promises. The configured one is preferred. */
+static void assignor_add(void *arg, const struct sti_binding *binding)
+{
+    static const uint64_t caps[GRP_ASSIGNORS] = {[GRP_ASSIGNOR_UNIFORM] = STI_ASSIGNMENT_BALANCED,
+                                                 [GRP_ASSIGNOR_RANGE] =
+                                                     STI_ASSIGNMENT_COPARTITIONED};
+    struct brk_groups *groups = arg;
+    const struct sti_iface *iface = binding->vtable;
+    for (int i = 0; i < GRP_ASSIGNORS; i++) {
+        if (groups->assignors[i].vtable == NULL && (iface->caps & caps[i]) != 0 &&
+            iface->major == STI_ASSIGNMENT_MAJOR && iface->minor >= STI_ASSIGNMENT_MINOR) {
+            groups->assignors[i] = *binding;
+        }
+    }
+}
+
 int brk_groups_bind(struct broker *broker, struct sti_err *err)
 {
     const struct sti_host *host = broker->host;
@@ -74,6 +90,10 @@ int brk_groups_bind(struct broker *broker, struct sti_err *err)
         groups->assignment.vtable = NULL; /* polls then fail with STI_E_UNSUPPORTED */
         sti_err_clear(err);
         rc = STI_OK;
+    }
+    if (rc == STI_OK && groups->assignment.vtable != NULL) {
+        assignor_add(groups, &groups->assignment);
+        host->each(host->ctx, STI_ASSIGNMENT_ID, assignor_add, groups);
     }
     return rc;
 }

@@ -3,6 +3,7 @@
 #define STREAMIT_BROKER_GROUPS_GROUPS_H
 
 #include "broker/catalog/catalog.h"
+#include "broker/groups/group.h"
 #include "broker/limits/quota.h"
 #include "broker/requests/requests.h"
 #include "lib/base/ledger.h"
@@ -30,11 +31,12 @@ struct brk_groups_conf {
 
 struct brk_groups {
     const struct brk_groups_conf *conf;
-    struct sti_binding assignment; /* the vtable is NULL if no plugin is loaded */
-    struct ledger state;           /* the bytes of all groups: see charge.h */
-    struct ledger queries;         /* the bytes of descriptions, listings and resets in progress */
-    struct ledger lookups;         /* counts open queries for offsets: see grp_query_open */
-    struct quota matching;         /* the rate at which each owner's subscriptions are matched */
+    struct sti_binding assignment;               /* the vtable is NULL if no plugin is loaded */
+    struct sti_binding assignors[GRP_ASSIGNORS]; /* those that members can name; likewise */
+    struct ledger state;                         /* the bytes of all groups: see charge.h */
+    struct ledger queries; /* the bytes of descriptions, listings and resets in progress */
+    struct ledger lookups; /* counts open queries for offsets: see grp_query_open */
+    struct quota matching; /* the rate at which each owner's subscriptions are matched */
     struct quota_rule matching_rule;
     const void *matching_rules[1];
     /* Protects `shards`, the flags, `create_us`, and the `lags` and `waiting` of each shard. */

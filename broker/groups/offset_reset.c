@@ -155,7 +155,7 @@ void grp_init_offsets(struct grp_shard *shard, struct grp_group *group, struct g
         const struct sti_group_start *start = i >= topic->start_count ? &beginning
                                               : topic->ready          ? &topic->start
                                                                       : from;
-        if (topic->partitions[i].offset < 0) {
+        if (grp_needs_start(&topic->partitions[i])) {
             grp_query_add(query, topic_name, topic->id, i, *start)->group = group_name;
         }
     }

@@ -7,7 +7,7 @@
 
 bool grp_is_pattern(const char *text)
 {
-    return strpbrk(text, "*?") != NULL;
+    return text[0] != GRP_REGEX_MARK && strpbrk(text, "*?") != NULL;
 }
 
 /* Return the word of a new state. States are added in their order. */

@@ -308,6 +308,11 @@ static void write_member(struct writing *w, const struct holdings *h,
         put_text(&w->value, member->client_id);
         put_text(&w->value, member->host);
         put_subscription(&w->value, member->subscription, &member->charge);
+        if (member->kafka) {
+            buffer_put8(&w->value, member->paused);
+            buffer_put8(&w->value, (uint8_t)member->assignor);
+            put_text(&w->value, member->rack);
+        }
         write_part(w, KEY_MEMBER, member);
     }
     if (member->join_epoch > stored || member->epoch > stored || member->release_epoch > stored) {
@@ -610,7 +615,7 @@ static int read_assignment(const struct grp_table *table, struct grp_group *grou
 static int read_subscription(const struct grp_table *table, struct grp_group *group,
                              struct grp_member *member, struct cursor in, struct sti_err *err)
 {
-    char name[GRP_NAME_MAX + 1];
+    char name[GRP_ENTRY_SIZE];
     (void)cursor_get16(&in);
     int64_t count = (int32_t)cursor_get32(&in);
     if (in.failed || count < 0 || (uint64_t)count > in.left) {
@@ -619,7 +624,7 @@ static int read_subscription(const struct grp_table *table, struct grp_group *gr
     char **topics = calloc((size_t)count + 1, sizeof(*topics));
     bool ok = topics != NULL;
     for (int64_t i = 0; ok && i < count; i++) {
-        get_name(&in, name);
+        get_text(&in, (int16_t)cursor_get16(&in), name, sizeof name);
         ok = (topics[i] = strdup(name)) != NULL;
     }
     struct cursor data = get_block(&in);
@@ -763,6 +768,19 @@ static int read_group(struct grp_table *table, const char *name, struct cursor *
     return rc;
 }
 
+/* Read the end of a member's record, which only Kafka members have. */
+static void read_kafka_member(struct grp_member *member, struct cursor *value)
+{
+    char rack[GRP_NAME_MAX + 1];
+    member->kafka = value->left > 0;
+    const uint8_t *flags = cursor_get_bytes(value, 2);
+    member->paused = flags != NULL && flags[0] != 0;
+    member->assignor = flags != NULL && flags[1] < GRP_ASSIGNORS ? (enum grp_assignor)flags[1]
+                                                                 : GRP_ASSIGNOR_DEFAULT;
+    get_name(value, rack);
+    grp_set_rack(member, rack);
+}
+
 /* Read the own record of a member. @param member  the member with that key, or NULL */
 static int read_split_member(const struct grp_table *table, struct grp_group *group,
                              struct grp_member *member, const char *instance_id,
@@ -786,6 +804,7 @@ static int read_split_member(const struct grp_table *table, struct grp_group *gr
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
     member->embedded = false;
+    read_kafka_member(member, value);
     int rc = read_subscription(table, group, member, subscription, err);
     if (rc != STI_OK) {
         remove_member(group, member);

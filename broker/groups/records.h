@@ -17,7 +17,8 @@
  * These have their own records, and only those that have changed are written:
  *
  *     member   key    int16 1000, str group, str instance id, str id ("" for a static member)
- *              value  int16 0, str id, str client id, str host, subscription
+ *              value  int16 0, str id, str client id, str host, subscription; for a member of
+ *                     KIP-848 also int8 paused, int8 assignor, str rack or null
  *     assigned key    int16 1001, and the rest as in the key of the member
  *              value  int16 0, int32 rebalance timeout, int32 session timeout, assignment
  *     past     key    int16 1002, str group

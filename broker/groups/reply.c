@@ -4,6 +4,8 @@
 #include <stdlib.h>
 #include <string.h>
 
+enum { INTERVAL_MS = 1000, INTERVAL_MOVING_MS = 100 /* between the heartbeats of KIP-848 */ };
+
 /* The wait before a retry. A call that is throttled already has its own. */
 static uint32_t retry_after(int status, uint32_t own_ms)
 {
@@ -31,6 +33,12 @@ void grp_poll_end(struct grp_shard *shard, struct grp_member *member, int status
 {
     STI_ASSERT_ON_STRAND(&shard->strand);
     struct sti_group_poll *call = member->poll;
+    struct sti_err unstored;
+    if (status == STI_OK && grp_is_heartbeat(call)) {
+        status =
+            sti_err_set(&unstored, STI_E_UNAVAILABLE, "the group is not stored yet; try again");
+        err = &unstored;
+    }
     member->poll = NULL;
     call->unchanged = status == STI_OK;
     call->epoch = call->member_epoch;
@@ -68,7 +76,8 @@ static void send_assignment(struct grp_shard *shard, const struct grp_group *gro
             holds = topic->partitions[i].assignee == member;
         }
         /* A static member may have replaced one with other permissions. */
-        bool authorized = holds && brk_is_authorized(shard->broker, call->request, STI_OP_READ,
+        bool authorized = holds && brk_is_authorized(shard->broker, call->request,
+                                                     member->kafka ? STI_OP_DESCRIBE : STI_OP_READ,
                                                      STI_RESOURCE_TOPIC, topic->name);
         for (int32_t i = 0; authorized && i < topic->count; i++) {
             const struct grp_partition *p = &topic->partitions[i];
@@ -98,14 +107,48 @@ static void send_assignment(struct grp_shard *shard, const struct grp_group *gro
     free(rows);
 }
 
+/* Answer a heartbeat if its changes are stored. An assignment that is not stored yet is left to
+ * the next one. */
+static void notify_heartbeat(struct grp_shard *shard, const struct grp_group *group,
+                             struct grp_member *member)
+{
+    struct sti_group_poll *call = member->poll;
+    bool stored = member->epoch <= group->stored_epoch;
+    if (member->awaited_epoch > group->stored_epoch || (call->member_epoch == 0 && !stored)) {
+        return;
+    }
+    bool moving = group->moving > 0 || group->stale || !stored;
+    call->heartbeat->interval_ms = moving ? INTERVAL_MOVING_MS : INTERVAL_MS;
+    /* After an error a member sends all fields, and expects its whole assignment. */
+    bool asks = call->owned != NULL && call->rebalance_timeout_ms != 0;
+    if (stored && call->member_epoch >= 0 && (member->epoch != call->member_epoch || asks)) {
+        send_assignment(shard, group, member);
+        return;
+    }
+    member->poll = NULL;
+    call->unchanged = true;
+    call->epoch = call->member_epoch;
+    call->member = member->id;
+    grp_poll_complete(shard->broker, call, STI_OK, NULL);
+}
+
+void grp_notify_member(struct grp_shard *shard, const struct grp_group *group,
+                       struct grp_member *member)
+{
+    if (grp_is_heartbeat(member->poll)) {
+        notify_heartbeat(shard, group, member);
+    } else if (member->epoch != member->poll->member_epoch &&
+               member->epoch <= group->stored_epoch) {
+        send_assignment(shard, group, member);
+    }
+}
+
 void grp_notify(struct grp_shard *shard, struct grp_group *group)
 {
     STI_ASSERT_ON_STRAND(&shard->strand);
     for (uint32_t i = 0; i < group->member_count; i++) {
-        struct grp_member *member = group->members[i];
-        if (member->poll != NULL && member->epoch != member->poll->member_epoch &&
-            member->epoch <= group->stored_epoch) {
-            send_assignment(shard, group, member);
+        if (group->members[i]->poll != NULL) {
+            grp_notify_member(shard, group, group->members[i]);
         }
     }
 }

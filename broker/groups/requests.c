@@ -163,6 +163,27 @@ static void keep_session(struct grp_shard *shard, struct sti_group_poll *call, u
     }
 }
 
+/* Apply a poll to its group. After STI_OK it is answered or waits. */
+static int poll_apply(struct grp_shard *shard, struct grp_group *group, struct sti_group_poll *call,
+                      const struct grp_times *times, struct ledger_account *payer,
+                      struct sti_err *err)
+{
+    struct grp_member *member = NULL;
+    char id[33];
+    new_id(shard->broker, id);
+    if (grp_is_heartbeat(call)) {
+        return grp_heartbeat(shard, group, call, times, id, payer, err);
+    }
+    int rc = grp_admit_poll(shard, group, call, false, payer, err);
+    if (rc == STI_OK) {
+        rc = grp_poll(group, call, times, id, payer, &member, err);
+    }
+    if (rc == STI_OK) {
+        poll_wait(shard, group, member, call, times->now_us);
+    }
+    return rc;
+}
+
 static void poll_run(struct sti_task *task)
 {
     struct sti_group_poll *call = STI_CONTAINER_OF(task, struct sti_group_poll, state);
@@ -175,11 +196,9 @@ static void poll_run(struct sti_task *task)
                                  conf->session_timeout_min_ms, conf->session_timeout_max_ms),
         .rebalance_ms =
             timeout_of(call->rebalance_timeout_ms, conf->rebalance_timeout_ms, 1, INT32_MAX)};
-    struct grp_member *member = NULL;
     struct grp_group *group = NULL;
     struct sti_err err;
     struct ledger_account *payer = NULL;
-    char id[33];
     int rc = grp_check_serving(shard, &call->leader_hint, &err);
     if (rc == STI_OK && call->err.code != STI_OK) { /* throttled by brk_group_poll */
         err = call->err;
@@ -188,28 +207,24 @@ static void poll_run(struct sti_task *task)
     if (rc == STI_OK) {
         rc = grp_payer_open(shard->broker, call->request, &payer, &err);
     }
-    bool joins = call->member_id[0] == '\0';
+    bool joins = grp_is_heartbeat(call) ? call->member_epoch == 0 : call->member_id[0] == '\0';
     if (rc == STI_OK && joins) {
         rc = grp_admit_group(shard, call->group, payer, &group, &err);
     } else if (rc == STI_OK && (group = grp_find(&shard->groups, call->group)) == NULL) {
-        rc = sti_err_set(&err, STI_E_UNKNOWN_MEMBER, "there is no group %.80s", call->group);
+        rc = sti_err_set(&err, grp_is_heartbeat(call) ? STI_E_PRECONDITION : STI_E_UNKNOWN_MEMBER,
+                         "there is no group %.80s", call->group);
     }
     if (rc == STI_OK && group != NULL && group->deleting) {
         rc = sti_err_set(&err, STI_E_UNAVAILABLE, "the group is being deleted; try again");
     }
     if (rc == STI_OK && group != NULL) {
-        rc = grp_admit_poll(shard, group, call, payer, &err);
-    }
-    if (rc == STI_OK && group != NULL) {
-        new_id(shard->broker, id);
-        rc = grp_poll(group, call, &times, id, payer, &member, &err);
+        rc = poll_apply(shard, group, call, &times, payer, &err);
     }
     ledger_close(payer);
     if (rc == STI_E_THROTTLED) {
         keep_session(shard, call, now);
     }
     if (rc == STI_OK && group != NULL) {
-        poll_wait(shard, group, member, call, now);
         grp_flush(shard);
     } else {
         grp_poll_complete(shard->broker, call, rc, &err);
@@ -243,8 +258,33 @@ static int topics_check(struct broker *broker, const struct sti_group_poll *call
     return rc;
 }
 
+static int heartbeat_check(struct broker *broker, const struct sti_group_poll *call,
+                           struct sti_err *err)
+{
+    int rc = STI_OK;
+    if (call->member_epoch < STI_MEMBER_PAUSES ||
+        (call->member_epoch == STI_MEMBER_PAUSES && !is_set(call->instance_id))) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                           "member epoch %d is not valid; -2 needs an instance id",
+                           call->member_epoch);
+    }
+    if (!grp_may_split(broker)) {
+        return sti_err_set(err, STI_E_UNSUPPORTED,
+                           "the group protocol \"consumer\" needs feature level %d: run streamit "
+                           "cluster finalize-upgrade",
+                           CAT_LEVEL_SPLIT_GROUPS);
+    }
+    for (uint32_t i = 0; rc == STI_OK && i < call->topic_count; i++) {
+        rc = brk_authorize_action(broker, call->request, STI_OP_DESCRIBE, STI_RESOURCE_TOPIC,
+                                  call->topics[i], NULL, err);
+    }
+    call->heartbeat->topic_denied = rc == STI_E_PERMISSION_DENIED;
+    return rc;
+}
+
 static int poll_check(struct broker *broker, const struct sti_group_poll *call, struct sti_err *err)
 {
+    bool idle = call->topic_count == 0 && !grp_is_heartbeat(call);
     int rc = name_check(call->group, err);
     if (rc == STI_OK && broker->groups->assignment.vtable == NULL) {
         rc = sti_err_set(err, STI_E_UNSUPPORTED,
@@ -252,17 +292,19 @@ static int poll_check(struct broker *broker, const struct sti_group_poll *call, 
                          "coordinator_sticky to its configuration");
     }
     if (rc == STI_OK &&
-        (call->topic_count == 0 || call->member_id == NULL || call->instance_id == NULL ||
+        (idle || call->member_id == NULL || call->instance_id == NULL ||
          !is_text(call->member_id, GRP_NAME_MAX) || !is_text(call->instance_id, GRP_NAME_MAX))) {
         rc = sti_err_set(err, STI_E_INVALID_ARGUMENT,
-                         call->topic_count == 0 ? "a member must subscribe to at least one topic"
-                                                : "the id of a member has at most 255 bytes");
+                         idle ? "a member must subscribe to at least one topic"
+                              : "the id of a member has at most 255 bytes");
     }
     if (rc == STI_OK) {
         rc = brk_authorize_action(broker, call->request, STI_OP_READ, STI_RESOURCE_GROUP,
                                   call->group, NULL, err);
     }
-    return rc == STI_OK ? topics_check(broker, call, err) : rc;
+    return rc != STI_OK             ? rc
+           : grp_is_heartbeat(call) ? heartbeat_check(broker, call, err)
+                                    : topics_check(broker, call, err);
 }
 
 int brk_group_poll(void *self, struct sti_group_poll *call, struct sti_err *err)
@@ -294,9 +336,10 @@ int brk_group_poll(void *self, struct sti_group_poll *call, struct sti_err *err)
         rc = poll_check(broker, call, &reason);
     }
     if (rc == STI_OK) {
-        rc = dispatch(broker, call->request, call->group, &state->task,
-                      call->topic_count <= QUICK_TOPICS_MAX, &state->shard, &call->leader_hint,
-                      &reason);
+        bool quick = call->topic_count <= QUICK_TOPICS_MAX &&
+                     (!grp_is_heartbeat(call) || call->heartbeat->regex == NULL);
+        rc = dispatch(broker, call->request, call->group, &state->task, quick, &state->shard,
+                      &call->leader_hint, &reason);
     }
     if (rc != STI_OK) {
         grp_poll_complete(broker, call, rc, &reason);
@@ -454,7 +497,7 @@ static void connection_lost(struct grp_shard *shard, const struct sti_group_call
     struct grp_member *member = group == NULL ? NULL : grp_find_member(group, call->member_id);
     uint64_t due_us = sti_now_us(shard->broker->host) + GRP_RECONNECT_US;
     if (member != NULL && member->poll == NULL && member->instance_id[0] == '\0' &&
-        member->session_due_us > due_us) {
+        !member->kafka && member->session_due_us > due_us) {
         member->session_due_us = due_us;
         grp_shard_schedule(shard, due_us);
     }

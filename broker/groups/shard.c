@@ -12,6 +12,7 @@
 #include <string.h>
 #include <sys/param.h>
 
+#include "broker/groups/regex.h"
 #include "broker/users/users.h"
 
 enum {
@@ -151,13 +152,46 @@ static int add_match(struct grp_group *group, const struct grp_member *member,
     return topic != NULL && grp_match_add(member->subscription, topic) ? STI_OK : STI_E_NO_MEMORY;
 }
 
+/* Add the new topics that match the regular expression of a member, and that it may describe.
+ * @return as match_topics */
+static int find_regex_matches(struct grp_shard *shard, struct grp_group *group,
+                              const struct grp_member *member, const struct cat_image *image,
+                              struct sti_err *err)
+{
+    const struct grp_subscription *s = member->subscription;
+    const struct sti_request request = grp_member_request(member);
+    const struct cat_topic *cat = NULL;
+    struct cat_cursor at = {0};
+    struct grp_regex *regex;
+    uint64_t steps = 0;
+    int rc = grp_regex_new(grp_regex_of(s), &regex, err);
+    while (rc == STI_OK && (cat = cat_next(image, &at)) != NULL) {
+        bool matches = false;
+        steps += VISIT_STEPS;
+        if (created_index(cat) > s->checked_index && !sti_topic_is_internal(cat->name)) {
+            steps += FIND_STEPS;
+            rc = brk_is_authorized(shard->broker, &request, STI_OP_DESCRIBE, STI_RESOURCE_TOPIC,
+                                   cat->name)
+                     ? grp_regex_match(regex, cat->name, &matches, err)
+                     : STI_OK;
+        }
+        if (matches) {
+            rc = add_match(group, member, cat, err);
+        }
+    }
+    grp_charge_matching(shard->broker, member, steps + grp_regex_steps(regex));
+    grp_regex_free(regex);
+    return rc;
+}
+
 /* Add the matching topics to the subscription of a member, if its owner may spend the time.
  * Patterns are compared with new topics only. @return as match_topics */
 static int find_matches(struct grp_shard *shard, struct grp_group *group,
                         const struct grp_member *member, const struct cat_image *image,
                         struct sti_err *err)
 {
-    const struct grp_subscription *s = member->subscription;
+    struct grp_subscription *s = member->subscription;
+    bool has_regex = grp_regex_of(s) != NULL;
     const struct cat_topic *cat = NULL;
     struct grp_patterns patterns;
     struct cat_cursor at = {0};
@@ -165,6 +199,15 @@ static int find_matches(struct grp_shard *shard, struct grp_group *group,
     int rc = STI_OK;
     if (!grp_may_match(shard->broker, group, member)) {
         return STI_E_THROTTLED;
+    }
+    if (has_regex && !shard->on_executor) { /* the timer does it */
+        grp_shard_schedule(shard, sti_now_us(shard->broker->host));
+        return STI_E_THROTTLED;
+    }
+    if (has_regex && s->checked_index == 0) { /* permissions may have been withdrawn */
+        s->match_count = 0;
+        s->searched_index = image->index;
+        s->searched_us = sti_now_us(shard->broker->host);
     }
     for (uint32_t i = 0; rc == STI_OK && i < s->topic_count; i++) {
         cat = cat_find(image, s->topics[i]);
@@ -179,12 +222,13 @@ static int find_matches(struct grp_shard *shard, struct grp_group *group,
         }
     }
     grp_charge_matching(shard->broker, member, steps + patterns.steps);
-    return rc;
+    return rc == STI_OK && has_regex ? find_regex_matches(shard, group, member, image, err) : rc;
 }
 
 /* Update the matches of a member's subscription, and charge them to its owner. Nothing is compared
  * unless a topic is new.
- * @return STI_OK, STI_E_RESOURCE_EXHAUSTED; STI_E_THROTTLED, STI_E_NO_MEMORY (`err` is not set) */
+ * @return STI_OK, STI_E_RESOURCE_EXHAUSTED, STI_E_CONFIG (a slow regular expression);
+ * STI_E_THROTTLED, STI_E_NO_MEMORY (`err` is not set) */
 static int match_topics(struct grp_shard *shard, struct grp_group *group, struct grp_member *member,
                         const struct cat_image *image, struct sti_err *err)
 {
@@ -219,11 +263,11 @@ static bool match_members(struct grp_shard *shard, struct grp_group *group,
         struct grp_member *member = group->members[i];
         int rc = match_topics(shard, group, member, image, &err);
         all = all && rc != STI_E_THROTTLED;
-        if (rc != STI_E_RESOURCE_EXHAUSTED) {
+        if (rc != STI_E_RESOURCE_EXHAUSTED && rc != STI_E_CONFIG) {
             continue;
         }
         if (member->poll != NULL) {
-            grp_poll_end(shard, member, STI_E_RESOURCE_EXHAUSTED, &err);
+            grp_poll_end(shard, member, rc, &err);
         }
         grp_evict(shard, group, member, err.msg);
         i--;
@@ -232,14 +276,14 @@ static bool match_members(struct grp_shard *shard, struct grp_group *group,
 }
 
 /* True if a partition of the topic has an offset or an assignee.
- * @param all  out: true if every partition has an offset */
+ * @param all  out: true if no partition needs a start offset */
 static bool is_started(const struct grp_topic *topic, bool *all)
 {
     bool any = false;
     *all = true;
     for (int32_t i = 0; i < topic->count; i++) {
         any = any || topic->partitions[i].offset >= 0 || topic->partitions[i].assignee != NULL;
-        *all = *all && topic->partitions[i].offset >= 0;
+        *all = *all && !grp_needs_start(&topic->partitions[i]);
     }
     return any;
 }
@@ -250,7 +294,7 @@ static const struct grp_member *starter_of(const struct grp_group *group,
 {
     for (uint32_t i = 0; i < group->member_count; i++) {
         const struct grp_member *member = group->members[i];
-        if (member->polled && grp_is_matched(member->subscription, topic)) {
+        if (member->polled && !member->kafka && grp_is_matched(member->subscription, topic)) {
             return member;
         }
     }
@@ -273,6 +317,14 @@ static void init_offsets(struct grp_shard *shard, struct grp_group *group,
                              grp_subscribed_before(group, topic->name, created_index(cat)));
         }
     }
+}
+
+/* The plugin that the members ask for, or else that of this node. */
+static const struct sti_binding *assignment_of(const struct brk_groups *groups,
+                                               const struct grp_group *group)
+{
+    const struct sti_binding *wanted = &groups->assignors[grp_assignor_of(group)];
+    return wanted->vtable != NULL ? wanted : &groups->assignment;
 }
 
 bool grp_refresh(struct grp_shard *shard, struct grp_group *group)
@@ -305,7 +357,7 @@ bool grp_refresh(struct grp_shard *shard, struct grp_group *group)
     }
     group->stale = grp_mark_subscribed(group) || group->stale;
     if (group->stale && broker->groups->assignment.vtable != NULL &&
-        grp_assign(group, &broker->groups->assignment, &err) != STI_OK) {
+        grp_assign(group, assignment_of(broker->groups, group), &err) != STI_OK) {
         sti_log(broker->host, STI_LOG_ERROR, "group_not_assigned", err.msg,
                 STI_F_STR("group", group->name));
     }
@@ -545,7 +597,9 @@ static void timer_run(struct sti_task *task)
         grp_load(shard);
     }
     if (shard->state == GRP_SERVING) {
+        shard->on_executor = true;
         tick(shard);
+        shard->on_executor = false;
     }
     grp_shard_finish_stop(shard);
 }
@@ -562,7 +616,7 @@ void grp_end_cancelled_polls(struct grp_shard *shard)
             if (member->poll == NULL || !atomic_load(&grp_poll_state(member->poll)->cancelled)) {
                 continue;
             }
-            if (member->instance_id[0] == '\0') {
+            if (member->instance_id[0] == '\0' && !member->kafka) {
                 member->session_due_us = MIN(member->session_due_us, soon);
             }
             grp_poll_end(shard, member, STI_E_CANCELLED, &err);

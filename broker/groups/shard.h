@@ -87,6 +87,7 @@ struct grp_shard {
     uint64_t expire_us; /* time of the next search for expired groups and lost permissions */
     enum grp_shard_state state;
     bool draining, ending;
+    bool on_executor;           /* the running task is known not to be on a network thread */
     uint32_t generation;        /* grows with each unload; detects stale completions */
     struct brk_partition *part; /* holds a reference; NULL while UNLOADED */
     int32_t leader_epoch;
@@ -152,9 +153,11 @@ int grp_payer_open(struct broker *broker, const struct sti_request *request,
 int grp_admit_group(struct grp_shard *shard, const char *name, struct ledger_account *payer,
                     struct grp_group **group, struct sti_err *err);
 /* Check the limits for a poll that joins or changes its member, and charge the quota. A heartbeat
- * always passes. @return STI_OK, STI_E_RESOURCE_EXHAUSTED, STI_E_THROTTLED */
+ * always passes.
+ * @param rewrites  the record of the member changes, even if its subscription does not
+ * @return STI_OK, STI_E_RESOURCE_EXHAUSTED, STI_E_THROTTLED */
 int grp_admit_poll(struct grp_shard *shard, struct grp_group *group, struct sti_group_poll *call,
-                   struct ledger_account *payer, struct sti_err *err);
+                   bool rewrites, struct ledger_account *payer, struct sti_err *err);
 /* True if the owner of a member has time left to match its subscription. Logs it if not. */
 bool grp_may_match(struct broker *broker, const struct grp_group *group,
                    const struct grp_member *member);
@@ -185,7 +188,11 @@ struct sti_request grp_member_request(const struct grp_member *member);
 
 /* Answer the waiting polls of members whose assignment has changed and is stored. */
 void grp_notify(struct grp_shard *shard, struct grp_group *group);
-/* Answer the waiting poll of a member with an error, or with STI_OK for "unchanged". */
+/* The same for one member, which has a waiting poll. */
+void grp_notify_member(struct grp_shard *shard, const struct grp_group *group,
+                       struct grp_member *member);
+/* Answer the waiting poll of a member with an error, or with STI_OK for "unchanged". A heartbeat
+ * gets STI_E_UNAVAILABLE instead of that, because it waits only while its changes are not stored. */
 void grp_poll_end(struct grp_shard *shard, struct grp_member *member, int status,
                   const struct sti_err *err);
 /* Complete a poll, which can then no longer be cancelled. @thread any */
@@ -365,6 +372,14 @@ int grp_fetch_offsets(struct grp_shard *shard, struct sti_group_call *call, stru
  * is written. */
 int grp_delete_partitions(struct grp_shard *shard, struct sti_group_call *call,
                           struct sti_err *err);
+
+/* ---- heartbeat.c ---- */
+
+/* Run a poll that is a heartbeat of KIP-848. After STI_OK it is answered or waits.
+ * @param new_id  the id for a joining member that has not chosen one */
+int grp_heartbeat(struct grp_shard *shard, struct grp_group *group, struct sti_group_poll *call,
+                  const struct grp_times *times, const char *new_id, struct ledger_account *payer,
+                  struct sti_err *err);
 
 /* ---- describe.c ---- */
 

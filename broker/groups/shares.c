@@ -210,7 +210,7 @@ static size_t poll_cost(const struct grp_group *group, const struct grp_member *
 }
 
 int grp_admit_poll(struct grp_shard *shard, struct grp_group *group, struct sti_group_poll *call,
-                   struct ledger_account *payer, struct sti_err *err)
+                   bool rewrites, struct ledger_account *payer, struct sti_err *err)
 {
     struct broker *broker = shard->broker;
     int64_t max = broker->groups->conf->members_max;
@@ -222,7 +222,7 @@ int grp_admit_poll(struct grp_shard *shard, struct grp_group *group, struct sti_
     bool same =
         member != NULL && grp_has_topics(member->subscription, call->topics, call->topic_count);
     /* A member from a record without an owner gets one with its next heartbeat. */
-    if (!joins && same &&
+    if (!joins && same && !rewrites &&
         (member->charge.account == payer || grp_owner(&member->charge)[0] == '\0')) {
         return STI_OK;
     }

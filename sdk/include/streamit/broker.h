@@ -522,7 +522,7 @@ struct sti_group_start {
  * - A closed connection does not shorten its session.
  * More statuses: UNKNOWN_EPOCH (the member never had that epoch, or has paused); IN_USE (a member
  * that has not paused has the instance id); NOT_FOUND (no such assignor); CONFIG (`regex` is not
- * valid, or too slow); PRECONDITION (the group is of another kind). */
+ * valid, or too slow); PRECONDITION (no such group, or it is of another kind). */
 struct sti_group_heartbeat {
     uint32_t struct_size;
     uint32_t interval_ms; /* result */
