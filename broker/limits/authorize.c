@@ -80,6 +80,9 @@ int brk_authenticate(void *self, const struct sti_credentials *credentials, char
     }
     sti_err_clear(err);
     principal[0] = '\0';
+    if ((auth->vtable->caps & STI_AUTH_SCRAM) == 0 && strcmp(from.mechanism, "session") == 0) {
+        from.mechanism = "bearer"; /* the session then ends when its token expires */
+    }
     bool starting = atomic_load(&broker->state) == BRK_CREATED;
     int rc = sti_auth_of(auth)->authenticate(auth->self, &from, principal, principal_max, err);
     if (rc == STI_E_UNSUPPORTED && strcmp(from.mechanism, "x509") == 0) {
@@ -125,6 +128,11 @@ static bool decide(struct broker *broker, const struct sti_request *request, int
     const struct sti_binding *auth = &broker->limits->auth;
     if (resource == STI_RESOURCE_CLUSTER) {
         name = "";
+    }
+    if (broker->limits->has_auth && (auth->vtable->caps & STI_AUTH_CONFIGS) == 0) {
+        operation = operation == STI_OP_DESCRIBE_CONFIGS ? STI_OP_DESCRIBE
+                    : operation == STI_OP_ALTER_CONFIGS  ? STI_OP_ALTER
+                                                         : operation;
     }
     sti_err_clear(cause);
     return broker->limits->has_auth &&

@@ -89,7 +89,8 @@ static const struct krn_slot auth_slots[] = {
     {"load", offsetof(struct sti_auth, load), STI_AUTH_MANAGED, 3},
     {"manage", offsetof(struct sti_auth, manage), STI_AUTH_MANAGED, 3},
     {"login", offsetof(struct sti_auth, login), STI_AUTH_MANAGED, 3},
-    {"reachable", offsetof(struct sti_auth, reachable), STI_AUTH_MANAGED, 3}};
+    {"reachable", offsetof(struct sti_auth, reachable), STI_AUTH_MANAGED, 3},
+    {"exchange", offsetof(struct sti_auth, exchange), STI_AUTH_SCRAM, 4}};
 
 /* A row for an interface that has grown. `least` is the size of its vtable in version 0.1, so older
  * plugins still load. Later slots are optional. */

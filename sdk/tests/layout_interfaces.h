@@ -641,7 +641,7 @@ LAYOUT_FIELD(sti_broker, access, 216, 8);
 LAYOUT_FIELD(sti_broker, offer, 224, 8);
 LAYOUT_FIELD(sti_broker, metadata, 232, 8);
 
-LAYOUT_SIZE(sti_login, 1104);
+LAYOUT_SIZE(sti_login, 1112);
 LAYOUT_FIELD(sti_login, struct_size, 0, 4);
 LAYOUT_FIELD(sti_login, status, 4, 4);
 LAYOUT_FIELD(sti_login, request, 8, 8);
@@ -651,6 +651,7 @@ LAYOUT_FIELD(sti_login, err, 800, 256);
 LAYOUT_FIELD(sti_login, done, 1056, 8);
 LAYOUT_FIELD(sti_login, user, 1064, 8);
 LAYOUT_FIELD(sti_login, state, 1072, 32);
+LAYOUT_FIELD(sti_login, exchange, 1104, 8);
 
 LAYOUT_SIZE(sti_access, 312);
 LAYOUT_FIELD(sti_access, struct_size, 0, 4);
@@ -972,8 +973,11 @@ LAYOUT_VALUE(STI_OP_DELETE, 4);
 LAYOUT_VALUE(STI_OP_ALTER, 5);
 LAYOUT_VALUE(STI_OP_DESCRIBE, 6);
 LAYOUT_VALUE(STI_OP_CLUSTER_ACTION, 7);
+LAYOUT_VALUE(STI_OP_DESCRIBE_CONFIGS, 9);
+LAYOUT_VALUE(STI_OP_ALTER_CONFIGS, 10);
+LAYOUT_VALUE(STI_OP_IDEMPOTENT_WRITE, 11);
 LAYOUT_VALUE(STI_AUTH_MAJOR, 0);
-LAYOUT_VALUE(STI_AUTH_MINOR, 3);
+LAYOUT_VALUE(STI_AUTH_MINOR, 4);
 LAYOUT_VALUE(STI_PRINCIPAL_MAX, 255);
 
 LAYOUT_SIZE(sti_credentials, 72);
@@ -988,7 +992,7 @@ LAYOUT_FIELD(sti_credentials, connection, 48, 8);
 LAYOUT_FIELD(sti_credentials, target, 56, 8);
 LAYOUT_FIELD(sti_credentials, encrypted, 64, 1);
 
-LAYOUT_SIZE(sti_auth, 72);
+LAYOUT_SIZE(sti_auth, 80);
 LAYOUT_FIELD(sti_auth, iface, 0, 24);
 LAYOUT_FIELD(sti_auth, authenticate, 24, 8);
 LAYOUT_FIELD(sti_auth, authorize, 32, 8);
@@ -996,6 +1000,7 @@ LAYOUT_FIELD(sti_auth, load, 40, 8);
 LAYOUT_FIELD(sti_auth, manage, 48, 8);
 LAYOUT_FIELD(sti_auth, login, 56, 8);
 LAYOUT_FIELD(sti_auth, reachable, 64, 8);
+LAYOUT_FIELD(sti_auth, exchange, 72, 8);
 
 LAYOUT_SIZE(sti_token, 776);
 LAYOUT_FIELD(sti_token, expires_in_ms, 0, 8);
@@ -1010,7 +1015,7 @@ LAYOUT_FIELD(sti_acl, name, 16, 8);
 LAYOUT_FIELD(sti_acl, operation, 24, 4);
 LAYOUT_FIELD(sti_acl, deny, 28, 1);
 
-LAYOUT_SIZE(sti_access_command, 64);
+LAYOUT_SIZE(sti_access_command, 120);
 LAYOUT_FIELD(sti_access_command, struct_size, 0, 4);
 LAYOUT_FIELD(sti_access_command, operation, 4, 4);
 LAYOUT_FIELD(sti_access_command, user, 8, 8);
@@ -1020,6 +1025,48 @@ LAYOUT_FIELD(sti_access_command, acl_count, 32, 4);
 LAYOUT_FIELD(sti_access_command, visit_user, 40, 8);
 LAYOUT_FIELD(sti_access_command, visit_acl, 48, 8);
 LAYOUT_FIELD(sti_access_command, arg, 56, 8);
+LAYOUT_FIELD(sti_access_command, flags, 64, 4);
+LAYOUT_FIELD(sti_access_command, filter_count, 68, 4);
+LAYOUT_FIELD(sti_access_command, filters, 72, 8);
+LAYOUT_FIELD(sti_access_command, verifier, 80, 8);
+LAYOUT_FIELD(sti_access_command, quota, 88, 8);
+LAYOUT_FIELD(sti_access_command, visit_found, 96, 8);
+LAYOUT_FIELD(sti_access_command, visit_verifier, 104, 8);
+LAYOUT_FIELD(sti_access_command, visit_quota, 112, 8);
+
+LAYOUT_SIZE(sti_exchange, 4360);
+LAYOUT_FIELD(sti_exchange, struct_size, 0, 4);
+LAYOUT_FIELD(sti_exchange, reply_len, 4, 4);
+LAYOUT_FIELD(sti_exchange, complete, 8, 1);
+LAYOUT_FIELD(sti_exchange, identity, 9, 256);
+LAYOUT_FIELD(sti_exchange, reply, 265, 1535);
+LAYOUT_FIELD(sti_exchange, state, 1800, 2560);
+
+LAYOUT_SIZE(sti_acl_filter, 40);
+LAYOUT_FIELD(sti_acl_filter, struct_size, 0, 4);
+LAYOUT_FIELD(sti_acl_filter, resources, 4, 4);
+LAYOUT_FIELD(sti_acl_filter, principal, 8, 8);
+LAYOUT_FIELD(sti_acl_filter, name, 16, 8);
+LAYOUT_FIELD(sti_acl_filter, match, 24, 4);
+LAYOUT_FIELD(sti_acl_filter, operation, 28, 4);
+LAYOUT_FIELD(sti_acl_filter, allow, 32, 1);
+LAYOUT_FIELD(sti_acl_filter, deny, 33, 1);
+
+LAYOUT_SIZE(sti_verifier, 40);
+LAYOUT_FIELD(sti_verifier, struct_size, 0, 4);
+LAYOUT_FIELD(sti_verifier, iterations, 4, 4);
+LAYOUT_FIELD(sti_verifier, mechanism, 8, 8);
+LAYOUT_FIELD(sti_verifier, salt, 16, 8);
+LAYOUT_FIELD(sti_verifier, salted_password, 24, 8);
+LAYOUT_FIELD(sti_verifier, salt_len, 32, 4);
+LAYOUT_FIELD(sti_verifier, salted_password_len, 36, 4);
+
+LAYOUT_SIZE(sti_quota, 32);
+LAYOUT_FIELD(sti_quota, struct_size, 0, 4);
+LAYOUT_FIELD(sti_quota, of_client_id, 4, 1);
+LAYOUT_FIELD(sti_quota, name, 8, 8);
+LAYOUT_FIELD(sti_quota, produce_bytes_per_s, 16, 8);
+LAYOUT_FIELD(sti_quota, fetch_bytes_per_s, 24, 8);
 
 LAYOUT_SIZE(sti_auth_change, 24);
 LAYOUT_FIELD(sti_auth_change, version, 0, 8);

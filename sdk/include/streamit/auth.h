@@ -23,6 +23,8 @@
  *   describe the cluster, metrics   DESCRIBE of the cluster
  *   change the cluster              ALTER of the cluster
  *   users and ACL rules             CREATE, ALTER, DELETE, DESCRIBE of the USER or the ACL
+ *   find ACL rules by a filter      DESCRIBE of the cluster
+ *   list, change stored quotas      DESCRIBE_CONFIGS, ALTER_CONFIGS of the cluster
  *
  * Threads. `authenticate` and `authorize` are called on hot paths by any thread, several at a time;
  * they must not block or call the broker. No result is cached: a stream is authenticated again for
@@ -30,16 +32,18 @@
  * writes the audit log.
  *
  * Users and rules (STI_AUTH_MANAGED). The plugin does not store them. The cluster metadata has a
- * sorted set of strings for it, the entries, which only the plugin interprets:
+ * sorted set of strings for it, the entries, which only the plugin interprets. An entry must
+ * not begin with the byte 1, which marks the broker's own:
  *
  *     manage ---> entries to add and remove ---> metadata log ---> load, on every node
  *
  * A change is committed only if the entries are still those that `manage` saw; otherwise `manage`
  * is called again. So it can check preconditions by looking at what it has loaded.
  *
- * Uses. gRPC and HTTP pass bearer tokens and certificate names; a transport for Kafka would pass
- * SASL PLAIN to `login`. Nodes authenticate each other by certificates (peer.h). An object store
- * behind storage has credentials of its own.
+ * Uses. gRPC and HTTP pass bearer tokens and certificate names. The Kafka transport passes SASL
+ * PLAIN to `login` and SCRAM to `exchange`. It keeps the token, and presents it for each request
+ * with the mechanism "session". Nodes authenticate each other by certificates (peer.h). An object
+ * store behind storage has credentials of its own.
  *
  * Tests. `streamit-conform FILE.so` tests these rules; auth_acl and the template pass.
  *
@@ -61,14 +65,24 @@ extern "C" {
 
 #define STI_AUTH_ID    "streamit.auth"
 #define STI_AUTH_MAJOR 0
-#define STI_AUTH_MINOR 3
+#define STI_AUTH_MINOR 4
 
 #define STI_AUTH_MANAGED 0x1u /* has users and rules: needs load, manage, login and reachable */
+/* Since 0.4, with STI_AUTH_MANAGED. Has `exchange` and the commands about verifiers. `authenticate`
+ * knows the mechanism "session": like "bearer", but the token does not expire. */
+#define STI_AUTH_SCRAM 0x2u
+/* Since 0.4. `authorize` knows DESCRIBE_CONFIGS and ALTER_CONFIGS. Other plugins are asked for
+ * DESCRIBE and ALTER instead. */
+#define STI_AUTH_CONFIGS 0x4u
 
 #define STI_PRINCIPAL_MAX       255u /* characters of a principal */
 #define STI_PRINCIPAL_ANONYMOUS "User:anonymous"
 #define STI_TOKEN_MAX           511u  /* characters of a token */
 #define STI_ACLS_MAX            1000u /* rules of one command */
+#define STI_SALT_MAX            512u  /* bytes of the salt of a verifier */
+
+#define STI_SCRAM_SHA_256 "SCRAM-SHA-256"
+#define STI_SCRAM_SHA_512 "SCRAM-SHA-512"
 
 enum sti_resource {
     STI_RESOURCE_CLUSTER = 1,
@@ -88,14 +102,18 @@ enum sti_operation {
     STI_OP_ALTER = 5,          /* change settings or the number of partitions */
     STI_OP_DESCRIBE = 6,       /* see existence, settings, offsets and leaders */
     STI_OP_CLUSTER_ACTION = 7, /* requests between brokers */
-    STI_OP_ALL = 8             /* in a rule only */
+    STI_OP_ALL = 8,            /* in a rule only */
+    /* since 0.4 */
+    STI_OP_DESCRIBE_CONFIGS = 9, /* see settings; rules about DESCRIBE also apply to it */
+    STI_OP_ALTER_CONFIGS = 10,   /* change settings; rules about ALTER also apply to it */
+    STI_OP_IDEMPOTENT_WRITE = 11 /* in a rule only; stored for Kafka's tools, without effect */
 };
 
 /* The credentials of a client. Everything is borrowed for the call. */
 struct sti_credentials {
     uint32_t struct_size;
     uint32_t secret_len;
-    const char *mechanism; /* "none", "bearer", "plain", "x509" */
+    const char *mechanism; /* "none", "bearer", "plain", "x509", "session", STI_SCRAM_* */
     const char *identity;  /* user or certificate name; "" when the mechanism has none */
     const void *secret;    /* secret_len bytes, never logged; NULL: none */
     /* since 0.2: where it comes from, as in the request context */
@@ -122,8 +140,19 @@ static inline bool sti_topic_is_internal(const char *name)
             strcmp(name, "__cluster_metadata") == 0);
 }
 
+/* A login of several steps. The caller zeroes it and sets struct_size before the first step. */
+struct sti_exchange {
+    uint32_t struct_size;
+    uint32_t reply_len;
+    bool complete; /* the client has proved its identity, and the token is set */
+    char identity[STI_PRINCIPAL_MAX + 1]; /* the name that the client claims, for the audit log */
+    uint8_t reply[1535];                  /* the message for the client */
+    uint64_t state[320];                  /* for the plugin */
+};
+
 /* An operation is allowed if a rule allows it and none denies it. A rule that allows any operation
- * also allows DESCRIBE. A name with * allows nothing on internal topics (sti_topic_is_internal). */
+ * on a topic or group, or ALTER of the cluster, also allows DESCRIBE. A rule that allows CREATE on
+ * the cluster allows it for all topics. A name with * allows nothing on internal topics (sti_topic_is_internal). */
 struct sti_acl {
     uint32_t struct_size;
     int32_t resource;      /* STI_RESOURCE_CLUSTER, _TOPIC or _GROUP */
@@ -131,6 +160,44 @@ struct sti_acl {
     const char *name;      /* "orders", the prefix "orders.*", or "*"; "" for the cluster */
     int32_t operation;     /* enum sti_operation */
     bool deny;
+};
+
+enum sti_acl_match {
+    STI_MATCH_ANY = 0,     /* rules with this name or this prefix */
+    STI_MATCH_LITERAL = 1, /* rules with this name; "*" counts as a name */
+    STI_MATCH_PREFIX = 2,  /* rules with this prefix, which is given without its * */
+    STI_MATCH_COVERING = 3 /* rules that apply to a resource of this name */
+};
+
+/* Selects rules. Since 0.4. */
+struct sti_acl_filter {
+    uint32_t struct_size;
+    uint32_t resources;    /* a bit (1u << STI_RESOURCE_*) for each kind to select */
+    const char *principal; /* NULL: any */
+    const char *name;      /* NULL: any; it is ignored for rules about the cluster */
+    int32_t match;         /* enum sti_acl_match */
+    int32_t operation;     /* 0: any */
+    bool allow, deny;      /* select the rules that allow, and those that deny */
+};
+
+/* What is stored of a password for one SCRAM mechanism (RFC 5802). Since 0.4. */
+struct sti_verifier {
+    uint32_t struct_size;
+    int32_t iterations;
+    const char *mechanism;                 /* STI_SCRAM_* */
+    const uint8_t *salt, *salted_password; /* NULL in a list */
+    uint32_t salt_len, salted_password_len;
+};
+
+#define STI_QUOTA_KEEP (-1)
+
+/* A quota that is stored in the cluster. Since 0.4. */
+struct sti_quota {
+    uint32_t struct_size;
+    bool of_client_id; /* `name` is a client ID, not a principal */
+    const char *name;  /* "*": each one that has no quota of its own */
+    /* 0: none is stored. In a change also STI_QUOTA_KEEP. */
+    int64_t produce_bytes_per_s, fetch_bytes_per_s;
 };
 
 enum sti_access_operation {
@@ -143,8 +210,23 @@ enum sti_access_operation {
     STI_ACCESS_LIST_USERS = 4,
     STI_ACCESS_ADD_ACLS = 5, /* a rule that exists is no error */
     STI_ACCESS_REMOVE_ACLS = 6,
-    STI_ACCESS_LIST_ACLS = 7
+    STI_ACCESS_LIST_ACLS = 7,
+    /* Since 0.4, with STI_AUTH_SCRAM. A change revokes all tokens of the user. */
+    STI_ACCESS_SET_VERIFIER = 8,    /* creates the user if necessary; keeps its other verifier */
+    STI_ACCESS_DELETE_VERIFIER = 9, /* the last one deletes the user, but not its rules */
+    STI_ACCESS_LIST_VERIFIERS = 10, /* of all users, sorted by user */
+    /* Since 0.4. The broker runs these itself; `manage` never gets them. */
+    STI_ACCESS_FIND_ACLS = 11,
+    STI_ACCESS_REMOVE_FOUND_ACLS = 12, /* in one commit; the rules are visited after it */
+    STI_ACCESS_SET_QUOTA = 13,         /* this and the next also work without an auth plugin */
+    STI_ACCESS_LIST_QUOTAS = 14
 };
+
+#define STI_ACCESS_ANY_USER      0x1u /* ADD_ACLS: accept rules for users that do not exist */
+#define STI_ACCESS_VALIDATE_ONLY 0x2u /* SET_QUOTA: change nothing */
+/* Set by the broker: all nodes can read the entries that came with version 0.4. Without it, a
+ * command that needs such an entry fails with STI_E_UNSUPPORTED. */
+#define STI_ACCESS_NEW_ENTRIES 0x4u
 
 /* A command about users or rules. Its values come from a client and have not been checked. */
 struct sti_access_command {
@@ -157,6 +239,16 @@ struct sti_access_command {
     void (*visit_user)(void *arg, const char *name, bool superuser);
     void (*visit_acl)(void *arg, const struct sti_acl *acl);
     void *arg;
+    /* since 0.4 */
+    uint32_t flags;        /* STI_ACCESS_* */
+    uint32_t filter_count; /* at most STI_ACLS_MAX */
+    const struct sti_acl_filter *const *filters;
+    const struct sti_verifier *verifier; /* DELETE_VERIFIER reads only its mechanism */
+    const struct sti_quota *quota;
+    /* Called for each filter in turn, with each rule that it selects. */
+    void (*visit_found)(void *arg, uint32_t filter, const struct sti_acl *acl);
+    void (*visit_verifier)(void *arg, const char *user, const struct sti_verifier *verifier);
+    void (*visit_quota)(void *arg, const struct sti_quota *quota);
 };
 
 /* Receives the changes of a command, which are ignored if the command fails. Removals are applied
@@ -196,7 +288,7 @@ struct sti_auth {
     /* Check a command that has been authorized, and report its change or its rows. Nothing takes
      * effect before `load`. On the executor, one call at a time; it may take milliseconds.
      * @return STI_OK, STI_E_INVALID_ARGUMENT, STI_E_ALREADY_EXISTS, STI_E_NOT_FOUND,
-     * STI_E_PRECONDITION, STI_E_RESOURCE_EXHAUSTED, STI_E_CONFIG (bootstrap) */
+     * STI_E_PRECONDITION, STI_E_RESOURCE_EXHAUSTED, STI_E_UNSUPPORTED, STI_E_CONFIG (bootstrap) */
     int (*manage)(void *self, const struct sti_access_command *command,
                   struct sti_auth_change *change, struct sti_err *err);
     /* Exchange a user's name and password (mechanism "plain") for a token that every node with the
@@ -209,23 +301,51 @@ struct sti_auth {
      * @return STI_OK; STI_E_CONFIG: the node does not start
      * @thread main */
     int (*reachable)(void *self, uint32_t offers, struct sti_err *err);
+
+    /* Since minor 4, with STI_AUTH_SCRAM. Run one step of a login with a mechanism STI_SCRAM_*.
+     * The secret of the credentials is the client's message, which has not been checked. STI_OK
+     * alone is no login: `out` is set only with exchange->complete. After that, and after an error,
+     * all further steps fail. Neither replies nor errors tell whether the user exists. On the
+     * executor, one call at a time. @return STI_OK, STI_E_UNAUTHENTICATED */
+    int (*exchange)(void *self, const struct sti_credentials *credentials,
+                    struct sti_exchange *exchange, struct sti_token *out, struct sti_err *err);
 };
 
 /* The operation as rules and the audit log spell it: "write". */
 static inline const char *sti_operation_word(int operation)
 {
-    static const char *const words[] = {"?",     "read",     "write",          "create", "delete",
-                                        "alter", "describe", "cluster_action", "all"};
-    return words[operation >= STI_OP_READ && operation <= STI_OP_ALL ? operation : 0];
+    static const char *const words[] = {"?",
+                                        "read",
+                                        "write",
+                                        "create",
+                                        "delete",
+                                        "alter",
+                                        "describe",
+                                        "cluster_action",
+                                        "all",
+                                        "describe_configs",
+                                        "alter_configs",
+                                        "idempotent_write"};
+    return words[operation >= STI_OP_READ && operation <= STI_OP_IDEMPOTENT_WRITE ? operation : 0];
 }
 
 /* The operation as a verb for a message: "write to". */
 static inline const char *sti_operation_name(int operation)
 {
-    static const char *const names[] = {"?",      "read",  "write to", "create",
-                                        "delete", "alter", "describe", "act for the cluster on"};
-    return operation >= STI_OP_READ && operation <= STI_OP_CLUSTER_ACTION ? names[operation]
-                                                                          : names[0];
+    static const char *const names[] = {"?",
+                                        "read",
+                                        "write to",
+                                        "create",
+                                        "delete",
+                                        "alter",
+                                        "describe",
+                                        "act for the cluster on",
+                                        "do all with",
+                                        "describe the settings of",
+                                        "alter the settings of",
+                                        "write idempotently to"};
+    return operation >= STI_OP_READ && operation <= STI_OP_IDEMPOTENT_WRITE ? names[operation]
+                                                                            : names[0];
 }
 
 /* The kind of resource as a noun for a message: "topic". */

@@ -663,12 +663,16 @@ struct sti_login {
     uint32_t struct_size;
     int32_t status;                            /* result */
     const struct sti_request *request;         /* its principal is ignored */
-    const struct sti_credentials *credentials; /* mechanism "plain" */
+    const struct sti_credentials *credentials; /* mechanism "plain", or that of `exchange` */
     struct sti_token token;                    /* result */
     struct sti_err err;
     void (*done)(struct sti_login *call);
     void *user;     /* for the caller */
     void *state[4]; /* for the broker */
+    /* since 0.15 */
+    /* NULL, or the exchange of which this call is one step (sti_auth.exchange). The client has
+     * logged in only if the status is STI_OK and exchange->complete is set. */
+    struct sti_exchange *exchange;
 };
 
 /* A command about users or rules. Caller's memory until `done`; lists are visited before it. */
@@ -872,9 +876,10 @@ struct sti_broker {
     /* Since minor 12. Exchange a password for a token. Without an auth plugin every login succeeds
      * as STI_PRINCIPAL_ANONYMOUS. Statuses: UNAUTHENTICATED, THROTTLED (logins_waiting_max),
      * TIMED_OUT, CANCELLED, UNAVAILABLE.
-     * @return STI_OK; STI_E_UNSUPPORTED (the auth plugin has no users), STI_E_UNAVAILABLE */
+     * @return STI_OK; STI_E_UNSUPPORTED (the auth plugin has no users, or no plugin has SCRAM),
+     * STI_E_UNAVAILABLE */
     int (*login)(void *self, struct sti_login *call, struct sti_err *err);
-    /* Since minor 12. Change or list users and ACL rules. done runs when the change is committed
+    /* Since minor 12. Change or list users, ACL rules and quotas. done runs when the change is committed
      * and applies on this node. Statuses: those of sti_auth.manage and of a proposal, and
      * NO_MEMORY.
      * @return STI_OK; STI_E_PERMISSION_DENIED, STI_E_UNSUPPORTED (no plugin has users),
