@@ -15,6 +15,7 @@ sys.path.insert(0, os.path.join(HERE, "..", "lib"))
 
 import grpc_client  # noqa: E402
 import harness  # noqa: E402
+import kafka_wire  # noqa: E402
 import record_batch  # noqa: E402
 
 pb = grpc_client.pb
@@ -53,6 +54,21 @@ def batches():
             seed("batch", f"{record_batch.CODEC_NAMES[codec]}-{count}",
                  bytes([0b1101, 40]) + record_batch.encode(records, codec=codec))
     seed("batch", "producer", bytes([0b0111, 70]) + record_batch.encode([b"x"], producer_id=7, producer_epoch=1, base_sequence=3))
+
+
+def kafka():
+    """Requests with a value in every field. Together they have every type of the tables."""
+    def example(field):
+        if field.kind == "ARRAY":
+            return [example(field.inner)] * 2
+        if field.kind == "STRUCT":
+            return {member.name: example(member) for member in field.inner}
+        return {"UUID": bytes(range(16)), "STRING": "a\0b", "TEXT": "text", "BYTES": b"bytes", "RECORDS": b"batch"}.get(field.kind, 1)
+
+    for name, version in (("Produce", 7), ("Produce", 13), ("Fetch", 4), ("Fetch", 17), ("Metadata", 12), ("JoinGroup", 5),
+                          ("OffsetCommit", 9), ("ConsumerGroupHeartbeat", 1), ("CreateTopics", 7), ("AlterClientQuotas", 1)):
+        fields = {field.name: example(field) for field in kafka_wire.APIS[name].request}
+        seed("kafka", f"{name}-{version}", b"\0" + kafka_wire.encode_request(name, version, fields)[4:])
 
 
 def made_log(base, end, epoch, codecs=range(5)):
@@ -251,6 +267,7 @@ class Seeds(harness.TestCase):
         answers()
         config()
         auth()
+        kafka()
 
 
 if __name__ == "__main__":
