@@ -1,2 +1,3 @@
 # Real daemons and the Kafka protocol.
 streamit_scripts(kafka connections LABELS integration kafka)
+streamit_scripts(kafka tables LABELS kafka extra)
