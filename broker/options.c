@@ -108,6 +108,10 @@ const struct sti_option *const brk_options[] = {
                "authentication. A member takes about 2 KB, 16 bytes for each topic that it "
                "subscribes to, and 10 bytes plus the length for each name or pattern. A partition "
                "of a group takes about 200 bytes. 0: no limit."),
+    OPTION_INT(CONF, "group_initial_rebalance_delay_ms", groups.initial_delay_ms, "300", 0, 3600000,
+               "ms",
+               "How long an empty classic group waits for more members after each one that joins, "
+               "before its first rebalance. Kafka's clients use classic groups by default."),
     OPTION_INT(
         CONF, "group_match_steps_per_client_per_s", groups.match_steps_per_client_per_s,
         "100000000", 0, INT64_C(1000000000000), NULL,

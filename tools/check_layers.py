@@ -63,8 +63,8 @@ FILE_ORDER = {
                        "maintenance", "describe", "producer_ids", "cluster"],
 
     # "broker/groups"
-    "broker/groups": ["charge", "pattern", "regex", "group", "assign", "records", "state", "shares", "reply", "offsets_topic",
-                      "shard load writer log_offsets offset_reset lag", "offsets", "heartbeat", "describe", "requests", "groups"],
+    "broker/groups": ["charge", "pattern", "regex", "group", "assign", "classic", "classic_records", "records", "state", "shares", "reply", "offsets_topic",
+                      "shard load writer log_offsets offset_reset lag classic_shard", "offsets", "heartbeat", "describe", "requests", "classic_requests", "groups"],
 }
 
 # The host that the tests of every folder may use.

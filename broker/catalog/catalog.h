@@ -22,6 +22,7 @@ enum {
     CAT_LEVEL_SPREAD_FAILOVER = 3, /* elections even out the leaders of a topic (decision 0068) */
     CAT_LEVEL_TOPIC_OWNERS = 3,    /* a topic stores the client that created it */
     CAT_LEVEL_SPLIT_GROUPS = 3,    /* a member of a group has its own records (groups/records.h) */
+    CAT_LEVEL_CLASSIC_GROUPS = 3,  /* groups whose members compute the assignment */
     CAT_LEVEL_PRODUCER_KEY = 3,    /* producer IDs have owners (decision 0071) */
     CAT_LEVEL = 3                  /* the highest level that this release supports */
 };

@@ -12,10 +12,55 @@
 
 static int32_t state_of(const struct grp_group *group)
 {
+    if (group->classic != NULL && group->member_count > 0) {
+        return grp_classic_is_stable(group) ? STI_GROUP_STABLE : STI_GROUP_REBALANCING;
+    }
     return group->member_count == 0            ? STI_GROUP_EMPTY
            : grp_is_stalled(group)             ? STI_GROUP_STALLED
            : group->moving > 0 || group->stale ? STI_GROUP_REBALANCING
                                                : STI_GROUP_STABLE;
+}
+
+/* What a listing shows of a group. The strings are borrowed. */
+static struct sti_group_info info_of(const struct grp_group *group)
+{
+    const struct grp_classic *classic = group->classic;
+    return (struct sti_group_info){
+        .struct_size = sizeof(struct sti_group_info),
+        .state = state_of(group),
+        .epoch = classic == NULL ? group->epoch : classic->generation,
+        .member_count = group->member_count,
+        .name = group->name,
+        .kind = classic != NULL || group->epoch == 0 ? STI_GROUP_CLASSIC : STI_GROUP_SERVER_DRIVEN,
+        .joining = classic != NULL && classic->phase == GRP_JOINING,
+        .protocol_type = classic == NULL ? "" : classic->protocol_type,
+        .protocol = classic == NULL ? "" : classic->protocol};
+}
+
+static struct sti_group_member member_of(const struct grp_group *group,
+                                         const struct grp_member *member)
+{
+    struct sti_group_member info = {.struct_size = sizeof info,
+                                    .epoch = member->epoch,
+                                    .id = member->id,
+                                    .instance_id = member->instance_id,
+                                    .client_id = member->client_id,
+                                    .host = member->host};
+    if (group->classic == NULL) {
+        info.topics = (const char *const *)member->subscription->topics;
+        info.topic_count = member->subscription->topic_count;
+        return info;
+    }
+    const struct sti_classic_entry *metadata =
+        grp_classic_metadata(member, group->classic->protocol);
+    info.epoch = group->classic->generation;
+    if (metadata != NULL && grp_classic_is_stable(group)) {
+        info.metadata = metadata->data;
+        info.metadata_len = metadata->len;
+        info.assignment = member->classic->assignment;
+        info.assignment_len = member->classic->assignment_len;
+    }
+    return info;
 }
 
 /* ---- one group ----------------------------------------------------------------------------- */
@@ -76,23 +121,13 @@ static void describe_resolved(struct grp_offset_query *query)
         const struct sti_group_row **row_ptrs = (void *)(rows + query->count + 1);
         const struct sti_group_member **member_ptrs = (void *)(infos + members + 1);
         for (uint32_t i = 0; i < members; i++) {
-            const struct grp_member *member = group->members[i];
-            infos[i] = (struct sti_group_member){.struct_size = sizeof infos[i],
-                                                 .epoch = member->epoch,
-                                                 .id = member->id,
-                                                 .instance_id = member->instance_id,
-                                                 .client_id = member->client_id,
-                                                 .host = member->host};
+            infos[i] = member_of(group, group->members[i]);
             member_ptrs[i] = &infos[i];
         }
-        const struct sti_group_info info = {.struct_size = sizeof info,
-                                            .state = state_of(group),
-                                            .epoch = group->epoch,
-                                            .member_count = members,
-                                            .row_count = rows_fill(query, group, rows, row_ptrs),
-                                            .name = group->name,
-                                            .members = member_ptrs,
-                                            .rows = row_ptrs};
+        struct sti_group_info info = info_of(group);
+        info.row_count = rows_fill(query, group, rows, row_ptrs);
+        info.members = member_ptrs;
+        info.rows = row_ptrs;
         const struct sti_group_info *const groups[] = {&info};
         call->groups = groups;
         call->group_count = 1;
@@ -211,7 +246,8 @@ static void list_end(struct listing *list)
 
 static void list_add(struct listing *list, const struct grp_group *group)
 {
-    if (list->status != STI_OK || (group->epoch == 0 && group->topic_count == 0) ||
+    if (list->status != STI_OK ||
+        (group->epoch == 0 && group->topic_count == 0 && group->classic == NULL) ||
         !brk_is_authorized(list->broker, list->call->request, STI_OP_DESCRIBE, STI_RESOURCE_GROUP,
                            group->name)) {
         return;
@@ -224,16 +260,17 @@ static void list_add(struct listing *list, const struct grp_group *group)
             list->capacity = capacity;
         }
     }
-    char *name = list->count < list->capacity ? strdup(group->name) : NULL;
+    struct sti_group_info info = info_of(group);
+    size_t name_len = strlen(info.name) + 1, type_len = strlen(info.protocol_type) + 1;
+    char *name = list->count < list->capacity ? malloc(name_len + type_len) : NULL;
     if (name == NULL) {
         list->status = sti_err_set(&list->err, STI_E_UNAVAILABLE, "out of memory");
         return;
     }
-    list->groups[list->count++] = (struct sti_group_info){.struct_size = sizeof *list->groups,
-                                                          .state = state_of(group),
-                                                          .epoch = group->epoch,
-                                                          .member_count = group->member_count,
-                                                          .name = name};
+    info.name = memcpy(name, info.name, name_len);
+    info.protocol_type = memcpy(name + name_len, info.protocol_type, type_len);
+    info.protocol = "";
+    list->groups[list->count++] = info;
 }
 
 /* Post the listing to the next shard, or complete the call after the last one. */

@@ -5,6 +5,7 @@
 #include <string.h>
 #include <sys/param.h>
 
+#include "broker/groups/classic.h"
 #include "lib/base/assert.h"
 #include "lib/base/siphash.h"
 
@@ -82,6 +83,12 @@ void grp_free_loaded(struct grp_member *member)
 
 static void member_free(struct grp_member *member)
 {
+    if (member->classic != NULL) {
+        free(member->classic->protocols);
+        free(member->classic->assignment);
+        free(member->classic->former_id);
+        free(member->classic);
+    }
     grp_free_loaded(member);
     grp_charge_end(&member->charge);
     free(member->id);
@@ -147,6 +154,23 @@ static void topic_free(struct grp_topic *topic)
     free(topic);
 }
 
+void grp_classic_end(struct grp_group *group)
+{
+    struct grp_classic *classic = group->classic;
+    if (classic == NULL) {
+        return;
+    }
+    while (classic->pending != NULL) {
+        struct grp_pending *pending = classic->pending;
+        classic->pending = pending->next;
+        grp_charge_end(&pending->charge);
+        free(pending);
+    }
+    grp_charge_end(&classic->charge);
+    free(classic);
+    group->classic = NULL;
+}
+
 void grp_drop(struct grp_table *table, struct grp_group *group)
 {
     struct grp_group **at = slot_of(table, group->name);
@@ -167,6 +191,7 @@ void grp_drop(struct grp_table *table, struct grp_group *group)
         group->subscriptions = subscription->next;
         subscription_free(subscription);
     }
+    grp_classic_end(group);
     grp_set_stored(group, INT32_MAX);
     grp_charge_end(&group->charge);
     free(group->cause);
@@ -413,7 +438,7 @@ size_t grp_member_cost(const struct grp_subscription *subscription)
 size_t grp_unstored_len(const struct grp_group *group)
 {
     size_t len = 0;
-    for (uint32_t i = 0; i < group->member_count; i++) {
+    for (uint32_t i = 0; group->classic == NULL && i < group->member_count; i++) {
         const struct grp_member *member = group->members[i];
         len += member->join_epoch > group->stored_epoch ? member->subscription->len : 0;
     }
@@ -536,6 +561,7 @@ static int join(struct grp_group *group, const struct sti_group_poll *call, cons
     if (*out == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "group %s: out of memory", group->name);
     }
+    grp_classic_end(group);
     (*out)->epoch = (*out)->join_epoch = ++group->epoch;
     return STI_OK;
 }
@@ -632,12 +658,16 @@ void grp_remove_released(struct grp_group *group, struct grp_member *member)
     struct grp_member *last = group->members[--group->member_count];
     group->members[member->index] = last;
     last->index = member->index;
-    subscription_set(group, member, NULL);
-    grp_charge_set(&member->charge, member->charge.account, GRP_MEMBER_BYTES);
-    member->next_removed = group->removed;
-    group->removed = member;
     group->stale = true;
-    member->epoch = group->epoch = next_epoch(group);
+    if (member->classic != NULL) { /* it has no records of its own */
+        member_free(member);
+    } else {
+        subscription_set(group, member, NULL);
+        grp_charge_set(&member->charge, member->charge.account, GRP_MEMBER_BYTES);
+        member->next_removed = group->removed;
+        group->removed = member;
+        member->epoch = group->epoch = next_epoch(group);
+    }
     if (group->member_count == 0) {
         free(group->members);
         group->members = NULL;

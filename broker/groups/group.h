@@ -36,6 +36,8 @@ enum {
 };
 
 struct grp_topic;
+struct grp_classic;
+struct grp_classic_member;
 
 /* The assignment plugin that a member asks for. The numbers are stored. */
 enum grp_assignor { GRP_ASSIGNOR_DEFAULT, GRP_ASSIGNOR_UNIFORM, GRP_ASSIGNOR_RANGE, GRP_ASSIGNORS };
@@ -68,8 +70,9 @@ struct grp_member {
     uint32_t unreadable;    /* number of its partitions with a `read_status` */
     uint32_t session_ms, rebalance_ms;
     struct grp_subscription *subscription;
-    uint64_t session_due_us; /* deadline for the next poll */
-    uint64_t revoke_due_us;  /* deadline for releasing revoked partitions, or GRP_NEVER */
+    struct grp_classic_member *classic; /* in a classic group, in the place of `subscription` */
+    uint64_t session_due_us;            /* deadline for the next poll */
+    uint64_t revoke_due_us; /* deadline for releasing revoked partitions, or GRP_NEVER */
     char *id, *instance_id, *client_id, *host;
     struct grp_charge charge;
     struct grp_member *next_removed;
@@ -134,7 +137,8 @@ struct grp_group {
     int32_t past_epoch;   /* the epoch that stores the past subscriptions */
     bool split;           /* members and past subscriptions have their own records */
     struct grp_charge charge;
-    struct grp_member *removed; /* members whose removal is not stored yet, the newest first */
+    struct grp_classic *classic; /* see classic.h; NULL: the group is server-driven */
+    struct grp_member *removed;  /* members whose removal is not stored yet, the newest first */
     uint32_t member_count, topic_count;
     struct grp_member **members;            /* unsorted */
     struct grp_topic **topics;              /* sorted by name */
@@ -183,6 +187,8 @@ struct grp_group *grp_get(struct grp_table *table, const char *name, struct ledg
 void grp_set_stored(struct grp_group *group, int32_t epoch);
 /* Remove a group from the table and free it. It must have no waiting polls. */
 void grp_drop(struct grp_table *table, struct grp_group *group);
+/* Make a group server-driven, if it is classic. It must have no members then. */
+void grp_classic_end(struct grp_group *group);
 /* Free all groups, and leave the table empty. */
 void grp_clear(struct grp_table *table);
 

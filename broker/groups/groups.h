@@ -21,8 +21,9 @@ struct brk_groups_conf {
     int64_t retention_ms;   /* how long an unused group keeps its offsets */
     int64_t session_timeout_ms, session_timeout_min_ms, session_timeout_max_ms;
     int64_t rebalance_timeout_ms;
-    int64_t members_max; /* per group */
-    int64_t groups_max;  /* per partition of the offsets topic */
+    int64_t initial_delay_ms; /* of the first rebalance of a classic group */
+    int64_t members_max;      /* per group */
+    int64_t groups_max;       /* per partition of the offsets topic */
     int64_t bytes_max, bytes_per_client_max;
     int64_t match_steps_per_client_per_s;
     int64_t query_bytes_max, query_bytes_per_client_max;
@@ -82,5 +83,7 @@ bool brk_groups_stopped(struct broker *broker, uint32_t deadline_ms);
 int brk_group_poll(void *self, struct sti_group_poll *call, struct sti_err *err);
 void brk_group_poll_cancel(void *self, struct sti_group_poll *call);
 int brk_group_call(void *self, struct sti_group_call *call, struct sti_err *err);
+int brk_group_classic(void *self, struct sti_group_classic *call, struct sti_err *err);
+void brk_group_classic_cancel(void *self, struct sti_group_classic *call);
 
 #endif /* STREAMIT_BROKER_GROUPS_GROUPS_H */

@@ -75,7 +75,8 @@ static int stale_epoch(const struct grp_member *member, int32_t epoch, struct st
 }
 
 int grp_kafka_committer_check(const struct grp_group *group, const struct sti_group_call *call,
-                              const struct grp_member **limited, struct sti_err *err)
+                              uint64_t now_us, const struct grp_member **limited,
+                              struct sti_err *err)
 {
     const struct grp_member *member;
     *limited = NULL;
@@ -84,6 +85,11 @@ int grp_kafka_committer_check(const struct grp_group *group, const struct sti_gr
     }
     if (group == NULL) {
         return sti_err_set(err, STI_E_NOT_FOUND, "there is no group %.80s", call->group);
+    }
+    if (group->classic != NULL) {
+        return grp_classic_check_commit(group, call->member_id,
+                                        call->instance_id == NULL ? "" : call->instance_id,
+                                        call->member_epoch, now_us, err);
     }
     int rc = member_find(group, call, &member, err);
     if (member == NULL) {
@@ -101,7 +107,7 @@ static int reader_check(const struct grp_group *group, const struct sti_group_ca
                         struct sti_err *err)
 {
     const struct grp_member *member;
-    if (group == NULL || group->member_count == 0 ||
+    if (group == NULL || group->member_count == 0 || group->classic != NULL ||
         (call->member_id[0] == '\0' && call->member_epoch < 0)) {
         return STI_OK;
     }
@@ -199,6 +205,11 @@ int grp_delete_partitions(struct grp_shard *shard, struct sti_group_call *call, 
     struct grp_group *group = grp_find(&shard->groups, call->group);
     if (group == NULL || group->deleting) {
         return sti_err_set(err, STI_E_NOT_FOUND, "there is no group %.80s", call->group);
+    }
+    if (group->classic != NULL && group->member_count > 0 &&
+        strcmp(group->classic->protocol_type, GRP_CONSUMER_TYPE) != 0) {
+        return sti_err_set(err, STI_E_PRECONDITION, "group %.80s has members: stop them first",
+                           call->group);
     }
     bool refreshed = grp_refresh(shard, group);
     grp_mark_dirty(shard, group);

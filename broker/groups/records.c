@@ -5,12 +5,9 @@
 #include <string.h>
 #include <sys/param.h>
 
+#include "broker/groups/fields.h"
 #include "lib/base/assert.h"
-#include "lib/base/buffer.h"
-#include "lib/base/cursor.h"
 #include "lib/base/encoding.h"
-
-#define PROTOCOL "streamit"
 
 enum {
     KEY_OFFSET = 1,
@@ -29,14 +26,6 @@ enum {
 };
 
 /* ---- writing ------------------------------------------------------------------------------- */
-
-/* Write a string with a 16-bit length. NULL becomes a null string. */
-static void put_text(struct buffer *out, const char *text)
-{
-    size_t len = text == NULL ? 0 : strlen(text);
-    buffer_put16(out, text == NULL ? UINT16_MAX : (uint16_t)len);
-    buffer_put(out, text, len);
-}
 
 /* Reserve a 32-bit length, which block_end fills in. @return the position after the length */
 static size_t block_begin(struct buffer *out)
@@ -270,7 +259,12 @@ static void write_header(struct writing *w, const struct holdings *h)
     struct buffer *value = &w->value;
     uint32_t count = group->split ? 0 : group->member_count;
     buffer_put16(value, GROUP_VERSION);
-    put_text(value, PROTOCOL);
+    if (group->classic != NULL) {
+        grp_classic_encode(value, group);
+        write_part(w, KEY_GROUP, NULL);
+        return;
+    }
+    put_text(value, GRP_SERVER_TYPE);
     buffer_put32(value, (uint32_t)group->epoch);
     put_text(value, NULL);
     put_text(value, NULL);
@@ -327,7 +321,7 @@ static void write_member(struct writing *w, const struct holdings *h,
 void grp_split(struct grp_group *group)
 {
     STI_ASSERT(group->epoch > group->stored_epoch);
-    for (uint32_t i = 0; i < group->member_count; i++) {
+    for (uint32_t i = 0; group->classic == NULL && i < group->member_count; i++) {
         group->members[i]->join_epoch = group->epoch;
     }
     group->past_epoch = group->epoch;
@@ -347,7 +341,7 @@ int grp_write_group(struct sti_batch_builder *builder, const struct grp_group *g
     if (group->split) {
         write_removed(&w); /* first, because a static member may be back under the same key */
     }
-    for (uint32_t i = 0; group->split && i < group->member_count; i++) {
+    for (uint32_t i = 0; group->split && group->classic == NULL && i < group->member_count; i++) {
         write_member(&w, &h, group->members[i]);
     }
     if (group->split && group->past_epoch > group->stored_epoch) {
@@ -371,53 +365,6 @@ static uint32_t get_varint(struct cursor *in)
         return 0;
     }
     return (uint32_t)value;
-}
-
-/* Copy a string of `len` bytes. A negative length marks a null string, which reads as "". */
-static void get_text(struct cursor *in, int64_t len, char *text, size_t room)
-{
-    const uint8_t *at = len <= 0 ? NULL : cursor_get_bytes(in, (size_t)len);
-    text[0] = '\0';
-    if (at != NULL && ((size_t)len >= room || memchr(at, 0, (size_t)len) != NULL)) {
-        in->failed = true;
-    } else if (at != NULL) {
-        memcpy(text, at, (size_t)len);
-        text[len] = '\0';
-    }
-}
-
-static void get_name(struct cursor *in, char name[GRP_NAME_MAX + 1])
-{
-    get_text(in, (int16_t)cursor_get16(in), name, GRP_NAME_MAX + 1);
-}
-
-/* Read a 32-bit length, and return a cursor over that many bytes. */
-static struct cursor get_block(struct cursor *in)
-{
-    int32_t len = (int32_t)cursor_get32(in);
-    return cursor_split(in, len < 0 ? 0 : (uint64_t)len);
-}
-
-static int malformed(struct sti_err *err, const char *what)
-{
-    return sti_err_set(err, STI_E_CORRUPT_BATCH, "a record of a consumer group is malformed: %s",
-                       what);
-}
-
-/* Open the account of an owner that a record names. The caller closes it. */
-static struct ledger_account *account_of(const struct grp_table *table, const char *owner)
-{
-    return table->ledger == NULL ? NULL : ledger_open(table->ledger, owner);
-}
-
-/* Read an owner, which older records lack, and open its account. */
-static struct ledger_account *get_owner(const struct grp_table *table, struct cursor *in)
-{
-    char owner[GRP_NAME_MAX + 1] = "";
-    if (in->left > 0) {
-        get_name(in, owner);
-    }
-    return account_of(table, owner);
 }
 
 static bool is_partition(const struct grp_table *table, int32_t i)
@@ -711,33 +658,41 @@ static bool is_split(struct cursor in)
     return !has_past && !in.failed && split != NULL && *split == 1;
 }
 
-static int read_group(struct grp_table *table, const char *name, struct cursor *value,
-                      struct sti_err *err)
+/* Remove all members, and make the group server-driven. */
+static void group_reset(struct grp_group *group)
 {
-    char protocol[GRP_NAME_MAX + 1], ignored[GRP_NAME_MAX + 1];
-    struct grp_group *group = grp_find(table, name);
-    if (value->at == NULL) {
-        if (group != NULL) {
-            grp_drop(table, group);
-        }
-        return STI_OK;
+    while (group->member_count > 0) {
+        remove_member(group, group->members[group->member_count - 1]);
     }
-    int64_t version = (int16_t)cursor_get16(value);
-    get_name(value, protocol);
-    if (version != GROUP_VERSION || strcmp(protocol, PROTOCOL) != 0) {
-        return sti_err_set(err, STI_E_UNSUPPORTED, "a group of protocol \"%.40s\", version %lld",
-                           protocol, (long long)version);
+    grp_classic_end(group);
+    group->moving = 0;
+}
+
+static int read_classic(const struct grp_table *table, struct grp_group *group,
+                        const char *protocol_type, struct cursor *value, struct sti_err *err)
+{
+    int32_t epoch = group->epoch;
+    group_reset(group);
+    group->split = true; /* past subscriptions keep their own record */
+    int rc = grp_classic_decode(table, group, protocol_type, value, &epoch, err);
+    if (rc != STI_OK) {
+        group_reset(group);
+    }
+    set_loaded(group, epoch);
+    return rc;
+}
+
+static int read_server_driven(const struct grp_table *table, struct grp_group *group,
+                              struct cursor *value, struct sti_err *err)
+{
+    char ignored[GRP_NAME_MAX + 1];
+    if (group->classic != NULL) {
+        group_reset(group);
     }
     int32_t epoch = (int32_t)cursor_get32(value);
     get_name(value, ignored);
     get_name(value, ignored);
     int64_t active_ms = (int64_t)cursor_get64(value), count = (int32_t)cursor_get32(value);
-    struct ledger_account *nobody = account_of(table, "");
-    group = grp_get(table, name, nobody);
-    ledger_close(nobody);
-    if (group == NULL) {
-        return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
-    }
     bool was_split = group->split;
     group->split = count == 0 && is_split(*value);
     for (uint32_t i = group->member_count; i > 0 && !(was_split && group->split); i--) {
@@ -779,6 +734,36 @@ static void read_kafka_member(struct grp_member *member, struct cursor *value)
                                                                  : GRP_ASSIGNOR_DEFAULT;
     get_name(value, rack);
     grp_set_rack(member, rack);
+}
+
+static int read_group(struct grp_table *table, const char *name, struct cursor *value,
+                      struct sti_err *err)
+{
+    char protocol[GRP_NAME_MAX + 1];
+    struct grp_group *group = grp_find(table, name);
+    if (value->at == NULL) {
+        if (group != NULL) {
+            grp_drop(table, group);
+        }
+        return STI_OK;
+    }
+    int64_t version = (int16_t)cursor_get16(value);
+    get_name(value, protocol);
+    if (version != GROUP_VERSION) {
+        return sti_err_set(err, STI_E_UNSUPPORTED, "a group of version %lld", (long long)version);
+    }
+    if (value->failed) {
+        return malformed(err, "a group");
+    }
+    struct ledger_account *nobody = account_of(table, "");
+    group = grp_get(table, name, nobody);
+    ledger_close(nobody);
+    if (group == NULL) {
+        return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
+    }
+    return strcmp(protocol, GRP_SERVER_TYPE) == 0
+               ? read_server_driven(table, group, value, err)
+               : read_classic(table, group, protocol, value, err);
 }
 
 /* Read the own record of a member. @param member  the member with that key, or NULL */
@@ -851,6 +836,12 @@ static int read_part(struct grp_table *table, const char *name, int64_t kind, st
     struct grp_group *group = creates ? grp_get(table, name, NULL) : grp_find(table, name);
     if (group == NULL) {
         return creates ? sti_err_set(err, STI_E_NO_MEMORY, "out of memory") : STI_OK;
+    }
+    if (group->classic != NULL && kind != KEY_PAST) {
+        if (!creates) {
+            return STI_OK; /* it is about a member from the time before the group became classic */
+        }
+        group_reset(group);
     }
     struct grp_member *member =
         id[0] == '\0' ? grp_find_instance(group, instance_id) : grp_find_member(group, id);

@@ -35,13 +35,22 @@
  *     int16 1, int32 epoch of the member,
  *     for each topic: its id, and for each partition int32 assign_epoch, int32 revoke_epoch
  *
+ * A classic group has one record, with the key of a group:
+ *
+ *     classic  value  int16 3, str protocol type, int32 generation, str protocol or null, str leader
+ *                     or null, int64 time (ms), members with their bytes as they have sent them;
+ *                     after Kafka's fields: int32 epoch, int8 rebalancing, str owner, str owner of
+ *                     the assignments, and for each member str owner
+ *
  * A record without a value is a tombstone. The reader accepts offset values of versions 0 to 4,
- * and skips records of other kinds or protocols. Older records have no owners, and are not split.
+ * and skips records of other kinds. Older records have no owners, and are not split.
  */
 #ifndef STREAMIT_BROKER_GROUPS_RECORDS_H
 #define STREAMIT_BROKER_GROUPS_RECORDS_H
 
-#include "broker/groups/group.h"
+#include "broker/groups/classic.h"
+#include "lib/base/buffer.h"
+#include "lib/base/cursor.h"
 #include "streamit/record_batch.h"
 
 /* Append the record of a committed offset, or a tombstone if the offset of the row is -1.
@@ -63,5 +72,15 @@ int grp_write_tombstone(struct sti_batch_builder *builder, const struct grp_grou
  * @return STI_OK; STI_E_UNSUPPORTED (unknown kind or version; nothing changes); STI_E_CORRUPT_BATCH
  * (an offset keeps its value, a group loses its members); STI_E_NO_MEMORY */
 int grp_read_record(struct grp_table *table, const struct sti_record *record, struct sti_err *err);
+
+/* ---- classic_records.c ---- */
+
+/* Write the value of a classic group, from its protocol type on. */
+void grp_classic_encode(struct buffer *out, const struct grp_group *group);
+/* Read the rest of that value into a group without members. After an error, the caller removes the
+ * members. @param epoch  out: the group epoch @return as grp_read_record */
+int grp_classic_decode(const struct grp_table *table, struct grp_group *group,
+                       const char *protocol_type, struct cursor *in, int32_t *epoch,
+                       struct sti_err *err);
 
 #endif /* STREAMIT_BROKER_GROUPS_RECORDS_H */

@@ -51,11 +51,9 @@ static int find_coordinator(struct broker *broker, const char *group, int32_t *i
     return STI_OK;
 }
 
-/* Run a task on the strand of the group's shard: see grp_shard_run.
- * @return STI_OK (the task is posted or has run), STI_E_COORDINATOR_MOVED, STI_E_UNAVAILABLE */
-static int dispatch(struct broker *broker, const struct sti_request *request, const char *group,
-                    struct sti_task *task, bool quick, struct grp_shard **shard_out,
-                    int32_t *leader, struct sti_err *err)
+int grp_dispatch(struct broker *broker, const struct sti_request *request, const char *group,
+                 struct sti_task *task, bool quick, struct grp_shard **shard_out, int32_t *leader,
+                 struct sti_err *err)
 {
     const struct sti_host *host = broker->host;
     int32_t index;
@@ -81,7 +79,7 @@ static int dispatch(struct broker *broker, const struct sti_request *request, co
 
 /* ---- polls --------------------------------------------------------------------------------- */
 
-static bool is_text(const char *text, size_t max)
+bool grp_is_text(const char *text, size_t max)
 {
     size_t len = strlen(text);
     for (size_t i = 0; i < len; i++) {
@@ -97,9 +95,9 @@ static bool is_set(const char *text)
     return text != NULL && text[0] != '\0';
 }
 
-static int name_check(const char *group, struct sti_err *err)
+int grp_name_check(const char *group, struct sti_err *err)
 {
-    return is_set(group) && is_text(group, GRP_NAME_MAX)
+    return is_set(group) && grp_is_text(group, GRP_NAME_MAX)
                ? STI_OK
                : sti_err_set(err, STI_E_INVALID_ARGUMENT,
                              "a group name must have 1 to %d bytes and no control characters",
@@ -237,7 +235,7 @@ static int topics_check(struct broker *broker, const struct sti_group_poll *call
     int rc = STI_OK;
     size_t len = 0; /* total length of the patterns */
     for (uint32_t i = 0; rc == STI_OK && i < call->topic_count; i++) {
-        if (!is_text(call->topics[i], STI_TOPIC_NAME_MAX) || call->topics[i][0] == '\0') {
+        if (!grp_is_text(call->topics[i], STI_TOPIC_NAME_MAX) || call->topics[i][0] == '\0') {
             rc = sti_err_set(err, STI_E_INVALID_ARGUMENT,
                              "a subscription is the name of a topic or a pattern, of at most %u "
                              "characters",
@@ -285,15 +283,15 @@ static int heartbeat_check(struct broker *broker, const struct sti_group_poll *c
 static int poll_check(struct broker *broker, const struct sti_group_poll *call, struct sti_err *err)
 {
     bool idle = call->topic_count == 0 && !grp_is_heartbeat(call);
-    int rc = name_check(call->group, err);
+    int rc = grp_name_check(call->group, err);
     if (rc == STI_OK && broker->groups->assignment.vtable == NULL) {
         rc = sti_err_set(err, STI_E_UNSUPPORTED,
                          "this node has no plugin that assigns partitions to members: add "
                          "coordinator_sticky to its configuration");
     }
-    if (rc == STI_OK &&
-        (idle || call->member_id == NULL || call->instance_id == NULL ||
-         !is_text(call->member_id, GRP_NAME_MAX) || !is_text(call->instance_id, GRP_NAME_MAX))) {
+    if (rc == STI_OK && (idle || call->member_id == NULL || call->instance_id == NULL ||
+                         !grp_is_text(call->member_id, GRP_NAME_MAX) ||
+                         !grp_is_text(call->instance_id, GRP_NAME_MAX))) {
         rc = sti_err_set(err, STI_E_INVALID_ARGUMENT,
                          idle ? "a member must subscribe to at least one topic"
                               : "the id of a member has at most 255 bytes");
@@ -338,8 +336,8 @@ int brk_group_poll(void *self, struct sti_group_poll *call, struct sti_err *err)
     if (rc == STI_OK) {
         bool quick = call->topic_count <= QUICK_TOPICS_MAX &&
                      (!grp_is_heartbeat(call) || call->heartbeat->regex == NULL);
-        rc = dispatch(broker, call->request, call->group, &state->task, quick, &state->shard,
-                      &call->leader_hint, &reason);
+        rc = grp_dispatch(broker, call->request, call->group, &state->task, quick, &state->shard,
+                          &call->leader_hint, &reason);
     }
     if (rc != STI_OK) {
         grp_poll_complete(broker, call, rc, &reason);
@@ -347,16 +345,20 @@ int brk_group_poll(void *self, struct sti_group_poll *call, struct sti_err *err)
     return STI_OK;
 }
 
-void brk_group_poll_cancel(void *self, struct sti_group_poll *call)
+void grp_cancel(struct broker *broker, struct grp_poll_state *state)
 {
-    struct broker *broker = self;
     pthread_mutex_lock(&broker->groups->mu);
-    struct grp_shard *shard = grp_poll_state(call)->shard;
-    atomic_store(&grp_poll_state(call)->cancelled, true);
+    struct grp_shard *shard = state->shard;
+    atomic_store(&state->cancelled, true);
     if (shard != NULL && !broker->groups->stopping) {
         grp_shard_post_check(shard);
     }
     pthread_mutex_unlock(&broker->groups->mu);
+}
+
+void brk_group_poll_cancel(void *self, struct sti_group_poll *call)
+{
+    grp_cancel(self, grp_poll_state(call));
 }
 
 /* ---- other calls --------------------------------------------------------------------------- */
@@ -452,8 +454,10 @@ static int commit_begin(struct grp_shard *shard, struct sti_group_call *call, st
     struct grp_group *group = grp_find(&shard->groups, call->group);
     struct ledger_account *payer = NULL;
     const struct grp_member *member = NULL;
-    int rc = is_kafka(call) ? grp_kafka_committer_check(group, call, &member, err)
-                            : committer_check(group, call, &member, err);
+    int rc =
+        is_kafka(call)
+            ? grp_kafka_committer_check(group, call, sti_now_us(shard->broker->host), &member, err)
+            : committer_check(group, call, &member, err);
     if (rc == STI_OK && group != NULL && group->deleting) {
         rc = sti_err_set(err, STI_E_UNAVAILABLE, "the group is being deleted; try again");
     }
@@ -496,8 +500,8 @@ static void connection_lost(struct grp_shard *shard, const struct sti_group_call
     struct grp_group *group = grp_find(&shard->groups, call->group);
     struct grp_member *member = group == NULL ? NULL : grp_find_member(group, call->member_id);
     uint64_t due_us = sti_now_us(shard->broker->host) + GRP_RECONNECT_US;
-    if (member != NULL && member->poll == NULL && member->instance_id[0] == '\0' &&
-        !member->kafka && member->session_due_us > due_us) {
+    if (member != NULL && member->classic == NULL && member->poll == NULL &&
+        member->instance_id[0] == '\0' && !member->kafka && member->session_due_us > due_us) {
         member->session_due_us = due_us;
         grp_shard_schedule(shard, due_us);
     }
@@ -647,7 +651,7 @@ static void value_check(const struct sti_group_call *call, struct sti_group_row 
     } else if (row->offset < 0) {
         grp_row_fail(row, STI_E_INVALID_ARGUMENT, "an offset cannot be negative");
     } else if (!is_kafka(call) && row->metadata != NULL &&
-               !is_text(row->metadata, GRP_METADATA_MAX)) {
+               !grp_is_text(row->metadata, GRP_METADATA_MAX)) {
         grp_row_fail(row, STI_E_INVALID_ARGUMENT,
                      "metadata can have at most 4096 bytes and no control characters");
     }
@@ -672,7 +676,7 @@ static int call_check(struct broker *broker, struct sti_group_call *call, struct
                                     call->group, NULL, err);
     }
     bool deletes = call->operation == STI_GROUP_DELETE_OFFSETS;
-    int rc = name_check(call->group, err);
+    int rc = grp_name_check(call->group, err);
     if (rc == STI_OK) {
         rc = brk_authorize_action(broker, call->request, operations[call->operation],
                                   STI_RESOURCE_GROUP, call->group,
@@ -734,8 +738,8 @@ int brk_group_call(void *self, struct sti_group_call *call, struct sti_err *err)
         return STI_OK;
     }
     if (rc == STI_OK) {
-        rc = dispatch(broker, call->request, call->group, &state->task, true, &state->shard,
-                      &leader, &reason);
+        rc = grp_dispatch(broker, call->request, call->group, &state->task, true, &state->shard,
+                          &leader, &reason);
     }
     if (rc != STI_OK) {
         grp_call_end(call, rc, leader, &reason);

@@ -41,6 +41,7 @@ static void unload(struct grp_shard *shard)
                 group->members[k]->poll->leader_hint = leader;
                 grp_poll_end(shard, group->members[k], rc, &err);
             }
+            grp_classic_fail(shard, group->members[k], leader, &err);
         }
     }
     grp_fail_commits(shard, rc, leader, &err);
@@ -107,6 +108,9 @@ void grp_shard_loaded(struct grp_shard *shard, int status, const struct sti_err 
                 member->revoke_due_us =
                     member->session_due_us + member->rebalance_ms * UINT64_C(1000);
             }
+        }
+        if (group->classic != NULL) {
+            grp_classic_restart(group, now);
         }
     }
     if (shard->groups.count > 0) {
@@ -350,6 +354,11 @@ bool grp_refresh(struct grp_shard *shard, struct grp_group *group)
             }
         }
     }
+    if (group->classic != NULL) {
+        bool done = grp_classic_refresh(shard, group, image, last_created_index(shard, image));
+        cat_unref(image);
+        return done;
+    }
     if (!match_members(shard, group, image)) {
         group->stale = true; /* each tick tries again */
         cat_unref(image);
@@ -378,16 +387,21 @@ void grp_evict(struct grp_shard *shard, struct grp_group *group, struct grp_memb
             reason == NULL ? "a member has left its group" : reason,
             STI_F_STR("group", group->name), STI_F_STR("member", member->id),
             STI_F_STR("client_id", member->client_id), STI_F_STR("host", member->host));
+    sti_err_set(&err, STI_E_UNKNOWN_MEMBER, "group %s: %s", group->name,
+                reason == NULL ? "the member has left" : reason);
+    grp_classic_fail(shard, member, -1, &err);
     if (member->poll != NULL) {
-        sti_err_set(&err, STI_E_UNKNOWN_MEMBER, "group %s: %s", group->name,
-                    reason == NULL ? "the member has left" : reason);
         grp_poll_end(shard, member, STI_E_UNKNOWN_MEMBER, &err);
     }
     if (reason != NULL) {
         const struct sti_request request = grp_member_request(member);
         grp_set_cause(shard->broker, group, &request);
     }
-    grp_remove_member(group, member);
+    if (group->classic != NULL) {
+        grp_classic_remove(group, member, sti_now_us(shard->broker->host));
+    } else {
+        grp_remove_member(group, member);
+    }
     if (group->member_count == 0) {
         group->active_ms = sti_now_ms(shard->broker->host);
     }
@@ -476,7 +490,7 @@ static uint64_t check_timeouts(struct grp_shard *shard, struct grp_group *group,
 /* True if the group never had a change to store, and has no offsets or pending commits. */
 static bool is_empty(const struct grp_group *group)
 {
-    bool empty = group->epoch == 0;
+    bool empty = group->epoch == 0 && (group->classic == NULL || group->classic->pending == NULL);
     for (uint32_t t = 0; empty && t < group->topic_count; t++) {
         for (int32_t i = 0; empty && i < group->topics[t]->count; i++) {
             const struct grp_partition *p = &group->topics[t]->partitions[i];
@@ -566,7 +580,9 @@ static void tick(struct grp_shard *shard)
         if (expires && not_serving == NULL) {
             grp_evict_denied(shard, group);
         }
-        uint64_t group_due = check_timeouts(shard, group, now, grace, not_serving);
+        uint64_t group_due = group->classic != NULL
+                                 ? grp_classic_tick(shard, group, now, grace, not_serving)
+                                 : check_timeouts(shard, group, now, grace, not_serving);
         due = MIN(due, group_due);
         if (changed || group->stale || group->moving > 0) {
             grp_refresh(shard, group);
@@ -611,6 +627,9 @@ void grp_end_cancelled_polls(struct grp_shard *shard)
     uint64_t soon = sti_now_us(shard->broker->host) + GRP_RECONNECT_US;
     sti_err_set(&err, STI_E_CANCELLED, "the call was cancelled");
     GRP_FOR_EACH (group, &shard->groups) {
+        if (group->classic != NULL) {
+            grp_classic_end_cancelled(shard, group, &err);
+        }
         for (uint32_t k = 0; k < group->member_count; k++) {
             struct grp_member *member = group->members[k];
             if (member->poll == NULL || !atomic_load(&grp_poll_state(member->poll)->cancelled)) {

@@ -56,6 +56,13 @@ static inline struct grp_poll_state *grp_poll_state(struct sti_group_poll *call)
     return (struct grp_poll_state *)(void *)call->state;
 }
 
+/* A call of a classic member has the same state as a poll. */
+static inline struct grp_poll_state *grp_classic_state(struct sti_group_classic *call)
+{
+    _Static_assert(sizeof(struct grp_poll_state) <= sizeof call->state, "the state fits");
+    return (struct grp_poll_state *)(void *)call->state;
+}
+
 static inline struct grp_call_state *grp_call_state(struct sti_group_call *call)
 {
     return (struct grp_call_state *)(void *)call->state;
@@ -158,6 +165,14 @@ int grp_admit_group(struct grp_shard *shard, const char *name, struct ledger_acc
  * @return STI_OK, STI_E_RESOURCE_EXHAUSTED, STI_E_THROTTLED */
 int grp_admit_poll(struct grp_shard *shard, struct grp_group *group, struct sti_group_poll *call,
                    bool rewrites, struct ledger_account *payer, struct sti_err *err);
+/* Check the limits for the JOIN of a classic member, which is NULL if it is new.
+ * @return STI_OK, STI_E_RESOURCE_EXHAUSTED, STI_E_THROTTLED */
+int grp_admit_join(struct broker *broker, struct grp_group *group, const struct grp_member *member,
+                   struct sti_group_classic *call, struct ledger_account *payer,
+                   struct sti_err *err);
+/* Check the limits for the SYNC of a leader. @return STI_OK, STI_E_RESOURCE_EXHAUSTED */
+int grp_admit_assignments(const struct grp_group *group, const struct sti_group_classic *call,
+                          struct ledger_account *payer, struct sti_err *err);
 /* True if the owner of a member has time left to match its subscription. Logs it if not. */
 bool grp_may_match(struct broker *broker, const struct grp_group *group,
                    const struct grp_member *member);
@@ -224,6 +239,33 @@ void grp_shard_loaded(struct grp_shard *shard, int status, const struct sti_err 
  * needed. A member is removed if its owner has no room for its topics.
  * @return false if the matches are incomplete (grp_may_match); the assignment then stays */
 bool grp_refresh(struct grp_shard *shard, struct grp_group *group);
+
+/* ---- classic_shard.c ---- */
+
+/* Complete a call, which can then no longer be cancelled. @thread any */
+void grp_classic_complete(struct broker *broker, struct sti_group_classic *call, int status,
+                          const struct sti_err *err);
+/* Fail the waiting call of a member, if it is classic and has one. `leader` is a hint, or -1. */
+void grp_classic_fail(struct grp_shard *shard, struct grp_member *member, int32_t leader,
+                      const struct sti_err *err);
+/* If the group is classic, answer the waiting calls that need not wait any longer. */
+void grp_classic_notify(struct grp_shard *shard, struct grp_group *group);
+/* After a change: start the next generation if it is due, and answer waiting calls. */
+void grp_classic_advance(struct grp_shard *shard, struct grp_group *group);
+/* Give all members a full session, and the rebalance its full time. */
+void grp_classic_restart(struct grp_group *group, uint64_t now);
+/* Evict the members that have missed a deadline. @return the next deadline of a member
+ * @param grace  members could not reach this node: restart all deadlines
+ * @param not_serving  the error for waiting calls if the shard cannot serve, else NULL */
+uint64_t grp_classic_tick(struct grp_shard *shard, struct grp_group *group, uint64_t now,
+                          bool grace, const struct sti_err *not_serving);
+/* Fail the cancelled calls of a classic group with `err`. */
+void grp_classic_end_cancelled(struct grp_shard *shard, struct grp_group *group,
+                               const struct sti_err *err);
+/* Set `subscribed` and the assignees from the bytes of the members, if these have changed or a
+ * topic is new. @param created_index  of the newest topic @return as grp_refresh */
+bool grp_classic_refresh(struct grp_shard *shard, struct grp_group *group,
+                         const struct cat_image *image, uint64_t created_index);
 
 /* ---- load.c ---- */
 
@@ -363,9 +405,10 @@ bool grp_row_check(const struct grp_group *group, const struct cat_image *image,
                    struct sti_group_row *row);
 /* Check the caller of a commit with STI_GROUP_KAFKA. `group` may be NULL.
  * @param limited  out: the member if it may commit only its own partitions, else NULL
- * @return STI_OK, STI_E_NOT_FOUND, STI_E_UNKNOWN_MEMBER, STI_E_STALE_EPOCH */
+ * @return STI_OK, STI_E_NOT_FOUND, or as grp_classic_check_commit */
 int grp_kafka_committer_check(const struct grp_group *group, const struct sti_group_call *call,
-                              const struct grp_member **limited, struct sti_err *err);
+                              uint64_t now_us, const struct grp_member **limited,
+                              struct sti_err *err);
 /* Run STI_GROUP_OFFSETS. After STI_OK the call is complete. */
 int grp_fetch_offsets(struct grp_shard *shard, struct sti_group_call *call, struct sti_err *err);
 /* Run STI_GROUP_DELETE_OFFSETS with STI_GROUP_KAFKA. After STI_OK the call completes when the batch
@@ -387,6 +430,20 @@ int grp_heartbeat(struct grp_shard *shard, struct grp_group *group, struct sti_g
 void grp_describe(struct grp_shard *shard, struct sti_group_call *call);
 /* Run STI_GROUP_LIST over all shards, and complete the call. @thread any */
 void grp_list(struct broker *broker, struct sti_group_call *call);
+
+/* ---- requests.c ---- */
+
+/* True if the text has at most `max` bytes, and no control characters. */
+bool grp_is_text(const char *text, size_t max);
+/* Check the name of a group. @return STI_OK, STI_E_INVALID_ARGUMENT */
+int grp_name_check(const char *group, struct sti_err *err);
+/* Run a task on the strand of the group's shard: see grp_shard_run. @thread any
+ * @return STI_OK (the task is posted or has run), STI_E_COORDINATOR_MOVED, STI_E_UNAVAILABLE */
+int grp_dispatch(struct broker *broker, const struct sti_request *request, const char *group,
+                 struct sti_task *task, bool quick, struct grp_shard **shard_out, int32_t *leader,
+                 struct sti_err *err);
+/* Cancel a poll, or a call of a classic member. @thread any */
+void grp_cancel(struct broker *broker, struct grp_poll_state *state);
 
 /* ---- offsets_topic.c ---- */
 

@@ -124,14 +124,27 @@ static bool may_add_group(const struct grp_table *table, const struct ledger_acc
     return left > 0;
 }
 
-static bool may_add_member(const struct grp_group *group, const struct ledger_account *payer,
-                           int64_t max)
+/* Check that `payer` may add a member. An id that a classic member has not used yet counts too. */
+static int check_member_count(const struct broker *broker, const struct grp_group *group,
+                              const struct ledger_account *payer, struct sti_err *err)
 {
-    int64_t left = guaranteed(max);
-    for (uint32_t i = 0; group->member_count >= max && left > 0 && i < group->member_count; i++) {
+    const struct grp_classic *classic = group->classic;
+    int64_t max = broker->groups->conf->members_max, left = guaranteed(max);
+    if (group->member_count + (classic == NULL ? 0 : classic->pending_count) < max) {
+        return STI_OK;
+    }
+    for (uint32_t i = 0; left > 0 && i < group->member_count; i++) {
         left -= group->members[i]->charge.account == payer;
     }
-    return left > 0;
+    for (const struct grp_pending *p = classic == NULL ? NULL : classic->pending;
+         left > 0 && p != NULL; p = p->next) {
+        left -= p->charge.account == payer;
+    }
+    return left > 0 ? STI_OK
+                    : sti_err_set(err, STI_E_RESOURCE_EXHAUSTED,
+                                  "another member of %.80s in group %.80s would exceed "
+                                  "broker.group_members_max = %lld",
+                                  payer->owner, group->name, (long long)max);
 }
 
 int grp_admit_group(struct grp_shard *shard, const char *name, struct ledger_account *payer,
@@ -213,9 +226,15 @@ int grp_admit_poll(struct grp_shard *shard, struct grp_group *group, struct sti_
                    bool rewrites, struct ledger_account *payer, struct sti_err *err)
 {
     struct broker *broker = shard->broker;
-    int64_t max = broker->groups->conf->members_max;
     bool joins = call->member_id[0] == '\0';
     const struct grp_member *member = grp_find_caller(group, call);
+    if (group->classic != NULL && group->member_count > 0) {
+        return sti_err_set(
+            err, STI_E_PRECONDITION,
+            "group %.80s has members of Kafka's classic protocol: stop them first, or "
+            "use another group",
+            group->name);
+    }
     if (!joins && (member == NULL || call->member_epoch > member->notified_epoch)) {
         return STI_OK; /* grp_poll rejects the unknown member */
     }
@@ -226,14 +245,11 @@ int grp_admit_poll(struct grp_shard *shard, struct grp_group *group, struct sti_
         (member->charge.account == payer || grp_owner(&member->charge)[0] == '\0')) {
         return STI_OK;
     }
-    if (member == NULL && !may_add_member(group, payer, max)) {
-        return sti_err_set(err, STI_E_RESOURCE_EXHAUSTED,
-                           "another member of %.80s in group %.80s would exceed "
-                           "broker.group_members_max = %lld",
-                           payer->owner, group->name, (long long)max);
-    }
     size_t len = grp_topics_len(call->topics, call->topic_count);
-    int rc = check_write_len(broker, group, member, len, call, err);
+    int rc = member == NULL ? check_member_count(broker, group, payer, err) : STI_OK;
+    if (rc == STI_OK) {
+        rc = check_write_len(broker, group, member, len, call, err);
+    }
     if (rc == STI_OK) {
         rc = grp_check_room(member == NULL ? NULL : &member->charge, payer,
                             poll_cost(group, member, call, len), err);
@@ -246,6 +262,59 @@ int grp_admit_poll(struct grp_shard *shard, struct grp_group *group, struct sti_
         grp_set_cause(broker, group, call->request);
     }
     return rc;
+}
+
+/* ---- classic groups ------------------------------------------------------------------------- */
+
+/* Check that the one record of a classic group can hold `len` more bytes besides its members. */
+static int check_record_len(const struct grp_group *group, size_t len, struct sti_err *err)
+{
+    return grp_classic_len(group) + len <= GRP_WRITE_MAX
+               ? STI_OK
+               : sti_err_set(err, STI_E_RESOURCE_EXHAUSTED,
+                             "the metadata and assignments of group %.80s would exceed 8 MiB: "
+                             "split the group",
+                             group->name);
+}
+
+int grp_admit_join(struct broker *broker, struct grp_group *group, const struct grp_member *member,
+                   struct sti_group_classic *call, struct ledger_account *payer,
+                   struct sti_err *err)
+{
+    struct grp_pending **pending = grp_pending_find(group, call->member_id);
+    const struct grp_charge *paid = member != NULL    ? &member->charge
+                                    : pending != NULL ? &(*pending)->charge
+                                                      : NULL;
+    size_t len = grp_entries_len(call->entries, call->entry_count);
+    size_t old = member == NULL ? 0 : member->charge.bytes - GRP_MEMBER_BYTES;
+    size_t assigned = group->classic == NULL ? 0 : group->classic->charge.bytes;
+    int rc = paid == NULL ? check_member_count(broker, group, payer, err) : STI_OK;
+    if (rc == STI_OK && len > old) {
+        rc = check_record_len(group, assigned + len - old, err);
+    }
+    if (rc == STI_OK) {
+        rc = grp_check_room(paid, payer, GRP_MEMBER_BYTES + len, err);
+    }
+    /* A member that follows a rebalance has not caused it. */
+    if (rc == STI_OK &&
+        (member == NULL || call->member_id[0] == '\0' || group->classic->phase != GRP_JOINING)) {
+        rc = grp_quota_check(broker, call->request, &call->retry_after_ms, err);
+        if (rc == STI_OK) {
+            grp_set_cause(broker, group, call->request);
+        }
+    }
+    return rc;
+}
+
+int grp_admit_assignments(const struct grp_group *group, const struct sti_group_classic *call,
+                          struct ledger_account *payer, struct sti_err *err)
+{
+    size_t len = 0;
+    for (uint32_t i = 0; i < call->entry_count; i++) {
+        len += call->entries[i]->len;
+    }
+    int rc = check_record_len(group, len, err);
+    return rc == STI_OK ? grp_check_room(&group->classic->charge, payer, len, err) : rc;
 }
 
 /* ---- the time to match subscriptions -------------------------------------------------------- */

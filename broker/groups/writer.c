@@ -186,13 +186,18 @@ static int fill_groups(struct grp_shard *shard, int64_t now_ms, struct sti_err *
         if (group->deleting) {
             continue;
         }
+        if (group->classic != NULL) {
+            grp_classic_advance(shard, group);
+        }
         if (group->stale) {
             grp_refresh(shard, group);
         }
         if (group->dirty) {
             continue; /* the refresh has removed a member, and queued the group again */
         }
-        grp_reconcile(group, now);
+        if (group->classic == NULL) {
+            grp_reconcile(group, now);
+        }
         grp_track_rebalance(shard, group, now);
         if (group->epoch == group->stored_epoch) {
             grp_notify(shard, group);
@@ -477,6 +482,7 @@ static void write_done(struct grp_shard *shard)
         if (stored) {
             grp_set_stored(groups, groups->sent_epoch);
             grp_notify(shard, groups);
+            grp_classic_notify(shard, groups);
         }
         if (!stored || groups->moving > 0 || groups->epoch != groups->stored_epoch) {
             grp_mark_dirty(shard, groups);

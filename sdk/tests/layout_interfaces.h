@@ -11,6 +11,7 @@
 #include "streamit/assignment.h"
 #include "streamit/auth.h"
 #include "streamit/broker.h"
+#include "streamit/broker_classic.h"
 #include "streamit/metadata.h"
 #include "streamit/metrics.h"
 #include "streamit/peer.h"
@@ -571,15 +572,21 @@ LAYOUT_FIELD(sti_group_heartbeat, assignor, 16, 8);
 LAYOUT_FIELD(sti_group_heartbeat, rack, 24, 8);
 LAYOUT_FIELD(sti_group_heartbeat, topic_denied, 32, 1);
 
-LAYOUT_SIZE(sti_group_member, 40);
+LAYOUT_SIZE(sti_group_member, 80);
 LAYOUT_FIELD(sti_group_member, struct_size, 0, 4);
 LAYOUT_FIELD(sti_group_member, epoch, 4, 4);
 LAYOUT_FIELD(sti_group_member, id, 8, 8);
 LAYOUT_FIELD(sti_group_member, instance_id, 16, 8);
 LAYOUT_FIELD(sti_group_member, client_id, 24, 8);
 LAYOUT_FIELD(sti_group_member, host, 32, 8);
+LAYOUT_FIELD(sti_group_member, topics, 40, 8);
+LAYOUT_FIELD(sti_group_member, topic_count, 48, 4);
+LAYOUT_FIELD(sti_group_member, metadata_len, 52, 4);
+LAYOUT_FIELD(sti_group_member, assignment_len, 56, 4);
+LAYOUT_FIELD(sti_group_member, metadata, 64, 8);
+LAYOUT_FIELD(sti_group_member, assignment, 72, 8);
 
-LAYOUT_SIZE(sti_group_info, 48);
+LAYOUT_SIZE(sti_group_info, 72);
 LAYOUT_FIELD(sti_group_info, struct_size, 0, 4);
 LAYOUT_FIELD(sti_group_info, state, 4, 4);
 LAYOUT_FIELD(sti_group_info, epoch, 8, 4);
@@ -588,8 +595,12 @@ LAYOUT_FIELD(sti_group_info, row_count, 16, 4);
 LAYOUT_FIELD(sti_group_info, name, 24, 8);
 LAYOUT_FIELD(sti_group_info, members, 32, 8);
 LAYOUT_FIELD(sti_group_info, rows, 40, 8);
+LAYOUT_FIELD(sti_group_info, kind, 48, 4);
+LAYOUT_FIELD(sti_group_info, joining, 52, 1);
+LAYOUT_FIELD(sti_group_info, protocol_type, 56, 8);
+LAYOUT_FIELD(sti_group_info, protocol, 64, 8);
 
-LAYOUT_SIZE(sti_group_call, 400);
+LAYOUT_SIZE(sti_group_call, 408);
 LAYOUT_FIELD(sti_group_call, struct_size, 0, 4);
 LAYOUT_FIELD(sti_group_call, operation, 4, 4);
 LAYOUT_FIELD(sti_group_call, request, 8, 8);
@@ -610,8 +621,9 @@ LAYOUT_FIELD(sti_group_call, err, 96, 256);
 LAYOUT_FIELD(sti_group_call, done, 352, 8);
 LAYOUT_FIELD(sti_group_call, user, 360, 8);
 LAYOUT_FIELD(sti_group_call, state, 368, 32);
+LAYOUT_FIELD(sti_group_call, instance_id, 400, 8);
 
-LAYOUT_SIZE(sti_broker, 240);
+LAYOUT_SIZE(sti_broker, 256);
 LAYOUT_FIELD(sti_broker, iface, 0, 24);
 LAYOUT_FIELD(sti_broker, produce, 24, 8);
 LAYOUT_FIELD(sti_broker, fetch, 32, 8);
@@ -640,6 +652,8 @@ LAYOUT_FIELD(sti_broker, login, 208, 8);
 LAYOUT_FIELD(sti_broker, access, 216, 8);
 LAYOUT_FIELD(sti_broker, offer, 224, 8);
 LAYOUT_FIELD(sti_broker, metadata, 232, 8);
+LAYOUT_FIELD(sti_broker, group_classic, 240, 8);
+LAYOUT_FIELD(sti_broker, group_classic_cancel, 248, 8);
 
 LAYOUT_SIZE(sti_login, 1112);
 LAYOUT_FIELD(sti_login, struct_size, 0, 4);
@@ -662,6 +676,53 @@ LAYOUT_FIELD(sti_access, err, 24, 256);
 LAYOUT_FIELD(sti_access, done, 280, 8);
 LAYOUT_FIELD(sti_access, user, 288, 8);
 LAYOUT_FIELD(sti_access, state, 296, 16);
+
+/* ---- broker_classic.h */
+
+LAYOUT_SIZE(sti_classic_entry, 32);
+LAYOUT_FIELD(sti_classic_entry, struct_size, 0, 4);
+LAYOUT_FIELD(sti_classic_entry, len, 4, 4);
+LAYOUT_FIELD(sti_classic_entry, data, 8, 8);
+LAYOUT_FIELD(sti_classic_entry, name, 16, 8);
+LAYOUT_FIELD(sti_classic_entry, instance_id, 24, 8);
+
+LAYOUT_SIZE(sti_classic_result, 64);
+LAYOUT_FIELD(sti_classic_result, generation, 0, 4);
+LAYOUT_FIELD(sti_classic_result, skip_assignment, 4, 1);
+LAYOUT_FIELD(sti_classic_result, member, 8, 8);
+LAYOUT_FIELD(sti_classic_result, leader, 16, 8);
+LAYOUT_FIELD(sti_classic_result, protocol_type, 24, 8);
+LAYOUT_FIELD(sti_classic_result, protocol, 32, 8);
+LAYOUT_FIELD(sti_classic_result, members, 40, 8);
+LAYOUT_FIELD(sti_classic_result, member_count, 48, 4);
+LAYOUT_FIELD(sti_classic_result, assignment_len, 52, 4);
+LAYOUT_FIELD(sti_classic_result, assignment, 56, 8);
+
+LAYOUT_SIZE(sti_group_classic, 472);
+LAYOUT_FIELD(sti_group_classic, struct_size, 0, 4);
+LAYOUT_FIELD(sti_group_classic, operation, 4, 4);
+LAYOUT_FIELD(sti_group_classic, request, 8, 8);
+LAYOUT_FIELD(sti_group_classic, group, 16, 8);
+LAYOUT_FIELD(sti_group_classic, member_id, 24, 8);
+LAYOUT_FIELD(sti_group_classic, instance_id, 32, 8);
+LAYOUT_FIELD(sti_group_classic, protocol_type, 40, 8);
+LAYOUT_FIELD(sti_group_classic, protocol, 48, 8);
+LAYOUT_FIELD(sti_group_classic, entries, 56, 8);
+LAYOUT_FIELD(sti_group_classic, entry_count, 64, 4);
+LAYOUT_FIELD(sti_group_classic, flags, 68, 4);
+LAYOUT_FIELD(sti_group_classic, generation, 72, 4);
+LAYOUT_FIELD(sti_group_classic, session_timeout_ms, 76, 4);
+LAYOUT_FIELD(sti_group_classic, rebalance_timeout_ms, 80, 4);
+LAYOUT_FIELD(sti_group_classic, status, 84, 4);
+LAYOUT_FIELD(sti_group_classic, refusal, 88, 4);
+LAYOUT_FIELD(sti_group_classic, leader_hint, 92, 4);
+LAYOUT_FIELD(sti_group_classic, retry_after_ms, 96, 4);
+LAYOUT_FIELD(sti_group_classic, reserved, 100, 4);
+LAYOUT_FIELD(sti_group_classic, result, 104, 64);
+LAYOUT_FIELD(sti_group_classic, err, 168, 256);
+LAYOUT_FIELD(sti_group_classic, done, 424, 8);
+LAYOUT_FIELD(sti_group_classic, user, 432, 8);
+LAYOUT_FIELD(sti_group_classic, state, 440, 32);
 
 /* ---- metadata.h */
 

@@ -605,6 +605,18 @@ struct sti_group_member {
     uint32_t struct_size;
     int32_t epoch;
     const char *id, *instance_id, *client_id, *host;
+    /* since 0.15 */
+    const char *const *topics; /* the subscription of a member that polls: names and patterns */
+    uint32_t topic_count;
+    uint32_t metadata_len, assignment_len;
+    const uint8_t *metadata, *assignment; /* of a classic member, while the group is STABLE */
+};
+
+/* Since 0.15. Who computes the assignment of a group. */
+enum sti_group_kind {
+    STI_GROUP_SERVER_DRIVEN = 0, /* the broker; the members poll */
+    /* A member: see broker_classic.h. As in Kafka, also a group that only ever had offsets. */
+    STI_GROUP_CLASSIC = 1
 };
 
 struct sti_group_info {
@@ -615,6 +627,10 @@ struct sti_group_info {
     const char *name;
     const struct sti_group_member *const *members; /* NULL with STI_GROUP_LIST, like `rows` */
     const struct sti_group_row *const *rows;       /* by topic and partition */
+    /* since 0.15 */
+    int32_t kind; /* enum sti_group_kind */
+    bool joining; /* a classic group is REBALANCING, and still waits for its members to join */
+    const char *protocol_type, *protocol; /* of a classic group, else ""; LIST has no protocol */
 };
 
 #define STI_GROUP_VALIDATE_ONLY 0x1u /* RESET: change nothing */
@@ -622,7 +638,8 @@ struct sti_group_info {
  * COMMIT: a member with its current epoch may commit any partition; otherwise the status is
  * STALE_EPOCH. A negative offset deletes the stored one. Too much metadata is MESSAGE_TOO_LARGE.
  * With a negative member_epoch, an empty group accepts any member_id. Otherwise a missing group is
- * NOT_FOUND, and a missing member UNKNOWN_MEMBER.
+ * NOT_FOUND, and a missing member UNKNOWN_MEMBER. A classic member gets REBALANCE_IN_PROGRESS while
+ * it waits for its assignment, and FENCED if its instance id has another member id.
  * OFFSETS: member_id and member_epoch are checked, unless they are "" and negative. With `rows`
  * NULL, the result is one group with all offsets that the caller may see.
  * DELETE_OFFSETS: each row is a partition, and needs READ for its topic. Row statuses: IN_USE (a
@@ -654,7 +671,11 @@ struct sti_group_call {
     void (*done)(struct sti_group_call *call);
     void *user;     /* for the caller */
     void *state[4]; /* for the broker; zero before the call */
+    /* Since 0.15, for COMMIT with STI_GROUP_KAFKA: that of a static classic member, or NULL. */
+    const char *instance_id;
 };
+
+struct sti_group_classic; /* broker_classic.h */
 
 /* ---- users and rules */
 
@@ -896,6 +917,14 @@ struct sti_broker {
      * @return STI_OK; STI_E_UNAVAILABLE (also if the node is cut off from its cluster: ask another
      * node), STI_E_PERMISSION_DENIED, STI_E_THROTTLED, STI_E_NO_MEMORY: done never runs */
     int (*metadata)(void *self, struct sti_topology *call, struct sti_err *err);
+
+    /* Since minor 15; NULL: not offered. Run a call of a member of a classic group; the struct
+     * lists the statuses. Any thread; `done` runs on any thread, possibly before the call returns.
+     * @return STI_OK; STI_E_UNAVAILABLE: done never runs */
+    int (*group_classic)(void *self, struct sti_group_classic *call, struct sti_err *err);
+    /* End a waiting call with CANCELLED. The member stays until its session ends. Allowed after
+     * group_classic has returned STI_OK, while the struct is valid. */
+    void (*group_classic_cancel)(void *self, struct sti_group_classic *call);
 };
 
 /* The vtable behind a binding. */

@@ -1,0 +1,334 @@
+/* classic_requests.c -- the calls of the members of classic groups.
+ *
+ * As in requests.c, the calling thread validates and authorizes a call, and the rest runs on the
+ * strand of the group's shard.
+ */
+#include "broker/groups/shard.h"
+
+#include <string.h>
+#include <sys/param.h>
+
+enum {
+    CLIENT_ID_MAX = 64, /* bytes of the client id with which a member id begins */
+    ID_SIZE = CLIENT_ID_MAX + 38
+};
+
+static int no_memory(struct sti_err *err)
+{
+    sti_err_set(err, STI_E_UNAVAILABLE, "out of memory");
+    return STI_E_UNAVAILABLE;
+}
+
+/* Make an id as Kafka does: the client id and a UUID. Assignors sort members by it. */
+static void new_id(const struct broker *broker, const char *client_id, char id[ID_SIZE])
+{
+    uint8_t bytes[16];
+    size_t len = 0;
+    for (; len < CLIENT_ID_MAX && client_id[len] != '\0'; len++) { /* ASCII can be cut anywhere */
+        id[len] = (char)(client_id[len] >= ' ' && client_id[len] <= '~' ? client_id[len] : '_');
+    }
+    broker->host->random(broker->host->ctx, bytes, sizeof bytes);
+    for (int i = 0; i < 16; i++) {
+        bool dash = i == 0 || i == 4 || i == 6 || i == 8 || i == 10;
+        len += (size_t)snprintf(id + len, ID_SIZE - len, dash ? "-%02x" : "%02x", bytes[i]);
+    }
+}
+
+/* Let a call wait. An earlier call of the member, or of its predecessor, is answered first. */
+static void call_wait(struct grp_shard *shard, struct grp_group *group, struct grp_member *member,
+                      struct sti_group_classic *call)
+{
+    struct sti_err err;
+    if (call->member_id[0] == '\0') {
+        sti_err_set(&err, STI_E_FENCED, "another member has taken over the instance id");
+    } else {
+        sti_err_set(&err, STI_E_REBALANCE_IN_PROGRESS, "the member has sent another request");
+    }
+    grp_classic_fail(shard, member, -1, &err);
+    member->classic->call = call;
+    if (atomic_load(&grp_classic_state(call)->cancelled)) {
+        grp_end_cancelled_polls(shard);
+    }
+    grp_classic_advance(shard, group);
+    grp_mark_dirty(shard, group);
+}
+
+/* ---- JOIN ---------------------------------------------------------------------------------- */
+
+/* Find the member that joins again, or the static member that is replaced; NULL for a new one. */
+static int join_check(const struct grp_group *group, const struct sti_group_classic *call,
+                      struct grp_member **member, struct sti_err *err)
+{
+    bool has_id = call->member_id[0] != '\0';
+    *member = NULL;
+    if (group != NULL && group->deleting) {
+        return sti_err_set(err, STI_E_UNAVAILABLE, "the group is being deleted; try again");
+    }
+    int rc = has_id && group == NULL ? STI_OK : grp_classic_check_protocols(group, call, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+    if (!has_id) {
+        *member = group == NULL ? NULL : grp_find_instance(group, call->instance_id);
+        return STI_OK;
+    }
+    return call->instance_id[0] == '\0' && grp_pending_find(group, call->member_id) != NULL
+               ? STI_OK
+               : grp_classic_find(group, call->member_id, call->instance_id, member, err);
+}
+
+/* Process a JOIN within the limits. After STI_OK the call waits, or has been completed. */
+static int join_admitted(struct grp_shard *shard, struct grp_group *group,
+                         struct grp_member *member, struct sti_group_classic *call,
+                         struct ledger_account *payer, struct sti_err *err)
+{
+    struct broker *broker = shard->broker;
+    char id[ID_SIZE];
+    const struct grp_joiner joiner = {.now_us = sti_now_us(broker->host),
+                                      .delay_us =
+                                          (uint64_t)broker->groups->conf->initial_delay_ms * 1000,
+                                      .new_id = id,
+                                      .payer = payer};
+    if (!grp_classic_begin(group)) {
+        return no_memory(err);
+    }
+    new_id(broker, call->request->client_id, id);
+    group->active_ms = sti_now_ms(broker->host);
+    if (call->member_id[0] == '\0' && call->instance_id[0] == '\0' &&
+        (call->flags & STI_CLASSIC_ID_FIRST) != 0) {
+        uint64_t due_us = joiner.now_us + (uint64_t)call->session_timeout_ms * 1000;
+        if (!grp_pending_add(group, id, due_us, payer)) {
+            return no_memory(err);
+        }
+        call->refusal = STI_CLASSIC_NEEDS_ID;
+        call->result.member = group->classic->pending->id;
+        return sti_err_set(err, STI_E_UNKNOWN_MEMBER, "join again with the new member id");
+    }
+    if (!grp_classic_join(group, call, &joiner, &member)) {
+        return no_memory(err);
+    }
+    call_wait(shard, group, member, call);
+    return STI_OK;
+}
+
+static int join(struct grp_shard *shard, struct sti_group_classic *call, struct sti_err *err)
+{
+    struct grp_group *group = grp_find(&shard->groups, call->group);
+    struct ledger_account *payer = NULL;
+    struct grp_member *member;
+    int rc = join_check(group, call, &member, err);
+    if (rc == STI_OK) {
+        rc = grp_payer_open(shard->broker, call->request, &payer, err);
+    }
+    if (rc == STI_OK) {
+        rc = grp_admit_group(shard, call->group, payer, &group, err);
+    }
+    if (rc == STI_OK && group != NULL) {
+        rc = grp_admit_join(shard->broker, group, member, call, payer, err);
+    }
+    if (rc == STI_OK && group != NULL) {
+        rc = join_admitted(shard, group, member, call, payer, err);
+    }
+    ledger_close(payer);
+    return rc;
+}
+
+/* ---- the other calls ----------------------------------------------------------------------- */
+
+static int rebalancing(const struct grp_group *group, struct sti_err *err)
+{
+    return group->classic->phase != GRP_JOINING
+               ? STI_OK
+               : sti_err_set(err, STI_E_REBALANCE_IN_PROGRESS,
+                             "the group is rebalancing: join again");
+}
+
+static int take_assignments(struct grp_shard *shard, struct grp_group *group,
+                            const struct sti_group_classic *call, struct sti_err *err)
+{
+    struct ledger_account *payer = NULL;
+    int rc = grp_payer_open(shard->broker, call->request, &payer, err);
+    if (rc == STI_OK) {
+        rc = grp_admit_assignments(group, call, payer, err);
+    }
+    if (rc == STI_OK && !grp_classic_assign(group, call, payer, sti_now_us(shard->broker->host))) {
+        rc = no_memory(err);
+    }
+    ledger_close(payer);
+    return rc;
+}
+
+static bool differs(const char *expected, const char *actual)
+{
+    return expected != NULL && strcmp(expected, actual) != 0;
+}
+
+/* After STI_OK the call waits, or has been completed. */
+static int sync_member(struct grp_shard *shard, struct grp_group *group, struct grp_member *member,
+                       struct sti_group_classic *call, struct sti_err *err)
+{
+    const struct grp_classic *classic = group->classic;
+    if (differs(call->protocol_type, classic->protocol_type) ||
+        differs(call->protocol, classic->protocol)) {
+        return sti_err_set(err, STI_E_PRECONDITION, "group %.80s has another protocol",
+                           group->name);
+    }
+    int rc = rebalancing(group, err);
+    if (rc == STI_OK && classic->phase == GRP_SYNCING && classic->leader == member) {
+        rc = take_assignments(shard, group, call, err);
+    }
+    if (rc == STI_OK) {
+        member->classic->synced = true;
+        call_wait(shard, group, member, call);
+    }
+    return rc;
+}
+
+static int sync_or_heartbeat(struct grp_shard *shard, struct sti_group_classic *call,
+                             struct sti_err *err)
+{
+    struct grp_group *group = grp_find(&shard->groups, call->group);
+    struct grp_member *member;
+    int rc = grp_classic_touch(group, call->member_id, call->instance_id, call->generation,
+                               sti_now_us(shard->broker->host), &member, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+    return call->operation == STI_CLASSIC_SYNC ? sync_member(shard, group, member, call, err)
+                                               : rebalancing(group, err);
+}
+
+static int leave(struct grp_shard *shard, const struct sti_group_classic *call, struct sti_err *err)
+{
+    struct grp_group *group = grp_find(&shard->groups, call->group);
+    struct grp_pending **pending = grp_pending_find(group, call->member_id);
+    struct grp_member *member = NULL;
+    int rc = STI_OK;
+    if (group != NULL && group->classic != NULL && call->member_id[0] == '\0') {
+        member = grp_find_instance(group, call->instance_id);
+    }
+    if (pending != NULL) {
+        grp_pending_remove(group, pending);
+        grp_mark_dirty(shard, group); /* a rebalance may have waited for it */
+    } else if (member == NULL) {
+        rc = grp_classic_find(group, call->member_id, call->instance_id, &member, err);
+    }
+    if (member != NULL) {
+        grp_set_cause(shard->broker, group, call->request);
+        grp_evict(shard, group, member, NULL);
+        grp_classic_advance(shard, group);
+    }
+    return rc;
+}
+
+static void call_run(struct sti_task *task)
+{
+    struct sti_group_classic *call = STI_CONTAINER_OF(task, struct sti_group_classic, state);
+    struct grp_shard *shard = grp_classic_state(call)->shard;
+    bool waits = call->operation == STI_CLASSIC_JOIN || call->operation == STI_CLASSIC_SYNC;
+    struct sti_err err;
+    int rc = grp_check_serving(shard, &call->leader_hint, &err);
+    if (rc != STI_OK) {
+        call->refusal = shard->state == GRP_LOADING ? STI_CLASSIC_LOADING : STI_CLASSIC_OTHER;
+    } else if (call->operation == STI_CLASSIC_JOIN) {
+        rc = join(shard, call, &err);
+    } else if (call->operation == STI_CLASSIC_LEAVE) {
+        rc = leave(shard, call, &err);
+    } else {
+        rc = sync_or_heartbeat(shard, call, &err);
+    }
+    if (rc != STI_OK || !waits) {
+        grp_classic_complete(shard->broker, call, rc, &err);
+    }
+    grp_flush(shard);
+}
+
+/* ---- on the calling thread ----------------------------------------------------------------- */
+
+static int join_validate(struct broker *broker, struct sti_group_classic *call, struct sti_err *err)
+{
+    const struct brk_groups_conf *conf = broker->groups->conf;
+    if (call->session_timeout_ms < conf->session_timeout_min_ms ||
+        call->session_timeout_ms > conf->session_timeout_max_ms) {
+        call->refusal = STI_CLASSIC_BAD_SESSION;
+        return sti_err_set(
+            err, STI_E_INVALID_ARGUMENT, "the session timeout must be between %lld and %lld ms",
+            (long long)conf->session_timeout_min_ms, (long long)conf->session_timeout_max_ms);
+    }
+    bool valid = call->entry_count <= STI_CLASSIC_PROTOCOLS_MAX && call->protocol_type != NULL &&
+                 grp_is_text(call->protocol_type, GRP_NAME_MAX) &&
+                 grp_is_text(call->instance_id, GRP_NAME_MAX);
+    for (uint32_t i = 0; valid && i < call->entry_count; i++) {
+        valid = grp_is_text(call->entries[i]->name, GRP_NAME_MAX);
+    }
+    if (!valid) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                           "a member offers at most %u protocols, and its names have at most %d "
+                           "bytes and no control characters",
+                           STI_CLASSIC_PROTOCOLS_MAX, GRP_NAME_MAX);
+    }
+    const struct cat_image *image = cat_get(broker->catalog);
+    bool allowed = cat_level_finalized(image, CAT_LEVEL_CLASSIC_GROUPS);
+    cat_unref(image);
+    return allowed
+               ? STI_OK
+               : sti_err_set(
+                     err, STI_E_UNSUPPORTED,
+                     "classic groups need feature level %d: finalize the upgrade of the cluster",
+                     CAT_LEVEL_CLASSIC_GROUPS);
+}
+
+static int validate(struct broker *broker, struct sti_group_classic *call, struct sti_err *err)
+{
+    if (call->operation < STI_CLASSIC_JOIN || call->operation > STI_CLASSIC_LEAVE) {
+        return sti_err_set(err, STI_E_UNSUPPORTED, "unknown group operation %d", call->operation);
+    }
+    int rc = grp_name_check(call->group, err);
+    if (rc != STI_OK) {
+        call->refusal = STI_CLASSIC_BAD_GROUP;
+        return rc;
+    }
+    if (call->request == NULL || call->member_id == NULL || call->instance_id == NULL) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT, "the call lacks its request or an id");
+    }
+    rc = brk_authorize_action(broker, call->request, STI_OP_READ, STI_RESOURCE_GROUP, call->group,
+                              NULL, err);
+    return rc == STI_OK && call->operation == STI_CLASSIC_JOIN ? join_validate(broker, call, err)
+                                                               : rc;
+}
+
+int brk_group_classic(void *self, struct sti_group_classic *call, struct sti_err *err)
+{
+    struct broker *broker = self;
+    struct grp_poll_state *state = grp_classic_state(call);
+    struct sti_err reason;
+    sti_err_clear(&reason);
+    sti_err_clear(&call->err);
+    call->refusal = STI_CLASSIC_OTHER;
+    call->leader_hint = -1;
+    call->retry_after_ms = 0;
+    call->result = (struct sti_classic_result){.generation = -1};
+    *state = (struct grp_poll_state){.task.run = call_run};
+    int rc = brk_request_enter(broker, call->request, sti_now_us(broker->host),
+                               &call->retry_after_ms, &reason);
+    if (rc == STI_E_UNAVAILABLE) {
+        return sti_err_set(err, rc, "%s", reason.msg);
+    }
+    if (rc == STI_OK) {
+        rc = validate(broker, call, &reason);
+    }
+    if (rc == STI_OK) { /* the other calls may visit all members and partitions */
+        rc = grp_dispatch(broker, call->request, call->group, &state->task,
+                          call->operation == STI_CLASSIC_HEARTBEAT, &state->shard,
+                          &call->leader_hint, &reason);
+    }
+    if (rc != STI_OK) {
+        grp_classic_complete(broker, call, rc, &reason);
+    }
+    return STI_OK;
+}
+
+void brk_group_classic_cancel(void *self, struct sti_group_classic *call)
+{
+    grp_cancel(self, grp_classic_state(call));
+}
