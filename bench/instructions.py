@@ -46,7 +46,7 @@ def measure(build):
     with tempfile.TemporaryDirectory(prefix="streamit-bench-") as folder:
         command = ["valgrind", "-q", "--tool=callgrind", f"--callgrind-out-file={folder}/counts", os.path.join(build, "bin", "streamitd"),
                    "--config", os.path.join(ROOT, "etc", "standalone.cfg"), "--set", f"node.data_dir={folder}/data",
-                   "--set", "plugins.transport_grpc.port=0", "--set", "plugins.metrics_prom.port=0"]
+                   "--set", "plugins.transport_grpc.port=0", "--set", "plugins.transport_kafka.port=0", "--set", "plugins.metrics_prom.port=0"]
         with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as node:
             try:
                 ready = next(line for line in node.stderr if '"event":"ready"' in line)

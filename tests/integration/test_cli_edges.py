@@ -85,7 +85,7 @@ class Streams(Edge):
     def test_a_daemon_without_streams_writes_its_log_into_no_file(self):
         data = self.path("data")
         args = [harness.DAEMON, "--config", harness.CONFIG]
-        for setting in (f"node.data_dir={data}", "plugins.transport_grpc.port=0", "plugins.metrics_prom.port=0"):
+        for setting in (f"node.data_dir={data}", "plugins.transport_grpc.port=0", "plugins.transport_kafka.port=0", "plugins.metrics_prom.port=0"):
             args += ["--set", setting]
         process = harness.spawn(["bash", "-c", f"exec {shlex.join(args)} <&- >&- 2>&-"])
         marker = os.path.join(data, "metadata_local", "engine")  # written once the daemon is ready

@@ -18,7 +18,8 @@ sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), ".."
 import grpc_client  # noqa: E402
 import harness  # noqa: E402
 
-PLUGINS = ["coordinator_sticky", "metadata_local", "metrics_prom", "replication_none", "storage_memory", "storage_mmap", "transport_http2"]
+PLUGINS = ["coordinator_sticky", "metadata_local", "metrics_prom", "replication_none", "storage_memory", "storage_mmap", "transport_http2",
+           "transport_kafka"]
 
 
 class Options(harness.TestCase):
@@ -157,8 +158,8 @@ class Refusals(harness.TestCase):
 class Running(harness.TestCase):
     def test_ready_names_every_listener(self):
         node = self.node().start()
-        self.assertLessEqual({"transport_grpc", "metrics_prom"}, set(node.listeners))
-        for address in (node.server, node.http):
+        self.assertLessEqual({"transport_grpc", "transport_kafka", "metrics_prom"}, set(node.listeners))
+        for address in (node.server, node.kafka, node.http):
             with socket.create_connection(address.rsplit(":", 1), 5):
                 pass
         ready = [line for line in node.logs() if line.get("event") == "ready"]

@@ -247,7 +247,8 @@ class Logs(Case):
             with self.subTest(target):
                 data = self.path(f"data-{target.strip('/').replace('/', '-')}")
                 args = [harness.DAEMON, "--config", harness.CONFIG, "--set", f"node.data_dir={data}", "--set",
-                        "plugins.transport_grpc.port=0", "--set", f"plugins.metrics_prom.port={harness.reserve_port()}"]
+                        "plugins.transport_grpc.port=0", "--set", "plugins.transport_kafka.port=0",
+                        "--set", f"plugins.metrics_prom.port={harness.reserve_port()}"]
                 if target == "pipe":
                     process = harness.spawn(args, stderr=subprocess.PIPE, stdin=subprocess.DEVNULL)
                     process.stderr.close()

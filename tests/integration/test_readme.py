@@ -35,7 +35,7 @@ class FirstFiveMinutes(harness.TestCase):
             config = os.path.join(place, "etc", "standalone.cfg")
             text = harness.read(config).decode()
             with open(config, "w", encoding="utf-8") as file:
-                file.write(text.replace("8080", port).replace("9090", "0"))
+                file.write(text.replace("8080", port).replace("9090", "0").replace("9092", "0"))
         script = "".join(blocks).replace("make build\n", "")
         # Into a file, not a pipe: a node that is left running would hold the pipe open.
         with open(self.path("out"), "wb") as out:
@@ -53,7 +53,7 @@ class FirstFiveMinutes(harness.TestCase):
         return process.returncode, harness.read(self.path("out")).decode(errors="replace")
 
     def test_as_written(self):
-        for port in (8080, 9090):
+        for port in (8080, 9090, 9092):
             with socket.socket() as probe:
                 if probe.connect_ex(("127.0.0.1", port)) == 0:
                     self.skipTest(f"port {port} is taken by another program")
@@ -64,7 +64,8 @@ class FirstFiveMinutes(harness.TestCase):
 
     def test_first_steps(self):
         """`make run` prints commands to try: they work, also if the node has another port."""
-        sets = [f"--set={path}" for path in (f"node.data_dir={self.path('data')}", "plugins.transport_grpc.port=0", "plugins.metrics_prom.port=0")]
+        sets = [f"--set=node.data_dir={self.path('data')}",
+                *(f"--set=plugins.{name}.port=0" for name in ("transport_grpc", "transport_kafka", "metrics_prom"))]
         node = harness.spawn([os.path.join(harness.BUILD, "bin", "streamitd"), "--config", harness.CONFIG, "--first-steps", *sets],
                              stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True)
         steps = []

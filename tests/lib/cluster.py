@@ -161,6 +161,7 @@ class ClusterNode(harness.Node):
         self.proxy = Proxy(cluster.network, cluster, self) if cluster.proxied else None
         self.machine = None  # machine.Machine, for tests that harm it
         super().__init__(cluster.folder, f"node{node_id}", config=config, ports=False)
+        self.kafka_options = {"host": self.host, "port": KAFKA, "advertised_host": self.host}
         self.backup = os.path.join(cluster.folder, f"backup{node_id}")
 
     def configure(self, cluster, sets):
@@ -170,8 +171,7 @@ class ClusterNode(harness.Node):
                      f"plugins.peer_grpc.advertised_host={self.host}", f"plugins.peer_grpc.advertised_port={PEERS}",
                      f"plugins.transport_grpc.host={self.host}", f"plugins.transport_grpc.port={CLIENTS}",
                      f"plugins.transport_grpc.advertised_host={self.host}",
-                     f"plugins.metrics_prom.address={self.host}", f"plugins.metrics_prom.port={HTTP}",
-                     *harness.kafka_sets(self.config, host=self.host, port=KAFKA, advertised_host=self.host), *sets]
+                     f"plugins.metrics_prom.address={self.host}", f"plugins.metrics_prom.port={HTTP}", *sets]
 
     @property
     def server(self):

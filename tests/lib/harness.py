@@ -107,13 +107,10 @@ def fixed_port():
     return f"plugins.transport_grpc.port={reserve_port()}"
 
 
-def kafka_sets(config, **options):
-    """Settings for the Kafka listener of a configuration file; none if it has no such listener, because they would add one."""
-    try:
-        listens = re.search(rb"^[^#\n]*\btransport_kafka\s*[:=]", read(config), re.M)
-    except OSError:
-        return []
-    return [f"plugins.transport_kafka.{key}={value}" for key, value in options.items()] if listens else []
+def has_kafka(config):
+    """Does a configuration file, or one that it includes, have a Kafka listener? An option for it would otherwise add one."""
+    text = read(config).decode(errors="replace") if os.path.isfile(config) else ""
+    return bool(re.search(r"^[^#\n]*\btransport_kafka\s*[:=]", text, re.M)) or any(map(has_kafka, re.findall(r'^@include "(.*)"', text, re.M)))
 
 
 def can_mount():
@@ -151,6 +148,7 @@ class Node:
         self.log_file = os.path.join(folder, f"{name}.log")
         self.sets = list(sets)
         self.ports = ports
+        self.kafka_options = {"port": 0}
         self.prefix = []  # what stands before the daemon's own command line
         self.daemon = DAEMON
         self.process = None
@@ -165,8 +163,8 @@ class Node:
         sets = [f"node.data_dir={self.data_dir}"]
         if self.ports:
             sets += ["plugins.transport_grpc.port=0", "plugins.metrics_prom.port=0"]
-        if not any(item.startswith("plugins.transport_kafka.port=") for item in self.sets):
-            sets += kafka_sets(self.config, port=0)
+        if has_kafka(self.config):
+            sets += [f"plugins.transport_kafka.{key}={value}" for key, value in self.kafka_options.items()]
         out = [*self.prefix, self.daemon, "--config", self.config]
         for item in sets + self.sets:
             out += ["--set", item]

@@ -6,11 +6,13 @@ that of an earlier version: STREAMIT_OLD_BUILD is its build folder.
 """
 
 import os
+import re
 import sys
 from unittest import mock
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(__file__))), "lib"))
 
+import cluster  # noqa: E402
 import harness  # noqa: E402
 from cluster_load import LoadCase  # noqa: E402
 
@@ -21,6 +23,14 @@ class Upgrade(LoadCase):
     def setUp(self):
         super().setUp()
         self.enterContext(mock.patch.object(harness, "DAEMON", OLD_DAEMON))  # what nodes run at first
+        if not os.path.exists(os.path.join(os.path.dirname(OLD_DAEMON), "..", "lib", "streamit", "transport_kafka.so")):
+            self.enterContext(mock.patch.object(cluster, "_config", self.config_without_kafka))
+
+    def config_without_kafka(self, name):
+        """A copy of a file of etc/, for an old version that lacks the plugin."""
+        with open(self.path(name), "wb") as file:
+            file.write(re.sub(rb"transport_kafka: \{.*?\};", b"", harness.read(os.path.join(harness.ROOT, "etc", name)), flags=re.S))
+        return self.path(name)
 
     def install(self, node, level):
         """Stop a node in order. The other version starts next. @param level  None: the old version"""
