@@ -1,6 +1,6 @@
 # The image of a StreamIt node:
 #   docker build -t streamit .
-#   docker run -p 8080:8080 -v streamit:/var/lib/streamit streamit
+#   docker run -p 8080:8080 -p 9092:9092 -v streamit:/var/lib/streamit streamit
 # Arguments of `docker run` go to streamitd: --set PATH=VALUE. docs/guides/deploy.md tells more.
 
 FROM debian:bookworm-slim AS build
@@ -26,7 +26,7 @@ COPY deploy/docker/streamit.cfg /etc/streamit/
 # A number, so that Kubernetes can check that it is not root.
 USER 10001:10001
 VOLUME /var/lib/streamit
-EXPOSE 8080 8081 8082 9090
+EXPOSE 8080 8081 8082 9090 9092 9094
 # The process works. Whether the cluster does is /ready, which must not restart a container.
 HEALTHCHECK --interval=2s --timeout=5s --retries=10 --start-period=30s CMD ["bash", "-c", \
     "exec 3<>/dev/tcp/127.0.0.1/9090 && printf 'GET /live HTTP/1.0\\r\\n\\r\\n' >&3 && grep -q '^HTTP/1.. 200 ' <&3"]

@@ -2,6 +2,7 @@
 #   docker compose up --build -d        (or docker-compose)
 #   export STREAMIT_SERVER=localhost:8080,localhost:8081,localhost:8082
 # Other containers of this network connect to broker1:8080, broker2:8080 and broker3:8080.
+# Kafka clients connect to localhost:9092,localhost:9192,localhost:9292, or in this network to broker1:9092 and so on.
 
 x-node: &node
   build: .
@@ -13,7 +14,7 @@ services:
     <<: *node
     container_name: streamit-broker1
     hostname: broker1         # what a node tells others to connect to
-    ports: [ "8080:8082" ]
+    ports: [ "8080:8082", "9092:9094" ]
     volumes: [ "broker1:/var/lib/streamit" ]
     command:
       - --set=node.node_id=1
@@ -21,12 +22,14 @@ services:
       - --set=broker.default_replication=3
       - --set=plugins.transport_host.advertised_host=localhost
       - --set=plugins.transport_host.advertised_port=8080
+      - --set=plugins.transport_kafka_host.advertised_host=localhost
+      - --set=plugins.transport_kafka_host.advertised_port=9092
 
   broker2:
     <<: *node
     container_name: streamit-broker2
     hostname: broker2
-    ports: [ "8081:8082" ]
+    ports: [ "8081:8082", "9192:9094" ]
     volumes: [ "broker2:/var/lib/streamit" ]
     command:
       - --set=node.node_id=2
@@ -34,12 +37,14 @@ services:
       - --set=broker.default_replication=3
       - --set=plugins.transport_host.advertised_host=localhost
       - --set=plugins.transport_host.advertised_port=8081
+      - --set=plugins.transport_kafka_host.advertised_host=localhost
+      - --set=plugins.transport_kafka_host.advertised_port=9192
 
   broker3:
     <<: *node
     container_name: streamit-broker3
     hostname: broker3
-    ports: [ "8082:8082" ]
+    ports: [ "8082:8082", "9292:9094" ]
     volumes: [ "broker3:/var/lib/streamit" ]
     command:
       - --set=node.node_id=3
@@ -47,6 +52,8 @@ services:
       - --set=broker.default_replication=3
       - --set=plugins.transport_host.advertised_host=localhost
       - --set=plugins.transport_host.advertised_port=8082
+      - --set=plugins.transport_kafka_host.advertised_host=localhost
+      - --set=plugins.transport_kafka_host.advertised_port=9292
 
   controller1:                # no partitions; it answers clients' metadata calls too
     <<: *node

@@ -1,4 +1,4 @@
-# Three StreamIt nodes. Clients in the cluster connect to streamit:8080.
+# Three StreamIt nodes. Clients in the cluster connect to streamit:8080, Kafka clients to streamit:9092.
 #   kubectl apply -f deploy/kubernetes/streamit.yaml
 # Set `image` to where you have pushed yours, and `storageClassName` if the default class is not a local or fast disk.
 apiVersion: v1
@@ -12,6 +12,7 @@ spec:
   selector: { app: streamit }
   ports:
     - { name: clients, port: 8080 }
+    - { name: kafka, port: 9092 }
     - { name: nodes, port: 8081 }
     - { name: http, port: 9090 }
 ---
@@ -68,8 +69,10 @@ spec:
               --set node.cluster=streamit-0.streamit:8081,streamit-1.streamit:8081,streamit-2.streamit:8081
               --set plugins.peer_grpc.advertised_host=$HOSTNAME.streamit
               --set plugins.transport_grpc.advertised_host=$HOSTNAME.streamit
+              --set plugins.transport_kafka.advertised_host=$HOSTNAME.streamit
           ports:
             - { name: clients, containerPort: 8080 }
+            - { name: kafka, containerPort: 9092 }
             - { name: nodes, containerPort: 8081 }
             - { name: http, containerPort: 9090 }
           # /live: the process works. A missing majority must not restart a pod.

@@ -2,6 +2,7 @@
 """docker-compose.yml without an engine: each service runs with its own command, and the steps of docs/guides/deploy.md work from outside. The
 pods of the example for Kubernetes and a single container too."""
 
+import contextlib
 import json
 import os
 import random
@@ -18,6 +19,7 @@ import yaml  # noqa: E402
 
 import containers  # noqa: E402
 import harness  # noqa: E402
+import kafka_wire  # noqa: E402
 import prometheus  # noqa: E402
 
 FILE = os.path.join(harness.ROOT, "docker-compose.yml")
@@ -31,6 +33,12 @@ def services():
         return yaml.safe_load(file)["services"]
 
 
+def kafka_brokers():
+    with contextlib.suppress(ConnectionError), kafka_wire.Connection("localhost:9092") as connection:
+        return {f"{row['host']}:{row['port']}" for row in connection.call("Metadata", 1, topics=[])["brokers"]}
+    return None
+
+
 class File(unittest.TestCase):
     @unittest.skipUnless(shutil.which("docker-compose"), "no docker-compose: tools/install-deps.sh test")
     def test_compose_accepts_it(self):
@@ -41,8 +49,8 @@ class File(unittest.TestCase):
         found = services()
         self.assertEqual({name: service["container_name"] for name, service in found.items()}, {name: f"streamit-{name}" for name in found})
         ports = {name: [port.partition(":")[0] for port in service["ports"]] for name, service in found.items()}
-        self.assertEqual(ports, {"broker1": ["8080"], "broker2": ["8081"], "broker3": ["8082"], "controller1": ["8083", "9090"],
-                                 "prometheus": ["9091"], "grafana": ["3000"]})
+        self.assertEqual(ports, {"broker1": ["8080", "9092"], "broker2": ["8081", "9192"], "broker3": ["8082", "9292"],
+                                 "controller1": ["8083", "9090"], "prometheus": ["9091"], "grafana": ["3000"]})
 
 
 @unittest.skipIf(harness.SANITIZED, "the options of the sanitizers do not reach a container")
@@ -85,9 +93,10 @@ class Kubernetes(Case):
             "volumes": [f"data{i}:{container['volumeMounts'][0]['mountPath']}"]} for i in range(pods["replicas"])})
         for pod in self.project.containers.values():
             pod.start()
-        harness.until("a pod is healthy", pod.is_healthy)
-        self.assertEqual(pod.run("streamit", "create-topic", "--name", "t", "--partitions", "6", "--replication", "3")[0], 0)
-        self.assertEqual(pod.run("streamit", "produce", "--topic", "t", "--size", "100", "--count", "1000")[0], 0)
+        harness.until("a pod is healthy and listens", lambda: pod.is_healthy() and '"event":"ready"' in pod.log_text())
+        streamit = ("streamit", "--server", "localhost:8080")  # STREAMIT_SERVER has the ports of docker-compose.yml
+        self.assertEqual(pod.run(*streamit, "create-topic", "--name", "t", "--partitions", "6", "--replication", "3")[0], 0)
+        self.assertEqual(pod.run(*streamit, "produce", "--topic", "t", "--size", "100", "--count", "1000")[0], 0)
 
 
 class Compose(Case):
@@ -145,6 +154,7 @@ class Compose(Case):
     def test_the_guide(self):
         self.start_project(services())
         self.start_all()
+        harness.until("Kafka clients are told the published ports", lambda: kafka_brokers() == {f"localhost:{port}" for port in (9092, 9192, 9292)})
         if shutil.which("prometheus"):
             self.project["prometheus"].start()
         producer = self.start_client("produce", "produce", "--topic", "orders", "--rate", "20000", "--size", "1024", "--acks", "quorum",
