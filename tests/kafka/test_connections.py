@@ -1,22 +1,260 @@
 #!/usr/bin/python3
 """Frames, order, limits and TLS of the Kafka listener."""
 
+import contextlib
 import os
+import random
+import signal
+import socket
+import ssl
+import struct
 import sys
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
+import certificates
 import harness
 import kafka_wire
 
+SOFTWARE = {"client_software_name": "test", "client_software_version": "1.0"}
+MB = 1 << 20
 
-class Frames(harness.TestCase):
+
+def header(key, version, correlation_id=7):
+    return struct.pack(">hhih", key, version, correlation_id, -1)
+
+
+def produce(values, acks=1, topic="t"):
+    return {"acks": acks, "timeout_ms": 600000, "topic_data": [{"name": topic, "partition_data": [{"index": 0, "records": kafka_wire.batch(values)}]}]}
+
+
+def fetch(offset=0, wait_ms=3600000):
+    partition = {"partition": 0, "fetch_offset": offset, "partition_max_bytes": 64 * MB}
+    return {"max_wait_ms": wait_ms, "min_bytes": 1, "max_bytes": 64 * MB, "topics": [{"topic": "t", "partitions": [partition]}]}
+
+
+def offset_of(response):
+    return response["responses"][0]["partition_responses"][0]["base_offset"]
+
+
+def values_of(response):
+    return [record.value for record in kafka_wire.records_of(response["responses"][0]["partitions"][0]["records"])]
+
+
+class Case(harness.TestCase):
+    def start(self, *sets, config=harness.CONFIG, **options):
+        self.host = self.node(sets=[*sets, *(f"plugins.transport_kafka.{key}={value}" for key, value in options.items())], config=config).start()
+
+    def connect(self, **options):
+        return self.enterContext(kafka_wire.Connection(self.host.kafka, **options))
+
+    def serves(self, connection):
+        return connection.call("ApiVersions", 0)["error_code"] == 0
+
+    def closed(self, reason, count=1):
+        self.host.wait_metric(f'streamit_kafka_connections_closed_total{{reason="{reason}"}}', count)
+
+    def holds_nothing(self):
+        self.host.wait_metric("streamit_kafka_requests_in_flight", 0)
+        self.host.wait_metric('streamit_resource_used{transport_kafka,resource="call_bytes"}', 0)
+
+
+class Frames(Case):
+    def test_api_versions_in_every_version(self):
+        self.start()
+        connection = self.connect(client_id=None)
+        for version in kafka_wire.versions("ApiVersions"):
+            response = connection.call("ApiVersions", version, **(SOFTWARE if version >= 3 else {}))
+            self.assertEqual(response["error_code"], 0)
+            self.assertIn({"api_key": 18, "min_version": 0, "max_version": 4}, response["api_keys"])
+        self.assertEqual(connection.call("ApiVersions", 3, client_software_name="a b", client_software_version="1")["error_code"], 42)
+
+    def test_api_versions_that_is_too_new(self):
+        self.start()
+        connection = self.connect()
+        for version in 5, 99:
+            connection.send_frame(header(18, version) + b"\x00any body")
+            self.assertEqual(connection.receive_frame(), struct.pack(">ihihhh", 7, 35, 1, 18, 0, 4))
+        self.assertTrue(self.serves(connection))
+
     def test_a_thousand_requests_in_one_write(self):
-        node = self.node().start()
-        with kafka_wire.Connection(node.kafka) as connection:
-            connection.socket.sendall(b"".join(connection.frame("ApiVersions", i % 3) for i in range(1000)))
-            self.assertEqual({connection.receive()["error_code"] for _ in range(1000)}, {0})
-            self.assertEqual(node.stop(), 0)
+        self.start()
+        connection = self.connect()
+        connection.socket.sendall(b"".join(connection.frame("ApiVersions", i % 3) for i in range(1000)))
+        self.assertEqual({connection.receive()["error_code"] for _ in range(1000)}, {0})
+        self.holds_nothing()
+
+    def test_one_byte_at_a_time(self):
+        self.start()
+        slow, other = self.connect(), self.connect()
+        for byte in slow.frame("ApiVersions", 3, **SOFTWARE) + slow.frame("ApiVersions", 0):
+            slow.socket.sendall(bytes([byte]))
+            self.assertTrue(self.serves(other))  # the node reads the byte meanwhile
+        self.assertEqual([slow.receive()["error_code"] for _ in range(2)], [0, 0])
+
+    def test_garbage_costs_only_its_own_connection(self):
+        rng = random.Random(harness.seed())
+        self.start()
+        good = self.connect()
+        for frame in b"", b"\x00", header(18, 3), header(999, 0), header(-1, 0), header(1, 99), header(18, 0)[:-2] + b"\x7f\xff":
+            bad = self.connect()
+            bad.socket.sendall(bad.frame("ApiVersions", 0) + struct.pack(">i", len(frame)) + frame)
+            self.assertEqual(bad.receive()["error_code"], 0, "the request before it is answered")
+            self.assertTrue(bad.is_closed(), frame)
+        self.closed("malformed", 4)
+        self.closed("unsupported", 3)
+        for row in good.call("ApiVersions", 0)["api_keys"]:
+            for version in row["min_version"], row["max_version"]:
+                with kafka_wire.Connection(self.host.kafka) as bad:
+                    bad.send_frame(header(row["api_key"], version) + rng.randbytes(rng.randrange(200)))
+        self.assertTrue(self.serves(good))
+        self.holds_nothing()
+
+    def test_oversized_frames(self):
+        self.start(max_message_bytes=MB)
+        for start in struct.pack(">i", MB + 1), struct.pack(">i", -1), b"GET / HTTP/1.1\r\n\r\n":
+            connection = self.connect()
+            connection.socket.sendall(start)
+            self.assertTrue(connection.is_closed())
+        self.closed("too_large", 3)
+        connection = self.connect()
+        connection.send_frame(header(18, 0).ljust(MB, b"\x00"))
+        self.assertFalse(connection.is_closed())
+
+
+class Limits(Case):
+    def test_stalled_and_idle_connections_close(self):
+        self.start(stall_timeout_ms=harness.EXPIRY_MS, connection_idle_ms=harness.EXPIRY_MS + 200)
+        silent, partial, idle = self.connect(), self.connect(), self.connect()
+        partial.socket.sendall(partial.frame("ApiVersions", 0) + struct.pack(">i", MB) + b"\x00")
+        idle.send("ApiVersions", 0)
+        self.assertEqual([connection.receive()["error_code"] for connection in (partial, idle)], [0, 0])
+        self.assertTrue(silent.is_closed() and partial.is_closed() and idle.is_closed())
+        self.holds_nothing()
+
+    def test_connections_of_one_address(self):
+        self.start(connections_per_address_max=1)
+        self.assertTrue(self.serves(self.connect()))
+        self.assertTrue(self.connect().is_closed())
+        self.assertTrue(self.serves(self.connect(source_address=("127.0.0.2", 0))))
+        self.closed("connections_per_address_max")
+
+    def test_a_client_that_does_not_read_is_not_read(self):
+        self.start(requests_per_connection_max=8, stall_timeout_ms=0)
+        deaf = self.connect()
+        deaf.socket.settimeout(0.2)
+        requests = deaf.frame("ApiVersions", 0) * 10000
+        with self.assertRaises(TimeoutError):
+            for _ in range(10000):
+                deaf.socket.sendall(requests)
+        self.assertLessEqual(self.host.metric("streamit_kafka_requests_in_flight"), 8)
+        self.assertTrue(self.serves(self.connect()))
+        deaf.close()
+        self.holds_nothing()
+
+    def test_a_client_beyond_its_share_waits_alone(self):
+        self.start(memory_bytes_per_client_max="4M", stall_timeout_ms=0)
+        holder, waiter = self.connect(), self.connect()
+        holder.socket.sendall(struct.pack(">i", 5 * MB))
+        harness.until("the frame is charged",
+                      lambda: self.host.metric('streamit_resource_largest_holder{transport_kafka,resource="call_bytes",owner="127.0.0.1"}', 0) > 5 * MB)
+        waiter.send("ApiVersions", 0)
+        self.assertTrue(self.serves(self.connect(source_address=("127.0.0.2", 0))))
+        self.assertEqual(self.host.metric('streamit_kafka_requests_total{api="ApiVersions"}'), 1)
+        holder.close()
+        self.assertEqual(waiter.receive()["error_code"], 0)
+
+
+class Order(Case):
+    def setUp(self):
+        super().setUp()
+        self.start()
+        self.cli(self.host, "create-topic", "t", "--partitions", 1)
+
+    def test_overlapping_requests_keep_their_order(self):
+        connection = self.connect()
+        frames = [connection.frame("Produce", 9, **produce([b"x" * (200000 if i % 100 == 7 else 10)], acks=(1, -1, 0)[i % 3])) for i in range(999)]
+        connection.socket.sendall(b"".join(frames) + connection.frame("Fetch", 12, **fetch(998, wait_ms=0)))
+        self.assertEqual([offset_of(connection.receive()) for _ in range(666)], [i for i in range(999) if i % 3 != 2])
+        self.assertEqual(len(values_of(connection.receive())), 1, "the Fetch has waited for the appends")
+
+    def test_a_producer_may_close_after_its_last_request(self):
+        with kafka_wire.Connection(self.host.kafka) as connection:
+            connection.socket.sendall(b"".join(connection.frame("Produce", 9, **produce([b"x"], acks=0)) for _ in range(500)))
+        self.host.wait_metric('streamit_topic_produced_records_total{topic="t"}', 500)
+
+    def test_a_waiting_fetch_ends_with_its_connection_or_the_node(self):
+        gone, pipelined, staying = self.connect(), self.connect(), self.connect()
+        for connection in gone, pipelined, staying:
+            connection.send("Fetch", 12, **fetch())
+        pipelined.send("ApiVersions", 0)
+        self.host.wait_metric("streamit_fetch_parked", 3)
+        gone.close()
+        pipelined.close()
+        self.host.wait_metric("streamit_fetch_parked", 1)
+        self.assertEqual(self.host.stop(), 0)
+        self.assertEqual(values_of(staying.receive()), [])
+        self.assertTrue(staying.is_closed())
+
+
+class Unread(Case):
+    def test_unread_records_hold_back_only_their_client(self):
+        self.start(unread_bytes_per_client_max="1M", stall_timeout_ms=0)
+        self.cli(self.host, "create-topic", "t", "--partitions", 1)
+        self.cli(self.host, "produce", "t", "--size", 500000, "--count", 48)
+        deaf, waiter = self.connect(), self.connect()
+        deaf.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 65536)
+        deaf.send("Fetch", 12, **fetch())
+        harness.until("the response is charged",
+                      lambda: self.host.metric('streamit_resource_largest_holder{transport_kafka,resource="unread_bytes"}', 0) > 16 * MB)
+        waiter.send("Fetch", 12, **fetch(47))
+        harness.until("the second Fetch is held back", lambda: self.host.metric('streamit_resource_refusals_total{transport_kafka,resource="unread_bytes"}'))
+        self.assertTrue(values_of(self.connect(source_address=("127.0.0.2", 0)).call("Fetch", 12, **fetch(47))))
+        deaf.close()
+        self.assertTrue(values_of(waiter.receive()))
+        self.holds_nothing()
+
+
+class Secured(Case):
+    def setUp(self):
+        super().setUp()
+        self.ca = certificates.Authority(self.path("ca"))
+
+    def test_tls_and_its_reload(self):
+        self.start(*self.ca.sets("transport_kafka"))
+        plain = self.connect()
+        with self.assertRaises(kafka_wire.Closed):
+            self.serves(plain)
+        old = self.connect(tls=self.ca.context())
+        old.socket.sendall(b"".join(old.frame("ApiVersions", 0) for _ in range(1000)))
+        self.assertEqual({old.receive()["error_code"] for _ in range(1000)}, {0})
+        old.send_frame(header(18, 0).ljust(MB, b"\x00"))
+        self.assertFalse(old.is_closed())
+        renewed = ssl.PEM_cert_to_DER_cert(harness.read(self.ca.node().certificate).decode())
+        self.host.process.send_signal(signal.SIGHUP)
+        self.host.wait_log("reloaded")
+        self.assertEqual(self.connect(tls=self.ca.context()).socket.getpeercert(True), renewed)
+        self.assertTrue(self.serves(old))
+
+    def test_without_credentials_a_client_gets_nothing(self):
+        with open(self.path("node.cfg"), "wb") as file:
+            file.write(harness.read(harness.CONFIG).replace(b"plugins: {", b'plugins: { auth_acl: { superusers = [ "Cert:root" ]; };'))
+        self.start("broker.auth=auth_acl", *self.ca.sets("transport_kafka", client_certificate="accept"), config=self.path("node.cfg"))
+        root = self.connect(tls=self.ca.context(self.ca.client("root")))
+        self.assertEqual(len(root.call("Metadata", 1, topics=[])["brokers"]), 1)
+        context = self.ca.context()
+        private = [row for row in root.call("ApiVersions", 0)["api_keys"] if row["api_key"] not in (17, 18, 36)]
+        for row in private:
+            stranger = self.connect(tls=context)
+            self.assertTrue(self.serves(stranger))
+            stranger.send_frame(header(row["api_key"], row["min_version"]) + bytes(40))
+            self.assertTrue(stranger.is_closed(), row)
+        self.closed("unauthenticated", len(private))
+        stranger = self.connect(tls=context)
+        with contextlib.suppress(OSError):
+            stranger.send_frame(header(18, 0).ljust(65537, b"\x00"))
+        self.assertTrue(stranger.is_closed())
+        self.closed("too_large")
 
 
 if __name__ == "__main__":
