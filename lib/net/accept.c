@@ -2,6 +2,8 @@
  *
  * When connections_max is reached, a connection of the same loop is evicted for the new one:
  * 1. The oldest connection that never sent a request; else the one idle for the longest time.
+ *    Those of the address with the most connections go first, if it has over a sixteenth of them.
+ *    An address with over half of them evicts only its own.
  * 2. If all are busy: the longest silent connection of the address with the most connections,
  *    unless that is the address of the new connection.
  * If neither exists, or the address has connections_per_address_max connections, the new connection
@@ -75,9 +77,9 @@ void net_address_leave(struct net_conn *conn)
     pthread_mutex_unlock(&net->mu);
 }
 
-/* The address with the most connections, or NULL if none has more than the address of `conn`.
+/* The address with the most connections; among equals that of `conn`. NULL if `conn` has none.
  * Another loop may free the result at any time, so the caller may only compare it. */
-static const struct net_address *busiest_address(const struct net_conn *conn)
+static const struct net_address *busiest_address(const struct net_conn *conn, uint64_t *count)
 {
     struct net *net = conn->net;
     const struct net_address *busiest = conn->address;
@@ -89,8 +91,9 @@ static const struct net_address *busiest_address(const struct net_conn *conn)
             }
         }
     }
+    *count = busiest == NULL ? 0 : busiest->count;
     pthread_mutex_unlock(&net->mu);
-    return busiest != conn->address ? busiest : NULL;
+    return busiest;
 }
 
 static void set_peer(struct net_conn *conn, const union net_sockaddr *from)
@@ -115,10 +118,21 @@ static void set_peer(struct net_conn *conn, const union net_sockaddr *from)
 
 /* ---- eviction -------------------------------------------------------------------------------- */
 
-bool net_evict_idle(struct net_loop *loop)
+/* The first connection of `address` in a list of idle ones. NULL stands for any address. */
+static struct net_conn *first_of(struct list *list, const struct net_address *address)
 {
-    struct list *list = list_is_empty(&loop->unused) ? &loop->idle : &loop->unused;
-    struct net_conn *conn = LIST_OBJECT(list_first(list), struct net_conn, idle_node);
+    LIST_FOR_EACH (conn, list, struct net_conn, idle_node) {
+        if (address == NULL || conn->address == address) {
+            return conn;
+        }
+    }
+    return NULL;
+}
+
+static bool evict_idle_of(struct net_loop *loop, const struct net_address *address)
+{
+    struct net_conn *conn = first_of(&loop->unused, address);
+    conn = conn != NULL ? conn : first_of(&loop->idle, address);
     if (conn == NULL) {
         return false;
     }
@@ -131,15 +145,16 @@ bool net_evict_idle(struct net_loop *loop)
     return true;
 }
 
-/* Close the longest silent connection of the busiest address. @return false if there is none */
-static bool evict_crowded(const struct net_conn *new_conn)
+bool net_evict_idle(struct net_loop *loop)
 {
-    const struct net_address *address = busiest_address(new_conn);
+    return evict_idle_of(loop, NULL);
+}
+
+/* Close the longest silent connection of an address. @return false if there is none */
+static bool evict_crowded(struct net_loop *loop, const struct net_address *address)
+{
     struct net_conn *victim = NULL;
-    if (address == NULL) {
-        return false;
-    }
-    LIST_FOR_EACH (conn, &new_conn->loop->conns, struct net_conn, loop_node) {
+    LIST_FOR_EACH (conn, &loop->conns, struct net_conn, loop_node) {
         if (conn->address == address && !conn->closing &&
             (victim == NULL || conn->read_us < victim->read_us)) {
             victim = conn;
@@ -152,6 +167,20 @@ static bool evict_crowded(const struct net_conn *new_conn)
     net_conn_set_error(victim, "the node has too many connections, most of them from this address");
     net_conn_abort(victim, NET_ABORT_CROWDED);
     return true;
+}
+
+/* Make room for a new connection. @return false if no other one may be evicted */
+static bool evict_for(const struct net_conn *conn)
+{
+    uint64_t count, max = conn->net->conf.connections_max;
+    const struct net_address *busiest = busiest_address(conn, &count);
+    if (count > max / 16 && evict_idle_of(conn->loop, busiest)) {
+        return true;
+    }
+    if (busiest == conn->address) {
+        return count <= max / 2 + 1 && net_evict_idle(conn->loop);
+    }
+    return net_evict_idle(conn->loop) || evict_crowded(conn->loop, busiest);
 }
 
 /* ---- accept ---------------------------------------------------------------------------------- */
@@ -167,7 +196,7 @@ void net_accept_admit(struct net_task *task)
         conn->refusal = "the node takes no more connections from this address";
         (void)atomic_fetch_add(&net->refused_address, 1);
     } else if (net->conf.connections_max > 0 && count > net->conf.connections_max &&
-               !net_evict_idle(loop) && !evict_crowded(conn)) {
+               !evict_for(conn)) {
         conn->refusal = "the node takes no more connections";
         net_signal(net, loop, SIGNAL_EVICT); /* other loops can make room for the next one */
         (void)atomic_fetch_add(&net->refused, 1);

@@ -320,7 +320,7 @@ static uint64_t check_idle(struct net_conn *conn)
         (void)atomic_fetch_add(&conn->net->stalled, 1);
     }
     net_conn_drain(conn);
-    return UINT64_MAX;
+    return conn->served ? UINT64_MAX : conn->loop->now_us + REFUSED_US;
 }
 
 uint64_t net_conn_check(struct net_conn *conn)
@@ -338,8 +338,12 @@ uint64_t net_conn_check(struct net_conn *conn)
         net_conn_close_now(conn, "the other side did not read in time");
         return UINT64_MAX;
     }
-    if (is_refused(conn)) {
-        due_us = MIN(due_us, conn->open_us + REFUSED_US);
+    /* A drain waits for an unfinished request, which must not last for ever if it is the first. */
+    bool overdue = conn->draining && !conn->served && !conn->dialed && net->conf.stall_ms > 0;
+    if (is_refused(conn) || overdue) {
+        uint64_t since_us =
+            is_refused(conn) ? conn->open_us : conn->idle_us + (uint64_t)net->conf.stall_ms * 1000;
+        due_us = MIN(due_us, since_us + REFUSED_US);
         if (conn->loop->now_us >= due_us) {
             net_conn_abort(conn, NET_ABORT_IDLE);
             return UINT64_MAX;

@@ -210,6 +210,25 @@ static void test_idle_connection_is_evicted(void **state)
     expect_text(third, "h");
 }
 
+static void test_busiest_address_is_evicted_first(void **state)
+{
+    (void)state;
+    serve((struct net_conf){.connections_max = 4});
+    struct client *user = connect_from(1), *idle = connect_from(2);
+    send_request(idle, "x", 1);
+    expect_text(idle, "x");
+    await_event(FRAMES_IDLE);
+    struct request *held[] = {hold(connect_from(2), "h", 1), hold(connect_from(2), "h", 1),
+                              hold(connect_from(2), "h", 1)};
+    expect_closed(idle);
+    expect_text(connect_from(2), "the node takes no more connections");
+    send_request(user, "x", 1);
+    expect_text(user, "x");
+    for (size_t i = 0; i < 3; i++) {
+        assert_true(frames_release(held[i]));
+    }
+}
+
 static void test_all_connections_are_busy(void **state)
 {
     (void)state;
@@ -621,6 +640,7 @@ int main(void)
         cmocka_unit_test_teardown(test_invalid_input_closes_the_connection, stop),
         cmocka_unit_test_teardown(test_pieces_of_memory_and_files, stop),
         cmocka_unit_test_teardown(test_idle_connection_is_evicted, stop),
+        cmocka_unit_test_teardown(test_busiest_address_is_evicted_first, stop),
         cmocka_unit_test_teardown(test_all_connections_are_busy, stop),
         cmocka_unit_test_teardown(test_connections_per_address, stop),
         cmocka_unit_test_teardown(test_timeouts, stop),
