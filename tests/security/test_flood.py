@@ -53,7 +53,7 @@ FLOOD_BYTES = int(GROWTH_MAX * (0.2 if harness.SANITIZED else 1.5))
 ROW_BYTES, CALL_BYTES = 512, 512 << 10
 PARTITIONS = 4  # of the flooder's topics
 PRODUCERS = 32  # new producer IDs in one request
-GLANCE_S, MEASURE_S, GLANCE_ENOUGH = 0.15, 1, 0.45  # a flood is measured for longer unless a short one leaves this part of the rate
+QUIET_S, MEASURE_S = 0.2, 0.4  # how long a rate is measured without a flood, and with one
 TOO_MUCH = ("INVALID_ARGUMENT", "MESSAGE_TOO_LARGE", "RESOURCE_EXHAUSTED")
 
 
@@ -275,7 +275,6 @@ class Target:
         self.job = (self.node.server, harness.read(test.ca.file), self.tokens["shop"])
         OTHER.start(self.job)
         OTHER.wait_rounds(10)
-        self.quiet_rate = OTHER.rate(2 * GLANCE_S) if MEASURE else None
         test.assertEqual(OTHER.stop(), [])
         self.memory_before = self.memory()
 
@@ -345,13 +344,16 @@ class Target:
         return growth, errors, sum(c.begun for c in connections)
 
     def measure(self, calls, reading):
-        """Flood for a fixed time. Returns the other user's rate as a part of its rate without a flood, and the results of `finish`."""
-        connections = self.connect(calls, reading)
-        OTHER.start(self.job)
-        part = OTHER.rate(GLANCE_S, connections) / self.quiet_rate
-        if part < GLANCE_ENOUGH:
-            part = OTHER.rate(MEASURE_S, connections) / self.quiet_rate
-        return part, *self.finish(connections)
+        """Flood three times, each after a time without a flood. Returns the median of the other user's rate as a part of its rate
+        before, and the results of `finish` for all three."""
+        rounds = []
+        for _ in range(3):
+            OTHER.start(self.job)
+            quiet_rate = OTHER.rate(QUIET_S)
+            connections = self.connect(calls, reading)
+            rounds.append((OTHER.rate(MEASURE_S, connections) / quiet_rate, *self.finish(connections)))
+        parts, growths, errors, begun = zip(*rounds)
+        return sorted(parts)[1], max(growths), sum(errors, []), sum(begun)
 
     def flood(self, calls, reading):
         """Send the calls, until all have ended or the node takes and sends no more. A slow machine can only make the flood weaker.
@@ -390,7 +392,7 @@ class FloodCase(Case):
             if growth > reported and not harness.SANITIZED:
                 reported = growth + MB  # the node keeps freed memory, so later floods are not to blame for it
                 faults.append(f"the node has grown by {growth / MB:.1f} MB, over {GROWTH_MAX / MB:.1f} MB")
-            rate = [f"{part:6.0%} of {target.quiet_rate:.0f}/s"] if MEASURE else []
+            rate = [f"{part:6.0%}"] if MEASURE else []
             print(f"{row!s:72} {plan.size:8} {begun:6} {growth / MB:7.1f}", *rate, *faults, flush=True)
             wrong += [f"{row}: {fault}" for fault in faults]
         self.assertEqual(target.close(), 0)
