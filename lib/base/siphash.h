@@ -6,6 +6,7 @@
 #define STREAMIT_LIB_BASE_SIPHASH_H
 
 #include <endian.h>
+#include <stdatomic.h>
 #include <stdint.h>
 #include <string.h>
 #include <sys/auxv.h>
@@ -90,9 +91,15 @@ static inline void siphash128(const uint64_t secret[2], const void *data, size_t
  * key, or 0. */
 static inline uint64_t siphash_slot(uint64_t number, const void *data, size_t len)
 {
+    static atomic_ulong cached; /* getauxval searches a list */
+    unsigned long address = atomic_load_explicit(&cached, memory_order_relaxed);
+    if (address == 0) {
+        address = getauxval(AT_RANDOM);
+        atomic_store_explicit(&cached, address, memory_order_relaxed);
+    }
     uint64_t secret[2];
     /* NOLINTNEXTLINE(performance-no-int-to-ptr): getauxval returns an address as a number */
-    memcpy(secret, (const void *)getauxval(AT_RANDOM), sizeof secret);
+    memcpy(secret, (const void *)address, sizeof secret);
     struct sip s = sip_begin(secret);
     if (number != 0) {
         sip_word(&s, number, 1);
