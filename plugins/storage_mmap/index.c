@@ -303,15 +303,19 @@ int smm_index_floor(int fd, uint32_t count, uint32_t key, bool by_pos, bool nowa
 bool smm_index_floor_pending(const struct smm_index *index, uint32_t key, bool by_pos,
                              uint32_t *rel_offset, uint32_t *pos)
 {
-    for (uint32_t i = index->pending; i > 0; i--) {
-        struct sti_index_entry at = sti_index_entry_get(index->entries + (i - 1) * SMM_INDEX_ENTRY);
+    uint32_t low = 0, high = index->pending; /* keys before low are <= key; from high on, > key */
+    while (low < high) {
+        uint32_t mid = low + (high - low) / 2;
+        struct sti_index_entry at = sti_index_entry_get(index->entries + mid * SMM_INDEX_ENTRY);
         if ((by_pos ? at.pos : at.rel_offset) <= key) {
             *rel_offset = at.rel_offset;
             *pos = at.pos;
-            return true;
+            low = mid + 1;
+        } else {
+            high = mid;
         }
     }
-    return false;
+    return low > 0;
 }
 
 /* ---- checking and rebuilding --------------------------------------------------------------- */
