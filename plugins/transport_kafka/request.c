@@ -348,10 +348,17 @@ static int encode_token(struct kfk_request *request, struct kfk_encoded *out)
     return STI_OK;
 }
 
+/* Throttle a client that the calls of this request have found over its quota. */
+static void apply_quota_delay(struct kfk_request *request)
+{
+    kfk_throttle(request, __atomic_load_n(&request->quota_delay_ms, __ATOMIC_RELAXED));
+}
+
 void kfk_respond(struct kfk_request *request)
 {
     const struct kfk_schema *schema = request->api->schema;
     struct kfk_encoded encoded = {.count = 0};
+    apply_quota_delay(request);
     if (request->throttle_ms > 0) {
         kfk_set_throttle_time(schema, request->response, (int32_t)request->throttle_ms);
     }
@@ -376,6 +383,7 @@ void kfk_respond_and_close(struct kfk_request *request, const char *reason)
 
 void kfk_respond_nothing(struct kfk_request *request)
 {
+    apply_quota_delay(request);
     end_step(request, NULL);
 }
 
@@ -569,6 +577,7 @@ static struct kfk_request *request_new(struct kfk_conn *conn, const struct kfk_h
     request->session = session;
     request->conn = conn;
     request->context = (struct sti_request){.struct_size = sizeof request->context,
+                                            .flags = STI_REQUEST_DELAY,
                                             .principal = session->principal,
                                             .client_id = client_id,
                                             .peer = conn->base.peer,
@@ -576,7 +585,8 @@ static struct kfk_request *request_new(struct kfk_conn *conn, const struct kfk_h
                                             .trace_id = "",
                                             .connection = session->credentials.connection,
                                             .received_us = sti_now_us(conn->listener->host),
-                                            .retry_after_ms = &request->retry_after_ms};
+                                            .retry_after_ms = &request->retry_after_ms,
+                                            .delay_ms = &request->quota_delay_ms};
     request->version = header->version;
     request->correlation_id = header->correlation_id;
     request->raw = session->raw_tokens;

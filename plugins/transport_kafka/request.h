@@ -63,6 +63,7 @@ struct kfk_request {
 
     void (*step)(struct kfk_request *request); /* the next one; NULL: the handler ends */
     uint32_t delay_ms, throttle_ms;
+    uint32_t quota_delay_ms; /* the broker raises it atomically, through `context` */
     bool offloads;
     struct net_task task;
     struct sti_timer timer;

@@ -8,6 +8,12 @@
 
 const struct kfk_served kfk_served[] = {
     /* records */
+    API(produce, KFK_API_OVERLAPS),
+    API(fetch, 0),
+    API(list_offsets, 0),
+    API(init_producer_id, 0),
+    API(offset_for_leader_epoch, 0),
+    API(delete_records, 0),
 
     /* cluster */
     API(api_versions, KFK_API_PUBLIC),

@@ -1,0 +1,281 @@
+/* fetch.c -- Fetch.
+ *
+ * The broker returns ranges of its files. They become part of the encoded response, and are sent
+ * with sendfile; the request holds their references until then. The response is encoded on the
+ * thread that completes the call, which is the loop if the records are in the page cache.
+ *
+ * Sessions are declined with id 0, so every request names all its partitions, and every response
+ * has each of them once.
+ */
+#include <string.h>
+#include <sys/param.h>
+
+#include "partitions.h"
+
+enum {
+    HINT_VERSION = 12,
+    ID_VERSION = 13,
+    ENDPOINTS_VERSION = 16,
+    /* session epochs of a request that names all its partitions */
+    SESSION_NEW = 0,
+    SESSION_NONE = -1,
+    UNREAD_PAUSE_MS = 20,
+    BROKER_ROW_BYTES = 128 /* about what the broker allocates for a row */
+};
+
+struct row {
+    struct sti_fetch_row base; /* first */
+    struct kfk_fetch_response_partitions *out;
+};
+
+struct fetch {
+    struct sti_fetch call;
+    struct row *rows;
+    uint32_t pause_ms;
+};
+
+/* An array that is empty, but not null. */
+static struct kfk_fetch_response_aborted_transactions no_transactions[1];
+
+/* ---- the response ---------------------------------------------------------------------------- */
+
+static void add_endpoints(struct kfk_request *request, const struct kfk_leaders *leaders)
+{
+    struct kfk_fetch_response *response = request->response;
+    response->node_endpoints = KFK_NEW(request, kfk_fetch_response_node_endpoints, leaders->count);
+    for (uint32_t i = 0; i < leaders->count && response->node_endpoints != NULL; i++) {
+        const struct kfk_leader *node = &leaders->nodes[i];
+        response->node_endpoints[response->node_endpoints_count++] =
+            (struct kfk_fetch_response_node_endpoints){
+                .node_id = node->node_id, .host = node->host, .port = node->port};
+    }
+}
+
+static void row_failed(struct kfk_request *request, const struct row *row,
+                       struct kfk_leaders *leaders)
+{
+    const struct sti_fetch_row *in = &row->base;
+    /* Without an error, a new leader does not know the high watermark yet. */
+    int status = in->status == STI_OK ? STI_E_UNAVAILABLE : in->status;
+    int32_t leader = status == STI_E_NOT_LEADER    ? in->leader_hint
+                     : status == STI_E_STALE_EPOCH ? request->listener->host->node->node_id
+                                                   : -1;
+    row->out->error_code =
+        kfk_partition_error(status, KFK_IN_FETCH, request->version >= ID_VERSION);
+    row->out->high_watermark = -1;
+    row->out->aborted_transactions = no_transactions;
+    if (leader >= 0 && request->version >= HINT_VERSION) {
+        row->out->current_leader.leader_id = leader;
+        row->out->current_leader.leader_epoch = in->current_leader_epoch;
+    }
+    if (leader >= 0 && request->version >= ENDPOINTS_VERSION) {
+        kfk_leaders_add(request, leaders, leader);
+    }
+}
+
+static void row_succeeded(const struct fetch *fetch, const struct row *row)
+{
+    const struct sti_fetch_row *in = &row->base;
+    struct kfk_fetch_response_partitions *out = row->out;
+    out->high_watermark = in->high_watermark;
+    out->last_stable_offset = in->last_stable;
+    out->log_start_offset = in->log_start;
+    out->aborted_transactions =
+        fetch->call.isolation == STI_READ_COMMITTED ? no_transactions : NULL;
+    if (in->diverging_offset >= 0) { /* a client ignores epoch -1 */
+        out->diverging_epoch.epoch =
+            in->diverging_epoch >= 0 ? in->diverging_epoch : in->last_epoch;
+        out->diverging_epoch.end_offset = in->diverging_offset;
+    }
+}
+
+static void respond(struct kfk_request *request)
+{
+    struct fetch *fetch = request->state;
+    struct kfk_leaders leaders;
+    bool first = true;
+    leaders.count = 0;
+    for (uint32_t i = 0; i < fetch->call.row_count; i++) {
+        struct row *row = &fetch->rows[i];
+        row->out->records.slices = row->base.slices; /* empty, never null */
+        if (row->base.status != STI_OK || row->base.high_watermark < 0) {
+            row_failed(request, row, &leaders);
+            continue;
+        }
+        row_succeeded(fetch, row);
+        /* Only the first batch of a response may exceed the limit of its partition. */
+        if (row->base.slice_count > 0 && (first || row->base.bytes <= row->base.max_bytes)) {
+            row->out->records.count = row->base.slice_count;
+            first = false;
+        }
+    }
+    if (leaders.count > 0) {
+        add_endpoints(request, &leaders);
+    }
+    kfk_respond(request);
+}
+
+static void respond_later(struct kfk_request *request)
+{
+    request->cancel = NULL; /* the call has ended */
+    respond(request);
+}
+
+/* A client that has too many unread responses gets one without records, after a pause. */
+static void fetch_done(struct sti_fetch *call)
+{
+    struct kfk_request *request = call->user;
+    uint64_t bytes = 0;
+    for (uint32_t i = 0; i < call->row_count; i++) {
+        bytes += call->rows[i]->bytes;
+    }
+    if (kfk_charge_unread(request, bytes)) {
+        respond(request);
+    } else {
+        sti_fetch_release(call);
+        kfk_continue(request, UNREAD_PAUSE_MS, respond_later);
+    }
+}
+
+/* ---- the request ----------------------------------------------------------------------------- */
+
+static void cancel(struct kfk_request *request)
+{
+    struct fetch *fetch = request->state;
+    kfk_broker(request)->fetch_cancel(kfk_broker_self(request), &fetch->call);
+}
+
+static void release(struct kfk_request *request)
+{
+    struct fetch *fetch = request->state;
+    sti_fetch_release(&fetch->call);
+}
+
+static void submit(struct kfk_request *request)
+{
+    struct fetch *fetch = request->state;
+    request->cancel = cancel;
+    int rc = kfk_broker(request)->fetch(kfk_broker_self(request), &fetch->call, NULL);
+    if (rc == STI_OK) {
+        return;
+    }
+    request->cancel = NULL;
+    if (rc == STI_E_THROTTLED) {
+        kfk_retry(request, &fetch->pause_ms, submit);
+        return;
+    }
+    for (uint32_t i = 0; i < fetch->call.row_count; i++) {
+        fetch->rows[i].base.status = rc;
+    }
+    respond(request);
+}
+
+/* Set the inputs of a row. It is not zeroed, because most of its kilobyte is for results. */
+static void row_fill(struct sti_fetch_row *row, const struct kfk_fetch_request_topics *topic,
+                     const struct kfk_fetch_request_partitions *in)
+{
+    row->struct_size = sizeof *row;
+    row->topic = topic->topic;
+    memcpy(row->topic_id, topic->topic_id, sizeof row->topic_id);
+    row->partition = in->partition;
+    row->offset = in->fetch_offset;
+    row->max_bytes = (uint32_t)MAX(in->partition_max_bytes, 0);
+    row->leader_epoch = in->current_leader_epoch;
+    row->last_epoch = in->last_fetched_epoch;
+    row->slice_count = 0;
+}
+
+/* Add the partitions of a topic to the response and the call. A repeated partition keeps its first
+ * place and gets its last values. Returns false without memory. */
+static bool add_topic(struct kfk_request *request, const struct kfk_fetch_request_topics *in,
+                      struct kfk_seen *seen)
+{
+    struct fetch *fetch = request->state;
+    struct kfk_fetch_response *response = request->response;
+    struct kfk_fetch_response_responses *out = &response->responses[response->responses_count];
+    out->topic = in->topic;
+    memcpy(out->topic_id, in->topic_id, sizeof out->topic_id);
+    out->partitions = KFK_NEW(request, kfk_fetch_response_partitions, in->partitions_count);
+    if (out->partitions == NULL) {
+        return false;
+    }
+    kfk_seen_topic(seen, in->topic, request->version >= ID_VERSION ? in->topic_id : NULL);
+    for (uint32_t i = 0; i < in->partitions_count; i++) {
+        uint32_t at = kfk_seen_add(seen, in->partitions[i].partition, fetch->call.row_count);
+        struct row *row = &fetch->rows[at];
+        row_fill(&row->base, in, &in->partitions[i]);
+        if (at == fetch->call.row_count) {
+            fetch->call.row_count++;
+            row->out = &out->partitions[out->partitions_count++];
+            row->out->partition_index = row->base.partition;
+        }
+    }
+    response->responses_count += out->partitions_count > 0 ? 1 : 0;
+    return true;
+}
+
+/* Build the call for `count` partitions. Returns false without memory. */
+static bool fetch_new(struct kfk_request *request, size_t count)
+{
+    const struct kfk_fetch_request *body = request->body;
+    struct kfk_fetch_response *response = request->response;
+    struct kfk_seen seen;
+    struct fetch *fetch = kfk_alloc(request, 1, sizeof *fetch);
+    struct sti_fetch_row **pointers = kfk_alloc(request, count, sizeof(struct sti_fetch_row *));
+    struct row *rows = net_arena_alloc_raw(&request->arena, count * sizeof *rows);
+    response->responses = KFK_NEW(request, kfk_fetch_response_responses, body->topics_count);
+    if (fetch == NULL || pointers == NULL || rows == NULL || response->responses == NULL ||
+        !kfk_seen_init(request, &seen, count)) {
+        return false;
+    }
+    for (size_t i = 0; i < count; i++) {
+        pointers[i] = &rows[i].base;
+    }
+    int64_t bytes_max = request->listener->conf->fetch_response_bytes_max;
+    fetch->rows = rows;
+    fetch->call = (struct sti_fetch){
+        .struct_size = sizeof fetch->call,
+        .flags = STI_FETCH_NO_EMPTY,
+        .request = &request->context,
+        .rows = pointers,
+        .max_bytes = (uint32_t)MIN(MAX(body->max_bytes, 0), bytes_max),
+        .min_bytes = (uint32_t)MAX(body->min_bytes, 0),
+        .max_wait_ms = body->min_bytes > 0 ? (uint32_t)MAX(body->max_wait_ms, 0) : 0,
+        .isolation = body->isolation_level == 1 ? STI_READ_COMMITTED : STI_READ_UNCOMMITTED,
+        .done = fetch_done,
+        .user = request};
+    request->state = fetch;
+    request->release = release;
+    bool ok = true;
+    for (uint32_t i = 0; ok && i < body->topics_count; i++) {
+        ok = add_topic(request, &body->topics[i], &seen);
+    }
+    return ok;
+}
+
+void kfk_handle_fetch(struct kfk_request *request)
+{
+    const struct kfk_fetch_request *body = request->body;
+    struct kfk_fetch_response *response = request->response;
+    size_t count = 0;
+    for (uint32_t i = 0; i < body->topics_count; i++) {
+        count += body->topics[i].partitions_count;
+    }
+    if (body->session_epoch != SESSION_NEW && body->session_epoch != SESSION_NONE) {
+        response->error_code = KFK_FETCH_SESSION_ID_NOT_FOUND;
+    }
+    if (count == 0 || response->error_code != KFK_NONE) {
+        kfk_respond(request);
+        return;
+    }
+    size_t row_bytes = sizeof(struct row) + sizeof(struct kfk_fetch_response_partitions) +
+                       KFK_SEEN_BYTES + BROKER_ROW_BYTES;
+    if (!kfk_reserve_rows(request, count, row_bytes, kfk_handle_fetch)) {
+        return;
+    }
+    if (fetch_new(request, count)) {
+        submit(request);
+    } else {
+        kfk_disconnect(request, "out of memory");
+    }
+}

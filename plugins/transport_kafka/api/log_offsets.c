@@ -1,0 +1,267 @@
+/* log_offsets.c -- ListOffsets, OffsetForLeaderEpoch and DeleteRecords.
+ *
+ * All three name partitions and get one offset for each, so they share the broker's rows. The
+ * response is built first, and each row points to its place there.
+ */
+#include <sys/param.h>
+
+#include "partitions.h"
+
+enum {
+    NOT_AVAILABLE_VERSION = 5, /* of ListOffsets: the first that has error 78 */
+    MAX_TIMESTAMP_VERSION = 7,
+    DELETE_TIMEOUT_MIN_MS = 1000, /* Kafka deletes even with timeout 0, and the broker would not */
+    RESPONSE_ROW_BYTES = 64
+};
+
+struct row {
+    struct sti_list_offsets_row base; /* first */
+    void *out;                        /* the partition in the response */
+    bool repeated;
+};
+
+struct lookup {
+    struct sti_list_offsets call;
+    struct sti_list_offsets_row **pointers;
+    void (*answer)(const struct kfk_request *request, const struct row *row);
+    struct row rows[];
+};
+
+/* ---- the call -------------------------------------------------------------------------------- */
+
+static void lookup_done(struct sti_list_offsets *call)
+{
+    struct kfk_request *request = call->user;
+    const struct lookup *lookup = request->state;
+    for (uint32_t i = 0; i < call->row_count; i++) {
+        lookup->answer(request, &lookup->rows[i]);
+    }
+    kfk_respond(request);
+}
+
+static bool reserve(struct kfk_request *request, size_t count, void (*again)(struct kfk_request *))
+{
+    return kfk_reserve_rows(request, count,
+                            sizeof(struct row) + KFK_SEEN_BYTES + RESPONSE_ROW_BYTES, again);
+}
+
+/* Make room for `count` rows. Returns false without memory. */
+static bool lookup_new(struct kfk_request *request, size_t count,
+                       void (*answer)(const struct kfk_request *request, const struct row *row))
+{
+    struct lookup *lookup = kfk_alloc(request, 1, sizeof *lookup + count * sizeof(struct row));
+    struct sti_list_offsets_row **pointers =
+        kfk_alloc(request, count + 1, sizeof(struct sti_list_offsets_row *));
+    if (lookup == NULL || pointers == NULL) {
+        return false;
+    }
+    lookup->call = (struct sti_list_offsets){.struct_size = sizeof lookup->call,
+                                             .request = &request->context,
+                                             .rows = pointers,
+                                             .done = lookup_done,
+                                             .user = request};
+    lookup->pointers = pointers;
+    lookup->answer = answer;
+    request->state = lookup;
+    return true;
+}
+
+static struct sti_list_offsets_row *row_add(struct kfk_request *request, const char *topic,
+                                            int32_t partition, int32_t known_epoch, void *out)
+{
+    struct lookup *lookup = request->state;
+    struct row *row = &lookup->rows[lookup->call.row_count];
+    lookup->pointers[lookup->call.row_count++] = &row->base;
+    row->out = out;
+    row->base.struct_size = sizeof row->base;
+    row->base.flags = STI_OFFSETS_EPOCHS;
+    row->base.topic = topic;
+    row->base.partition = partition;
+    row->base.known_epoch = known_epoch;
+    return &row->base;
+}
+
+/* End the handler. @param built  false if memory has run out */
+static void lookup_start(struct kfk_request *request, bool built,
+                         int (*call)(void *, struct sti_list_offsets *, struct sti_err *))
+{
+    struct lookup *lookup = request->state;
+    if (!built) {
+        kfk_disconnect(request, "out of memory");
+        return;
+    }
+    int rc = call(kfk_broker_self(request), &lookup->call, NULL);
+    if (rc != STI_OK) {
+        for (uint32_t i = 0; i < lookup->call.row_count; i++) {
+            lookup->rows[i].base.status = rc;
+        }
+        lookup_done(&lookup->call);
+    }
+}
+
+/* ---- ListOffsets ----------------------------------------------------------------------------- */
+
+static void answer_offset(const struct kfk_request *request, const struct row *row)
+{
+    struct kfk_list_offsets_response_partitions *out = row->out;
+    int64_t oldest =
+        request->version >= MAX_TIMESTAMP_VERSION ? STI_OFFSET_MAX_TIMESTAMP : STI_OFFSET_EARLIEST;
+    out->error_code = kfk_error(row->base.status, KFK_IN_LIST_OFFSETS);
+    if (row->repeated) {
+        out->error_code = KFK_INVALID_REQUEST;
+    } else if (row->base.timestamp_ms < oldest) {
+        out->error_code = KFK_UNSUPPORTED_VERSION;
+    } else if (out->error_code == KFK_OFFSET_NOT_AVAILABLE &&
+               request->version < NOT_AVAILABLE_VERSION) {
+        out->error_code = KFK_LEADER_NOT_AVAILABLE;
+    } else if (out->error_code == KFK_NONE) {
+        out->offset = row->base.offset;
+        out->timestamp = row->base.found_ms;
+        out->leader_epoch = row->base.leader_epoch;
+    }
+}
+
+static bool add_offsets(struct kfk_request *request,
+                        const struct kfk_list_offsets_request_topics *in,
+                        struct kfk_list_offsets_response_topics *out, struct kfk_seen *seen)
+{
+    struct lookup *lookup = request->state;
+    out->name = in->name;
+    out->partitions = KFK_NEW(request, kfk_list_offsets_response_partitions, in->partitions_count);
+    kfk_seen_topic(seen, in->name, NULL);
+    for (uint32_t i = 0; out->partitions != NULL && i < in->partitions_count; i++) {
+        const struct kfk_list_offsets_request_partitions *part = &in->partitions[i];
+        uint32_t at = lookup->call.row_count, first = kfk_seen_add(seen, part->partition_index, at);
+        out->partitions[out->partitions_count++].partition_index = part->partition_index;
+        row_add(request, in->name, part->partition_index, part->current_leader_epoch,
+                &out->partitions[i])
+            ->timestamp_ms = first == at ? part->timestamp : STI_OFFSET_LATEST;
+        if (first != at) {
+            lookup->rows[first].repeated = lookup->rows[at].repeated = true;
+        }
+    }
+    return out->partitions != NULL;
+}
+
+void kfk_handle_list_offsets(struct kfk_request *request)
+{
+    const struct kfk_list_offsets_request *body = request->body;
+    struct kfk_list_offsets_response *response = request->response;
+    struct kfk_seen seen;
+    size_t count = 0;
+    for (uint32_t i = 0; i < body->topics_count; i++) {
+        count += body->topics[i].partitions_count;
+    }
+    if (!reserve(request, count, kfk_handle_list_offsets)) {
+        return;
+    }
+    response->topics = KFK_NEW(request, kfk_list_offsets_response_topics, body->topics_count);
+    bool ok = response->topics != NULL && lookup_new(request, count, answer_offset) &&
+              kfk_seen_init(request, &seen, count);
+    for (uint32_t i = 0; ok && i < body->topics_count; i++) {
+        ok = add_offsets(request, &body->topics[i], &response->topics[response->topics_count++],
+                         &seen);
+    }
+    lookup_start(request, ok, kfk_broker(request)->list_offsets);
+}
+
+/* ---- OffsetForLeaderEpoch -------------------------------------------------------------------- */
+
+static void answer_epoch(const struct kfk_request *request, const struct row *row)
+{
+    struct kfk_offset_for_leader_epoch_response_partitions *out = row->out;
+    (void)request;
+    out->error_code = kfk_error(row->base.status, KFK_IN_FETCH);
+    if (out->error_code == KFK_NONE) {
+        out->leader_epoch = row->base.leader_epoch;
+        out->end_offset = row->base.offset;
+    }
+}
+
+static bool add_epochs(struct kfk_request *request,
+                       const struct kfk_offset_for_leader_epoch_request_topics *in,
+                       struct kfk_offset_for_leader_epoch_response_topics *out)
+{
+    out->topic = in->topic;
+    out->partitions =
+        KFK_NEW(request, kfk_offset_for_leader_epoch_response_partitions, in->partitions_count);
+    for (uint32_t i = 0; out->partitions != NULL && i < in->partitions_count; i++) {
+        const struct kfk_offset_for_leader_epoch_request_partitions *part = &in->partitions[i];
+        struct sti_list_offsets_row *row = row_add(request, in->topic, part->partition,
+                                                   part->current_leader_epoch, &out->partitions[i]);
+        row->timestamp_ms = STI_OFFSET_EPOCH_END;
+        row->ended_epoch = part->leader_epoch;
+        out->partitions[out->partitions_count++].partition = part->partition;
+    }
+    return out->partitions != NULL;
+}
+
+void kfk_handle_offset_for_leader_epoch(struct kfk_request *request)
+{
+    const struct kfk_offset_for_leader_epoch_request *body = request->body;
+    struct kfk_offset_for_leader_epoch_response *response = request->response;
+    size_t count = 0;
+    for (uint32_t i = 0; i < body->topics_count; i++) {
+        count += body->topics[i].partitions_count;
+    }
+    if (!reserve(request, count, kfk_handle_offset_for_leader_epoch)) {
+        return;
+    }
+    response->topics =
+        KFK_NEW(request, kfk_offset_for_leader_epoch_response_topics, body->topics_count);
+    bool ok = response->topics != NULL && lookup_new(request, count, answer_epoch);
+    for (uint32_t i = 0; ok && i < body->topics_count; i++) {
+        ok = add_epochs(request, &body->topics[i], &response->topics[response->topics_count++]);
+    }
+    lookup_start(request, ok, kfk_broker(request)->list_offsets);
+}
+
+/* ---- DeleteRecords --------------------------------------------------------------------------- */
+
+static void answer_deletion(const struct kfk_request *request, const struct row *row)
+{
+    struct kfk_delete_records_response_partitions *out = row->out;
+    (void)request;
+    out->error_code = kfk_error(row->base.status, KFK_IN_FETCH);
+    if (row->base.status == STI_E_INVALID_ARGUMENT && sti_topic_is_internal(row->base.topic)) {
+        out->error_code = KFK_INVALID_TOPIC_EXCEPTION;
+    }
+    out->low_watermark = row->base.status == STI_OK ? row->base.offset : -1;
+}
+
+static bool add_deletions(struct kfk_request *request,
+                          const struct kfk_delete_records_request_topics *in,
+                          struct kfk_delete_records_response_topics *out)
+{
+    out->name = in->name;
+    out->partitions =
+        KFK_NEW(request, kfk_delete_records_response_partitions, in->partitions_count);
+    for (uint32_t i = 0; out->partitions != NULL && i < in->partitions_count; i++) {
+        const struct kfk_delete_records_request_partitions *part = &in->partitions[i];
+        row_add(request, in->name, part->partition_index, -1, &out->partitions[i])->offset =
+            part->offset;
+        out->partitions[out->partitions_count++].partition_index = part->partition_index;
+    }
+    return out->partitions != NULL;
+}
+
+void kfk_handle_delete_records(struct kfk_request *request)
+{
+    const struct kfk_delete_records_request *body = request->body;
+    struct kfk_delete_records_response *response = request->response;
+    size_t count = 0;
+    for (uint32_t i = 0; i < body->topics_count; i++) {
+        count += body->topics[i].partitions_count;
+    }
+    if (!reserve(request, count, kfk_handle_delete_records)) {
+        return;
+    }
+    request->context.deadline_us = sti_now_us(request->listener->host) +
+                                   (uint64_t)MAX(body->timeout_ms, DELETE_TIMEOUT_MIN_MS) * 1000u;
+    response->topics = KFK_NEW(request, kfk_delete_records_response_topics, body->topics_count);
+    bool ok = response->topics != NULL && lookup_new(request, count, answer_deletion);
+    for (uint32_t i = 0; ok && i < body->topics_count; i++) {
+        ok = add_deletions(request, &body->topics[i], &response->topics[response->topics_count++]);
+    }
+    lookup_start(request, ok, kfk_broker(request)->delete_records);
+}

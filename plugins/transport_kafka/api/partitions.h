@@ -1,0 +1,59 @@
+/* partitions.h -- what the requests that read and write partitions have in common. */
+#ifndef STREAMIT_TRANSPORT_KAFKA_API_PARTITIONS_H
+#define STREAMIT_TRANSPORT_KAFKA_API_PARTITIONS_H
+
+#include "../request.h"
+
+enum { KFK_LEADERS_MAX = 16 }; /* a client finds the addresses of further leaders with Metadata */
+
+/* The partitions that a request has named so far. */
+struct kfk_seen {
+    struct kfk_seen_slot *slots; /* NULL if the request has only one partition */
+    uint32_t mask;
+    const char *topic; /* the current topic */
+    const uint8_t *topic_id;
+    uint64_t topic_hash;
+};
+
+struct kfk_seen_slot {
+    const char *topic; /* NULL: the slot is free */
+    const uint8_t *topic_id;
+    int32_t partition;
+    uint32_t row;
+};
+
+/* The most memory that struct kfk_seen needs for each partition. */
+#define KFK_SEEN_BYTES (4 * sizeof(struct kfk_seen_slot))
+
+/* The new leaders that a response names. */
+struct kfk_leaders {
+    uint32_t count;
+    struct kfk_leader {
+        int32_t node_id, port;
+        const char *host;
+    } nodes[KFK_LEADERS_MAX];
+};
+
+/* kfk_reserve for the rows of a request. It also ends the step if there are too many. */
+bool kfk_reserve_rows(struct kfk_request *request, size_t count, size_t row_bytes,
+                      void (*again)(struct kfk_request *request));
+
+/* Prepare for `count` partitions. @return false if memory has run out */
+bool kfk_seen_init(struct kfk_request *request, struct kfk_seen *seen, size_t count);
+/* Begin the partitions of a topic. Both arguments are borrowed; `topic_id` may be NULL. */
+void kfk_seen_topic(struct kfk_seen *seen, const char *topic, const uint8_t *topic_id);
+/* Add a partition of the current topic. @return the `row` with which it was first added */
+uint32_t kfk_seen_add(struct kfk_seen *seen, int32_t partition, uint32_t row);
+
+/* Add the address of a node, unless it is listed or unknown. */
+void kfk_leaders_add(struct kfk_request *request, struct kfk_leaders *leaders, int32_t node_id);
+
+/* kfk_error for a partition whose topic may have been named by its id. */
+int16_t kfk_partition_error(int status, enum kfk_context context, bool by_id);
+
+/* Repeat a call that the broker has refused because too many are in flight. The connection is not
+ * read meanwhile. @param pause_ms  0 at first; it doubles with each refusal */
+void kfk_retry(struct kfk_request *request, uint32_t *pause_ms,
+               void (*step)(struct kfk_request *request));
+
+#endif /* STREAMIT_TRANSPORT_KAFKA_API_PARTITIONS_H */

@@ -1,0 +1,296 @@
+/* produce.c -- Produce and InitProducerId.
+ *
+ * A batch goes to the broker as a slice of the frame, so it is not copied before it is written. The
+ * response is built first, and each row points to its place there. A partition that breaks a rule
+ * of this protocol gets no row. The response is encoded on the thread that completes the call.
+ *
+ * The broker keeps the order of a connection's calls, also while it waits for a throttled row
+ * (STI_REQUEST_DELAY). If it refuses the whole call, no later request is read until it accepts.
+ */
+#include <string.h>
+
+#include "lib/base/encoding.h"
+#include "partitions.h"
+#include "streamit/record_batch.h"
+
+enum {
+    FIRST_VERSION = 3, /* older ones are advertised, or librdkafka would not compress */
+    ZSTD_VERSION = 7,
+    HINT_VERSION = 10,
+    ID_VERSION = 13,
+    /* positions in a batch header */
+    LENGTH_POS = 8,
+    LENGTH_END = 12,
+    MAGIC_POS = 16,
+    ATTRIBUTES_POS = 21
+};
+
+struct row {
+    struct sti_produce_row base; /* first */
+    struct kfk_produce_response_partition_responses *out;
+};
+
+struct produce {
+    struct sti_produce call;
+    uint32_t pause_ms;
+    bool failed; /* a partition has an error */
+    struct row rows[];
+};
+
+/* ---- the response ---------------------------------------------------------------------------- */
+
+static void respond(struct kfk_request *request)
+{
+    const struct kfk_produce_request *body = request->body;
+    const struct produce *produce = request->state;
+    if (body->acks != 0) {
+        kfk_respond(request);
+    } else if (produce->failed) {
+        kfk_disconnect(request, "a Produce request with acks=0 has failed");
+    } else {
+        kfk_respond_nothing(request);
+    }
+}
+
+static void add_endpoints(struct kfk_request *request, const struct kfk_leaders *leaders)
+{
+    struct kfk_produce_response *response = request->response;
+    response->node_endpoints =
+        KFK_NEW(request, kfk_produce_response_node_endpoints, leaders->count);
+    for (uint32_t i = 0; i < leaders->count && response->node_endpoints != NULL; i++) {
+        const struct kfk_leader *node = &leaders->nodes[i];
+        response->node_endpoints[response->node_endpoints_count++] =
+            (struct kfk_produce_response_node_endpoints){
+                .node_id = node->node_id, .host = node->host, .port = node->port};
+    }
+}
+
+static void row_failed(struct kfk_request *request, const struct row *row,
+                       struct kfk_leaders *leaders)
+{
+    const struct sti_produce_row *in = &row->base;
+    row->out->error_code =
+        kfk_partition_error(in->status, KFK_IN_PRODUCE, request->version >= ID_VERSION);
+    row->out->error_message = in->err.msg;
+    if (in->status == STI_E_INVALID_ARGUMENT && sti_topic_is_internal(in->topic)) {
+        row->out->error_code = KFK_INVALID_TOPIC_EXCEPTION;
+    }
+    if (in->status == STI_E_NOT_LEADER && in->leader_hint >= 0 &&
+        request->version >= HINT_VERSION) {
+        row->out->current_leader.leader_id = in->leader_hint;
+        row->out->current_leader.leader_epoch = in->leader_epoch;
+        kfk_leaders_add(request, leaders, in->leader_hint);
+    }
+}
+
+static void produce_done(struct sti_produce *call)
+{
+    struct kfk_request *request = call->user;
+    struct produce *produce = request->state;
+    struct kfk_leaders leaders;
+    leaders.count = 0;
+    for (uint32_t i = 0; i < call->row_count; i++) {
+        const struct row *row = &produce->rows[i];
+        if (row->base.status == STI_OK || row->base.status == STI_E_IDEMPOTENT_REPLAY) {
+            row->out->base_offset = row->base.base_offset;
+            row->out->log_append_time_ms = row->base.append_time_ms;
+            row->out->log_start_offset = row->base.log_start;
+        } else {
+            produce->failed = true;
+            row_failed(request, row, &leaders);
+        }
+    }
+    if (leaders.count > 0) {
+        add_endpoints(request, &leaders);
+    }
+    respond(request);
+}
+
+/* ---- the request ----------------------------------------------------------------------------- */
+
+/* Check the rules that only this protocol has, or for which it has a code of its own.
+ * @param message  out: the reason, if the code does not say it */
+static int16_t check_batch(const struct kfk_request *request, const struct kfk_records *records,
+                           const char **message)
+{
+    const struct kfk_produce_request *body = request->body;
+    const uint8_t *batch = records->count == 0 ? NULL : records->slices[0].data;
+    uint64_t len = batch == NULL ? 0 : records->slices[0].len;
+    if (request->version < FIRST_VERSION) {
+        return KFK_UNSUPPORTED_VERSION;
+    }
+    if (body->acks < -1 || body->acks > 1) {
+        return KFK_INVALID_REQUIRED_ACKS;
+    }
+    if (len > MAGIC_POS && batch[MAGIC_POS] != STI_BATCH_MAGIC) {
+        *message = "only message format 2 is supported";
+        return KFK_UNSUPPORTED_FOR_MESSAGE_FORMAT;
+    }
+    uint64_t first_len =
+        len < LENGTH_END ? 0 : LENGTH_END + (uint64_t)load_be32(batch + LENGTH_POS);
+    if (first_len == 0 || (first_len >= STI_BATCH_HEADER_LEN && first_len < len)) {
+        *message = "expected exactly one record batch for each partition";
+        return KFK_INVALID_RECORD;
+    }
+    if (len < STI_BATCH_HEADER_LEN) {
+        return KFK_CORRUPT_MESSAGE;
+    }
+    uint32_t attributes = load_be16(batch + ATTRIBUTES_POS);
+    uint32_t codec = attributes & STI_BATCH_CODEC_MASK;
+    if (codec > STI_CODEC_ZSTD || (codec == STI_CODEC_ZSTD && request->version < ZSTD_VERSION)) {
+        return KFK_UNSUPPORTED_COMPRESSION_TYPE;
+    }
+    if ((attributes & STI_BATCH_TRANSACTIONAL) != 0) {
+        *message = "transactions are not supported";
+        return KFK_TRANSACTIONAL_ID_AUTHORIZATION_FAILED;
+    }
+    return KFK_NONE;
+}
+
+/* Add the partitions of a topic to the response and the call. Returns false without memory. */
+static bool add_topic(struct kfk_request *request, const struct kfk_produce_request_topic_data *in,
+                      struct kfk_produce_response_responses *out)
+{
+    struct produce *produce = request->state;
+    out->name = in->name;
+    memcpy(out->topic_id, in->topic_id, sizeof out->topic_id);
+    out->partition_responses =
+        KFK_NEW(request, kfk_produce_response_partition_responses, in->partition_data_count);
+    if (out->partition_responses == NULL) {
+        return false;
+    }
+    out->partition_responses_count = in->partition_data_count;
+    for (uint32_t i = 0; i < in->partition_data_count; i++) {
+        const struct kfk_produce_request_partition_data *data = &in->partition_data[i];
+        struct kfk_produce_response_partition_responses *answer = &out->partition_responses[i];
+        answer->index = data->index;
+        answer->base_offset = -1;
+        answer->error_code = check_batch(request, &data->records, &answer->error_message);
+        if (answer->error_code != KFK_NONE) {
+            produce->failed = true;
+            continue;
+        }
+        struct row *row = &produce->rows[produce->call.row_count++];
+        row->out = answer;
+        row->base.struct_size = sizeof row->base;
+        row->base.flags = STI_PRODUCE_ANY_SEQUENCE | STI_PRODUCE_NO_CREATE;
+        row->base.partition = data->index;
+        row->base.topic = in->name;
+        memcpy(row->base.topic_id, in->topic_id, sizeof row->base.topic_id);
+        row->base.slices = data->records.slices;
+        row->base.slice_count = data->records.count;
+    }
+    return true;
+}
+
+static void submit(struct kfk_request *request)
+{
+    struct produce *produce = request->state;
+    struct sti_err err;
+    int rc = kfk_broker(request)->produce(kfk_broker_self(request), &produce->call, &err);
+    if (rc == STI_E_THROTTLED) {
+        kfk_retry(request, &produce->pause_ms, submit);
+    } else if (rc != STI_OK) {
+        for (uint32_t i = 0; i < produce->call.row_count; i++) {
+            produce->rows[i].base.status = rc;
+            produce->rows[i].base.err = err;
+        }
+        produce_done(&produce->call);
+    }
+}
+
+void kfk_handle_produce(struct kfk_request *request)
+{
+    const struct kfk_produce_request *body = request->body;
+    struct kfk_produce_response *response = request->response;
+    size_t count = 0;
+    for (uint32_t i = 0; i < body->topic_data_count; i++) {
+        count += body->topic_data[i].partition_data_count;
+    }
+    if (!kfk_reserve_rows(request, count, STI_PRODUCE_ROW_COST, kfk_handle_produce)) {
+        return;
+    }
+    struct produce *produce = kfk_alloc(request, 1, sizeof *produce + count * sizeof(struct row));
+    struct sti_produce_row **rows = kfk_alloc(request, count + 1, sizeof(struct sti_produce_row *));
+    request->state = produce;
+    response->responses = KFK_NEW(request, kfk_produce_response_responses, body->topic_data_count);
+    bool ok = produce != NULL && rows != NULL && response->responses != NULL;
+    for (uint32_t i = 0; ok && i < body->topic_data_count; i++) {
+        ok = add_topic(request, &body->topic_data[i],
+                       &response->responses[response->responses_count++]);
+    }
+    if (!ok) {
+        kfk_disconnect(request, "out of memory");
+        return;
+    }
+    struct sti_produce *call = &produce->call;
+    for (uint32_t i = 0; i < call->row_count; i++) {
+        rows[i] = &produce->rows[i].base;
+    }
+    call->struct_size = sizeof *call;
+    call->acks = body->acks < 0    ? STI_ACKS_QUORUM
+                 : body->acks == 0 ? STI_ACKS_NONE
+                                   : STI_ACKS_LEADER;
+    /* As in Kafka, the timeout limits only the wait for other replicas. */
+    call->timeout_ms = body->acks < 0 && body->timeout_ms > 0 ? (uint32_t)body->timeout_ms : 0;
+    call->request = &request->context;
+    call->rows = rows;
+    call->done = produce_done;
+    call->user = request;
+    if (call->row_count == 0) {
+        respond(request);
+    } else {
+        submit(request);
+    }
+}
+
+/* ---- InitProducerId -------------------------------------------------------------------------- */
+
+static void refuse_producer(struct kfk_request *request, int16_t code)
+{
+    struct kfk_init_producer_id_response *response = request->response;
+    response->error_code = code;
+    response->producer_epoch = -1;
+    kfk_respond(request);
+}
+
+static void init_producer_done(struct sti_init_producer *call)
+{
+    struct kfk_request *request = call->user;
+    struct kfk_init_producer_id_response *response = request->response;
+    if (call->status != STI_OK) {
+        refuse_producer(request, kfk_error(call->status, KFK_IN_PRODUCER_ID));
+        return;
+    }
+    response->producer_id = call->producer_id;
+    response->producer_epoch = (int16_t)call->producer_epoch;
+    kfk_respond(request);
+}
+
+/* A producer without a transactional id always gets a new id, even if it names its old one. */
+void kfk_handle_init_producer_id(struct kfk_request *request)
+{
+    const struct kfk_init_producer_id_request *body = request->body;
+    if ((body->producer_id == -1) != (body->producer_epoch == -1) ||
+        (body->transactional_id != NULL && body->transactional_id[0] == '\0')) {
+        refuse_producer(request, KFK_INVALID_REQUEST);
+        return;
+    }
+    if (body->transactional_id != NULL) { /* the one code after which every client gives up */
+        refuse_producer(request, KFK_TRANSACTIONAL_ID_AUTHORIZATION_FAILED);
+        return;
+    }
+    struct sti_init_producer *call = kfk_alloc(request, 1, sizeof *call);
+    if (call == NULL) {
+        kfk_disconnect(request, "out of memory");
+        return;
+    }
+    call->struct_size = sizeof *call;
+    call->request = &request->context;
+    call->done = init_producer_done;
+    call->user = request;
+    int rc = kfk_broker(request)->init_producer(kfk_broker_self(request), call, &call->err);
+    if (rc != STI_OK) {
+        refuse_producer(request, kfk_error(rc, KFK_IN_PRODUCER_ID));
+    }
+}
