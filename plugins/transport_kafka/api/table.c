@@ -17,6 +17,12 @@ const struct kfk_served kfk_served[] = {
 
     /* cluster */
     API(api_versions, KFK_API_PUBLIC),
+    API(metadata, 0),
+    API(describe_cluster, 0),
+    API(describe_log_dirs, 0),
+    API(elect_leaders, 0),
+    API(alter_partition_reassignments, 0),
+    API(list_partition_reassignments, 0),
 
     /* topics */
 

@@ -1,0 +1,293 @@
+/* metadata.c -- Metadata, DescribeCluster and DescribeLogDirs. */
+#include "snapshot.h"
+
+enum {
+    FIRST_VERSION_WITH_IDS = 12, /* versions 10 and 11 have the fields, but may not use them */
+    ENDPOINT_BROKERS = 1,
+    ENDPOINT_CONTROLLERS = 2,
+    REFUSED_TOPIC_BYTES = 128
+};
+
+static void respond_if(struct kfk_request *request, bool has_memory)
+{
+    if (has_memory) {
+        kfk_respond(request);
+    } else {
+        kfk_disconnect(request, "out of memory");
+    }
+}
+
+/* ---- authorized operations ------------------------------------------------------------------- */
+
+enum {
+    COMMON_OPERATIONS = 1 << STI_OP_CREATE | 1 << STI_OP_ALTER | 1 << STI_OP_DESCRIBE |
+                        1 << STI_OP_DESCRIBE_CONFIGS | 1 << STI_OP_ALTER_CONFIGS,
+    TOPIC_OPERATIONS =
+        COMMON_OPERATIONS | 1 << STI_OP_READ | 1 << STI_OP_WRITE | 1 << STI_OP_DELETE,
+    CLUSTER_OPERATIONS =
+        COMMON_OPERATIONS | 1 << STI_OP_CLUSTER_ACTION | 1 << STI_OP_IDEMPOTENT_WRITE
+};
+
+/* Translate a set of operations into one of Kafka's operation codes. */
+static int32_t operations_of(uint32_t set)
+{
+    static const uint8_t codes[] = {[STI_OP_READ] = 3,           [STI_OP_WRITE] = 4,
+                                    [STI_OP_CREATE] = 5,         [STI_OP_DELETE] = 6,
+                                    [STI_OP_ALTER] = 7,          [STI_OP_DESCRIBE] = 8,
+                                    [STI_OP_CLUSTER_ACTION] = 9, [STI_OP_DESCRIBE_CONFIGS] = 10,
+                                    [STI_OP_ALTER_CONFIGS] = 11, [STI_OP_IDEMPOTENT_WRITE] = 12};
+    uint32_t out = 0;
+    for (size_t i = 0; i < sizeof codes; i++) {
+        out |= (set >> i & 1u) << codes[i];
+    }
+    return (int32_t)out;
+}
+
+/* ---- Metadata -------------------------------------------------------------------------------- */
+
+static bool fill_partition(struct kfk_request *request, const struct sti_topology_partition *from,
+                           struct kfk_metadata_response_partitions *out)
+{
+    /* Clients of version 0 expect each replica among the brokers. */
+    uint32_t hidden = request->version == 0 ? from->offline : 0;
+    out->partition_index = from->partition;
+    out->leader_id = from->leader;
+    out->leader_epoch = from->leader_epoch;
+    if (from->leader < 0) {
+        out->error_code = KFK_LEADER_NOT_AVAILABLE;
+    } else if (hidden != 0) {
+        out->error_code = KFK_REPLICA_NOT_AVAILABLE;
+    }
+    return kfk_snapshot_nodes(request, from, ~hidden, &out->replica_nodes,
+                              &out->replica_nodes_count) &&
+           kfk_snapshot_nodes(request, from, from->in_sync & ~hidden, &out->isr_nodes,
+                              &out->isr_nodes_count) &&
+           kfk_snapshot_nodes(request, from, from->offline, &out->offline_replicas,
+                              &out->offline_replicas_count);
+}
+
+static bool fill_topic(const struct kfk_snapshot *s, const struct kfk_snapshot_topic *from,
+                       struct kfk_metadata_response_topics *out)
+{
+    const struct sti_topology_topic *info = &from->info;
+    bool visible = info->name != NULL && info->status != STI_E_PERMISSION_DENIED;
+    out->error_code = kfk_error(info->status, KFK_IN_METADATA);
+    if (info->name == NULL && info->status == STI_E_UNKNOWN_TOPIC) {
+        out->error_code = KFK_UNKNOWN_TOPIC_ID;
+    }
+    out->name = info->name;
+    memcpy(out->topic_id, info->topic_id, sizeof out->topic_id);
+    out->is_internal = visible && sti_topic_is_internal(info->name);
+    if (visible && s->call.topic_operations != 0) {
+        out->topic_authorized_operations = operations_of(info->operations);
+    }
+    out->partitions = KFK_NEW(s->request, kfk_metadata_response_partitions, info->partition_count);
+    out->partitions_count = info->partition_count;
+    bool ok = out->partitions != NULL;
+    for (uint32_t i = 0; ok && i < info->partition_count; i++) {
+        ok = fill_partition(s->request, &from->partitions[i].info, &out->partitions[i]);
+    }
+    return ok;
+}
+
+static void answer_metadata(struct kfk_snapshot *s)
+{
+    struct kfk_metadata_response *response = s->request->response;
+    response->cluster_id = s->cluster_id;
+    response->controller_id = s->controller;
+    if (s->call.cluster_operations != 0) {
+        response->cluster_authorized_operations = operations_of(s->cluster_operations);
+    }
+    response->brokers = KFK_NEW(s->request, kfk_metadata_response_brokers, s->node_count);
+    response->brokers_count = s->node_count;
+    response->topics = KFK_NEW(s->request, kfk_metadata_response_topics, s->topic_count);
+    response->topics_count = s->topic_count;
+    bool ok = response->brokers != NULL && response->topics != NULL;
+    for (uint32_t i = 0; ok && i < s->node_count; i++) {
+        const struct sti_topology_node *node = &s->nodes[i];
+        response->brokers[i] = (struct kfk_metadata_response_brokers){
+            .node_id = node->node_id, .host = node->host, .port = node->port, .rack = node->rack};
+    }
+    for (uint32_t i = 0; ok && i < s->topic_count; i++) {
+        ok = fill_topic(s, &s->topics[i], &response->topics[i]);
+    }
+    respond_if(s->request, ok);
+}
+
+/* Answer a request that names a topic in a way that its version does not allow. */
+static void refuse_metadata(struct kfk_request *request)
+{
+    const struct kfk_metadata_request *body = request->body;
+    struct kfk_metadata_response *response = request->response;
+    response->error_code = KFK_INVALID_REQUEST;
+    response->topics = KFK_NEW(request, kfk_metadata_response_topics, body->topics_count);
+    response->topics_count = body->topics_count;
+    for (uint32_t i = 0; response->topics != NULL && i < body->topics_count; i++) {
+        struct kfk_metadata_response_topics *out = &response->topics[i];
+        out->error_code = KFK_INVALID_REQUEST;
+        out->name = body->topics[i].name == NULL ? "" : body->topics[i].name;
+        memcpy(out->topic_id, body->topics[i].topic_id, sizeof out->topic_id);
+    }
+    respond_if(request, response->topics != NULL);
+}
+
+static bool has_id(const struct kfk_metadata_request_topics *topic)
+{
+    static const uint8_t none[sizeof topic->topic_id];
+    return memcmp(topic->topic_id, none, sizeof none) != 0;
+}
+
+/* Put the topics of the request into the call. If any has an id, Kafka ignores the names.
+ * @return false if memory has run out */
+static bool name_topics(struct kfk_request *request, bool by_id, struct sti_topology *call)
+{
+    const struct kfk_metadata_request *body = request->body;
+    const char **names = by_id ? NULL : kfk_alloc(request, body->topics_count, sizeof *names);
+    const uint8_t **ids = by_id ? kfk_alloc(request, body->topics_count, sizeof *ids) : NULL;
+    for (uint32_t i = 0; i < body->topics_count; i++) {
+        if (names != NULL) {
+            names[call->count++] = body->topics[i].name;
+        } else if (ids != NULL && has_id(&body->topics[i])) {
+            ids[call->count++] = body->topics[i].topic_id;
+        }
+    }
+    call->names = names;
+    call->ids = ids;
+    return names != NULL || ids != NULL;
+}
+
+void kfk_handle_metadata(struct kfk_request *request)
+{
+    const struct kfk_metadata_request *body = request->body;
+    bool by_id = false, nameless = false;
+    for (uint32_t i = 0; i < body->topics_count; i++) {
+        by_id |= has_id(&body->topics[i]);
+        nameless |= body->topics[i].name == NULL;
+    }
+    if (by_id ? request->version < FIRST_VERSION_WITH_IDS : nameless) {
+        if (kfk_reserve(request, (uint64_t)body->topics_count * REFUSED_TOPIC_BYTES,
+                        kfk_handle_metadata)) {
+            kfk_offload(request, refuse_metadata);
+        }
+        return;
+    }
+    struct kfk_snapshot *s = kfk_snapshot_new(request);
+    if (s == NULL) {
+        return;
+    }
+    bool all = body->topics == NULL || (request->version == 0 && body->topics_count == 0);
+    s->call.flags =
+        (all ? STI_TOPOLOGY_ALL : 0) | (body->allow_auto_topic_creation ? STI_TOPOLOGY_CREATE : 0);
+    s->call.cluster_operations =
+        body->include_cluster_authorized_operations ? CLUSTER_OPERATIONS : 0;
+    s->call.topic_operations = body->include_topic_authorized_operations ? TOPIC_OPERATIONS : 0;
+    if (name_topics(request, by_id, &s->call)) {
+        kfk_snapshot_take(s, answer_metadata);
+    } else {
+        kfk_disconnect(request, "out of memory");
+    }
+}
+
+/* ---- DescribeCluster ------------------------------------------------------------------------- */
+
+static void answer_cluster(struct kfk_snapshot *s)
+{
+    struct kfk_describe_cluster_response *response = s->request->response;
+    response->cluster_id = s->cluster_id;
+    response->controller_id = s->controller;
+    if (s->call.cluster_operations != 0) {
+        response->cluster_authorized_operations = operations_of(s->cluster_operations);
+    }
+    response->brokers = KFK_NEW(s->request, kfk_describe_cluster_response_brokers, s->node_count);
+    response->brokers_count = s->node_count;
+    for (uint32_t i = 0; response->brokers != NULL && i < s->node_count; i++) {
+        const struct sti_topology_node *node = &s->nodes[i];
+        response->brokers[i] = (struct kfk_describe_cluster_response_brokers){
+            .broker_id = node->node_id, .host = node->host, .port = node->port, .rack = node->rack};
+    }
+    respond_if(s->request, response->brokers != NULL);
+}
+
+void kfk_handle_describe_cluster(struct kfk_request *request)
+{
+    const struct kfk_describe_cluster_request *body = request->body;
+    struct kfk_describe_cluster_response *response = request->response;
+    if (body->endpoint_type != ENDPOINT_BROKERS) {
+        response->error_code = body->endpoint_type == ENDPOINT_CONTROLLERS
+                                   ? KFK_MISMATCHED_ENDPOINT_TYPE
+                                   : KFK_UNSUPPORTED_ENDPOINT_TYPE;
+        response->error_message = "this listener describes only brokers (endpoint type 1)";
+        kfk_respond(request);
+        return;
+    }
+    struct kfk_snapshot *s = kfk_snapshot_new(request);
+    if (s != NULL) {
+        s->call.cluster_operations =
+            body->include_cluster_authorized_operations ? CLUSTER_OPERATIONS : 0;
+        kfk_snapshot_take(s, answer_cluster);
+    }
+}
+
+/* ---- DescribeLogDirs ------------------------------------------------------------------------- */
+
+/* Add the requested replicas of a topic that are on one disk, if there are any. */
+static bool add_replicas(struct kfk_request *request, const struct kfk_snapshot_topic *topic,
+                         int32_t disk, struct kfk_describe_log_dirs_response_results *dir)
+{
+    const struct kfk_describe_log_dirs_request *body = request->body;
+    struct kfk_describe_log_dirs_response_topics *out = NULL;
+    for (uint32_t i = 0; i < topic->info.partition_count; i++) {
+        const struct kfk_snapshot_partition *p = &topic->partitions[i];
+        if (p->info.disk != disk || (body->topics != NULL && !p->selected)) {
+            continue;
+        }
+        if (out == NULL) {
+            out = &dir->topics[dir->topics_count++];
+            out->name = topic->info.name;
+            out->partitions = KFK_NEW(request, kfk_describe_log_dirs_response_partitions,
+                                      topic->info.partition_count - i);
+        }
+        if (out->partitions == NULL) {
+            return false;
+        }
+        out->partitions[out->partitions_count++] =
+            (struct kfk_describe_log_dirs_response_partitions){
+                .partition_index = p->info.partition, .partition_size = (int64_t)p->info.bytes};
+    }
+    return true;
+}
+
+static void answer_log_dirs(struct kfk_snapshot *s)
+{
+    const struct kfk_describe_log_dirs_request *body = s->request->body;
+    struct kfk_describe_log_dirs_response *response = s->request->response;
+    for (uint32_t i = 0; i < body->topics_count; i++) {
+        const struct kfk_describe_log_dirs_request_topics *topic = &body->topics[i];
+        kfk_snapshot_select(s, topic->topic, topic->partitions, topic->partitions_count);
+    }
+    response->error_code = kfk_error(s->call.status, KFK_IN_CLUSTER);
+    response->results = KFK_NEW(s->request, kfk_describe_log_dirs_response_results, s->disk_count);
+    response->results_count = s->disk_count;
+    bool ok = response->results != NULL;
+    for (uint32_t disk = 0; ok && disk < s->disk_count; disk++) {
+        struct kfk_describe_log_dirs_response_results *dir = &response->results[disk];
+        dir->log_dir = s->disks[disk].name;
+        dir->total_bytes = s->disks[disk].total_bytes;
+        dir->usable_bytes = s->disks[disk].free_bytes;
+        dir->topics = KFK_NEW(s->request, kfk_describe_log_dirs_response_topics, s->topic_count);
+        ok = dir->topics != NULL;
+        for (uint32_t i = 0; ok && i < s->topic_count; i++) {
+            ok = add_replicas(s->request, &s->topics[i], (int32_t)disk, dir);
+        }
+    }
+    respond_if(s->request, ok);
+}
+
+void kfk_handle_describe_log_dirs(struct kfk_request *request)
+{
+    struct kfk_snapshot *s = kfk_snapshot_new(request);
+    if (s != NULL) {
+        s->call.flags = STI_TOPOLOGY_ALL | STI_TOPOLOGY_OPERATOR | STI_TOPOLOGY_STORAGE;
+        kfk_snapshot_take(s, answer_log_dirs);
+    }
+}
