@@ -48,7 +48,9 @@ static struct sti_group_member member_of(const struct grp_group *group,
                                     .host = member->host};
     if (group->classic == NULL) {
         info.topics = (const char *const *)member->subscription->topics;
-        info.topic_count = member->subscription->topic_count;
+        info.regex = grp_regex_of(member->subscription);
+        info.topic_count = member->subscription->topic_count - (info.regex != NULL);
+        info.rack = member->rack;
         return info;
     }
     const struct sti_classic_entry *metadata =
@@ -93,11 +95,24 @@ static uint32_t rows_fill(const struct grp_offset_query *query, const struct grp
             .end = from->status == STI_OK ? from->end : -1,
             .lag_ms = grp_lag_ms(from, now_ms),
             .start = from->status == STI_OK ? from->start : 0,
-            .read_status = p->read_status};
+            .read_status = p->read_status,
+            .member_index = p->assignee == NULL ? -1 : (int32_t)p->assignee->index,
+            .target_index = p->target == NULL ? -1 : (int32_t)p->target->index};
         memcpy(row->topic_id, from->topic_id, sizeof row->topic_id);
         pointers[count++] = row;
     }
     return count;
+}
+
+static const char *assignor_name(const struct brk_groups *groups, const struct grp_group *group)
+{
+    enum grp_assignor assignor = grp_assignor_of(group);
+    for (int i = GRP_ASSIGNOR_UNIFORM; assignor == GRP_ASSIGNOR_DEFAULT && i < GRP_ASSIGNORS; i++) {
+        if (groups->assignors[i].vtable == groups->assignment.vtable) {
+            assignor = (enum grp_assignor)i;
+        }
+    }
+    return grp_assignor_names[assignor];
 }
 
 static void describe_resolved(struct grp_offset_query *query)
@@ -126,6 +141,7 @@ static void describe_resolved(struct grp_offset_query *query)
         }
         struct sti_group_info info = info_of(group);
         info.row_count = rows_fill(query, group, rows, row_ptrs);
+        info.assignor = assignor_name(shard->broker->groups, group);
         info.members = member_ptrs;
         info.rows = row_ptrs;
         const struct sti_group_info *const groups[] = {&info};

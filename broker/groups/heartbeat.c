@@ -316,6 +316,10 @@ int grp_heartbeat(struct grp_shard *shard, struct grp_group *group, struct sti_g
                                         .topics = call->topics,
                                         .topic_count = call->topic_count,
                                         .heartbeat = call->heartbeat};
+    if (group->classic != NULL && (group->member_count > 0 || call->member_epoch != 0)) {
+        return sti_err_set(err, STI_E_PRECONDITION, "group %.80s uses the classic protocol",
+                           group->name);
+    }
     int rc = call->member_epoch == 0 ? joiner_find(&beat, err) : member_find(&beat, err);
     if (rc == STI_OK && call->member_epoch == STI_MEMBER_LEAVES) {
         leave(&beat);

@@ -70,8 +70,9 @@ static int member_find(const struct grp_group *group, const struct sti_group_cal
 
 static int stale_epoch(const struct grp_member *member, int32_t epoch, struct sti_err *err)
 {
-    return sti_err_set(err, STI_E_STALE_EPOCH, "member %.80s has epoch %d, not %d", member->id,
-                       member->notified_epoch, epoch);
+    return sti_err_set(
+        err, epoch > member->notified_epoch ? STI_E_UNKNOWN_EPOCH : STI_E_STALE_EPOCH,
+        "member %.80s has epoch %d, not %d", member->id, member->notified_epoch, epoch);
 }
 
 int grp_kafka_committer_check(const struct grp_group *group, const struct sti_group_call *call,

@@ -198,6 +198,9 @@ static void poll_run(struct sti_task *task)
     struct sti_err err;
     struct ledger_account *payer = NULL;
     int rc = grp_check_serving(shard, &call->leader_hint, &err);
+    if (shard->state == GRP_LOADING && grp_is_heartbeat(call)) {
+        call->leader_hint = shard->broker->host->node->node_id;
+    }
     if (rc == STI_OK && call->err.code != STI_OK) { /* throttled by brk_group_poll */
         err = call->err;
         rc = err.code;
@@ -607,6 +610,9 @@ static void call_run(struct sti_task *task)
     struct sti_err err;
     int32_t leader;
     int rc = grp_check_serving(shard, &leader, &err);
+    if (shard->state == GRP_LOADING && is_kafka(call)) {
+        leader = shard->broker->host->node->node_id;
+    }
     int operation = rc == STI_OK ? call->operation : 0;
     bool ends = operation == 0; /* otherwise a successful operation completes the call itself */
     bool counts_members = operation == STI_GROUP_DESCRIBE || operation == STI_GROUP_RESET ||

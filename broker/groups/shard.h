@@ -405,7 +405,7 @@ bool grp_row_check(const struct grp_group *group, const struct cat_image *image,
                    struct sti_group_row *row);
 /* Check the caller of a commit with STI_GROUP_KAFKA. `group` may be NULL.
  * @param limited  out: the member if it may commit only its own partitions, else NULL
- * @return STI_OK, STI_E_NOT_FOUND, or as grp_classic_check_commit */
+ * @return STI_OK, STI_E_NOT_FOUND, STI_E_UNKNOWN_EPOCH, or as grp_classic_check_commit */
 int grp_kafka_committer_check(const struct grp_group *group, const struct sti_group_call *call,
                               uint64_t now_us, const struct grp_member **limited,
                               struct sti_err *err);

@@ -519,7 +519,7 @@ LAYOUT_FIELD(sti_cluster_change, rows, 352, 8);
 LAYOUT_FIELD(sti_cluster_change, row_count, 360, 4);
 LAYOUT_FIELD(sti_cluster_change, reserved, 364, 4);
 
-LAYOUT_SIZE(sti_group_row, 104);
+LAYOUT_SIZE(sti_group_row, 112);
 LAYOUT_FIELD(sti_group_row, struct_size, 0, 4);
 LAYOUT_FIELD(sti_group_row, partition, 4, 4);
 LAYOUT_FIELD(sti_group_row, topic, 8, 8);
@@ -535,6 +535,8 @@ LAYOUT_FIELD(sti_group_row, lag_ms, 80, 8);
 LAYOUT_FIELD(sti_group_row, start, 88, 8);
 LAYOUT_FIELD(sti_group_row, read_status, 96, 4);
 LAYOUT_FIELD(sti_group_row, metadata_len, 100, 4);
+LAYOUT_FIELD(sti_group_row, member_index, 104, 4);
+LAYOUT_FIELD(sti_group_row, target_index, 108, 4);
 
 LAYOUT_SIZE(sti_group_poll, 440);
 LAYOUT_FIELD(sti_group_poll, struct_size, 0, 4);
@@ -572,7 +574,7 @@ LAYOUT_FIELD(sti_group_heartbeat, assignor, 16, 8);
 LAYOUT_FIELD(sti_group_heartbeat, rack, 24, 8);
 LAYOUT_FIELD(sti_group_heartbeat, topic_denied, 32, 1);
 
-LAYOUT_SIZE(sti_group_member, 80);
+LAYOUT_SIZE(sti_group_member, 96);
 LAYOUT_FIELD(sti_group_member, struct_size, 0, 4);
 LAYOUT_FIELD(sti_group_member, epoch, 4, 4);
 LAYOUT_FIELD(sti_group_member, id, 8, 8);
@@ -585,8 +587,10 @@ LAYOUT_FIELD(sti_group_member, metadata_len, 52, 4);
 LAYOUT_FIELD(sti_group_member, assignment_len, 56, 4);
 LAYOUT_FIELD(sti_group_member, metadata, 64, 8);
 LAYOUT_FIELD(sti_group_member, assignment, 72, 8);
+LAYOUT_FIELD(sti_group_member, regex, 80, 8);
+LAYOUT_FIELD(sti_group_member, rack, 88, 8);
 
-LAYOUT_SIZE(sti_group_info, 72);
+LAYOUT_SIZE(sti_group_info, 80);
 LAYOUT_FIELD(sti_group_info, struct_size, 0, 4);
 LAYOUT_FIELD(sti_group_info, state, 4, 4);
 LAYOUT_FIELD(sti_group_info, epoch, 8, 4);
@@ -599,6 +603,7 @@ LAYOUT_FIELD(sti_group_info, kind, 48, 4);
 LAYOUT_FIELD(sti_group_info, joining, 52, 1);
 LAYOUT_FIELD(sti_group_info, protocol_type, 56, 8);
 LAYOUT_FIELD(sti_group_info, protocol, 64, 8);
+LAYOUT_FIELD(sti_group_info, assignor, 72, 8);
 
 LAYOUT_SIZE(sti_group_call, 408);
 LAYOUT_FIELD(sti_group_call, struct_size, 0, 4);

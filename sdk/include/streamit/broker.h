@@ -502,6 +502,9 @@ struct sti_group_row {
     /* Since 0.15: the bytes of `metadata`, which may be any with STI_GROUP_KAFKA. 0: it ends at its
      * first zero byte. In a result, a zero byte always follows it. */
     uint32_t metadata_len;
+    /* Since 0.15, in a description: the member that reads the partition, and the one that will.
+     * Each is an index into sti_group_info.members, or -1. */
+    int32_t member_index, target_index;
 };
 
 /* Where a group begins to read. */
@@ -520,6 +523,7 @@ struct sti_group_start {
  *   patterns. The rows of `owned` need only topic_id and partition.
  * - The member needs DESCRIBE for its topics, and finds its own start offsets.
  * - A closed connection does not shorten its session.
+ * - While the group is being loaded, leader_hint is this node.
  * More statuses: UNKNOWN_EPOCH (the member never had that epoch, or has paused); IN_USE (a member
  * that has not paused has the instance id); NOT_FOUND (no such assignor); CONFIG (`regex` is not
  * valid, or too slow); PRECONDITION (no such group, or it is of another kind). */
@@ -610,6 +614,7 @@ struct sti_group_member {
     uint32_t topic_count;
     uint32_t metadata_len, assignment_len;
     const uint8_t *metadata, *assignment; /* of a classic member, while the group is STABLE */
+    const char *regex, *rack; /* see struct sti_group_heartbeat; NULL: none */
 };
 
 /* Since 0.15. Who computes the assignment of a group. */
@@ -631,12 +636,14 @@ struct sti_group_info {
     int32_t kind; /* enum sti_group_kind */
     bool joining; /* a classic group is REBALANCING, and still waits for its members to join */
     const char *protocol_type, *protocol; /* of a classic group, else ""; LIST has no protocol */
+    const char *assignor; /* only with DESCRIBE: "uniform", "range", or "" for another one */
 };
 
 #define STI_GROUP_VALIDATE_ONLY 0x1u /* RESET: change nothing */
-/* Since 0.15: Kafka's rules apply.
- * COMMIT: a member with its current epoch may commit any partition; otherwise the status is
- * STALE_EPOCH. A negative offset deletes the stored one. Too much metadata is MESSAGE_TOO_LARGE.
+/* Since 0.15: Kafka's rules apply. While the group is being loaded, leader_hint is this node.
+ * COMMIT: a member with its current epoch may commit any partition; a newer epoch is UNKNOWN_EPOCH.
+ * With an older one, rows of partitions that it has not had since then get STALE_EPOCH.
+ * A negative offset deletes the stored one. Too much metadata is MESSAGE_TOO_LARGE.
  * With a negative member_epoch, an empty group accepts any member_id. Otherwise a missing group is
  * NOT_FOUND, and a missing member UNKNOWN_MEMBER. A classic member gets REBALANCE_IN_PROGRESS while
  * it waits for its assignment, and FENCED if its instance id has another member id.
