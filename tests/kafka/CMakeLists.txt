@@ -1,3 +1,4 @@
 # Real daemons and the Kafka protocol.
 streamit_scripts(kafka connections LABELS integration kafka)
+streamit_scripts(kafka offsets consumer_groups LABELS integration kafka)
 streamit_scripts(kafka tables LABELS kafka extra)

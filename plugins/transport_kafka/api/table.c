@@ -27,6 +27,12 @@ const struct kfk_served kfk_served[] = {
     /* topics */
 
     /* offsets */
+    API(find_coordinator, 0),
+    API(offset_commit, 0),
+    API(offset_fetch, 0),
+    API(offset_delete, 0),
+    API(consumer_group_heartbeat, 0),
+    API(consumer_group_describe, 0),
 
     /* groups */
 

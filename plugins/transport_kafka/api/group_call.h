@@ -1,0 +1,30 @@
+/* group_call.h -- what the requests about groups share. A call is repeated while it is throttled. */
+#ifndef STREAMIT_TRANSPORT_KAFKA_API_GROUP_CALL_H
+#define STREAMIT_TRANSPORT_KAFKA_API_GROUP_CALL_H
+
+#include "../request.h"
+
+/* The `state` of such a request. */
+struct kfk_group_call {
+    struct sti_group_call call;
+    void (*answer)(struct kfk_request *request); /* reads the result, and ends the step */
+    uint32_t index;                              /* for the handler: the item that it is at */
+    uint32_t attempts;
+};
+
+/* Prepare a call with Kafka's rules. It replaces the previous one of the request.
+ * @return NULL if memory has run out */
+struct kfk_group_call *kfk_group_call_new(struct kfk_request *request, int operation,
+                                          const char *group,
+                                          void (*answer)(struct kfk_request *request));
+/* A step that makes the call. `answer` runs on any thread, also if the broker refuses the call. */
+void kfk_group_call_run(struct kfk_request *request);
+/* The error code for the call as a whole. */
+int16_t kfk_group_call_error(const struct sti_group_call *call);
+
+/* The host of a member as Kafka shows it: "/ADDRESS". @return NULL if memory has run out */
+const char *kfk_client_host(struct kfk_request *request, const char *peer);
+/* Kafka's bits for what the client may do with a group that it may describe. */
+int32_t kfk_group_operations(const struct kfk_request *request, const char *group);
+
+#endif /* STREAMIT_TRANSPORT_KAFKA_API_GROUP_CALL_H */

@@ -1,0 +1,131 @@
+#!/usr/bin/python3
+"""ConsumerGroupHeartbeat and ConsumerGroupDescribe (KIP-848). Debian's clients are too old for them."""
+
+from offsets_case import Case, harness, kafka_wire, settled
+
+JOIN = {"member_epoch": 0, "rebalance_timeout_ms": 600000, "topic_partitions": []}
+
+
+class Member:
+    """Sends only the fields that a test names, and remembers its epoch and assignment."""
+
+    def __init__(self, case, name, version=1, **fixed):
+        self.case, self.id, self.version, self.fixed = case, name, version, {"group_id": "g", **fixed}
+        self.epoch, self.assigned, self.answer = 0, [], None
+
+    def beat(self, **fields):
+        fields = {"member_id": self.id, "member_epoch": self.epoch, **self.fixed, **fields}
+        self.answer = answer = settled(lambda: self.case.wire.call("ConsumerGroupHeartbeat", self.version, **fields))
+        if answer["error_code"] == 0:
+            self.id, self.epoch = answer["member_id"], answer["member_epoch"]
+            self.assigned = self.assigned if answer["assignment"] is None else answer["assignment"]["topic_partitions"]
+        return answer["error_code"]
+
+    def join(self, *topics, **fields):
+        return self.beat(**{**JOIN, "subscribed_topic_names": list(topics) or None, **fields})
+
+    def partitions(self):
+        return [number for topic in self.assigned for number in topic["partitions"]]
+
+    def wait(self, count, acknowledge=True):
+        harness.until(f"{count} partitions", lambda: self.case.assertEqual(self.beat(), 0) or len(self.partitions()) == count)
+        if acknowledge:
+            self.case.assertEqual(self.beat(topic_partitions=self.assigned), 0)
+
+
+class ConsumerGroups(Case):
+    def describe(self, group="g", version=1):
+        return settled(lambda: self.wire.call("ConsumerGroupDescribe", version, group_ids=[group], include_authorized_operations=True)["groups"][0])
+
+    def owners(self, field="assignment"):
+        return {m["member_id"]: {t["topic_name"]: t["partitions"] for t in m[field]["topic_partitions"]} for m in self.describe()["members"]}
+
+    def test_a_partition_moves_only_when_it_was_released(self):
+        self.start(t=4, u=1)
+        a, b = Member(self, "a", version=0, rack_id="r1"), Member(self, "b")
+        self.assertEqual(a.join("t"), 0)
+        a.wait(4)
+        self.assertEqual((a.answer["assignment"], a.answer["heartbeat_interval_ms"]), (None, 1000))
+        self.assertEqual(self.offsets(), {}, "the member chooses its start offsets")
+        old, everything = a.epoch, a.assigned
+        self.assertEqual(b.join("t"), 0)
+        a.wait(2, acknowledge=False)
+        self.assertEqual((a.beat(), a.beat(topic_partitions=everything), b.beat()), (0, 0, 0))
+        self.assertEqual((b.partitions(), b.answer["heartbeat_interval_ms"], self.describe()["group_state"]), ([], 100, "Reconciling"))
+        self.assertEqual([len(self.owners(field)[a.id]["t"]) for field in ("assignment", "target_assignment")], [4, 2])
+        a.wait(2)
+        b.wait(2)
+        mine, theirs = ("t", a.partitions()[0], 1), ("t", b.partitions()[0], 1)
+        self.assertEqual(self.commit(mine, theirs, ("u", 0, 1), member=a.id, epoch=a.epoch), [0, 0, 0])
+        self.assertEqual(self.commit(mine, theirs, member=a.id, epoch=old), [0, 113])
+        self.assertEqual(self.commit(mine, member=a.id, epoch=a.epoch + 1) + self.commit(mine) + self.commit(mine, member="x", epoch=1), [113, 25, 25])
+        self.assertEqual([self.fetch(member_id=m, member_epoch=e)["error_code"] for m, e in ((a.id, a.epoch), (a.id, old), ("x", 1))], [0, 113, 25])
+        self.assertEqual(self.delete(t=[0], u=[0]), [86, 0])
+
+        self.restart()
+        self.assertEqual((a.beat(), a.answer["assignment"], b.beat(), b.answer["assignment"]), (0, None, 0, None))
+        for version in kafka_wire.versions("ConsumerGroupDescribe"):
+            group = self.describe(version=version)
+            self.assertEqual((group["group_state"], group["assignor_name"], group["authorized_operations"]), ("Stable", "uniform", 328))
+            self.assertEqual({(m["member_id"], m["member_epoch"], m["rack_id"], m["client_host"], *m["subscribed_topic_names"]) for m in group["members"]},
+                             {(a.id, a.epoch, "r1", "/127.0.0.1", "t"), ("b", b.epoch, None, "/127.0.0.1", "t")})
+        self.assertEqual((b.beat(member_epoch=b.epoch + 1), b.join("t"), len(b.partitions())), (110, 0, 2))
+        self.assertEqual((b.beat(member_epoch=-1), b.epoch, b.beat(member_epoch=1)), (0, -1, 25))
+        a.wait(4)
+        self.assertEqual(a.beat(subscribed_topic_names=[]), 0)
+        a.wait(0)
+        self.assertEqual((a.beat(member_epoch=-1), self.describe()["group_state"]), (0, "Empty"))
+
+    def test_static_members_assignors_and_refusals(self):
+        self.start("broker.assignment=coordinator_sticky", plugins=b"coordinator_range: {};", t=3, u=3)
+        old, new, other = Member(self, "old", instance_id="i"), Member(self, "new", instance_id="i"), Member(self, "other")
+        self.assertEqual((old.join("t", "u", server_assignor="range"), other.join("t", "u"), new.join("t", "u")), (0, 0, 111))
+        old.wait(4)
+        other.wait(2)
+        self.assertEqual((old.beat(member_epoch=-2), old.epoch, old.beat(member_epoch=1)), (0, -2, 110))
+        self.restart()
+        self.assertEqual((new.join("t", "u", server_assignor="range"), new.assigned, old.beat(member_epoch=1)), (0, old.assigned, 82))
+        self.assertEqual((self.describe()["assignor_name"], self.owners()["other"]), ("range", {"t": [2], "u": [2]}))
+
+        m = Member(self, "m")
+        self.assertEqual(m.join("t", server_assignor="other"), 112)
+        for wrong in ({"member_id": ""}, {"group_id": ""}, {"instance_id": ""}, {"rebalance_timeout_ms": -1}, {"topic_partitions": None},
+                      {"subscribed_topic_names": None}, {"member_epoch": -2}, {"member_epoch": -3}, {"member_id": "x" * 256}):
+            self.assertEqual(m.join("t", **wrong), 42, wrong)
+        self.assertEqual((m.beat(member_epoch=1), m.beat(member_epoch=1, group_id="missing")), (25, 69))
+        self.assertEqual(self.commit(("t", 0, 1), group="offsets"), [0])
+        self.assertEqual([self.describe(name)["error_code"] for name in ("missing", "offsets", "")], [69, 69, 24])
+        self.assertEqual((m.join("*", group_id="offsets"), m.partitions()), (0, []))
+        nameless = Member(self, "", version=0, group_id="old")
+        self.assertEqual((nameless.join("t"), len(nameless.id), nameless.beat()), (0, 32, 0))
+
+    def test_regular_expressions(self):
+        self.start(a1=1, a1x=1, xa1=1, b=1, **{"a" * 60: 1})
+        m = Member(self, "m")
+        for wrong in ("(", r"(a)\1", "a" * 4097, "(a+)+[bc]"):
+            self.assertEqual(m.join(subscribed_topic_regex=wrong), 128, wrong)
+        regex = r"(?:a|a1|z)\d|__.*|" + "y" * 1000
+        self.assertEqual(m.join(subscribed_topic_regex=regex), 0)
+        m.wait(1)
+        self.assertEqual(m.beat(subscribed_topic_names=["b"]), 0)
+        m.wait(2)
+        self.restart()
+        self.create("z7", 1)
+        m.wait(3)
+        self.assertEqual((set(self.owners()["m"]), self.describe()["members"][0]["subscribed_topic_regex"]), ({"a1", "b", "z7"}, regex))
+        self.assertEqual(m.beat(subscribed_topic_regex=""), 0)
+        m.wait(1)
+        self.assertEqual(set(self.owners()["m"]), {"b"})
+
+    def test_rights(self):
+        self.start_secured(("read", "group", "g"), ("describe", "topic", "t"), t=1, secret=1)
+        m = Member(self, "m")
+        self.assertEqual((m.join("t", group_id="theirs"), m.join("t", "secret"), m.join("t", server_assignor="range")), (30, 29, 112))
+        self.assertEqual(m.join(subscribed_topic_regex=".*"), 0)
+        m.wait(1)
+        self.assertEqual((self.describe()["authorized_operations"], self.describe("theirs")["error_code"]), (264, 30))
+        self.assertNotIn("secret", self.cli_admin("describe-group", "g").out)
+
+
+if __name__ == "__main__":
+    harness.main()

@@ -1,0 +1,79 @@
+#!/usr/bin/python3
+"""FindCoordinator, OffsetCommit, OffsetFetch and OffsetDelete."""
+
+import confluent_kafka
+from offsets_case import Case, harness, kafka_wire, settled
+
+
+class Offsets(Case):
+    def test_every_version(self):
+        self.start(t=3)
+        port = int(self.host.kafka.rsplit(":", 1)[1])
+        for version in kafka_wire.versions("FindCoordinator"):
+            def find(version=version, **fields):
+                answer = self.wire.call("FindCoordinator", version, key="g", coordinator_keys=["other", "g"], **fields)
+                return answer["coordinators"][1] if version >= 4 else answer
+            found = settled(find)
+            self.assertEqual((found["error_code"], found["host"], found["port"], found.get("key", "g")), (0, "127.0.0.1", port, "g"))
+            if version >= 1:
+                self.assertEqual((find(key_type=1)["error_code"], find(key_type=1)["node_id"]), (42, -1))
+        for version in kafka_wire.versions("OffsetCommit"):
+            self.assertEqual(self.commit(("t", 0, version), ("t", 3, 1), ("t", -1, 1), ("missing", 0, 1), ("t", 1, 1, "x" * 4097), version=version),
+                             [0, 3, 3, 3, 12])
+            self.assertEqual(self.offsets(), {("t", 0): version})
+            self.assertEqual(self.offsets(field="committed_leader_epoch"), {("t", 0): 4 if version >= 6 else -1})
+            self.assertEqual(self.commit(("t", 0, 1), version=version, group="missing", member="m", epoch=1), [69 if version >= 9 else 22])
+            self.assertEqual(self.commit(("t", 0, 1), version=version, member="m", epoch=1), [25])
+        for version in kafka_wire.versions("OffsetFetch"):
+            asked = {"t": [0, 1, 7], "missing": [0]}
+            self.assertEqual(self.offsets(asked, version), {("t", 0): 9, ("t", 1): -1, ("t", 7): -1, ("missing", 0): -1})
+            self.assertEqual(set(self.offsets(asked, version, field="metadata").values()), {""})
+            self.assertEqual(set(self.offsets(asked, version, group="missing").values()), {-1})
+            if version >= 2:
+                self.assertEqual(self.offsets(None, version), {("t", 0): 9})
+                self.assertEqual(self.offsets(None, version, group="missing"), {})
+        self.assertEqual(self.wire.call("OffsetFetch", 7, group_id="g", topics=[])["topics"], [])
+        groups = self.wire.call("OffsetFetch", 8, groups=[{"group_id": name, "topics": None} for name in ("missing", "", "g")])["groups"]
+        self.assertEqual([(g["group_id"], g["error_code"], len(g["topics"])) for g in groups], [("missing", 0, 0), ("", 24, 0), ("g", 0, 1)])
+
+    def test_what_is_stored_and_deleted(self):
+        self.start(t=4, u=1)
+        text = "zero \0 tab \t é"
+        self.assertEqual(self.commit(("t", 0, 5, text), ("t", 1, 6, "x" * 4096), ("t", 2, 7), ("t", 3, 8), ("u", 0, 9)), [0] * 5)
+        self.assertEqual(self.commit(("t", 2, -1)), [0])
+        self.assertEqual(self.delete(t=[3, 2, 4], missing=[0]), [0, 0, 3, 3])
+        self.assertEqual(self.delete("missing", t=[0]), 69)
+        self.cli_admin("delete-topic", "u")
+        self.create("u", 1)
+        self.assertEqual(self.offsets({"u": [0]}), {("u", 0): -1})
+        self.restart()
+        self.assertEqual(self.offsets(), {("t", 0): 5, ("t", 1): 6})
+        self.assertEqual(self.offsets(field="metadata"), {("t", 0): text, ("t", 1): "x" * 4096})
+        self.assertEqual(self.commit(("t", 0, 5, b"\xff\xfe")), [0])
+        self.cli_admin("describe-group", "g")
+
+    def test_rights(self):
+        self.start_secured(("read", "group", "g"), ("read", "topic", "t"), ("describe", "topic", "seen"), t=1, seen=1, secret=1)
+        self.assertEqual(self.wire.call("FindCoordinator", 3, key="theirs")["error_code"], 30)
+        self.assertEqual(self.commit(("t", 0, 1), ("seen", 0, 1), ("missing", 0, 1)), [0, 29, 29])
+        self.assertEqual(self.commit(("t", 0, 1), group="theirs"), [30])
+        self.assertEqual(self.offsets({"t": [0], "seen": [0], "secret": [0]}, field="error_code"), {("t", 0): 0, ("seen", 0): 0, ("secret", 0): 29})
+        self.assertEqual(self.fetch(group="theirs")["error_code"], 30)
+        self.assertEqual(self.offsets({"t": [0]}, 1, group="theirs", field="error_code"), {("t", 0): 30})
+        self.assertEqual(self.delete(t=[0]), 30)
+        self.allow(("delete", "group", "g"))
+        self.assertEqual(self.delete(t=[0], seen=[0]), [0, 29])
+
+    def test_librdkafka_commits_and_reads(self):
+        self.start(t=2)
+        self.assertEqual(self.commit(("t", 0, 7)), [0])
+        consumer = confluent_kafka.Consumer({"bootstrap.servers": self.host.kafka, "group.id": "g", "enable.auto.commit": False})
+        self.addCleanup(consumer.close)
+        found = consumer.committed([confluent_kafka.TopicPartition("t", n) for n in (0, 1)], harness.WAIT_S)
+        self.assertEqual([p.offset for p in found], [7, confluent_kafka.OFFSET_INVALID])
+        consumer.commit(offsets=[confluent_kafka.TopicPartition("t", 1, 3)], asynchronous=False)
+        self.assertEqual(self.offsets(), {("t", 0): 7, ("t", 1): 3})
+
+
+if __name__ == "__main__":
+    harness.main()
