@@ -2,6 +2,7 @@
 #ifndef STREAMIT_TRANSPORT_KAFKA_LISTENER_H
 #define STREAMIT_TRANSPORT_KAFKA_LISTENER_H
 
+#include "codec/codec.h"
 #include "lib/base/turns.h"
 #include "lib/net/listener.h"
 #include "lib/net/net.h"
@@ -41,10 +42,10 @@ enum kfk_close {
     KFK_CLOSE_REASONS
 };
 
-/* The metrics of one API. */
+/* The metrics of one API. Any loop may create them; `requests` is set last. */
 struct kfk_api_metrics {
-    struct sti_metric *requests, *received_bytes, *sent_bytes;
-    struct sti_histogram *duration_us;
+    struct sti_metric *_Atomic requests, *_Atomic received_bytes, *_Atomic sent_bytes;
+    struct sti_histogram *_Atomic duration_us;
 };
 
 struct kfk_metrics {
@@ -83,6 +84,8 @@ struct kfk_listener {
 
 /* Create the metrics. Call this before the loops start. */
 void kfk_metrics_init(struct kfk_listener *listener);
+/* The metrics of an API. They are created on first use, because most APIs are rare. */
+struct kfk_api_metrics *kfk_metrics_of(struct kfk_listener *listener, const struct kfk_schema *api);
 /* Start and end the reports of connections, memory and unread bytes. */
 void kfk_metrics_publish(struct kfk_listener *listener);
 void kfk_metrics_unpublish(struct kfk_listener *listener);

@@ -1,20 +1,19 @@
 /* metrics.c -- the metrics of a listener, each labelled with its instance. */
 #include <stdio.h>
 
-#include "api/table.h"
 #include "request.h"
 
 enum { LABELS_SIZE = 256 };
 
-static void api_init(struct kfk_listener *listener, const struct kfk_served *api)
+struct kfk_api_metrics *kfk_metrics_of(struct kfk_listener *listener, const struct kfk_schema *api)
 {
     const struct sti_host *host = listener->host;
-    struct kfk_api_metrics *metrics = &listener->metrics.apis[api->schema->key];
+    struct kfk_api_metrics *metrics = &listener->metrics.apis[api->key];
     char labels[LABELS_SIZE];
-    (void)snprintf(labels, sizeof labels, "listener=\"%s\",api=\"%s\"", host->instance,
-                   api->schema->name);
-    metrics->requests = host->metric(host->ctx, STI_METRIC_COUNTER, "streamit_kafka_requests_total",
-                                     labels, "Kafka requests received.");
+    if (metrics->requests != NULL) {
+        return metrics;
+    }
+    (void)snprintf(labels, sizeof labels, "listener=\"%s\",api=\"%s\"", host->instance, api->name);
     metrics->received_bytes =
         host->metric(host->ctx, STI_METRIC_COUNTER, "streamit_kafka_received_bytes_total", labels,
                      "Bytes of Kafka requests.");
@@ -24,6 +23,9 @@ static void api_init(struct kfk_listener *listener, const struct kfk_served *api
     metrics->duration_us =
         host->histogram(host->ctx, "streamit_kafka_request_duration_seconds", labels,
                         "Time from the start of a Kafka request until its response is ready.");
+    metrics->requests = host->metric(host->ctx, STI_METRIC_COUNTER, "streamit_kafka_requests_total",
+                                     labels, "Kafka requests received.");
+    return metrics;
 }
 
 void kfk_metrics_init(struct kfk_listener *listener)
@@ -41,9 +43,8 @@ void kfk_metrics_init(struct kfk_listener *listener)
     const struct sti_host *host = listener->host;
     struct kfk_metrics *metrics = &listener->metrics;
     char labels[LABELS_SIZE];
-    for (size_t i = 0; i < kfk_served_count; i++) {
-        api_init(listener, &kfk_served[i]);
-    }
+    (void)kfk_metrics_of(listener, &kfk_schema_produce);
+    (void)kfk_metrics_of(listener, &kfk_schema_fetch);
     for (int i = 0; i < KFK_CLOSE_REASONS; i++) {
         (void)snprintf(labels, sizeof labels, "listener=\"%s\",reason=\"%s\"", host->instance,
                        reasons[i]);

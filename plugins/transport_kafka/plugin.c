@@ -185,7 +185,7 @@ static const struct sti_option *const options[] = {
         "of it, its requests wait. 0: no limit."),
     INT(unread_bytes_per_client_max, "128M", 0, INT64_C(1) << 40, "bytes",
         "Limit on the bytes of fetched records that one client has not read yet. Beyond it, its "
-        "Fetch requests wait. One response is always sent. 0: no limit."),
+        "Fetch requests return no records. One response is always sent. 0: no limit."),
     INT(connections_max, "15000", 0, 1 << 20, NULL,
         "Limit on open connections. Beyond it, idle connections are closed; if there are none, the "
         "new one is. Never more than three quarters of the open files that the process may have. "
@@ -196,8 +196,8 @@ static const struct sti_option *const options[] = {
         "A connection without requests for this long is closed; clients reconnect by themselves. "
         "0: never."),
     INT(stall_timeout_ms, "30000", 0, 86400000, "ms",
-        "A connection is closed if a request is incomplete or waits for memory, or a response is "
-        "not read, and nothing moves for this long. A new connection has the same time to "
+        "A connection is closed if a request stops arriving, a complete request waits for memory, "
+        "or a response is not read, for this long. A new connection has the same time to "
         "authenticate and send its first request. 0: never."),
     TLS_CLIENT_OPTION_ROWS(struct kfk_conf),
     NULL};

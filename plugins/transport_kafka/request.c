@@ -34,7 +34,7 @@ static bool overlaps(const struct kfk_request *request)
 
 static struct kfk_api_metrics *metrics_of(const struct kfk_request *request)
 {
-    return &request->listener->metrics.apis[request->api->schema->key];
+    return kfk_metrics_of(request->listener, request->api->schema);
 }
 
 /* ---- the end of a request -------------------------------------------------------------------- */

@@ -207,11 +207,10 @@ class Unread(Case):
         deaf.send("Fetch", 12, **fetch())
         harness.until("the response is charged",
                       lambda: self.host.metric('streamit_resource_largest_holder{transport_kafka,resource="unread_bytes"}', 0) > 16 * MB)
-        waiter.send("Fetch", 12, **fetch(47))
-        harness.until("the second Fetch is held back", lambda: self.host.metric('streamit_resource_refusals_total{transport_kafka,resource="unread_bytes"}'))
+        self.assertEqual(values_of(waiter.call("Fetch", 12, **fetch(47))), [])
         self.assertTrue(values_of(self.connect(source_address=("127.0.0.2", 0)).call("Fetch", 12, **fetch(47))))
         deaf.close()
-        self.assertTrue(values_of(waiter.receive()))
+        harness.until("the client gets records again", lambda: values_of(waiter.call("Fetch", 12, **fetch(47))))
         self.holds_nothing()
 
 
