@@ -170,31 +170,14 @@ static void end_step(struct kfk_request *request, void (*step)(struct kfk_reques
     }
 }
 
-/* An offloaded step has returned. If it has not ended, the request has reached the broker. */
-static void on_offload_returned(struct net_task *task)
-{
-    struct kfk_request *request = STI_CONTAINER_OF(task, struct kfk_request, offload_task);
-    struct kfk_conn *conn = request->conn;
-    if (offload_leave(request)) {
-        advance(request);
-    } else if (overlaps(request) && !request->held) { /* only this loop frees the request */
-        unhold(request);
-        kfk_conn_update(conn);
-    }
-}
-
 static void on_turn(struct sti_task *task)
 {
     struct kfk_request *request = STI_CONTAINER_OF(task, struct kfk_request, turn.task);
-    struct net_conn *base = &request->conn->base;
     request->step(request);
     turns_leave(&request->listener->turns, request->turn.owner);
-    request->offload_task.run = on_offload_returned;
-    net_conn_ref(base);
-    if (!net_post(base, &request->offload_task) && offload_leave(request)) {
-        destroy(request);
+    if (offload_leave(request)) {
+        post(request);
     }
-    net_conn_unref(base);
 }
 
 /* Hand the request to a timer or to the executor, if its next step asks for that. */
@@ -202,7 +185,7 @@ static bool defer(struct kfk_request *request)
 {
     const struct sti_host *host = request->listener->host;
     if (request->offloads) {
-        request->offloads = request->held = false;
+        request->offloads = false;
         atomic_store(&request->offload_refs, 2);
         request->turn =
             (struct turn){.task.run = on_turn, .owner = ledger_owner_key(&request->context)};
@@ -223,11 +206,11 @@ static bool defer(struct kfk_request *request)
 /* Run the next step. @return true if it has ended before it returned */
 static bool run_step(struct kfk_request *request)
 {
-    request->held = request->step_ended = false;
+    request->step_ended = false;
     request->in_step = request->pending = true;
     request->step(request);
     request->in_step = false;
-    if (!request->step_ended && !request->held && overlaps(request)) {
+    if (!request->step_ended && overlaps(request)) {
         unhold(request);
     }
     return request->step_ended;
@@ -291,11 +274,6 @@ void kfk_offload(struct kfk_request *request, void (*step)(struct kfk_request *r
 {
     request->offloads = true;
     end_step(request, step);
-}
-
-void kfk_hold(struct kfk_request *request)
-{
-    request->held = true;
 }
 
 static void each_step(struct kfk_request *request)

@@ -6,12 +6,12 @@
  *     kfk_respond, kfk_respond_and_close, kfk_respond_nothing, kfk_disconnect    end the handler
  *     kfk_continue, kfk_offload, kfk_each, kfk_each_next, a failed kfk_reserve   name the next step
  *
- * After that call the request may be gone, unless the caller is still inside a step on the loop.
+ * After that call the request may be gone, unless the caller is still inside a step.
  * Likewise, a step must not use the arena after it has made a call whose `done` may use it.
  *
  * Order. The next request of the connection starts when the handler has ended. With
- * KFK_API_OVERLAPS it starts earlier: when a step returns that has neither named a next step nor
- * called kfk_hold. Responses are sent in the order of the requests.
+ * KFK_API_OVERLAPS it starts earlier: when a step on the loop returns without having named a next
+ * step. Responses are sent in the order of the requests.
  *
  * When the connection has closed, no further step runs, and the response is dropped. `release` runs
  * in any case.
@@ -56,7 +56,6 @@ struct kfk_request {
 
     bool in_step;    /* @thread loop: a step is on the stack */
     bool step_ended; /* @thread loop: and it has already ended */
-    bool held;       /* the step has called kfk_hold */
     bool delayed;    /* @thread loop: `timer` is armed, or has just fired */
     bool ended;      /* @thread loop: the handler has ended */
     bool pending;    /* a step has begun and not ended. @locks conn->cancel_mu, or in a step */
@@ -69,9 +68,8 @@ struct kfk_request {
     struct sti_timer timer;
     struct turn turn;
     atomic_uint offload_refs; /* an offloaded step has yet to return; to end */
-    struct net_task offload_task;
-    uint64_t starved_us;   /* since when it waits for memory; 0: it does not */
-    uint64_t decode_bytes; /* the memory that the next attempt to decode it may use */
+    uint64_t starved_us;      /* since when it waits for memory; 0: it does not */
+    uint64_t decode_bytes;    /* the memory that the next attempt to decode it may use */
     struct {
         uint32_t next, count;
         void (*begin)(struct kfk_request *request, uint32_t i);
@@ -164,10 +162,6 @@ void kfk_continue(struct kfk_request *request, uint32_t delay_ms,
 /* Run `step` on the executor, where clients take turns. It is for work that would delay a loop.
  * `cancel` is not called for such a step. */
 void kfk_offload(struct kfk_request *request, void (*step)(struct kfk_request *request));
-
-/* In a step of a request that overlaps: keep the next request waiting when this step
- * returns, because this one has not reached the broker yet. */
-void kfk_hold(struct kfk_request *request);
 
 /* Run `begin` as a step for each of `count` items, and then `finish`. The step of an item ends with
  * kfk_each_next. */

@@ -64,7 +64,6 @@ void kfk_session_fini(struct kfk_session *session)
     if (session->sasl_free != NULL) {
         session->sasl_free(session->sasl);
     }
-    free(session->produce);
     login_free(session->login, session->credentials.secret_len);
     ledger_close(session->account);
 }

@@ -26,8 +26,6 @@ struct kfk_session {
      * error closes the connection. The handler clears this flag with the last token. */
     bool raw_tokens;
 
-    void *produce; /* for the handler of Produce; the session calls free() on it */
-
     /* Handlers may read the rest. */
     struct kfk_listener *listener;
     struct sti_credentials credentials;

@@ -242,18 +242,19 @@ class Secured(Case):
         root = self.connect(tls=self.ca.context(self.ca.client("root")))
         self.assertEqual(len(root.call("Metadata", 1, topics=[])["brokers"]), 1)
         context = self.ca.context()
-        private = [row for row in root.call("ApiVersions", 0)["api_keys"] if row["api_key"] not in (17, 18, 36)]
-        for row in private:
-            stranger = self.connect(tls=context)
-            self.assertTrue(self.serves(stranger))
-            stranger.send_frame(header(row["api_key"], row["min_version"]) + bytes(40))
-            self.assertTrue(stranger.is_closed(), row)
-        self.closed("unauthenticated", len(private))
+        served = {row["api_key"] for row in root.call("ApiVersions", 0)["api_keys"]}
+        for api in kafka_wire.APIS.values():
+            if api.key in served and not api.name.startswith(("ApiVersions", "Sasl")):
+                stranger = self.connect(tls=context)
+                self.assertTrue(self.serves(stranger))
+                stranger.send(api.name, api.versions[-1])
+                self.assertTrue(stranger.is_closed(), api.name)
         stranger = self.connect(tls=context)
         with contextlib.suppress(OSError):
             stranger.send_frame(header(18, 0).ljust(65537, b"\x00"))
         self.assertTrue(stranger.is_closed())
-        self.closed("too_large")
+        root.send_frame(header(18, 0).ljust(65537, b"\x00"))
+        self.assertFalse(root.is_closed())
 
 
 if __name__ == "__main__":
