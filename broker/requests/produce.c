@@ -237,6 +237,15 @@ static int check_continues(const struct brk_produce *p, struct sti_produce_row *
     return rc;
 }
 
+/* The client chooses the timeout of its request, so the node's default limits the pauses too. */
+static bool may_pause(const struct brk_produce *p)
+{
+    uint64_t limit_us =
+        p->started_us + (uint64_t)p->broker->requests->conf->produce_timeout_ms * 1000u;
+    return sti_request_delays(p->call->request) &&
+           sti_now_us(p->broker->host) < MIN(produce_due_us(p), limit_us);
+}
+
 static void pause_ended(struct sti_task *task)
 {
     struct brk_produce *p = STI_CONTAINER_OF(task, struct brk_produce, pause.task);
@@ -248,7 +257,8 @@ static void produce_pause(struct brk_produce *p)
 {
     const struct sti_host *host = p->broker->host;
     struct brk_batch *batch = &p->rows[p->next_row].batch;
-    uint64_t pause_ms = MIN(MAX(batch->row->retry_after_ms, 1), PAUSE_MAX_MS);
+    uint32_t asked_ms = batch->row->retry_after_ms;
+    uint64_t pause_ms = asked_ms == 0 ? PAUSE_MAX_MS : MIN(asked_ms, PAUSE_MAX_MS);
     if (batch->part != NULL) {
         brk_partition_unref(batch->part);
         batch->part = NULL;
@@ -269,8 +279,7 @@ static bool row_submit(struct brk_produce *p, bool queued)
     if (rc == STI_OK) {
         rc = batch_submit(p, batch, &err);
     }
-    if (rc == STI_E_THROTTLED && sti_request_delays(p->call->request) &&
-        sti_now_us(p->broker->host) < produce_due_us(p)) {
+    if (rc == STI_E_THROTTLED && may_pause(p)) {
         return false;
     }
     p->next_row++;
@@ -424,6 +433,9 @@ int brk_produce(void *self, struct sti_produce *call, struct sti_err *err)
         return STI_OK;
     }
     if (rc != STI_OK) {
+        for (uint32_t i = 0; i < call->row_count; i++) {
+            brk_refusal_note(broker, call->request, call->rows[i]);
+        }
         return rc;
     }
     sti_metric_add(broker->metrics.produce_requests, 1);

@@ -423,6 +423,45 @@ static void test_slows(void **state)
     assert_int_equal(produce_one(fix, "t", 1000).status, STI_OK);
 }
 
+/* With STI_REQUEST_DELAY a slowed row waits, and no later call of its connection overtakes it. */
+static void test_delays(void **state)
+{
+    struct fixture *fix = *state;
+    uint32_t delay_ms = 0;
+    const struct sti_request request = {.struct_size = sizeof request,
+                                        .flags = STI_REQUEST_DELAY,
+                                        .principal = STI_PRINCIPAL_ANONYMOUS,
+                                        .client_id = "",
+                                        .peer = "",
+                                        .listener = "",
+                                        .trace_id = "",
+                                        .delay_ms = &delay_ms};
+    struct produce_call calls[3];
+    fix->conf.limits.disk.slowdown_ms = 60000;
+    fix_start(fix);
+    assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
+    free_bytes(fix, 99000, BRK_DISK_THROTTLED);
+    struct broker *broker = fix->self;
+    atomic_store(&broker->limits->disks[0].next_us, UINT64_MAX / 2);
+    for (int i = 0; i < 3; i++) {
+        produce_init(&calls[i], STI_ACKS_LEADER);
+        produce_add(&calls[i], "t", 0, 1, 1000, 1000);
+        calls[i].call.request = &request;
+        calls[i].call.timeout_ms = 3600000;
+        if (i == 2) {
+            assert_int_equal(flag_get(&calls[0].done) + flag_get(&calls[1].done), 0);
+            free_bytes(fix, TOTAL, BRK_DISK_NORMAL);
+        }
+        produce_send(fix, &calls[i]);
+    }
+    for (int i = 0; i < 3; i++) {
+        produce_wait(&calls[i]);
+        assert_int_equal(calls[i].rows[0].status, STI_OK);
+        assert_int_equal(calls[i].rows[0].base_offset, i);
+        produce_fini(&calls[i]);
+    }
+}
+
 /* ---- retention */
 
 static int setup_retention(void **state)
@@ -585,6 +624,7 @@ int main(void)
         TEST(storage_says_full),
         TEST_UNSTARTED(other_instances_go_on),
         TEST_UNSTARTED(slows),
+        TEST_UNSTARTED(delays),
         TEST_RETENTION(old_segments_go_first),
         TEST_RETENTION(changed_settings_act_at_once),
         TEST_UNSTARTED(memory_has_no_levels),

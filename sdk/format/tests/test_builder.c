@@ -97,6 +97,7 @@ static void rewritten(void **state)
         assert_int_equal(sti_batch_builder_finish(less, &data, &len, NULL), STI_OK);
         assert_int_equal(len, STI_BATCH_HEADER_LEN);
         assert_int_equal(sti_batch_header_decode(data, len, &now, NULL), STI_OK);
+        assert_int_equal(now.attributes & STI_BATCH_CODEC_MASK, 0);
         assert_int_equal(now.last_offset_delta, 9);
         assert_int_equal(now.max_timestamp, 1000);
         assert_int_equal(sti_batch_iter_init(&again, data, len, 1 << 20, NULL), STI_OK);
