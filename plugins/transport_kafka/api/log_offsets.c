@@ -11,6 +11,7 @@ enum {
     NOT_AVAILABLE_VERSION = 5, /* of ListOffsets: the first that has error 78 */
     MAX_TIMESTAMP_VERSION = 7,
     DELETE_TIMEOUT_MIN_MS = 1000, /* Kafka deletes even with timeout 0, and the broker would not */
+    ROW_US = 2,                   /* about what a row costs on the executor */
     RESPONSE_ROW_BYTES = 64
 };
 
@@ -90,6 +91,7 @@ static void lookup_start(struct kfk_request *request, bool built,
         kfk_disconnect(request, "out of memory");
         return;
     }
+    kfk_charge_work(request, (uint64_t)lookup->call.row_count * ROW_US);
     int rc = call(kfk_broker_self(request), &lookup->call, NULL);
     if (rc != STI_OK) {
         for (uint32_t i = 0; i < lookup->call.row_count; i++) {
