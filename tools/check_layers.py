@@ -56,7 +56,7 @@ FILE_ORDER = {
     "broker/catalog": ["image", "command", "draft", "access", "elections", "nodes", "placement", "topic_config", "catalog"],
 
     "broker/partition": ["state", "table", "epochs", "cleaner_checkpoint", "watermark_checkpoint", "timestamp",
-                         "producer_id", "producer_state", "idempotence", "open_queue", "acks", "replica_failure", "stall", "append", "role", "discarded", "retention", "isr", "replica_verify", "replica", "repair", "epoch_bump", "open", "reopen",
+                         "producer_id", "producer_state", "refusals", "idempotence", "open_queue", "acks", "replica_failure", "stall", "append", "role", "discarded", "retention", "isr", "replica_verify", "replica", "repair", "epoch_bump", "open", "reopen",
                          "partition", "manager"],
 
     "broker/cluster": ["state", "impairment", "peer_service", "controller", "membership", "watchdog", "restart_election", "unclean_recovery",
