@@ -2,7 +2,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "broker/requests/requests.h"
+#include "broker/requests/fetch.h"
 #include "fixture.h"
 #include "lib/base/ledger.h"
 
@@ -660,6 +660,35 @@ static void test_drain_wakes_unchecked_rows(void **state)
 
 #define TEST(name) cmocka_unit_test_setup_teardown(test_##name, fix_setup, fix_teardown)
 
+/* Of batches without records, only one at the end of the log stays, and it loses its codec. */
+static void test_only_empty_batches(void **state)
+{
+    uint8_t log[2][STI_BATCH_HEADER_LEN];
+    struct sti_batch_header header;
+    (void)state;
+    sti_batch_gap(log[0], 0, 4, 1);
+    sti_batch_gap(log[1], 5, 9, 2);
+    log[1][22] |= STI_CODEC_GZIP;
+    for (int64_t end = 10; end <= 11; end++) {
+        struct sti_slice slices[] = {sti_slice_borrow(log[0], sizeof log[0]),
+                                     sti_slice_borrow(log[1], sizeof log[1])};
+        struct sti_storage_read read = {.slices = slices,
+                                        .slice_count = 2,
+                                        .bytes = sizeof log,
+                                        .next_offset = 10,
+                                        .end_offset = end};
+        assert_int_equal(brk_fetch_drop_empty(&read), STI_OK);
+        assert_int_equal(read.slice_count, end == 10 ? 1 : 0);
+        if (read.slice_count > 0) {
+            assert_int_equal(sti_batch_check(slices, 1, STI_CHECK_CRC, read.bytes, &header, NULL),
+                             STI_OK);
+            assert_int_equal(header.attributes, 0);
+            assert_int_equal(sti_batch_last_offset(&header), 9);
+            sti_slice_release(&slices[0]);
+        }
+    }
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -686,6 +715,7 @@ int main(void)
         TEST(a_client_with_many_fetches_takes_turns),
         TEST(a_long_list_is_checked_in_turns),
         TEST(drain_wakes_unchecked_rows),
+        cmocka_unit_test(test_only_empty_batches),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

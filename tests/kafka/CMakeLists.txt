@@ -1,4 +1,5 @@
 # Real daemons and the Kafka protocol.
 streamit_scripts(kafka connections LABELS integration kafka)
 streamit_scripts(kafka offsets consumer_groups LABELS integration kafka)
+streamit_scripts(kafka records record_clients LABELS integration kafka)
 streamit_scripts(kafka tables LABELS kafka extra)

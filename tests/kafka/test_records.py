@@ -1,0 +1,279 @@
+#!/usr/bin/python3
+"""Produce, Fetch, ListOffsets, InitProducerId, OffsetForLeaderEpoch and DeleteRecords on the wire, in every version."""
+
+import os
+import sys
+
+sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
+
+import certificates
+import grpc_client
+import harness
+import kafka_wire
+import record_batch
+from kafka_wire import batch, batches_of, records_of
+from record_batch import Record
+
+HOUR_MS = 3600000
+NOW = 1700000000000
+OTHER_ID = bytes(range(1, 17))
+KEEP = {"retention.ms": "-1"}
+COMPACT = {"cleanup.policy": "compact", "segment.bytes": "16384", "min.cleanable.dirty.ratio": "0.01"}
+
+
+def timed(*times):
+    return batch([Record(b"%d" % time, timestamp=NOW + time) for time in times])
+
+
+def numbered(producer, sequence, epoch=0):
+    return batch([b"a", b"b"], producer_id=producer, producer_epoch=epoch, base_sequence=sequence)
+
+
+def pick(row, *keys):
+    return tuple(row[key] for key in keys)
+
+
+class Case(harness.TestCase):
+    def begin(self, *sets, partitions=2, settings=KEEP, **options):
+        self.server = self.node(sets=sets, **options).start()
+        self.connect()
+        self.topic_id = self.grpc.create("t", partitions, config=settings).topic_id
+
+    def connect(self):
+        self.grpc = self.enterContext(grpc_client.Client(self.server))
+        self.wire = self.enterContext(kafka_wire.Connection(self.server.kafka))
+
+    def produce_fields(self, records, partition=0, acks=-1, topic="t", topic_id=None, **fields):
+        data = [{"name": topic, "topic_id": topic_id or self.topic_id, "partition_data": [{"index": partition, "records": records}]}]
+        return {"acks": acks, "timeout_ms": HOUR_MS, "topic_data": data, **fields}
+
+    def produce(self, records, version=9, **fields):
+        return self.wire.call("Produce", version, **self.produce_fields(records, **fields))["responses"][0]["partition_responses"][0]
+
+    def fetch_fields(self, *partitions, topic="t", topic_id=None, **fields):
+        rows = [{"partition_max_bytes": 1 << 20, **row} for row in partitions]
+        return {"topics": [{"topic": topic, "topic_id": topic_id or self.topic_id, "partitions": rows}], **fields}
+
+    def fetch_rows(self, *partitions, version=12, **fields):
+        return self.wire.call("Fetch", version, **self.fetch_fields(*partitions, **fields))["responses"][0]["partitions"]
+
+    def fetch(self, offset, row=(), **fields):
+        return self.fetch_rows({"fetch_offset": offset, **dict(row)}, **fields)[0]
+
+    def offset(self, timestamp, version=7, topic="t", **row):
+        topics = [{"name": topic, "partitions": [{"timestamp": timestamp, **row}]}]
+        return self.wire.call("ListOffsets", version, replica_id=-1, topics=topics)["topics"][0]["partitions"][0]
+
+
+class Produce(Case):
+    def test_every_version_of_produce_and_fetch(self):
+        self.begin()
+        for version in range(3):
+            self.assertEqual(pick(self.produce(batch([b"old"]), version), "error_code", "base_offset"), (35, -1))
+        sent = [batch([Record(b"v%d" % version, b"k", [(b"h", None)], NOW)], codec=version % 4) for version in range(3, 14)]
+        for offset, data in enumerate(sent):
+            self.assertEqual(pick(self.produce(data, offset + 3), "error_code", "base_offset", "log_append_time_ms"), (0, offset, -1))
+        sent.append(batch([b"grpc" * 50000], codec=record_batch.NONE))
+        self.grpc.produce("t", 0, sent[-1])
+        stored = self.grpc.fetch("t", 0, 0).batches
+        self.assertEqual([stored[sum(map(len, sent[:i])):][16:len(data)] for i, data in enumerate(sent)], [data[16:] for data in sent])
+        for version in range(4, 18):
+            row = self.fetch(0, version=version)
+            self.assertEqual(pick(row, "error_code", "high_watermark", "last_stable_offset", "aborted_transactions"), (0, 12, 12, None))
+            self.assertEqual(row["records"], stored)
+            self.assertEqual(pick(self.fetch(12, version=version, isolation_level=1), "records", "aborted_transactions"), (b"", []))
+
+    def test_errors(self):
+        self.begin("broker.auto_create_topics=true", settings={"max.message.bytes": "1024"})
+        good = batch([b"x"])
+        for code, records, fields in [
+                (87, None, {}), (87, b"", {}), (87, good + good, {}), (87, batch([b"x"], base_offset=5), {}), (2, good[:-1], {}),
+                (2, good[:30], {}), (2, batch([b"x"], crc=1), {}), (43, batch([b"x"], magic=1), {}), (76, batch([b"x"], attributes=5), {}),
+                (76, batch([b"x"], codec=record_batch.ZSTD), {"version": 6}), (10, batch([bytes(1000)]), {}), (21, good, {"acks": 2}),
+                (53, batch([b"x"], attributes=0x10, producer_id=1, producer_epoch=0, base_sequence=0), {"transactional_id": "a"}),
+                (3, good, {"topic": "missing"}), (3, good, {"topic": ""}), (3, good, {"partition": 2}), (3, good, {"partition": -1}),
+                (100, good, {"version": 13, "topic_id": OTHER_ID}), (100, good, {"version": 13, "topic_id": bytes(16)})]:
+            with self.subTest(code=code, fields=fields):
+                self.assertEqual(pick(self.produce(records, **fields), "error_code", "base_offset", "log_start_offset"), (code, -1, -1))
+        self.assertEqual(self.wire.call("Produce", 9, acks=1)["responses"], [])
+        self.assertEqual(self.server.events("topic_auto_create"), [])
+        for epoch, sequence in (0, 0), (-1, 0):  # what some clients send without a producer id
+            self.assertEqual(self.produce(numbered(-1, sequence, epoch))["error_code"], 0)
+
+    def test_acks_0_and_pipelining(self):
+        self.begin()
+        frames = [self.wire.frame("Produce", 9, **self.produce_fields(batch([b"%d" % i], codec=i % 7 == 0), acks=i % 3 - 1))
+                  for i in range(300)]
+        self.wire.socket.sendall(b"".join(frames))
+        self.assertEqual([self.wire.receive()["responses"][0]["partition_responses"][0]["base_offset"] for _ in range(200)],
+                         [i for i in range(300) if i % 3 != 1])
+        self.assertEqual([record.value for record in records_of(self.fetch(0)["records"])], [b"%d" % i for i in range(300)])
+        self.wire.send("Produce", 9, **self.produce_fields(batch([b"x"]), acks=0, topic="missing"))
+        self.assertTrue(self.wire.is_closed())
+
+    def test_idempotence(self):
+        self.begin(settings={"max.message.bytes": "1024"})
+        answers = [self.wire.call("InitProducerId", version, transactional_id=None) for version in range(5)]
+        self.assertEqual({pick(answer, "error_code", "producer_epoch") for answer in answers}, {(0, 0)})
+        first, second, third, _, _ = {answer["producer_id"] for answer in answers}
+        for code, fields in (53, {"transactional_id": "a"}), (42, {"transactional_id": ""}), (42, {"transactional_id": None, "producer_id": 1}):
+            self.assertEqual(pick(self.wire.call("InitProducerId", 4, **fields), "error_code", "producer_id", "producer_epoch"), (code, -1, -1))
+        too_large = batch([bytes(1000)], producer_id=third, producer_epoch=0, base_sequence=10)
+        for data, expected in [
+                (numbered(first, 0), (0, 0)), (numbered(first, 2), (0, 2)), (numbered(first, 0), (0, 0)), (numbered(first, 6), (45, -1)),
+                (numbered(first, 0, 1), (0, 4)), (numbered(first, 4), (47, -1)),
+                (numbered(second, 70), (0, 6)),  # an unknown producer continues
+                (too_large, (10, -1)), (numbered(third, 11), (59, -1)), (numbered(third, 10), (0, 8))]:  # but skips no refused batch
+            self.assertEqual(pick(self.produce(data), "error_code", "base_offset"), expected)
+
+    def test_a_quota_delays_and_never_refuses(self):
+        config = self.path("quota.cfg")
+        with open(config, "w", encoding="utf-8") as file:
+            file.write(harness.read(harness.CONFIG).decode().replace(
+                "broker: {", 'broker: { quotas: ( { client_id = "test"; produce_bytes_per_s = 1; fetch_bytes_per_s = 1; } );', 1))
+        self.begin(config=config)
+        for offset in range(2):  # the second connection is over the quota from its start
+            with kafka_wire.Connection(self.server.kafka) as wire:
+                answer = wire.call("Produce", 9, **self.produce_fields(batch([bytes(9000)])))
+                self.assertEqual(pick(answer["responses"][0]["partition_responses"][0], "error_code", "base_offset"), (0, offset))
+                self.assertGreater(answer["throttle_time_ms"], HOUR_MS)
+        answer = self.wire.call("Fetch", 12, **self.fetch_fields({}))
+        self.assertEqual(len(records_of(answer["responses"][0]["partitions"][0]["records"])), 1)
+        self.assertGreater(answer["throttle_time_ms"], HOUR_MS)
+        self.assertEqual(self.server.stop(), 0)
+
+
+class Fetch(Case):
+    def test_errors_and_limits(self):
+        self.begin()
+        for partition in range(2):
+            self.produce(timed(1, 2), partition=partition)
+            self.produce(timed(3), partition=partition)
+        for code, offset, row, fields in [
+                (1, 4, {}, {}), (1, -1, {}, {}), (3, 0, {"partition": 2}, {}), (3, 0, {}, {"topic": "missing"}),
+                (100, 0, {}, {"version": 13, "topic_id": OTHER_ID}), (75, 0, {"current_leader_epoch": 9}, {})]:
+            answer = self.fetch(offset, row, min_bytes=1, max_wait_ms=HOUR_MS, **fields)
+            self.assertEqual(pick(answer, "error_code", "high_watermark", "log_start_offset", "records"), (code, -1, -1, b""))
+        self.assertEqual(batches_of(self.fetch(1)["records"])[0].base_offset, 0)
+        rows = self.fetch_rows({"partition": 1}, {"partition": 0}, {"partition": 1, "fetch_offset": 2})
+        self.assertEqual([(row["partition_index"], len(records_of(row["records"]))) for row in rows], [(1, 1), (0, 3)])
+        for limit, fields in (1, {}), (1 << 20, {"max_bytes": 0}):
+            rows = self.fetch_rows(*({"partition": partition, "partition_max_bytes": limit} for partition in (1, 0)), **fields)
+            self.assertEqual([len(row["records"]) for row in rows], [len(timed(1, 2)), 0])
+
+    def test_waiting_and_sessions(self):
+        self.begin(f"broker.fetch_wait_max_ms={HOUR_MS}")
+        wait = {"min_bytes": 1, "max_wait_ms": HOUR_MS}
+        self.assertEqual(pick(self.wire.call("Fetch", 12, session_epoch=0, **wait), "error_code", "session_id", "responses"), (0, 0, []))
+        answer = self.wire.call("Fetch", 12, **self.fetch_fields({}, session_id=5, session_epoch=1, **wait))
+        self.assertEqual(pick(answer, "error_code", "responses"), (70, []))
+        self.assertEqual(self.fetch(0, min_bytes=0, max_wait_ms=HOUR_MS)["records"], b"")
+        with kafka_wire.Connection(self.server.kafka) as gone:
+            for wire in self.wire, gone:
+                wire.send("Fetch", 13, **self.fetch_fields({}, **wait))
+            self.server.wait_metric("streamit_fetch_parked", 2)
+        self.server.wait_metric("streamit_fetch_parked", 1)
+        self.grpc.produce("t", 0, [b"news"])
+        self.assertEqual(records_of(self.wire.receive()["responses"][0]["partitions"][0]["records"])[0].value, b"news")
+        self.wire.send("Fetch", 12, **self.fetch_fields({"fetch_offset": 1}, **wait))
+        self.server.wait_metric("streamit_fetch_parked", 1)
+        self.assertEqual(self.server.stop(), 0)
+
+    def test_batches_without_records_are_left_out(self):
+        self.begin("broker.compaction_interval_ms=20", settings=COMPACT)
+        self.assertEqual(self.produce(batch([b"no key"]))["error_code"], 87)
+        for i in range(40):
+            records = [Record(os.urandom(2000), b"live-%d" % i if i % 4 == 3 else b"old", timestamp=NOW)]
+            self.produce(batch(records, codec=i % 2, producer_id=i, producer_epoch=0, base_sequence=0) if i % 3 else batch(records))
+        harness.until("the log is compacted", lambda: len(self.grpc.read("t", 0, sparse=True)) < 20)
+        self.assertEqual(self.server.stop(), 0)
+        self.server.sets.append(f"broker.compaction_interval_ms={HOUR_MS}")
+        self.server.start()
+        self.connect()
+        stored = batches_of(self.grpc.fetch("t", 0, 0).batches)
+        self.assertEqual({each.codec for each in stored if not each.records}, {0})
+        for offset in range(40):
+            expected = [each for each in stored if each.records and each.base_offset >= offset]
+            self.assertEqual(batches_of(self.fetch(offset)["records"]), expected)
+            self.assertEqual(batches_of(self.fetch(offset, max_bytes=1)["records"]), expected[:1])
+
+
+class Offsets(Case):
+    def test_rights(self):
+        ca = certificates.Authority(self.path("ca"))
+        with open(self.path("node.cfg"), "wb") as file:
+            file.write(harness.read(harness.CONFIG).replace(b"plugins: {", b'plugins: { auth_acl: { superusers = [ "Cert:root" ]; };'))
+        sets = ["broker.auth=auth_acl", *ca.sets("transport_kafka", "transport_grpc", client_certificate="accept")]
+        node, root = self.node(sets=sets, config=self.path("node.cfg")).start(), ca.client("root")
+        options = ["--tls-ca", ca.file, "--tls-certificate", root.certificate, "--tls-key", root.key]
+        self.cli(node, "create-topic", "--name", "t", options=options)
+        with kafka_wire.Connection(node.kafka, tls=ca.context(root)) as wire:
+            self.topic_id = wire.call("Metadata", 12, topics=[{"name": "t"}])["topics"][0]["topic_id"]
+        self.wire = self.enterContext(kafka_wire.Connection(node.kafka, tls=ca.context(ca.client("app"))))
+        for right, expected in (None, [29] * 7), ("write", [0, 0, 29, 29, 0, 0, 29]), ("read", [0] * 6 + [29]), ("delete", [0] * 7):
+            if right:
+                self.cli(node, "acl", "add", "--principal", "Cert:app", "--allow", right, "--topic", "t", options=options)
+            rows = [self.produce(timed(1)), self.produce(timed(1), 13), self.fetch(0), self.fetch(0, version=13), self.offset(-1)]
+            self.assertEqual([row["error_code"] for row in rows] + [self.epoch_end(0)[0], self.delete(0)[0]], expected)
+        self.assertEqual(len(records_of(self.fetch(0)["records"])), 6)
+        self.assertEqual(self.fetch(0, topic="missing")["error_code"], 29)
+
+    def epoch_end(self, epoch, version=4, **row):
+        topics = [{"topic": "t", "partitions": [{"leader_epoch": epoch, **row}]}]
+        answer = self.wire.call("OffsetForLeaderEpoch", version, topics=topics)["topics"][0]["partitions"][0]
+        return pick(answer, "error_code", "leader_epoch", "end_offset")
+
+    def delete(self, offset, version=2, topic="t"):
+        topics = [{"name": topic, "partitions": [{"offset": offset}]}]
+        answer = self.wire.call("DeleteRecords", version, topics=topics, timeout_ms=HOUR_MS)["topics"][0]["partitions"][0]
+        return pick(answer, "error_code", "low_watermark")
+
+    def next_epoch(self):
+        self.server.kill()
+        self.server.start()
+        self.connect()
+        return self.offset(-1)["leader_epoch"]
+
+    def test_list_offsets(self):
+        self.begin()
+        self.assertEqual(pick(self.offset(-3), "error_code", "offset", "timestamp"), (0, -1, -1))
+        for data in timed(10, 20), timed(30, 90, 90, 40), timed(50):
+            self.produce(data)
+        for version in range(1, 8):
+            for timestamp, expected in (-1, (7, -1)), (-2, (0, -1)), (NOW + 11, (1, NOW + 20)), (NOW + 91, (-1, -1)):
+                self.assertEqual(pick(self.offset(timestamp, version), "error_code", "offset", "timestamp"), (0, *expected))
+        self.assertEqual(pick(self.offset(-3), "offset", "timestamp"), (3, NOW + 90))
+        for code, answer in (35, self.offset(-3, 6)), (35, self.offset(-(1 << 63))), (3, self.offset(-1, topic="missing")):
+            self.assertEqual(pick(answer, "error_code", "offset", "leader_epoch"), (code, -1, -1))
+        topics = [{"name": "t", "partitions": [{"partition_index": partition, "timestamp": -1} for partition in (0, 1, 0)]}]
+        self.assertEqual([row["error_code"] for row in self.wire.call("ListOffsets", 7, topics=topics)["topics"][0]["partitions"]], [42, 0, 42])
+
+    def test_epochs_and_deletion(self):
+        self.begin(settings={**KEEP, "flush.policy": "onroll"})
+        self.produce(timed(1, 2))
+        middle = self.next_epoch()
+        self.produce(timed(3, 4))
+        last = self.next_epoch()
+        self.assertTrue(0 < middle < last)
+        self.assertEqual([self.offset(time)["leader_epoch"] for time in (-2, NOW + 2, NOW + 3, -3, NOW + 5)], [0, 0, middle, middle, -1])
+        self.assertEqual([self.offset(-1, current_leader_epoch=epoch)["error_code"] for epoch in (middle, last, last + 1)], [74, 0, 75])
+        for version in range(2, 5):
+            self.assertEqual([self.epoch_end(epoch, version) for epoch in (-1, 0, middle, last, last + 1)],
+                             [(0, -1, -1), (0, 0, 2), (0, middle, 4), (0, last, 4), (0, -1, -1)])
+        self.assertEqual(self.epoch_end(0, current_leader_epoch=0), (74, -1, -1))
+        self.assertEqual(self.fetch(3, {"last_fetched_epoch": 0})["diverging_epoch"], {"epoch": 0, "end_offset": 2})
+        answer = self.wire.call("Fetch", 16, **self.fetch_fields({"current_leader_epoch": 0}))
+        row, (node,) = answer["responses"][0]["partitions"][0], answer["node_endpoints"]
+        self.assertEqual((row["error_code"], row["current_leader"]), (74, {"leader_id": node["node_id"], "leader_epoch": last}))
+        self.assertEqual(f"{node['host']}:{node['port']}", self.server.kafka)
+
+        self.assertEqual([self.delete(version + 1, version) for version in range(3)], [(0, 1), (0, 2), (0, 3)])
+        self.assertEqual([self.delete(1), self.delete(5), self.delete(-2), self.delete(0, topic="missing")], [(0, 3), (1, -1), (1, -1), (3, -1)])
+        self.assertEqual(pick(self.offset(-2), "offset", "leader_epoch"), (3, middle))
+        self.assertEqual((self.epoch_end(0), self.fetch(2)["error_code"], self.delete(-1)), ((0, 0, 3), 1, (0, 4)))
+        self.grpc.create("compacted", config=COMPACT)
+        self.assertEqual(self.delete(0, topic="compacted"), (44, -1))
+
+
+if __name__ == "__main__":
+    harness.main()
