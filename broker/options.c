@@ -1,6 +1,8 @@
 /* options.c -- the options of the broker, in the group `broker` of the configuration. */
 #include "broker/options.h"
 
+#include <string.h>
+
 #include "lib/base/option_row.h"
 
 #define CONF struct brk_conf
@@ -280,3 +282,73 @@ const struct sti_option *const brk_options[] = {
 
     TOPIC_CONFIG_ROWS(DEFAULT_INT, DEFAULT_WORD, DEFAULT_NAME, TOPIC_CONFIG_ROW_NONE,
                       TOPIC_CONFIG_ROW_NONE, TOPIC_CONFIG_ROW_NONE) NULL};
+
+/* Returns the value of an option as text, possibly in `number`. NULL for a list or no value. */
+static const char *option_text(const struct brk_conf *conf, const struct sti_option *option,
+                               char number[UNITS_TEXT_MAX])
+{
+    const void *at = (const char *)conf + option->offset;
+    switch (option->type) {
+    case STI_OPT_INT:
+        units_text(NULL, *(const int64_t *)at, number);
+        return number;
+    case STI_OPT_BOOL:
+        return *(const bool *)at ? "true" : "false";
+    case STI_OPT_ENUM:
+        return option->choices[*(const int32_t *)at];
+    case STI_OPT_STRING:
+        return *(const char *const *)at;
+    default:
+        return NULL;
+    }
+}
+
+/* Describe an option. `out` may point into `numbers`. */
+static void option_describe(struct broker *broker, const struct sti_option *option,
+                            char numbers[2][UNITS_TEXT_MAX], struct sti_topic_config *out)
+{
+    const struct brk_conf *conf =
+        (const void *)((const char *)broker->defaults - offsetof(struct brk_conf, defaults));
+    const char *value = option_text(conf, option, numbers[0]), *def = option->def;
+    int64_t number;
+    if (option->type == STI_OPT_INT && def != NULL && units_parse(option->unit, def, &number)) {
+        if (option->offset == offsetof(struct brk_conf, topics.default_replication) &&
+            conf->topics.default_replication == 0) { /* show what 0 stands for */
+            const struct cat_image *image = cat_get(broker->catalog);
+            number = brk_topic_default_replication(broker, image);
+            cat_unref(image);
+            value = numbers[1];
+        }
+        units_text(NULL, number, numbers[1]);
+        def = numbers[1];
+    }
+    bool is_set = value != NULL && (def == NULL || strcmp(value, def) != 0);
+    *out = (struct sti_topic_config){
+        .struct_size = sizeof *out,
+        .source = is_set ? STI_CONFIG_NODE : STI_CONFIG_DEFAULT,
+        .key = option->key,
+        .value = value,
+        .help = option->help,
+        .values = {[STI_CONFIG_DEFAULT] = def, [STI_CONFIG_NODE] = is_set ? value : NULL}};
+}
+
+int brk_describe_options(void *self, const struct sti_request *request,
+                         void (*visit)(void *arg, const struct sti_topic_config *option), void *arg,
+                         struct sti_err *err)
+{
+    struct broker *broker = self;
+    uint32_t retry_after_ms;
+    int rc = brk_request_enter(broker, request, sti_now_us(broker->host), &retry_after_ms, err);
+    if (rc == STI_OK) {
+        rc = brk_authorize(broker, request, STI_OP_DESCRIBE_CONFIGS, "", err);
+    }
+    for (const struct sti_option *const *at = brk_options; rc == STI_OK && *at != NULL; at++) {
+        char numbers[2][UNITS_TEXT_MAX];
+        struct sti_topic_config option;
+        option_describe(broker, *at, numbers, &option);
+        if (option.value != NULL && ((*at)->flags & STI_OPT_SECRET) == 0) {
+            visit(arg, &option);
+        }
+    }
+    return rc;
+}

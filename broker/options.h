@@ -21,4 +21,9 @@ struct brk_conf {
 
 extern const struct sti_option *const brk_options[];
 
+/* The function of struct sti_broker, which documents it. */
+int brk_describe_options(void *self, const struct sti_request *request,
+                         void (*visit)(void *arg, const struct sti_topic_config *option), void *arg,
+                         struct sti_err *err);
+
 #endif /* STREAMIT_BROKER_OPTIONS_H */

@@ -225,20 +225,25 @@ static void markdown_settings(FILE *out)
 #define INT(key, field, def, min, max, unit, help) setting_int(out, key, def, min, max, unit, help);
 #define WORD(key, field, def, words, help)         setting_word(out, key, def, words, help);
 #define NAME(key, field, def, help)                setting_word(out, key, def, NULL, help);
-#define FIXED(key, words, word, help)                                                              \
-    setting_word(out, key, word, (const char *const[]){word, NULL}, help);
+#define UNUSED(key, words, def, help)              setting_word(out, key, def, words, help);
 #define TOPIC(key, field, def, min, max, words, unit, help)                                        \
     (words) == NULL ? setting_int(out, key, def, min, max, unit, help)                             \
                     : setting_word(out, key, def, words, help);
 #define RATIO(key, field, def, help)                                                               \
     fprintf(out, "| `%s` | `%s` | 0 to 1 | %s |\n", key, def, help);
-    TOPIC_CONFIG_ROWS(INT, WORD, NAME, FIXED, TOPIC, RATIO)
+    TOPIC_CONFIG_ROWS(INT, WORD, NAME, UNUSED, TOPIC, RATIO)
 #undef INT
 #undef WORD
 #undef NAME
-#undef FIXED
+#undef UNUSED
 #undef TOPIC
 #undef RATIO
+    fputs("\nThese settings exist because Kafka has them. `describe-topic` shows them only if they "
+          "are set.\n\n| setting | meaning |\n| --- | --- |\n",
+          out);
+#define ROW(key, kind, def, min, max, help) fprintf(out, "| `%s` | %s |\n", key, help);
+    TOPIC_CONFIG_KAFKA_ROWS(ROW)
+#undef ROW
     fputc('\n', out);
 }
 

@@ -24,6 +24,7 @@ enum {
     CAT_LEVEL_SPLIT_GROUPS = 3,    /* a member of a group has its own records (groups/records.h) */
     CAT_LEVEL_CLASSIC_GROUPS = 3,  /* groups whose members compute the assignment */
     CAT_LEVEL_PRODUCER_KEY = 3,    /* producer IDs have owners (decision 0071) */
+    CAT_LEVEL_KAFKA_SETTINGS = 3,  /* the topic settings that only Kafka's tools need */
     CAT_LEVEL = 3                  /* the highest level that this release supports */
 };
 
@@ -213,6 +214,8 @@ uint8_t *cat_encode_access(uint64_t version, const struct cat_strings *remove,
 
 /* The effective min.insync.replicas of a topic, for a partition with `replicas` replicas. */
 uint32_t cat_min_insync(const struct cat_topic *topic, uint32_t replicas);
+/* True if the topic has flush.policy=commit, or a setting of Kafka that requires it. */
+bool cat_syncs_commits(const struct cat_topic *topic);
 /* True if the topic has unclean.leader.election.enable. */
 bool cat_allows_unclean(const struct cat_topic *topic);
 

@@ -56,6 +56,13 @@ uint32_t cat_min_insync(const struct cat_topic *topic, uint32_t replicas)
     return own || minimum <= replicas ? minimum : replicas > 1 ? replicas : 1;
 }
 
+bool cat_syncs_commits(const struct cat_topic *topic)
+{
+    const char *messages = cat_setting(topic, "flush.messages", NULL);
+    return setting_is(topic, "flush.policy", "commit") || setting_is(topic, "flush.ms", "0") ||
+           (messages != NULL && strtoll(messages, NULL, 10) < INT64_MAX);
+}
+
 bool cat_allows_unclean(const struct cat_topic *topic)
 {
     return setting_is(topic, "unclean.leader.election.enable", "true");
@@ -66,7 +73,7 @@ struct cat_rules cat_rules_of(const struct cat_topic *topic, const struct cat_pa
     /* Replicas that a reassignment adds count only after it is complete. */
     uint32_t settled = p->replica_count - count_of(p->joining);
     return (struct cat_rules){.min_insync = cat_min_insync(topic, settled),
-                              .commit = setting_is(topic, "flush.policy", "commit")};
+                              .commit = cat_syncs_commits(topic)};
 }
 
 /* Returns the first replica in `set` that is up, or -1. A node that avoids leading, or is `avoid`,

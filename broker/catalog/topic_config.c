@@ -5,6 +5,7 @@
 #include <stddef.h>
 #include <stdlib.h>
 #include <string.h>
+#include <strings.h>
 #include <sys/param.h>
 
 #include "lib/base/suggest.h"
@@ -14,6 +15,8 @@ const char *const topic_config_cleanup_policies[] = {"delete", "compact", "compa
 const char *const topic_config_flush_policies[] = {"onroll", "interval", "commit", NULL};
 const char *const topic_config_timestamp_types[] = {"CreateTime", "LogAppendTime", NULL};
 const char *const topic_config_bools[] = {"false", "true", NULL};
+const char *const topic_config_codecs[] = {"producer", "uncompressed", "gzip", "snappy",
+                                           "lz4",      "zstd",         NULL};
 
 enum {
     SEGMENT_MS_MIN = 1000, /* the lowest segment.ms that retention or compaction can force */
@@ -26,24 +29,24 @@ enum config_type {
     TOPIC_CONFIG_WORD,
     TOPIC_CONFIG_NAME,
     TOPIC_CONFIG_FIXED,
-    TOPIC_CONFIG_RATIO
+    TOPIC_CONFIG_RATIO,
+    TOPIC_CONFIG_BOOL,
+    TOPIC_CONFIG_REPLICAS
 };
 
 struct config_row {
     const char *key;
     enum config_type type;
-    size_t offset;            /* in struct topic_config                                      */
+    size_t offset;            /* in struct topic_config, or NO_FIELD */
     size_t node_offset;       /* in struct topic_config_defaults, or NO_OPTION */
-    const char *def;          /* the default; for a FIXED row, the only supported word */
+    const char *def;          /* the default; for a FIXED row, the only supported value */
     int64_t min, max;         /* the range of an INT row */
     const char *unit;         /* the unit of an INT row: see lib/base/units.h */
-    const char *const *words; /* the values of a WORD or FIXED row */
+    const char *const *words; /* the values of a WORD row */
     const char *help;
 };
 
-static const char *const compression_words[] = {"producer", "uncompressed", "gzip", "snappy",
-                                                "lz4",      "zstd",         NULL};
-
+#define NO_FIELD       SIZE_MAX
 #define NO_OPTION      SIZE_MAX
 #define AT(field)      offsetof(struct topic_config, field)
 #define NODE_AT(field) offsetof(struct topic_config_defaults, field)
@@ -53,9 +56,10 @@ static const char *const compression_words[] = {"producer", "uncompressed", "gzi
     {key, TOPIC_CONFIG_WORD, AT(field), NODE_AT(field), def, 0, 0, NULL, words, help},
 #define ROW_NAME(key, field, def, help)                                                            \
     {key, TOPIC_CONFIG_NAME, AT(field), NODE_AT(field), def, 0, 0, NULL, NULL, help},
-#define ROW_FIXED(key, words, word, help)                                                          \
-    {key, TOPIC_CONFIG_FIXED, 0, 0, word, 0, 0, NULL, words, help},
-
+#define ROW_UNUSED(key, words, def, help)                                                          \
+    {key, TOPIC_CONFIG_WORD, NO_FIELD, NO_OPTION, def, 0, 0, NULL, words, help},
+#define ROW_KAFKA(key, kind, def, min, max, help)                                                  \
+    {key, TOPIC_CONFIG_##kind, NO_FIELD, NO_OPTION, def, min, max, NULL, topic_config_bools, help},
 #define ROW_RATIO(key, field, def, help)                                                           \
     {key, TOPIC_CONFIG_RATIO, AT(field), NO_OPTION, def, 0, 0, NULL, NULL, help},
 #define ROW_TOPIC(key, field, def, min, max, words, unit, help)                                    \
@@ -65,12 +69,13 @@ static const char *const compression_words[] = {"producer", "uncompressed", "gzi
      max,       unit,                                                                              \
      words,     help},
 
-static const struct config_row rows[TOPIC_CONFIG_COUNT] = {
-    TOPIC_CONFIG_ROWS(ROW_INT, ROW_WORD, ROW_NAME, ROW_FIXED, ROW_TOPIC, ROW_RATIO)};
+static const struct config_row rows[TOPIC_CONFIG_TOTAL] = {
+    TOPIC_CONFIG_ROWS(ROW_INT, ROW_WORD, ROW_NAME, ROW_UNUSED, ROW_TOPIC, ROW_RATIO)
+        TOPIC_CONFIG_KAFKA_ROWS(ROW_KAFKA)};
 
 static const struct config_row *row_find(const char *key)
 {
-    for (int i = 0; i < TOPIC_CONFIG_COUNT; i++) {
+    for (int i = 0; i < TOPIC_CONFIG_TOTAL; i++) {
         if (strcmp(rows[i].key, key) == 0) {
             return &rows[i];
         }
@@ -84,7 +89,7 @@ int topic_config_check_key(const char *key, struct sti_err *err)
     if (row_find(key) != NULL) {
         return STI_OK;
     }
-    for (int i = 0; i < TOPIC_CONFIG_COUNT; i++) {
+    for (int i = 0; i < TOPIC_CONFIG_TOTAL; i++) {
         suggestion_try(&near, rows[i].key);
     }
     return sti_err_set(err, STI_E_INVALID_ARGUMENT,
@@ -131,12 +136,65 @@ static int check_word(const struct config_row *row, const char *value, struct st
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "%s: expected one of %s, found \"%.40s\"",
                            row->key, list, value);
     }
-    if (row->type == TOPIC_CONFIG_FIXED && strcmp(value, row->def) != 0) {
-        return sti_err_set(err, STI_E_UNSUPPORTED,
-                           "%s=%.40s is not supported by this version; use %s=%s", row->key, value,
-                           row->key, row->def);
-    }
     return STI_OK;
+}
+
+/* True for "*", and for a list of PARTITION:NODE, which may be empty. */
+static bool is_replica_list(const char *value)
+{
+    static const char digits[] = "0123456789";
+    if (strcmp(value, "*") == 0) {
+        return true;
+    }
+    for (const char *at = value; *at != '\0'; at += *at == ',') {
+        size_t partition = strspn(at, digits);
+        size_t node =
+            partition > 0 && at[partition] == ':' ? strspn(at + partition + 1, digits) : 0;
+        if (node == 0) {
+            return false;
+        }
+        at += partition + 1 + node;
+    }
+    return strlen(value) <= TOPIC_CONFIG_VALUE_MAX;
+}
+
+bool topic_config_is_cluster_wide(const char *key)
+{
+    return strcmp(key, TOPIC_CONFIG_FOLLOWER_RATE) == 0 ||
+           strcmp(key, TOPIC_CONFIG_LEADER_RATE) == 0 ||
+           strcmp(key, TOPIC_CONFIG_LOG_DIR_RATE) == 0;
+}
+
+bool topic_config_is_list(const char *key)
+{
+    const struct config_row *row = row_find(key);
+    return row != NULL &&
+           (row->type == TOPIC_CONFIG_REPLICAS || row->words == topic_config_cleanup_policies);
+}
+
+bool topic_config_is_kafka_only(const char *key, const char *value)
+{
+    const struct config_row *row = row_find(key);
+    return value != NULL && row->offset == NO_FIELD &&
+           (row >= &rows[TOPIC_CONFIG_COUNT] || strcmp(value, row->def) != 0);
+}
+
+void topic_config_respell(const char *key, char *value)
+{
+    const struct config_row *row = row_find(key);
+    if (row != NULL && row->type == TOPIC_CONFIG_RATIO) {
+        char *end;
+        double ratio = strtod(value, &end);
+        if (end != value && *end == '\0' && ratio >= 0 && ratio <= 1) {
+            snprintf(value, RATIO_TEXT_MAX, "%.6f", ratio);
+        }
+    } else if (row != NULL && row->words == topic_config_bools) {
+        for (const char *const *word = topic_config_bools; *word != NULL; word++) {
+            if (strcasecmp(value, *word) == 0) {
+                memcpy(value, *word, strlen(*word));
+            }
+        }
+    }
 }
 
 int topic_config_check(const char *key, const char *value, struct sti_err *err)
@@ -167,6 +225,19 @@ int topic_config_check(const char *key, const char *value, struct sti_err *err)
                                "%s: expected the name of an instance, found \"%.80s\"", key, value);
         }
         return STI_OK;
+    case TOPIC_CONFIG_REPLICAS:
+        return is_replica_list(value)
+                   ? STI_OK
+                   : sti_err_set(
+                         err, STI_E_INVALID_ARGUMENT,
+                         "%s: expected * or a short list of PARTITION:NODE, found \"%.40s\"", key,
+                         value);
+    case TOPIC_CONFIG_FIXED:
+        return strcmp(value, row->def) == 0
+                   ? STI_OK
+                   : sti_err_set(err, STI_E_UNSUPPORTED,
+                                 "%s=%.40s is not supported by this version; use %s=%s", key, value,
+                                 key, row->def);
     default:
         return check_word(row, value, err);
     }
@@ -244,11 +315,30 @@ static void copy_node_default(const struct config_row *row, const struct topic_c
     }
 }
 
+/* Make the flush policy at least as strict as Kafka's flush.messages and flush.ms require. */
+static void apply_flush_limits(const struct cat_topic *topic, struct topic_config *values)
+{
+    const char *text = cat_setting(topic, "flush.ms", NULL);
+    int64_t ms = text == NULL ? INT64_MAX : strtoll(text, NULL, 10);
+    if (cat_syncs_commits(topic)) {
+        values->flush_policy = STI_FLUSH_COMMIT;
+    } else if (ms < INT64_MAX && values->flush_policy != STI_FLUSH_COMMIT) {
+        bool has_interval = values->flush_policy == STI_FLUSH_INTERVAL;
+        int64_t longest =
+            has_interval ? values->flush_interval_ms : row_find("flush.interval.ms")->max;
+        values->flush_policy = STI_FLUSH_INTERVAL;
+        values->flush_interval_ms = MIN(ms, longest);
+    }
+}
+
 void topic_config_of(const struct topic_config_defaults *d, const struct cat_topic *topic,
                      struct topic_config *out)
 {
     memset(out, 0, sizeof *out);
     for (int i = 0; i < TOPIC_CONFIG_COUNT; i++) {
+        if (rows[i].offset == NO_FIELD) {
+            continue;
+        }
         const char *value = cat_setting(topic, rows[i].key, NULL);
         void *at = (char *)out + rows[i].offset;
         if (value == NULL) {
@@ -264,6 +354,7 @@ void topic_config_of(const struct topic_config_defaults *d, const struct cat_top
         }
     }
     out->min_insync_replicas = cat_min_insync(topic, (uint32_t)topic->replication);
+    apply_flush_limits(topic, out);
 }
 
 void topic_config_for_storage(const struct topic_config *values, struct sti_storage_settings *out)
@@ -287,10 +378,17 @@ void topic_config_for_storage(const struct topic_config *values, struct sti_stor
 }
 
 /* Write the effective value of a row as text. */
-static void value_text(const struct config_row *row, const struct topic_config *values, char *text,
-                       size_t max)
+static void value_text(const struct config_row *row, const struct topic_config_defaults *defaults,
+                       const struct cat_topic *topic, char *text, size_t max)
 {
-    const void *at = (const char *)values + row->offset;
+    struct topic_config values;
+    if (row->offset == NO_FIELD) {
+        const char *stored = cat_setting(topic, row->key, NULL);
+        snprintf(text, max, "%s", stored != NULL ? stored : row->def);
+        return;
+    }
+    topic_config_of(defaults, topic, &values);
+    const void *at = (const char *)&values + row->offset;
     if (row->type == TOPIC_CONFIG_INT) {
         snprintf(text, max, "%lld", (long long)*(const int64_t *)at);
     } else if (row->type == TOPIC_CONFIG_RATIO) {
@@ -298,13 +396,27 @@ static void value_text(const struct config_row *row, const struct topic_config *
     } else if (row->type == TOPIC_CONFIG_WORD) {
         snprintf(text, max, "%s", row->words[*(const int64_t *)at]);
     } else {
-        snprintf(text, max, "%s", row->type == TOPIC_CONFIG_NAME ? values->storage : row->def);
+        snprintf(text, max, "%s", values.storage);
     }
 }
 
-void topic_config_text(const char *key, const struct topic_config *values, char *text, size_t max)
+void topic_config_text(const char *key, const struct topic_config_defaults *defaults,
+                       const struct cat_topic *topic, char *text, size_t max)
 {
-    value_text(row_find(key), values, text, max);
+    value_text(row_find(key), defaults, topic, text, max);
+}
+
+void topic_config_fallbacks(int i, const struct topic_config_defaults *defaults,
+                            const struct cat_topic *topic, char *of_table, char *of_node,
+                            size_t max)
+{
+    const struct config_row *row = &rows[i];
+    const struct cat_topic plain = {.replication = topic->replication};
+    char number[UNITS_TEXT_MAX];
+    value_text(row, defaults, &plain, of_node, max);
+    snprintf(of_table, max, "%s",
+             row->node_offset == NO_OPTION ? of_node
+                                           : topic_config_stored(row->key, row->def, number));
 }
 
 /* True if the node's option differs from the table's default. */
@@ -333,10 +445,8 @@ void topic_config_describe(int i, const struct topic_config_defaults *defaults,
                            const struct cat_topic *topic, char *value, size_t value_max,
                            struct sti_topic_config *out)
 {
-    struct topic_config values;
     bool own = false, shared = cat_setting(topic, rows[i].key, &own) != NULL && !own;
-    topic_config_of(defaults, topic, &values);
-    value_text(&rows[i], &values, value, value_max);
+    value_text(&rows[i], defaults, topic, value, value_max);
     *out =
         (struct sti_topic_config){.struct_size = sizeof *out,
                                   .source = own                                ? STI_CONFIG_TOPIC
@@ -346,4 +456,7 @@ void topic_config_describe(int i, const struct topic_config_defaults *defaults,
                                   .key = rows[i].key,
                                   .value = value,
                                   .help = rows[i].help};
+    if (rows[i].offset == NO_FIELD && (own || shared)) { /* it may be longer than `value` */
+        out->value = cat_setting(topic, rows[i].key, NULL);
+    }
 }

@@ -3,6 +3,7 @@
  * The names are Kafka's where Kafka has the setting. A value comes from the first of these that has
  * one: the topic, the cluster's defaults, the node's option (the same name with underscores, in the
  * section `broker`), the table. A value that this release does not support is refused, not ignored.
+ * The exception are settings that tune Kafka's implementation: they are stored, but have no effect.
  */
 #ifndef STREAMIT_BROKER_CATALOG_TOPIC_CONFIG_H
 #define STREAMIT_BROKER_CATALOG_TOPIC_CONFIG_H
@@ -12,28 +13,30 @@
 #include "streamit/broker.h"
 #include "streamit/storage.h"
 
-enum { TOPIC_CONFIG_STORAGE_MAX = 64 };
+enum { TOPIC_CONFIG_STORAGE_MAX = 64, TOPIC_CONFIG_VALUE_MAX = 1024 };
 
-/* This setting exists only among the cluster's defaults; a topic cannot have it. */
+/* These settings exist only among the cluster's defaults; a topic cannot have them. */
 #define TOPIC_CONFIG_FOLLOWER_RATE "follower.replication.throttled.rate"
+#define TOPIC_CONFIG_LEADER_RATE   "leader.replication.throttled.rate"
+#define TOPIC_CONFIG_LOG_DIR_RATE  "replica.alter.log.dirs.io.max.bytes.per.second"
 
 /* The table, sorted by key. The checks and defaults (topic_config.c), the node's options
  * (options.c) and their documentation are generated from it. The kinds of row are:
  *     INT(key, field, default, min, max, unit, help)   an integer
  *     WORD(key, field, default, words, help)           one of a list of words
  *     NAME(key, field, default, help)                  the name of a plugin instance
- *     FIXED(key, words, word, help)                    Kafka has `words`; only `word` is supported
+ *     UNUSED(key, words, default, help)                one of a list of words, without effect
  *     RATIO(key, field, default, help)                 0 to 1, stored in millionths
  *     TOPIC(key, field, default, min, max, words, unit, help)
  *         a setting that must be the same on all nodes; an integer if `words` is NULL
  * Only INT, WORD and NAME rows have a node option. */
-#define TOPIC_CONFIG_ROWS(INT, WORD, NAME, FIXED, TOPIC, RATIO)                                    \
+#define TOPIC_CONFIG_ROWS(INT, WORD, NAME, UNUSED, TOPIC, RATIO)                                   \
     WORD("cleanup.policy", cleanup_policy, "delete", topic_config_cleanup_policies,                \
          "What happens to old records. delete: segments are deleted by retention.ms and "          \
          "retention.bytes. compact: the last record of each key is kept, and records without a "   \
          "key are refused.")                                                                       \
-    FIXED("compression.type", compression_words, "producer",                                       \
-          "Record batches are stored as the producer compressed them.")                            \
+    UNUSED("compression.type", topic_config_codecs, "producer",                                    \
+           "No effect. Record batches are stored as the producer compressed them.")                \
     INT("delete.retention.ms", delete_retention_ms, "1d", 0, INT64_MAX, "ms",                      \
         "With cleanup.policy=compact: how long a tombstone (a record without a value, which "      \
         "deletes its key) is kept after it was first compacted.")                                  \
@@ -98,12 +101,52 @@ enum { TOPIC_CONFIG_STORAGE_MAX = 64 };
           "Whether a replica that may lack acknowledged records becomes leader when no in-sync "   \
           "replica is available. The one with the newest records is elected.")
 
+#define TOPIC_CONFIG_NO_EFFECT "No effect. It is stored for Kafka's tools."
+#define TOPIC_CONFIG_NO_TIERS  "Only the default is supported: there is no tiered storage."
+#define TOPIC_CONFIG_UNLIMITED "9223372036854775807"
+
+/* The settings that exist only because Kafka has them. They have no field and no node option, and
+ * need CAT_LEVEL_KAFKA_SETTINGS. A row is ROW(key, kind, default, min, max, help). The kinds are
+ * INT, BOOL, NAME, REPLICAS (a list of PARTITION:NODE, or *), and FIXED (only the default). */
+#define TOPIC_CONFIG_KAFKA_ROWS(ROW)                                                               \
+    ROW("compression.gzip.level", INT, "-1", -1, 9, TOPIC_CONFIG_NO_EFFECT)                        \
+    ROW("compression.lz4.level", INT, "9", 1, 17, TOPIC_CONFIG_NO_EFFECT)                          \
+    ROW("compression.zstd.level", INT, "3", -131072, 22, TOPIC_CONFIG_NO_EFFECT)                   \
+    ROW("file.delete.delay.ms", INT, "60000", 0, INT64_MAX, TOPIC_CONFIG_NO_EFFECT)                \
+    ROW("flush.messages", INT, TOPIC_CONFIG_UNLIMITED, 1, INT64_MAX,                               \
+        "Any value but the default has the effect of flush.policy=commit.")                        \
+    ROW("flush.ms", INT, TOPIC_CONFIG_UNLIMITED, 0, INT64_MAX,                                     \
+        "Records are synced to disk within this time, as with flush.policy=interval. 0 has the "   \
+        "effect of flush.policy=commit.")                                                          \
+    ROW("follower.replication.throttled.replicas", REPLICAS, "", 0, 0, TOPIC_CONFIG_NO_EFFECT)     \
+    ROW(TOPIC_CONFIG_LEADER_RATE, INT, TOPIC_CONFIG_UNLIMITED, 0, INT64_MAX,                       \
+        TOPIC_CONFIG_NO_EFFECT)                                                                    \
+    ROW("leader.replication.throttled.replicas", REPLICAS, "", 0, 0, TOPIC_CONFIG_NO_EFFECT)       \
+    ROW("local.retention.bytes", FIXED, "-2", 0, 0, TOPIC_CONFIG_NO_TIERS)                         \
+    ROW("local.retention.ms", FIXED, "-2", 0, 0, TOPIC_CONFIG_NO_TIERS)                            \
+    ROW("max.decompressed.message.bytes", FIXED, "2147483639", 0, 0,                               \
+        "Only the default is supported.")                                                          \
+    ROW("message.downconversion.enable", BOOL, "true", 0, 0, TOPIC_CONFIG_NO_EFFECT)               \
+    ROW("message.format.version", NAME, "3.0-IV1", 0, 0, TOPIC_CONFIG_NO_EFFECT)                   \
+    ROW("preallocate", BOOL, "false", 0, 0, TOPIC_CONFIG_NO_EFFECT)                                \
+    ROW("remote.copy.lag.bytes", INT, "-1", -1, INT64_MAX, TOPIC_CONFIG_NO_EFFECT)                 \
+    ROW("remote.copy.lag.ms", INT, "0", -1, INT64_MAX, TOPIC_CONFIG_NO_EFFECT)                     \
+    ROW("remote.log.copy.disable", FIXED, "false", 0, 0, TOPIC_CONFIG_NO_TIERS)                    \
+    ROW("remote.log.delete.on.disable", FIXED, "false", 0, 0, TOPIC_CONFIG_NO_TIERS)               \
+    ROW("remote.storage.enable", FIXED, "false", 0, 0, TOPIC_CONFIG_NO_TIERS)                      \
+    ROW(TOPIC_CONFIG_LOG_DIR_RATE, INT, TOPIC_CONFIG_UNLIMITED, 0, INT64_MAX,                      \
+        TOPIC_CONFIG_NO_EFFECT)                                                                    \
+    ROW("segment.index.bytes", INT, "10485760", 4, INT32_MAX, TOPIC_CONFIG_NO_EFFECT)              \
+    ROW("segment.jitter.ms", INT, "0", 0, INT64_MAX, TOPIC_CONFIG_NO_EFFECT)
+
 #define TOPIC_CONFIG_ROW_ONE(...) +1
 #define TOPIC_CONFIG_ROW_NONE(...)
 enum {
     TOPIC_CONFIG_COUNT =
         0 TOPIC_CONFIG_ROWS(TOPIC_CONFIG_ROW_ONE, TOPIC_CONFIG_ROW_ONE, TOPIC_CONFIG_ROW_ONE,
-                            TOPIC_CONFIG_ROW_ONE, TOPIC_CONFIG_ROW_ONE, TOPIC_CONFIG_ROW_ONE)
+                            TOPIC_CONFIG_ROW_ONE, TOPIC_CONFIG_ROW_ONE, TOPIC_CONFIG_ROW_ONE),
+    /* Kafka's settings have the numbers from TOPIC_CONFIG_COUNT on. */
+    TOPIC_CONFIG_TOTAL = TOPIC_CONFIG_COUNT TOPIC_CONFIG_KAFKA_ROWS(TOPIC_CONFIG_ROW_ONE)
 };
 
 /* The effective values of a topic's settings. */
@@ -143,10 +186,23 @@ enum topic_timestamp_type { TOPIC_CREATE_TIME = 0, TOPIC_LOG_APPEND_TIME = 1 };
 
 /* Describe setting number `i` of a topic: its key, help, effective value and source. The source is
  * the node only if the node's option differs from the table's default. `out` points into
- * `value`. */
+ * `value` and `topic`. Its `values` are left empty. */
 void topic_config_describe(int i, const struct topic_config_defaults *defaults,
                            const struct cat_topic *topic, char *value, size_t value_max,
                            struct sti_topic_config *out);
+/* Write the value of setting number `i` that the table, and that the node would give a topic. */
+void topic_config_fallbacks(int i, const struct topic_config_defaults *defaults,
+                            const struct cat_topic *topic, char *of_table, char *of_node,
+                            size_t max);
+/* True if only the cluster's defaults can have this key. */
+bool topic_config_is_cluster_wide(const char *key);
+/* True if the values of this key are lists, separated by commas. */
+bool topic_config_is_list(const char *key);
+/* True if this checked setting needs CAT_LEVEL_KAFKA_SETTINGS. */
+bool topic_config_is_kafka_only(const char *key, const char *value);
+/* Rewrite Kafka's spellings of a ratio or a boolean in place. Other values stay as they are.
+ * @param value  has room for TOPIC_CONFIG_VALUE_MAX characters */
+void topic_config_respell(const char *key, char *value);
 /* Check the key and the value of one setting.
  * @return STI_OK, STI_E_INVALID_ARGUMENT (key, type, range or word), STI_E_UNSUPPORTED */
 int topic_config_check(const char *key, const char *value, struct sti_err *err);
@@ -162,8 +218,9 @@ int topic_config_check_combination(const struct cat_setting *given, uint32_t cou
 /* Check that a key exists. The error suggests a similar key.
  * @return STI_OK, STI_E_INVALID_ARGUMENT */
 int topic_config_check_key(const char *key, struct sti_err *err);
-/* Write the effective value of a setting as text. `key` must exist. */
-void topic_config_text(const char *key, const struct topic_config *values, char *text, size_t max);
+/* Write the effective value of a setting of a topic or draft as text. `key` must exist. */
+void topic_config_text(const char *key, const struct topic_config_defaults *defaults,
+                       const struct cat_topic *topic, char *text, size_t max);
 /* Compute the effective values of a topic or draft, whose settings must have been checked. Only its
  * replication, settings and defaults are read. */
 void topic_config_of(const struct topic_config_defaults *defaults, const struct cat_topic *topic,
@@ -176,5 +233,6 @@ extern const char *const topic_config_cleanup_policies[];
 extern const char *const topic_config_flush_policies[];
 extern const char *const topic_config_timestamp_types[];
 extern const char *const topic_config_bools[];
+extern const char *const topic_config_codecs[];
 
 #endif /* STREAMIT_BROKER_CATALOG_TOPIC_CONFIG_H */

@@ -15,9 +15,10 @@ static const struct row rows[] = {
      "cleanup.policy: expected one of delete, compact, compact,delete, delete,compact, found "
      "\"shred\"",
      STI_E_INVALID_ARGUMENT},
-    {"compression.type", NULL, "producer", "producer", "zstd",
-     "compression.type=zstd is not supported by this version; use compression.type=producer",
-     STI_E_UNSUPPORTED},
+    {"compression.type", NULL, "producer", "zstd", "zip",
+     "compression.type: expected one of producer, uncompressed, gzip, snappy, lz4, zstd, found "
+     "\"zip\"",
+     STI_E_INVALID_ARGUMENT},
     {"delete.retention.ms", "delete_retention_ms", "86400000", "0", "-1",
      "delete.retention.ms: expected a duration (such as 500ms, 30s, 10m, 12h, 7d; a plain number "
      "counts ms), found \"-1\"",
@@ -273,6 +274,47 @@ static void test_resolve(void **state)
     assert_int_equal(out.index_interval_bytes, 4096);
 }
 
+/* Kafka's flush.messages and flush.ms make the policy stricter, never weaker. */
+static void test_flush_limits(void **state)
+{
+    static const struct {
+        const char *policy, *key, *value;
+        int64_t effective, interval_ms;
+    } cases[] = {{"onroll", "flush.messages", "1000", STI_FLUSH_COMMIT, 1000},
+                 {"onroll", "flush.messages", TOPIC_CONFIG_UNLIMITED, STI_FLUSH_ONROLL, 1000},
+                 {"onroll", "flush.ms", TOPIC_CONFIG_UNLIMITED, STI_FLUSH_ONROLL, 1000},
+                 {"onroll", "flush.ms", "0", STI_FLUSH_COMMIT, 1000},
+                 {"onroll", "flush.ms", "5000", STI_FLUSH_INTERVAL, 5000},
+                 {"onroll", "flush.ms", "999999999999", STI_FLUSH_INTERVAL, 86400000},
+                 {"interval", "flush.ms", "5000", STI_FLUSH_INTERVAL, 1000},
+                 {"commit", "flush.ms", "5000", STI_FLUSH_COMMIT, 1000}};
+    struct brk_conf conf;
+    (void)state;
+    fix_conf_defaults(&conf);
+    for (size_t i = 0; i < sizeof cases / sizeof cases[0]; i++) {
+        const struct cat_setting own[] = {{"flush.policy", cases[i].policy},
+                                          {cases[i].key, cases[i].value}};
+        const struct cat_topic topic = {.replication = 1, .setting_count = 2, .settings = own};
+        struct topic_config values;
+        topic_config_of(&conf.defaults, &topic, &values);
+        assert_int_equal(values.flush_policy, cases[i].effective);
+        assert_int_equal(values.flush_interval_ms, cases[i].interval_ms);
+        assert_int_equal(cat_syncs_commits(&topic), cases[i].effective == STI_FLUSH_COMMIT);
+    }
+}
+
+/* Tools send back what they have read, so every default must be a valid value. */
+static void test_kafka_defaults_are_accepted(void **state)
+{
+    (void)state;
+#define ROW(key, kind, def, ...) assert_int_equal(topic_config_check(key, def, NULL), STI_OK);
+    TOPIC_CONFIG_KAFKA_ROWS(ROW)
+#undef ROW
+    assert_int_equal(topic_config_check("remote.storage.enable", "true", NULL), STI_E_UNSUPPORTED);
+    assert_int_equal(topic_config_check("leader.replication.throttled.replicas", "0:1,1:", NULL),
+                     STI_E_INVALID_ARGUMENT);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -282,6 +324,8 @@ int main(void)
         cmocka_unit_test(test_every_setting_is_covered),
         cmocka_unit_test(test_did_you_mean),
         cmocka_unit_test(test_resolve),
+        cmocka_unit_test(test_flush_limits),
+        cmocka_unit_test(test_kafka_defaults_are_accepted),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -277,8 +277,12 @@ void brk_topic_call_init(struct broker *broker, struct sti_topic_change *call, i
     call->partition_count = 0;
     call->replication_factor = 0;
     call->retry_after_ms = 0;
-    if (operation != STI_OP_CREATE || call->request == NULL) { /* a client may choose the ID */
+    bool takes_id = operation == STI_OP_CREATE || (call->flags & STI_TOPIC_MATCH_ID) != 0;
+    if (!takes_id || call->request == NULL) {
         memset(call->topic_id, 0, sizeof call->topic_id);
+    }
+    if (brk_topic_call_is_extended(call)) {
+        call->refused = STI_TOPIC_PART_NONE;
     }
     sti_err_clear(&call->err);
 }
@@ -407,14 +411,19 @@ int32_t brk_topic_default_replication(const struct broker *broker, const struct 
     return cat_default_replication(image, forming ? broker->host->node->cluster_count : 0);
 }
 
-int32_t *brk_topic_place(struct broker *broker, const char *name, int32_t partitions,
-                         int32_t replication, uint32_t min_insync, struct sti_err *err)
+int32_t *brk_topic_place(struct broker *broker, const struct sti_topic_change *call,
+                         int32_t partitions, int32_t replication, uint32_t min_insync,
+                         struct sti_err *err)
 {
     int32_t *replicas = calloc((size_t)partitions * (size_t)replication + 1u, sizeof *replicas);
+    if (replicas != NULL && partitions > 0 && brk_topic_call_is_extended(call) &&
+        call->replicas != NULL) {
+        return memcpy(replicas, call->replicas, call->replica_count * sizeof *replicas);
+    }
     const struct cat_image *image = cat_get(broker->catalog);
     int rc = replicas == NULL ? sti_err_set(err, STI_E_NO_MEMORY, "out of memory")
-                              : cat_place(image, name, broker->host->node->node_id, partitions,
-                                          replication, replicas, err);
+                              : cat_place(image, call->name, broker->host->node->node_id,
+                                          partitions, replication, replicas, err);
     /* If any chosen node is down, all partitions have the same nodes. So the first one decides. */
     if (rc == STI_OK && replicas != NULL && partitions > 0 && image->nodes != NULL) {
         uint32_t up = 0;
@@ -436,6 +445,37 @@ int32_t *brk_topic_place(struct broker *broker, const char *name, int32_t partit
     return replicas;
 }
 
+int brk_topic_authorize_create(struct broker *broker, const struct sti_request *request,
+                               const char *name, struct sti_err *err)
+{
+    bool by_cluster =
+        !brk_is_authorized(broker, request, STI_OP_CREATE, STI_RESOURCE_TOPIC, name) &&
+        brk_is_authorized(broker, request, STI_OP_CREATE, STI_RESOURCE_CLUSTER, "");
+    return brk_authorize(broker, request, STI_OP_CREATE, by_cluster ? "" : name, err);
+}
+
+/* Partitions need ALTER, and settings need ALTER_CONFIGS. The audit log and a refusal name
+ * ALTER_CONFIGS only if it decides, because the rules about ALTER would give another result. */
+static int call_authorize(struct broker *broker, const struct sti_topic_change *call, int operation,
+                          struct sti_err *err)
+{
+    const struct sti_request *request = call->request;
+    if (operation != STI_OP_ALTER) {
+        return operation == STI_OP_CREATE
+                   ? brk_topic_authorize_create(broker, request, call->name, err)
+                   : brk_authorize(broker, request, operation, call->name, err);
+    }
+    int resource = call->name[0] == '\0' ? STI_RESOURCE_CLUSTER : STI_RESOURCE_TOPIC;
+    bool grows = call->partitions != -1 || (call->flags & STI_TOPIC_MUST_GROW) != 0;
+    bool may_alter = brk_is_authorized(broker, request, STI_OP_ALTER, resource, call->name);
+    bool may_configure =
+        brk_is_authorized(broker, request, STI_OP_ALTER_CONFIGS, resource, call->name);
+    bool decides =
+        may_configure ? !may_alter && !grows : may_alter && (!grows || call->config_count > 0);
+    return brk_authorize(broker, request, decides ? STI_OP_ALTER_CONFIGS : STI_OP_ALTER, call->name,
+                         err);
+}
+
 int brk_topic_call_run(struct broker *broker, struct sti_topic_change *call, int operation,
                        brk_topic_call_fn *run, struct sti_err *err)
 {
@@ -449,13 +489,13 @@ int brk_topic_call_run(struct broker *broker, struct sti_topic_change *call, int
     rc = brk_request_enter(broker, call->request, sti_now_us(broker->host), &call->retry_after_ms,
                            &cause);
     if (rc == STI_OK && (call->flags & STI_TOPIC_DEFAULTS) == 0) {
-        rc = brk_topic_name_check(call->name, &cause);
+        rc = brk_topic_blame(call, STI_TOPIC_PART_NAME, brk_topic_name_check(call->name, &cause));
     } else if (rc == STI_OK && (operation != STI_OP_ALTER || call->name[0] != '\0')) {
         rc = sti_err_set(&cause, STI_E_INVALID_ARGUMENT,
                          "to change the defaults of all topics, leave out the topic name");
     }
     if (rc == STI_OK) {
-        rc = brk_authorize(broker, call->request, operation, call->name, &cause);
+        rc = call_authorize(broker, call, operation, &cause);
     }
     if (rc == STI_OK) {
         char caller[LEDGER_OWNER_SIZE];

@@ -6,6 +6,47 @@
 
 struct brk_change;
 
+/* True if the caller's struct has the fields of minor 15. */
+static inline bool brk_topic_call_is_extended(const struct sti_topic_change *call)
+{
+    return call->struct_size >=
+           offsetof(struct sti_topic_change, visit_config) + sizeof call->visit_config;
+}
+
+/* Returns `rc`. If that is an error, it was caused by this part of the call. */
+static inline int brk_topic_blame(struct sti_topic_change *call, enum sti_topic_part part, int rc)
+{
+    if (rc != STI_OK && brk_topic_call_is_extended(call)) {
+        call->refused = (int32_t)part;
+    }
+    return rc;
+}
+
+/* ---- settings.c and describe.c -------------------------------------------------------------- */
+
+/* The settings of a call in the form in which they are stored. A NULL value is a reset. */
+struct brk_settings {
+    uint32_t count;
+    struct cat_setting rows[TOPIC_CONFIG_TOTAL + 2]; /* a creation may add two */
+    char texts[][TOPIC_CONFIG_VALUE_MAX + 1];        /* the values of the rows */
+};
+
+/* Check that each setting of a call is known, valid and given only once. With `alter`, a NULL value
+ * resets a setting to its default.
+ * @return STI_OK, STI_E_INVALID_ARGUMENT, STI_E_UNSUPPORTED */
+int brk_topic_settings_check(const struct sti_topic_change *call, bool alter, struct sti_err *err);
+/* Make all checks of a call's settings that concern one setting at a time, and convert them.
+ * @param caller  the result of brk_owner_of
+ * @param out     returned (free), also after an error; it borrows the keys from the call
+ * @return as brk_topic_settings_check; STI_E_PERMISSION_DENIED, STI_E_NO_MEMORY */
+int brk_topic_settings_prepare(const struct broker *broker, const struct cat_image *image,
+                               struct sti_topic_change *call, bool alter, const char *caller,
+                               struct brk_settings **out, struct sti_err *err);
+/* Visit all settings of a topic or draft. One with the name "" stands for the cluster. */
+void brk_topic_settings_visit(const struct broker *broker, const struct cat_topic *topic,
+                              void (*visit)(void *arg, const struct sti_topic_config *config),
+                              void *arg);
+
 /* ---- create.c and validate.c ---------------------------------------------------------------- */
 
 /* Create a topic on behalf of the node: a declared, automatic or internal topic. Unlike
@@ -14,24 +55,17 @@ struct brk_change;
 void brk_topic_create(struct broker *broker, struct sti_topic_change *call);
 /* Like brk_topic_create, within the limits of a client. `owner` is borrowed until the return. */
 void brk_topic_create_for(struct broker *broker, struct sti_topic_change *call, const char *owner);
-/* Check that each setting of a call is known, valid and given only once. With `alter`, a NULL value
- * resets a setting to its default.
- * @return STI_OK, STI_E_INVALID_ARGUMENT, STI_E_UNSUPPORTED */
-int brk_topic_settings_check(const struct sti_topic_change *call, bool alter, struct sti_err *err);
-/* Check that batches of the call's max.message.bytes can be replicated. The settings must have
- * passed brk_topic_settings_check. @return STI_OK, STI_E_INVALID_ARGUMENT */
-int brk_topic_replicable_check(const struct broker *broker, const struct sti_topic_change *call,
-                               struct sti_err *err);
 /* Check that the topic's storage instance exists and supports its flush policy. This may be called
  * before the broker has started.
  * @return STI_OK, STI_E_NOT_FOUND, STI_E_UNSUPPORTED */
 int brk_topic_storage_check(const struct sti_host *host, const struct topic_config *values,
                             struct sti_err *err);
-/* Convert the checked settings of a call to the form in which they are stored.
- * @param out  returned (free), with space for two more rows; it borrows strings from the call
- * @return STI_OK, STI_E_NO_MEMORY */
-int brk_topic_settings_rows(const struct sti_topic_change *call, struct cat_setting **out,
-                            struct sti_err *err);
+/* Check the replica lists of a call that adds `more` partitions, if it has any.
+ * @param replication  of the topic
+ * @return STI_OK, STI_E_INVALID_ARGUMENT */
+int brk_topic_replicas_check(const struct broker *broker, const struct cat_image *image,
+                             struct sti_topic_change *call, int32_t more, int32_t replication,
+                             struct sti_err *err);
 /* Check the limits on topics and partitions. Changes that are proposed but not applied count too.
  * @param owner       of the topic
  * @param partitions  the number that the topic will have; `more` of them are new
@@ -62,7 +96,7 @@ int brk_owner_shares_check(struct broker *broker, const char *owner, int32_t top
  * @return STI_OK, STI_E_THROTTLED (call->retry_after_ms is set) */
 int brk_owner_rate_take(struct broker *broker, struct sti_topic_change *call, const char *owner,
                         int32_t partitions, struct sti_err *err);
-/* Check that a caller may use settings from brk_topic_settings_rows.
+/* Check that a caller may use settings in their stored form.
  * @return STI_OK, STI_E_PERMISSION_DENIED */
 int brk_owner_settings_check(const struct broker *broker, const char *owner,
                              const struct cat_setting *settings, uint32_t count,
@@ -82,6 +116,9 @@ enum brk_change_kind {
 void brk_topic_call_init(struct broker *broker, struct sti_topic_change *call, int operation);
 /* Set the result of a call, log it, and run call->done. `err` may be NULL with STI_OK. */
 void brk_topic_call_answer(struct sti_topic_change *call, int status, const struct sti_err *err);
+/* Authorize a creation: it needs CREATE of the topic or of the cluster. @return as brk_authorize */
+int brk_topic_authorize_create(struct broker *broker, const struct sti_request *request,
+                               const char *name, struct sti_err *err);
 /* Checks and proposes one kind of change. After an error the call has not been answered.
  * @param caller  the result of brk_owner_of */
 typedef int brk_topic_call_fn(struct broker *broker, struct sti_topic_change *call,
@@ -99,13 +136,13 @@ int brk_topic_call_run(struct broker *broker, struct sti_topic_change *call, int
 int brk_change_propose(struct broker *broker, struct sti_topic_change *call, const uint8_t id[16],
                        uint8_t *command, size_t len, enum brk_change_kind kind, int32_t more,
                        const char *owner, struct sti_err *err);
-/* The replicas of a topic if neither the client nor broker.default_replication gives a number. */
-int32_t brk_topic_default_replication(const struct broker *broker, const struct cat_image *image);
-/* Choose the nodes for new partitions. At least `min_insync` nodes of each partition are up.
+/* Choose the nodes for new partitions, unless the call has replica lists. At least `min_insync` of
+ * the chosen nodes of each partition are up.
  * @return node IDs, which the caller frees; NULL with STI_E_UNAVAILABLE or STI_E_NO_MEMORY in `err`
  */
-int32_t *brk_topic_place(struct broker *broker, const char *name, int32_t partitions,
-                         int32_t replication, uint32_t min_insync, struct sti_err *err);
+int32_t *brk_topic_place(struct broker *broker, const struct sti_topic_change *call,
+                         int32_t partitions, int32_t replication, uint32_t min_insync,
+                         struct sti_err *err);
 /* Release the reservations of the changes that `topic` now contains: the image counts them.
  * @locks admin_mu held */
 void brk_change_applied(struct broker *broker, const struct cat_topic *topic);

@@ -43,25 +43,26 @@ static struct cat_setting *settings_merge(const struct cat_topic *topic,
 /* Check that the new settings are consistent and fit the topic's storage, and that the disk has
  * space for new partitions.
  * @locks admin_mu held */
-static int alter_check_storage(struct broker *broker, const struct sti_topic_change *call,
-                               const struct cat_setting *settings, const struct cat_topic *cat,
+static int alter_check_storage(struct broker *broker, struct sti_topic_change *call,
+                               const struct brk_settings *settings, const struct cat_topic *cat,
                                struct sti_err *err)
 {
     STI_ASSERT_LOCKED(&broker->admin_mu);
     struct cat_topic draft = *cat;
     struct topic_config values;
     struct cat_setting *merged =
-        settings_merge(cat, settings, call->config_count, &draft.setting_count);
+        settings_merge(cat, settings->rows, settings->count, &draft.setting_count);
     if (merged == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
     draft.settings = merged;
     topic_config_of(broker->defaults, &draft, &values);
-    int rc = topic_config_check_combination(settings, call->config_count, cat->replication, &values,
-                                            err);
+    int rc = topic_config_check_combination(settings->rows, settings->count, cat->replication,
+                                            &values, err);
     if (rc == STI_OK) {
         rc = brk_topic_storage_check(broker->host, &values, err);
     }
+    rc = brk_topic_blame(call, STI_TOPIC_PART_CONFIG, rc);
     if (rc == STI_OK && call->partitions > cat->partition_count) {
         rc = brk_disk_check_create(broker, values.storage, call->name, err);
     }
@@ -71,7 +72,7 @@ static int alter_check_storage(struct broker *broker, const struct sti_topic_cha
 
 /* Check that the new cluster defaults fit the storage of every topic. @locks admin_mu held */
 static int defaults_check_storage(struct broker *broker, const struct sti_topic_change *call,
-                                  const struct cat_setting *settings, struct sti_err *err)
+                                  const struct brk_settings *settings, struct sti_err *err)
 {
     STI_ASSERT_LOCKED(&broker->admin_mu);
     const struct cat_image *image = broker->catalog->image;
@@ -80,7 +81,7 @@ static int defaults_check_storage(struct broker *broker, const struct sti_topic_
     const struct cat_topic *topic;
     struct sti_err cause;
     struct cat_setting *merged =
-        settings_merge(image->defaults, settings, call->config_count, &defaults.setting_count);
+        settings_merge(image->defaults, settings->rows, settings->count, &defaults.setting_count);
     int rc = merged == NULL ? sti_err_set(err, STI_E_NO_MEMORY, "out of memory")
              : call->partitions != -1
                  ? sti_err_set(err, STI_E_INVALID_ARGUMENT,
@@ -101,24 +102,38 @@ static int defaults_check_storage(struct broker *broker, const struct sti_topic_
     return rc;
 }
 
+/* Check the number and the replica lists of the partitions. @locks admin_mu held */
+static int partitions_check(struct broker *broker, struct sti_topic_change *call,
+                            const struct cat_topic *cat, struct sti_err *err)
+{
+    bool keeps = call->partitions == -1 || call->partitions == cat->partition_count;
+    if (keeps ? (call->flags & STI_TOPIC_MUST_GROW) != 0
+              : call->partitions < cat->partition_count) {
+        int rc = sti_err_set(
+            err, STI_E_INVALID_ARGUMENT,
+            "topic %s has %d partitions, which cannot become %d: partitions can only be added",
+            call->name, cat->partition_count, call->partitions);
+        return brk_topic_blame(call, STI_TOPIC_PART_PARTITIONS, rc);
+    }
+    return brk_topic_replicas_check(broker, broker->catalog->image, call,
+                                    keeps ? 0 : call->partitions - cat->partition_count,
+                                    cat->replication, err);
+}
+
 /* Check an alteration against the current state of the topic. */
 static int alter_check(struct broker *broker, struct sti_topic_change *call,
-                       const struct cat_setting *settings, struct target *target,
+                       const struct brk_settings *settings, struct target *target,
                        struct sti_err *err)
 {
     int rc = STI_OK;
     pthread_mutex_lock(&broker->admin_mu);
     const struct cat_topic *cat = cat_find(broker->catalog->image, call->name);
     if ((call->flags & STI_TOPIC_DEFAULTS) != 0) {
-        rc = defaults_check_storage(broker, call, settings, err);
+        rc = brk_topic_blame(call, STI_TOPIC_PART_CONFIG,
+                             defaults_check_storage(broker, call, settings, err));
     } else if (cat == NULL) {
         rc = sti_err_set(err, STI_E_UNKNOWN_TOPIC, "topic %s does not exist", call->name);
-    } else if (call->partitions != -1 && call->partitions < cat->partition_count) {
-        rc = sti_err_set(
-            err, STI_E_INVALID_ARGUMENT,
-            "topic %s has %d partitions, which cannot become %d: partitions can only be added",
-            call->name, cat->partition_count, call->partitions);
-    } else {
+    } else if ((rc = partitions_check(broker, call, cat, err)) == STI_OK) {
         target->partitions = cat->partition_count;
         target->more = call->partitions == -1 ? 0 : call->partitions - cat->partition_count;
         target->replication = cat->replication;
@@ -139,14 +154,13 @@ static int alter_check(struct broker *broker, struct sti_topic_change *call,
 }
 
 static int alter_propose(struct broker *broker, struct sti_topic_change *call,
-                         const struct cat_setting *settings, const struct target *target,
+                         const struct brk_settings *settings, const struct target *target,
                          struct sti_err *err)
 {
     const uint8_t *id = target->id;
     int32_t more = target->more, replication = target->replication;
     size_t len = 0;
-    int32_t *replicas =
-        brk_topic_place(broker, call->name, more, replication, target->min_insync, err);
+    int32_t *replicas = brk_topic_place(broker, call, more, replication, target->min_insync, err);
     if (replicas == NULL) {
         return err->code;
     }
@@ -154,8 +168,8 @@ static int alter_propose(struct broker *broker, struct sti_topic_change *call,
                               .partitions = call->partitions == -1 ? 0 : call->partitions,
                               .replicas = replicas,
                               .replica_count = (uint32_t)(more * replication),
-                              .settings = settings,
-                              .setting_count = call->config_count};
+                              .settings = settings->rows,
+                              .setting_count = settings->count};
     uint8_t *command = cat_encode_alter(&alter, &len);
     free(replicas);
     return brk_change_propose(broker, call, id, command, len,
@@ -166,20 +180,13 @@ static int alter_propose(struct broker *broker, struct sti_topic_change *call,
 static int alter_run(struct broker *broker, struct sti_topic_change *call, const char *caller,
                      struct sti_err *err)
 {
-    struct cat_setting *settings = NULL;
+    struct brk_settings *settings = NULL;
     struct target target = {.replication = 1, .min_insync = 1};
     int rc = brk_topic_check_not_reserved(call->name, err);
     if (rc == STI_OK) {
-        rc = brk_topic_settings_check(call, true, err);
-    }
-    if (rc == STI_OK) {
-        rc = brk_topic_replicable_check(broker, call, err);
-    }
-    if (rc == STI_OK) {
-        rc = brk_topic_settings_rows(call, &settings, err);
-    }
-    if (rc == STI_OK) {
-        rc = brk_owner_settings_check(broker, caller, settings, call->config_count, err);
+        const struct cat_image *image = cat_get(broker->catalog);
+        rc = brk_topic_settings_prepare(broker, image, call, true, caller, &settings, err);
+        cat_unref(image);
     }
     if (rc == STI_OK) {
         rc = alter_check(broker, call, settings, &target, err);

@@ -6,22 +6,15 @@
 
 enum { PARTITION_BYTES = 32 << 10 /* disk space for the files of an empty partition */ };
 
-static int counts_check(struct broker *broker, const struct cat_image *image,
-                        struct sti_topic_change *call, struct sti_err *err)
+int32_t brk_topic_replication(const struct broker *broker, const struct cat_image *image)
 {
-    if (call->partitions == -1) {
-        call->partitions = (int32_t)broker->topics->conf->default_partitions;
-    }
-    if (call->replication == -1) {
-        int32_t configured = (int32_t)broker->topics->conf->default_replication;
-        call->replication =
-            configured > 0 ? configured : brk_topic_default_replication(broker, image);
-    }
-    if (call->partitions < 1 || call->replication < 1) {
-        return sti_err_set(err, STI_E_INVALID_ARGUMENT, "topic %s: %s must be at least 1, found %d",
-                           call->name, call->partitions < 1 ? "partitions" : "replication",
-                           call->partitions < 1 ? call->partitions : call->replication);
-    }
+    int32_t configured = (int32_t)broker->topics->conf->default_replication;
+    return configured > 0 ? configured : brk_topic_default_replication(broker, image);
+}
+
+static int replication_check(const struct broker *broker, const struct cat_image *image,
+                             const struct sti_topic_change *call, struct sti_err *err)
+{
     if (call->replication > 1 &&
         (broker->partitions->replication.vtable->caps & STI_REPLICATION_MANY) == 0) {
         return sti_err_set(err, STI_E_UNSUPPORTED,
@@ -30,6 +23,31 @@ static int counts_check(struct broker *broker, const struct cat_image *image,
                            call->name, call->replication, broker->partitions->replication.name);
     }
     return cat_check_replication(image, broker->host->node->cluster_count, call->replication, err);
+}
+
+static int counts_check(struct broker *broker, const struct cat_image *image,
+                        struct sti_topic_change *call, struct sti_err *err)
+{
+    if (call->partitions == -1) {
+        call->partitions = (int32_t)broker->topics->conf->default_partitions;
+    }
+    if (call->replication == -1) {
+        call->replication = brk_topic_replication(broker, image);
+    }
+    if (call->partitions < 1 || call->replication < 1) {
+        int rc =
+            sti_err_set(err, STI_E_INVALID_ARGUMENT, "topic %s: %s must be at least 1, found %d",
+                        call->name, call->partitions < 1 ? "partitions" : "replication",
+                        call->partitions < 1 ? call->partitions : call->replication);
+        return brk_topic_blame(
+            call, call->replication < 1 ? STI_TOPIC_PART_REPLICATION : STI_TOPIC_PART_PARTITIONS,
+            rc);
+    }
+    int rc =
+        brk_topic_replicas_check(broker, image, call, call->partitions, call->replication, err);
+    return rc != STI_OK ? rc
+                        : brk_topic_blame(call, STI_TOPIC_PART_REPLICATION,
+                                          replication_check(broker, image, call, err));
 }
 
 /* Append a setting unless the key is already present. The array must have space for it. Returns the
@@ -63,19 +81,20 @@ static uint32_t settings_pin(const struct broker *broker, const struct cat_topic
  * @param more  out: the number of new partitions; 0 if the call repeats an earlier creation */
 static int create_check(struct broker *broker, struct sti_topic_change *call, const char *owner,
                         int32_t *more, const struct cat_topic *defaults,
-                        const struct cat_setting *settings, struct sti_err *err)
+                        const struct brk_settings *settings, struct sti_err *err)
 {
     const struct cat_topic draft = {.replication = call->replication,
-                                    .setting_count = call->config_count,
-                                    .settings = settings,
+                                    .setting_count = settings->count,
+                                    .settings = settings->rows,
                                     .defaults = defaults};
     struct topic_config values;
     topic_config_of(broker->defaults, &draft, &values);
-    int rc = topic_config_check_combination(settings, call->config_count, call->replication,
+    int rc = topic_config_check_combination(settings->rows, settings->count, call->replication,
                                             &values, err);
     if (rc == STI_OK) {
         rc = brk_topic_storage_check(broker->host, &values, err);
     }
+    rc = brk_topic_blame(call, STI_TOPIC_PART_CONFIG, rc);
     bool reserve = (call->flags & BRK_TOPIC_INTERNAL) != 0 &&
                    brk_disk_has_reserve(brk_disk_find(broker, values.storage),
                                         (uint64_t)call->partitions * PARTITION_BYTES);
@@ -113,7 +132,7 @@ static int create_propose(struct broker *broker, struct sti_topic_change *call, 
     size_t len = 0;
     const struct cat_topic draft = {
         .setting_count = count, .settings = settings, .defaults = defaults};
-    int32_t *replicas = brk_topic_place(broker, call->name, call->partitions, call->replication,
+    int32_t *replicas = brk_topic_place(broker, call, call->partitions, call->replication,
                                         cat_min_insync(&draft, (uint32_t)call->replication), err);
     if (replicas == NULL) {
         return err->code;
@@ -137,30 +156,51 @@ static int create_propose(struct broker *broker, struct sti_topic_change *call, 
     return brk_change_propose(broker, call, id, command, len, BRK_CHANGE_CREATE, more, owner, err);
 }
 
+/* Check that a creation may use its name. */
+static int name_check(const struct cat_image *image, struct sti_topic_change *call,
+                      struct sti_err *err)
+{
+    if ((call->flags & STI_TOPIC_LENIENT) != 0 && brk_id_is_zero(call->topic_id) &&
+        cat_find(image, call->name) != NULL) {
+        return sti_err_set(err, STI_E_ALREADY_EXISTS, "topic %s already exists", call->name);
+    }
+    if ((call->flags & BRK_TOPIC_INTERNAL) != 0) {
+        return STI_OK;
+    }
+    return brk_topic_blame(call, STI_TOPIC_PART_NAME,
+                           brk_topic_check_not_reserved(call->name, err));
+}
+
+/* Show the caller the settings that its topic will have, if it asks for them. */
+static void settings_show(struct broker *broker, const struct cat_image *image,
+                          const struct sti_topic_change *call, const struct brk_settings *settings)
+{
+    const struct cat_topic draft = {.name = call->name,
+                                    .replication = call->replication,
+                                    .setting_count = settings->count,
+                                    .settings = settings->rows,
+                                    .defaults = image->defaults};
+    if (brk_topic_call_is_extended(call) && call->visit_config != NULL &&
+        brk_is_authorized(broker, call->request, STI_OP_DESCRIBE_CONFIGS, STI_RESOURCE_TOPIC,
+                          call->name)) {
+        brk_topic_settings_visit(broker, &draft, call->visit_config, call->user);
+    }
+}
+
 /* Check and propose a creation, after its name and authorization were checked. */
 static int create_run(struct broker *broker, struct sti_topic_change *call, const char *caller,
                       struct sti_err *err)
 {
-    struct cat_setting *settings = NULL;
+    struct brk_settings *settings = NULL;
     int32_t more = 0;
-    bool internal = (call->flags & BRK_TOPIC_INTERNAL) != 0;
     const struct cat_image *image = cat_get(broker->catalog);
     const char *owner = cat_level_finalized(image, CAT_LEVEL_TOPIC_OWNERS) ? caller : "";
-    int rc = internal ? STI_OK : brk_topic_check_not_reserved(call->name, err);
+    int rc = name_check(image, call, err);
     if (rc == STI_OK) {
         rc = counts_check(broker, image, call, err);
     }
     if (rc == STI_OK) {
-        rc = brk_topic_settings_check(call, false, err);
-    }
-    if (rc == STI_OK) {
-        rc = brk_topic_replicable_check(broker, call, err);
-    }
-    if (rc == STI_OK) {
-        rc = brk_topic_settings_rows(call, &settings, err);
-    }
-    if (rc == STI_OK) {
-        rc = brk_owner_settings_check(broker, caller, settings, call->config_count, err);
+        rc = brk_topic_settings_prepare(broker, image, call, false, caller, &settings, err);
     }
     if (rc == STI_OK) {
         rc = create_check(broker, call, owner, &more, image->defaults, settings, err);
@@ -169,11 +209,17 @@ static int create_run(struct broker *broker, struct sti_topic_change *call, cons
     if (rc == STI_OK && !dry_run) {
         rc = brk_owner_rate_take(broker, call, caller, call->partitions, err);
     }
+    if (rc == STI_OK) {
+        settings->count = settings_pin(broker, image->defaults, settings->rows, settings->count);
+        settings_show(broker, image, call, settings);
+    }
     if (rc == STI_OK && dry_run) {
+        call->partition_count = call->partitions;
+        call->replication_factor = call->replication;
         brk_topic_call_answer(call, STI_OK, NULL);
     } else if (rc == STI_OK) {
-        uint32_t count = settings_pin(broker, image->defaults, settings, call->config_count);
-        rc = create_propose(broker, call, owner, image->defaults, settings, count, more, err);
+        rc = create_propose(broker, call, owner, image->defaults, settings->rows, settings->count,
+                            more, err);
     }
     cat_unref(image);
     free(settings);

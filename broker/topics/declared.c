@@ -189,8 +189,6 @@ static void compare(struct broker *broker, const struct brk_declared *row,
                     const struct declared_call *d, const struct cat_topic *cat)
 {
     STI_ASSERT_LOCKED(&broker->admin_mu);
-    struct topic_config current, declared;
-    topic_config_of(broker->defaults, cat, &current);
     warn_if_number_differs(broker, row, "partitions", cat->partition_count, row->partitions);
     warn_if_number_differs(broker, row, "replication", cat->replication, row->replication);
     for (uint32_t i = 0; i < d->call.config_count; i++) {
@@ -198,9 +196,8 @@ static void compare(struct broker *broker, const struct brk_declared *row,
         char a[TEXT_MAX], b[TEXT_MAX];
         const struct cat_topic draft = {
             .replication = cat->replication, .setting_count = 1, .settings = &d->settings[i]};
-        topic_config_of(broker->defaults, &draft, &declared);
-        topic_config_text(key, &current, a, sizeof a);
-        topic_config_text(key, &declared, b, sizeof b);
+        topic_config_text(key, broker->defaults, cat, a, sizeof a);
+        topic_config_text(key, broker->defaults, &draft, b, sizeof b);
         if (strcmp(a, b) != 0) {
             warn_differs(broker, row, key, a, b);
         }

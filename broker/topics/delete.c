@@ -12,10 +12,12 @@ static int delete_run(struct broker *broker, struct sti_topic_change *call, cons
     if (rc == STI_OK) {
         pthread_mutex_lock(&broker->admin_mu);
         const struct cat_topic *cat = cat_find(broker->catalog->image, call->name);
-        if (cat == NULL) {
+        bool by_id = (call->flags & STI_TOPIC_MATCH_ID) != 0;
+        if (cat == NULL || (by_id && memcmp(cat->id, call->topic_id, sizeof id) != 0)) {
             rc = sti_err_set(err, STI_E_UNKNOWN_TOPIC, "topic %s does not exist", call->name);
         } else {
             memcpy(id, cat->id, sizeof id);
+            memcpy(call->topic_id, id, sizeof id);
             partitions = cat->partition_count;
         }
         pthread_mutex_unlock(&broker->admin_mu);

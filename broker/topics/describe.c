@@ -1,4 +1,4 @@
-/* describe.c -- the read-only calls: list topics, describe a topic, and find a leader.
+/* describe.c -- the read-only calls: list topics, describe a topic or its settings, and find a leader.
  *
  * Assignments and settings come from the current image; offsets and status come from the local
  * partitions. No lock is held while a visitor runs.
@@ -7,7 +7,7 @@
 #include <string.h>
 
 #include "broker/cluster/cluster.h"
-#include "broker/topics/topics.h"
+#include "broker/topics/admin.h"
 
 enum { VALUE_MAX = 96 };
 
@@ -76,9 +76,9 @@ struct description {
     struct sti_partition_info *partitions;
     const struct sti_partition_info **partition_rows;
     int32_t *isr; /* the ISRs of all partitions, one after another */
-    struct sti_topic_config config[TOPIC_CONFIG_COUNT];
-    const struct sti_topic_config *config_rows[TOPIC_CONFIG_COUNT];
-    char values[TOPIC_CONFIG_COUNT][VALUE_MAX];
+    struct sti_topic_config config[TOPIC_CONFIG_TOTAL];
+    const struct sti_topic_config *config_rows[TOPIC_CONFIG_TOTAL];
+    char values[TOPIC_CONFIG_TOTAL][VALUE_MAX];
 };
 
 /* Fill in the offsets and status of the local replica. `part` is NULL if there is none. */
@@ -156,9 +156,10 @@ static int description_fill(struct broker *broker, const struct cat_topic *topic
     }
     partitions_fill(broker, topic, d);
     uint32_t shown = 0;
-    for (int i = 0; i < TOPIC_CONFIG_COUNT; i++) {
+    for (int i = 0; i < TOPIC_CONFIG_TOTAL; i++) {
         topic_config_describe(i, broker->defaults, topic, d->values[i], VALUE_MAX, &d->config[i]);
-        if (count == 0 || strcmp(d->config[i].key, TOPIC_CONFIG_FOLLOWER_RATE) != 0) {
+        bool matters = i < TOPIC_CONFIG_COUNT || d->config[i].source != STI_CONFIG_DEFAULT;
+        if (matters && (count == 0 || !topic_config_is_cluster_wide(d->config[i].key))) {
             d->config_rows[shown++] = &d->config[i];
         }
     }
@@ -217,6 +218,59 @@ int brk_describe_topic(void *self, const struct sti_request *request, const char
     }
     cat_unref(image);
     return rc;
+}
+
+void brk_topic_settings_visit(const struct broker *broker, const struct cat_topic *topic,
+                              void (*visit)(void *arg, const struct sti_topic_config *config),
+                              void *arg)
+{
+    const struct cat_topic shared = {.replication = topic->replication,
+                                     .defaults = topic->defaults};
+    for (int i = 0; i < TOPIC_CONFIG_TOTAL; i++) {
+        char value[VALUE_MAX], of_table[VALUE_MAX], of_node[VALUE_MAX];
+        struct sti_topic_config config;
+        topic_config_describe(i, broker->defaults, topic, value, VALUE_MAX, &config);
+        topic_config_fallbacks(i, broker->defaults, topic, of_table, of_node, VALUE_MAX);
+        config.values[STI_CONFIG_DEFAULT] = of_table;
+        config.values[STI_CONFIG_NODE] = strcmp(of_node, of_table) != 0 ? of_node : NULL;
+        config.values[STI_CONFIG_CLUSTER] = cat_setting(&shared, config.key, NULL);
+        config.values[STI_CONFIG_TOPIC] = config.source == STI_CONFIG_TOPIC ? config.value : NULL;
+        /* A default of min.insync.replicas is shown as it was set, not capped by the replicas. */
+        if (topic->name[0] == '\0' && config.source == STI_CONFIG_CLUSTER) {
+            config.value = config.values[STI_CONFIG_CLUSTER];
+        }
+        if (topic->name[0] == '\0' || !topic_config_is_cluster_wide(config.key)) {
+            visit(arg, &config);
+        }
+    }
+}
+
+int brk_describe_settings(void *self, const struct sti_request *request, const char *name,
+                          void (*visit)(void *arg, const struct sti_topic_config *config),
+                          void *arg, struct sti_err *err)
+{
+    struct broker *broker = self;
+    uint32_t retry_after_ms;
+    int rc = brk_request_enter(broker, request, sti_now_us(broker->host), &retry_after_ms, err);
+    if (rc == STI_OK && name[0] != '\0') {
+        rc = brk_topic_name_check(name, err);
+    }
+    if (rc == STI_OK) {
+        rc = brk_authorize(broker, request, STI_OP_DESCRIBE_CONFIGS, name, err);
+    }
+    if (rc != STI_OK) {
+        return rc;
+    }
+    const struct cat_image *image = cat_get(broker->catalog);
+    const struct cat_topic any = {.replication = brk_topic_replication(broker, image),
+                                  .defaults = image->defaults,
+                                  .name = ""};
+    const struct cat_topic *topic = name[0] == '\0' ? &any : find_topic(image, name, err);
+    if (topic != NULL) {
+        brk_topic_settings_visit(broker, topic, visit, arg);
+    }
+    cat_unref(image);
+    return topic != NULL ? STI_OK : STI_E_UNKNOWN_TOPIC;
 }
 
 /* True if this node leads the partition and may serve it. */

@@ -105,6 +105,10 @@ bool brk_topics_close_all(struct broker *broker, uint32_t deadline_ms);
 
 /* Check the length and the characters of a topic name. @return STI_OK, STI_E_INVALID_ARGUMENT */
 int brk_topic_name_check(const char *name, struct sti_err *err);
+/* The replicas of a topic if neither the client nor broker.default_replication gives a number. */
+int32_t brk_topic_default_replication(const struct broker *broker, const struct cat_image *image);
+/* The replicas of a topic if the client gives no number. */
+int32_t brk_topic_replication(const struct broker *broker, const struct cat_image *image);
 /* Fail if the name belongs to an internal topic, which clients may not change.
  * @return STI_OK, STI_E_INVALID_ARGUMENT */
 int brk_topic_check_not_reserved(const char *name, struct sti_err *err);
@@ -137,7 +141,7 @@ int brk_auto_create(struct broker *broker, const struct sti_request *request, co
 int brk_create_topic(void *self, struct sti_topic_change *call, struct sti_err *err);
 int brk_alter_topic(void *self, struct sti_topic_change *call, struct sti_err *err);
 int brk_delete_topic(void *self, struct sti_topic_change *call, struct sti_err *err);
-/* These three return STI_OK, an error of brk_request_enter, or one of STI_E_PERMISSION_DENIED,
+/* These four return STI_OK, an error of brk_request_enter, or one of STI_E_PERMISSION_DENIED,
  * STI_E_UNKNOWN_TOPIC, STI_E_UNKNOWN_PARTITION and STI_E_NO_MEMORY. brk_find_leader may also return
  * an error of brk_auto_create. */
 int brk_list_topics(void *self, const struct sti_request *request,
@@ -146,6 +150,9 @@ int brk_list_topics(void *self, const struct sti_request *request,
 int brk_describe_topic(void *self, const struct sti_request *request, const char *name,
                        void (*visit)(void *arg, const struct sti_topic_info *topic), void *arg,
                        struct sti_err *err);
+int brk_describe_settings(void *self, const struct sti_request *request, const char *name,
+                          void (*visit)(void *arg, const struct sti_topic_config *config),
+                          void *arg, struct sti_err *err);
 int brk_find_leader(void *self, const struct sti_request *request, const char *name,
                     int32_t partition, struct sti_node_info *out, struct sti_err *err);
 

@@ -1,4 +1,4 @@
-/* validate.c -- checks of names, settings and limits that several kinds of change share. */
+/* validate.c -- checks of names, storage, replica lists and limits that several kinds of change share. */
 #include <stdlib.h>
 #include <string.h>
 
@@ -69,73 +69,51 @@ int brk_topic_check_not_reserved(const char *name, struct sti_err *err)
     return STI_OK;
 }
 
-int brk_topic_settings_check(const struct sti_topic_change *call, bool alter, struct sti_err *err)
+/* Returns why these nodes cannot store a new partition, or NULL if they can. */
+static const char *replicas_refusal(const struct broker *broker, const struct cat_image *image,
+                                    const int32_t *nodes, int32_t count)
 {
-    for (uint32_t i = 0; i < call->config_count; i++) {
-        const struct sti_config_entry *entry = call->config[i];
-        int rc = entry->value == NULL ? topic_config_check_key(entry->key, err)
-                                      : topic_config_check(entry->key, entry->value, err);
-        if (rc != STI_OK) {
-            return rc;
+    bool standalone = image->nodes == NULL || image->nodes->count == 0, up = standalone;
+    for (int32_t i = 0; i < count; i++) {
+        const struct cat_node *node = cat_node(image, nodes[i]);
+        if (standalone ? nodes[i] != broker->host->node->node_id
+                       : node == NULL || node->controller_only || node->leaving) {
+            return "one of its nodes does not exist, or takes no partitions";
         }
-        if (entry->value == NULL && !alter) {
-            return sti_err_set(err, STI_E_INVALID_ARGUMENT, "%.80s: a value is missing",
-                               entry->key);
-        }
-        if ((call->flags & STI_TOPIC_DEFAULTS) == 0 &&
-            strcmp(entry->key, TOPIC_CONFIG_FOLLOWER_RATE) == 0) {
-            return sti_err_set(err, STI_E_INVALID_ARGUMENT,
-                               "%s cannot be set for a single topic: set it for the whole cluster, "
-                               "as a default of all topics",
-                               entry->key);
-        }
-        if (alter && strcmp(entry->key, "storage") == 0) {
-            return sti_err_set(err, STI_E_UNSUPPORTED,
-                               "storage cannot be changed after a topic was created");
-        }
-        for (uint32_t j = 0; j < i; j++) {
-            if (strcmp(call->config[j]->key, entry->key) == 0) {
-                return sti_err_set(err, STI_E_INVALID_ARGUMENT, "%.80s is given twice", entry->key);
+        for (int32_t k = 0; k < i; k++) {
+            if (nodes[k] == nodes[i]) {
+                return "it has a node twice";
             }
         }
+        up = up || !node->fenced;
     }
-    return STI_OK;
+    return up ? NULL : "none of its nodes is up";
 }
 
-int brk_topic_replicable_check(const struct broker *broker, const struct sti_topic_change *call,
-                               struct sti_err *err)
+int brk_topic_replicas_check(const struct broker *broker, const struct cat_image *image,
+                             struct sti_topic_change *call, int32_t more, int32_t replication,
+                             struct sti_err *err)
 {
-    uint64_t limit = brk_replicable_bytes_max(broker);
-    for (uint32_t i = 0; i < call->config_count; i++) {
-        const struct sti_config_entry *entry = call->config[i];
-        char number[UNITS_TEXT_MAX];
-        if (entry->value != NULL && strcmp(entry->key, "max.message.bytes") == 0 &&
-            strtoull(topic_config_stored(entry->key, entry->value, number), NULL, 10) > limit) {
-            return sti_err_set(err, STI_E_INVALID_ARGUMENT,
-                               "max.message.bytes = %.40s: only batches of up to %llu bytes can be "
-                               "replicated; first raise message_bytes_max of the peer plugin on "
-                               "all nodes",
-                               entry->value, (unsigned long long)limit);
+    int rc = STI_OK;
+    if (!brk_topic_call_is_extended(call) || call->replicas == NULL) {
+        return STI_OK;
+    }
+    if (call->replication != replication || replication < 1 || replication > CAT_REPLICATION_MAX ||
+        (int64_t)more * replication != call->replica_count) {
+        rc = sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                         "topic %s: expected %d replica lists, each with the topic's number of "
+                         "replicas (1 to %d)",
+                         call->name, more, CAT_REPLICATION_MAX);
+    }
+    for (int32_t i = 0; rc == STI_OK && i < more; i++) {
+        const int32_t *nodes = call->replicas + (size_t)i * (size_t)replication;
+        const char *refusal = replicas_refusal(broker, image, nodes, replication);
+        if (refusal != NULL) {
+            rc = sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                             "topic %s: replica list %d is invalid: %s", call->name, i, refusal);
         }
     }
-    return STI_OK;
-}
-
-int brk_topic_settings_rows(const struct sti_topic_change *call, struct cat_setting **out,
-                            struct sti_err *err)
-{
-    size_t rows = call->config_count + 2u; /* settings_pin adds up to two */
-    *out = calloc(1, rows * sizeof **out + call->config_count * (size_t)UNITS_TEXT_MAX);
-    if (*out == NULL) {
-        return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
-    }
-    char *number = (char *)(*out + rows);
-    for (uint32_t i = 0; i < call->config_count; i++, number += UNITS_TEXT_MAX) {
-        const struct sti_config_entry *entry = call->config[i];
-        (*out)[i].key = entry->key;
-        (*out)[i].value = topic_config_stored(entry->key, entry->value, number);
-    }
-    return STI_OK;
+    return brk_topic_blame(call, STI_TOPIC_PART_REPLICAS, rc);
 }
 
 int brk_topic_limits_check(struct broker *broker, const char *name, const char *owner,

@@ -307,7 +307,7 @@ LAYOUT_SIZE(sti_config_entry, 16);
 LAYOUT_FIELD(sti_config_entry, key, 0, 8);
 LAYOUT_FIELD(sti_config_entry, value, 8, 8);
 
-LAYOUT_SIZE(sti_topic_change, 368);
+LAYOUT_SIZE(sti_topic_change, 400);
 LAYOUT_FIELD(sti_topic_change, struct_size, 0, 4);
 LAYOUT_FIELD(sti_topic_change, partitions, 4, 4);
 LAYOUT_FIELD(sti_topic_change, replication, 8, 4);
@@ -326,6 +326,11 @@ LAYOUT_FIELD(sti_topic_change, err, 80, 256);
 LAYOUT_FIELD(sti_topic_change, done, 336, 8);
 LAYOUT_FIELD(sti_topic_change, user, 344, 8);
 LAYOUT_FIELD(sti_topic_change, state, 352, 16);
+LAYOUT_FIELD(sti_topic_change, replicas, 368, 8);
+LAYOUT_FIELD(sti_topic_change, replica_count, 376, 4);
+LAYOUT_FIELD(sti_topic_change, refused, 380, 4);
+LAYOUT_FIELD(sti_topic_change, operations, 384, 8);
+LAYOUT_FIELD(sti_topic_change, visit_config, 392, 8);
 
 LAYOUT_SIZE(sti_partition_info, 80);
 LAYOUT_FIELD(sti_partition_info, struct_size, 0, 4);
@@ -343,12 +348,13 @@ LAYOUT_FIELD(sti_partition_info, bytes, 64, 8);
 LAYOUT_FIELD(sti_partition_info, status, 72, 4);
 LAYOUT_FIELD(sti_partition_info, target_count, 76, 4);
 
-LAYOUT_SIZE(sti_topic_config, 32);
+LAYOUT_SIZE(sti_topic_config, 64);
 LAYOUT_FIELD(sti_topic_config, struct_size, 0, 4);
 LAYOUT_FIELD(sti_topic_config, source, 4, 4);
 LAYOUT_FIELD(sti_topic_config, key, 8, 8);
 LAYOUT_FIELD(sti_topic_config, value, 16, 8);
 LAYOUT_FIELD(sti_topic_config, help, 24, 8);
+LAYOUT_FIELD(sti_topic_config, values, 32, 32);
 
 LAYOUT_SIZE(sti_topic_info, 64);
 LAYOUT_FIELD(sti_topic_info, struct_size, 0, 4);
@@ -628,7 +634,7 @@ LAYOUT_FIELD(sti_group_call, user, 360, 8);
 LAYOUT_FIELD(sti_group_call, state, 368, 32);
 LAYOUT_FIELD(sti_group_call, instance_id, 400, 8);
 
-LAYOUT_SIZE(sti_broker, 256);
+LAYOUT_SIZE(sti_broker, 272);
 LAYOUT_FIELD(sti_broker, iface, 0, 24);
 LAYOUT_FIELD(sti_broker, produce, 24, 8);
 LAYOUT_FIELD(sti_broker, fetch, 32, 8);
@@ -659,6 +665,8 @@ LAYOUT_FIELD(sti_broker, offer, 224, 8);
 LAYOUT_FIELD(sti_broker, metadata, 232, 8);
 LAYOUT_FIELD(sti_broker, group_classic, 240, 8);
 LAYOUT_FIELD(sti_broker, group_classic_cancel, 248, 8);
+LAYOUT_FIELD(sti_broker, describe_settings, 256, 8);
+LAYOUT_FIELD(sti_broker, describe_options, 264, 8);
 
 LAYOUT_SIZE(sti_login, 1112);
 LAYOUT_FIELD(sti_login, struct_size, 0, 4);

@@ -91,7 +91,7 @@ class Settings(harness.TestCase):
         self.error(out, "UNSUPPORTED")
 
     def test_what_is_not_offered_yet_is_refused_by_name(self):
-        for key, value in [("compression.type", "gzip")]:
+        for key, value in [("remote.storage.enable", "true")]:
             with self.subTest(key=key):
                 sentence = self.refused("UNSUPPORTED", self.client.create, "t", config={key: value})
                 self.assertIn(key, sentence)

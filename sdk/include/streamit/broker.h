@@ -292,6 +292,21 @@ struct sti_config_entry {
     const char *value; /* in alter_topic, NULL restores the default */
 };
 
+/* What alter_topic does with the value of an entry. The last two are for settings that are lists. */
+enum sti_config_operation { STI_CONFIG_SET = 0, STI_CONFIG_APPEND = 1, STI_CONFIG_SUBTRACT = 2 };
+
+/* The part of a change that was refused. */
+enum sti_topic_part {
+    STI_TOPIC_PART_NONE = 0,
+    STI_TOPIC_PART_NAME = 1,
+    STI_TOPIC_PART_PARTITIONS = 2,
+    STI_TOPIC_PART_REPLICATION = 3,
+    STI_TOPIC_PART_REPLICAS = 4,
+    STI_TOPIC_PART_CONFIG = 5
+};
+
+struct sti_topic_config;
+
 /* A topic to create, alter or delete. */
 struct sti_topic_change {
     uint32_t struct_size;
@@ -316,12 +331,32 @@ struct sti_topic_change {
     void (*done)(struct sti_topic_change *call);
     void *user;
     void *state[2]; /* for the broker; zero before the call */
+    /* since 0.15 */
+    /* The nodes of the new partitions: `replication` node ids for each, also in alter_topic. NULL:
+     * the broker chooses. */
+    const int32_t *replicas;
+    uint32_t replica_count;
+    int32_t refused; /* result: enum sti_topic_part */
+    /* For alter_topic with STI_TOPIC_LENIENT: an enum sti_config_operation for each entry of
+     * `config`. NULL: all are STI_CONFIG_SET. */
+    const uint8_t *operations;
+    /* Optional, for create_topic. If the checks pass and the client may describe the settings, this
+     * gets `user` and each setting of the new topic, before create_topic returns. */
+    void (*visit_config)(void *user, const struct sti_topic_config *config);
 };
 
 #define STI_TOPIC_VALIDATE_ONLY 0x1u
 /* Since minor 10, for alter_topic with the name "": the settings become the defaults of all topics
  * that have no value of their own. */
 #define STI_TOPIC_DEFAULTS 0x2u
+/* Since minor 15: accept settings as Kafka does. Its spellings are valid ("False", "1.0E-4",
+ * "compact, delete"), a number that only Kafka allows becomes the nearest valid one, and the reset
+ * of an unknown key is ignored. ALREADY_EXISTS takes precedence over other refusals. */
+#define STI_TOPIC_LENIENT 0x4u
+/* Since minor 15, for alter_topic: fail unless `partitions` is more than the topic has. */
+#define STI_TOPIC_MUST_GROW 0x8u
+/* Since minor 15, for delete_topic: fail with UNKNOWN_TOPIC unless the topic has `topic_id`. */
+#define STI_TOPIC_MATCH_ID 0x10u
 
 /* A partition, as describe_topic reports it. Everything is borrowed for the visit. */
 struct sti_partition_info {
@@ -352,7 +387,9 @@ struct sti_topic_config {
     int32_t source; /* enum sti_config_source */
     const char *key;
     const char *value;
-    const char *help;
+    const char *help; /* since minor 15, `key` and `help` stay valid while the broker is loaded */
+    /* Since minor 15: the value at each source, by enum sti_config_source; NULL: it has none. */
+    const char *values[4];
 };
 
 struct sti_topic_info {
@@ -932,6 +969,20 @@ struct sti_broker {
     /* End a waiting call with CANCELLED. The member stays until its session ends. Allowed after
      * group_classic has returned STI_OK, while the struct is valid. */
     void (*group_classic_cancel)(void *self, struct sti_group_classic *call);
+    /* Since minor 15. Visit all settings of a topic, or with the name "" the defaults of all topics.
+     * Unlike describe_topic, this includes the settings that only exist for Kafka's tools and are
+     * not set, and it reads no partition.
+     * @return as describe_topic; STI_E_INVALID_ARGUMENT (not a valid name) */
+    int (*describe_settings)(void *self, const struct sti_request *request, const char *name,
+                             void (*visit)(void *arg, const struct sti_topic_config *config),
+                             void *arg, struct sti_err *err);
+    /* Since minor 15. Visit this node's options in the section `broker`, except lists and secrets.
+     * Numbers have no unit. The client needs the permission to describe the cluster's settings.
+     * @return STI_OK, STI_E_PERMISSION_DENIED, STI_E_UNAVAILABLE, STI_E_THROTTLED,
+     * STI_E_TIMED_OUT */
+    int (*describe_options)(void *self, const struct sti_request *request,
+                            void (*visit)(void *arg, const struct sti_topic_config *option),
+                            void *arg, struct sti_err *err);
 };
 
 /* The vtable behind a binding. */

@@ -1,0 +1,272 @@
+/* settings.c -- turns the settings of a call into the rows that are stored.
+ *
+ *     rewrite (only with STI_TOPIC_LENIENT) -> check -> remove units -> check against the cluster
+ *
+ * Rewriting only changes texts, so the same checks hold for every client. A list is extended or
+ * reduced from the image of the proposing node: of two such changes at one moment, the later wins.
+ */
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/param.h>
+
+#include "broker/topics/admin.h"
+
+enum { TEXT_SIZE = TOPIC_CONFIG_VALUE_MAX + 1 };
+
+static const char blanks[] = " \t\r\n";
+
+int brk_topic_settings_check(const struct sti_topic_change *call, bool alter, struct sti_err *err)
+{
+    for (uint32_t i = 0; i < call->config_count; i++) {
+        const struct sti_config_entry *entry = call->config[i];
+        int rc = entry->value == NULL ? topic_config_check_key(entry->key, err)
+                                      : topic_config_check(entry->key, entry->value, err);
+        if (rc != STI_OK) {
+            return rc;
+        }
+        if (entry->value == NULL && !alter) {
+            return sti_err_set(err, STI_E_INVALID_ARGUMENT, "%.80s: a value is missing",
+                               entry->key);
+        }
+        if ((call->flags & STI_TOPIC_DEFAULTS) == 0 && topic_config_is_cluster_wide(entry->key)) {
+            return sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                               "%s cannot be set for a single topic: set it for the whole cluster, "
+                               "as a default of all topics",
+                               entry->key);
+        }
+        if (alter && strcmp(entry->key, "storage") == 0) {
+            return sti_err_set(err, STI_E_UNSUPPORTED,
+                               "storage cannot be changed after a topic was created");
+        }
+        for (uint32_t j = 0; j < i; j++) {
+            if (strcmp(call->config[j]->key, entry->key) == 0) {
+                return sti_err_set(err, STI_E_INVALID_ARGUMENT, "%.80s is given twice", entry->key);
+            }
+        }
+    }
+    return STI_OK;
+}
+
+/* ---- rewriting ------------------------------------------------------------------------------ */
+
+/* The length of the first `len` characters of a text without the blanks at their end. */
+static size_t trimmed_len(const char *text, size_t len)
+{
+    while (len > 0 && strchr(blanks, text[len - 1]) != NULL) {
+        len--;
+    }
+    return len;
+}
+
+/* Returns the next item of a list and its length, and advances `list`. NULL after the last. */
+static const char *item_next(const char **list, size_t *len)
+{
+    const char *item = *list + strspn(*list, ", \t\r\n");
+    *list = item + strcspn(item, ",");
+    *len = trimmed_len(item, (size_t)(*list - item));
+    return *len > 0 ? item : NULL;
+}
+
+static bool items_contain(const char *list, const char *item, size_t len)
+{
+    size_t other_len;
+    for (const char *other; (other = item_next(&list, &other_len)) != NULL;) {
+        if (other_len == len && memcmp(other, item, len) == 0) {
+            return true;
+        }
+    }
+    return false;
+}
+
+/* Append the items of `list` that are neither in `out` nor in `except`. Both lists together must
+ * fit into `out`. */
+static void items_append(char *out, const char *list, const char *except)
+{
+    size_t len, used = strlen(out);
+    for (const char *item; (item = item_next(&list, &len)) != NULL;) {
+        if (!items_contain(out, item, len) && !items_contain(except, item, len)) {
+            used += (size_t)snprintf(out + used, TEXT_SIZE - used, "%s%.*s", used > 0 ? "," : "",
+                                     (int)len, item);
+        }
+    }
+}
+
+/* Write the list that results from an operation. Only a list of throttled replicas, which has no
+ * effect, can be valid and too long. It becomes "*". */
+static void list_rewrite(const struct broker *broker, const struct cat_topic *topic,
+                         const struct sti_config_entry *entry, int operation, char *out)
+{
+    char current[TEXT_SIZE] = "";
+    bool subtracts = operation == STI_CONFIG_SUBTRACT;
+    if (operation != STI_CONFIG_SET) {
+        topic_config_text(entry->key, broker->defaults, topic, current, sizeof current);
+    }
+    bool fits = strlen(current) + 1 + strlen(entry->value) < TEXT_SIZE;
+    if (!fits || (operation == STI_CONFIG_APPEND && strcmp(current, "*") == 0)) {
+        snprintf(out, TEXT_SIZE, "*");
+        return;
+    }
+    items_append(out, current, subtracts ? entry->value : "");
+    items_append(out, subtracts ? "" : entry->value, "");
+}
+
+/* Replace a number that Kafka allows and StreamIt does not by the nearest valid one. */
+static void number_clamp(const struct broker *broker, const struct cat_topic *topic,
+                         const char *key, char *text)
+{
+    const int64_t gib = 1 << 30;
+    const int64_t batch_max = (int64_t)MIN(brk_replicable_bytes_max(broker), (uint64_t)gib);
+    const struct {
+        const char *key;
+        int64_t kafka_min, kafka_max, min, max;
+    } ranges[] = {{"index.interval.bytes", 0, INT32_MAX, 64, gib},
+                  {"max.message.bytes", 0, INT32_MAX, 1024, batch_max},
+                  {"min.insync.replicas", 1, INT32_MAX, 1, topic->replication},
+                  {"retention.bytes", INT64_MIN, -1, -1, -1},
+                  {"segment.bytes", gib, INT32_MAX, gib, gib}};
+    int64_t value;
+    for (size_t i = 0; i < sizeof ranges / sizeof ranges[0]; i++) {
+        if (strcmp(key, ranges[i].key) == 0 && units_parse(NULL, text, &value) &&
+            value >= ranges[i].kafka_min && value <= ranges[i].kafka_max) {
+            units_text(NULL, MIN(MAX(value, ranges[i].min), ranges[i].max), text);
+        }
+    }
+}
+
+/* Write the value of an entry as StreamIt spells it. `out` is empty. */
+static int value_rewrite(const struct broker *broker, const struct cat_topic *topic,
+                         const struct sti_config_entry *entry, int operation, char *out,
+                         struct sti_err *err)
+{
+    if (topic_config_is_list(entry->key)) {
+        list_rewrite(broker, topic, entry, operation, out);
+        return STI_OK;
+    }
+    const char *value = entry->value + strspn(entry->value, blanks);
+    size_t len = trimmed_len(value, strlen(value));
+    if (operation != STI_CONFIG_SET || len >= TEXT_SIZE) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT, "%.80s: %s", entry->key,
+                           len >= TEXT_SIZE
+                               ? "the value is too long"
+                               : "cannot append or subtract, because it is not a list");
+    }
+    size_t sign = value[0] == '+';
+    memcpy(out, value + sign, len - sign);
+    topic_config_respell(entry->key, out);
+    number_clamp(broker, topic, entry->key, out);
+    return STI_OK;
+}
+
+/* True if an entry of an alteration would be refused, although it changes nothing. Tools send back
+ * all settings that they have read. */
+static bool changes_nothing(const struct broker *broker, const struct cat_topic *topic,
+                            const struct sti_config_entry *entry)
+{
+    if (entry->value == NULL) {
+        return topic_config_check_key(entry->key, NULL) != STI_OK;
+    }
+    const char *storage = cat_setting(topic, "storage", NULL);
+    return strcmp(entry->key, "storage") == 0 &&
+           strcmp(entry->value, storage != NULL ? storage : broker->defaults->storage) == 0;
+}
+
+static int too_many(struct sti_err *err)
+{
+    return sti_err_set(err, STI_E_INVALID_ARGUMENT, "more settings are given than a topic has");
+}
+
+/* Fill `out` with the rewritten settings of a call, and check them. */
+static int settings_rewrite(const struct broker *broker, const struct cat_image *image,
+                            const struct sti_topic_change *call, bool alter,
+                            struct brk_settings *out, struct sti_err *err)
+{
+    struct sti_config_entry entries[TOPIC_CONFIG_TOTAL];
+    const struct sti_config_entry *config[TOPIC_CONFIG_TOTAL];
+    const struct cat_topic draft = {.replication = alter ? CAT_REPLICATION_MAX : call->replication,
+                                    .defaults = image->defaults};
+    const struct cat_topic *found = alter ? cat_find(image, call->name) : NULL;
+    const struct cat_topic *topic = found != NULL ? found : &draft;
+    const uint8_t *operations = alter && brk_topic_call_is_extended(call) ? call->operations : NULL;
+    if (call->config_count > 2 * TOPIC_CONFIG_TOTAL) {
+        return too_many(err);
+    }
+    for (uint32_t i = 0; i < call->config_count; i++) {
+        struct sti_config_entry entry = *call->config[i];
+        if (alter && changes_nothing(broker, topic, &entry)) {
+            continue;
+        }
+        if (out->count == TOPIC_CONFIG_TOTAL) {
+            return too_many(err);
+        }
+        if (entry.value != NULL) {
+            int operation = operations != NULL ? operations[i] : STI_CONFIG_SET;
+            int rc = value_rewrite(broker, topic, &entry, operation, out->texts[out->count], err);
+            if (rc != STI_OK) {
+                return rc;
+            }
+            entry.value = out->texts[out->count];
+        }
+        entries[out->count] = entry;
+        config[out->count] = &entries[out->count];
+        out->rows[out->count++] = (struct cat_setting){.key = entry.key, .value = entry.value};
+    }
+    const struct sti_topic_change rewritten = {
+        .flags = call->flags, .config = config, .config_count = out->count};
+    return brk_topic_settings_check(&rewritten, alter, err);
+}
+
+/* ---- the rows ------------------------------------------------------------------------------- */
+
+/* Check a valid setting against what the cluster supports. */
+static int cluster_check(const struct broker *broker, const struct cat_image *image,
+                         const struct cat_setting *row, const char *given, struct sti_err *err)
+{
+    uint64_t limit = brk_replicable_bytes_max(broker);
+    if (row->value != NULL && strcmp(row->key, "max.message.bytes") == 0 &&
+        strtoull(row->value, NULL, 10) > limit) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                           "max.message.bytes = %.40s: only batches of up to %llu bytes can be "
+                           "replicated; first raise message_bytes_max of the peer plugin on "
+                           "all nodes",
+                           given, (unsigned long long)limit);
+    }
+    if (topic_config_is_kafka_only(row->key, row->value) &&
+        !cat_level_finalized(image, CAT_LEVEL_KAFKA_SETTINGS)) {
+        return sti_err_set(err, STI_E_UNSUPPORTED,
+                           "%s=%.40s needs feature level %d: finalize the upgrade first", row->key,
+                           given, CAT_LEVEL_KAFKA_SETTINGS);
+    }
+    return STI_OK;
+}
+
+int brk_topic_settings_prepare(const struct broker *broker, const struct cat_image *image,
+                               struct sti_topic_change *call, bool alter, const char *caller,
+                               struct brk_settings **out, struct sti_err *err)
+{
+    size_t texts = MIN(call->config_count, (size_t)TOPIC_CONFIG_TOTAL);
+    struct brk_settings *settings = calloc(1, sizeof *settings + texts * TEXT_SIZE);
+    *out = settings;
+    if (settings == NULL) {
+        (void)sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
+        return STI_E_NO_MEMORY;
+    }
+    bool lenient = (call->flags & STI_TOPIC_LENIENT) != 0;
+    int rc = lenient ? settings_rewrite(broker, image, call, alter, settings, err)
+                     : brk_topic_settings_check(call, alter, err);
+    /* Checked keys are known and differ, so they fit. */
+    for (uint32_t i = 0; rc == STI_OK && !lenient && i < call->config_count; i++) {
+        settings->rows[settings->count++] =
+            (struct cat_setting){.key = call->config[i]->key, .value = call->config[i]->value};
+    }
+    for (uint32_t i = 0; rc == STI_OK && i < settings->count; i++) {
+        struct cat_setting *row = &settings->rows[i];
+        const char *given = row->value;
+        row->value = topic_config_stored(row->key, given, settings->texts[i]);
+        rc = cluster_check(broker, image, row, given, err);
+    }
+    if (rc == STI_OK) {
+        rc = brk_owner_settings_check(broker, caller, settings->rows, settings->count, err);
+    }
+    return brk_topic_blame(call, STI_TOPIC_PART_CONFIG, rc);
+}
