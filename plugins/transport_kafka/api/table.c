@@ -25,6 +25,12 @@ const struct kfk_served kfk_served[] = {
     API(list_partition_reassignments, 0),
 
     /* topics */
+    API(create_topics, 0),
+    API(delete_topics, 0),
+    API(create_partitions, 0),
+    API(describe_configs, 0),
+    API(alter_configs, 0),
+    API(incremental_alter_configs, 0),
 
     /* offsets */
     API(find_coordinator, 0),

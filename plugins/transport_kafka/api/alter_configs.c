@@ -1,0 +1,211 @@
+/* alter_configs.c -- AlterConfigs and IncrementalAlterConfigs. change.h runs their resources.
+ *
+ * The default broker (the name "") stands for the defaults of all topics. A single broker accepts
+ * only the throttled rates, which the reassignment tool sets; they are also the cluster's.
+ *
+ * AlterConfigs replaces all settings. So each one that Kafka knows and the request leaves out is
+ * reset in the same change. Settings that only StreamIt has stay as they are.
+ */
+#include <stdio.h>
+
+#include "change.h"
+
+enum { OPERATION_SET, OPERATION_DELETE, OPERATION_APPEND, OPERATION_SUBTRACT };
+enum { ROW_BYTES = 512 };
+
+/* True if a client may change this setting through the resource. */
+static bool is_alterable(struct kfk_change_key resource, const struct kfk_config_name *name)
+{
+    bool is_rate = (name->flags & KFK_CONFIG_RATE) != 0;
+    return resource.type == KFK_CONFIG_OF_TOPIC ? !is_rate
+           : resource.name[0] == '\0'           ? name->broker != NULL
+                                                : is_rate;
+}
+
+static bool has_key(const struct kfk_change *change, const char *key)
+{
+    for (uint32_t i = 0; i < change->call.config_count; i++) {
+        if (strcmp(change->entries[i].key, key) == 0) {
+            return true;
+        }
+    }
+    return false;
+}
+
+/* Direct the call to a resource with `count` settings. @return false if it has been refused */
+static bool resource_begin(struct kfk_change *change, struct kfk_change_key resource,
+                           uint32_t count, bool validate_only)
+{
+    bool is_topic = resource.type == KFK_CONFIG_OF_TOPIC, is_named = resource.name[0] != '\0';
+    const char *refusal = NULL;
+    if (!is_topic && resource.type != KFK_CONFIG_OF_BROKER) {
+        refusal = "only topics and brokers have settings";
+    } else if (is_topic ? !is_named : is_named && kfk_config_node_id(resource.name) < 0) {
+        refusal = is_topic ? "the name of the topic is empty"
+                           : "the name of a broker must be its id, or empty";
+    } else if (count > KFK_CONFIGS_MAX) {
+        refusal = "more settings are given than the resource has";
+    }
+    if (refusal != NULL) {
+        kfk_change_refuse(change, KFK_INVALID_REQUEST, refusal);
+        return false;
+    }
+    change->call.name = is_topic ? resource.name : "";
+    change->call.flags |=
+        (is_topic ? 0 : STI_TOPIC_DEFAULTS) | (validate_only ? STI_TOPIC_VALIDATE_ONLY : 0);
+    return true;
+}
+
+/* Add an entry of the request to the call. @return false if the resource has been refused */
+static bool entry_add(struct kfk_change *change, struct kfk_change_key resource, const char *name,
+                      int operation, const char *value)
+{
+    const char *key = name, *refusal = NULL;
+    if (resource.type == KFK_CONFIG_OF_BROKER) {
+        const struct kfk_config_name *row = kfk_config_by_broker_name(name);
+        key = row != NULL && is_alterable(resource, row) ? row->key : NULL;
+    }
+    if (operation < OPERATION_SET || operation > OPERATION_SUBTRACT) {
+        refusal = "the operation is unknown";
+    } else if (key == NULL && operation == OPERATION_DELETE) {
+        return true; /* it cannot have been set */
+    } else if (key == NULL) {
+        refusal = "it is read-only. Set defaults of topics at the default broker, and options in "
+                  "the configuration file";
+    } else if (value == NULL && operation != OPERATION_DELETE) {
+        refusal = "a value is missing";
+    } else if (has_key(change, key)) {
+        refusal = "it is given twice";
+    }
+    if (refusal != NULL) {
+        char message[256];
+        snprintf(message, sizeof message, "cannot change %.80s: %s", name, refusal);
+        kfk_change_refuse(change, KFK_INVALID_REQUEST, message);
+        return false;
+    }
+    kfk_change_add(change, key, operation == OPERATION_DELETE ? NULL : value,
+                   operation == OPERATION_APPEND     ? STI_CONFIG_APPEND
+                   : operation == OPERATION_SUBTRACT ? STI_CONFIG_SUBTRACT
+                                                     : STI_CONFIG_SET);
+    return true;
+}
+
+/* ---- AlterConfigs ---------------------------------------------------------------------------- */
+
+static struct kfk_change_key replace_key(const struct kfk_request *request, uint32_t i)
+{
+    const struct kfk_alter_configs_request *body = request->body;
+    return (struct kfk_change_key){.name = body->resources[i].resource_name,
+                                   .type = body->resources[i].resource_type};
+}
+
+static bool replace_allocate(struct kfk_request *request, uint32_t count)
+{
+    struct kfk_alter_configs_response *response = request->response;
+    response->responses = KFK_NEW(request, kfk_alter_configs_response_responses, count);
+    return response->responses != NULL;
+}
+
+static void replace_begin(struct kfk_change *change)
+{
+    const struct kfk_alter_configs_request *body = change->request->body;
+    const struct kfk_alter_configs_request_resources *item = &body->resources[change->at];
+    struct kfk_change_key resource = replace_key(change->request, change->at);
+    if (!resource_begin(change, resource, item->configs_count, body->validate_only)) {
+        return;
+    }
+    for (uint32_t i = 0; i < item->configs_count; i++) {
+        if (!entry_add(change, resource, item->configs[i].name, OPERATION_SET,
+                       item->configs[i].value)) {
+            return;
+        }
+    }
+    for (const struct kfk_config_name *row = kfk_config_names; row->key != NULL; row++) {
+        if (is_alterable(resource, row) && !has_key(change, row->key)) {
+            kfk_change_add(change, row->key, NULL, STI_CONFIG_SET);
+        }
+    }
+    kfk_change_submit(change, kfk_broker(change->request)->alter_topic);
+}
+
+static void replace_end(struct kfk_change *change, int16_t error_code, const char *message)
+{
+    struct kfk_alter_configs_response *response = change->request->response;
+    struct kfk_change_key resource = replace_key(change->request, change->at);
+    response->responses[response->responses_count++] =
+        (struct kfk_alter_configs_response_responses){.error_code = error_code,
+                                                      .error_message = message,
+                                                      .resource_type = resource.type,
+                                                      .resource_name = resource.name};
+}
+
+void kfk_handle_alter_configs(struct kfk_request *request)
+{
+    static const struct kfk_change_kind kind = {.size = sizeof(struct kfk_change),
+                                                .item_bytes = ROW_BYTES,
+                                                .answers_repeats = true,
+                                                .key = replace_key,
+                                                .allocate = replace_allocate,
+                                                .begin = replace_begin,
+                                                .end = replace_end};
+    const struct kfk_alter_configs_request *body = request->body;
+    kfk_change_start(request, &kind, body->resources_count);
+}
+
+/* ---- IncrementalAlterConfigs ----------------------------------------------------------------- */
+
+static struct kfk_change_key update_key(const struct kfk_request *request, uint32_t i)
+{
+    const struct kfk_incremental_alter_configs_request *body = request->body;
+    return (struct kfk_change_key){.name = body->resources[i].resource_name,
+                                   .type = body->resources[i].resource_type};
+}
+
+static bool update_allocate(struct kfk_request *request, uint32_t count)
+{
+    struct kfk_incremental_alter_configs_response *response = request->response;
+    response->responses = KFK_NEW(request, kfk_incremental_alter_configs_response_responses, count);
+    return response->responses != NULL;
+}
+
+static void update_begin(struct kfk_change *change)
+{
+    const struct kfk_incremental_alter_configs_request *body = change->request->body;
+    const struct kfk_incremental_alter_configs_request_resources *item =
+        &body->resources[change->at];
+    struct kfk_change_key resource = update_key(change->request, change->at);
+    if (!resource_begin(change, resource, item->configs_count, body->validate_only)) {
+        return;
+    }
+    for (uint32_t i = 0; i < item->configs_count; i++) {
+        if (!entry_add(change, resource, item->configs[i].name, item->configs[i].config_operation,
+                       item->configs[i].value)) {
+            return;
+        }
+    }
+    kfk_change_submit(change, kfk_broker(change->request)->alter_topic);
+}
+
+static void update_end(struct kfk_change *change, int16_t error_code, const char *message)
+{
+    struct kfk_incremental_alter_configs_response *response = change->request->response;
+    struct kfk_change_key resource = update_key(change->request, change->at);
+    response->responses[response->responses_count++] =
+        (struct kfk_incremental_alter_configs_response_responses){.error_code = error_code,
+                                                                  .error_message = message,
+                                                                  .resource_type = resource.type,
+                                                                  .resource_name = resource.name};
+}
+
+void kfk_handle_incremental_alter_configs(struct kfk_request *request)
+{
+    static const struct kfk_change_kind kind = {.size = sizeof(struct kfk_change),
+                                                .item_bytes = ROW_BYTES,
+                                                .answers_repeats = true,
+                                                .key = update_key,
+                                                .allocate = update_allocate,
+                                                .begin = update_begin,
+                                                .end = update_end};
+    const struct kfk_incremental_alter_configs_request *body = request->body;
+    kfk_change_start(request, &kind, body->resources_count);
+}

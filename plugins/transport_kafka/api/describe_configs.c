@@ -1,0 +1,281 @@
+/* describe_configs.c -- DescribeConfigs for topics, this broker and the default broker.
+ *
+ * Each resource is one step, which reserves its memory first. A broker shows the defaults of topics
+ * and some options under Kafka's names. The default broker shows only what was set for the cluster.
+ */
+#include <stdio.h>
+#include <stdlib.h>
+
+#include "change.h"
+
+enum { RESOURCE_BYTES = 32 << 10 }; /* the most that the description of a resource takes */
+
+/* The options of the section `broker` that Kafka also has. */
+static const struct {
+    const char *option, *name;
+    int8_t type;
+    int64_t divisor; /* converts the unit; 0: the value is no number, or needs no conversion */
+} options[] = {
+    {"auto_create_topics", "auto.create.topics.enable", KFK_CONFIG_BOOLEAN, 0},
+    {"compaction_bytes_per_s", "log.cleaner.io.max.bytes.per.second", KFK_CONFIG_DOUBLE, 0},
+    {"compaction_parallel", "log.cleaner.threads", KFK_CONFIG_INT, 0},
+    {"default_partitions", "num.partitions", KFK_CONFIG_INT, 0},
+    {"default_replication", "default.replication.factor", KFK_CONFIG_INT, 0},
+    {"fetch_bytes_max", "fetch.max.bytes", KFK_CONFIG_INT, 0},
+    {"group_members_max", "group.max.size", KFK_CONFIG_INT, 0},
+    {"group_session_timeout_max_ms", "group.max.session.timeout.ms", KFK_CONFIG_INT, 0},
+    {"group_session_timeout_min_ms", "group.min.session.timeout.ms", KFK_CONFIG_INT, 0},
+    {"leader_rebalance_interval_ms", "leader.imbalance.check.interval.seconds", KFK_CONFIG_LONG,
+     1000},
+    {"offsets_partitions", "offsets.topic.num.partitions", KFK_CONFIG_INT, 0},
+    {"offsets_retention_ms", "offsets.retention.minutes", KFK_CONFIG_INT, 60000},
+    {"rack", "broker.rack", KFK_CONFIG_STRING, 0},
+    {"retention_check_interval_ms", "log.retention.check.interval.ms", KFK_CONFIG_LONG, 0},
+    {"retention_ms", "log.retention.hours", KFK_CONFIG_INT, 3600000},
+    {"segment_ms", "log.roll.hours", KFK_CONFIG_INT, 3600000},
+    {"session_timeout_ms", "broker.session.timeout.ms", KFK_CONFIG_INT, 0}};
+
+struct description {
+    struct kfk_request *request;
+    const struct kfk_describe_configs_request_resources *resource;
+    bool out_of_memory;
+    uint32_t count;
+    struct kfk_describe_configs_response_configs rows[KFK_CONFIGS_MAX];
+};
+
+/* How Kafka presents a setting. */
+struct presentation {
+    const char *name;
+    const char *inherited_name; /* of a value that is not the topic's own; NULL: none is listed */
+    int8_t type;
+    bool read_only;
+    int source; /* enum sti_config_source */
+};
+
+static const char *copy(struct description *d, const char *text)
+{
+    const char *result = kfk_strdup(d->request, text);
+    d->out_of_memory |= result == NULL;
+    return result;
+}
+
+static bool is_wanted(const struct description *d, const char *name)
+{
+    for (uint32_t i = 0; i < d->resource->configuration_keys_count; i++) {
+        if (strcmp(d->resource->configuration_keys[i], name) == 0) {
+            return true;
+        }
+    }
+    return d->resource->configuration_keys_count == 0;
+}
+
+/* List the values of a setting at all its sources, in the order of their precedence. */
+static void synonyms_add(struct description *d, const struct sti_topic_config *config,
+                         const struct presentation *as,
+                         struct kfk_describe_configs_response_configs *row)
+{
+    static const int sources[] = {STI_CONFIG_TOPIC, STI_CONFIG_CLUSTER, STI_CONFIG_NODE,
+                                  STI_CONFIG_DEFAULT};
+    struct kfk_describe_configs_response_synonyms found[4];
+    uint32_t count = 0;
+    for (size_t i = 0; i < 4; i++) {
+        bool own = sources[i] == STI_CONFIG_TOPIC;
+        const char *name = !own                             ? as->inherited_name
+                           : as->source == STI_CONFIG_TOPIC ? as->name
+                                                            : NULL;
+        if (name != NULL && config->values[sources[i]] != NULL) {
+            found[count].name = name;
+            found[count].value = copy(d, config->values[sources[i]]);
+            found[count++].source = kfk_config_source(sources[i]);
+        }
+    }
+    row->synonyms = KFK_NEW(d->request, kfk_describe_configs_response_synonyms, count);
+    d->out_of_memory |= row->synonyms == NULL;
+    if (row->synonyms != NULL) {
+        memcpy(row->synonyms, found, count * sizeof *found);
+        row->synonyms_count = count;
+    }
+}
+
+static void row_add(struct description *d, const struct sti_topic_config *config,
+                    struct presentation as)
+{
+    const struct kfk_describe_configs_request *body = d->request->body;
+    if (as.source < 0 || d->count == KFK_CONFIGS_MAX || !is_wanted(d, as.name)) {
+        return;
+    }
+    struct kfk_describe_configs_response_configs *row = &d->rows[d->count++];
+    *row = (struct kfk_describe_configs_response_configs){
+        .name = as.name,
+        .value = copy(d, config->value),
+        .read_only = as.read_only,
+        .config_source = kfk_config_source(as.source),
+        .config_type = as.type,
+        .documentation = body->include_documentation ? config->help : NULL};
+    if (body->include_synonyms) {
+        synonyms_add(d, config, &as, row);
+    }
+}
+
+static void visit_topic_setting(void *arg, const struct sti_topic_config *config)
+{
+    const struct kfk_config_name *name = kfk_config_by_key(config->key);
+    struct presentation as = {.name = config->key, .source = kfk_config_shown_source(config, name)};
+    if (name != NULL) {
+        as.inherited_name = name->broker;
+        as.type = name->type;
+    } else { /* tools that copy settings to a Kafka cluster skip read-only ones */
+        as.read_only = true;
+        as.type = config->value[strspn(config->value, "0123456789")] == '\0' ? KFK_CONFIG_LONG
+                                                                             : KFK_CONFIG_STRING;
+    }
+    row_add(arg, config, as);
+}
+
+static void visit_default(void *arg, const struct sti_topic_config *config)
+{
+    struct description *d = arg;
+    const struct kfk_config_name *name = kfk_config_by_key(config->key);
+    bool of_node = d->resource->resource_name[0] != '\0';
+    if (name != NULL && name->broker != NULL && (of_node || config->source == STI_CONFIG_CLUSTER)) {
+        row_add(d, config,
+                (struct presentation){name->broker, name->broker, name->type,
+                                      of_node && (name->flags & KFK_CONFIG_RATE) == 0,
+                                      kfk_config_shown_source(config, name)});
+    }
+}
+
+/* Add a read-only row whose only value is the one in effect. */
+static void option_add(struct description *d, const char *name, int8_t type, const char *value,
+                       int source, const char *help)
+{
+    struct sti_topic_config config = {.value = value, .help = help};
+    config.values[source] = value;
+    row_add(d, &config, (struct presentation){name, name, type, true, source});
+}
+
+static void visit_option(void *arg, const struct sti_topic_config *option)
+{
+    for (size_t i = 0; i < sizeof options / sizeof *options; i++) {
+        if (strcmp(options[i].option, option->key) != 0) {
+            continue;
+        }
+        char number[24];
+        const char *value = option->value;
+        if (options[i].divisor > 0 && value[0] != '-') {
+            long long converted = strtoll(value, NULL, 10) / options[i].divisor;
+            snprintf(number, sizeof number, "%lld", converted < INT32_MAX ? converted : INT32_MAX);
+            value = number;
+        }
+        option_add(arg, options[i].name, options[i].type, value, option->source, option->help);
+    }
+    if (strcmp(option->key, "leader_rebalance_interval_ms") == 0) {
+        option_add(arg, "auto.leader.rebalance.enable", KFK_CONFIG_BOOLEAN,
+                   strcmp(option->value, "0") != 0 ? "true" : "false", option->source,
+                   option->help);
+    }
+}
+
+static int broker_describe(struct description *d, struct sti_err *err)
+{
+    struct kfk_request *request = d->request;
+    const struct sti_node *node = request->listener->host->node;
+    const char *name = d->resource->resource_name;
+    if (name[0] != '\0' && kfk_config_node_id(name) != node->node_id) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                           "this is broker %d; it cannot describe broker \"%.40s\"", node->node_id,
+                           name);
+    }
+    int rc = kfk_broker(request)->describe_settings(kfk_broker_self(request), &request->context, "",
+                                                    visit_default, d, err);
+    if (rc != STI_OK || name[0] == '\0') {
+        return rc;
+    }
+    option_add(d, "broker.id", KFK_CONFIG_INT, name, STI_CONFIG_NODE, "The option node.node_id.");
+    option_add(d, "node.id", KFK_CONFIG_INT, name, STI_CONFIG_NODE, "The option node.node_id.");
+    option_add(d, "log.dirs", KFK_CONFIG_LIST, node->data_dir, STI_CONFIG_NODE,
+               "The option node.data_dir.");
+    option_add(d, "delete.topic.enable", KFK_CONFIG_BOOLEAN, "true", STI_CONFIG_DEFAULT,
+               "Topics can always be deleted. Use ACL rules to forbid it.");
+    return kfk_broker(request)->describe_options(kfk_broker_self(request), &request->context,
+                                                 visit_option, d, err);
+}
+
+/* Collect the rows of the current resource. @return a status; `error_code` is Kafka's for it */
+static int resource_describe(struct description *d, int16_t *error_code, struct sti_err *err)
+{
+    struct kfk_request *request = d->request;
+    const char *name = d->resource->resource_name;
+    int rc;
+    if (d->resource->resource_type == KFK_CONFIG_OF_TOPIC) {
+        rc = name[0] == '\0'
+                 ? sti_err_set(err, STI_E_INVALID_ARGUMENT, "the name of the topic is empty")
+                 : kfk_broker(request)->describe_settings(kfk_broker_self(request),
+                                                          &request->context, name,
+                                                          visit_topic_setting, d, err);
+        *error_code = kfk_error(rc, rc == STI_E_INVALID_ARGUMENT ? KFK_IN_METADATA : KFK_IN_TOPIC);
+    } else {
+        rc =
+            d->resource->resource_type == KFK_CONFIG_OF_BROKER
+                ? broker_describe(d, err)
+                : sti_err_set(err, STI_E_INVALID_ARGUMENT, "only topics and brokers have settings");
+        *error_code = kfk_error(rc, KFK_IN_CLUSTER);
+    }
+    return rc;
+}
+
+static void describe_next(struct kfk_request *request)
+{
+    const struct kfk_describe_configs_request *body = request->body;
+    struct kfk_describe_configs_response *response = request->response;
+    struct sti_err err;
+    if (response->results_count == body->resources_count) {
+        kfk_respond(request);
+        return;
+    }
+    /* The rows point to documentation, which takes memory only when the response is encoded. */
+    uint64_t encoded_bytes =
+        (uint64_t)response->results_count * (body->include_documentation ? 8192 : 2048);
+    if (!kfk_reserve(request, RESOURCE_BYTES + encoded_bytes, describe_next)) {
+        return;
+    }
+    struct description d = {.request = request,
+                            .resource = &body->resources[response->results_count]};
+    struct kfk_describe_configs_response_results *result =
+        &response->results[response->results_count];
+    int rc = resource_describe(&d, &result->error_code, &err);
+    if (rc == STI_E_THROTTLED) {
+        kfk_continue(request, kfk_change_delay_ms(request->retry_after_ms), describe_next);
+        return;
+    }
+    result->error_message = rc == STI_OK ? NULL : copy(&d, err.msg);
+    result->resource_type = d.resource->resource_type;
+    result->resource_name = d.resource->resource_name;
+    result->configs_count = rc == STI_OK ? d.count : 0;
+    result->configs =
+        KFK_NEW(request, kfk_describe_configs_response_configs, result->configs_count);
+    if (d.out_of_memory || result->configs == NULL) {
+        kfk_disconnect(request, "out of memory");
+        return;
+    }
+    memcpy(result->configs, d.rows, result->configs_count * sizeof *d.rows);
+    response->results_count++;
+    kfk_continue(request, 0, describe_next);
+}
+
+void kfk_handle_describe_configs(struct kfk_request *request)
+{
+    const struct kfk_describe_configs_request *body = request->body;
+    struct kfk_describe_configs_response *response = request->response;
+    if (!kfk_reserve(request, (uint64_t)body->resources_count * sizeof *response->results,
+                     kfk_handle_describe_configs)) {
+        return;
+    }
+    response->results =
+        KFK_NEW(request, kfk_describe_configs_response_results, body->resources_count);
+    if (response->results == NULL) {
+        kfk_disconnect(request, "out of memory");
+        return;
+    }
+    describe_next(request);
+}
