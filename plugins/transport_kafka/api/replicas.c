@@ -8,6 +8,7 @@
 enum {
     ELECTION_PREFERRED = 0,
     ELECTION_UNCLEAN = 1,
+    ROWS_MAX = 100000, /* a row takes 4 bytes in a request, and ROW_BYTES here */
     TOPIC_BYTES = 128, /* in the response */
     ROW_BYTES = 768    /* the row, the broker's plan for it, and the response */
 };
@@ -28,6 +29,10 @@ struct change {
 static struct change *change_new(struct kfk_request *request, uint64_t topic_count, uint64_t count,
                                  void (*again)(struct kfk_request *request))
 {
+    if (count > ROWS_MAX) {
+        kfk_disconnect(request, "a request changes too many partitions");
+        return NULL;
+    }
     if (!kfk_reserve(request, topic_count * TOPIC_BYTES + count * ROW_BYTES, again)) {
         return NULL;
     }
