@@ -1,0 +1,236 @@
+#!/usr/bin/python3
+"""Metadata, DescribeCluster, DescribeLogDirs, ElectLeaders and reassignments, on one node and on a cluster."""
+
+import json
+import os
+import struct
+import subprocess
+import sys
+
+sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
+
+import certificates
+import harness
+import kafka_wire
+from cluster import ClusterCase
+
+NOT_ASKED = -1 << 31
+READ, WRITE, CREATE, DELETE, ALTER, DESCRIBE, CLUSTER_ACTION, DESCRIBE_CONFIGS, ALTER_CONFIGS, IDEMPOTENT_WRITE = (1 << i for i in range(3, 13))
+ON_BOTH = CREATE | ALTER | DESCRIBE | DESCRIBE_CONFIGS | ALTER_CONFIGS
+STRANGE_ID = bytes(range(16))
+
+
+def topics(wire, *keys, version=12, **fields):
+    """The topics of a Metadata response, for names and ids."""
+    rows = [{"name": key} if isinstance(key, str) else {"name": None, "topic_id": key} for key in keys]
+    return wire.call("Metadata", version, topics=rows, **fields)["topics"]
+
+
+def errors(rows):
+    return [row["error_code"] for row in rows]
+
+
+def elect(wire, topic, partitions, version=2, **fields):
+    answer = wire.call("ElectLeaders", version, topic_partitions=[{"topic": topic, "partitions": partitions}], **fields)
+    return errors(answer["replica_election_results"][0]["partition_result"])
+
+
+def reassign(wire, topic, *moves):
+    rows = [{"partition_index": partition, "replicas": replicas} for partition, replicas in moves]
+    return errors(wire.call("AlterPartitionReassignments", 0, topics=[{"name": topic, "partitions": rows}])["responses"][0]["partitions"])
+
+
+def log_dirs(wire, version=4, only=None):
+    """{directory: {(topic, partition): size}} of the directories that have replicas."""
+    return {row["log_dir"]: {(t["name"], p["partition_index"]): p["partition_size"] for t in row["topics"] for p in t["partitions"]}
+            for row in wire.call("DescribeLogDirs", version, topics=only)["results"] if row["topics"]}
+
+
+class OneNode(harness.TestCase):
+    def start(self, *sets, config=harness.CONFIG):
+        self.host = self.node(sets=sets, config=config).start()
+
+    def connect(self, **options):
+        return self.enterContext(kafka_wire.Connection(self.host.kafka, **options))
+
+    def test_every_version(self):
+        self.start()
+        self.cli(self.host, "create-topic", "--name", "t", "--partitions", 2)
+        self.cli(self.host, "produce", "--topic", "t", "--partition", 1, data=b"one\n")
+        wire = self.connect()
+        newest = wire.call("Metadata", 13, topics=[{"name": "t"}], include_topic_authorized_operations=True)
+        me, topic_id = newest["controller_id"], newest["topics"][0]["topic_id"]
+        self.assertEqual(newest["topics"][0]["topic_authorized_operations"], ON_BOTH | READ | WRITE | DELETE)
+        for version in range(14):
+            answer = wire.call("Metadata", version, topics=[{"name": name} for name in ("t", "missing", "t", "a b", "")])
+            self.assertEqual([(b["node_id"], f"{b['host']}:{b['port']}", b.get("rack")) for b in answer["brokers"]], [(me, self.host.kafka, None)])
+            self.assertEqual([(t["name"], t["error_code"]) for t in answer["topics"]], [("t", 0), ("missing", 3), ("a b", 17), ("", 17)])
+            self.assertEqual(answer["topics"][0].get("topic_authorized_operations", NOT_ASKED), NOT_ASKED)
+            self.assertEqual([(p["partition_index"], p["error_code"], p["leader_id"], p["replica_nodes"], p["isr_nodes"])
+                              for p in answer["topics"][0]["partitions"]], [(i, 0, me, [me], [me]) for i in range(2)])
+            self.assertIn("t", [t["name"] for t in wire.call("Metadata", version, topics=None if version else [])["topics"]])
+            self.assertTrue(version == 0 or topics(wire, version=version) == [])
+        self.assertEqual([(t["name"], t["topic_id"], t["error_code"]) for t in topics(wire, topic_id, STRANGE_ID, "ignored", topic_id)],
+                         [("t", topic_id, 0), (None, STRANGE_ID, 100)])
+        self.assertEqual(errors(topics(wire, topic_id, "t", version=11)), [42, 42])
+        self.assertEqual(errors(topics(wire, kafka_wire.NO_UUID)), [42])
+        self.assertEqual([t["is_internal"] for t in topics(wire, "__consumer_offsets", "__other")], [True, False])
+
+        for version in range(2):
+            answer = wire.call("DescribeCluster", version, include_cluster_authorized_operations=True)
+            self.assertEqual((answer["cluster_id"], answer["controller_id"]), (newest["cluster_id"], me))
+            self.assertEqual([f"{b['host']}:{b['port']}" for b in answer["brokers"]], [self.host.kafka])
+            self.assertEqual(answer["cluster_authorized_operations"], ON_BOTH | CLUSTER_ACTION | IDEMPOTENT_WRITE)
+        self.assertEqual(errors(wire.call("DescribeCluster", 1, endpoint_type=kind) for kind in (2, 3)), [114, 115])
+
+        for version in range(1, 5):
+            sizes = log_dirs(wire, version)["storage_mmap"]
+            self.assertGreater(sizes["t", 1], sizes["t", 0])
+        only = [{"topic": "t", "partitions": [1, 1, 7, -1]}, {"topic": "missing", "partitions": [0]}]
+        self.assertEqual(log_dirs(wire, only=only), {"storage_mmap": {("t", 1): sizes["t", 1]}})
+
+        for version in range(3):
+            self.assertEqual(elect(wire, "t", [0, 2, -1], version), [84, 3, 3])
+        self.assertEqual([elect(wire, "t", [0], election_type=kind) for kind in (1, 2)], [[84], [42]])
+        self.assertEqual(reassign(wire, "t", (0, [me]), (0, [me + 1]), (0, []), (1, None), (2, [me])), [0, 39, 39, 85, 3])
+        self.assertEqual(wire.call("ListPartitionReassignments", 0)["topics"], [])
+
+        listed = json.loads(subprocess.run(["kcat", "-LJ", "-m", "240", "-b", self.host.kafka, "-t", "t"], capture_output=True, check=True).stdout)
+        self.assertEqual([p["leader"] for p in listed["topics"][0]["partitions"]], [me, me])
+
+    def test_creation_on_first_use(self):
+        self.start("broker.auto_create_topics=true")
+        wire = self.connect()
+        self.assertEqual(errors(topics(wire, "never", allow_auto_topic_creation=False)), [3])
+        self.assertEqual(errors(topics(wire, "new", "a b", "__transaction_state", version=3)), [5, 17, 3])
+        harness.until("the topic exists", lambda: errors(topics(wire, "new", allow_auto_topic_creation=False)) == [0])
+        self.assertEqual(errors(topics(wire, "never", allow_auto_topic_creation=False)), [3])
+
+    def test_large_requests(self):
+        """Two of them exceed the share of their client, so one waits. A repeated name is answered once."""
+        self.start("plugins.transport_kafka.memory_bytes_per_client_max=1M")
+        self.cli(self.host, "create-topic", "--name", "t", "--partitions", 8)
+        wires = [self.connect() for _ in range(2)]
+        for wire in wires:
+            wire.send("Metadata", 1, topics=[{"name": "t" if i % 2 else f"t{i}"} for i in range(3000)])
+        for wire in wires:
+            self.assertEqual(errors(wire.receive()["topics"]), [3, 0] + [3] * 1499)
+        count = 200000
+        wires[0].send_frame(struct.pack(">hhihi", 3, 1, 7, -1, count) + b"\x00\x01t" * count)
+        self.assertLess(len(wires[0].receive_frame()), 1000)
+        with self.assertRaises(kafka_wire.Closed):
+            elect(wires[1], "t", [0] * 100001)
+
+    def test_rights(self):
+        ca = certificates.Authority(self.path("ca"))
+        with open(self.path("node.cfg"), "wb") as file:
+            plugin = b'plugins: { auth_acl: { superusers = [ "Cert:root" ]; };'
+            file.write(harness.read(harness.CONFIG).replace(b"plugins: {", plugin))
+        self.start("broker.auth=auth_acl", "broker.auto_create_topics=true",
+                   *ca.sets("transport_kafka", "transport_grpc", client_certificate="accept"), config=self.path("node.cfg"))
+        pair = ca.client("root")
+        options = ["--tls-ca", ca.file, "--tls-certificate", pair.certificate, "--tls-key", pair.key]
+        for name in ("open", "secret"):
+            self.cli(self.host, "create-topic", "--name", name, options=options)
+        self.cli(self.host, "acl", "add", "--principal", "Cert:app", "--allow", "read", "--topic", "open*", options=options)
+        root, app = self.connect(tls=ca.context(pair)), self.connect(tls=ca.context(ca.client("app")))
+        secret_id = topics(root, "secret")[0]["topic_id"]
+
+        answer = app.call("Metadata", 10, topics=None, include_cluster_authorized_operations=True, include_topic_authorized_operations=True)
+        self.assertEqual((len(answer["brokers"]), answer["cluster_authorized_operations"]), (1, 0))
+        self.assertEqual([(t["name"], t["topic_authorized_operations"] & ~DESCRIBE_CONFIGS) for t in answer["topics"]], [("open", READ | DESCRIBE)])
+        self.assertEqual([(t["error_code"], t["topic_id"], t["partitions"]) for t in topics(app, "secret", "missing", "open-new")],
+                         [(29, kafka_wire.NO_UUID, [])] * 3)
+        self.assertEqual(errors(topics(app, "open-new", allow_auto_topic_creation=False)), [3])
+        self.assertEqual([(t["error_code"], t["name"]) for t in topics(app, secret_id)], [(29, None)])
+        self.assertEqual(app.call("DescribeCluster", 1)["error_code"], 0)
+        refused = [app.call("DescribeLogDirs", 4, topics=None), app.call("ListPartitionReassignments", 0),
+                   app.call("ElectLeaders", 2, topic_partitions=None)]
+        self.assertEqual(errors(refused) + elect(app, "open", [0]) + reassign(app, "open", (0, None)), [31] * 5)
+
+
+class Cluster(ClusterCase):
+    def ask(self, node, function, *args, **fields):
+        """Repeat a request until the node answers: one without contact to the cluster closes the connection."""
+        def attempt():
+            try:
+                with kafka_wire.Connection(node.kafka) as wire:
+                    return [function(wire, *args, **fields)]
+            except kafka_wire.Closed:
+                return None
+        return harness.until(f"{node.name} answers", attempt)[0]
+
+    def call(self, node, *args, **fields):
+        return self.ask(node, kafka_wire.Connection.call, *args, **fields)
+
+    def wait_partition(self, node, version=12, **wanted):
+        def state():
+            return next(iter(self.ask(node, topics, "t", version=version)[0]["partitions"]), {})
+        harness.until(lambda: f"t-0 has {wanted}, not {state()}", lambda: wanted.items() <= state().items())
+
+    def wait_brokers(self, node, brokers):
+        def listed():
+            answer = self.call(node, "Metadata", 12, topics=[])
+            self.assertIn(answer["controller_id"], [b["node_id"] for b in answer["brokers"]])
+            return [(b["node_id"], f"{b['host']}:{b['port']}") for b in answer["brokers"]]
+        harness.until(lambda: f"other brokers than {listed()}", lambda: listed() == [(b.id, b.kafka) for b in brokers])
+
+    def change(self, node, function, *args, expected, **fields):
+        """A change times out if the partition has changed meanwhile."""
+        result = harness.until("the change is decided", lambda: (found := self.ask(node, function, *args, **fields)) and 7 not in found and found)
+        self.assertIn(result, expected)
+
+    def test_moves_and_elections(self):
+        cluster = self.cluster(["broker.leader_rebalance_interval_ms=0"])
+        one, two, controller = cluster.nodes.values()
+        controller.sets += ["broker.controller_only=true"]
+        cluster.start().wait_formed()
+        for node in cluster.running:
+            self.wait_brokers(node, [one, two])
+        self.cli(cluster.servers, "create-topic", "--name", "t", "--partitions", 1, "--replication", 1)
+        self.wait_partition(one, error_code=0)
+        self.change(one, reassign, "t", (0, [3]), (0, [1, 1]), (0, [9]), (0, [2]), expected=[[39, 39, 39, 0]])
+        self.wait_partition(one, leader_id=2, replica_nodes=[2])
+        self.change(one, reassign, "t", (0, [1, 2]), expected=[[0]])
+        self.wait_partition(one, leader_id=2, replica_nodes=[1, 2], isr_nodes=[1, 2])
+        self.change(one, elect, "t", [0], expected=[[0], [84]])
+        self.wait_partition(one, leader_id=1)
+        self.assertEqual(list(self.ask(one, log_dirs, only=[{"topic": "t", "partitions": [0]}])["storage_mmap"]), [("t", 0)])
+        self.change(one, reassign, "t", (0, [2, 1]), expected=[[0]])
+        self.assertEqual(self.call(one, "ElectLeaders", 2, topic_partitions=None)["error_code"], 0)
+        self.wait_partition(one, leader_id=2)
+
+        harness.until("all nodes vote", lambda: all(node["voter"] for node in cluster.wait_formed()["nodes"]))
+        two.stop()
+        self.wait_brokers(one, [one])
+        self.wait_partition(one, error_code=0, leader_id=1, replica_nodes=[2, 1], isr_nodes=[1], offline_replicas=[2])
+        self.wait_partition(one, version=0, error_code=9, replica_nodes=[1])
+        self.change(one, elect, "t", [0], expected=[[80]])
+        self.change(one, elect, "t", [0], election_type=1, expected=[[84]])
+
+        self.change(one, reassign, "t", (0, [1]), expected=[[0]])
+        self.wait_partition(one, replica_nodes=[1])
+        self.change(one, reassign, "t", (0, [2]), expected=[[0]])  # it cannot end while node 2 is down
+        moving = {"partition_index": 0, "replicas": [2, 1], "adding_replicas": [2], "removing_replicas": [1]}
+        self.assertEqual(self.call(one, "ListPartitionReassignments", 0)["topics"], [{"name": "t", "partitions": [moving]}])
+        self.assertEqual(self.call(one, "ListPartitionReassignments", 0, topics=[{"name": "t", "partition_indexes": [1]}])["topics"], [])
+        self.change(one, reassign, "t", (0, None), expected=[[0], [85]])
+        self.assertEqual(self.call(one, "ListPartitionReassignments", 0)["topics"], [])
+
+    def test_a_node_that_is_cut_off_closes_the_connection(self):
+        cluster = self.cluster(patient=False, proxied=True).start()
+        harness.until("all nodes vote", lambda: all(node["voter"] for node in cluster.wait_formed()["nodes"]))
+        self.wait_brokers(cluster[1], cluster.running)
+        cluster.cut(1)
+
+        def closes():
+            with kafka_wire.Connection(cluster[1].kafka) as wire:
+                wire.send("Metadata", 12, topics=[])
+                return wire.is_closed()
+        harness.until("node 1 closes the connection", closes)
+        self.wait_brokers(cluster[2], [cluster[2], cluster[3]])
+        cluster.heal()
+
+
+if __name__ == "__main__":
+    harness.main()
