@@ -1,4 +1,5 @@
 /* layout.c -- checks the ABI layouts with a C11 compiler. The test passes if the file compiles. */
+#include "layout_broker.h"
 #include "layout_core.h"
 #include "layout_interfaces.h"
 

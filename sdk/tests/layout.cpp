@@ -2,6 +2,7 @@
 // compiling it is the test.
 #include <type_traits>
 
+#include "layout_broker.h"
 #include "layout_core.h"
 #include "layout_interfaces.h"
 
