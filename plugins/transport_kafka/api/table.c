@@ -41,6 +41,13 @@ const struct kfk_served kfk_served[] = {
     API(consumer_group_describe, 0),
 
     /* groups */
+    API(join_group, 0),
+    API(sync_group, 0),
+    API(heartbeat, 0),
+    API(leave_group, 0),
+    API(describe_groups, 0),
+    API(list_groups, 0),
+    API(delete_groups, 0),
 
     /* security */
 };

@@ -1,0 +1,350 @@
+/* group_admin.c -- DescribeGroups, ListGroups and DeleteGroups, for groups of both kinds.
+ *
+ * DescribeGroups shows a server-driven group as if its members spoke the classic consumer protocol,
+ * so that tools without ConsumerGroupDescribe show who reads what.
+ */
+#include "group_call.h"
+
+#include <stdlib.h>
+#include <strings.h>
+
+#include "lib/base/buffer.h"
+
+#define CONSUMER "consumer" /* a protocol type, and also the type of a server-driven group */
+
+/* The step for the group at `index` of the request. */
+static void call_for(struct kfk_request *request, int operation, uint32_t index, const char *group,
+                     void (*answer)(struct kfk_request *request))
+{
+    struct kfk_group_call *state = kfk_group_call_new(request, operation, group, answer);
+    if (state == NULL) {
+        kfk_disconnect(request, "out of memory");
+        return;
+    }
+    state->index = index;
+    kfk_group_call_run(request);
+}
+
+/* True if there is no such group. A name that is not valid names none. */
+static bool is_missing(const struct sti_group_call *call)
+{
+    return call->status == STI_E_NOT_FOUND || call->status == STI_E_INVALID_ARGUMENT;
+}
+
+/* @param as_classic  use only the names of the classic protocol */
+static const char *state_name(const struct sti_group_info *group, bool as_classic)
+{
+    return group->state == STI_GROUP_EMPTY                         ? "Empty"
+           : group->state != STI_GROUP_REBALANCING                 ? "Stable"
+           : group->kind == STI_GROUP_SERVER_DRIVEN && !as_classic ? "Reconciling"
+           : group->joining                                        ? "PreparingRebalance"
+                                                                   : "CompletingRebalance";
+}
+
+static const char *protocol_type(const struct sti_group_info *group)
+{
+    return group->kind == STI_GROUP_CLASSIC ? group->protocol_type : CONSUMER;
+}
+
+/* ---- the bytes of the consumer protocol, version 0 ------------------------------------------- */
+
+static void put_text(struct buffer *out, const char *text)
+{
+    buffer_put16(out, (uint16_t)strlen(text));
+    buffer_put(out, text, strlen(text));
+}
+
+static void put_subscription(struct buffer *out, const struct sti_group_member *member)
+{
+    buffer_put16(out, 0);
+    buffer_put32(out, member->topic_count);
+    for (uint32_t i = 0; i < member->topic_count; i++) {
+        put_text(out, member->topics[i]);
+    }
+    buffer_put32(out, UINT32_MAX); /* no user data */
+}
+
+/* @param rows  the partitions of one member, sorted by topic */
+static void put_assignment(struct buffer *out, const struct sti_group_row *const *rows,
+                           uint32_t count)
+{
+    uint32_t topics = 0;
+    for (uint32_t i = 0; i < count; i++) {
+        topics += i == 0 || strcmp(rows[i]->topic, rows[i - 1]->topic) != 0;
+    }
+    buffer_put16(out, 0);
+    buffer_put32(out, topics);
+    for (uint32_t i = 0, end = 0; i < count; i++) {
+        if (i == end) {
+            while (end < count && strcmp(rows[end]->topic, rows[i]->topic) == 0) {
+                end++;
+            }
+            put_text(out, rows[i]->topic);
+            buffer_put32(out, end - i);
+        }
+        buffer_put32(out, (uint32_t)rows[i]->partition);
+    }
+    buffer_put32(out, UINT32_MAX); /* no user data */
+}
+
+static int compare_owner(const struct sti_group_row *row, const char *id)
+{
+    return strcmp(row->member_id == NULL ? "" : row->member_id, id);
+}
+
+static int by_owner(const void *a, const void *b)
+{
+    const struct sti_group_row *one = *(const struct sti_group_row *const *)a;
+    const struct sti_group_row *other = *(const struct sti_group_row *const *)b;
+    int order = compare_owner(one, other->member_id == NULL ? "" : other->member_id);
+    order = order != 0 ? order : strcmp(one->topic, other->topic);
+    return order != 0 ? order : one->partition - other->partition;
+}
+
+/* Write the partitions of a member. @param rows  those of the group, sorted with by_owner */
+static void put_owned(struct buffer *out, const struct sti_group_row *const *rows, uint32_t count,
+                      const char *id)
+{
+    uint32_t first = 0, end = count;
+    while (first < end) {
+        uint32_t middle = first + (end - first) / 2;
+        if (compare_owner(rows[middle], id) < 0) {
+            first = middle + 1;
+        } else {
+            end = middle;
+        }
+    }
+    while (end < count && compare_owner(rows[end], id) == 0) {
+        end++;
+    }
+    put_assignment(out, rows + first, end - first);
+}
+
+/* ---- DescribeGroups -------------------------------------------------------------------------- */
+
+/* About the memory that the copy of a description needs. */
+static uint64_t description_len(const struct sti_group_info *group)
+{
+    uint64_t len = 0;
+    for (uint32_t i = 0; i < group->member_count; i++) {
+        const struct sti_group_member *member = group->members[i];
+        len += sizeof(struct kfk_describe_groups_response_members) + strlen(member->id) +
+               strlen(member->instance_id) + strlen(member->client_id) + strlen(member->host) +
+               member->metadata_len + member->assignment_len;
+        for (uint32_t k = 0; k < member->topic_count; k++) {
+            len += strlen(member->topics[k]) + 2;
+        }
+    }
+    for (uint32_t i = 0; group->kind == STI_GROUP_SERVER_DRIVEN && i < group->row_count; i++) {
+        len += sizeof(void *) + strlen(group->rows[i]->topic) + 10;
+    }
+    return len;
+}
+
+/* Copy a member into the arena. @param rows  as for put_owned; NULL for a classic member
+ * @return false if memory has run out */
+static bool member_copy(struct kfk_request *request, const struct sti_group_member *member,
+                        const struct sti_group_row *const *rows, uint32_t row_count,
+                        struct kfk_describe_groups_response_members *out)
+{
+    struct buffer bytes = {.len = 0};
+    if (rows != NULL) {
+        put_subscription(&bytes, member);
+    }
+    buffer_put(&bytes, member->metadata, member->metadata_len);
+    uint32_t first_len = (uint32_t)bytes.len;
+    if (rows != NULL) {
+        put_owned(&bytes, rows, row_count, member->id);
+    }
+    buffer_put(&bytes, member->assignment, member->assignment_len);
+    uint8_t *copy = bytes.failed ? NULL : kfk_alloc(request, bytes.len, 1);
+    if (copy != NULL && bytes.len > 0) {
+        memcpy(copy, bytes.data, bytes.len);
+        out->member_metadata = (struct kfk_bytes){copy, first_len};
+        out->member_assignment =
+            (struct kfk_bytes){copy + first_len, (uint32_t)bytes.len - first_len};
+    }
+    free(bytes.data);
+    bool is_static = member->instance_id[0] != '\0';
+    out->member_id = kfk_strdup(request, member->id);
+    out->group_instance_id = is_static ? kfk_strdup(request, member->instance_id) : NULL;
+    out->client_id = kfk_strdup(request, member->client_id);
+    out->client_host = kfk_client_host(request, member->host);
+    return copy != NULL && out->member_id != NULL && out->client_id != NULL &&
+           out->client_host != NULL && is_static == (out->group_instance_id != NULL);
+}
+
+/* Copy a description into the arena. @return false if memory has run out */
+static bool group_copy(struct kfk_request *request, const struct sti_group_info *group,
+                       struct kfk_describe_groups_response_groups *out)
+{
+    const struct sti_group_row **rows = NULL;
+    bool classic = group->kind == STI_GROUP_CLASSIC;
+    out->group_state = state_name(group, true);
+    out->protocol_type = kfk_strdup(request, protocol_type(group));
+    out->protocol_data = kfk_strdup(request, strcmp(out->group_state, "Stable") != 0 ? ""
+                                             : classic ? group->protocol
+                                                       : "server");
+    out->members = KFK_NEW(request, kfk_describe_groups_response_members, group->member_count);
+    out->members_count = group->member_count;
+    bool ok = out->protocol_type != NULL && out->protocol_data != NULL && out->members != NULL &&
+              (classic || (rows = kfk_alloc(request, group->row_count, sizeof(void *))) != NULL);
+    if (rows != NULL && group->row_count > 0) {
+        memcpy((void *)rows, (const void *)group->rows, group->row_count * sizeof(void *));
+        qsort((void *)rows, group->row_count, sizeof(void *), by_owner);
+    }
+    for (uint32_t i = 0; ok && i < group->member_count; i++) {
+        ok = member_copy(request, group->members[i], rows, group->row_count, &out->members[i]);
+    }
+    return ok;
+}
+
+static void describe_answer(struct kfk_request *request)
+{
+    const struct kfk_group_call *state = request->state;
+    const struct sti_group_call *call = &state->call;
+    const struct kfk_describe_groups_request *body = request->body;
+    const struct kfk_describe_groups_response *response = request->response;
+    struct kfk_describe_groups_response_groups *out = &response->groups[state->index];
+    out->group_id = call->group;
+    if (is_missing(call)) {
+        out->group_state = "Dead";
+    } else if (call->status != STI_OK) {
+        out->error_code = kfk_group_call_error(call);
+    } else if (!kfk_reserve(request, description_len(call->groups[0]), kfk_group_call_run)) {
+        return;
+    } else if (!group_copy(request, call->groups[0], out)) {
+        kfk_disconnect(request, "out of memory");
+        return;
+    }
+    if (out->error_code == KFK_NONE && body->include_authorized_operations) {
+        out->authorized_operations = kfk_group_operations(request, call->group);
+    }
+    kfk_each_next(request);
+}
+
+static void describe_group(struct kfk_request *request, uint32_t i)
+{
+    const struct kfk_describe_groups_request *body = request->body;
+    call_for(request, STI_GROUP_DESCRIBE, i, body->groups[i], describe_answer);
+}
+
+void kfk_handle_describe_groups(struct kfk_request *request)
+{
+    const struct kfk_describe_groups_request *body = request->body;
+    struct kfk_describe_groups_response *response = request->response;
+    uint32_t count = body->groups_count;
+    if (!kfk_reserve(request, count * sizeof *response->groups, kfk_handle_describe_groups)) {
+        return;
+    }
+    response->groups = KFK_NEW(request, kfk_describe_groups_response_groups, count);
+    response->groups_count = count;
+    if (response->groups == NULL) {
+        kfk_disconnect(request, "out of memory");
+        return;
+    }
+    kfk_each(request, count, describe_group, kfk_respond);
+}
+
+/* ---- ListGroups ------------------------------------------------------------------------------ */
+
+/* A filter and what it has said so far. There are only a few names, all of them constants, so a long
+ * filter is not searched again for each group. */
+struct filter {
+    const char *const *names;
+    uint32_t count, known;
+    const char *asked[8];
+    bool passes[8];
+};
+
+static bool filter_passes(struct filter *filter, const char *name)
+{
+    for (uint32_t i = 0; i < filter->known; i++) {
+        if (filter->asked[i] == name) {
+            return filter->passes[i];
+        }
+    }
+    bool passes = filter->count == 0;
+    for (uint32_t i = 0; !passes && i < filter->count; i++) {
+        passes = strcasecmp(filter->names[i], name) == 0;
+    }
+    if (filter->known < sizeof filter->asked / sizeof *filter->asked) {
+        filter->asked[filter->known] = name;
+        filter->passes[filter->known++] = passes;
+    }
+    return passes;
+}
+
+static void list_answer(struct kfk_request *request)
+{
+    const struct kfk_group_call *state = request->state;
+    const struct sti_group_call *call = &state->call;
+    const struct kfk_list_groups_request *body = request->body;
+    struct kfk_list_groups_response *response = request->response;
+    struct filter states = {.names = body->states_filter, .count = body->states_filter_count};
+    struct filter types = {.names = body->types_filter, .count = body->types_filter_count};
+    uint32_t count = call->status == STI_OK ? call->group_count : 0;
+    if (!kfk_reserve(request, count * sizeof *response->groups, kfk_group_call_run)) {
+        return;
+    }
+    response->error_code = kfk_group_call_error(call);
+    response->groups = KFK_NEW(request, kfk_list_groups_response_groups, count);
+    if (response->groups == NULL) {
+        kfk_disconnect(request, "out of memory");
+        return;
+    }
+    for (uint32_t i = 0; i < count; i++) {
+        const struct sti_group_info *group = call->groups[i];
+        struct kfk_list_groups_response_groups *out = &response->groups[response->groups_count];
+        out->group_id = group->name;
+        out->protocol_type = protocol_type(group);
+        out->group_state = state_name(group, false);
+        out->group_type = group->kind == STI_GROUP_CLASSIC ? "classic" : CONSUMER;
+        response->groups_count +=
+            filter_passes(&states, out->group_state) && filter_passes(&types, out->group_type);
+    }
+    kfk_respond(request);
+}
+
+void kfk_handle_list_groups(struct kfk_request *request)
+{
+    call_for(request, STI_GROUP_LIST, 0, NULL, list_answer);
+}
+
+/* ---- DeleteGroups ---------------------------------------------------------------------------- */
+
+static void delete_answer(struct kfk_request *request)
+{
+    const struct kfk_group_call *state = request->state;
+    const struct sti_group_call *call = &state->call;
+    const struct kfk_delete_groups_response *response = request->response;
+    response->results[state->index].group_id = call->group;
+    response->results[state->index].error_code = kfk_group_call_error(call);
+    if (is_missing(call)) {
+        response->results[state->index].error_code = KFK_GROUP_ID_NOT_FOUND;
+    }
+    kfk_each_next(request);
+}
+
+static void delete_group(struct kfk_request *request, uint32_t i)
+{
+    const struct kfk_delete_groups_request *body = request->body;
+    call_for(request, STI_GROUP_DELETE, i, body->groups_names[i], delete_answer);
+}
+
+void kfk_handle_delete_groups(struct kfk_request *request)
+{
+    const struct kfk_delete_groups_request *body = request->body;
+    struct kfk_delete_groups_response *response = request->response;
+    uint32_t count = body->groups_names_count;
+    if (!kfk_reserve(request, count * sizeof *response->results, kfk_handle_delete_groups)) {
+        return;
+    }
+    response->results = KFK_NEW(request, kfk_delete_groups_response_results, count);
+    response->results_count = count;
+    if (response->results == NULL) {
+        kfk_disconnect(request, "out of memory");
+        return;
+    }
+    kfk_each(request, count, delete_group, kfk_respond);
+}
