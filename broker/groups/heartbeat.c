@@ -82,6 +82,12 @@ static int member_find(struct beat *beat, struct sti_err *err)
 
 /* ---- the view ------------------------------------------------------------------------------ */
 
+/* True if the fields that the heartbeat leaves out keep their values. A join starts without any. */
+static bool is_known(const struct beat *beat)
+{
+    return beat->member != NULL && beat->call->member_epoch != 0;
+}
+
 /* Check a regular expression, and make its entry for the subscription: see pattern.h. */
 static int regex_entry(struct beat *beat, const char *text, struct sti_err *err)
 {
@@ -118,8 +124,7 @@ static int view_subscribe(struct beat *beat, struct sti_err *err)
 {
     const struct sti_group_poll *call = beat->call;
     const char *regex = call->heartbeat->regex;
-    const struct grp_subscription *old =
-        call->member_epoch == 0 ? NULL : beat->member->subscription;
+    const struct grp_subscription *old = is_known(beat) ? beat->member->subscription : NULL;
     if (old != NULL && call->topics == NULL) {
         beat->view.topics = (const char *const *)old->topics;
         beat->view.topic_count = old->topic_count;
@@ -154,8 +159,7 @@ static int view_subscribe(struct beat *beat, struct sti_err *err)
 static int assignor_find(struct beat *beat, struct sti_err *err)
 {
     const char *name = beat->call->heartbeat->assignor;
-    beat->assignor = name == NULL && beat->call->member_epoch != 0 ? beat->member->assignor
-                                                                   : GRP_ASSIGNOR_DEFAULT;
+    beat->assignor = name == NULL && is_known(beat) ? beat->member->assignor : GRP_ASSIGNOR_DEFAULT;
     if (name == NULL || name[0] == '\0') {
         return STI_OK;
     }
