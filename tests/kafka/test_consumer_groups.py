@@ -3,6 +3,8 @@
 
 from offsets_case import Case, harness, kafka_wire, settled
 
+import cluster  # offsets_case has set the path
+
 JOIN = {"member_epoch": 0, "rebalance_timeout_ms": 600000, "topic_partitions": []}
 
 
@@ -125,6 +127,35 @@ class ConsumerGroups(Case):
         m.wait(1)
         self.assertEqual((self.describe()["authorized_operations"], self.describe("theirs")["error_code"]), (264, 30))
         self.assertNotIn("secret", self.cli_admin("describe-group", "g").out)
+
+
+class ThreeNodes(Case, cluster.ClusterCase):
+    def coordinator(self, node):
+        with kafka_wire.Connection(node.kafka) as wire:
+            return settled(lambda: wire.call("FindCoordinator", 3, key="g"))
+
+    def test_a_new_coordinator_keeps_members_and_offsets(self):
+        nodes = self.cluster(sets=["broker.offsets_partitions=1"])
+        nodes.start()
+        nodes.wait_formed()
+        self.cli(nodes.servers, "create-topic", "t", "--partitions", 2)
+        found = self.coordinator(nodes[1])
+        self.host = nodes[found["node_id"]]
+        other = nodes[found["node_id"] % 3 + 1]
+        self.assertEqual("{host}:{port}".format(**self.coordinator(other)), self.host.kafka)
+        nodes.wait_in_sync("__consumer_offsets")
+        self.connect()
+        m = Member(self, "m")
+        self.assertEqual(m.join(subscribed_topic_regex="t|u"), 0)
+        m.wait(2)
+        self.assertEqual(self.commit(("t", 1, 5), member="m", epoch=m.epoch), [0])
+        with kafka_wire.Connection(other.kafka) as wire:
+            harness.until("NOT_COORDINATOR", lambda: wire.call("OffsetFetch", 7, group_id="g", topics=None)["error_code"] == 16)
+        self.host.kill()
+        harness.until("a new coordinator", lambda: self.coordinator(other)["node_id"] != found["node_id"])
+        self.host = nodes[self.coordinator(other)["node_id"]]
+        self.connect()
+        self.assertEqual((m.beat(), m.answer["assignment"], self.offsets()), (0, None, {("t", 1): 5}))
 
 
 if __name__ == "__main__":
