@@ -101,7 +101,7 @@ class Produce(Case):
             self.assertEqual(self.produce(numbered(-1, sequence, epoch))["error_code"], 0)
 
     def test_acks_0_and_pipelining(self):
-        self.begin()
+        self.begin("broker.inflight_bytes_max=8k")  # requests behind a compressed one have to wait
         frames = [self.wire.frame("Produce", 9, **self.produce_fields(batch([b"%d" % i], codec=i % 7 == 0), acks=i % 3 - 1))
                   for i in range(300)]
         self.wire.socket.sendall(b"".join(frames))
