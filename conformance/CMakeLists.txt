@@ -4,7 +4,8 @@ add_library(streamit_conform_suites STATIC storage/suite.c storage/support.c sto
   storage/log_rules.c storage/partition_rules.c storage/random_runs.c storage/crash.c storage/faults.c storage/threads.c
   metrics/metrics_suite.c peer/peer_suite.c peer/support.c peer/calls.c peer/failures.c peer/limits.c metadata/metadata_suite.c metadata/fsm.c
   assignment/assignment_suite.c auth/auth_suite.c)
-target_link_libraries(streamit_conform_suites PRIVATE streamit_flags PUBLIC lib_base streamit_batch)
+pkg_check_modules(CONFORM_NETTLE REQUIRED IMPORTED_TARGET nettle) # for the client side of SCRAM
+target_link_libraries(streamit_conform_suites PRIVATE streamit_flags PUBLIC lib_base streamit_batch PkgConfig::CONFORM_NETTLE)
 
 # ThreadSanitizer calls what file_calls.c replaces before it can watch it. Without that file `power_loss` is skipped.
 add_executable(streamit-conform main.c runner.c host.c power.c $<$<NOT:$<BOOL:${STREAMIT_TSAN}>>:file_calls.c>)

@@ -6,6 +6,10 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include <nettle/base64.h>
+#include <nettle/hmac.h>
+#include <nettle/pbkdf2.h>
+
 #include "../conform.h"
 
 #define ALICE    "User:alice"
@@ -46,6 +50,7 @@ static void on_add(struct sti_auth_change *change, const char *entry)
 {
     (void)change;
     CFM_EXPECT(strstr(entry, PASSWORD) == NULL, "an entry contains a password");
+    CFM_EXPECT(entry[0] != '\1', "an entry begins with the byte that marks the broker's own");
     push(&added, entry);
 }
 
@@ -81,16 +86,10 @@ static void load(void)
 }
 
 /* Apply a command to the entries, without loading them. */
-static int propose(int operation, const char *user, const char *password, const struct sti_acl *acl)
+static int apply(struct sti_access_command command)
 {
-    const struct sti_access_command command = {.struct_size = sizeof command,
-                                               .operation = operation,
-                                               .user = user,
-                                               .password = password,
-                                               .acls = &acl,
-                                               .acl_count = acl != NULL,
-                                               .visit_user = on_user,
-                                               .visit_acl = on_acl};
+    command.struct_size = sizeof command;
+    command.flags |= STI_ACCESS_NEW_ENTRIES;
     struct sti_auth_change change = {.version = UINT64_MAX, .add = on_add, .remove = on_remove};
     struct sti_err err = {0};
     listed = 0;
@@ -106,6 +105,17 @@ static int propose(int operation, const char *user, const char *password, const 
     drop(&added, "", 0);
     drop(&removed, "", 0);
     return rc;
+}
+
+static int propose(int operation, const char *user, const char *password, const struct sti_acl *acl)
+{
+    return apply((struct sti_access_command){.operation = operation,
+                                             .user = user,
+                                             .password = password,
+                                             .acls = &acl,
+                                             .acl_count = acl != NULL,
+                                             .visit_user = on_user,
+                                             .visit_acl = on_acl});
 }
 
 /* ---- calls --------------------------------------------------------------------------------- */
@@ -184,6 +194,80 @@ static bool may(const char *principal, int operation, int resource, const char *
     CFM_EXPECT(rc == STI_OK || rc == STI_E_PERMISSION_DENIED, "authorize returned %s",
                sti_status_name(rc));
     return rc == STI_OK;
+}
+
+/* One step of SCRAM-SHA-256. The reply becomes a string. */
+static int step(struct sti_exchange *exchange, const char *message, struct sti_token *token)
+{
+    const struct sti_credentials from =
+        credentials(STI_SCRAM_SHA_256, "", message, strlen(message));
+    struct sti_err err = {0};
+    int rc = cfm_answered("exchange", auth->exchange(self, &from, exchange, token, &err), &err);
+    CFM_CHECK(rc == STI_OK || (rc == STI_E_UNAUTHENTICATED && !exchange->complete));
+    CFM_CHECK(exchange->reply_len < sizeof exchange->reply);
+    exchange->reply[exchange->reply_len] = '\0';
+    return rc;
+}
+
+static void hmac(const uint8_t *key, const char *text, uint8_t *out)
+{
+    struct hmac_sha256_ctx ctx;
+    hmac_sha256_set_key(&ctx, SHA256_DIGEST_SIZE, key);
+    hmac_sha256_update(&ctx, strlen(text), (const uint8_t *)text);
+    hmac_sha256_digest(&ctx, SHA256_DIGEST_SIZE, out);
+}
+
+/* Begin an exchange as alice, and compute the final message for her salted password. */
+static void scram_begin(struct sti_exchange *exchange, const uint8_t *salted, char final[2048])
+{
+    uint8_t key[SHA256_DIGEST_SIZE], proof[SHA256_DIGEST_SIZE];
+    char text[4096];
+    const char *reply = (const char *)exchange->reply;
+    struct sha256_ctx hash;
+    struct sti_token token;
+    *exchange = (struct sti_exchange){.struct_size = sizeof *exchange};
+    CFM_STATUS(step(exchange, "n,,n=alice,r=abc", &token), STI_OK);
+    CFM_CHECK(!exchange->complete && strncmp(reply, "r=abc", 5) == 0);
+    int len = snprintf(final, 2048, "c=biws,%.*s", (int)strcspn(reply, ","), reply);
+    (void)snprintf(text, sizeof text, "n=alice,r=abc,%s,%s", reply, final);
+    hmac(salted, "Client Key", key);
+    sha256_init(&hash);
+    sha256_update(&hash, sizeof key, key);
+    sha256_digest(&hash, sizeof proof, proof);
+    hmac(proof, text, proof);
+    for (size_t i = 0; i < sizeof proof; i++) {
+        proof[i] ^= key[i];
+    }
+    char *at = stpcpy(final + len, ",p=");
+    base64_encode_raw(at, sizeof proof, proof);
+    at[BASE64_ENCODE_RAW_LENGTH(sizeof proof)] = '\0';
+}
+
+/* Set or delete alice's verifier for PASSWORD. @param salted  out: the salted password */
+static int verifier(int operation, uint8_t salted[SHA256_DIGEST_SIZE])
+{
+    const struct sti_verifier given = {.struct_size = sizeof given,
+                                       .iterations = 4096,
+                                       .mechanism = STI_SCRAM_SHA_256,
+                                       .salt = (const uint8_t *)"salt",
+                                       .salt_len = 4,
+                                       .salted_password = salted,
+                                       .salted_password_len = SHA256_DIGEST_SIZE};
+    pbkdf2_hmac_sha256(strlen(PASSWORD), (const uint8_t *)PASSWORD, 4096, given.salt_len,
+                       given.salt, SHA256_DIGEST_SIZE, salted);
+    int rc = apply((struct sti_access_command){
+        .operation = operation, .user = "alice", .password = "", .verifier = &given});
+    load();
+    return rc;
+}
+
+static bool has_session(const struct sti_token *token)
+{
+    const struct sti_credentials from =
+        credentials("session", "", token->text, strlen(token->text));
+    char principal[STI_PRINCIPAL_MAX + 1];
+    return auth->authenticate(self, &from, principal, sizeof principal, NULL) == STI_OK &&
+           strcmp(principal, ALICE) == 0;
 }
 
 static void begin(struct cfm *cfm)
@@ -342,6 +426,82 @@ static void case_invalid(struct cfm *cfm)
     cfm_stop(cfm);
 }
 
+static void case_scram(struct cfm *cfm)
+{
+    struct sti_exchange exchange;
+    struct sti_token token;
+    uint8_t salted[SHA256_DIGEST_SIZE];
+    char final[2048], replayed[2048];
+    begin(cfm);
+    CFM_STATUS(verifier(STI_ACCESS_SET_VERIFIER, salted), STI_OK);
+    scram_begin(&exchange, salted, replayed);
+    CFM_STATUS(step(&exchange, replayed, &token), STI_OK);
+    CFM_CHECK(exchange.complete && has_session(&token));
+    CFM_STATUS(step(&exchange, replayed, &token), STI_E_UNAUTHENTICATED);
+    scram_begin(&exchange, salted, final);
+    CFM_STATUS(step(&exchange, replayed, &token), STI_E_UNAUTHENTICATED);
+    CFM_STATUS(step(&exchange, final, &token), STI_E_UNAUTHENTICATED); /* only one guess */
+    for (size_t i = 0; i + 2 < strlen(replayed); i++) {
+        scram_begin(&exchange, salted, final);
+        final[i] ^= 1;
+        CFM_STATUS(step(&exchange, final, &token), STI_E_UNAUTHENTICATED);
+    }
+    cfm_stop(cfm);
+}
+
+static void case_verifiers(struct cfm *cfm)
+{
+    struct sti_exchange exchange, again;
+    struct sti_token token;
+    uint8_t salted[SHA256_DIGEST_SIZE];
+    char final[2048];
+    begin(cfm);
+    CFM_STATUS(verifier(STI_ACCESS_SET_VERIFIER, salted), STI_OK);
+    ALLOW(ALICE, STI_OP_READ, TOPIC, "t");
+    CFM_STATUS(login("alice", PASSWORD, &token, NULL), STI_OK);
+    CFM_STATUS(verifier(STI_ACCESS_SET_VERIFIER, salted), STI_OK);
+    CFM_CHECK(!has_session(&token));
+    scram_begin(&exchange, salted, final);
+    CFM_STATUS(verifier(STI_ACCESS_DELETE_VERIFIER, salted), STI_OK);
+    CFM_STATUS(step(&exchange, final, &token), STI_E_UNAUTHENTICATED);
+    CFM_STATUS(verifier(STI_ACCESS_DELETE_VERIFIER, salted), STI_E_NOT_FOUND);
+    CFM_CHECK(count_of_alice(STI_ACCESS_LIST_USERS) == 0 && !may(ALICE, STI_OP_READ, TOPIC, "t"));
+    CFM_EQ(count_of_alice(STI_ACCESS_LIST_ACLS), 1);
+    scram_begin(&exchange, salted, final);
+    cfm_stop(cfm);
+    begin(cfm);
+    load();
+    scram_begin(&again, salted, final);
+    const char *salt = strstr((char *)exchange.reply, ",s=");
+    const char *other = strstr((char *)again.reply, ",s=");
+    CFM_EXPECT(salt != NULL && other != NULL && strcmp(salt, other) == 0,
+               "another node gives an unknown user another salt");
+    cfm_stop(cfm);
+}
+
+static void case_settings(struct cfm *cfm)
+{
+    (void)begin_with_alice(cfm);
+    ALLOW(ALICE, STI_OP_ALTER, TOPIC, "a");
+    ALLOW(ALICE, STI_OP_ALTER_CONFIGS, TOPIC, "b");
+    CFM_CHECK(may(ALICE, STI_OP_ALTER_CONFIGS, TOPIC, "a") &&
+              may(ALICE, STI_OP_DESCRIBE_CONFIGS, TOPIC, "a"));
+    CFM_CHECK(may(ALICE, STI_OP_ALTER_CONFIGS, TOPIC, "b") &&
+              !may(ALICE, STI_OP_ALTER, TOPIC, "b"));
+    DENY(ALICE, STI_OP_ALTER_CONFIGS, TOPIC, "a");
+    DENY(ALICE, STI_OP_ALTER, TOPIC, "b");
+    CFM_CHECK(!may(ALICE, STI_OP_ALTER_CONFIGS, TOPIC, "a") &&
+              may(ALICE, STI_OP_ALTER, TOPIC, "a"));
+    CFM_CHECK(!may(ALICE, STI_OP_ALTER_CONFIGS, TOPIC, "b"));
+    ALLOW(ALICE, STI_OP_IDEMPOTENT_WRITE, STI_RESOURCE_CLUSTER, "");
+    ALLOW(ALICE, STI_OP_CREATE, STI_RESOURCE_CLUSTER, "");
+    DENY(ALICE, STI_OP_CREATE, TOPIC, "d");
+    CFM_CHECK(may(ALICE, STI_OP_CREATE, TOPIC, "c") && !may(ALICE, STI_OP_CREATE, TOPIC, "d"));
+    CFM_CHECK(!may(ALICE, STI_OP_DESCRIBE, STI_RESOURCE_CLUSTER, "") &&
+              !may(ALICE, STI_OP_CREATE, TOPIC, "__consumer_offsets"));
+    cfm_stop(cfm);
+}
+
 static atomic_bool over;
 
 static void *ask(void *token)
@@ -386,9 +546,13 @@ static const struct cfm_case cases[] = {
     CASE(rules, STI_AUTH_MANAGED, "a rule allows what it names, and nothing else"),
     CASE(prefixes, STI_AUTH_MANAGED, "prefixes leave out internal topics, and denials win"),
     CASE(invalid, STI_AUTH_MANAGED, "invalid commands and entries are refused"),
+    CASE(scram, STI_AUTH_SCRAM, "only the right proof completes an exchange, and only once"),
+    CASE(verifiers, STI_AUTH_SCRAM, "sessions end with a verifier, and unknown users are hidden"),
+    CASE(settings, STI_AUTH_MANAGED | STI_AUTH_CONFIGS, "Kafka's operations allow what they name"),
     CASE(threads, STI_AUTH_MANAGED, "requests never see half of a change"),
 };
-static const char *const cap_names[] = {"STI_AUTH_MANAGED", NULL};
+static const char *const cap_names[] = {"STI_AUTH_MANAGED", "STI_AUTH_SCRAM", "STI_AUTH_CONFIGS",
+                                        NULL};
 
 const struct cfm_suite cfm_auth_suite = {.name = "auth",
                                          .iface = STI_AUTH_ID,

@@ -15,6 +15,8 @@
 #define ACL_USER "User:"
 #define ACL_CERT "Cert:"
 
+#define ACL_WRONG_PASSWORD "wrong user name or password"
+
 enum {
     ACL_KIND_LEN = 5, /* length of ACL_USER and ACL_CERT */
     ACL_USER_MAX = 128,
@@ -23,7 +25,10 @@ enum {
     ACL_PASSWORD_MAX = 1024,
     ACL_ITERATIONS_MAX = 1000000,
     ACL_KEY_LEN = SHA256_DIGEST_SIZE,
-    ACL_ENTRY_SIZE = 640
+    ACL_DIGEST_MAX = SHA512_DIGEST_SIZE,
+    ACL_MECHANISMS = 2,
+    ACL_ENTRY_SIZE = 640, /* of a rule, or of a user in the old form */
+    ACL_USER_ENTRY_SIZE = 256 + ACL_MECHANISMS * (32 + 2 * STI_SALT_MAX + 4 * ACL_DIGEST_MAX)
 };
 
 enum acl_anonymous { ACL_ANONYMOUS_REFUSE, ACL_ANONYMOUS_RULES, ACL_ANONYMOUS_ALLOW };
@@ -36,11 +41,23 @@ struct acl_conf {
     bool allow_plaintext;
 };
 
+struct acl_mechanism {
+    const char *name; /* STI_SCRAM_* */
+    size_t len;       /* of its digests and keys */
+};
+
+struct acl_verifier {
+    const struct acl_mechanism *mechanism; /* NULL: there is no verifier */
+    const uint8_t *salt;
+    uint32_t salt_len, iterations;
+    uint8_t stored_key[ACL_DIGEST_MAX], server_key[ACL_DIGEST_MAX];
+};
+
 struct acl_user {
     const char *name;
-    uint32_t iterations;
-    uint8_t salt[ACL_KEY_LEN], stored_key[ACL_KEY_LEN];
-    struct hmac_sha256_ctx signer; /* holds the key that signs the user's tokens */
+    const char *old_token_key; /* in hex, if the entry has the old form; else NULL */
+    struct acl_verifier verifiers[ACL_MECHANISMS]; /* the newest first; `login` checks that one */
+    struct hmac_sha256_ctx signer;                 /* holds the key that signs the user's tokens */
 };
 
 struct acl_rule {
@@ -63,6 +80,8 @@ struct acl_state {
     uint32_t bucket_mask;
     const struct acl_rule *denies;
     bool prefix_lens[ACL_NAME_MAX + 1]; /* true for each prefix length that a rule uses */
+    struct hmac_sha256_ctx salt_key;    /* gives the false salts of unknown users */
+    bool has_salt_key;                  /* it has an entry; otherwise it is the first user's key */
 };
 
 /* One of several locks over the same state. Threads use different shards to avoid contention. */
@@ -83,6 +102,15 @@ struct acl {
     uint8_t verified[256][ACL_KEY_LEN];
 };
 
+/* A command that is being checked. */
+struct acl_job {
+    struct acl *acl;
+    const struct acl_conf *conf;
+    const struct acl_state *state;
+    const struct sti_access_command *command;
+    struct sti_auth_change *change;
+};
+
 /* ---- state.c ---- */
 
 /* Replace all users and rules. @return STI_OK, STI_E_NO_MEMORY, STI_E_DATA_LOSS (a bad entry) */
@@ -93,6 +121,40 @@ struct acl_shard *acl_lock(struct acl *acl);
 /* Return the current state with a reference, which the caller releases. */
 struct acl_state *acl_get(struct acl *acl);
 
+/* ---- verifiers.c ---- */
+
+/* Find a mechanism by its name. @return NULL if it is unknown */
+const struct acl_mechanism *acl_mechanism(const char *name);
+/* HMAC() and H() of RFC 5802. Keys and results have mechanism->len bytes; H() works in place. */
+void acl_hmac(const struct acl_mechanism *mechanism, const uint8_t *key, const void *data,
+              size_t len, uint8_t *out);
+void acl_hash(const struct acl_mechanism *mechanism, uint8_t *key);
+/* Set the keys of a verifier from a salted password, or from a password with the slow hash. */
+void acl_verifier_derive(struct acl_verifier *verifier, const uint8_t *salted_password);
+void acl_verifier_compute(struct acl_verifier *verifier, const void *password, size_t len);
+/* Find the verifier of a user, which may be NULL. @return NULL if there is none */
+const struct acl_verifier *acl_verifier_find(const struct acl_user *user,
+                                             const struct acl_mechanism *mechanism);
+/* Add or replace the entry of a user, with a new token key. It needs STI_ACCESS_NEW_ENTRIES.
+ * @param other  may be NULL */
+void acl_user_store(const struct acl_job *job, const char *name, const struct acl_verifier *newest,
+                    const struct acl_verifier *other);
+/* The same for a password, with new salts. This runs the slow hashes. */
+void acl_password_store(const struct acl_job *job, const char *name, const char *password);
+/* For a user whose entry has the old form: if this is its password, add the verifier for SHA-512. Its
+ * tokens stay valid. It needs STI_ACCESS_NEW_ENTRIES. */
+void acl_password_upgrade(const struct acl_job *job, const struct acl_user *user,
+                          const char *password);
+/* Parse a key, or the fields after "user". @return false if they are malformed */
+bool acl_key_parse(const char *hex, struct hmac_sha256_ctx *out);
+bool acl_user_parse(char *const *fields, int count, struct acl_user *out);
+
+/* ---- scram.c ---- */
+
+/* The `exchange` function of struct sti_auth. @return STI_OK, STI_E_UNAUTHENTICATED */
+int acl_exchange(void *self, const struct sti_credentials *from, struct sti_exchange *exchange,
+                 struct sti_token *out, struct sti_err *err);
+
 /* ---- users.c ---- */
 
 /* Find a user. @return NULL if there is none */
@@ -100,11 +162,13 @@ const struct acl_user *acl_user_find(const struct acl_state *state, const char *
 /* Validate a user name or a password. @return STI_OK, STI_E_INVALID_ARGUMENT */
 int acl_user_check(const char *name, struct sti_err *err);
 int acl_password_check(const char *password, struct sti_err *err);
-/* Format the entry of a user, with a new salt and token key. This runs the slow password hash. */
-void acl_user_entry(struct acl *acl, const char *name, const char *password,
-                    char entry[ACL_ENTRY_SIZE]);
-/* Parse the six fields after "user". @return false if they are malformed */
-bool acl_user_parse(char *const *fields, struct acl_user *out);
+/* Compute an HMAC with a prepared key. */
+void acl_sign(const struct hmac_sha256_ctx *key, const void *data, size_t len,
+              uint8_t out[ACL_KEY_LEN]);
+/* Apply allow_plaintext. @return STI_OK, STI_E_UNAUTHENTICATED */
+int acl_plaintext_check(struct acl *acl, const struct sti_credentials *from, struct sti_err *err);
+/* Make a token for a user who has proved its identity. */
+void acl_token_issue(struct acl *acl, const struct acl_user *user, struct sti_token *out);
 /* The `login` and `authenticate` functions of struct sti_auth. @return STI_OK,
  * STI_E_UNAUTHENTICATED */
 int acl_login(void *self, const struct sti_credentials *from, struct sti_token *out,
@@ -117,6 +181,8 @@ int acl_authenticate(void *self, const struct sti_credentials *from, char *princ
 /* Validate the principal of one client, or a rule. @return STI_OK, STI_E_INVALID_ARGUMENT */
 int acl_principal_check(const char *principal, struct sti_err *err);
 int acl_rule_check(const struct sti_acl *rule, struct sti_err *err);
+/* True if only version 0.4 of the interface has the operation of this rule. */
+bool acl_rule_is_new(const struct sti_acl *rule);
 /* Format the entry of a rule. */
 void acl_rule_entry(const struct sti_acl *rule, char entry[ACL_ENTRY_SIZE]);
 /* Parse the five fields after "rule" into a new state. @return false if they are malformed */
@@ -131,7 +197,7 @@ int acl_authorize(void *self, const struct sti_request *request, int operation, 
 
 /* The `manage` function of struct sti_auth.
  * @return STI_OK, STI_E_INVALID_ARGUMENT, STI_E_NOT_FOUND, STI_E_ALREADY_EXISTS,
- * STI_E_PRECONDITION, STI_E_RESOURCE_EXHAUSTED, STI_E_CONFIG */
+ * STI_E_PRECONDITION, STI_E_RESOURCE_EXHAUSTED, STI_E_UNSUPPORTED, STI_E_CONFIG */
 int acl_manage(void *self, const struct sti_access_command *command, struct sti_auth_change *change,
                struct sti_err *err);
 
@@ -142,8 +208,7 @@ bool acl_is_superuser(const struct acl_conf *conf, const char *principal);
 /* Check that a superuser could log in with this configuration. @return STI_OK, STI_E_CONFIG */
 int acl_superuser_check(struct acl *acl, const struct acl_conf *conf, struct sti_err *err);
 /* Create the first superuser from the password file, if missing. @return STI_OK, STI_E_CONFIG */
-int acl_bootstrap(struct acl *acl, const struct acl_state *state, struct sti_auth_change *change,
-                  struct sti_err *err);
+int acl_bootstrap(const struct acl_job *job, struct sti_err *err);
 
 /* True if the principal is of this kind: ACL_USER or ACL_CERT. */
 static inline bool acl_is(const char *principal, const char *kind)

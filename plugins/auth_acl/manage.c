@@ -1,16 +1,21 @@
 /* manage.c -- turns a command on users or rules into the entries to add and to remove. */
+#include <sys/param.h>
+
 #include "auth_acl.h"
 
-/* A command that is being checked. */
-struct job {
-    struct acl *acl;
-    const struct acl_conf *conf;
-    const struct acl_state *state;
-    const struct sti_access_command *command;
-    struct sti_auth_change *change;
-};
+/* The iterations that Kafka accepts in a verifier. They also bound the cost of a login. */
+enum { ITERATIONS_MIN = 4096, ITERATIONS_MAX = 16384 };
 
-static int check_entry_limit(const struct job *job, uint32_t more, struct sti_err *err)
+static int check_new_entries(const struct acl_job *job, struct sti_err *err)
+{
+    return (job->command->flags & STI_ACCESS_NEW_ENTRIES) != 0
+               ? STI_OK
+               : sti_err_set(err, STI_E_UNSUPPORTED,
+                             "older versions cannot read this: upgrade all nodes, then run "
+                             "`streamit cluster finalize-upgrade`");
+}
+
+static int check_entry_limit(const struct acl_job *job, uint32_t more, struct sti_err *err)
 {
     return more == 0 ||
                    job->state->user_count + job->state->rule_count + more <= job->conf->entries_max
@@ -21,17 +26,16 @@ static int check_entry_limit(const struct job *job, uint32_t more, struct sti_er
 }
 
 /* Remove the entries that begin with `head` and the name of the user. */
-static void remove_of_user(const struct job *job, const char *head)
+static void remove_of_user(const struct acl_job *job, const char *head)
 {
     char prefix[ACL_ENTRY_SIZE];
     (void)snprintf(prefix, sizeof prefix, "%s%s\t", head, job->command->user);
     job->change->remove(job->change, prefix);
 }
 
-static int user_create(const struct job *job, struct sti_err *err)
+static int user_create(const struct acl_job *job, struct sti_err *err)
 {
     const struct sti_access_command *command = job->command;
-    char entry[ACL_ENTRY_SIZE];
     bool exists = acl_user_find(job->state, command->user) != NULL;
     if (exists && command->operation == STI_ACCESS_CREATE_USER) {
         return sti_err_set(err, STI_E_ALREADY_EXISTS, "user %s already exists", command->user);
@@ -46,15 +50,11 @@ static int user_create(const struct job *job, struct sti_err *err)
     if (rc != STI_OK) {
         return rc;
     }
-    if (exists) {
-        remove_of_user(job, "user\t");
-    }
-    acl_user_entry(job->acl, command->user, command->password, entry);
-    job->change->add(job->change, entry);
+    acl_password_store(job, command->user, command->password);
     return STI_OK;
 }
 
-static int user_delete(const struct job *job, struct sti_err *err)
+static int user_delete(const struct acl_job *job, bool with_rules, struct sti_err *err)
 {
     const char *name = job->command->user;
     int rc = acl_user_check(name, err);
@@ -71,17 +71,100 @@ static int user_delete(const struct job *job, struct sti_err *err)
             name);
     }
     remove_of_user(job, "user\t");
-    remove_of_user(job, "rule\t" ACL_USER);
+    if (with_rules) {
+        remove_of_user(job, "rule\t" ACL_USER);
+    }
     return STI_OK;
 }
 
-static int rules_change(const struct job *job, bool add, struct sti_err *err)
+/* Return the verifier of a user that is not for this mechanism, or NULL. */
+static const struct acl_verifier *other_verifier(const struct acl_user *user,
+                                                 const struct acl_mechanism *mechanism)
 {
+    const struct acl_verifier *other =
+        user == NULL ? NULL : &user->verifiers[user->verifiers[0].mechanism == mechanism];
+    return other == NULL || other->mechanism == NULL ? NULL : other;
+}
+
+static int verifier_set(const struct acl_job *job, const struct acl_mechanism *mechanism,
+                        struct sti_err *err)
+{
+    const struct sti_verifier *given = job->command->verifier;
+    const struct acl_user *user = acl_user_find(job->state, job->command->user);
+    if (given->iterations < ITERATIONS_MIN || given->iterations > ITERATIONS_MAX) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT, "a verifier must have %d to %d iterations",
+                           ITERATIONS_MIN, ITERATIONS_MAX);
+    }
+    if (given->salt_len == 0 || given->salt_len > STI_SALT_MAX ||
+        given->salted_password_len != mechanism->len) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                           "%s needs a salt of 1 to %u bytes, and a salted password of %zu bytes",
+                           mechanism->name, STI_SALT_MAX, mechanism->len);
+    }
+    struct acl_verifier verifier = {.mechanism = mechanism,
+                                    .salt = given->salt,
+                                    .salt_len = given->salt_len,
+                                    .iterations = (uint32_t)given->iterations};
+    acl_verifier_derive(&verifier, given->salted_password);
+    acl_user_store(job, job->command->user, &verifier, other_verifier(user, mechanism));
+    return check_entry_limit(job, user == NULL, err);
+}
+
+static int verifier_delete(const struct acl_job *job, const struct acl_mechanism *mechanism,
+                           struct sti_err *err)
+{
+    const char *name = job->command->user;
+    const struct acl_user *user = acl_user_find(job->state, name);
+    const struct acl_verifier *other = other_verifier(user, mechanism);
+    if (acl_verifier_find(user, mechanism) == NULL) {
+        return sti_err_set(err, STI_E_NOT_FOUND, "user %s has no verifier for %s", name,
+                           mechanism->name);
+    }
+    if (other == NULL) {
+        return user_delete(job, false, err);
+    }
+    acl_user_store(job, name, other, NULL);
+    return STI_OK;
+}
+
+static int verifier_change(const struct acl_job *job, bool set, struct sti_err *err)
+{
+    const struct acl_mechanism *mechanism = acl_mechanism(job->command->verifier->mechanism);
+    if (mechanism == NULL) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                           "the mechanism must be " STI_SCRAM_SHA_256 " or " STI_SCRAM_SHA_512);
+    }
+    int rc = acl_user_check(job->command->user, err);
+    if (rc == STI_OK) {
+        rc = check_new_entries(job, err);
+    }
+    return rc != STI_OK ? rc : (set ? verifier_set : verifier_delete)(job, mechanism, err);
+}
+
+static void verifiers_list(const struct acl_job *job)
+{
+    for (uint32_t i = 0; i < job->state->user_count; i++) {
+        const struct acl_user *user = &job->state->users[i];
+        for (size_t v = 0; v < ACL_MECHANISMS && user->verifiers[v].mechanism != NULL; v++) {
+            const struct sti_verifier row = {.struct_size = sizeof row,
+                                             .iterations = (int32_t)user->verifiers[v].iterations,
+                                             .mechanism = user->verifiers[v].mechanism->name};
+            job->command->visit_verifier(job->command->arg, user->name, &row);
+        }
+    }
+}
+
+static int rules_change(const struct acl_job *job, bool add, struct sti_err *err)
+{
+    bool needs_user = add && (job->command->flags & STI_ACCESS_ANY_USER) == 0;
     uint32_t more = 0;
     for (uint32_t i = 0; i < job->command->acl_count; i++) {
         const struct sti_acl *rule = job->command->acls[i];
         char entry[ACL_ENTRY_SIZE];
         int rc = acl_rule_check(rule, err);
+        if (rc == STI_OK && add && acl_rule_is_new(rule)) {
+            rc = check_new_entries(job, err);
+        }
         if (rc != STI_OK) {
             return rc;
         }
@@ -90,12 +173,11 @@ static int rules_change(const struct job *job, bool add, struct sti_err *err)
         if (!add && !exists) {
             return sti_err_set(err, STI_E_NOT_FOUND, "no rule %s %.60s to %s %s %.100s",
                                rule->deny ? "forbids" : "allows", rule->principal,
-                               rule->operation == STI_OP_ALL ? "do all with"
-                                                             : sti_operation_name(rule->operation),
+                               sti_operation_name(rule->operation),
                                sti_resource_name(rule->resource), rule->name);
         }
-        if (add && acl_is(rule->principal, ACL_USER) && acl_user_check(user, NULL) == STI_OK &&
-            acl_user_find(job->state, user) == NULL) {
+        if (needs_user && acl_is(rule->principal, ACL_USER) &&
+            acl_user_check(user, NULL) == STI_OK && acl_user_find(job->state, user) == NULL) {
             return sti_err_set(err, STI_E_NOT_FOUND,
                                "user %s does not exist: create it first, or write Cert:NAME for a "
                                "client certificate",
@@ -108,18 +190,18 @@ static int rules_change(const struct job *job, bool add, struct sti_err *err)
     return check_entry_limit(job, more, err);
 }
 
-static int run(const struct job *job, struct sti_err *err)
+static int run(const struct acl_job *job, struct sti_err *err)
 {
     const struct sti_access_command *command = job->command;
     const struct acl_state *state = job->state;
     switch (command->operation) {
     case STI_ACCESS_BOOTSTRAP:
-        return acl_bootstrap(job->acl, state, job->change, err);
+        return acl_bootstrap(job, err);
     case STI_ACCESS_CREATE_USER:
     case STI_ACCESS_REPLACE_USER:
         return user_create(job, err);
     case STI_ACCESS_DELETE_USER:
-        return user_delete(job, err);
+        return user_delete(job, true, err);
     case STI_ACCESS_ADD_ACLS:
     case STI_ACCESS_REMOVE_ACLS:
         return rules_change(job, command->operation == STI_ACCESS_ADD_ACLS, err);
@@ -134,6 +216,12 @@ static int run(const struct job *job, struct sti_err *err)
             command->visit_acl(command->arg, &state->rules[i].acl);
         }
         return STI_OK;
+    case STI_ACCESS_SET_VERIFIER:
+    case STI_ACCESS_DELETE_VERIFIER:
+        return verifier_change(job, command->operation == STI_ACCESS_SET_VERIFIER, err);
+    case STI_ACCESS_LIST_VERIFIERS:
+        verifiers_list(job);
+        return STI_OK;
     default:
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "unknown operation %d", command->operation);
     }
@@ -144,8 +232,10 @@ int acl_manage(void *self, const struct sti_access_command *command, struct sti_
 {
     struct acl *acl = self;
     struct acl_state *state = acl_get(acl);
+    struct sti_access_command whole = {0}; /* an older broker passes a shorter struct */
+    memcpy(&whole, command, MIN(command->struct_size, sizeof whole));
     change->version = state->version;
-    int rc = run(&(struct job){acl, atomic_load(&acl->conf), state, command, change}, err);
+    int rc = run(&(struct acl_job){acl, atomic_load(&acl->conf), state, &whole, change}, err);
     sti_shared_unref(&state->shared);
     return rc;
 }

@@ -130,17 +130,19 @@ static const struct sti_option *const options[] = {
                "Limit on the number of users and rules together.", .flags = STI_OPT_RELOADABLE),
     NULL};
 
-static const struct sti_auth auth = {.iface = {.struct_size = sizeof auth,
-                                               .major = STI_AUTH_MAJOR,
-                                               .minor = STI_AUTH_MINOR,
-                                               .id = STI_AUTH_ID,
-                                               .caps = STI_AUTH_MANAGED},
-                                     .authenticate = acl_authenticate,
-                                     .authorize = acl_authorize,
-                                     .load = acl_load,
-                                     .manage = acl_manage,
-                                     .login = acl_login,
-                                     .reachable = reachable};
+static const struct sti_auth auth = {
+    .iface = {.struct_size = sizeof auth,
+              .major = STI_AUTH_MAJOR,
+              .minor = STI_AUTH_MINOR,
+              .id = STI_AUTH_ID,
+              .caps = STI_AUTH_MANAGED | STI_AUTH_SCRAM | STI_AUTH_CONFIGS},
+    .authenticate = acl_authenticate,
+    .authorize = acl_authorize,
+    .load = acl_load,
+    .manage = acl_manage,
+    .login = acl_login,
+    .reachable = reachable,
+    .exchange = acl_exchange};
 static const struct sti_iface *const provides[] = {&auth.iface, NULL};
 
 static const struct sti_lifecycle life = {.struct_size = sizeof life,

@@ -8,6 +8,7 @@
 #include "lib/base/hash.h"
 
 #define BIT(operation) (1u << STI_OP_##operation)
+#define CONFIGS        (BIT(DESCRIBE_CONFIGS) | BIT(ALTER_CONFIGS))
 
 /* The operations that the matching rules allow and deny, one bit for each. */
 struct verdict {
@@ -67,15 +68,17 @@ static int name_check(const struct sti_acl *rule, struct sti_err *err)
 int acl_rule_check(const struct sti_acl *rule, struct sti_err *err)
 {
     static const uint32_t operations[] = {
-        [STI_RESOURCE_CLUSTER] = BIT(ALTER),
+        [STI_RESOURCE_CLUSTER] =
+            BIT(ALTER) | BIT(CREATE) | BIT(CLUSTER_ACTION) | BIT(IDEMPOTENT_WRITE),
         [STI_RESOURCE_TOPIC] = BIT(READ) | BIT(WRITE) | BIT(CREATE) | BIT(DELETE) | BIT(ALTER),
         [STI_RESOURCE_GROUP] = BIT(READ) | BIT(DELETE)};
     if (rule->resource < STI_RESOURCE_CLUSTER || rule->resource > STI_RESOURCE_GROUP) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                            "a rule needs a resource: topic, group or cluster");
     }
-    if ((uint32_t)rule->operation > STI_OP_ALL ||
-        ((operations[rule->resource] | BIT(DESCRIBE) | BIT(ALL)) >> rule->operation & 1u) == 0) {
+    if ((uint32_t)rule->operation > STI_OP_IDEMPOTENT_WRITE ||
+        ((operations[rule->resource] | BIT(DESCRIBE) | CONFIGS | BIT(ALL)) >> rule->operation &
+         1u) == 0) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "a %s has no operation \"%s\"",
                            sti_resource_name(rule->resource), sti_operation_word(rule->operation));
     }
@@ -84,6 +87,12 @@ int acl_rule_check(const struct sti_acl *rule, struct sti_err *err)
                     strcmp(rule->principal, STI_PRINCIPAL_ANONYMOUS) == 0;
     int rc = wildcard ? STI_OK : acl_principal_check(rule->principal, err);
     return rc == STI_OK ? name_check(rule, err) : rc;
+}
+
+bool acl_rule_is_new(const struct sti_acl *rule)
+{
+    return rule->operation > STI_OP_ALL || rule->operation == STI_OP_CLUSTER_ACTION ||
+           (rule->operation == STI_OP_CREATE && rule->resource == STI_RESOURCE_CLUSTER);
 }
 
 void acl_rule_entry(const struct sti_acl *rule, char entry[ACL_ENTRY_SIZE])
@@ -114,13 +123,13 @@ static int32_t number_of(const char *(*word_of)(int number), int32_t last, const
 bool acl_rule_parse(char *const *fields, struct acl_state *state)
 {
     struct acl_rule *rule = &state->rules[state->rule_count++];
-    rule->acl =
-        (struct sti_acl){.struct_size = sizeof rule->acl,
-                         .principal = fields[0],
-                         .resource = number_of(sti_resource_name, STI_RESOURCE_GROUP, fields[1]),
-                         .name = fields[2],
-                         .operation = number_of(sti_operation_word, STI_OP_ALL, fields[3]),
-                         .deny = strcmp(fields[4], "allow") != 0};
+    rule->acl = (struct sti_acl){
+        .struct_size = sizeof rule->acl,
+        .principal = fields[0],
+        .resource = number_of(sti_resource_name, STI_RESOURCE_GROUP, fields[1]),
+        .name = fields[2],
+        .operation = number_of(sti_operation_word, STI_OP_IDEMPOTENT_WRITE, fields[3]),
+        .deny = strcmp(fields[4], "allow") != 0};
     if (acl_rule_check(&rule->acl, NULL) != STI_OK) {
         return false;
     }
@@ -160,11 +169,18 @@ static bool rule_matches(const struct acl_rule *rule, const char *principal, int
 
 static void apply_rule(const struct acl_rule *rule, struct verdict *verdict)
 {
-    uint32_t bits = rule->acl.operation == STI_OP_ALL ? ~0u : 1u << rule->acl.operation;
+    bool cluster = rule->acl.resource == STI_RESOURCE_CLUSTER;
+    uint32_t bits = 1u << rule->acl.operation;
+    if (bits == BIT(ALL)) { /* only a rule that says so lets a client create every topic */
+        bits = cluster && !rule->acl.deny ? ~BIT(CREATE) : ~0u;
+    }
+    /* DESCRIBE of the cluster shows rules and metrics, which a producer should not see. */
+    bool describes = !cluster || (bits & BIT(ALTER)) != 0;
     if (rule->acl.deny) {
         verdict->denied |= bits;
     } else {
-        verdict->allowed |= bits | BIT(DESCRIBE);
+        bits |= bits == BIT(ALTER_CONFIGS) ? BIT(DESCRIBE_CONFIGS) : 0;
+        verdict->allowed |= bits | (describes ? BIT(DESCRIBE) : 0);
     }
 }
 
@@ -200,6 +216,27 @@ static void collect(const struct acl_state *state, const char *principal, int re
     }
 }
 
+/* Apply the rules of a principal and, unless it is NULL, those of the wildcard `all`. */
+static struct verdict verdict_of(const struct acl_state *state, const char *principal,
+                                 const char *all, int resource, const char *name)
+{
+    struct verdict verdict = {0};
+    collect(state, principal, resource, name, &verdict);
+    if (all != NULL) {
+        collect(state, all, resource, name, &verdict);
+    }
+    return verdict;
+}
+
+/* The operations whose rules decide a request. 0: no rule can allow it. */
+static uint32_t deciding(int operation)
+{
+    return operation == STI_OP_DESCRIBE_CONFIGS ? BIT(DESCRIBE_CONFIGS) | BIT(DESCRIBE)
+           : operation == STI_OP_ALTER_CONFIGS  ? BIT(ALTER_CONFIGS) | BIT(ALTER)
+           : operation >= STI_OP_READ && operation <= STI_OP_DESCRIBE ? 1u << operation
+                                                                      : 0;
+}
+
 int acl_authorize(void *self, const struct sti_request *request, int operation, int resource,
                   const char *name, struct sti_err *err)
 {
@@ -213,25 +250,29 @@ int acl_authorize(void *self, const struct sti_request *request, int operation, 
         return STI_OK;
     }
     if (resource < STI_RESOURCE_CLUSTER || resource > STI_RESOURCE_TOPIC_PREFIX ||
-        operation < STI_OP_READ || operation > STI_OP_DESCRIBE) {
+        deciding(operation) == 0) {
         return sti_err_set(err, STI_E_PERMISSION_DENIED, "only superusers may do this");
     }
     if (anonymous && conf->anonymous == ACL_ANONYMOUS_ALLOW) {
         return STI_OK;
     }
     struct acl_shard *shard = acl_lock(acl);
-    if (anonymous && conf->anonymous == ACL_ANONYMOUS_RULES) {
-        collect(shard->state, principal, resource, name, &verdict);
-    } else if (is_cert ||
-               (is_user && acl_user_find(shard->state, principal + ACL_KIND_LEN) != NULL)) {
-        collect(shard->state, principal, resource, name, &verdict);
-        collect(shard->state, is_cert ? ACL_CERT "*" : ACL_USER "*", resource, name, &verdict);
+    if (is_cert || (anonymous && conf->anonymous == ACL_ANONYMOUS_RULES) ||
+        (is_user && acl_user_find(shard->state, principal + ACL_KIND_LEN) != NULL)) {
+        const char *all = anonymous ? NULL : is_cert ? ACL_CERT "*" : ACL_USER "*";
+        verdict = verdict_of(shard->state, principal, all, resource, name);
+        if (operation == STI_OP_CREATE && resource == STI_RESOURCE_TOPIC &&
+            !is_internal(resource, name)) {
+            struct verdict cluster =
+                verdict_of(shard->state, principal, all, STI_RESOURCE_CLUSTER, "");
+            verdict.allowed |= cluster.allowed & ~cluster.denied & BIT(CREATE);
+        }
     }
     pthread_mutex_unlock(&shard->mu);
-    if ((verdict.denied >> operation & 1u) != 0) {
+    if ((verdict.denied & deciding(operation)) != 0) {
         return sti_err_set(err, STI_E_PERMISSION_DENIED, "a rule denies it");
     }
-    return (verdict.allowed >> operation & 1u) != 0
+    return (verdict.allowed & deciding(operation)) != 0
                ? STI_OK
                : sti_err_set(err, STI_E_PERMISSION_DENIED, "no rule allows it");
 }

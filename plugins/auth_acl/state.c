@@ -4,7 +4,7 @@
 
 #include "auth_acl.h"
 
-enum { USER_FIELDS = 7, RULE_FIELDS = 6 };
+enum { FIELDS_MAX = 7, RULE_FIELDS = 6, SALT_FIELDS = 2 };
 
 static void state_free(struct sti_shared *shared)
 {
@@ -46,13 +46,17 @@ static struct acl_state *state_new(const char *const *entries, uint32_t count)
 
 static bool entry_parse(struct acl_state *state, char *entry)
 {
-    char *fields[USER_FIELDS + 1];
+    char *fields[FIELDS_MAX + 1];
     int count = 0;
-    while (entry != NULL && count <= USER_FIELDS) {
+    while (entry != NULL && count <= FIELDS_MAX) {
         fields[count++] = strsep(&entry, "\t");
     }
-    if (count == USER_FIELDS && strcmp(fields[0], "user") == 0) {
-        return acl_user_parse(fields + 1, &state->users[state->user_count++]);
+    if (count > 1 && strcmp(fields[0], "user") == 0) {
+        return acl_user_parse(fields + 1, count - 1, &state->users[state->user_count++]);
+    }
+    if (count == SALT_FIELDS && strcmp(fields[0], "salt") == 0) {
+        state->has_salt_key = true;
+        return acl_key_parse(fields[1], &state->salt_key);
     }
     return count == RULE_FIELDS && strcmp(fields[0], "rule") == 0 &&
            acl_rule_parse(fields + 1, state);
@@ -78,6 +82,9 @@ int acl_load(void *self, uint64_t version, const char *const *entries, uint32_t 
                                i);
         }
         at += size;
+    }
+    if (!state->has_salt_key) {
+        state->salt_key = state->user_count > 0 ? state->users[0].signer : acl->verified_key;
     }
     for (size_t i = 0; i < STI_METRIC_SHARDS; i++) {
         pthread_mutex_lock(&acl->shards[i].mu);

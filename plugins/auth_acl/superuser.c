@@ -68,8 +68,8 @@ static int line_read(const char *path, char *out, size_t size)
     return error;
 }
 
-/* Read the password file, and format the entry of the first superuser unless `entry` is NULL. */
-static int from_password_file(struct acl *acl, const struct acl_conf *conf, char *entry,
+/* Read the password file, and add or upgrade the first superuser unless `job` is NULL. */
+static int from_password_file(const struct acl_conf *conf, const struct acl_job *job,
                               struct sti_err *err)
 {
     const char *path = conf->superuser_password_file, *name = first_user(conf, NULL);
@@ -82,8 +82,13 @@ static int from_password_file(struct acl *acl, const struct acl_conf *conf, char
     int error = line_read(path, password, sizeof password);
     int rc = error != 0 ? sti_err_set(err, STI_E_CONFIG, "%s", strerror(error))
                         : acl_password_check(password, err);
-    if (rc == STI_OK && entry != NULL) {
-        acl_user_entry(acl, name, password, entry);
+    if (rc == STI_OK && job != NULL) {
+        const struct acl_user *user = acl_user_find(job->state, name);
+        if (user == NULL) {
+            acl_password_store(job, name, password);
+        } else {
+            acl_password_upgrade(job, user, password);
+        }
     }
     explicit_bzero(password, sizeof password);
     /* The message omits the path: the option may hold the password itself by mistake. */
@@ -151,7 +156,7 @@ int acl_superuser_check(struct acl *acl, const struct acl_conf *conf, struct sti
                            "Set tls, or allow_plaintext in auth_acl");
     }
     if (acl->host->node_state(acl->host->ctx) == STI_NODE_STARTING) {
-        return has_marker(acl, conf) ? STI_OK : from_password_file(acl, conf, NULL, err);
+        return has_marker(acl, conf) ? STI_OK : from_password_file(conf, NULL, err);
     }
     struct acl_state *state = acl_get(acl); /* a reload creates no user */
     const char *name = first_user(conf, state);
@@ -165,13 +170,12 @@ int acl_superuser_check(struct acl *acl, const struct acl_conf *conf, struct sti
     return STI_OK;
 }
 
-int acl_bootstrap(struct acl *acl, const struct acl_state *state, struct sti_auth_change *change,
-                  struct sti_err *err)
+int acl_bootstrap(const struct acl_job *job, struct sti_err *err)
 {
-    const struct acl_conf *conf = atomic_load(&acl->conf);
-    const char *existing = first_user(conf, state);
-    char entry[ACL_ENTRY_SIZE];
-    if (existing != first_user(conf, NULL) && from_password_file(acl, conf, entry, err) == STI_OK) {
+    struct acl *acl = job->acl;
+    const struct acl_conf *conf = job->conf;
+    const char *existing = first_user(conf, job->state);
+    if (existing != first_user(conf, NULL) && from_password_file(conf, job, err) == STI_OK) {
         const struct sti_audit event = {.struct_size = sizeof event,
                                         .allowed = true,
                                         .action = "create",
@@ -179,11 +183,16 @@ int acl_bootstrap(struct acl *acl, const struct acl_state *state, struct sti_aut
                                         .name = first_user(conf, NULL),
                                         .reason = "superuser_password_file"};
         (void)acl->host->audit(acl->host->ctx, &event);
-        change->add(change, entry);
         return STI_OK;
     }
     if (existing != NULL) {
         write_marker(acl, conf, existing);
+    }
+    /* A new cluster may create its superuser before it has reached its feature level. */
+    if (existing != NULL && existing == first_user(conf, NULL) &&
+        (job->command->flags & STI_ACCESS_NEW_ENTRIES) != 0 &&
+        acl_user_find(job->state, existing)->old_token_key != NULL) {
+        (void)from_password_file(conf, job, NULL);
     }
     return existing != NULL || has_certificate(conf) ? STI_OK : STI_E_CONFIG;
 }

@@ -1,20 +1,17 @@
 /* users.c -- passwords and tokens.
  *
- * A password is stored as a SCRAM-SHA-256 verifier (RFC 5802 section 3, RFC 7677; without SASLprep,
- * as in Kafka). A token is signed with a random key that is stored with its user. So every node can
- * check a token with one HMAC, and a new password or a deletion voids all tokens of the user.
+ * A token is signed with a random key that is stored with its user. So every node can check a token
+ * with one HMAC, and a new password or a deletion voids all tokens of the user.
  */
 #include <inttypes.h>
 #include <stdlib.h>
 
 #include <nettle/base16.h>
 #include <nettle/memops.h>
-#include <nettle/pbkdf2.h>
 
 #include "auth_acl.h"
 
 enum {
-    HEX_LEN = 2 * ACL_KEY_LEN,
     SIGNATURE_LEN = 32 /* hex digits: half of the HMAC (RFC 2104 section 5) */
 };
 
@@ -52,86 +49,31 @@ int acl_password_check(const char *password, struct sti_err *err)
                              ACL_PASSWORD_MIN, ACL_PASSWORD_MAX);
 }
 
-/* ---- verifiers ----------------------------------------------------------------------------- */
+/* ---- passwords ----------------------------------------------------------------------------- */
 
-static void sign(const struct hmac_sha256_ctx *key, const void *data, size_t len,
-                 uint8_t out[ACL_KEY_LEN])
+void acl_sign(const struct hmac_sha256_ctx *key, const void *data, size_t len,
+              uint8_t out[ACL_KEY_LEN])
 {
     struct hmac_sha256_ctx ctx = *key;
     hmac_sha256_update(&ctx, len, data);
     hmac_sha256_digest(&ctx, ACL_KEY_LEN, out);
 }
 
-static void scram(const void *password, size_t len, const uint8_t salt[ACL_KEY_LEN],
-                  uint32_t iterations, uint8_t stored_key[ACL_KEY_LEN],
-                  uint8_t server_key[ACL_KEY_LEN])
-{
-    uint8_t key[ACL_KEY_LEN];
-    struct hmac_sha256_ctx salted;
-    struct sha256_ctx hash;
-    pbkdf2_hmac_sha256(len, password, iterations, ACL_KEY_LEN, salt, sizeof key, key);
-    hmac_sha256_set_key(&salted, sizeof key, key);
-    sign(&salted, "Server Key", 10, server_key);
-    sign(&salted, "Client Key", 10, key);
-    sha256_init(&hash);
-    sha256_update(&hash, sizeof key, key);
-    sha256_digest(&hash, ACL_KEY_LEN, stored_key);
-}
-
-void acl_user_entry(struct acl *acl, const char *name, const char *password,
-                    char entry[ACL_ENTRY_SIZE])
-{
-    enum { SALT, STORED_KEY, SERVER_KEY, TOKEN_KEY, KEYS };
-    uint8_t keys[KEYS][ACL_KEY_LEN];
-    uint32_t iterations = (uint32_t)atomic_load(&acl->conf)->password_iterations;
-    acl->host->random(acl->host->ctx, keys, sizeof keys);
-    scram(password, strlen(password), keys[SALT], iterations, keys[STORED_KEY], keys[SERVER_KEY]);
-    char *at = entry + snprintf(entry, ACL_ENTRY_SIZE, "user\t%s\t%u", name, iterations);
-    for (int i = 0; i < KEYS; i++, at += HEX_LEN) {
-        *at++ = '\t';
-        base16_encode_update(at, ACL_KEY_LEN, keys[i]);
-    }
-    *at = '\0';
-}
-
-static bool key_parse(const char *hex, uint8_t out[ACL_KEY_LEN])
-{
-    struct base16_decode_ctx ctx;
-    size_t len = 0;
-    base16_decode_init(&ctx);
-    return strlen(hex) == HEX_LEN && base16_decode_update(&ctx, &len, out, HEX_LEN, hex) &&
-           len == ACL_KEY_LEN;
-}
-
-bool acl_user_parse(char *const *fields, struct acl_user *out)
-{
-    uint8_t token_key[ACL_KEY_LEN];
-    unsigned long iterations = strtoul(fields[1], NULL, 10);
-    if (acl_user_check(fields[0], NULL) != STI_OK || iterations == 0 ||
-        iterations > ACL_ITERATIONS_MAX || !key_parse(fields[2], out->salt) ||
-        !key_parse(fields[3], out->stored_key) || !key_parse(fields[5], token_key)) {
-        return false;
-    }
-    out->name = fields[0];
-    out->iterations = (uint32_t)iterations;
-    hmac_sha256_set_key(&out->signer, sizeof token_key, token_key);
-    return true;
-}
-
 /* Check a password. Browsers and Prometheus send it with each request, so correct passwords are
  * cached. A wrong password always costs the slow hash. */
-static bool password_matches(struct acl *acl, const struct acl_user *user,
+static bool password_matches(struct acl *acl, const struct acl_verifier *verifier,
                              const struct sti_credentials *from)
 {
-    uint8_t quick[ACL_KEY_LEN], stored_key[ACL_KEY_LEN], server_key[ACL_KEY_LEN];
+    uint8_t quick[ACL_KEY_LEN];
+    struct acl_verifier given = *verifier;
     struct hmac_sha256_ctx key = acl->verified_key;
-    hmac_sha256_update(&key, ACL_KEY_LEN, user->stored_key);
-    sign(&key, from->secret, from->secret_len, quick);
+    hmac_sha256_update(&key, ACL_KEY_LEN, verifier->stored_key);
+    acl_sign(&key, from->secret, from->secret_len, quick);
     if (memeql_sec(acl->verified[quick[0]], quick, ACL_KEY_LEN)) {
         return true;
     }
-    scram(from->secret, from->secret_len, user->salt, user->iterations, stored_key, server_key);
-    if (!memeql_sec(stored_key, user->stored_key, ACL_KEY_LEN)) {
+    acl_verifier_compute(&given, from->secret, from->secret_len);
+    if (!memeql_sec(given.stored_key, verifier->stored_key, verifier->mechanism->len)) {
         return false;
     }
     memcpy(acl->verified[quick[0]], quick, ACL_KEY_LEN);
@@ -140,10 +82,9 @@ static bool password_matches(struct acl *acl, const struct acl_user *user,
 
 /* ---- tokens -------------------------------------------------------------------------------- */
 
-static int plaintext_check(const struct acl_conf *conf, const struct sti_credentials *from,
-                           struct sti_err *err)
+int acl_plaintext_check(struct acl *acl, const struct sti_credentials *from, struct sti_err *err)
 {
-    return from->encrypted || conf->allow_plaintext
+    return from->encrypted || atomic_load(&acl->conf)->allow_plaintext
                ? STI_OK
                : sti_err_set(err, STI_E_UNAUTHENTICATED,
                              "passwords and tokens are refused without TLS: connect with TLS, or "
@@ -154,40 +95,52 @@ static void token_sign(const struct acl_user *user, const char *text, size_t len
                        char out[SIGNATURE_LEN])
 {
     uint8_t signature[ACL_KEY_LEN];
-    sign(&user->signer, text, len, signature);
+    acl_sign(&user->signer, text, len, signature);
     base16_encode_update(out, SIGNATURE_LEN / 2, signature);
+}
+
+void acl_token_issue(struct acl *acl, const struct acl_user *user, struct sti_token *out)
+{
+    int64_t lifetime_ms = atomic_load(&acl->conf)->token_lifetime_ms;
+    *out = (struct sti_token){.expires_in_ms = (uint64_t)lifetime_ms};
+    int len = snprintf(out->text, sizeof out->text, "%s~%" PRId64 "~", user->name,
+                       sti_now_ms(acl->host) + lifetime_ms);
+    token_sign(user, out->text, (size_t)len, out->text + len);
+    (void)snprintf(out->principal, sizeof out->principal, ACL_USER "%s", user->name);
 }
 
 int acl_login(void *self, const struct sti_credentials *from, struct sti_token *out,
               struct sti_err *err)
 {
+    static const uint8_t salt[ACL_KEY_LEN];
     struct acl *acl = self;
-    const struct acl_conf *conf = atomic_load(&acl->conf);
     /* An unknown user takes as long as a wrong password. */
-    const struct acl_user unknown = {.iterations = (uint32_t)conf->password_iterations};
+    const struct acl_verifier unknown = {
+        .mechanism = acl_mechanism(STI_SCRAM_SHA_256),
+        .salt = salt,
+        .salt_len = sizeof salt,
+        .iterations = (uint32_t)atomic_load(&acl->conf)->password_iterations};
     *out = (struct sti_token){0};
-    int rc = plaintext_check(conf, from, err);
+    int rc = acl_plaintext_check(acl, from, err);
     if (rc != STI_OK) {
         return rc;
     }
     struct acl_state *state = acl_get(acl);
     const struct acl_user *user = acl_user_find(state, from->identity);
     if (from->secret_len > 0 && from->secret_len <= ACL_PASSWORD_MAX &&
-        password_matches(acl, user == NULL ? &unknown : user, from) && user != NULL) {
-        int len = snprintf(out->text, sizeof out->text, "%s~%" PRId64 "~", user->name,
-                           sti_now_ms(acl->host) + conf->token_lifetime_ms);
-        token_sign(user, out->text, (size_t)len, out->text + len);
-        (void)snprintf(out->principal, sizeof out->principal, ACL_USER "%s", user->name);
-        out->expires_in_ms = (uint64_t)conf->token_lifetime_ms;
+        password_matches(acl, user == NULL ? &unknown : &user->verifiers[0], from) &&
+        user != NULL) {
+        acl_token_issue(acl, user, out);
     } else {
-        rc = sti_err_set(err, STI_E_UNAUTHENTICATED, "wrong user name or password");
+        rc = sti_err_set(err, STI_E_UNAUTHENTICATED, ACL_WRONG_PASSWORD);
     }
     sti_shared_unref(&state->shared);
     return rc;
 }
 
-/* Verify the signature and the expiry of a token. @param name  out: the name of its user */
-static int token_check(struct acl *acl, const struct sti_credentials *from,
+/* Verify the signature of a token and, if it `expires`, its time.
+ * @param name  out: the name of its user */
+static int token_check(struct acl *acl, const struct sti_credentials *from, bool expires,
                        char name[ACL_USER_MAX + 1], struct sti_err *err)
 {
     static const struct acl_user unknown;
@@ -213,7 +166,7 @@ static int token_check(struct acl *acl, const struct sti_credentials *from,
     while (++end < token + len - 1) {
         expires_ms = expires_ms * 10 + (uint64_t)(*end - '0');
     }
-    return (uint64_t)sti_now_ms(acl->host) < expires_ms
+    return !expires || (uint64_t)sti_now_ms(acl->host) < expires_ms
                ? STI_OK
                : sti_err_set(err, STI_E_UNAUTHENTICATED,
                              "the token of %s has expired: log in again", name);
@@ -236,12 +189,13 @@ int acl_authenticate(void *self, const struct sti_credentials *from, char *princ
 {
     struct acl *acl = self;
     const struct acl_conf *conf = atomic_load(&acl->conf);
-    if (strcmp(from->mechanism, "bearer") == 0) {
+    bool bearer = strcmp(from->mechanism, "bearer") == 0;
+    if (bearer || strcmp(from->mechanism, "session") == 0) {
         char name[ACL_USER_MAX + 1];
         name[0] = '\0';
-        int rc = plaintext_check(conf, from, err);
+        int rc = acl_plaintext_check(acl, from, err);
         if (rc == STI_OK) {
-            rc = token_check(acl, from, name, err);
+            rc = token_check(acl, from, bearer, name, err);
         }
         return rc == STI_OK ? principal_set(principal, principal_max, ACL_USER, name, err) : rc;
     }

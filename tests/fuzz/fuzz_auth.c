@@ -1,4 +1,4 @@
-/* fuzz_auth.c -- fuzzes auth_acl with tokens, and with commands that change users and rules. The
+/* fuzz_auth.c -- fuzzes auth_acl with tokens, SCRAM messages, and commands that change users and rules. The
  * commands pass through the broker's state machine and back to the plugin.
  *
  * The input is a list of steps. A step has three bytes (kind, operation, resource) and two strings,
@@ -11,7 +11,7 @@
 
 extern const struct sti_plugin sti_plugin;
 
-enum { STEPS_MAX = 40, TOKEN = 8, AUTHORIZE, CERTIFICATE, ENTRY, KINDS };
+enum { STEPS_MAX = 40, TOKEN = 8, AUTHORIZE, CERTIFICATE, ENTRY, SCRAM, VERIFIER, KINDS };
 
 static struct acl *acl;
 static struct catalog catalog = {.mu = PTHREAD_MUTEX_INITIALIZER};
@@ -40,9 +40,13 @@ static void on_acl(void *arg, const struct sti_acl *rule)
     FUZZ_EXPECT(arg == NULL && acl_rule_exists(acl->shards[0].state, rule));
 }
 
-static void manage(int what, const struct sti_acl *rule)
+static void manage(int what, const struct sti_acl *rule, const struct sti_verifier *verifier,
+                   uint32_t flags)
 {
-    const struct sti_access_command command = {.operation = what,
+    const struct sti_access_command command = {.struct_size = sizeof command,
+                                               .operation = what,
+                                               .flags = flags,
+                                               .verifier = verifier,
                                                .user = rule->principal,
                                                .password = rule->name,
                                                .acls = &rule,
@@ -61,11 +65,12 @@ static void manage(int what, const struct sti_acl *rule)
         cat_publish(&catalog, next);
         FUZZ_EXPECT(acl_load(acl, next->access->version, next->access->entries, next->access->count,
                              NULL) == STI_OK);
-        FUZZ_EXPECT(what < STI_ACCESS_ADD_ACLS
-                        ? (acl_user_find(acl->shards[0].state, command.user) == NULL) ==
-                              (what == STI_ACCESS_DELETE_USER)
-                        : acl_rule_exists(acl->shards[0].state, rule) ==
-                              (what == STI_ACCESS_ADD_ACLS));
+        FUZZ_EXPECT(
+            what == STI_ACCESS_DELETE_VERIFIER ||
+            (what < STI_ACCESS_ADD_ACLS || what == STI_ACCESS_SET_VERIFIER
+                 ? (acl_user_find(acl->shards[0].state, command.user) == NULL) ==
+                       (what == STI_ACCESS_DELETE_USER)
+                 : acl_rule_exists(acl->shards[0].state, rule) == (what == STI_ACCESS_ADD_ACLS)));
         free(bytes);
     }
     for (size_t i = 0; i < 4; i++) {
@@ -81,25 +86,52 @@ static bool matches(const char *pattern, const char *name)
     return strncmp(pattern, name, len + (pattern[len] == '\0')) == 0;
 }
 
+/* True if a rule decides the request when it denies. */
+static bool names(const struct sti_acl *rule, int operation)
+{
+    return rule->operation == operation || rule->operation == STI_OP_ALL ||
+           (operation == STI_OP_DESCRIBE_CONFIGS && rule->operation == STI_OP_DESCRIBE) ||
+           (operation == STI_OP_ALTER_CONFIGS && rule->operation == STI_OP_ALTER);
+}
+
+/* True if a rule decides the request when it allows. */
+static bool grants(const struct sti_acl *rule, int operation)
+{
+    bool cluster = rule->resource == STI_RESOURCE_CLUSTER;
+    if (cluster && operation == STI_OP_CREATE) {
+        return rule->operation == operation;
+    }
+    return names(rule, operation) ||
+           (operation == STI_OP_DESCRIBE_CONFIGS && rule->operation == STI_OP_ALTER_CONFIGS) ||
+           ((operation == STI_OP_DESCRIBE || operation == STI_OP_DESCRIBE_CONFIGS) &&
+            (!cluster || rule->operation == STI_OP_ALTER));
+}
+
 static void authorize(const struct sti_acl *ask)
 {
     const struct acl_state *state = acl->shards[0].state;
     const struct sti_request request = {.principal = ask->principal};
-    bool allowed = false, denied = false;
+    bool allowed = false, denied = false, creates_all = false, creates_none = false;
     bool got =
         acl_authorize(acl, &request, ask->operation, ask->resource, ask->name, NULL) == STI_OK;
     for (uint32_t i = 0; i < state->rule_count; i++) {
         const struct sti_acl *rule = &state->rules[i].acl;
         if (rule->resource == ask->resource && matches(rule->principal, ask->principal) &&
             matches(rule->name, ask->name)) {
-            bool same = rule->operation == ask->operation || rule->operation == STI_OP_ALL;
             bool hidden = rule->resource == STI_RESOURCE_TOPIC &&
                           sti_topic_is_internal(ask->name) && strchr(rule->name, '*') != NULL;
-            denied |= rule->deny && same;
-            allowed |= !rule->deny && !hidden && (same || ask->operation == STI_OP_DESCRIBE);
+            denied |= rule->deny && names(rule, ask->operation);
+            allowed |= !rule->deny && !hidden && grants(rule, ask->operation);
+        }
+        if (rule->resource == STI_RESOURCE_CLUSTER && matches(rule->principal, ask->principal)) {
+            creates_all |= !rule->deny && grants(rule, STI_OP_CREATE);
+            creates_none |= rule->deny && names(rule, STI_OP_CREATE);
         }
     }
-    denied |= ask->operation < STI_OP_READ || ask->operation > STI_OP_DESCRIBE ||
+    allowed |= creates_all && !creates_none && ask->operation == STI_OP_CREATE &&
+               ask->resource == STI_RESOURCE_TOPIC && !sti_topic_is_internal(ask->name);
+    denied |= ask->operation < STI_OP_READ || ask->operation > STI_OP_ALTER_CONFIGS ||
+              ask->operation == STI_OP_CLUSTER_ACTION || ask->operation == STI_OP_ALL ||
               (acl_is(ask->principal, ACL_USER) &&
                acl_user_find(state, ask->principal + ACL_KIND_LEN) == NULL);
     FUZZ_EXPECT(got == (allowed && !denied) || ask->resource == STI_RESOURCE_TOPIC_PREFIX ||
@@ -136,6 +168,50 @@ static void token(const char *user, const char *password, uint8_t at, uint8_t bi
     }
 }
 
+static int scram_step(struct sti_exchange *exchange, const char *mechanism, const char *text)
+{
+    size_t len = strlen(text);
+    char *exact = memcpy(malloc(len + (len == 0)), text, len);
+    const struct sti_credentials from = {
+        .mechanism = mechanism, .secret = exact, .secret_len = (uint32_t)len, .encrypted = true};
+    struct sti_token out;
+    int rc = acl_exchange(acl, &from, exchange, &out, NULL);
+    FUZZ_EXPECT(!exchange->complete && out.text[0] == '\0' &&
+                exchange->reply_len < sizeof exchange->reply);
+    free(exact);
+    return rc;
+}
+
+/* No messages log in, because the fuzzer cannot compute a proof. A $ stands for the nonce. */
+static void scram(const char *mechanism, const char *first, const char *final)
+{
+    struct sti_exchange exchange = {.struct_size = sizeof exchange};
+    char message[4096];
+    (void)scram_step(&exchange, mechanism, first);
+    const char *nonce = (const char *)exchange.reply + 2, *mark = strchr(final, '$');
+    if (mark != NULL) {
+        (void)snprintf(message, sizeof message, "%.*s%.*s%s", (int)(mark - final), final,
+                       (int)strcspn(nonce, ","), nonce, mark + 1);
+    }
+    FUZZ_EXPECT(scram_step(&exchange, mechanism, mark == NULL ? final : message) ==
+                STI_E_UNAUTHENTICATED);
+}
+
+/* The principal is the user, and the name is the salt. A rule that denies deletes the verifier. */
+static void change_verifier(const char *mechanism, const struct sti_acl *rule)
+{
+    static const uint8_t salted[ACL_DIGEST_MAX];
+    const struct sti_verifier verifier = {.iterations = 4096,
+                                          .mechanism = mechanism,
+                                          .salt = (const uint8_t *)rule->name,
+                                          .salt_len = (uint32_t)strlen(rule->name),
+                                          .salted_password = salted,
+                                          .salted_password_len =
+                                              (uint32_t)acl_mechanism(mechanism)->len};
+    manage(rule->deny ? STI_ACCESS_DELETE_VERIFIER : STI_ACCESS_SET_VERIFIER, rule, &verifier,
+           STI_ACCESS_NEW_ENTRIES);
+}
+
 static char *text_take(const uint8_t **data, size_t *len)
 {
     const uint8_t *end = memchr(*data, '|', *len);
@@ -166,17 +242,22 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
                                      .operation = (int8_t)operation % 40,
                                      .resource = resource % 8,
                                      .deny = resource >= 128};
+        const char *mechanism = operation % 2 == 0 ? STI_SCRAM_SHA_256 : STI_SCRAM_SHA_512;
         if (what == TOKEN) {
             token(first, second, operation, resource);
         } else if (what == AUTHORIZE) {
             authorize(&rule);
         } else if (what == CERTIFICATE) {
             (void)accepts("x509", first, 0);
+        } else if (what == SCRAM) {
+            scram(mechanism, first, second);
+        } else if (what == VERIFIER) {
+            change_verifier(mechanism, &rule);
         } else if (what == ENTRY) { /* must be the last step: it changes the plugin's entries */
             (void)acl_load(acl, 0, &rule.principal, 1, NULL);
             len = 0;
         } else {
-            manage(what, &rule);
+            manage(what, &rule, NULL, resource % 128u / 8u);
         }
         free(first);
         free(second);

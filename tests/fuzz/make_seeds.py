@@ -228,6 +228,11 @@ def auth():
     seed("auth", "rules", user + b"\5\10\2User:a|*|\5\1\202User:*|s*|\5\1\3Cert:c|g|\5\5\1Cert:*||\11\1\2User:a|se|\11\6\2User:a|__t|"
          b"\11\1\4User:a|t|\11\6\1Cert:c||\7\0\0||\6\1\3Cert:c|g|\3\0\0a||")
     seed("auth", "user-entry", b"\13\0\0user\ta\t4096" + (b"\t" + key) * 4)
+    final = b"c=biws,r=$,p=" + b"A" * 43 + b"="
+    seed("auth", "scram", b"\1\0\40a|password|\14\0\0n,,n=a,r=x|" + final + b"|\15\1\0b|" + b"s" * 512 + b"|\14\1\0y,a=b,n=b,r=" + b"x" * 688 +
+         b"|c=eSxhPWIs,r=$,p=" + b"A" * 86 + b"==|\15\0\0b|salt|\15\1\200b||\15\0\200b||\14\0\0n,,n=b,r=x,e=1|" + final)
+    seed("auth", "operations", b"\5\3\41Cert:*||\5\12\42Cert:c|t|\5\13\41Cert:c||\11\3\2Cert:c|u|\11\11\2Cert:c|t|\11\5\2Cert:c|t|\11\6\1Cert:c||")
+    seed("auth", "verifier-entry", b"\13\0\0user\ta\t" + key + b"\tSCRAM-SHA-512:4096:00" + (b":" + key * 2) * 2)
     seed("auth", "rule-entry", b"\13\0\0rule\tUser:a\ttopic\tt*\twrite\tallow")
 
 
