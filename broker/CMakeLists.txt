@@ -6,7 +6,7 @@ add_library(streamit_broker STATIC plugin.c options.c
   partition/manager.c partition/partition.c partition/state.c partition/append.c partition/acks.c partition/role.c partition/replica.c partition/isr.c partition/replica_failure.c partition/watermark_checkpoint.c partition/table.c partition/open_queue.c partition/open.c partition/reopen.c partition/repair.c partition/replica_verify.c partition/stall.c
   partition/producer_id.c partition/producer_state.c partition/idempotence.c partition/refusals.c partition/epochs.c partition/epoch_bump.c partition/discarded.c partition/retention.c partition/cleaner_checkpoint.c partition/timestamp.c
   cluster/cluster.c cluster/membership.c cluster/controller.c cluster/maintenance.c cluster/describe.c cluster/restart_election.c cluster/unclean_recovery.c cluster/peer_service.c cluster/producer_ids.c cluster/state.c cluster/impairment.c cluster/watchdog.c
-  users/users.c users/logins.c
+  users/users.c users/logins.c users/filters.c users/quotas.c
   compaction/compaction.c compaction/cleaner.c compaction/filter.c compaction/offset_map.c compaction/output.c compaction/tombstone_horizon.c compaction/stale_replica.c
   topics/apply.c topics/admin.c topics/validate.c topics/settings.c topics/owners.c topics/create.c topics/alter.c topics/delete.c topics/autocreate.c topics/declared.c topics/applied_index.c topics/describe.c topics/orphans.c topics/metrics.c
   requests/requests.c requests/produce.c requests/produce_queue.c requests/fetch.c requests/fetch_compacted.c requests/await.c requests/list_offsets.c requests/timings.c requests/topology.c

@@ -25,6 +25,7 @@ enum {
     CAT_LEVEL_CLASSIC_GROUPS = 3,  /* groups whose members compute the assignment */
     CAT_LEVEL_PRODUCER_KEY = 3,    /* producer IDs have owners (decision 0071) */
     CAT_LEVEL_KAFKA_SETTINGS = 3,  /* the topic settings that only Kafka's tools need */
+    CAT_LEVEL_KAFKA_ACCESS = 3,    /* SCRAM verifiers, more operations, quotas (decision 0079) */
     CAT_LEVEL = 3                  /* the highest level that this release supports */
 };
 

@@ -60,6 +60,8 @@ const char *quota_kind_name(enum quota_kind kind)
 struct quota_rules {
     uint64_t generation, window_ns;
     struct sti_option_rows rows; /* of struct quota_rule */
+    struct quota_stored *stored; /* freed when it is replaced */
+    size_t stored_count;
 };
 
 static const char *rule_name(const struct quota_rule *rule, enum quota_by by)
@@ -84,6 +86,47 @@ static const struct quota_rule *rule_for(const struct sti_option_rows *rows, enu
     return any;
 }
 
+struct stored_key {
+    enum quota_by by;
+    const char *name;
+};
+
+static int compare_stored(const void *a, const void *b)
+{
+    const struct stored_key *key = a;
+    const struct quota_stored *row = b;
+    return key->by != row->by ? (int)key->by - (int)row->by : strcmp(key->name, row->name);
+}
+
+/* Overwrite the rates that are stored for a name. @return false if it has no stored rule */
+static bool stored_apply(const struct quota_rules *rules, enum quota_by by, const char *name,
+                         int64_t rate[QUOTA_KINDS])
+{
+    const struct quota_stored *row =
+        rules->stored_count == 0 ? NULL
+                                 : bsearch(&(struct stored_key){by, name}, rules->stored,
+                                           rules->stored_count, sizeof *row, compare_stored);
+    for (int k = 0; row != NULL && k < QUOTA_KINDS; k++) {
+        rate[k] = row->rate[k] > 0 ? MIN(row->rate[k], RATE_MAX) : rate[k];
+    }
+    return row != NULL;
+}
+
+/* Find the rates of a name. @return false if no rule applies to it */
+static bool rates_for(const struct quota_rules *rules, enum quota_by by, const char *name,
+                      int64_t rate[QUOTA_KINDS])
+{
+    const struct quota_rule *rule = rule_for(&rules->rows, by, name);
+    bool found = rule != NULL;
+    for (int k = 0; k < QUOTA_KINDS; k++) {
+        rate[k] = found ? rule->rate[k] : 0;
+    }
+    if (rule == NULL || strcmp(rule_name(rule, by), ANY) == 0) {
+        found |= stored_apply(rules, by, ANY, rate);
+    }
+    return stored_apply(rules, by, name, rate) || found;
+}
+
 int quota_check(const struct quota_conf *conf, struct sti_err *err)
 {
     for (size_t i = 0; i < conf->rules.count; i++) {
@@ -106,10 +149,10 @@ int quota_check(const struct quota_conf *conf, struct sti_err *err)
 /* ---- entities: the client IDs and principals whose usage is tracked ------------------------- */
 
 struct quota_entity {
-    struct quota_entity *next;     /* in its hash slot */
-    struct list_node lru;          /* in shard->lru */
-    const struct quota_rule *rule; /* from the rules of `generation`; NULL: unlimited */
-    uint64_t generation, hash;
+    struct quota_entity *next; /* in its hash slot */
+    struct list_node lru;      /* in shard->lru */
+    uint64_t generation;       /* of the rules that gave `rate` */
+    uint64_t hash;
     uint64_t full_ns[QUOTA_KINDS]; /* when the bucket is full again */
     int64_t rate[QUOTA_KINDS];     /* the rate on which full_ns is based */
     uint64_t logged_us;            /* when a refusal was last logged; 0: never */
@@ -167,14 +210,13 @@ static struct quota_entity *entity_new(struct quota *q, struct quota_shard *shar
     return e;
 }
 
-/* Give an entity its rule from the current rules, and convert its debt to the new rate. */
+/* Give an entity its rates from the current rules, and convert its debt to them. */
 static void entity_apply_rule(struct quota_entity *e, const struct quota_rules *rules,
-                              const struct quota_rule *rule, uint64_t now_ns)
+                              const int64_t rates[QUOTA_KINDS], uint64_t now_ns)
 {
-    e->rule = rule;
     e->generation = rules->generation;
     for (int k = 0; k < QUOTA_KINDS; k++) {
-        int64_t rate = rule == NULL ? 0 : rule->rate[k];
+        int64_t rate = rates[k];
         if (rate <= 0 || e->rate[k] <= 0 || e->full_ns[k] <= now_ns) {
             e->full_ns[k] = now_ns;
         } else if (rate != e->rate[k]) {
@@ -187,7 +229,7 @@ static void entity_apply_rule(struct quota_entity *e, const struct quota_rules *
 }
 
 /* Find or create the entity of a name, update its rule, and mark it as most recently used.
- * @return NULL if no rule limits it
+ * @return NULL if it is not tracked, because no rule applies to it
  * @locks shard->mu held */
 static struct quota_entity *entity_use(struct quota *q, const struct quota_rules *rules,
                                        struct quota_shard *shard, enum quota_by by,
@@ -199,18 +241,18 @@ static struct quota_entity *entity_use(struct quota *q, const struct quota_rules
         e = e->next;
     }
     if (e == NULL || e->generation != rules->generation) {
-        const struct quota_rule *rule = rule_for(&rules->rows, by, name);
-        if (e == NULL) {
-            e = rule == NULL ? NULL : entity_new(q, shard, name, len, hash);
+        int64_t rates[QUOTA_KINDS];
+        if (rates_for(rules, by, name, rates) && e == NULL) {
+            e = entity_new(q, shard, name, len, hash);
         }
         if (e == NULL) {
             return NULL;
         }
-        entity_apply_rule(e, rules, rule, now_ns);
+        entity_apply_rule(e, rules, rates, now_ns);
     }
     list_remove(&e->lru);
     list_push_front(&shard->lru, &e->lru);
-    return e->rule == NULL ? NULL : e;
+    return e;
 }
 
 /* ---- buckets -------------------------------------------------------------------------------- */
@@ -367,6 +409,7 @@ uint64_t quota_left(struct quota *q, const struct sti_request *request, enum quo
 void quota_init(struct quota *q, const struct sti_host *host)
 {
     q->host = host;
+    pthread_mutex_init(&q->rules_mu, NULL);
     for (int by = 0; by < QUOTA_BYS; by++) {
         for (int i = 0; i < QUOTA_SHARDS; i++) {
             pthread_mutex_init(&q->shards[by][i].mu, NULL);
@@ -406,7 +449,12 @@ void quota_fini(struct quota *q)
             pthread_mutex_destroy(&shard->mu);
         }
     }
-    free(atomic_load(&q->rules));
+    struct quota_rules *rules = atomic_load(&q->rules);
+    if (rules != NULL) {
+        free(rules->stored);
+    }
+    free(rules);
+    pthread_mutex_destroy(&q->rules_mu);
 }
 
 /* Wait until no thread uses the rules that were replaced. */
@@ -420,29 +468,26 @@ static void wait_for_readers(struct quota *q)
     }
 }
 
-int quota_set(struct quota *q, const struct quota_conf *conf, struct sti_err *err)
+/* Replace the rules by a copy of `next`. @return STI_OK, STI_E_NO_MEMORY
+ * @locks q->rules_mu held */
+static int rules_replace(struct quota *q, struct quota_rules next, struct sti_err *err)
 {
+    STI_ASSERT_LOCKED(&q->rules_mu);
     uint32_t active[QUOTA_KINDS] = {0};
-    int rc = quota_check(conf, err);
-    if (rc != STI_OK) {
-        return rc;
-    }
-    struct quota_rules *rules = calloc(1, sizeof *rules), *old = atomic_load(&q->rules);
+    struct quota_rules *rules = malloc(sizeof *rules), *old = atomic_load(&q->rules);
     if (rules == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "broker.quotas: out of memory");
     }
-    if (old == NULL) { /* the size of the hash tables is fixed by the first configuration */
-        q->shard_max = (uint32_t)((conf->entities_max + QUOTA_SHARDS - 1) / QUOTA_SHARDS);
-    }
-    *rules = (struct quota_rules){.generation = old == NULL ? 1 : old->generation + 1,
-                                  .window_ns = (uint64_t)conf->window_ms * 1000000u,
-                                  .rows = conf->rules};
-    for (size_t i = 0; i < conf->rules.count; i++) {
-        const struct quota_rule *rule = conf->rules.rows[i];
-        for (int k = 0; k < QUOTA_KINDS; k++) {
-            active[k] |= rule->rate[k] == 0        ? 0
-                         : rule->client_id != NULL ? 1u << QUOTA_CLIENT_ID
-                                                   : 1u << QUOTA_PRINCIPAL;
+    *rules = next;
+    rules->generation++;
+    for (int k = 0; k < QUOTA_KINDS; k++) {
+        for (size_t i = 0; i < rules->rows.count; i++) {
+            const struct quota_rule *rule = rules->rows.rows[i];
+            enum quota_by by = rule->client_id != NULL ? QUOTA_CLIENT_ID : QUOTA_PRINCIPAL;
+            active[k] |= rule->rate[k] == 0 ? 0 : 1u << by;
+        }
+        for (size_t i = 0; i < rules->stored_count; i++) {
+            active[k] |= rules->stored[i].rate[k] == 0 ? 0 : 1u << rules->stored[i].by;
         }
     }
     atomic_store(&q->rules, rules);
@@ -452,4 +497,38 @@ int quota_set(struct quota *q, const struct quota_conf *conf, struct sti_err *er
     wait_for_readers(q);
     free(old);
     return STI_OK;
+}
+
+int quota_set(struct quota *q, const struct quota_conf *conf, struct sti_err *err)
+{
+    struct quota_rules next = {0};
+    int rc = quota_check(conf, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+    pthread_mutex_lock(&q->rules_mu);
+    const struct quota_rules *old = atomic_load(&q->rules);
+    if (old == NULL) { /* the size of the hash tables is fixed by the first configuration */
+        q->shard_max = (uint32_t)((conf->entities_max + QUOTA_SHARDS - 1) / QUOTA_SHARDS);
+    } else {
+        next = *old;
+    }
+    next.window_ns = (uint64_t)conf->window_ms * 1000000u;
+    next.rows = conf->rules;
+    rc = rules_replace(q, next, err);
+    pthread_mutex_unlock(&q->rules_mu);
+    return rc;
+}
+
+int quota_store(struct quota *q, struct quota_stored *rows, size_t count, struct sti_err *err)
+{
+    pthread_mutex_lock(&q->rules_mu);
+    struct quota_rules next = *atomic_load(&q->rules);
+    struct quota_stored *old = next.stored;
+    next.stored = rows;
+    next.stored_count = count;
+    int rc = rules_replace(q, next, err);
+    pthread_mutex_unlock(&q->rules_mu);
+    free(rc == STI_OK ? old : rows);
+    return rc;
 }

@@ -4,6 +4,9 @@
  * rule of its own. A request must be within the quotas of both its client ID and its principal.
  * Principals that use the same client ID have separate buckets for it.
  *
+ * Rules come from the configuration, or are stored in the cluster. For each rate the first of these
+ * applies: the client's stored rate, its configured rule, the stored rate "*", the configured "*".
+ *
  * Each quota is a token bucket that holds rate x window tokens, and starts full. A request is
  * accepted while the bucket is not empty, and may overdraw it. So a batch that is larger than the
  * bucket only delays the next one, by at most QUOTA_DEBT_MAX_MS.
@@ -45,6 +48,13 @@ struct quota_rule {
     int64_t rate[QUOTA_KINDS];         /* per second; 0: no limit */
 };
 
+/* A rule that is stored in the cluster. */
+struct quota_stored {
+    enum quota_by by;
+    int64_t rate[QUOTA_KINDS]; /* per second; 0: not set */
+    char name[QUOTA_NAME_MAX + 1];
+};
+
 struct quota_conf {
     struct sti_option_rows rules; /* of struct quota_rule */
     int64_t window_ms, entities_max;
@@ -66,7 +76,8 @@ struct quota {
     const struct sti_host *host;
     _Atomic uint32_t active[QUOTA_KINDS]; /* bit 1 << enum quota_by: such a rule exists */
     struct quota_rules *_Atomic rules;    /* set by quota_set; read under the lock of a shard */
-    uint32_t shard_max;                   /* the most entities in a shard */
+    pthread_mutex_t rules_mu; /* held while `rules` is replaced; before the locks of shards */
+    uint32_t shard_max;       /* the most entities in a shard */
     struct quota_shard shards[QUOTA_BYS][QUOTA_SHARDS];
     struct sti_metric *throttled[QUOTA_BYS][QUOTA_KINDS], *entities, *evicted;
 };
@@ -89,6 +100,9 @@ void quota_fini(struct quota *q);
  * @param conf  its rules are borrowed until the next quota_set or quota_fini returns
  * @return STI_OK, STI_E_CONFIG, STI_E_NO_MEMORY */
 int quota_set(struct quota *q, const struct quota_conf *conf, struct sti_err *err);
+/* Replace the stored rules, after the first quota_set.
+ * @param rows  given; sorted by `by`, then by name  @return STI_OK, STI_E_NO_MEMORY */
+int quota_store(struct quota *q, struct quota_stored *rows, size_t count, struct sti_err *err);
 /* Check the rules without using them. @return STI_OK, STI_E_CONFIG */
 int quota_check(const struct quota_conf *conf, struct sti_err *err);
 

@@ -460,6 +460,34 @@ static void test_reload(void **state)
     assert_int_equal(fix->vt->find_leader(fix->self, &c, "t", 0, &node, &err), STI_OK);
 }
 
+/* A stored rate overrides a configured one, but a default never overrides a client's own rule. */
+static void test_stored(void **state)
+{
+    (void)state;
+    struct bench *b = bench_new(3, (const struct quota_rule[]){{"*", NULL, {1000, 2000, 0}},
+                                                               {"a", NULL, {3000, 4000, 0}},
+                                                               {"b", NULL, {5000, 0, 0}}});
+    const struct quota_stored rows[] = {{QUOTA_CLIENT_ID, {100}, "*"},
+                                        {QUOTA_CLIENT_ID, {0, 200}, "a"},
+                                        {QUOTA_PRINCIPAL, {10}, "User:slow"}};
+    const struct sti_request a = who("a", "p"), own = who("b", "p"), other = who("c", "p"),
+                             slow = who("a", "User:slow");
+    assert_int_equal(quota_left(&b->q, &a, QUOTA_FETCH_BYTES, S), 4000);
+    void *copy = malloc(sizeof rows);
+    assert_non_null(copy);
+    assert_int_equal(quota_store(&b->q, memcpy(copy, rows, sizeof rows), 3, NULL), STI_OK);
+    assert_int_equal(quota_set(&b->q, &b->conf, NULL), STI_OK); /* a reload keeps them */
+    assert_int_equal(quota_left(&b->q, &a, QUOTA_PRODUCE_BYTES, S), 3000);
+    assert_int_equal(quota_left(&b->q, &a, QUOTA_FETCH_BYTES, S), 200);
+    assert_int_equal(quota_left(&b->q, &own, QUOTA_PRODUCE_BYTES, S), 5000);
+    assert_int_equal(quota_left(&b->q, &other, QUOTA_PRODUCE_BYTES, S), 100);
+    assert_int_equal(quota_left(&b->q, &other, QUOTA_FETCH_BYTES, S), 2000);
+    assert_int_equal(quota_left(&b->q, &slow, QUOTA_PRODUCE_BYTES, S), 10);
+    assert_int_equal(quota_store(&b->q, NULL, 0, NULL), STI_OK);
+    assert_int_equal(quota_left(&b->q, &slow, QUOTA_PRODUCE_BYTES, S), 3000);
+    bench_free(b);
+}
+
 #define TEST(name) cmocka_unit_test_setup_teardown(test_##name, NULL, fix_teardown)
 
 int main(void)
@@ -472,6 +500,7 @@ int main(void)
         cmocka_unit_test(test_both),
         cmocka_unit_test(test_bounded),
         cmocka_unit_test(test_change),
+        cmocka_unit_test(test_stored),
         cmocka_unit_test(test_bad_rules),
         cmocka_unit_test(test_change_under_load),
         TEST(produce_and_fetch),

@@ -4,6 +4,9 @@
  * failed attempts are counted by address and by connection, and the counts decay. The login with
  * the lowest count runs next; a full queue rejects the one with the highest. So an attacker delays
  * only its own address. There is no count by user, which would let anybody lock a user out.
+ *
+ * Each step of an exchange (SCRAM) takes a turn, and counts as a failure until the login is
+ * complete. So a client that never finishes is treated like one that guesses.
  */
 #include <string.h>
 #include <sys/param.h>
@@ -16,6 +19,8 @@ enum {
     KEYS = 2,
     PAUSE_FACTOR = 4, /* the pause is this multiple of the duration of the failed check */
     PAUSE_MAX_US = 1000000,
+    EXCHANGE_PAUSE_US = 10000, /* a wrong proof is cheap to check, but it is a guess too */
+    EXCHANGE_STEPS = 2,
     HALF_LIFE_US = 10000000,
     OPEN_TOKEN_MS = 3600000
 };
@@ -31,6 +36,12 @@ static struct login_state *state_of(struct sti_login *call)
     _Static_assert(sizeof(struct login_state) <= sizeof call->state,
                    "the state fits into the call");
     return (struct login_state *)(void *)call->state;
+}
+
+/* Return the exchange of which a call is one step, or NULL. */
+static struct sti_exchange *exchange_of(const struct sti_login *call)
+{
+    return call->struct_size > offsetof(struct sti_login, exchange) ? call->exchange : NULL;
 }
 
 static uint32_t *counter_of(struct brk_logins *logins, const char *text, size_t len)
@@ -68,11 +79,17 @@ static struct sti_login *dequeue(struct brk_logins *logins, bool worst)
 
 static void complete(struct broker *broker, struct sti_login *call, int status)
 {
+    const struct sti_exchange *exchange = exchange_of(call);
     bool ok = status == STI_OK;
+    if (ok && exchange != NULL && !exchange->complete) { /* nothing is decided yet */
+        call->status = STI_OK;
+        call->done(call);
+        return;
+    }
     /* Cut the name at the first unusual character: it may be a token that was entered by
      * mistake. */
     char name[STI_PRINCIPAL_MAX + 1] = "";
-    const char *given = call->credentials->identity;
+    const char *given = exchange == NULL ? call->credentials->identity : exchange->identity;
     for (size_t i = 0; i < STI_PRINCIPAL_MAX && given[i] > ' ' && given[i] < '~'; i++) {
         name[i] = given[i];
     }
@@ -90,6 +107,19 @@ static void complete(struct broker *broker, struct sti_login *call, int status)
     call->done(call);
 }
 
+static int check(struct broker *broker, struct sti_login *call)
+{
+    const struct sti_auth *auth = brk_managed_auth(broker);
+    void *self = broker->limits->auth.self;
+    int rc = brk_request_check_alive(broker, call->request);
+    if (rc != STI_OK) {
+        return sti_err_set(&call->err, rc, "the login waited too long");
+    }
+    return exchange_of(call) == NULL
+               ? auth->login(self, call->credentials, &call->token, &call->err)
+               : auth->exchange(self, call->credentials, call->exchange, &call->token, &call->err);
+}
+
 uint64_t brk_logins_run(void *ctx)
 {
     struct broker *broker = ctx;
@@ -102,15 +132,18 @@ uint64_t brk_logins_run(void *ctx)
     if (call == NULL) {
         return next_us;
     }
-    int rc = brk_request_check_alive(broker, call->request);
-    rc = rc != STI_OK ? sti_err_set(&call->err, rc, "the login waited too long")
-                      : brk_managed_auth(broker)->login(
-                            broker->limits->auth.self, call->credentials, &call->token, &call->err);
+    int rc = check(broker, call);
+    const struct sti_exchange *exchange = exchange_of(call);
     uint64_t now_us = sti_now_us(broker->host), pause_us = (now_us - began_us) * PAUSE_FACTOR;
+    uint32_t forgiven = 1;
+    if (exchange != NULL) {
+        forgiven = exchange->complete ? EXCHANGE_STEPS : 0;
+        pause_us = MAX(pause_us, EXCHANGE_PAUSE_US);
+    }
     pthread_mutex_lock(&logins->mu);
     for (int i = 0; rc == STI_OK && i < KEYS; i++) {
         uint32_t *attempts = state_of(call)->attempts[i];
-        *attempts -= *attempts > 0;
+        *attempts -= MIN(*attempts, forgiven);
     }
     if (rc == STI_E_UNAUTHENTICATED) {
         logins->resume_us = now_us + MIN(pause_us, PAUSE_MAX_US);
@@ -152,6 +185,9 @@ int brk_login(void *self, struct sti_login *call, struct sti_err *err)
     sti_err_clear(&call->err);
     if (brk_check_auth_plugin(broker, err) != STI_OK) {
         return STI_E_UNAVAILABLE;
+    }
+    if (exchange_of(call) != NULL && !brk_has_scram(broker)) {
+        return sti_err_set(err, STI_E_UNSUPPORTED, "this node has no auth plugin with SCRAM");
     }
     if (!broker->limits->has_auth) { /* authentication is not yet enabled on this node */
         call->token = (struct sti_token){OPEN_TOKEN_MS, STI_PRINCIPAL_ANONYMOUS, "anonymous"};

@@ -1,4 +1,4 @@
-/* users.c -- runs commands on users and ACL rules, one at a time.
+/* users.c -- runs commands on users, ACL rules and quotas, one at a time.
  *
  *     authorize -> queue -> the plugin's `manage` -> commit -> the plugin's `load` -> response
  *
@@ -10,6 +10,7 @@
 
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "broker/catalog/catalog.h"
 #include "streamit/transport.h"
@@ -71,39 +72,73 @@ static void on_remove(struct sti_auth_change *out, const char *prefix)
 
 /* ---- authorization -------------------------------------------------------------------------- */
 
+/* The permission that each command needs. */
+static const struct permission {
+    int operation, resource;
+} permissions[] = {[STI_ACCESS_CREATE_USER] = {STI_OP_CREATE, STI_RESOURCE_USER},
+                   [STI_ACCESS_REPLACE_USER] = {STI_OP_ALTER, STI_RESOURCE_USER},
+                   [STI_ACCESS_DELETE_USER] = {STI_OP_DELETE, STI_RESOURCE_USER},
+                   [STI_ACCESS_LIST_USERS] = {STI_OP_DESCRIBE, STI_RESOURCE_USER},
+                   [STI_ACCESS_ADD_ACLS] = {STI_OP_CREATE, STI_RESOURCE_ACL},
+                   [STI_ACCESS_REMOVE_ACLS] = {STI_OP_DELETE, STI_RESOURCE_ACL},
+                   [STI_ACCESS_LIST_ACLS] = {STI_OP_DESCRIBE, STI_RESOURCE_ACL},
+                   [STI_ACCESS_SET_VERIFIER] = {STI_OP_ALTER, STI_RESOURCE_USER},
+                   [STI_ACCESS_DELETE_VERIFIER] = {STI_OP_DELETE, STI_RESOURCE_USER},
+                   [STI_ACCESS_LIST_VERIFIERS] = {STI_OP_DESCRIBE, STI_RESOURCE_USER},
+                   [STI_ACCESS_FIND_ACLS] = {STI_OP_DESCRIBE, STI_RESOURCE_CLUSTER},
+                   [STI_ACCESS_REMOVE_FOUND_ACLS] = {STI_OP_DELETE, STI_RESOURCE_ACL},
+                   [STI_ACCESS_SET_QUOTA] = {STI_OP_ALTER_CONFIGS, STI_RESOURCE_CLUSTER},
+                   [STI_ACCESS_LIST_QUOTAS] = {STI_OP_DESCRIBE_CONFIGS, STI_RESOURCE_CLUSTER}};
+
+static bool has_rules(int operation)
+{
+    return operation == STI_ACCESS_ADD_ACLS || operation == STI_ACCESS_REMOVE_ACLS;
+}
+
+static bool has_filters(int operation)
+{
+    return operation == STI_ACCESS_FIND_ACLS || operation == STI_ACCESS_REMOVE_FOUND_ACLS;
+}
+
+static bool is_about_quotas(int operation)
+{
+    return operation == STI_ACCESS_SET_QUOTA || operation == STI_ACCESS_LIST_QUOTAS;
+}
+
 /* Authorize a command or, with `done`, audit its success. Each rule is handled separately. */
 static int authorize_or_audit(struct broker *broker, const struct sti_access *call, bool done,
                               struct sti_err *err)
 {
-    static const int operations[] = {
-        [STI_ACCESS_CREATE_USER] = STI_OP_CREATE, [STI_ACCESS_REPLACE_USER] = STI_OP_ALTER,
-        [STI_ACCESS_DELETE_USER] = STI_OP_DELETE, [STI_ACCESS_LIST_USERS] = STI_OP_DESCRIBE,
-        [STI_ACCESS_ADD_ACLS] = STI_OP_CREATE,    [STI_ACCESS_REMOVE_ACLS] = STI_OP_DELETE,
-        [STI_ACCESS_LIST_ACLS] = STI_OP_DESCRIBE};
     const struct sti_access_command *command = call->command;
-    int resource =
-        command->operation <= STI_ACCESS_LIST_USERS ? STI_RESOURCE_USER : STI_RESOURCE_ACL;
-    int operation = operations[command->operation], rc = STI_OK;
-    bool has_rules = resource == STI_RESOURCE_ACL && operation != STI_OP_DESCRIBE;
-    uint32_t count = has_rules ? command->acl_count : 1;
-    if (count == 0 || count > STI_ACLS_MAX) {
-        return sti_err_set(err, STI_E_INVALID_ARGUMENT, "a request must have 1 to %u rules, not %u",
-                           STI_ACLS_MAX, count);
+    const struct permission *need = &permissions[command->operation];
+    const struct sti_acl *const *acls = has_rules(command->operation) ? command->acls : NULL;
+    uint32_t count = acls == NULL ? 1 : command->acl_count;
+    int rc = STI_OK;
+    if (done && has_filters(command->operation)) {
+        acls = (const struct sti_acl *const *)broker->users->found.acls;
+        count = broker->users->found.count;
     }
     for (uint32_t i = 0; rc == STI_OK && i < count; i++) {
         char text[600];
-        const char *name = has_rules ? text : command->user;
-        if (has_rules) {
-            const struct sti_acl *acl = command->acls[i];
+        const char *name = text;
+        if (acls != NULL) {
+            const struct sti_acl *acl = acls[i];
             (void)snprintf(text, sizeof text, "%s %.255s %s %s%s%.256s",
                            acl->deny ? "deny" : "allow", acl->principal,
                            sti_operation_word(acl->operation), sti_resource_name(acl->resource),
                            acl->name[0] == '\0' ? "" : " ", acl->name);
+        } else if (command->operation == STI_ACCESS_SET_QUOTA) {
+            (void)snprintf(text, sizeof text, "quota %s %.255s",
+                           command->quota->of_client_id ? "client_id" : "principal",
+                           command->quota->name);
+        } else {
+            name = command->user;
         }
         if (done) {
-            brk_audit_done(broker, call->request, operation, resource, name);
+            brk_audit_done(broker, call->request, need->operation, need->resource, name);
         } else {
-            rc = brk_authorize_resource(broker, call->request, operation, resource, name, err);
+            rc = brk_authorize_resource(broker, call->request, need->operation, need->resource,
+                                        name, err);
         }
     }
     return rc;
@@ -142,8 +177,9 @@ static int enqueue(struct broker *broker, struct sti_access *call, uint64_t dela
 static void current_end(struct broker *broker, bool retry)
 {
     struct brk_users *users = broker->users;
-    pthread_mutex_lock(&users->mu);
     struct sti_access *call = users->current;
+    brk_filters_end(users, !retry && call->status == STI_OK);
+    pthread_mutex_lock(&users->mu);
     bool more = users->head != NULL;
     users->current = NULL;
     pthread_mutex_unlock(&users->mu);
@@ -162,14 +198,38 @@ static void on_committed(struct brk_proposal *commit, int status, const struct s
 {
     struct brk_users *users = commit->broker->users;
     struct sti_access *call = users->current;
+    bool bootstrap = call->command->operation == STI_ACCESS_BOOTSTRAP;
     if (status != STI_OK) {
         call->status = status;
         call->err = *err;
-    } else if (call->status == STI_OK && call != &users->bootstrap) {
+    } else if (call->status == STI_OK && !bootstrap) {
         (void)authorize_or_audit(commit->broker, call, true, NULL);
     }
-    current_end(commit->broker, status == STI_E_STALE_EPOCH ||
-                                    (call == &users->bootstrap && call->status == STI_OK));
+    current_end(commit->broker,
+                status == STI_E_STALE_EPOCH || (bootstrap && call->status == STI_OK));
+}
+
+/* Check a command, and collect its change or its rows. */
+static int current_check(struct broker *broker, struct sti_access *call,
+                         struct sti_auth_change *change)
+{
+    struct sti_access_command *command = &broker->users->command;
+    const struct cat_image *image = cat_get(broker->catalog);
+    *command = (struct sti_access_command){0}; /* an older transport passes a shorter struct */
+    memcpy(command, call->command, MIN(call->command->struct_size, sizeof *command));
+    command->struct_size = sizeof *command;
+    command->flags &= ~STI_ACCESS_NEW_ENTRIES;
+    if (cat_level_finalized(image, CAT_LEVEL_KAFKA_ACCESS)) {
+        command->flags |= STI_ACCESS_NEW_ENTRIES;
+    }
+    int rc = is_about_quotas(command->operation)
+                 ? brk_quotas_run(image->access, command, change, &call->err)
+             : has_filters(command->operation)
+                 ? brk_filters_run(broker, change, &call->err)
+                 : brk_managed_auth(broker)->manage(broker->limits->auth.self, command, change,
+                                                    &call->err);
+    cat_unref(image);
+    return rc;
 }
 
 static void current_run(struct broker *broker, struct sti_access *call)
@@ -179,8 +239,7 @@ static void current_run(struct broker *broker, struct sti_access *call)
     sti_err_clear(&call->err);
     int rc = brk_request_check_alive(broker, call->request);
     if (rc == STI_OK) {
-        rc = brk_managed_auth(broker)->manage(broker->limits->auth.self, call->command, &change.out,
-                                              &call->err);
+        rc = current_check(broker, call, &change.out);
     }
     call->status = rc;
     if (rc != STI_OK) {
@@ -188,7 +247,8 @@ static void current_run(struct broker *broker, struct sti_access *call)
         strings_free(&change.remove);
     }
     if (change.add.count + change.remove.count > 0 || change.no_memory || rc == STI_E_NOT_FOUND ||
-        rc == STI_E_ALREADY_EXISTS) {
+        rc == STI_E_ALREADY_EXISTS ||
+        (rc == STI_OK && call->command->operation == STI_ACCESS_REMOVE_FOUND_ACLS)) {
         uint8_t *command = change.no_memory ? NULL
                                             : cat_encode_access(change.out.version, &change.remove,
                                                                 &change.add, &len);
@@ -221,22 +281,44 @@ static uint64_t queue_run(void *ctx)
 
 /* ---- calls --------------------------------------------------------------------------------- */
 
-int brk_access(void *self, struct sti_access *call, struct sti_err *err)
+/* Check that this node can run a command. @return STI_OK, STI_E_UNSUPPORTED,
+ * STI_E_INVALID_ARGUMENT */
+static int command_check(struct broker *broker, const struct sti_access_command *command,
+                         struct sti_err *err)
 {
-    struct broker *broker = self;
-    uint32_t retry_after_ms;
-    if (brk_managed_auth(broker) == NULL) {
+    int operation = command->operation;
+    if (brk_managed_auth(broker) == NULL && !is_about_quotas(operation)) {
         return sti_err_set(
             err, STI_E_UNSUPPORTED,
             "this node has no users and rules: add the plugin auth_acl and set broker.auth");
     }
-    if (call->command->operation < STI_ACCESS_CREATE_USER ||
-        call->command->operation > STI_ACCESS_LIST_ACLS) {
-        return sti_err_set(err, STI_E_INVALID_ARGUMENT, "unknown operation %d",
-                           call->command->operation);
+    if (operation < STI_ACCESS_CREATE_USER || operation > STI_ACCESS_LIST_QUOTAS ||
+        (operation > STI_ACCESS_LIST_ACLS && command->struct_size < sizeof *command)) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT, "unknown operation %d", operation);
     }
-    int rc =
-        brk_request_enter(broker, call->request, sti_now_us(broker->host), &retry_after_ms, err);
+    if (operation >= STI_ACCESS_SET_VERIFIER && operation <= STI_ACCESS_LIST_VERIFIERS &&
+        !brk_has_scram(broker)) {
+        return sti_err_set(err, STI_E_UNSUPPORTED, "%s does not support SCRAM",
+                           broker->limits->auth.name);
+    }
+    uint32_t count = has_rules(operation)     ? command->acl_count
+                     : has_filters(operation) ? command->filter_count
+                                              : 1;
+    return count > 0 && count <= STI_ACLS_MAX
+               ? STI_OK
+               : sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                             "a request must have 1 to %u rules, not %u", STI_ACLS_MAX, count);
+}
+
+int brk_access(void *self, struct sti_access *call, struct sti_err *err)
+{
+    struct broker *broker = self;
+    uint32_t retry_after_ms;
+    int rc = command_check(broker, call->command, err);
+    if (rc == STI_OK) {
+        rc = brk_request_enter(broker, call->request, sti_now_us(broker->host), &retry_after_ms,
+                               err);
+    }
     if (rc == STI_OK) {
         rc = authorize_or_audit(broker, call, false, err);
     }
@@ -259,10 +341,16 @@ int brk_users_load(struct broker *broker, struct sti_err *err)
 {
     const struct sti_auth *auth = brk_managed_auth(broker);
     const struct cat_access *now = broker->catalog->image->access;
+    if (cat_level_finalized(broker->catalog->image, CAT_LEVEL_KAFKA_ACCESS) &&
+        atomic_exchange(&broker->users->upgrade_due, false)) {
+        (void)enqueue(broker, &broker->users->upgrade, 0, NULL);
+    }
     if (now == NULL || now->version == broker->users->loaded) {
         return STI_OK;
     }
-    if (!broker->limits->has_auth && broker->users->loaded == 0) {
+    uint32_t own = brk_quotas_count(now);
+    if (!broker->limits->has_auth && now->count > own && !broker->users->warned) {
+        broker->users->warned = true;
         /* This also happens while authentication is being enabled node by node. */
         static const char open[] = "there are users and rules, but this node has no auth plugin: "
                                    "it applies no rules, and audits nothing";
@@ -271,9 +359,10 @@ int brk_users_load(struct broker *broker, struct sti_err *err)
     }
     broker->users->loaded = now->version;
     sti_err_clear(err);
-    return auth == NULL
-               ? STI_OK
-               : auth->load(broker->limits->auth.self, now->version, now->entries, now->count, err);
+    int rc = brk_quotas_load(broker, now, err);
+    return rc != STI_OK || auth == NULL ? rc
+                                        : auth->load(broker->limits->auth.self, now->version,
+                                                     now->entries + own, now->count - own, err);
 }
 
 static void on_bootstrapped(struct sti_access *call)
@@ -289,6 +378,12 @@ static void on_bootstrapped(struct sti_access *call)
     }
 }
 
+/* After a failure, the next start of a node tries again. */
+static void on_upgraded(struct sti_access *call)
+{
+    (void)call;
+}
+
 void brk_users_start(struct broker *broker)
 {
     static const struct sti_access_command command = {.struct_size = sizeof command,
@@ -298,6 +393,13 @@ void brk_users_start(struct broker *broker)
     if (brk_managed_auth(broker) != NULL) {
         broker->users->bootstrap =
             (struct sti_access){.command = &command, .done = on_bootstrapped, .user = broker};
+        broker->users->upgrade = (struct sti_access){.command = &command, .done = on_upgraded};
+        atomic_store(&broker->users->upgrade_due, true);
+        const struct cat_image *image = cat_get(broker->catalog);
+        if (cat_level_finalized(image, CAT_LEVEL_KAFKA_ACCESS)) {
+            atomic_store(&broker->users->upgrade_due, false);
+        }
+        cat_unref(image);
         brk_logins_pause(broker, BRK_NEVER); /* logins wait until the superuser exists */
         (void)enqueue(broker, &broker->users->bootstrap, 0, NULL);
     }

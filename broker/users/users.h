@@ -6,6 +6,8 @@
 #include "broker/limits/limits.h"
 #include "broker/partition/partition.h"
 
+struct cat_access;
+
 enum { BRK_LOGIN_COUNTERS = 4096 };
 
 /* The queue of logins. */
@@ -19,14 +21,26 @@ struct brk_logins {
     uint32_t attempts[BRK_LOGIN_COUNTERS]; /* waiting and failed logins, by hash of the peer */
 };
 
+/* Copies of the rules that the filters of the current command select. */
+struct brk_found {
+    struct sti_acl **acls;
+    uint32_t count, capacity;
+    bool no_memory;
+};
+
 struct brk_users {
     struct brk_logins logins;
     uint64_t loaded;     /* the version of the entries in the plugin. @thread state machine */
+    bool warned;         /* that users and rules are ignored. @thread state machine */
     uint32_t transports; /* transports that have not called `offer` yet. @thread main */
     uint32_t offers;     /* STI_OFFERS_* of the transports so far. @thread main */
     struct brk_ticker ticker;
-    struct brk_proposal proposal; /* the proposal of the current call */
+    struct brk_proposal proposal;      /* the proposal of the current call */
+    struct sti_access_command command; /* the command of the current call, with all fields */
+    struct brk_found found;
     struct sti_access bootstrap;
+    struct sti_access upgrade; /* the same command, once more when new entries become possible */
+    _Atomic bool upgrade_due;
     pthread_mutex_t mu;             /* a leaf; protects the fields below */
     struct sti_access *current;     /* the call that is being checked or committed */
     struct sti_access *head, *tail; /* the queue */
@@ -43,12 +57,19 @@ static inline const struct sti_auth *brk_managed_auth(const struct broker *broke
                : NULL;
 }
 
+/* True if the auth plugin has STI_AUTH_SCRAM. */
+static inline bool brk_has_scram(const struct broker *broker)
+{
+    const struct sti_auth *auth = brk_managed_auth(broker);
+    return auth != NULL && auth->iface.minor >= 4 && (auth->iface.caps & STI_AUTH_SCRAM) != 0;
+}
+
 /* ---- users.c ---- */
 
 /* Initialize and free broker->users. */
 void brk_users_init(struct broker *broker);
 void brk_users_fini(struct broker *broker);
-/* Load the users and rules of the current image into the plugin, if they have changed.
+/* Load the users, rules and quotas of the current image, if they have changed.
  * @return STI_OK, or the error of the plugin's `load`  @thread state machine */
 int brk_users_load(struct broker *broker, struct sti_err *err);
 /* Let the plugin create its first superuser. Call it once the cluster metadata is loaded. */
@@ -58,6 +79,23 @@ void brk_users_stop(struct broker *broker);
 /* struct sti_broker documents `access` and `offer`, and their errors. */
 int brk_access(void *self, struct sti_access *call, struct sti_err *err);
 int brk_offer(void *self, uint32_t offers, struct sti_err *err);
+
+/* ---- filters.c ---- */
+
+/* Run the current command, which has filters, like sti_auth.manage. */
+int brk_filters_run(struct broker *broker, struct sti_auth_change *change, struct sti_err *err);
+/* Free the rules that were found. With `visit`, first show them to the caller of the command. */
+void brk_filters_end(struct brk_users *users, bool visit);
+
+/* ---- quotas.c: `access` may be NULL ---- */
+
+/* The number of quotas, which are the first entries. */
+uint32_t brk_quotas_count(const struct cat_access *access);
+/* Put the stored quotas into effect. @return STI_OK, STI_E_NO_MEMORY, STI_E_DATA_LOSS */
+int brk_quotas_load(struct broker *broker, const struct cat_access *access, struct sti_err *err);
+/* Run a command about quotas, like sti_auth.manage. */
+int brk_quotas_run(const struct cat_access *access, const struct sti_access_command *command,
+                   struct sti_auth_change *change, struct sti_err *err);
 
 /* ---- logins.c ---- */
 

@@ -1,0 +1,117 @@
+/* filters.c -- finds and removes the ACL rules that filters select.
+ *
+ * The auth plugin needs no code for this. The broker lists the rules, copies those that match, and
+ * asks the plugin to remove these. Both steps must see the same version of the entries.
+ */
+#include <stdlib.h>
+#include <string.h>
+#include <sys/param.h>
+
+#include "broker/users/users.h"
+
+static bool name_matches(const struct sti_acl_filter *filter, const struct sti_acl *acl)
+{
+    size_t len = strlen(acl->name);
+    bool prefix = len > 1 && acl->name[len - 1] == '*';
+    if ((filter->match == STI_MATCH_LITERAL && prefix) ||
+        (filter->match == STI_MATCH_PREFIX && !prefix)) {
+        return false;
+    }
+    if (filter->name == NULL || acl->resource == STI_RESOURCE_CLUSTER) {
+        return true;
+    }
+    bool covering = filter->match == STI_MATCH_COVERING;
+    len -= prefix || (covering && strcmp(acl->name, "*") == 0);
+    return strncmp(filter->name, acl->name, len) == 0 &&
+           (filter->name[len] == '\0' || (covering && acl->name[len] == '*'));
+}
+
+static bool matches(const struct sti_acl_filter *filter, const struct sti_acl *acl)
+{
+    return (uint32_t)acl->resource < 32 && (filter->resources >> acl->resource & 1u) != 0 &&
+           (acl->deny ? filter->deny : filter->allow) &&
+           (filter->operation == 0 || filter->operation == acl->operation) &&
+           (filter->principal == NULL || strcmp(filter->principal, acl->principal) == 0) &&
+           name_matches(filter, acl);
+}
+
+/* Keep a copy of a rule, in one block with its strings. */
+static void found_add(struct brk_found *found, const struct sti_acl *acl)
+{
+    if (found->count == found->capacity) {
+        uint32_t capacity = found->capacity * 2 + 16;
+        void *acls = realloc((void *)found->acls, capacity * sizeof(void *));
+        if (acls == NULL) {
+            found->no_memory = true;
+            return;
+        }
+        found->acls = (struct sti_acl **)acls;
+        found->capacity = capacity;
+    }
+    struct sti_acl *copy = malloc(sizeof *copy + strlen(acl->principal) + strlen(acl->name) + 2);
+    if (copy == NULL) {
+        found->no_memory = true;
+        return;
+    }
+    char *principal = (char *)(copy + 1), *name = stpcpy(principal, acl->principal) + 1;
+    memcpy(name, acl->name, strlen(acl->name) + 1);
+    *copy =
+        (struct sti_acl){sizeof *copy, acl->resource, principal, name, acl->operation, acl->deny};
+    found->acls[found->count++] = copy;
+}
+
+static void on_acl(void *arg, const struct sti_acl *acl)
+{
+    struct brk_users *users = arg;
+    for (uint32_t i = 0; i < users->command.filter_count; i++) {
+        if (matches(users->command.filters[i], acl)) {
+            found_add(&users->found, acl);
+            return;
+        }
+    }
+}
+
+int brk_filters_run(struct broker *broker, struct sti_auth_change *change, struct sti_err *err)
+{
+    struct brk_users *users = broker->users;
+    const struct sti_auth *auth = brk_managed_auth(broker);
+    const struct brk_found *found = &users->found;
+    struct sti_access_command step = {.struct_size = sizeof step,
+                                      .operation = STI_ACCESS_LIST_ACLS,
+                                      .user = "",
+                                      .password = "",
+                                      .visit_acl = on_acl,
+                                      .arg = users};
+    int rc = auth->manage(broker->limits->auth.self, &step, change, err);
+    if (rc == STI_OK && found->no_memory) {
+        return sti_err_set(err, STI_E_NO_MEMORY, "no memory for the rules that were found");
+    }
+    uint64_t version = change->version;
+    uint32_t count = users->command.operation == STI_ACCESS_FIND_ACLS ? 0 : found->count;
+    step.operation = STI_ACCESS_REMOVE_ACLS;
+    for (uint32_t at = 0; rc == STI_OK && at < count; at += STI_ACLS_MAX) {
+        step.acls = (const struct sti_acl *const *)found->acls + at;
+        step.acl_count = MIN(count - at, STI_ACLS_MAX);
+        rc = auth->manage(broker->limits->auth.self, &step, change, err);
+    }
+    change->version = version; /* if the entries have changed since the list, the commit fails */
+    return rc;
+}
+
+void brk_filters_end(struct brk_users *users, bool visit)
+{
+    const struct sti_access_command *command = &users->command;
+    struct brk_found *found = &users->found;
+    for (uint32_t f = 0; visit && found->count > 0 && f < command->filter_count; f++) {
+        for (uint32_t i = 0; i < found->count; i++) {
+            if (matches(command->filters[f], found->acls[i])) {
+                command->visit_found(command->arg, f, found->acls[i]);
+            }
+        }
+    }
+    while (found->count > 0) {
+        free(found->acls[--found->count]);
+    }
+    free((void *)found->acls);
+    *found = (struct brk_found){0};
+}

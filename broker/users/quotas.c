@@ -1,0 +1,146 @@
+/* quotas.c -- the quotas that are stored in the cluster.
+ *
+ * They share the set of entries with the auth plugin, and so its command, its snapshot and its
+ * version. Their first byte is 1, so they sort before the plugin's entries, and the plugin never
+ * gets them. Fields are separated by tabs; a rate of 0 is not set:
+ *
+ *     \1quota  client_id|principal  NAME  PRODUCE_BYTES_PER_S  FETCH_BYTES_PER_S
+ *
+ * A name has no control characters. So the entries are sorted by kind and name.
+ */
+#include <inttypes.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "broker/catalog/catalog.h"
+#include "broker/users/users.h"
+
+#define OF_CLIENT_ID "\1quota\tclient_id\t"
+#define OF_PRINCIPAL "\1quota\tprincipal\t"
+
+enum { HEAD_LEN = sizeof OF_CLIENT_ID - 1, ENTRY_SIZE = 384, QUOTAS_MAX = 10000 };
+
+uint32_t brk_quotas_count(const struct cat_access *access)
+{
+    uint32_t count = 0;
+    while (access != NULL && count < access->count && access->entries[count][0] == '\1') {
+        count++;
+    }
+    return count;
+}
+
+/* Parse an entry. The result points to `name`. @return false if it is malformed */
+static bool entry_parse(const char *entry, char name[QUOTA_NAME_MAX + 1], struct sti_quota *out)
+{
+    *out = (struct sti_quota){.struct_size = sizeof *out,
+                              .of_client_id = strncmp(entry, OF_CLIENT_ID, HEAD_LEN) == 0,
+                              .name = name};
+    if (!out->of_client_id && strncmp(entry, OF_PRINCIPAL, HEAD_LEN) != 0) {
+        return false;
+    }
+    size_t len = strcspn(entry + HEAD_LEN, "\t");
+    char *end;
+    if (len > QUOTA_NAME_MAX) {
+        return false;
+    }
+    *(char *)mempcpy(name, entry + HEAD_LEN, len) = '\0';
+    out->produce_bytes_per_s = strtoll(entry + HEAD_LEN + len, &end, 10);
+    out->fetch_bytes_per_s = strtoll(end, &end, 10);
+    return *end == '\0';
+}
+
+int brk_quotas_load(struct broker *broker, const struct cat_access *access, struct sti_err *err)
+{
+    uint32_t count = brk_quotas_count(access);
+    struct quota_stored *rows = count == 0 ? NULL : calloc(count, sizeof *rows);
+    if (count > 0 && rows == NULL) {
+        return sti_err_set(err, STI_E_NO_MEMORY, "no memory for %u stored quotas", count);
+    }
+    for (uint32_t i = 0; i < count; i++) {
+        struct sti_quota quota;
+        if (!entry_parse(access->entries[i], rows[i].name, &quota)) {
+            free(rows);
+            return sti_err_set(err, STI_E_DATA_LOSS,
+                               "cannot read stored quota %u: a newer version wrote it", i);
+        }
+        rows[i].by = quota.of_client_id ? QUOTA_CLIENT_ID : QUOTA_PRINCIPAL;
+        rows[i].rate[QUOTA_PRODUCE_BYTES] = quota.produce_bytes_per_s;
+        rows[i].rate[QUOTA_FETCH_BYTES] = quota.fetch_bytes_per_s;
+    }
+    return quota_store(&broker->limits->quota, rows, count, err);
+}
+
+static int quota_validate(const struct sti_quota *quota, struct sti_err *err)
+{
+    const int64_t rates[] = {quota->produce_bytes_per_s, quota->fetch_bytes_per_s};
+    size_t len = 0;
+    while ((uint8_t)quota->name[len] >= ' ') {
+        len++;
+    }
+    if (len == 0 || len > QUOTA_NAME_MAX || quota->name[len] != '\0') {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                           "the name of a quota must have 1 to %d bytes, and no control characters",
+                           QUOTA_NAME_MAX);
+    }
+    return rates[0] >= STI_QUOTA_KEEP && rates[1] >= STI_QUOTA_KEEP
+               ? STI_OK
+               : sti_err_set(err, STI_E_INVALID_ARGUMENT, "a rate must not be negative");
+}
+
+static int quota_change(const struct cat_access *access, const struct sti_access_command *command,
+                        struct sti_auth_change *change, struct sti_err *err)
+{
+    const struct sti_quota *given = command->quota;
+    char entry[ENTRY_SIZE], name[QUOTA_NAME_MAX + 1];
+    struct sti_quota old = {0};
+    uint32_t count = brk_quotas_count(access);
+    int rc = quota_validate(given, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+    if ((command->flags & STI_ACCESS_NEW_ENTRIES) == 0) {
+        return sti_err_set(err, STI_E_UNSUPPORTED,
+                           "older versions cannot read stored quotas: upgrade all nodes, then run "
+                           "`streamit cluster finalize-upgrade`");
+    }
+    size_t len = (size_t)snprintf(entry, sizeof entry, "%s%s\t",
+                                  given->of_client_id ? OF_CLIENT_ID : OF_PRINCIPAL, given->name);
+    for (uint32_t i = 0; old.name == NULL && i < count; i++) {
+        if (strncmp(access->entries[i], entry, len) == 0) {
+            (void)entry_parse(access->entries[i], name, &old);
+        }
+    }
+    int64_t produce = (given->produce_bytes_per_s < 0 ? &old : given)->produce_bytes_per_s;
+    int64_t fetch = (given->fetch_bytes_per_s < 0 ? &old : given)->fetch_bytes_per_s;
+    bool stays = produce > 0 || fetch > 0;
+    if (stays && old.name == NULL && count >= QUOTAS_MAX) {
+        return sti_err_set(err, STI_E_RESOURCE_EXHAUSTED, "at most %d quotas can be stored",
+                           QUOTAS_MAX);
+    }
+    if ((command->flags & STI_ACCESS_VALIDATE_ONLY) != 0) {
+        return STI_OK;
+    }
+    change->remove(change, entry);
+    if (stays) {
+        (void)snprintf(entry + len, sizeof entry - len, "%" PRId64 "\t%" PRId64, produce, fetch);
+        change->add(change, entry);
+    }
+    return STI_OK;
+}
+
+int brk_quotas_run(const struct cat_access *access, const struct sti_access_command *command,
+                   struct sti_auth_change *change, struct sti_err *err)
+{
+    change->version = access == NULL ? 0 : access->version;
+    if (command->operation == STI_ACCESS_SET_QUOTA) {
+        return quota_change(access, command, change, err);
+    }
+    for (uint32_t i = 0, count = brk_quotas_count(access); i < count; i++) {
+        char name[QUOTA_NAME_MAX + 1];
+        struct sti_quota quota;
+        if (entry_parse(access->entries[i], name, &quota)) {
+            command->visit_quota(command->arg, &quota);
+        }
+    }
+    return STI_OK;
+}
