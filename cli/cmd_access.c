@@ -167,8 +167,10 @@ static int run_user_list(struct cli *cli, int argc, char **argv)
 #define ON_TOPIC   (1u << STI_ADMIN_ACL_TOPIC)
 #define ON_GROUP   (1u << STI_ADMIN_ACL_GROUP)
 
-static const char *const operation_words[] = {"read",  "write",    "create", "delete",
-                                              "alter", "describe", "all",    NULL};
+static const char *const operation_words[] = {
+    "read",           "write", "create",           "delete",        "alter",
+    "describe",       "all",   "describe_configs", "alter_configs", "idempotent_write",
+    "cluster_action", NULL};
 static const struct {
     int number;
     unsigned resources;
@@ -178,12 +180,16 @@ static const struct {
                   {STI_ADMIN_ACL_DELETE, ON_TOPIC | ON_GROUP},
                   {STI_ADMIN_ACL_ALTER, ON_TOPIC | ON_CLUSTER},
                   {STI_ADMIN_ACL_DESCRIBE, ON_TOPIC | ON_GROUP | ON_CLUSTER},
-                  {STI_ADMIN_ACL_ALL, ON_TOPIC | ON_GROUP | ON_CLUSTER}}; /* same order */
+                  {STI_ADMIN_ACL_ALL, ON_TOPIC | ON_GROUP | ON_CLUSTER},
+                  {STI_ADMIN_ACL_DESCRIBE_CONFIGS, ON_TOPIC | ON_GROUP | ON_CLUSTER},
+                  {STI_ADMIN_ACL_ALTER_CONFIGS, ON_TOPIC | ON_GROUP | ON_CLUSTER},
+                  {STI_ADMIN_ACL_IDEMPOTENT_WRITE, ON_CLUSTER},
+                  {STI_ADMIN_ACL_CLUSTER_ACTION, ON_CLUSTER}}; /* same order */
 enum { OPERATION_COUNT = sizeof operations / sizeof *operations };
 
 #define OPERATIONS_TEXT                                                                            \
     "Topics have all operations; groups have read, delete and describe; the cluster has alter "    \
-    "and describe."
+    "and describe. --allow create with --cluster alone allows creating every topic."
 
 static const char *resource_word(int resource)
 {
@@ -274,6 +280,15 @@ static int parse_resource(const struct cli *cli, int resource, const char *name,
     return -1;
 }
 
+/* `create` applies to the cluster only if that is the only resource, because such a rule allows
+ * the creation of every topic. */
+static bool applies(size_t row, int resource, const struct rules *r)
+{
+    return (operations[row].resources & 1u << resource) != 0 ||
+           (operations[row].number == STI_ADMIN_ACL_CREATE && resource == STI_ADMIN_ACL_CLUSTER &&
+            r->resource_count == 1);
+}
+
 /* Create a rule for each resource and each operation that applies to it. Returns -1 on success,
  * otherwise the exit status. */
 static int rules_make(const struct cli *cli, struct rules *r)
@@ -283,8 +298,7 @@ static int rules_make(const struct cli *cli, struct rules *r)
         struct sti_admin_acl acl = r->resources[i];
         acl.deny = r->denied != 0;
         for (size_t row = 0; row < OPERATION_COUNT; row++) {
-            if ((wanted & 1u << row) == 0 ||
-                (operations[row].resources & 1u << acl.resource) == 0) {
+            if ((wanted & 1u << row) == 0 || !applies(row, acl.resource, r)) {
                 continue;
             }
             if (r->count == RULES_MAX) {
@@ -397,7 +411,8 @@ static int run_acl_list(struct cli *cli, int argc, char **argv)
     "  --principal P         User:NAME or just NAME; Cert:NAME for a client certificate; "         \
     "'User:*' or 'Cert:*' for all of them\n"                                                       \
     "  --allow OPS           operations, with commas: read, write, create, delete, alter, "        \
-    "describe, all\n"                                                                              \
+    "describe, all; from Kafka also describe_configs, alter_configs, idempotent_write, "           \
+    "cluster_action\n"                                                                             \
     "  --deny OPS            the same for rules that deny; they override those that allow\n"       \
     "  --topic T             a topic, 'PREFIX*' or '*'; repeatable\n"                              \
     "  --group G             a consumer group, 'PREFIX*' or '*'; repeatable\n"                     \

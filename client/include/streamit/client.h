@@ -945,8 +945,12 @@ enum sti_admin_acl_operation {
     STI_ADMIN_ACL_CREATE = 3,
     STI_ADMIN_ACL_DELETE = 4,
     STI_ADMIN_ACL_ALTER = 5,
-    STI_ADMIN_ACL_DESCRIBE = 6, /* a rule that allows any operation also allows this one */
-    STI_ADMIN_ACL_ALL = 8
+    STI_ADMIN_ACL_DESCRIBE = 6,       /* a rule that allows any operation also allows this one */
+    STI_ADMIN_ACL_CLUSTER_ACTION = 7, /* stored for Kafka's tools, without effect */
+    STI_ADMIN_ACL_ALL = 8,
+    STI_ADMIN_ACL_DESCRIBE_CONFIGS = 9, /* only the settings, which DESCRIBE also covers */
+    STI_ADMIN_ACL_ALTER_CONFIGS = 10,   /* only the settings, which ALTER also covers */
+    STI_ADMIN_ACL_IDEMPOTENT_WRITE = 11 /* stored for Kafka's tools, without effect */
 };
 
 /* A rule. An operation is allowed if a rule allows it and no rule denies it. */
