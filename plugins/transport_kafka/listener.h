@@ -24,7 +24,7 @@ struct kfk_conf {
     int64_t max_message_bytes, fetch_response_bytes_max, requests_per_connection_max;
     int64_t memory_bytes_max, memory_bytes_per_client_max, unread_bytes_per_client_max;
     int64_t connections_max, connections_per_address_max;
-    int64_t connection_idle_ms, stall_timeout_ms;
+    int64_t connection_idle_ms, stall_timeout_ms, reauthentication_ms;
     struct tls_conf tls;
 };
 

@@ -199,6 +199,9 @@ static const struct sti_option *const options[] = {
         "A connection is closed if a request stops arriving, a complete request waits for memory, "
         "or a response is not read, for this long. A new connection has the same time to "
         "authenticate and send its first request. 0: never."),
+    INT(reauthentication_ms, "0", 0, 2592000000, "ms",
+        "A client that has used SASL must log in again within this time, or its connection closes "
+        "at its next request. 0: never. A new password closes connections in any case."),
     TLS_CLIENT_OPTION_ROWS(struct kfk_conf),
     NULL};
 

@@ -104,6 +104,10 @@ int kfk_session_check(struct kfk_session *session, const char *target, struct st
     if (session->exchanging || session->raw_tokens) {
         return sti_err_set(err, STI_E_UNAUTHENTICATED, "the SASL exchange is not complete");
     }
+    if (session->expires_us != 0 && sti_now_us(session->listener->host) >= session->expires_us) {
+        return sti_err_set(err, STI_E_UNAUTHENTICATED,
+                           "the client has not logged in again within reauthentication_ms");
+    }
     credentials.target = target;
     return authenticate(session, &credentials, !session->authenticated, err);
 }

@@ -25,6 +25,7 @@ struct kfk_session {
      * SaslAuthenticate as a request of version 0. Of the response only auth_bytes is sent, and an
      * error closes the connection. The handler clears this flag with the last token. */
     bool raw_tokens;
+    uint64_t expires_us; /* the client must log in again before this time; 0: never */
 
     /* Handlers may read the rest. */
     struct kfk_listener *listener;

@@ -50,6 +50,15 @@ const struct kfk_served kfk_served[] = {
     API(delete_groups, 0),
 
     /* security */
+    API(sasl_handshake, KFK_API_PUBLIC),
+    API(sasl_authenticate, KFK_API_PUBLIC),
+    API(describe_acls, 0),
+    API(create_acls, 0),
+    API(delete_acls, 0),
+    API(describe_user_scram_credentials, 0),
+    API(alter_user_scram_credentials, 0),
+    API(describe_client_quotas, 0),
+    API(alter_client_quotas, 0),
 };
 /* clang-format on */
 

@@ -1,0 +1,236 @@
+/* quotas.c -- DescribeClientQuotas and AlterClientQuotas, for the quotas stored in the cluster.
+ *
+ * An entity is one user or one client ID. Kafka's default entity has no name, and is "*" in the
+ * broker. The user "alice" is the principal "User:alice"; the user "Cert:app" is that principal.
+ */
+#include <string.h>
+
+#include "access.h"
+
+#define USER         "user"
+#define CLIENT_ID    "client-id"
+#define PRODUCE_RATE "producer_byte_rate"
+#define FETCH_RATE   "consumer_byte_rate"
+#define USER_PREFIX  "User:"
+
+enum { MATCH_NAME = 0, MATCH_DEFAULT = 1, MATCH_ANY = 2 };
+
+static bool starts_with(const char *text, const char *prefix)
+{
+    return strncmp(text, prefix, strlen(prefix)) == 0;
+}
+
+/* ---- DescribeClientQuotas -------------------------------------------------------------------- */
+
+static int16_t filter_check(const struct kfk_describe_client_quotas_request *body,
+                            const char **message)
+{
+    enum { OF_USER = 1, OF_CLIENT_ID = 2, OF_IP = 4 };
+    unsigned seen = 0;
+    for (uint32_t i = 0; i < body->components_count; i++) {
+        const struct kfk_describe_client_quotas_request_components *part = &body->components[i];
+        unsigned type = strcmp(part->entity_type, USER) == 0        ? OF_USER
+                        : strcmp(part->entity_type, CLIENT_ID) == 0 ? OF_CLIENT_ID
+                        : strcmp(part->entity_type, "ip") == 0      ? OF_IP
+                                                                    : 0;
+        if (type == 0) {
+            *message = "the entity type must be " USER ", " CLIENT_ID " or ip";
+            return part->entity_type[0] == '\0' ? KFK_INVALID_REQUEST : KFK_UNSUPPORTED_VERSION;
+        }
+        if ((seen & type) != 0 || (seen | type) > OF_IP) {
+            *message = "an entity type is repeated, or ip is combined with another one";
+            return KFK_INVALID_REQUEST;
+        }
+        if (part->match_type < MATCH_NAME || part->match_type > MATCH_ANY ||
+            (part->match_type == MATCH_NAME) != (part->match != NULL)) {
+            *message = "the match type is unknown, or does not fit the name";
+            return KFK_INVALID_REQUEST;
+        }
+        seen |= type;
+    }
+    return KFK_NONE;
+}
+
+/* @param name  NULL: the default */
+static bool filter_matches(const struct kfk_describe_client_quotas_request *body, const char *type,
+                           const char *name)
+{
+    if (body->components_count != 1) {
+        return body->components_count == 0 && !body->strict;
+    }
+    const struct kfk_describe_client_quotas_request_components *part = body->components;
+    return strcmp(part->entity_type, type) == 0 &&
+           (part->match_type == MATCH_ANY ||
+            (name == NULL ? part->match == NULL
+                          : part->match != NULL && strcmp(part->match, name) == 0));
+}
+
+static void value_add(struct kfk_describe_client_quotas_response_entries *entry, const char *key,
+                      int64_t rate)
+{
+    if (rate > 0) {
+        entry->values[entry->values_count].key = key;
+        entry->values[entry->values_count++].value = (double)rate;
+    }
+}
+
+static void on_quota(void *arg, const struct sti_quota *quota)
+{
+    struct kfk_access *access = arg;
+    const char *type = quota->of_client_id ? CLIENT_ID : USER, *name = quota->name;
+    if (strcmp(name, "*") == 0) {
+        name = NULL;
+    } else if (!quota->of_client_id && starts_with(name, USER_PREFIX)) {
+        name += strlen(USER_PREFIX);
+    }
+    struct kfk_describe_client_quotas_response_entries *entry =
+        filter_matches(access->request->body, type, name) ? kfk_access_row(access, sizeof *entry)
+                                                          : NULL;
+    if (entry == NULL) {
+        return;
+    }
+    entry->entity = kfk_access_alloc(access, 1, sizeof *entry->entity);
+    entry->values = kfk_access_alloc(access, 2, sizeof *entry->values);
+    if (!access->no_memory) {
+        entry->entity_count = 1;
+        entry->entity->entity_type = type;
+        entry->entity->entity_name = name == NULL ? NULL : kfk_access_text(access, "", name, "");
+        value_add(entry, PRODUCE_RATE, quota->produce_bytes_per_s);
+        value_add(entry, FETCH_RATE, quota->fetch_bytes_per_s);
+    }
+}
+
+static void on_listed(struct kfk_request *request)
+{
+    struct kfk_access *access = request->state;
+    struct kfk_describe_client_quotas_response *response = request->response;
+    response->error_code = kfk_access_error(access, &response->error_message);
+    if (response->error_code == KFK_NONE) {
+        response->entries = access->count > 0
+                                ? access->rows
+                                : kfk_access_alloc(access, 0, sizeof *response->entries);
+        response->entries_count = access->count;
+    }
+    kfk_access_respond(request);
+}
+
+void kfk_handle_describe_client_quotas(struct kfk_request *request)
+{
+    struct kfk_describe_client_quotas_response *response = request->response;
+    response->entries = NULL;
+    response->error_code = filter_check(request->body, &response->error_message);
+    if (response->error_code != KFK_NONE) {
+        kfk_respond(request);
+        return;
+    }
+    struct kfk_access *access =
+        kfk_access_new(request, sizeof *access, 1, kfk_handle_describe_client_quotas);
+    if (access != NULL) {
+        access->command.visit_quota = on_quota;
+        kfk_access_run(access, STI_ACCESS_LIST_QUOTAS, on_listed);
+    }
+}
+
+/* ---- AlterClientQuotas ----------------------------------------------------------------------- */
+
+struct alteration {
+    struct kfk_access access;
+    struct kfk_alter_client_quotas_response_entries *result;
+    struct sti_quota quota;
+};
+
+/* @return NULL, or why the entity cannot be translated */
+static const char *entity_read(struct kfk_access *access,
+                               const struct kfk_alter_client_quotas_request_entries *entry,
+                               struct sti_quota *out)
+{
+    const char *type = entry->entity_count == 1 ? entry->entity->entity_type : "";
+    out->of_client_id = strcmp(type, CLIENT_ID) == 0;
+    if (!out->of_client_id && strcmp(type, USER) != 0) {
+        return "a quota must be for one " USER " or for one " CLIENT_ID;
+    }
+    const char *name = entry->entity->entity_name;
+    if (name != NULL && (name[0] == '\0' || strcmp(name, "*") == 0)) {
+        return "the name must not be empty or *";
+    }
+    out->name = name == NULL ? "*"
+                : out->of_client_id || starts_with(name, "Cert:")
+                    ? name
+                    : kfk_access_text(access, USER_PREFIX, name, "");
+    return NULL;
+}
+
+/* @return NULL, or why the rates cannot be translated */
+static const char *rates_read(const struct kfk_alter_client_quotas_request_entries *entry,
+                              struct sti_quota *out)
+{
+    const double limit = 0x1p63; /* how Java's largest integer arrives */
+    out->produce_bytes_per_s = out->fetch_bytes_per_s = STI_QUOTA_KEEP;
+    for (uint32_t i = 0; i < entry->ops_count; i++) {
+        const struct kfk_alter_client_quotas_request_ops *op = &entry->ops[i];
+        int64_t *rate = strcmp(op->key, PRODUCE_RATE) == 0 ? &out->produce_bytes_per_s
+                        : strcmp(op->key, FETCH_RATE) == 0 ? &out->fetch_bytes_per_s
+                                                           : NULL;
+        if (rate == NULL || *rate != STI_QUOTA_KEEP) {
+            return "the keys must be " PRODUCE_RATE " and " FETCH_RATE ", each at most once";
+        }
+        *rate = 0;
+        if (!op->remove && op->value >= 1 && op->value <= limit) {
+            *rate = op->value < limit ? (int64_t)op->value : INT64_MAX;
+        }
+        if (!op->remove && (*rate == 0 || (double)*rate < op->value)) {
+            return "a rate must be a positive whole number";
+        }
+    }
+    return NULL;
+}
+
+static void on_altered(struct kfk_request *request)
+{
+    struct alteration *state = request->state;
+    state->result->error_code = kfk_access_error(&state->access, &state->result->error_message);
+    kfk_each_next(request);
+}
+
+static void alter_one(struct kfk_request *request, uint32_t i)
+{
+    struct alteration *state = request->state;
+    struct kfk_access *access = &state->access;
+    const struct kfk_alter_client_quotas_request *body = request->body;
+    struct kfk_alter_client_quotas_response *response = request->response;
+    const struct kfk_alter_client_quotas_request_entries *entry = &body->entries[i];
+    struct kfk_alter_client_quotas_response_entries *result = &response->entries[i];
+    result->entity = kfk_access_alloc(access, entry->entity_count, sizeof *result->entity);
+    for (uint32_t part = 0; !access->no_memory && part < entry->entity_count; part++) {
+        result->entity[part].entity_type = entry->entity[part].entity_type;
+        result->entity[result->entity_count++].entity_name = entry->entity[part].entity_name;
+    }
+    state->quota = (struct sti_quota){.struct_size = sizeof state->quota};
+    result->error_message = entity_read(access, entry, &state->quota);
+    if (result->error_message == NULL) {
+        result->error_message = rates_read(entry, &state->quota);
+    }
+    if (result->error_message != NULL || access->no_memory) {
+        result->error_code = KFK_INVALID_REQUEST;
+        kfk_each_next(request);
+        return;
+    }
+    state->result = result;
+    access->command.quota = &state->quota;
+    access->command.flags = body->validate_only ? STI_ACCESS_VALIDATE_ONLY : 0;
+    kfk_access_run(access, STI_ACCESS_SET_QUOTA, on_altered);
+}
+
+void kfk_handle_alter_client_quotas(struct kfk_request *request)
+{
+    const struct kfk_alter_client_quotas_request *body = request->body;
+    struct kfk_alter_client_quotas_response *response = request->response;
+    uint32_t count = body->entries_count;
+    struct kfk_access *access =
+        kfk_access_new(request, sizeof(struct alteration), count, kfk_handle_alter_client_quotas);
+    if (access != NULL) {
+        response->entries = kfk_access_alloc(access, count, sizeof *response->entries);
+        response->entries_count = count;
+        kfk_each(request, access->no_memory ? 0 : count, alter_one, kfk_access_respond);
+    }
+}

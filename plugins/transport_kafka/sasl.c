@@ -1,0 +1,179 @@
+/* sasl.c -- SaslHandshake and SaslAuthenticate: PLAIN (RFC 4616) and SCRAM.
+ *
+ * Each message of the client is one `login` call of the broker, which queues it with all other
+ * logins. A complete login gives a token. The session keeps it, and the broker checks it before each
+ * request, so a new password or the deletion of the user closes the connection.
+ *
+ * A failure closes the connection. Only wrong credentials get a response, because clients give up
+ * after error 58. When the node is busy or starting they get none, and so they connect again.
+ */
+#include <stdlib.h>
+#include <string.h>
+
+#include "request.h"
+
+static const char *mechanisms[] = {"PLAIN", STI_SCRAM_SHA_256, STI_SCRAM_SHA_512};
+enum { PLAIN = 0, MECHANISMS = sizeof mechanisms / sizeof *mechanisms };
+
+/* A login in progress: session->sasl. */
+struct sasl {
+    size_t mechanism;
+    struct sti_credentials credentials;
+    struct sti_login call;
+    struct sti_exchange exchange;
+};
+
+static void sasl_free(void *sasl)
+{
+    if (sasl != NULL) {
+        explicit_bzero(sasl, sizeof(struct sasl));
+        free(sasl);
+    }
+}
+
+void kfk_handle_sasl_handshake(struct kfk_request *request)
+{
+    const struct kfk_sasl_handshake_request *body = request->body;
+    struct kfk_sasl_handshake_response *response = request->response;
+    struct kfk_session *session = request->session;
+    size_t mechanism = 0;
+    if (session->exchanging) {
+        response->error_code = KFK_ILLEGAL_SASL_STATE;
+        kfk_respond_and_close(request, "a second SaslHandshake during a login");
+        return;
+    }
+    if (!request->listener->auth ||
+        (session->logged_in && request->listener->conf->reauthentication_ms == 0)) {
+        response->error_code = KFK_ILLEGAL_SASL_STATE;
+        kfk_respond(request);
+        return;
+    }
+    response->mechanisms = mechanisms;
+    response->mechanisms_count = MECHANISMS;
+    while (mechanism < MECHANISMS && strcmp(mechanisms[mechanism], body->mechanism) != 0) {
+        mechanism++;
+    }
+    if (mechanism == MECHANISMS) {
+        response->error_code = KFK_UNSUPPORTED_SASL_MECHANISM;
+        kfk_respond_and_close(request, "the SASL mechanism is not supported");
+        return;
+    }
+    struct sasl *sasl = calloc(1, sizeof *sasl);
+    if (sasl == NULL) {
+        kfk_disconnect(request, "out of memory");
+        return;
+    }
+    sasl->mechanism = mechanism;
+    sasl->exchange.struct_size = sizeof sasl->exchange;
+    session->sasl = sasl;
+    session->sasl_free = sasl_free;
+    session->exchanging = true;
+    session->raw_tokens = request->version == 0;
+    kfk_respond(request);
+}
+
+static void fail(struct kfk_request *request, int status, const struct sti_err *err)
+{
+    struct kfk_sasl_authenticate_response *response = request->response;
+    const char *reason = kfk_strdup(request, err->msg);
+    if (reason == NULL || (status != STI_E_UNAUTHENTICATED && status != STI_E_UNSUPPORTED)) {
+        kfk_disconnect(request, reason == NULL ? "out of memory" : reason);
+        return;
+    }
+    response->error_code = KFK_SASL_AUTHENTICATION_FAILED;
+    response->error_message = reason;
+    kfk_respond_and_close(request, reason);
+}
+
+/* The broker has checked a message. @thread loop */
+static void checked(struct kfk_request *request)
+{
+    struct kfk_sasl_authenticate_response *response = request->response;
+    struct kfk_session *session = request->session;
+    struct sasl *sasl = session->sasl;
+    struct sti_login *call = &sasl->call;
+    int64_t lifetime_ms = request->listener->conf->reauthentication_ms;
+    bool complete = sasl->mechanism == PLAIN || sasl->exchange.complete;
+    int rc = call->status;
+    if (rc == STI_OK && complete) {
+        rc = kfk_session_login(session, "session", "", call->token.text,
+                               (uint32_t)strlen(call->token.text), &call->err);
+    }
+    if (rc != STI_OK) {
+        fail(request, rc, &call->err);
+        return;
+    }
+    if (complete) {
+        session->sasl = NULL;
+        session->raw_tokens = false;
+        session->expires_us =
+            lifetime_ms == 0 ? 0
+                             : sti_now_us(request->listener->host) + (uint64_t)lifetime_ms * 1000;
+        response->session_lifetime_ms = lifetime_ms;
+    }
+    response->auth_bytes = (struct kfk_bytes){sasl->exchange.reply, sasl->exchange.reply_len};
+    kfk_respond(request);
+    sasl_free(complete ? sasl : NULL);
+}
+
+static void on_login(struct sti_login *call)
+{
+    const struct sti_credentials *credentials = call->credentials;
+    explicit_bzero((void *)(uintptr_t)credentials->secret, credentials->secret_len);
+    kfk_continue(call->user, 0, checked);
+}
+
+/* Split the secret, which is "[AUTHORIZATION_ID] \0 USER \0 PASSWORD". */
+static int plain_parse(struct sti_credentials *credentials, struct sti_err *err)
+{
+    const char *start = credentials->secret, *end = start + credentials->secret_len;
+    const char *user = memchr(start, '\0', credentials->secret_len);
+    const char *password = user == NULL ? NULL : memchr(user + 1, '\0', (size_t)(end - user - 1));
+    if (password == NULL || memchr(password + 1, '\0', (size_t)(end - password - 1)) != NULL) {
+        return sti_err_set(err, STI_E_UNAUTHENTICATED, "the PLAIN message is not valid");
+    }
+    if (start[0] != '\0' && strcmp(start, user + 1) != 0) {
+        return sti_err_set(err, STI_E_UNAUTHENTICATED, "a user cannot act as another user");
+    }
+    credentials->mechanism = "plain";
+    credentials->identity = user + 1;
+    credentials->secret = password + 1;
+    credentials->secret_len = (uint32_t)(end - password - 1);
+    return STI_OK;
+}
+
+void kfk_handle_sasl_authenticate(struct kfk_request *request)
+{
+    const struct kfk_sasl_authenticate_request *body = request->body;
+    struct kfk_sasl_authenticate_response *response = request->response;
+    struct sasl *sasl = request->session->sasl;
+    struct sti_err err = {0};
+    if (sasl == NULL) {
+        response->error_code = KFK_ILLEGAL_SASL_STATE;
+        response->error_message = "SaslAuthenticate needs a SaslHandshake before it";
+        if (request->session->authenticated) {
+            kfk_respond(request);
+        } else {
+            kfk_respond_and_close(request, response->error_message);
+        }
+        return;
+    }
+    sasl->credentials = request->session->credentials;
+    sasl->credentials.mechanism = mechanisms[sasl->mechanism];
+    sasl->credentials.identity = "";
+    sasl->credentials.secret = body->auth_bytes.len > 0 ? body->auth_bytes.data : (const void *)"";
+    sasl->credentials.secret_len = body->auth_bytes.len;
+    sasl->call = (struct sti_login){.struct_size = sizeof sasl->call,
+                                    .request = &request->context,
+                                    .credentials = &sasl->credentials,
+                                    .done = on_login,
+                                    .user = request,
+                                    .exchange = sasl->mechanism == PLAIN ? NULL : &sasl->exchange};
+    int rc = sasl->mechanism == PLAIN ? plain_parse(&sasl->credentials, &err) : STI_OK;
+    if (rc == STI_OK) {
+        rc = kfk_broker(request)->login(kfk_broker_self(request), &sasl->call, &err);
+    }
+    if (rc != STI_OK) {
+        fail(request, rc, &err);
+    }
+}

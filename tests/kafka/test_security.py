@@ -1,0 +1,364 @@
+#!/usr/bin/python3
+"""SASL, ACL rules, SCRAM credentials and client quotas on the Kafka protocol."""
+
+import base64
+import hashlib
+import hmac
+import json
+import os
+import subprocess
+import sys
+
+sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
+
+import certificates
+import harness
+import kafka
+import kafka_wire
+
+PASSWORD = "a secret password"
+SHA_256, SHA_512 = "SCRAM-SHA-256", "SCRAM-SHA-512"
+MECHANISMS = ["PLAIN", SHA_256, SHA_512]
+HASHES = {SHA_256: "sha256", SHA_512: "sha512", 1: "sha256", 2: "sha512"}
+ANY, TOPIC, GROUP, CLUSTER = 1, 2, 3, 4
+MATCH, LITERAL, PREFIXED = 2, 3, 4
+ALL, READ, WRITE, CREATE, DESCRIBE, CLUSTER_ACTION, DESCRIBE_CONFIGS, ALTER_CONFIGS, IDEMPOTENT_WRITE = 2, 3, 4, 5, 8, 9, 10, 11, 12
+DENY, ALLOW = 2, 3
+PRODUCE_RATE, FETCH_RATE = "producer_byte_rate", "consumer_byte_rate"
+
+
+class Refused(Exception):
+    """The server answered a login with an error code and a message."""
+
+
+class Wire(kafka_wire.Connection):
+    raw = False
+    version = 1
+    lifetime_ms = None
+
+    def handshake(self, mechanism, version=1):
+        self.raw = version == 0
+        return self.call("SaslHandshake", version, mechanism=mechanism)["error_code"]
+
+    def token(self, data):
+        if self.raw:
+            self.send_frame(data)
+            return self.receive_frame()
+        answer = self.call("SaslAuthenticate", self.version, auth_bytes=data)
+        if answer["error_code"] != 0:
+            raise Refused(answer["error_code"], answer["error_message"])
+        self.lifetime_ms = answer.get("session_lifetime_ms")
+        return answer["auth_bytes"]
+
+    def login(self, user, password=PASSWORD, mechanism="PLAIN", handshake=1, nonce=lambda both: both):
+        assert self.handshake(mechanism, handshake) == 0
+        if mechanism == "PLAIN":
+            assert self.token(f"\0{user}\0{password}".encode()) == b""
+            return self
+        name, first = HASHES[mechanism], f"n={user},r=nonce"
+        challenge = self.token(f"n,,{first}".encode()).decode()
+        fields = dict(field.split("=", 1) for field in challenge.split(","))
+        salted = hashlib.pbkdf2_hmac(name, password.encode(), base64.b64decode(fields["s"]), int(fields["i"]))
+        final = f"c=biws,r={nonce(fields['r'])}"
+        text, key = f"{first},{challenge},{final}".encode(), hmac.digest(salted, b"Client Key", name)
+        proof = bytes(a ^ b for a, b in zip(key, hmac.digest(hashlib.new(name, key).digest(), text, name)))
+        signature = hmac.digest(hmac.digest(salted, b"Server Key", name), text, name)
+        assert self.token(final.encode() + b",p=" + base64.b64encode(proof)) == b"v=" + base64.b64encode(signature)
+        return self
+
+    def is_served(self):
+        try:
+            self.call("DescribeClientQuotas", 0)
+        except kafka_wire.Closed:
+            return False
+        return True
+
+    def set_user(self, name, mechanism=1, password=PASSWORD, salt=b"salt", iterations=4096):
+        return self.alter_users(upsertions=[credential(name, mechanism, password, salt, iterations)])[name]
+
+    def alter_users(self, **fields):
+        return {row["user"]: row["error_code"] for row in self.call("AlterUserScramCredentials", 0, **fields)["results"]}
+
+    def users(self, names=None):
+        answer = self.call("DescribeUserScramCredentials", 0, users=names and [{"name": name} for name in names])
+        return answer["error_code"] or {row["user"]: row["error_code"] or sorted(tuple(info.values()) for info in row["credential_infos"])
+                                        for row in answer["results"]}
+
+    def create(self, *rules, version=1):
+        keys = ("resource_type", "resource_name", "resource_pattern_type", "principal", "host", "operation", "permission_type")
+        return [row["error_code"] for row in self.call("CreateAcls", version, creations=[dict(zip(keys, row)) for row in rules])["results"]]
+
+    def rules(self, version=1, **fields):
+        answer = self.call("DescribeAcls", version, **acl_filter(**fields))
+        return answer["error_code"] or sorted((*list(row.values())[:3], *acl.values()) for row in answer["resources"] for acl in row["acls"])
+
+    def delete(self, *filters, version=1):
+        return [row["error_code"] or sorted(tuple(acl.values())[2:] for acl in row["matching_acls"])
+                for row in self.call("DeleteAcls", version, filters=list(filters))["filter_results"]]
+
+    def set_quota(self, entity, version=0, validate_only=False, **rates):
+        entity = [{"entity_type": kind, "entity_name": name} for kind, name in entity.items()]
+        ops = [{"key": key, "value": value or 0, "remove": value is None} for key, value in rates.items()]
+        row, = self.call("AlterClientQuotas", version, entries=[{"entity": entity, "ops": ops}], validate_only=validate_only)["entries"]
+        assert row["entity"] == entity
+        return row["error_code"]
+
+    def quotas(self, *components, version=0, strict=False):
+        components = [dict(zip(("entity_type", "match_type", "match"), part)) for part in components]
+        answer = self.call("DescribeClientQuotas", version, components=components, strict=strict)
+        return answer["error_code"] or {tuple(row["entity"][0].values()): {value["key"]: value["value"] for value in row["values"]}
+                                        for row in answer["entries"]}
+
+    def produce(self, topic="t", size=1):
+        """The error code and the throttle time."""
+        partition = {"index": 0, "records": kafka_wire.batch([bytes(size)])}
+        answer = self.call("Produce", 9, acks=1, timeout_ms=600000, topic_data=[{"name": topic, "partition_data": [partition]}])
+        return answer["responses"][0]["partition_responses"][0]["error_code"], answer["throttle_time_ms"]
+
+
+def credential(name, mechanism=1, password=PASSWORD, salt=b"salt", iterations=4096):
+    salted = hashlib.pbkdf2_hmac(HASHES.get(mechanism, "sha256"), password.encode(), salt, iterations)
+    return {"name": name, "mechanism": mechanism, "iterations": iterations, "salt": salt, "salted_password": salted}
+
+
+def rule(resource, name, operation, pattern=LITERAL, principal="User:eve", host="*", permission=ALLOW):
+    return (resource, name, pattern, principal, host, operation, permission)
+
+
+def acl_filter(resource=ANY, name=None, pattern=ANY, principal=None, host=None, operation=ANY, permission=ANY):
+    return {"resource_type_filter": resource, "resource_name_filter": name, "pattern_type_filter": pattern, "principal_filter": principal,
+            "host_filter": host, "operation": operation, "permission_type": permission}
+
+
+class Case(harness.TestCase):
+    def start(self, *sets, plaintext="true", level=None):
+        with open(self.path("password"), "w", encoding="ascii") as file:
+            file.write(PASSWORD)
+        plugin = (f'auth_acl: {{ superusers = [ "admin" ]; superuser_password_file = "{self.path("password")}"; '
+                  f"allow_plaintext = {plaintext}; password_iterations = 4096; }};")
+        text = harness.read(harness.CONFIG).decode().replace("plugins: {", f"plugins: {{ {plugin}", 1)
+        with open(self.path("node.cfg"), "w", encoding="utf-8") as file:
+            file.write(text.replace("broker: {", 'broker: { auth = "auth_acl";', 1))
+        self.host = self.node(config=self.path("node.cfg"), sets=sets)
+        self.host.prefix = ["env", f"STREAMIT_FEATURE_LEVEL={level}"] if level else []
+        self.host.start()
+
+    def connect(self, **options):
+        return self.enterContext(Wire(self.host.kafka, **options))
+
+    def admin(self):
+        return self.connect().login("admin")
+
+    def refusal(self, run):
+        """The code and the message of a failed login, which also closes the connection."""
+        wire = self.connect()
+        with self.assertRaises(Refused) as caught:
+            run(wire)
+        self.assertTrue(wire.is_closed())
+        return caught.exception.args
+
+
+class Sasl(Case):
+    def test_every_mechanism_in_every_version(self):
+        self.start()
+        for mechanism in MECHANISMS:
+            for handshake, version in [(0, 0), (1, 0), (1, 1), (1, 2)]:
+                wire = self.connect()
+                wire.version = version
+                self.assertEqual(wire.login("admin", mechanism=mechanism, handshake=handshake).rules(), [])
+                self.assertEqual(wire.lifetime_ms, 0 if version > 0 else None)
+        self.assertEqual(wire.handshake("PLAIN"), 34)
+        self.assertTrue(wire.is_served())
+        self.assertTrue(self.connect().login("admin", mechanism=SHA_256, nonce=lambda both: "nonce" + both).is_served())
+
+    def test_no_login_without_a_verified_identity(self):
+        self.start()
+        self.assertFalse(self.connect().is_served())
+        wire = self.connect()
+        self.assertEqual(wire.call("SaslHandshake", 1, mechanism="GSSAPI"), {"error_code": 33, "mechanisms": MECHANISMS})
+        self.assertTrue(wire.is_closed())
+        self.assertEqual(self.refusal(lambda wire: wire.token(b"\0admin\0" + PASSWORD.encode()))[0], 34)
+        for mechanism in MECHANISMS:
+            for user, password in [("admin", "wrong"), ("nobody", PASSWORD)]:
+                self.assertEqual(self.refusal(lambda wire: wire.login(user, password, mechanism)), (58, "wrong user name or password"))
+            with self.assertRaises(kafka_wire.Closed):
+                self.connect().login("admin", "wrong", mechanism, handshake=0)
+            for message in [b"", b"admin", b"n,,", b"n,a=eve,n=admin,r=x", b"p=tls-unique,,n=admin,r=x", b"n,,n=admin,r=" + b"x" * 5000,
+                            b"eve\0admin\0" + PASSWORD.encode(), b"\0admin\0" + PASSWORD.encode() + b"\0"]:
+                self.assertEqual(self.refusal(lambda wire: wire.handshake(mechanism) or wire.token(message))[0], 58)
+        self.assertEqual(self.refusal(lambda wire: wire.login("admin", mechanism=SHA_256, nonce=lambda both: both + "x"))[0], 58)
+        wire = self.connect()
+        wire.handshake(SHA_512)
+        wire.token(b"n,,n=admin,r=x")
+        self.assertFalse(wire.is_served())
+        self.host.stop()
+        audit = [json.loads(line) for line in harness.read(os.path.join(self.host.data_dir, "audit.log")).splitlines()]
+        self.assertEqual({line.get("principal") for line in audit if line.get("action") == "login"}, {None})
+
+    def test_an_unknown_user_keeps_its_false_salt(self):
+        def challenge(user):
+            wire = self.connect()
+            wire.handshake(SHA_256)
+            return wire.token(f"n,,n={user},r=x".encode()).split(b",", 1)[1]
+
+        self.start()
+        before = challenge("nobody")
+        self.assertEqual(len(before), len(challenge("admin")))
+        self.assertNotEqual(before, challenge("somebody"))
+        self.assertEqual(self.admin().set_user("aaron"), 0)
+        self.host.stop()
+        self.host.start()
+        self.assertEqual(challenge("nobody"), before)
+
+    def test_reauthentication_keeps_the_principal(self):
+        self.start("plugins.transport_kafka.reauthentication_ms=3600000")
+        wire = self.admin()
+        self.assertEqual((wire.lifetime_ms, wire.set_user("eve")), (3600000, 0))
+        self.assertTrue(wire.login("admin", mechanism=SHA_512).is_served())
+        self.assertEqual(self.refusal(lambda wire: wire.login("eve").login("admin"))[0], 58)
+
+    def test_a_session_ends_without_reauthentication(self):
+        self.start("plugins.transport_kafka.reauthentication_ms=1")
+        wire = self.admin()
+        harness.until("the end of the session", lambda: not wire.is_served())
+
+    def test_tls_and_real_clients(self):
+        ca = certificates.Authority(self.path("ca"))
+        self.start(*ca.sets("transport_kafka", tls="accept", client_certificate="accept"), plaintext="false")
+        for mechanism in MECHANISMS:
+            self.assertIn("without TLS", self.refusal(lambda wire: wire.login("admin", mechanism=mechanism))[1])
+        admin = self.connect(tls=ca.context()).login("admin")
+        self.assertEqual(admin.create(rule(CLUSTER, "kafka-cluster", DESCRIBE, principal="Cert:app")), [0])
+        self.assertEqual(len(self.connect(tls=ca.context(ca.client("app"))).rules()), 1)
+        for mechanism in MECHANISMS:
+            options = {"security.protocol": "sasl_ssl", "ssl.ca.location": ca.file, "sasl.mechanism": mechanism, "sasl.username": "admin",
+                       "sasl.password": PASSWORD}
+            subprocess.run(["kcat", "-b", self.host.kafka, "-L", "-m", str(int(harness.WAIT_S)), *(f"-X{key}={value}" for key, value in options.items())],
+                           check=True, stdout=subprocess.DEVNULL)
+        consumer = kafka.KafkaConsumer(bootstrap_servers=self.host.kafka, api_version=(2, 4), security_protocol="SASL_SSL", ssl_cafile=ca.file,
+                                       sasl_mechanism=SHA_512, sasl_plain_username="admin", sasl_plain_password=PASSWORD)
+        self.addCleanup(consumer.close)
+        self.assertIsInstance(consumer.topics(), set)
+
+
+class Credentials(Case):
+    def test_a_change_closes_the_connections_of_the_user(self):
+        self.start()
+        admin = self.admin()
+        self.assertEqual(admin.create(rule(TOPIC, "t", READ)), [0])
+        self.assertEqual(admin.set_user("eve", 2, salt=bytes(512), iterations=8192), 0)
+        self.assertEqual(self.refusal(lambda wire: wire.login("eve", mechanism=SHA_256))[0], 58)
+        wires = [self.connect().login("eve", mechanism=mechanism) for mechanism in ["PLAIN", SHA_512]]
+        self.assertEqual((wires[0].users(), wires[0].set_user("admin")), (31, 31))
+        self.assertEqual(admin.set_user("eve", 1, "new password"), 0)
+        self.assertEqual([wire.is_served() for wire in wires], [False, False])
+        self.assertEqual(admin.users(), {"admin": [(1, 4096), (2, 4096)], "eve": [(1, 4096), (2, 8192)]})
+        self.assertEqual(admin.users(["eve", "admin", "nobody", "eve"]), {"admin": [(1, 4096), (2, 4096)], "eve": 92, "nobody": 91})
+        self.assertTrue(self.connect().login("eve", "new password").is_served())
+        self.assertEqual([admin.alter_users(deletions=[{"name": "eve", "mechanism": 1}])["eve"] for _ in range(2)], [0, 91])
+        wire = self.connect().login("eve", mechanism=SHA_512)
+        self.assertEqual(admin.alter_users(deletions=[{"name": "eve", "mechanism": 2}]), {"eve": 0})
+        self.assertEqual((wire.is_served(), list(admin.users()), admin.rules()), (False, ["admin"], [rule(TOPIC, "t", READ)]))
+        wrong = [credential("a", 3), credential("b", iterations=4095), credential("c", iterations=16385), credential("d", salt=b""), credential(""),
+                 {**credential("e"), "mechanism": 2}, credential("f"), credential("g")]
+        self.assertEqual(admin.alter_users(upsertions=wrong, deletions=[{"name": "f", "mechanism": 2}]),
+                         {"a": 33, "b": 93, "c": 93, "d": 93, "": 93, "e": 93, "f": 92, "g": 0})
+        self.assertEqual(admin.alter_users(deletions=[{"name": "admin", "mechanism": 1}]), {"admin": 0})
+        self.assertEqual(self.admin().alter_users(deletions=[{"name": "admin", "mechanism": 2}]), {"admin": 42})
+
+    def test_new_entries_wait_for_the_feature_level(self):
+        self.start(level=2)
+        admin = self.connect().login("admin", mechanism=SHA_256)
+        if admin.users() != {"admin": [(1, 4096)]}:
+            self.skipTest("only a build with fault points can run at an older level")
+        self.assertEqual(admin.create(rule(TOPIC, "t", READ)) + admin.create(rule(TOPIC, "t", ALTER_CONFIGS)), [0, 35])
+        self.assertEqual((admin.set_user("eve"), admin.set_quota({"user": "eve"}, producer_byte_rate=1)), (35, 35))
+        self.host.stop()
+        self.host.prefix = []
+        self.host.start()
+        admin = self.admin()
+        self.cli(self.host, "cluster", "finalize-upgrade", options=["--allow-plaintext", "--user", "admin", "--password-file", self.path("password")])
+        harness.until("the superuser's second verifier", lambda: admin.users() == {"admin": [(1, 4096), (2, 4096)]})
+        self.assertTrue(self.connect().login("admin", mechanism=SHA_512).is_served())
+
+
+class Acls(Case):
+    RULES = [rule(TOPIC, "orders", READ), rule(TOPIC, "orders", DESCRIBE_CONFIGS), rule(TOPIC, "ord", WRITE, PREFIXED),
+             rule(TOPIC, "*", ALTER_CONFIGS, principal="User:*", permission=DENY), rule(GROUP, "orders", ALL),
+             *(rule(CLUSTER, "kafka-cluster", operation) for operation in [CREATE, CLUSTER_ACTION, IDEMPOTENT_WRITE])]
+
+    def test_rules_are_listed_as_they_were_created(self):
+        self.start()
+        admin = self.admin()
+        for version in kafka_wire.versions("CreateAcls"):
+            self.assertEqual(admin.create(*self.RULES, version=version), [0] * len(self.RULES))
+            self.assertEqual(admin.rules(version), sorted(self.RULES))
+            self.assertEqual(admin.delete(acl_filter(GROUP), acl_filter(pattern=0), acl_filter(), version=version), [[self.RULES[4]], 42, sorted(self.RULES)])
+            self.assertEqual(admin.rules(version), [])
+        wrong = [rule(TOPIC, "t", READ, host="10.0.0.1"), rule(TOPIC, "t*", READ), rule(TOPIC, "", READ, PREFIXED), rule(TOPIC, "*", READ, PREFIXED),
+                 rule(CLUSTER, "other", ALL), rule(5, "t", WRITE), rule(TOPIC, "t", ANY), rule(TOPIC, "t", -1), rule(TOPIC, "t", READ, MATCH),
+                 rule(TOPIC, "t", READ, principal="eve"), rule(GROUP, "g", WRITE)]
+        self.assertEqual(admin.create(*wrong, *self.RULES), [42] * len(wrong) + [0] * len(self.RULES))
+        for fields, rows in [({"name": "orders"}, [0, 1, 4]), ({"name": "ord"}, [2]), ({"name": "ord*"}, []), ({"name": "*", "pattern": LITERAL}, [3]),
+                             ({"resource": TOPIC, "name": "orders", "pattern": MATCH}, [0, 1, 2, 3]), ({"name": "or", "pattern": MATCH}, [3]),
+                             ({"pattern": PREFIXED}, [2]), ({"name": "kafka-cluster", "pattern": LITERAL}, [5, 6, 7]), ({"operation": ALL}, [4]),
+                             ({"permission": DENY}, [3]), ({"principal": "User:*", "host": "*"}, [3]), ({"host": "a"}, []), ({"resource": 5}, [])]:
+            self.assertEqual(admin.rules(**fields), sorted(self.RULES[row] for row in rows), fields)
+        many = [rule(TOPIC, f"t{i}", READ, principal="User:many") for i in range(1100)]
+        self.assertEqual(admin.create(*many), [0] * len(many))
+        self.assertEqual(admin.delete(acl_filter(principal="User:many")), [sorted(many)])
+        self.assertEqual((admin.create(), admin.delete(), admin.rules()), ([], [], sorted(self.RULES)))
+
+    def test_rights(self):
+        self.start()
+        admin = self.admin()
+        self.assertEqual(admin.create(*self.RULES) + [admin.set_user("eve")], [0] * (len(self.RULES) + 1))
+        eve = self.connect().login("eve")
+        self.assertEqual((eve.rules(), eve.quotas(), eve.produce("other")[0]), (31, 31, 29))
+        admin.create(rule(CLUSTER, "kafka-cluster", DESCRIBE_CONFIGS))
+        self.assertEqual((eve.rules(), eve.quotas(), eve.set_quota({"user": "eve"}, producer_byte_rate=None)), (31, {}, 31))
+        admin.create(rule(CLUSTER, "kafka-cluster", ALL))
+        self.assertEqual((eve.rules(), eve.set_quota({"user": "eve"}, producer_byte_rate=None)), (admin.rules(), 0))
+        self.assertEqual((eve.create(rule(TOPIC, "*", ALL)), eve.delete(acl_filter())), ([31], [31]))
+
+
+class OpenNode(Case):
+    def setUp(self):
+        super().setUp()
+        self.host = self.node().start()
+
+    def test_security_is_disabled(self):
+        wire = self.connect()
+        self.assertEqual((wire.handshake("PLAIN"), wire.rules(), wire.create(rule(TOPIC, "t", READ)), wire.delete(acl_filter())), (34, 54, [54], [54]))
+        self.assertEqual((wire.users(), wire.users(["eve"]), wire.set_user("eve")), ({}, {"eve": 91}, 54))
+
+    def test_quotas_are_stored_and_applied(self):
+        wire = self.connect()
+        self.cli(self.host, "create-topic", "--name", "t")
+        for version, entity in enumerate([{"user": "eve"}, {"user": None}]):
+            self.assertEqual(wire.set_quota(entity, version, producer_byte_rate=2.0**63, consumer_byte_rate=1e9), 0)
+        self.assertEqual(wire.set_quota({"user": "eve"}, producer_byte_rate=None), 0)
+        self.assertEqual(wire.set_quota({"client-id": "slow"}, producer_byte_rate=1), 0)
+        self.assertEqual(wire.set_quota({"client-id": None}, validate_only=True, producer_byte_rate=1), 0)
+        for entity in [{}, {"user": "a", "client-id": "b"}, {"ip": "127.0.0.1"}, {"user": ""}, {"client-id": "*"}, {"client-id": "a\tb"}]:
+            self.assertEqual(wire.set_quota(entity, producer_byte_rate=1), 42, entity)
+        for rates in [{"request_percentage": 1}, *({PRODUCE_RATE: value} for value in [0, -1, 1.5, 1e30, float("nan")])]:
+            self.assertEqual(wire.set_quota({"user": "a"}, **rates), 42, rates)
+        self.host.stop()
+        self.host.start()
+        wire = self.connect()
+        eve, slow = {("user", "eve"): {FETCH_RATE: 1e9}}, {("client-id", "slow"): {PRODUCE_RATE: 1}}
+        default = {("user", None): {PRODUCE_RATE: 2.0**63, FETCH_RATE: 1e9}}
+        self.assertEqual(wire.quotas(version=1), {**eve, **slow, **default})
+        self.assertEqual([wire.quotas(("user", *match)) for match in [(0, "eve"), (1, None), (2, None), (0, None)]], [eve, default, {**eve, **default}, 42])
+        self.assertEqual([wire.quotas(strict=True), wire.quotas(("user", 2, None), ("client-id", 2, None)), wire.quotas(("x", 2, None))], [{}, {}, 35])
+        harness.until("the partition", lambda: wire.produce() == (0, 0))
+        code, delay_ms = self.connect(client_id="slow").produce(size=100000)
+        self.assertEqual((code, delay_ms > 0), (0, True))
+        self.assertEqual(wire.set_quota({"client-id": "slow"}, producer_byte_rate=None), 0)
+        self.assertEqual(self.connect(client_id="slow").produce(size=100000), (0, 0))
+        self.assertEqual(self.host.events("users_ignored"), [])
+
+
+if __name__ == "__main__":
+    harness.main()
