@@ -6,8 +6,9 @@
 #include <sys/param.h>
 
 enum {
-    STORE_WAIT_US = 5000000, /* how long calls wait for a write of the group */
-    MEMBER_RECORD_BYTES = 32 /* the numbers and lengths of a member in the record */
+    STORE_WAIT_US = 5000000,  /* how long calls wait for a write of the group */
+    ABSENT_WAIT_US = 1000000, /* added to a repeated wait, so that it is never a busy loop */
+    MEMBER_RECORD_BYTES = 32  /* the numbers and lengths of a member in the record */
 };
 
 /* ---- parts --------------------------------------------------------------------------------- */
@@ -480,7 +481,7 @@ void grp_classic_next_generation(struct grp_group *group, uint64_t now_us)
     struct grp_classic *classic = group->classic;
     struct grp_member *leader = elect_leader(group);
     if (leader == NULL) {
-        grp_classic_set_phase(group, GRP_JOINING, now_us);
+        grp_classic_set_phase(group, GRP_JOINING, now_us + ABSENT_WAIT_US);
         return;
     }
     count_generation(classic);

@@ -161,6 +161,9 @@ void grp_describe(struct grp_shard *shard, struct sti_group_call *call)
     const struct grp_group *group = grp_find(&shard->groups, call->group);
     struct sti_err err;
     size_t rows = 0, text = 0;
+    if (group != NULL && group->classic != NULL && (call->flags & STI_GROUP_KAFKA) != 0) {
+        group = NULL; /* Kafka's description has no rows, so it need not wait for leaders */
+    }
     for (uint32_t t = 0; group != NULL && t < group->topic_count; t++) {
         rows += (size_t)group->topics[t]->count;
         text += strlen(group->topics[t]->name) + 1;

@@ -296,8 +296,9 @@ int grp_admit_join(struct broker *broker, struct grp_group *group, const struct 
         rc = grp_check_room(paid, payer, GRP_MEMBER_BYTES + len, err);
     }
     /* A member that follows a rebalance has not caused it. */
-    if (rc == STI_OK &&
-        (member == NULL || call->member_id[0] == '\0' || group->classic->phase != GRP_JOINING)) {
+    bool follows = member != NULL && call->member_id[0] != '\0' && group->classic != NULL &&
+                   group->classic->phase == GRP_JOINING;
+    if (rc == STI_OK && !follows) {
         rc = grp_quota_check(broker, call->request, &call->retry_after_ms, err);
         if (rc == STI_OK) {
             grp_set_cause(broker, group, call->request);
