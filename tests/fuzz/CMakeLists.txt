@@ -31,6 +31,7 @@ streamit_fuzzer(files SOURCES "${PROJECT_SOURCE_DIR}/broker/partition/producer_s
   INCLUDE "${PROJECT_SOURCE_DIR}")
 streamit_fuzzer(groups SOURCES "${PROJECT_SOURCE_DIR}/broker/groups/charge.c" "${PROJECT_SOURCE_DIR}/broker/groups/pattern.c"
   "${PROJECT_SOURCE_DIR}/broker/groups/group.c" "${PROJECT_SOURCE_DIR}/broker/groups/records.c"
+  "${PROJECT_SOURCE_DIR}/broker/groups/classic.c" "${PROJECT_SOURCE_DIR}/broker/groups/classic_records.c"
   LINK streamit_batch INCLUDE "${PROJECT_SOURCE_DIR}")
 streamit_fuzzer(storage WORLD LINK storage_mmap_tested streamit_batch)
 streamit_fuzzer(metadata WORLD SOURCES "${PROJECT_SOURCE_DIR}/plugins/metadata_local/plugin.c" LINK metadata_local_code

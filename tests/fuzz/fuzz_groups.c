@@ -2,7 +2,7 @@
  *
  * Each record of the input has one byte (1: no value), a two-byte key length, a two-byte value
  * length, the key and the value. The decoded state is encoded and decoded again, and must be the
- * same.
+ * same. A classic group is also run through a rebalance, whatever its record says.
  */
 #include <string.h>
 
@@ -83,6 +83,23 @@ static void read_batch(struct grp_table *table, const uint8_t *data, size_t len)
     sti_batch_iter_fini(&iter);
 }
 
+/* Remove the members of each classic group one by one, with a new generation after each. */
+static void rebalance_all(const struct grp_table *table)
+{
+    GRP_FOR_EACH (group, table) {
+        while (group->classic != NULL && group->member_count > 0) {
+            for (uint32_t i = 0; i < group->member_count; i++) {
+                struct grp_classic_member *member = group->members[i]->classic;
+                FUZZ_EXPECT(member != NULL && group->members[i]->subscription == NULL);
+                member->joined = member->protocol_count > 0;
+            }
+            grp_classic_next_generation(group, 0);
+            grp_classic_remove(group, group->members[0], 0);
+        }
+        FUZZ_EXPECT(group->classic == NULL || group->classic->phase == GRP_EMPTY);
+    }
+}
+
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
 {
     struct grp_table first = {.partitions_max = PARTITIONS_MAX};
@@ -112,6 +129,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
     }
     sti_batch_builder_free(builder[0]);
     sti_batch_builder_free(builder[1]);
+    rebalance_all(&first);
     grp_clear(&first);
     grp_clear(&second);
     return 0;

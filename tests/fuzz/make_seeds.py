@@ -219,6 +219,11 @@ def groups():
     split += record(struct.pack(">h", 1001) + who, struct.pack(">hii", 0, 60000, 10000) + assignment)
     split += record(struct.pack(">h", 1002) + text(b"g"), struct.pack(">hi", 0, 1) + subscription)
     seed("groups", "split", group + split)
+    members = b"".join(text(b"member%d" % i) + text(b"instance" if i else None) + text(b"client") + text(b"host") + struct.pack(">ii", 60000, 10000) +
+                       block(b"metadata") + block(b"assignment" * i) for i in range(2))
+    classic = struct.pack(">h", 3) + text(b"consumer") + struct.pack(">i", 7) + text(b"range") + text(b"member1") + struct.pack(">qi", 1000, 2) + members
+    seed("groups", "classic", record(key, classic) + offset(0, 4))
+    seed("groups", "kinds", split + record(key, classic + struct.pack(">i?", 9, True) + text(b"User:a") * 4) + record(struct.pack(">h", 1000) + who, None))
     seed("groups", "gone", offset(0, 4) + group + record(key, None))
 
 
