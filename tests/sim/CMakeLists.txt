@@ -27,6 +27,7 @@ streamit_test(sim_cluster_full LABELS sim full TIMEOUT 3600 COMMAND sim_cluster 
 streamit_test(sim_files LABELS sim COMMAND sim_cluster --files --seeds 1-50)
 streamit_test(sim_controllers LABELS sim COMMAND sim_cluster --controllers --seeds 1-20)
 streamit_test(sim_deletions LABELS sim COMMAND sim_cluster --deletions --seeds 1-50)
+streamit_test(sim_classic LABELS sim COMMAND sim_cluster --classic --seeds 1-20)
 streamit_test(sim_members LABELS sim COMMAND sim_cluster --members --seeds 1-18)
 streamit_test(sim_gray LABELS sim COMMAND sim_cluster --gray --seeds 1-12)
 streamit_test(sim_gray_full LABELS sim full TIMEOUT 1800 COMMAND sim_cluster --gray --seeds 13-400)
@@ -35,7 +36,7 @@ streamit_test(sim_tombstones LABELS sim COMMAND sim_cluster --tombstones --seeds
 streamit_test(sim_recover LABELS sim COMMAND sim_cluster --recover --seeds 1-30)
 streamit_test(sim_replay LABELS sim COMMAND sim_cluster --seeds 301-310 --replay)
 streamit_test(sim_mixed LABELS sim COMMAND sim_cluster --mixed --seeds 1-12)
-foreach(mode restore recover members deletions mixed)
+foreach(mode restore recover members deletions mixed classic)
   streamit_test(sim_${mode}_full LABELS sim full TIMEOUT 3600 COMMAND sim_cluster --${mode} --seeds 1-400)
 endforeach()
 

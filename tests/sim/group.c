@@ -4,6 +4,9 @@
  * its partitions and commits offsets. It finds the coordinator through the hints in errors. At
  * random times a member crashes and a new one joins.
  *
+ * With --classic the members join, sync and send heartbeats instead of polls. The first of them is
+ * static. They give up all partitions in each rebalance, and read their offsets afterwards.
+ *
  * Invariants:
  *
  * - A member starts a partition at or after the last acknowledged commit, and never after the last
@@ -18,6 +21,7 @@
 #include <string.h>
 
 #include "sim.h"
+#include "streamit/broker_classic.h"
 
 enum {
     MEMBERS = 3,
@@ -27,12 +31,23 @@ enum {
     COMMIT_PATIENCE_US = 2500000, /* timeout for the response to a commit */
     BACKOFF_US_MAX = 60000,
     THINK_US_MAX = 40000,
-    RECORDS_MAX = 20, /* records processed in one step */
-    CRASH_ODDS = 60,  /* a member crashes after 1 in this many commits */
-    LATE_ODDS = 10    /* odds of a commit for a partition that the member has released */
+    HEARTBEAT_US = 300000,
+    JOIN_PATIENCE_US = 8000000, /* longer than a rebalance */
+    RECORDS_MAX = 20,           /* records processed in one step */
+    CRASH_ODDS = 60,            /* a member crashes after 1 in this many commits */
+    LATE_ODDS = 10              /* odds of a commit for a partition that the member has released */
 };
 
 #define GROUP "g"
+
+enum { PLAN_MAX = 64 };
+
+/* What the leader of a classic group has decided: a byte for each member and partition. */
+struct plan {
+    uint32_t count;
+    char ids[PLAN_MAX][64];
+    uint8_t reads[PLAN_MAX][SIM_PARTITIONS_MAX];
+};
 
 struct member;
 
@@ -46,8 +61,9 @@ struct errand {
     int status;
     int32_t leader_hint;
     struct sti_err err;
-    bool commits;
+    bool commits; /* it is a group_call */
     char member_id[64];
+    unsigned life;                         /* of the member when the call was sent */
     unsigned doubts;                       /* the group's `doubts` when the call was sent */
     int64_t committed[SIM_PARTITIONS_MAX]; /* the acknowledged commits when a poll was sent */
     /* The following fields hold the response to a poll. */
@@ -58,7 +74,11 @@ struct errand {
     struct sti_group_row rows[SIM_PARTITIONS_MAX];
     struct sti_group_row *row_ptrs[SIM_PARTITIONS_MAX];
     const char *topics[1];
+    struct plan plan; /* in the response to a JOIN, and in a SYNC */
+    const struct sti_classic_entry *entries[PLAN_MAX];
+    struct sti_classic_entry entry_rows[PLAN_MAX];
     union {
+        struct sti_group_classic classic;
         struct sti_group_poll poll;
         struct sti_group_call commit;
     } of;
@@ -83,6 +103,11 @@ struct member {
     bool reads[SIM_PARTITIONS_MAX];
     bool late[SIM_PARTITIONS_MAX]; /* revoked while a commit was in flight */
     int64_t at[SIM_PARTITIONS_MAX];
+    /* A classic member. */
+    unsigned life; /* grows when it is forgotten */
+    int next;      /* its next call: STI_CLASSIC_*, or 0 to read its offsets */
+    struct plan plan;
+    bool assigned[SIM_PARTITIONS_MAX];
 };
 
 struct sim_group {
@@ -93,6 +118,9 @@ struct sim_group {
     int64_t committed[SIM_PARTITIONS_MAX]; /* the acknowledged commits */
     int32_t given[SIM_PARTITIONS_MAX]; /* the newest epoch in which the partition was assigned */
     char given_to[SIM_PARTITIONS_MAX][64];
+    int32_t
+        synced[SIM_PARTITIONS_MAX]; /* the newest generation in which a SYNC had the partition */
+    unsigned synced_by[SIM_PARTITIONS_MAX];
 };
 
 static void arm(const struct sti_host *host, struct sti_timer *timer, uint64_t us)
@@ -114,8 +142,9 @@ static void on_go(struct sti_task *task)
     struct errand *e = (struct errand *)(void *)((char *)task - offsetof(struct errand, go.task));
     int rc = STI_E_UNAVAILABLE;
     if (e->node->broker != NULL) {
-        rc = e->commits ? sim_broker->group_call(e->node->broker, &e->of.commit, &e->err)
-                        : sim_broker->group_poll(e->node->broker, &e->of.poll, &e->err);
+        rc = e->commits        ? sim_broker->group_call(e->node->broker, &e->of.commit, &e->err)
+             : e->sim->classic ? sim_broker->group_classic(e->node->broker, &e->of.classic, &e->err)
+                               : sim_broker->group_poll(e->node->broker, &e->of.poll, &e->err);
     }
     if (rc != STI_OK) {
         send_back(e, rc);
@@ -143,6 +172,7 @@ static struct errand *errand_new(struct lane *lane)
     e->go.task.run = on_go;
     e->back.task.run = on_back;
     e->leader_hint = -1;
+    e->life = member->life;
     e->doubts = member->sim->group->doubts;
     memcpy(e->member_id, member->id, sizeof e->member_id);
     e->request = (struct sti_request){.struct_size = sizeof e->request,
@@ -193,6 +223,8 @@ static void forget(struct member *member)
 {
     member->id[0] = '\0';
     member->epoch = 0;
+    member->life++;
+    member->next = STI_CLASSIC_JOIN;
     memset(member->reads, 0, sizeof member->reads);
     memset(member->late, 0, sizeof member->late);
 }
@@ -321,9 +353,9 @@ static void commit_step(struct lane *lane)
     for (int32_t p = 0; p < sim->partition_count; p++) {
         int64_t left = sim_history_end(sim, p) - member->at[p];
         /* A commit without a member ID would set the offsets of an empty group, as an admin tool
-         * does. */
+         * does. A classic member may commit any partition. */
         bool late = !member->reads[p] && member->at[p] > 0 && sim_chance(sim, LATE_ODDS) &&
-                    member->id[0] != '\0';
+                    member->id[0] != '\0' && !sim->classic;
         if (!member->reads[p] && !late) {
             continue;
         }
@@ -355,6 +387,7 @@ static void commit_step(struct lane *lane)
                                            .group = GROUP,
                                            .member_id = e->member_id,
                                            .member_epoch = member->epoch,
+                                           .flags = sim->classic ? STI_GROUP_KAFKA : 0,
                                            .rows = e->row_ptrs,
                                            .row_count = count,
                                            .done = commit_done,
@@ -393,6 +426,154 @@ static void commit_answered(struct lane *lane, struct errand *e)
     arm(sim->host, &lane->timer, 1 + sim_random(sim, THINK_US_MAX));
 }
 
+/* ---- classic members ------------------------------------------------------------------------ */
+
+static void classic_done(struct sti_group_classic *call)
+{
+    struct errand *e = call->user;
+    const struct sti_classic_result *result = &call->result;
+    e->err = call->err;
+    e->leader_hint = call->leader_hint;
+    e->epoch = result->generation;
+    (void)snprintf(e->id, sizeof e->id, "%s", result->member == NULL ? "" : result->member);
+    e->plan = (struct plan){.count = result->skip_assignment ? 0 : result->member_count};
+    if (e->plan.count > PLAN_MAX) {
+        sim_fail(e->sim, "the group has %u members", e->plan.count);
+    }
+    for (uint32_t i = 0; i < e->plan.count; i++) {
+        (void)snprintf(e->plan.ids[i], sizeof e->plan.ids[i], "%s", result->members[i]->name);
+    }
+    for (uint32_t p = 0; p < (uint32_t)e->sim->partition_count; p++) {
+        if (e->plan.count > 0) { /* each generation moves the partitions */
+            e->plan.reads[(p + (uint32_t)e->epoch) % e->plan.count][p] = 1;
+        }
+        e->reads[p] = p < result->assignment_len && result->assignment[p] != 0;
+    }
+    send_back(e, call->status);
+}
+
+/* Ask for the offsets at which the member begins. */
+static void offsets_ask(const struct member *member, struct errand *e)
+{
+    memcpy(e->committed, member->sim->group->committed, sizeof e->committed);
+    for (int32_t p = 0; p < member->sim->partition_count; p++) {
+        e->rows[p] = (struct sti_group_row){
+            .struct_size = sizeof e->rows[p], .topic = SIM_TOPIC, .partition = p};
+        e->row_ptrs[p] = &e->rows[p];
+    }
+    e->commits = true;
+    e->of.commit = (struct sti_group_call){.struct_size = sizeof e->of.commit,
+                                           .operation = STI_GROUP_OFFSETS,
+                                           .request = &e->request,
+                                           .group = GROUP,
+                                           .member_id = "",
+                                           .rows = e->row_ptrs,
+                                           .row_count = (uint32_t)member->sim->partition_count,
+                                           .done = commit_done,
+                                           .user = e};
+}
+
+static void classic_step(struct lane *lane)
+{
+    const struct member *member = lane->member;
+    struct errand *e = errand_new(lane);
+    bool joins = member->next == STI_CLASSIC_JOIN, syncs = member->next == STI_CLASSIC_SYNC;
+    uint32_t count = joins ? 1 : syncs ? member->plan.count : 0;
+    e->plan = member->plan;
+    for (uint32_t i = 0; i < count; i++) {
+        e->entry_rows[i] = (struct sti_classic_entry){.struct_size = sizeof e->entry_rows[i],
+                                                      .len = joins ? 0 : SIM_PARTITIONS_MAX,
+                                                      .data = e->plan.reads[i],
+                                                      .name = joins ? "turns" : e->plan.ids[i]};
+        e->entries[i] = &e->entry_rows[i];
+    }
+    e->of.classic = (struct sti_group_classic){.struct_size = sizeof e->of.classic,
+                                               .operation = member->next,
+                                               .request = &e->request,
+                                               .group = GROUP,
+                                               .member_id = e->member_id,
+                                               .instance_id = member->number == 0 ? "static" : "",
+                                               .protocol_type = "sim",
+                                               .entries = e->entries,
+                                               .entry_count = count,
+                                               .flags = STI_CLASSIC_ID_FIRST | STI_CLASSIC_CAN_SKIP,
+                                               .generation = member->epoch,
+                                               .session_timeout_ms = SESSION_MS,
+                                               .done = classic_done,
+                                               .user = e};
+    if (member->next == 0) {
+        offsets_ask(member, e);
+    }
+    lane_send(lane, e, joins || syncs ? JOIN_PATIENCE_US : POLL_PATIENCE_US);
+}
+
+/* Start reading the partitions of the last SYNC. */
+static void classic_begin(struct member *member, struct errand *e)
+{
+    e->epoch = member->epoch;
+    memcpy(e->id, member->id, sizeof e->id);
+    for (int32_t p = 0; p < member->sim->partition_count; p++) {
+        member->reads[p] = member->assigned[p];
+        e->offsets[p] = e->rows[p].offset < 0 ? 0 : e->rows[p].offset;
+        if (member->reads[p]) {
+            begin(member, e, p);
+        }
+    }
+}
+
+/* In one generation, no two members may get the same partition. */
+static void classic_synced(struct member *member, const struct errand *e)
+{
+    struct sim_group *group = member->sim->group;
+    for (int32_t p = 0; p < member->sim->partition_count; p++) {
+        member->assigned[p] = e->reads[p];
+        if (!e->reads[p] || e->doubts != group->doubts || member->epoch < group->synced[p]) {
+            continue;
+        }
+        if (member->epoch == group->synced[p] && group->synced_by[p] != member->number) {
+            sim_fail(member->sim, "members %u and %u have partition %d in generation %d",
+                     member->number, group->synced_by[p], (int)p, (int)member->epoch);
+        }
+        group->synced[p] = member->epoch;
+        group->synced_by[p] = member->number;
+    }
+}
+
+static void classic_answered(struct lane *lane, struct errand *e)
+{
+    struct member *member = lane->member;
+    uint64_t pause_us = 1;
+    if (e->life != member->life) { /* the call is from the member's previous process */
+        lane_again(lane, -1);
+        return;
+    }
+    if (e->status == STI_E_UNKNOWN_MEMBER || e->status == STI_E_FENCED) {
+        sim_note(member->sim, "member %u needs an id: %s", member->number, e->err.msg);
+        forget(member);
+        memcpy(member->id, e->id, sizeof member->id); /* set with STI_CLASSIC_NEEDS_ID */
+    } else if (e->status == STI_E_REBALANCE_IN_PROGRESS || e->status == STI_E_STALE_EPOCH) {
+        memset(member->reads, 0, sizeof member->reads);
+        member->next = STI_CLASSIC_JOIN;
+    } else if (e->status != STI_OK) {
+        lane_again(lane, e->leader_hint);
+        return;
+    } else if (member->next == STI_CLASSIC_JOIN) {
+        memcpy(member->id, e->id, sizeof member->id);
+        member->epoch = e->epoch;
+        member->plan = e->plan;
+        member->next = STI_CLASSIC_SYNC;
+    } else if (member->next == STI_CLASSIC_SYNC) {
+        classic_synced(member, e);
+        member->next = 0;
+    } else if (member->next == 0) {
+        classic_begin(member, e);
+        member->next = STI_CLASSIC_HEARTBEAT;
+    } else {
+        pause_us = HEARTBEAT_US;
+    }
+    arm(member->sim->host, &lane->timer, pause_us);
+}
+
 /* ---- entry points --------------------------------------------------------------------------- */
 
 void sim_group_start(struct sim *sim)
@@ -403,6 +584,10 @@ void sim_group_start(struct sim *sim)
         member->sim = sim;
         member->number = i;
         member->polls = (struct lane){.step = poll_step, .answered = poll_answered};
+        if (sim->classic) {
+            member->polls = (struct lane){.step = classic_step, .answered = classic_answered};
+            member->next = STI_CLASSIC_JOIN;
+        }
         member->commits = (struct lane){.step = commit_step, .answered = commit_answered};
         struct lane *const lanes[] = {&member->polls, &member->commits};
         for (int k = 0; k < 2; k++) {
@@ -419,6 +604,7 @@ void sim_group_doubt(struct sim *sim)
         sim->group->doubts++;
         memset(sim->group->committed, 0, sizeof sim->group->committed);
         memset(sim->group->given, 0, sizeof sim->group->given);
+        memset(sim->group->synced, 0, sizeof sim->group->synced);
     }
 }
 

@@ -4,6 +4,7 @@
  *
  *     --files        keep the logs in real files, which lose no data in a power failure
  *     --controllers  add three dedicated controllers; the only fault is that most of them fail
+ *     --classic      the members of the group use the classic protocol
  *     --deletions    a client deletes old records; in some seeds the links are slow, and stay so
  *     --members      replace a node repeatedly, or restore its metadata; no other faults
  *     --gray         the only fault is hung disks, a firewall, or a leader without followers
@@ -38,7 +39,7 @@ enum {
     REAL_S_MAX = 120       /* real time after which a seed counts as hung */
 };
 
-static bool deletions;
+static bool deletions, classic;
 int sim_mutant;             /* see mutants.py */
 enum { EXIT_REPORTED = 3 }; /* the child has printed why its seed failed */
 
@@ -94,6 +95,7 @@ static void sim_init(struct sim *sim, uint64_t seed)
     static const char *addresses[SIM_NODES_MAX];
     sim->seed = seed;
     sim->files = files;
+    sim->classic = classic;
     sim->compacts = scenario == sim_faults_tombstones;
     sim->deletions = deletions || (scenario == sim_faults_mixed && seed % 2 == 1);
     sim->vh = virtual_host_new(seed);
@@ -240,7 +242,7 @@ static int usage(void)
 {
     fputs("usage: sim_cluster [--seed N | --seeds A-B] [--files] [--controllers] [--replay] "
           "[--members | --restore | --recover | --tombstones | --mixed] [--deletions] [--gray] "
-          "[--mutant N] [-v]\n",
+          "[--classic] [--mutant N] [-v]\n",
           stderr);
     return 2;
 }
@@ -258,6 +260,8 @@ static bool set_mode(const char *option)
         controllers = SIM_CLUSTER;
     } else if (strcmp(option, "--deletions") == 0) {
         deletions = true;
+    } else if (strcmp(option, "--classic") == 0) {
+        classic = true;
     } else if (strcmp(option, "--gray") == 0) {
         gray = SIM_CLUSTER;
     } else if (SIM_CLUSTER && strcmp(option, "--restore") == 0) {

@@ -49,6 +49,7 @@ struct sim {
     int32_t node_count, partition_count, replication;
     int32_t controllers; /* number of dedicated controllers, which are the first nodes; may be 0 */
     int32_t flush_policy;
+    bool classic;        /* the consumer group is classic */
     bool deletions;      /* a client deletes records, and links may be slow */
     bool compacts;       /* compaction runs often */
     bool files;          /* the logs are real files, which never lose data */
