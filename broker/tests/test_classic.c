@@ -1,0 +1,300 @@
+/* test_classic.c -- classic groups on a virtual clock: deadlines, restarts, kinds and shares. */
+#include <stdio.h>
+#include <string.h>
+
+#include "group_fixture.h"
+#include "streamit/broker_classic.h"
+
+enum { SESSION_MS = 10000, REBALANCE_MS = 30000, SECOND_US = 1000000 };
+
+/* Kafka's consumer protocol: a subscription to "t", and an assignment of its partition 1. */
+static const uint8_t subscription[] = {0, 0, 0, 0, 0, 1, 0, 1, 't', 255, 255, 255, 255};
+static const uint8_t assignment[] = {0, 0, 0, 0, 0, 1, 0, 1, 't', 0, 0, 0, 1, 0, 0, 0, 1};
+
+struct member {
+    struct sti_group_classic call;
+    struct sti_request request;
+    struct sti_classic_entry entry;
+    const struct sti_classic_entry *entries[1];
+    char id[128], sent_id[128];
+    bool leads, waits;
+    uint32_t assigned_len;
+};
+
+static void answered(struct sti_group_classic *call)
+{
+    struct member *m = call->user;
+    m->waits = false;
+    if (call->result.member != NULL) {
+        snprintf(m->id, sizeof m->id, "%s", call->result.member);
+    }
+    if (call->status == STI_OK && call->result.member != NULL) {
+        call->generation = call->result.generation;
+        m->leads = strcmp(call->result.leader, m->id) == 0;
+        m->assigned_len = call->result.assignment_len;
+    }
+}
+
+static void member_init(struct member *m, const char *instance_id)
+{
+    *m = (struct member){.request = {.struct_size = sizeof m->request,
+                                     .principal = "User:a",
+                                     .client_id = "test",
+                                     .peer = "127.0.0.1:1",
+                                     .listener = "test",
+                                     .trace_id = ""}};
+    m->entries[0] = &m->entry;
+    m->call = (struct sti_group_classic){.struct_size = sizeof m->call,
+                                         .request = &m->request,
+                                         .group = "g",
+                                         .member_id = m->sent_id,
+                                         .instance_id = instance_id,
+                                         .protocol_type = "consumer",
+                                         .entries = m->entries,
+                                         .entry_count = 1,
+                                         .session_timeout_ms = SESSION_MS,
+                                         .rebalance_timeout_ms = REBALANCE_MS,
+                                         .done = answered,
+                                         .user = m};
+}
+
+/* Make a call, and let a little time pass. A leader assigns the partition to itself.
+ * @return its status, or STI_E_WOULD_BLOCK if it waits */
+static int call(struct fixture *fix, struct member *m, int operation)
+{
+    bool joins = operation == STI_CLASSIC_JOIN;
+    memcpy(m->sent_id, m->id, sizeof m->id);
+    m->entry = (struct sti_classic_entry){.struct_size = sizeof m->entry,
+                                          .len = joins ? sizeof subscription : sizeof assignment,
+                                          .data = joins ? subscription : assignment,
+                                          .name = joins ? "range" : m->sent_id};
+    m->call.operation = operation;
+    do {
+        m->waits = true;
+        assert_int_equal(fix->vt->group_classic(fix->self, &m->call, NULL), STI_OK);
+        virtual_host_run(vh, 10 * RETRY_US);
+    } while (!m->waits && m->call.status == STI_E_UNAVAILABLE);
+    return m->waits ? STI_E_WOULD_BLOCK : m->call.status;
+}
+
+/* Make a stable group of two members, with `a` as its leader. */
+static void form(struct fixture *fix, struct member *a, struct member *b)
+{
+    assert_int_equal(call(fix, a, STI_CLASSIC_JOIN), STI_E_WOULD_BLOCK);
+    assert_int_equal(call(fix, b, STI_CLASSIC_JOIN), STI_E_WOULD_BLOCK);
+    virtual_host_run(vh, SECOND_US / 2);
+    assert_true(!a->waits && !b->waits && a->leads && !b->leads);
+    assert_int_equal(call(fix, b, STI_CLASSIC_SYNC), STI_E_WOULD_BLOCK);
+    assert_int_equal(call(fix, a, STI_CLASSIC_SYNC), STI_OK);
+    assert_true(!b->waits && b->call.status == STI_OK && b->assigned_len == 0);
+    assert_int_equal(a->assigned_len, sizeof assignment);
+}
+
+/* Send a heartbeat each second, and expect `status`. */
+static void beat(struct fixture *fix, struct member *m, int seconds, int status)
+{
+    for (int i = 0; i < seconds; i++) {
+        assert_int_equal(call(fix, m, STI_CLASSIC_HEARTBEAT), status);
+        virtual_host_run(vh, SECOND_US - 10 * RETRY_US);
+    }
+}
+
+static int commit_as(struct fixture *fix, const struct member *m, int32_t generation)
+{
+    struct offsets o;
+    offsets_init(&o, STI_GROUP_COMMIT, "g", NULL);
+    o.call.flags = STI_GROUP_KAFKA;
+    o.call.member_id = m->id;
+    o.call.member_epoch = generation;
+    o.call.instance_id = m->call.instance_id;
+    offsets_add(&o, "t", 0, 5);
+    int rc = offsets_run(fix, &o);
+    return rc != STI_OK ? rc : o.rows[0].status;
+}
+
+static void a_restart_keeps_the_generation_and_gives_a_full_session(void **state)
+{
+    struct fixture *fix = *state;
+    struct member a, b;
+    struct offsets o;
+    assert_int_equal(fix_create(fix, "t", 2, NULL, NULL), STI_OK);
+    member_init(&a, "");
+    member_init(&b, "");
+    form(fix, &a, &b);
+    beat(fix, &a, 8, STI_OK);
+    fix_restart(fix);
+    beat(fix, &a, 8, STI_OK);
+    assert_int_equal(call(fix, &a, STI_CLASSIC_SYNC), STI_OK);
+    assert_int_equal(a.assigned_len, sizeof assignment);
+    assert_int_equal(operate(fix, &o, STI_GROUP_DESCRIBE), STI_OK);
+    assert_true(o.state == STI_GROUP_STABLE && o.members == 2 && o.count == 2);
+    assert_true(o.out[0].member_id == NULL && o.out[1].member_id != NULL);
+    virtual_host_run(vh, 3 * SECOND_US); /* the session of b ends */
+    assert_int_equal(call(fix, &a, STI_CLASSIC_HEARTBEAT), STI_E_REBALANCE_IN_PROGRESS);
+    assert_int_equal(commit_as(fix, &a, 1), STI_OK);
+    assert_int_equal(call(fix, &a, STI_CLASSIC_JOIN), STI_OK);
+    assert_int_equal(commit_as(fix, &a, 1), STI_E_STALE_EPOCH);
+    assert_int_equal(commit_as(fix, &a, 2), STI_E_REBALANCE_IN_PROGRESS);
+    assert_int_equal(commit_as(fix, &b, 1), STI_E_UNKNOWN_MEMBER);
+}
+
+static void members_that_do_not_join_or_sync_are_removed(void **state)
+{
+    struct fixture *fix = *state;
+    struct member a, b;
+    member_init(&a, "");
+    member_init(&b, "");
+    form(fix, &a, &b);
+    assert_int_equal(call(fix, &a, STI_CLASSIC_JOIN), STI_E_WOULD_BLOCK);
+    beat(fix, &b, 29, STI_E_REBALANCE_IN_PROGRESS);
+    assert_true(a.waits); /* for longer than its session */
+    virtual_host_run(vh, 2 * SECOND_US);
+    assert_true(!a.waits && a.call.status == STI_OK && a.call.generation == 2);
+    assert_int_equal(call(fix, &b, STI_CLASSIC_HEARTBEAT), STI_E_UNKNOWN_MEMBER);
+    beat(fix, &a, 28, STI_OK);
+    virtual_host_run(vh, 3 * SECOND_US);
+    assert_int_equal(call(fix, &a, STI_CLASSIC_HEARTBEAT), STI_E_UNKNOWN_MEMBER);
+}
+
+static void an_id_that_is_never_used_expires(void **state)
+{
+    struct fixture *fix = *state;
+    struct member a, b;
+    member_init(&a, "");
+    member_init(&b, "");
+    b.call.flags = STI_CLASSIC_ID_FIRST;
+    assert_int_equal(call(fix, &b, STI_CLASSIC_JOIN), STI_E_UNKNOWN_MEMBER);
+    assert_int_equal(b.call.refusal, STI_CLASSIC_NEEDS_ID);
+    assert_int_equal(call(fix, &a, STI_CLASSIC_JOIN), STI_E_WOULD_BLOCK);
+    virtual_host_run(vh, 9 * SECOND_US);
+    assert_true(a.waits);
+    virtual_host_run(vh, 2 * SECOND_US);
+    assert_true(!a.waits && a.leads);
+    assert_int_equal(call(fix, &b, STI_CLASSIC_JOIN), STI_E_UNKNOWN_MEMBER);
+    assert_int_equal(b.call.refusal, STI_CLASSIC_OTHER);
+}
+
+static void a_static_member_keeps_its_new_id_over_a_restart(void **state)
+{
+    struct fixture *fix = *state;
+    struct member a, b, again;
+    assert_int_equal(fix_create(fix, "t", 2, NULL, NULL), STI_OK);
+    member_init(&a, "one");
+    member_init(&b, "");
+    member_init(&again, "one");
+    form(fix, &a, &b);
+    again.call.session_timeout_ms = 3 * SESSION_MS;
+    assert_int_equal(call(fix, &again, STI_CLASSIC_JOIN), STI_OK);
+    assert_false(again.leads); /* it must not assign */
+    fix_restart(fix);
+    beat(fix, &b, 15, STI_OK);
+    assert_int_equal(call(fix, &again, STI_CLASSIC_SYNC), STI_OK);
+    assert_int_equal(again.assigned_len, sizeof assignment);
+    assert_int_equal(call(fix, &a, STI_CLASSIC_HEARTBEAT), STI_E_FENCED);
+    assert_int_equal(commit_as(fix, &a, 1), STI_E_FENCED);
+}
+
+static void a_static_member_that_returns_before_the_sync_starts_a_rebalance(void **state)
+{
+    struct fixture *fix = *state;
+    struct member a, b, again;
+    member_init(&a, "");
+    member_init(&b, "two");
+    member_init(&again, "two");
+    form(fix, &a, &b);
+    assert_int_equal(call(fix, &a, STI_CLASSIC_JOIN), STI_E_WOULD_BLOCK);
+    assert_int_equal(call(fix, &b, STI_CLASSIC_JOIN), STI_OK);
+    assert_int_equal(call(fix, &b, STI_CLASSIC_SYNC), STI_E_WOULD_BLOCK);
+    assert_int_equal(call(fix, &again, STI_CLASSIC_JOIN), STI_E_WOULD_BLOCK);
+    assert_int_equal(b.call.status, STI_E_FENCED);
+    assert_int_equal(call(fix, &a, STI_CLASSIC_SYNC), STI_E_REBALANCE_IN_PROGRESS);
+    fix_restart(fix); /* the rebalance goes on */
+    assert_false(again.waits);
+    assert_int_equal(call(fix, &a, STI_CLASSIC_JOIN), STI_E_WOULD_BLOCK);
+    assert_int_equal(call(fix, &again, STI_CLASSIC_JOIN), STI_OK);
+    assert_true(a.call.generation == 3 && again.call.generation == 3);
+}
+
+static void a_cancelled_join_leaves_no_member_without_an_id(void **state)
+{
+    struct fixture *fix = *state;
+    struct member a;
+    struct offsets o;
+    member_init(&a, "");
+    assert_int_equal(call(fix, &a, STI_CLASSIC_JOIN), STI_E_WOULD_BLOCK);
+    fix->vt->group_classic_cancel(fix->self, &a.call);
+    assert_int_equal(operate(fix, &o, STI_GROUP_DESCRIBE), STI_OK);
+    assert_true(!a.waits && a.call.status == STI_E_CANCELLED && o.state == STI_GROUP_EMPTY);
+}
+
+static void an_empty_group_changes_its_kind_and_keeps_its_offsets(void **state)
+{
+    struct fixture *fix = *state;
+    struct member a, b;
+    struct reader r;
+    struct offsets o;
+    assert_int_equal(fix_create(fix, "t", 2, NULL, NULL), STI_OK);
+    member_init(&a, "one");
+    member_init(&b, "");
+    reader_init(&r, "g", "t");
+    r.call.instance_id = "one";
+    reader_await(fix, &r, 2);
+    assert_int_equal(commit(fix, &r, 1, 7), STI_OK);
+    assert_int_equal(call(fix, &a, STI_CLASSIC_JOIN), STI_E_PRECONDITION);
+    leave(fix, &r);
+    form(fix, &a, &b);
+    assert_int_equal(commit_as(fix, &a, 1), STI_OK);
+    fix_restart(fix);
+    reader_init(&r, "g", "t");
+    assert_int_equal(reader_poll(fix, &r), STI_E_PRECONDITION);
+    assert_int_equal(operate(fix, &o, STI_GROUP_DELETE), STI_E_PRECONDITION);
+    assert_int_equal(call(fix, &a, STI_CLASSIC_LEAVE), STI_OK);
+    assert_int_equal(call(fix, &b, STI_CLASSIC_LEAVE), STI_OK);
+    reader_await(fix, &r, 2);
+    assert_true(r.rows[0].offset == 5 && r.rows[1].offset == 7);
+    fix_restart(fix);
+    assert_int_equal(commit(fix, &r, 1, 8), STI_OK);
+}
+
+static void members_and_unused_ids_count_against_the_share(void **state)
+{
+    struct fixture *fix = *state;
+    struct member a, b, c;
+    int joined = 0;
+    fix->conf.groups.bytes_per_client_max = 16384;
+    member_init(&a, "");
+    member_init(&b, "");
+    form(fix, &a, &b);
+    fix_restart(fix); /* the record names the owners */
+    do {
+        member_init(&c, "");
+        c.call.flags = STI_CLASSIC_ID_FIRST;
+    } while (call(fix, &c, STI_CLASSIC_JOIN) == STI_E_UNKNOWN_MEMBER && ++joined < 100);
+    assert_int_equal(c.call.status, STI_E_RESOURCE_EXHAUSTED);
+    assert_int_equal(joined, 8);
+    assert_int_equal(call(fix, &b, STI_CLASSIC_JOIN), STI_OK);
+    c.request.principal = "User:b";
+    assert_int_equal(call(fix, &c, STI_CLASSIC_JOIN), STI_E_UNKNOWN_MEMBER);
+}
+
+static void classic_groups_need_the_feature_level(void **state)
+{
+    struct member a;
+    member_init(&a, "");
+    assert_int_equal(call(*state, &a, STI_CLASSIC_JOIN), STI_E_UNSUPPORTED);
+}
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        TEST(a_restart_keeps_the_generation_and_gives_a_full_session),
+        TEST(members_that_do_not_join_or_sync_are_removed),
+        TEST(an_id_that_is_never_used_expires),
+        TEST(a_static_member_keeps_its_new_id_over_a_restart),
+        TEST(a_static_member_that_returns_before_the_sync_starts_a_rebalance),
+        TEST(a_cancelled_join_leaves_no_member_without_an_id),
+        TEST(an_empty_group_changes_its_kind_and_keeps_its_offsets),
+        TEST(members_and_unused_ids_count_against_the_share),
+        TEST_FIRST_LEVEL(classic_groups_need_the_feature_level)};
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}

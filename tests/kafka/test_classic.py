@@ -1,0 +1,216 @@
+#!/usr/bin/python3
+"""Classic groups: JoinGroup, SyncGroup, Heartbeat, LeaveGroup, DescribeGroups, ListGroups and DeleteGroups."""
+
+import os
+import struct
+import sys
+
+sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
+
+import confluent_kafka
+import harness
+import kafka_wire
+from cluster import ClusterCase
+from group_member import Member
+from offsets_case import Case, settled
+
+LONG_MS = 600000  # no session ends during a test
+NO_DELAY = "broker.group_initial_rebalance_delay_ms=0"
+SUBSCRIPTION = struct.pack(">hih1si", 0, 1, 1, b"t", -1)
+
+
+def assignment(*partitions):
+    return struct.pack(f">hih1si{len(partitions)}ii", 0, 1, 1, b"t", len(partitions), *partitions, -1)
+
+
+class Classic:
+    """A member with its own connection. It uses the given version of each API, or the newest one below it."""
+
+    def __init__(self, case, address, group="g", version=9, instance=None, protocols=("range",)):
+        self.wire = kafka_wire.Connection(address)
+        case.addCleanup(self.wire.close)
+        self.group, self.version, self.instance, self.protocols = group, version, instance, protocols
+        self.id, self.generation, self.protocol = "", -1, None
+
+    def fields(self, **changes):
+        return {"group_id": self.group, "member_id": self.id, "group_instance_id": self.instance, "generation_id": self.generation,
+                "protocol_type": "consumer", "protocol_name": self.protocol, "session_timeout_ms": LONG_MS, "rebalance_timeout_ms": LONG_MS,
+                "protocols": [{"name": name, "metadata": SUBSCRIPTION} for name in self.protocols], **changes}
+
+    def send(self, api, newest, names, changes):
+        fields = self.fields(**changes)
+        self.wire.send(api, min(self.version, newest), **{name: fields[name] for name in ["group_id", "member_id", *names.split()]})
+
+    def send_join(self, **changes):
+        self.send("JoinGroup", 9, "group_instance_id protocol_type protocols session_timeout_ms rebalance_timeout_ms", changes)
+
+    def joined(self):
+        answer = self.wire.receive()
+        if answer["error_code"] in (0, 79):
+            self.id, self.generation, self.protocol = answer["member_id"], answer["generation_id"], answer["protocol_name"]
+        return answer
+
+    def join(self, **changes):
+        return settled(lambda: self.send_join(**changes) or self.joined())
+
+    def send_sync(self, assignments=(), **changes):
+        rows = [{"member_id": member.id, "assignment": data} for member, data in assignments]
+        self.send("SyncGroup", 5, "group_instance_id generation_id protocol_type protocol_name assignments", {"assignments": rows, **changes})
+
+    def sync(self, *assignments, **changes):
+        self.send_sync(assignments, **changes)
+        return self.wire.receive()
+
+    def heartbeat(self, **changes):
+        self.send("Heartbeat", 4, "group_instance_id generation_id", changes)
+        return self.wire.receive()["error_code"]
+
+    def leave(self):
+        self.send("LeaveGroup", 5, "members", {"members": [{"member_id": self.id, "group_instance_id": self.instance}]})
+        answer = self.wire.receive()
+        return answer["error_code"] or (answer["members"][0]["error_code"] if self.version >= 3 else 0)
+
+    def lead(self):
+        """Join an empty group, and take partition 1."""
+        answer = self.join()
+        answer = self.join() if answer["error_code"] == 79 else answer
+        assert self.sync((self, assignment(1)))["assignment"] == assignment(1)
+        return answer
+
+
+def describe(wire, group="g", version=5, **fields):
+    return settled(lambda: wire.call("DescribeGroups", version, groups=[group], **fields)["groups"][0])
+
+
+class OneNode(Case):
+    def member(self, *args, **kwargs):
+        return Classic(self, self.host.kafka, *args, **kwargs)
+
+    def groups(self, version=5, **filters):
+        return {row.pop("group_id"): row for row in settled(lambda: self.wire.call("ListGroups", version, **filters))["groups"]}
+
+    def remove(self, *names, version=2):
+        return [row["error_code"] for row in self.wire.call("DeleteGroups", version, groups_names=list(names))["results"]]
+
+    def test_every_version_and_the_refusals(self):
+        self.start(NO_DELAY, t=2)
+        for version in range(10):
+            group = f"v{version}"
+            member = self.member(group, version)
+            answer = member.lead()
+            self.assertRegex(member.id, r"^test-[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$")
+            self.assertEqual((answer["generation_id"], answer["leader"], answer["protocol_name"]), (1, member.id, "range"))
+            self.assertEqual([(row["member_id"], row["metadata"]) for row in answer["members"]], [(member.id, SUBSCRIPTION)])
+            self.assertEqual([member.heartbeat(), member.heartbeat(generation_id=2), member.heartbeat(member_id="x")], [0, 22, 25])
+            info = describe(self.wire, group, min(version, 5))
+            self.assertEqual((info["group_state"], info["protocol_type"], info["protocol_data"]), ("Stable", "consumer", "range"))
+            self.assertEqual([(row["client_host"], row["member_metadata"], row["member_assignment"]) for row in info["members"]],
+                             [("/127.0.0.1", SUBSCRIPTION, assignment(1))])
+            self.assertEqual(self.groups(min(version, 5))[group]["protocol_type"], "consumer")
+            self.assertEqual(self.remove(group, version=min(version, 2)), [68])
+            self.assertEqual([member.leave(), member.leave()], [0, 25])
+            self.assertEqual(describe(self.wire, group)["group_state"], "Empty")
+            self.assertEqual(self.remove(group, group, "", version=min(version, 2)), [0, 69, 69])
+            self.assertEqual(describe(self.wire, group)["group_state"], "Dead")
+        leader, other = self.member(), self.member()
+        leader.lead()
+        for code, changes in [(24, {"group_id": ""}), (26, {"session_timeout_ms": 1}), (26, {"session_timeout_ms": 2**31 - 1}), (25, {"member_id": "x"}),
+                              (25, {"group_id": "new", "member_id": "x"}), (23, {"protocol_type": "connect"}), (23, {"protocols": []}),
+                              (23, {"group_id": "new", "protocol_type": "streamit"}), (23, {"protocols": [{"name": "x", "metadata": b""}]}),
+                              (81, {"protocols": [{"name": "range", "metadata": bytes(8 << 20)}]})]:
+            answer = other.join(**changes)
+            self.assertEqual((answer["error_code"], answer["generation_id"], answer["protocol_name"]), (code, -1, None))
+        self.assertEqual([leader.sync(**changes)["error_code"] for changes in ({"generation_id": 0}, {"protocol_name": "x"}, {"group_id": "new"})], [22, 23, 25])
+
+    def test_a_rebalance_a_static_member_and_what_tools_show(self):
+        self.start(NO_DELAY, t=2)
+        a, b = self.member(instance="a", protocols=("sticky", "range")), self.member()
+        self.assertEqual(a.lead()["protocol_name"], "sticky")
+        self.assertEqual(b.join()["error_code"], 79)
+        b.send_join()
+        harness.until("the rebalance", lambda: a.heartbeat() == 27)
+        self.assertEqual(self.groups(states_filter=["preparingrebalance"], types_filter=["Classic"])["g"]["group_state"], "PreparingRebalance")
+        self.assertEqual(self.commit(("t", 0, 0), member=a.id, epoch=1), [0])
+        self.assertEqual((len(a.join()["members"]), b.joined()["members"], b.protocol), (2, [], "range"))
+        self.assertEqual(describe(self.wire)["group_state"], "CompletingRebalance")
+        self.assertEqual([self.commit(("t", 0, 0), member=a.id, epoch=epoch)[0] for epoch in (1, 2)], [22, 27])
+        b.send_sync()
+        self.assertEqual(a.sync((a, assignment(0)), (b, assignment(1)))["assignment"], assignment(0))
+        self.assertEqual(b.wire.receive()["assignment"], assignment(1))
+        self.assertEqual((self.commit(("t", 0, 0)), self.delete(t=[0])), ([25], [86]))
+        for version in (8, 9):
+            again = self.member(version=version, instance="a")
+            answer = again.join()
+            self.assertEqual((answer["generation_id"], answer["leader"], answer.get("skip_assignment")), (2, a.id, None) if version == 8 else (2, again.id, True))
+            self.assertEqual((again.sync()["assignment"], a.heartbeat(), a.leave(), b.heartbeat()), (assignment(0), 82, 82, 0))
+            a = again
+        shown = self.cli(self.host, "--json", "describe-group", "g").out
+        self.assertEqual((shown.count(a.id) >= 2, shown.count(b.id) >= 2), (True, True), shown)
+        a.id = ""
+        self.assertEqual((a.leave(), b.heartbeat()), (0, 27))
+
+    def test_a_server_driven_group_is_shown_and_becomes_classic_when_it_is_empty(self):
+        self.start(NO_DELAY, t=2)
+        polling = Member(self.host, "g", ["t"], session_ms=LONG_MS)
+        self.addCleanup(polling.crash)
+        polling.wait_assigned(2)
+        self.assertEqual([(row["member_metadata"], row["member_assignment"]) for row in describe(self.wire)["members"]], [(SUBSCRIPTION, assignment(0, 1))])
+        self.assertEqual((self.groups()["g"]["group_type"], self.groups(types_filter=["classic"])), ("consumer", {}))
+        member = self.member()
+        self.assertEqual(member.join()["error_code"], 23)
+        polling.leave()
+        member.lead()
+        self.assertEqual((self.groups()["g"]["group_type"], self.offsets()), ("classic", {("t", 0): 0, ("t", 1): 0}))
+
+    def test_rights(self):
+        self.start_secured(("read", "group", "g"))
+        allowed, denied = self.member(), self.member("secret")
+        allowed.lead()
+        self.assertEqual([denied.join()["error_code"], denied.sync(protocol_name="range")["error_code"], denied.heartbeat(), denied.leave()], [30] * 4)
+        self.assertEqual((describe(self.wire, "secret")["error_code"], self.remove("g")), (30, [30]))
+        self.assertEqual(describe(self.wire, include_authorized_operations=True)["authorized_operations"] & (1 << 3 | 1 << 6), 1 << 3)
+
+    def test_librdkafka_shares_partitions_eagerly_and_cooperatively(self):
+        self.start(NO_DELAY, t=2)
+        for strategy in ("range", "cooperative-sticky"):
+            consumers = []
+
+            def shares(consumers=consumers):
+                for consumer in consumers:
+                    consumer.poll(0.02)
+                return [len(consumer.assignment()) for consumer in consumers]
+            for expected in ([2], [1, 1]):
+                consumers.append(confluent_kafka.Consumer({"bootstrap.servers": self.host.kafka, "group.id": strategy, "heartbeat.interval.ms": 50,
+                                                           "partition.assignment.strategy": strategy, "session.timeout.ms": LONG_MS,
+                                                           "max.poll.interval.ms": LONG_MS, "fetch.wait.max.ms": 20}))
+                consumers[-1].subscribe(["t"])
+                harness.until("the assignment", lambda expected=expected: shares() == expected)
+            consumers.pop().close()
+            harness.until("the partition of the member that left", lambda: shares() == [2])
+            consumers.pop().close()
+
+
+class Failover(ClusterCase):
+    def test_killing_the_coordinator_causes_no_rebalance(self):
+        cluster = self.cluster([NO_DELAY, "broker.offsets_partitions=1"]).start()
+        cluster.wait_formed()
+
+        def coordinator():
+            for node in cluster.running:
+                with kafka_wire.Connection(node.kafka) as wire:
+                    if wire.call("DescribeGroups", 5, groups=["g"])["groups"][0]["error_code"] == 0:
+                        return node
+            return None
+        harness.until("the offsets topic", coordinator)
+        cluster.wait_in_sync("__consumer_offsets")
+        first = harness.until("the coordinator", coordinator)
+        member = Classic(self, first.kafka, instance="a")
+        member.lead()
+        first.kill()
+        member.wire = kafka_wire.Connection(harness.until("the next coordinator", coordinator).kafka)
+        self.addCleanup(member.wire.close)
+        self.assertEqual((member.heartbeat(), member.sync()["assignment"], describe(member.wire)["group_state"]), (0, assignment(1), "Stable"))
+
+
+if __name__ == "__main__":
+    harness.main()
