@@ -445,35 +445,23 @@ int32_t *brk_topic_place(struct broker *broker, const struct sti_topic_change *c
     return replicas;
 }
 
-int brk_topic_authorize_create(struct broker *broker, const struct sti_request *request,
-                               const char *name, struct sti_err *err)
-{
-    bool by_cluster =
-        !brk_is_authorized(broker, request, STI_OP_CREATE, STI_RESOURCE_TOPIC, name) &&
-        brk_is_authorized(broker, request, STI_OP_CREATE, STI_RESOURCE_CLUSTER, "");
-    return brk_authorize(broker, request, STI_OP_CREATE, by_cluster ? "" : name, err);
-}
-
 /* Partitions need ALTER, and settings need ALTER_CONFIGS. The audit log and a refusal name
  * ALTER_CONFIGS only if it decides, because the rules about ALTER would give another result. */
 static int call_authorize(struct broker *broker, const struct sti_topic_change *call, int operation,
                           struct sti_err *err)
 {
     const struct sti_request *request = call->request;
-    if (operation != STI_OP_ALTER) {
-        return operation == STI_OP_CREATE
-                   ? brk_topic_authorize_create(broker, request, call->name, err)
-                   : brk_authorize(broker, request, operation, call->name, err);
-    }
-    int resource = call->name[0] == '\0' ? STI_RESOURCE_CLUSTER : STI_RESOURCE_TOPIC;
     bool grows = call->partitions != -1 || (call->flags & STI_TOPIC_MUST_GROW) != 0;
-    bool may_alter = brk_is_authorized(broker, request, STI_OP_ALTER, resource, call->name);
-    bool may_configure =
-        brk_is_authorized(broker, request, STI_OP_ALTER_CONFIGS, resource, call->name);
-    bool decides =
-        may_configure ? !may_alter && !grows : may_alter && (!grows || call->config_count > 0);
-    return brk_authorize(broker, request, decides ? STI_OP_ALTER_CONFIGS : STI_OP_ALTER, call->name,
-                         err);
+    if (operation == STI_OP_ALTER && (!grows || call->config_count > 0)) {
+        int resource = call->name[0] == '\0' ? STI_RESOURCE_CLUSTER : STI_RESOURCE_TOPIC;
+        bool may_alter = brk_is_authorized(broker, request, STI_OP_ALTER, resource, call->name);
+        bool may_configure =
+            brk_is_authorized(broker, request, STI_OP_ALTER_CONFIGS, resource, call->name);
+        if (may_alter != may_configure && (may_alter || !grows)) {
+            operation = STI_OP_ALTER_CONFIGS;
+        }
+    }
+    return brk_authorize(broker, request, operation, call->name, err);
 }
 
 int brk_topic_call_run(struct broker *broker, struct sti_topic_change *call, int operation,

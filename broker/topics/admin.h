@@ -116,9 +116,6 @@ enum brk_change_kind {
 void brk_topic_call_init(struct broker *broker, struct sti_topic_change *call, int operation);
 /* Set the result of a call, log it, and run call->done. `err` may be NULL with STI_OK. */
 void brk_topic_call_answer(struct sti_topic_change *call, int status, const struct sti_err *err);
-/* Authorize a creation: it needs CREATE of the topic or of the cluster. @return as brk_authorize */
-int brk_topic_authorize_create(struct broker *broker, const struct sti_request *request,
-                               const char *name, struct sti_err *err);
 /* Checks and proposes one kind of change. After an error the call has not been answered.
  * @param caller  the result of brk_owner_of */
 typedef int brk_topic_call_fn(struct broker *broker, struct sti_topic_change *call,

@@ -106,7 +106,7 @@ int brk_auto_create(struct broker *broker, const struct sti_request *request, co
             "topic %s does not exist, and internal topics are never created on demand", name);
     }
     if (rc == STI_OK) {
-        rc = brk_topic_authorize_create(broker, request, name, err);
+        rc = brk_authorize(broker, request, STI_OP_CREATE, name, err);
     }
     if (rc != STI_OK) {
         return rc;

@@ -16,6 +16,7 @@
  *   list offsets, describe, find leader, await       DESCRIBE of each topic
  *   list topics                     DESCRIBE of each topic; those that are refused are left out
  *   create, alter, delete a topic   CREATE, ALTER, DELETE of it
+ *   describe, change its settings   DESCRIBE_CONFIGS, ALTER_CONFIGS of it; defaults: of the cluster
  *   delete records                  DELETE of each topic
  *   join a group, commit, reset     READ of the group, and of each topic or TOPIC_PREFIX
  *   describe a group, its offsets   DESCRIBE of the group; topics without DESCRIBE are left out
