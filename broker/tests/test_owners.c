@@ -219,14 +219,64 @@ static void test_settings(void **state)
     fix_free(fix);
 }
 
+/* "User:eve" may do everything except ALTER, and "User:bob" everything except ALTER_CONFIGS. */
+static int authorize_halves(void *self, const struct sti_request *request, int operation,
+                            int resource, const char *name, struct sti_err *err)
+{
+    (void)self;
+    (void)resource;
+    (void)name;
+    int denied = strcmp(request->principal, "User:eve") == 0 ? STI_OP_ALTER : STI_OP_ALTER_CONFIGS;
+    return operation != denied ? STI_OK : sti_err_set(err, STI_E_PERMISSION_DENIED, "no rule");
+}
+
+static void test_partitions_and_settings_have_separate_rights(void **state)
+{
+    struct sti_auth halves = guard;
+    struct fixture *fix = fix_new();
+    (void)state;
+    halves.iface.caps = STI_AUTH_CONFIGS;
+    halves.authorize = authorize_halves;
+    test_host_provide(fix->th, "halves", &halves.iface, NULL);
+    fix->conf.limits.auth = "halves";
+    fix_start(fix);
+    fix_topic_fn *alter = fix->vt->alter_topic;
+    assert_int_equal(create(fix, &eve, "a", 1), STI_OK);
+    assert_int_equal(change(fix, alter, &eve, "a", -1, "retention.ms", "-1"), STI_OK);
+    assert_int_equal(change(fix, alter, &bob, "a", -1, "retention.ms", "-1"),
+                     STI_E_PERMISSION_DENIED);
+    assert_int_equal(change(fix, alter, &eve, "a", 2, "retention.ms", "-1"),
+                     STI_E_PERMISSION_DENIED);
+    assert_int_equal(change(fix, alter, &bob, "a", 2, "retention.ms", "-1"),
+                     STI_E_PERMISSION_DENIED);
+    assert_int_equal(grow(fix, &eve, "a", 2), STI_E_PERMISSION_DENIED);
+    assert_int_equal(grow(fix, &bob, "a", 2), STI_OK);
+    fix_free(fix);
+}
+
+static void test_no_kafka_settings_before_the_level(void **state)
+{
+    struct fixture *fix = fix_new();
+    (void)state;
+    fix->node.last_end = STI_END_ORDERLY; /* not a first start, so the level stays 2 */
+    fix_start(fix);
+    assert_int_equal(fix_create(fix, "a", 1, "flush.messages", "1"), STI_E_UNSUPPORTED);
+    assert_int_equal(fix_create(fix, "a", 1, "compression.type", "zstd"), STI_E_UNSUPPORTED);
+    assert_int_equal(fix_create(fix, "a", 1, "compression.type", "producer"), STI_OK);
+    fix_free(fix);
+}
+
 int main(void)
 {
-    const struct CMUnitTest tests[] = {cmocka_unit_test(test_shares),
-                                       cmocka_unit_test(test_proposed_changes_count),
-                                       cmocka_unit_test(test_automatic_topics_count),
-                                       cmocka_unit_test(test_no_owner_before_the_level),
-                                       cmocka_unit_test(test_a_repeat_cannot_be_larger),
-                                       cmocka_unit_test(test_rate),
-                                       cmocka_unit_test(test_settings)};
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test(test_shares),
+        cmocka_unit_test(test_proposed_changes_count),
+        cmocka_unit_test(test_automatic_topics_count),
+        cmocka_unit_test(test_no_owner_before_the_level),
+        cmocka_unit_test(test_a_repeat_cannot_be_larger),
+        cmocka_unit_test(test_rate),
+        cmocka_unit_test(test_partitions_and_settings_have_separate_rights),
+        cmocka_unit_test(test_no_kafka_settings_before_the_level),
+        cmocka_unit_test(test_settings)};
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

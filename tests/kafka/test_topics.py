@@ -1,0 +1,253 @@
+#!/usr/bin/python3
+"""Topics and settings through the Kafka protocol."""
+
+import os
+import sys
+
+sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
+
+import certificates
+import harness
+import kafka_wire
+from cluster import ClusterCase
+from confluent_kafka import KafkaException, admin
+from kafka_wire import NO_UUID, versions
+
+TOPIC, BROKER = 2, 4
+SET, DELETE, APPEND, SUBTRACT = range(4)
+OWN, CLUSTER, NODE, DEFAULT = 1, 3, 4, 5
+UNLIMITED = str(2**63 - 1)
+
+
+def entries(settings):
+    return [{"name": name, "value": value} for name, value in settings.items()]
+
+
+def topic(name, settings=None, partitions=-1, replication=-1, lists=None):
+    assignments = [{"partition_index": index, "broker_ids": nodes} for index, nodes in lists or []]
+    return {"name": name, "num_partitions": partitions, "replication_factor": replication, "assignments": assignments, "configs": entries(settings or {})}
+
+
+class Admin(kafka_wire.Connection):
+    def create(self, *args, version=7, validate_only=False, **options):
+        return self.call("CreateTopics", version, topics=[topic(*args, **options)], validate_only=validate_only)["topics"][0]
+
+    def delete(self, name=None, topic_id=NO_UUID, version=6):
+        return self.call("DeleteTopics", version, topic_names=[name], topics=[{"name": name, "topic_id": topic_id}])["responses"][0]
+
+    def grow(self, name, count, lists=None, version=3, **options):
+        assignments = None if lists is None else [{"broker_ids": nodes} for nodes in lists]
+        return self.call("CreatePartitions", version, topics=[{"name": name, "count": count, "assignments": assignments}], **options)["results"][0]["error_code"]
+
+    def describe(self, name, kind=TOPIC, keys=None, version=4, **options):
+        resource = {"resource_type": kind, "resource_name": name, "configuration_keys": keys}
+        result = self.call("DescribeConfigs", version, resources=[resource], **options)["results"][0]
+        return result["error_code"] or {row["name"]: row for row in result["configs"]}
+
+    def values(self, name, kind=TOPIC, source=OWN):
+        return {key: row["value"] for key, row in self.describe(name, kind).items() if source in (None, row["config_source"])}
+
+    def replace(self, name, settings, kind=TOPIC, version=2, **options):
+        resource = {"resource_type": kind, "resource_name": name, "configs": entries(settings)}
+        return self.call("AlterConfigs", version, resources=[resource], **options)["responses"][0]["error_code"]
+
+    def update(self, name, *changes, kind=TOPIC, version=1, **options):
+        configs = [{"name": key, "config_operation": operation, "value": value} for operation, key, value in changes]
+        resource = {"resource_type": kind, "resource_name": name, "configs": configs}
+        return self.call("IncrementalAlterConfigs", version, resources=[resource], **options)["responses"][0]["error_code"]
+
+
+class OneNode(harness.TestCase):
+    def setUp(self):
+        super().setUp()
+        self.host = self.node(sets=["node.node_id=1", "broker.segment_ms=2h"]).start()
+        self.wire = self.enterContext(Admin(self.host.kafka))
+
+    def test_every_version(self):
+        wire = self.wire
+        for version in versions("CreateTopics"):
+            row = wire.create(f"t{version - 1}", {"retention.ms": "70000"}, partitions=2, version=version)
+            self.assertEqual((row["error_code"], row["error_message"]), (0, None))
+            if version >= 5:
+                self.assertEqual((row["num_partitions"], row["replication_factor"]), (2, 1))
+                self.assertEqual([(c["name"], c["value"]) for c in row["configs"] if c["config_source"] == OWN], [("retention.ms", "70000")])
+                self.assertEqual({c["name"] for c in row["configs"]}, set(wire.describe("t1")))
+        for version in versions("CreatePartitions"):
+            self.assertEqual(wire.grow("t1", 3 + version, version=version), 0)
+        for version in versions("AlterConfigs"):
+            self.assertEqual(wire.replace("t1", {"segment.ms": f"1{version}"}, version=version), 0)
+            self.assertEqual(wire.values("t1"), {"segment.ms": f"1{version}"})
+        for version in versions("IncrementalAlterConfigs"):
+            self.assertEqual(wire.update("t1", (SET, "retention.ms", f"2{version}"), version=version), 0)
+            self.assertEqual(wire.values("t1"), {"segment.ms": "12", "retention.ms": f"2{version}"})
+        for version in versions("DescribeConfigs"):
+            rows = wire.describe("t1", keys=["segment.ms", "other"], version=version, include_synonyms=True, include_documentation=True)
+            self.assertEqual(list(rows), ["segment.ms"])
+            self.assertEqual([tuple(s.values()) for s in rows["segment.ms"]["synonyms"]],
+                             [("segment.ms", "12", OWN), ("log.roll.ms", "7200000", NODE), ("log.roll.ms", "604800000", DEFAULT)])
+            if version >= 3:
+                self.assertEqual(rows["segment.ms"]["config_type"], 5)
+                self.assertIn("segment", rows["segment.ms"]["documentation"])
+        for version in versions("DeleteTopics"):
+            self.assertEqual([wire.delete(f"t{version}", version=version)["error_code"] for _ in range(2)], [0, 3])
+
+    def test_topics(self):
+        wire = self.wire
+        row = wire.create("t", partitions=3, validate_only=True)
+        self.assertEqual((row["error_code"], row["num_partitions"], row["topic_id"], wire.describe("t")), (0, 3, NO_UUID, 3))
+        created = wire.create("t", lists=[(1, [1]), (0, [1])])
+        self.assertEqual((created["error_code"], created["num_partitions"]), (0, 2))
+        for code, request in [(36, topic("t", replication=3)), (17, topic("a b")), (17, topic("")), (17, topic("__transaction_state")),
+                              (37, topic("u", partitions=0)), (38, topic("u", replication=0)), (38, topic("u", replication=2)),
+                              (44, topic("u", partitions=2**31 - 1)), (42, topic("u", partitions=1, lists=[(0, [1])])),
+                              (40, topic("u", {"other": "1"})), (40, topic("u", {"retention.ms": None})), (40, topic("u", {"retention.ms": "x"})),
+                              (40, topic("u", {"remote.storage.enable": "true"})), (40, topic("u", {"retention.ms": "1" * 5000})),
+                              (40, topic("u", {"leader.replication.throttled.rate": "1"})), (40, topic("u", {str(i): "" for i in range(70)})),
+                              *((39, topic("u", lists=lists)) for lists in ([(0, [2])], [(0, [1, 1])], [(0, [])], [(1, [1])], [(-1, [1])],
+                                                                            [(0, [1]), (0, [1])], [(0, [1]), (1, [1, 2])]))]:
+            with self.subTest(request=request):
+                row = wire.call("CreateTopics", 7, topics=[request])["topics"][0]
+                self.assertEqual(row["error_code"], code, row["error_message"])
+        rows = wire.call("CreateTopics", 7, topics=[topic("a"), topic("b"), topic("a")])["topics"]
+        self.assertEqual([(row["name"], row["error_code"]) for row in rows], [("a", 42), ("b", 0)])
+
+        self.assertEqual([wire.grow("t", count) for count in (-1, 1, 2)], [37] * 3)
+        self.assertEqual([wire.grow("t", 4, lists) for lists in ([], [[1]], [[1], [2]], [[1, 1], [1, 1]])], [39] * 4)
+        self.assertEqual([wire.grow("missing", 4), wire.grow("t", 4, validate_only=True), wire.grow("t", 4, [[1], [1]]), wire.grow("t", 4)], [3, 0, 0, 37])
+
+        self.assertEqual([wire.delete()["error_code"], wire.delete("t", created["topic_id"])["error_code"]], [42, 42])
+        row = wire.delete(topic_id=created["topic_id"])
+        self.assertEqual((row["error_code"], row["name"], row["topic_id"]), (0, "t", created["topic_id"]))
+        again = wire.create("t")
+        row = wire.delete(topic_id=created["topic_id"])
+        self.assertEqual((row["error_code"], row["name"]), (100, None))
+        self.assertEqual(wire.delete("t")["topic_id"], again["topic_id"])
+
+    def test_settings(self):
+        wire = self.wire
+        kept = {"compression.type": "zstd", "segment.index.bytes": "52428800", "message.format.version": "2.8-IV1", "remote.storage.enable": "false",
+                "flush.ms": "500"}
+        changed = {"cleanup.policy": (" compact, delete", "compact,delete"), "preallocate": ("False", "false"), "min.insync.replicas": ("2", "1"),
+                   "min.cleanable.dirty.ratio": ("1.0E-4", "0.0001"), "segment.bytes": ("2147483647", "1073741824"), "index.interval.bytes": ("0", "64"),
+                   "max.message.bytes": ("2147483647", "1073741824"), "leader.replication.throttled.replicas": ("0:1, 1:1", "0:1,1:1"),
+                   "follower.replication.throttled.replicas": (",".join(f"{i}:1" for i in range(1000)), "*")}
+        self.assertEqual(wire.create("t", kept | {key: pair[0] for key, pair in changed.items()})["error_code"], 0)
+        self.host.restart()
+        wire = self.enterContext(Admin(self.host.kafka))
+        self.assertEqual(wire.values("t"), kept | {key: pair[1] for key, pair in changed.items()})
+        rows = wire.describe("t")
+        self.assertEqual((rows["flush.policy"]["value"], rows["flush.interval.ms"]["value"]), ("interval", "500"))
+        self.assertEqual({key for key, row in rows.items() if row["read_only"]},
+                         {"storage", "flush.policy", "flush.interval.ms", "producer.id.expiration.ms", "producers.per.partition.max"})
+
+        self.assertEqual(wire.replace("t", wire.values("t", source=None)), 0)  # a tool sends back all that it has read
+        self.assertEqual(wire.replace("t", {"retention.ms": "5"}), 0)
+        self.assertEqual({key for key, row in wire.describe("t").items() if row["config_source"] == OWN and not row["read_only"]}, {"retention.ms"})
+        self.assertEqual(wire.values("t")["flush.policy"], "interval")
+        self.assertEqual(wire.update("t", (SET, "flush.messages", "1"), (DELETE, "other", None)), 0)
+        self.assertEqual(wire.values("t")["flush.policy"], "commit")
+
+        for operation, value, result in [(APPEND, "compact", "delete,compact"), (APPEND, "delete", "delete,compact"), (SUBTRACT, "delete", "compact")]:
+            self.assertEqual((wire.update("t", (operation, "cleanup.policy", value)), wire.values("t")["cleanup.policy"]), (0, result))
+        for code, *changes in [(40, (APPEND, "retention.ms", "1")), (40, (SET, "other", "1")), (40, (SET, "storage", "other")), (42, (SET, "retention.ms", None)),
+                               (42, (9, "retention.ms", "1")), (42, (SET, "retention.ms", "1"), (DELETE, "retention.ms", None)),
+                               (40, (SET, "retention.ms", "1"), (SUBTRACT, "cleanup.policy", "compact"))]:
+            self.assertEqual(wire.update("t", *changes), code, changes)
+        self.assertEqual(wire.update("t", (SET, "retention.ms", "1"), validate_only=True), 0)
+        self.assertEqual(wire.values("t")["retention.ms"], "5")
+        self.assertEqual([wire.update("missing"), wire.update(""), wire.update("t", kind=32)], [3, 42, 42])
+        self.assertEqual([wire.describe("missing"), wire.describe(""), wire.describe("a b"), wire.describe("t", 32)], [3, 17, 17, 42])
+
+    def test_brokers(self):
+        wire = self.wire
+        wire.create("t")
+        self.assertEqual([wire.describe("", BROKER), wire.describe("2", BROKER), wire.describe("x", BROKER)], [{}, 42, 42])
+        self.assertTrue(all(row["read_only"] for row in wire.describe("1", BROKER).values()))
+        expected = {"node.id": "1", "default.replication.factor": "1", "log.roll.hours": "2", "message.max.bytes": "2097152", "min.insync.replicas": "1",
+                    "auto.create.topics.enable": "false", "log.flush.interval.messages": UNLIMITED}
+        self.assertLessEqual(expected.items(), wire.values("1", BROKER, None).items())
+        self.assertEqual(wire.update("1", (SET, "log.retention.ms", "9"), kind=BROKER), 42)
+        self.assertEqual(wire.update("", (SET, "log.retention.ms", "9"), (SET, "min.insync.replicas", "2"), kind=BROKER), 0)
+        self.assertEqual(wire.values("t", source=CLUSTER), {"retention.ms": "9", "min.insync.replicas": "1"})
+        rates = ["leader.replication.throttled.rate", "follower.replication.throttled.rate", "replica.alter.log.dirs.io.max.bytes.per.second"]
+        self.assertEqual(wire.update("1", *((SET, rate, "1000") for rate in rates), kind=BROKER), 0)
+        self.assertEqual(wire.values("", BROKER, CLUSTER), {"log.retention.ms": "9", "min.insync.replicas": "2"} | dict.fromkeys(rates, "1000"))
+        self.assertEqual(wire.update("1", *((DELETE, rate, None) for rate in rates), kind=BROKER), 0)
+        self.assertEqual(wire.replace("", {"log.cleanup.policy": "compact"}, BROKER), 0)
+        self.assertEqual(wire.values("", BROKER, None), {"log.cleanup.policy": "compact"})
+
+    def test_librdkafka(self):
+        client = admin.AdminClient({"bootstrap.servers": self.host.kafka})
+
+        def result(futures):
+            return next(iter(futures.values())).result()
+
+        new = [admin.NewTopic("t", 2, 1, config={"cleanup.policy": "compact"})]
+        result(client.create_topics(new))
+        with self.assertRaisesRegex(KafkaException, "TOPIC_ALREADY_EXISTS"):
+            result(client.create_topics(new))
+        result(client.create_partitions([admin.NewPartitions("t", 3)]))
+        result(client.alter_configs([admin.ConfigResource("topic", "t", set_config={"retention.ms": "5"})]))
+        rows = result(client.describe_configs([admin.ConfigResource("topic", "t")]))
+        self.assertEqual((rows["retention.ms"].value, rows["cleanup.policy"].value), ("5", "delete"))
+        result(client.delete_topics(["t"]))
+
+
+class Rights(harness.TestCase):
+    def test_a_client_that_may_not_alter_the_cluster(self):
+        ca = certificates.Authority(self.path("ca"))
+        with open(self.path("node.cfg"), "wb") as file:
+            plugin = b'plugins: { auth_acl: { superusers = [ "Cert:root" ]; };'
+            file.write(harness.read(harness.CONFIG).replace(b"plugins: {", plugin))
+        sets = ["node.node_id=1", "broker.auth=auth_acl", *ca.sets("transport_kafka", "transport_grpc", client_certificate="accept")]
+        root = ca.client("root")
+        options = ["--tls-ca", ca.file, "--tls-certificate", root.certificate, "--tls-key", root.key]
+        host = self.node(sets=sets, config=self.path("node.cfg")).start()
+        for user, effect, operation, name in [("app", "--allow", "all", "app-*"), ("maker", "--allow", "create", "secret"), ("maker", "--deny", "describe", "secret")]:
+            self.cli(host, "acl", "add", "--principal", f"Cert:{user}", effect, operation, "--topic", name, options=options)
+        app, maker = (self.enterContext(Admin(host.kafka, tls=ca.context(ca.client(name)))) for name in ("app", "maker"))
+
+        streams = {"repartition": {"cleanup.policy": "delete", "segment.bytes": "52428800", "retention.ms": "-1"},
+                   "old-repartition": {"segment.ms": "600000", "segment.index.bytes": "52428800", "retention.ms": UNLIMITED},
+                   "changelog": {"cleanup.policy": "compact", "min.compaction.lag.ms": "86400000"},
+                   "window-changelog": {"cleanup.policy": "compact,delete", "retention.ms": "86400001"}}
+        for name, settings in streams.items():
+            self.assertEqual(app.create(f"app-{name}", settings | {"message.timestamp.type": "CreateTime"})["error_code"], 0)
+        self.assertEqual([app.create("app-small", {"segment.ms": "1"})["error_code"], app.create("other")["error_code"]], [44, 29])
+
+        secret = maker.create("secret")
+        self.assertEqual((secret["error_code"], secret["topic_config_error_code"], secret["configs"]), (0, 29, []))
+        for name in ("secret", "missing"):
+            self.assertEqual([app.describe(name), app.update(name), app.replace(name, {}), app.grow(name, 2), app.delete(name)["error_code"]], [29] * 5)
+        row = app.delete(topic_id=secret["topic_id"])
+        self.assertEqual((row["error_code"], row["name"]), (29, None))
+        self.assertEqual([app.describe("1", BROKER), app.describe("", BROKER), app.update("", kind=BROKER)], [31] * 3)
+
+
+class Cluster(ClusterCase):
+    def test_replica_lists(self):
+        cluster = self.cluster()
+        cluster.start().wait_formed()
+
+        def ask(function):
+            """A node without contact to the controller closes the connection or times out."""
+            try:
+                with Admin(cluster.running[0].kafka) as wire:
+                    return function(wire)
+            except kafka_wire.Closed:
+                return None
+
+        def replicas(wire):
+            return [row["replica_nodes"] for row in wire.call("Metadata", 12, topics=[{"name": "t"}])["topics"][0]["partitions"]]
+
+        harness.until("t exists", lambda: ask(lambda wire: wire.create("t", {"min.insync.replicas": "3"}, lists=[(1, [3, 1]), (0, [2, 3])])["error_code"] == 36))
+        harness.until("t has grown", lambda: ask(lambda wire: wire.grow("t", 3, [[1, 2]]) == 37))
+        harness.until("t has these replicas", lambda: ask(replicas) == [[2, 3], [3, 1], [1, 2]])
+        with Admin(cluster.running[0].kafka) as wire:
+            self.assertEqual(wire.values("t"), {"min.insync.replicas": "2"})
+            self.assertEqual([wire.grow("t", 4, [nodes]) for nodes in ([1], [1, 1], [1, 4])], [39] * 3)
+            self.assertEqual(wire.create("u", replication=4)["error_code"], 38)
+
+
+if __name__ == "__main__":
+    harness.main()
