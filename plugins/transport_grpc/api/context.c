@@ -48,13 +48,10 @@ static void copy_traceparent(char *out, size_t out_max, const uint8_t *data, siz
 static void make_trace_id(struct gsv *gsv, char out[GSV_TRACE_ID_MAX + 1])
 {
     uint64_t number = atomic_fetch_add_explicit(&gsv->trace_number, 1, memory_order_relaxed);
-    uint64_t parts[2] = {gsv->trace_random, number};
-    for (size_t i = 0; i < 2; i++) {
-        for (int shift = 60; shift >= 0; shift -= 4) {
-            *out++ = "0123456789abcdef"[(parts[i] >> shift) & 15u];
-        }
+    memcpy(out, gsv->trace_zero, sizeof gsv->trace_zero);
+    for (char *digit = out + sizeof gsv->trace_zero - 2; number != 0; number >>= 4) {
+        *digit-- = "0123456789abcdef"[number & 15u];
     }
-    *out = '\0';
 }
 
 const char *const gsv_header_names[] = {"authorization", "x-client-id",  "x-trace-id",

@@ -102,7 +102,7 @@ struct gsv {
     atomic_int advertised_port; /* 0: it does not listen yet */
     bool advertise_dialed;      /* advertise the address that the client connected to */
 
-    uint64_t trace_random; /* first half of the trace ids that this node generates */
+    char trace_zero[33]; /* the generated trace id with the number 0; its first half is random */
     _Atomic uint64_t trace_number;
     atomic_bool draining; /* answer broker calls with UNAVAILABLE */
     atomic_bool ended;    /* end every stream */

@@ -112,7 +112,9 @@ int gsv_start(struct gsv *gsv, struct sti_err *err)
         rc = gsv_broker(gsv)->offer(gsv->broker.self, offers(&gsv), err);
     }
     if (rc == STI_OK) {
-        host->random(host->ctx, &gsv->trace_random, sizeof gsv->trace_random);
+        unsigned long long random;
+        host->random(host->ctx, &random, sizeof random);
+        (void)snprintf(gsv->trace_zero, sizeof gsv->trace_zero, "%016llx%016x", random, 0u);
         gsv_metrics_init(gsv);
         gsv_advertised_init(gsv);
     }
