@@ -2,7 +2,6 @@
 streamit_scripts(kafka connections LABELS integration kafka)
 streamit_scripts(kafka offsets consumer_groups classic LABELS integration kafka)
 streamit_scripts(kafka topics LABELS integration kafka)
-streamit_scripts(kafka offsets consumer_groups LABELS integration kafka)
 streamit_scripts(kafka records record_clients LABELS integration kafka)
 streamit_scripts(kafka metadata LABELS integration kafka)
 streamit_scripts(kafka tables LABELS kafka extra)
