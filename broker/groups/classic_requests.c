@@ -10,7 +10,8 @@
 
 enum {
     CLIENT_ID_MAX = 64, /* bytes of the client id with which a member id begins */
-    ID_SIZE = CLIENT_ID_MAX + 38
+    UUID_LEN = 37,      /* with the dash before it */
+    ID_SIZE = GRP_NAME_MAX + 1
 };
 
 static int no_memory(struct sti_err *err)
@@ -19,13 +20,17 @@ static int no_memory(struct sti_err *err)
     return STI_E_UNAVAILABLE;
 }
 
-/* Make an id as Kafka does: the client id and a UUID. Assignors sort members by it. */
-static void new_id(const struct broker *broker, const char *client_id, char id[ID_SIZE])
+/* Make an id as Kafka does: the instance id or else the client id, and a UUID. Assignors sort
+ * members by it, and some clients recognize their predecessor by it. */
+static void new_id(const struct broker *broker, const struct sti_group_classic *call,
+                   char id[ID_SIZE])
 {
+    bool is_static = call->instance_id[0] != '\0';
+    const char *name = is_static ? call->instance_id : call->request->client_id;
+    size_t len = strnlen(name, is_static ? GRP_NAME_MAX - UUID_LEN : CLIENT_ID_MAX);
     uint8_t bytes[16];
-    size_t len = 0;
-    for (; len < CLIENT_ID_MAX && client_id[len] != '\0'; len++) { /* ASCII can be cut anywhere */
-        id[len] = (char)(client_id[len] >= ' ' && client_id[len] <= '~' ? client_id[len] : '_');
+    for (size_t i = 0; i < len; i++) { /* ASCII can be cut anywhere */
+        id[i] = (char)(name[i] >= ' ' && name[i] <= '~' ? name[i] : '_');
     }
     broker->host->random(broker->host->ctx, bytes, sizeof bytes);
     for (int i = 0; i < 16; i++) {
@@ -92,7 +97,7 @@ static int join_admitted(struct grp_shard *shard, struct grp_group *group,
     if (!grp_classic_begin(group)) {
         return no_memory(err);
     }
-    new_id(broker, call->request->client_id, id);
+    new_id(broker, call, id);
     group->active_ms = sti_now_ms(broker->host);
     if (call->member_id[0] == '\0' && call->instance_id[0] == '\0' &&
         (call->flags & STI_CLASSIC_ID_FIRST) != 0) {

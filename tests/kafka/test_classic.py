@@ -126,7 +126,7 @@ class OneNode(Case):
         self.start(NO_DELAY, t=2)
         a, b = self.member(instance="a", protocols=("sticky", "range")), self.member()
         self.assertEqual(a.lead()["protocol_name"], "sticky")
-        self.assertEqual(b.join()["error_code"], 79)
+        self.assertEqual((a.id[:2], b.join()["error_code"]), ("a-", 79))
         b.send_join()
         harness.until("the rebalance", lambda: a.heartbeat() == 27)
         self.assertEqual(self.groups(states_filter=["preparingrebalance"], types_filter=["Classic"])["g"]["group_state"], "PreparingRebalance")
