@@ -934,7 +934,7 @@ STI_CLIENT_API int sti_admin_delete_user(struct sti_client *client, const char *
                                          struct sti_err *err);
 
 enum sti_admin_acl_resource {
-    STI_ADMIN_ACL_CLUSTER = 1, /* has ALTER and DESCRIBE */
+    STI_ADMIN_ACL_CLUSTER = 1, /* has ALTER and DESCRIBE; CREATE allows creating every topic */
     STI_ADMIN_ACL_TOPIC = 2,   /* has all operations */
     STI_ADMIN_ACL_GROUP = 3    /* has READ, DELETE and DESCRIBE */
 };
@@ -969,8 +969,7 @@ STI_CLIENT_API int sti_admin_add_acls(struct sti_client *client, const struct st
                                       size_t count, struct sti_err *err);
 
 /* Remove exactly these rules, all or none.
- * @return STI_OK; STI_E_NOT_FOUND (a rule does not exist); STI_E_INVALID_ARGUMENT (a rule, or the
- * count); a request error */
+ * @return STI_OK; STI_E_NOT_FOUND (a rule); STI_E_INVALID_ARGUMENT (as above); a request error */
 STI_CLIENT_API int sti_admin_remove_acls(struct sti_client *client,
                                          const struct sti_admin_acl *acls, size_t count,
                                          struct sti_err *err);
@@ -986,12 +985,10 @@ struct sti_admin_access {
     const struct sti_admin_acl *acls;   /* from sti_admin_list_acls; sorted by principal */
 };
 
-/* List the users. Free *out with sti_admin_access_free.
- * @return STI_OK; a request error */
+/* List the users. Free *out with sti_admin_access_free. @return STI_OK; a request error */
 STI_CLIENT_API int sti_admin_list_users(struct sti_client *client, struct sti_admin_access **out,
                                         struct sti_err *err);
-/* List the rules. Free *out with sti_admin_access_free.
- * @return STI_OK; a request error */
+/* List the rules. Free *out with sti_admin_access_free. @return STI_OK; a request error */
 STI_CLIENT_API int sti_admin_list_acls(struct sti_client *client, struct sti_admin_access **out,
                                        struct sti_err *err);
 /* Free the result of sti_admin_list_users or sti_admin_list_acls. NULL is allowed. */
