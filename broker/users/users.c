@@ -378,10 +378,11 @@ static void on_bootstrapped(struct sti_access *call)
     }
 }
 
-/* After a failure, the next start of a node tries again. */
 static void on_upgraded(struct sti_access *call)
 {
-    (void)call;
+    if (call->status != STI_OK && call->status != STI_E_CONFIG) { /* for example, an election */
+        (void)enqueue(call->user, call, RETRY_US, NULL);
+    }
 }
 
 void brk_users_start(struct broker *broker)
@@ -393,7 +394,8 @@ void brk_users_start(struct broker *broker)
     if (brk_managed_auth(broker) != NULL) {
         broker->users->bootstrap =
             (struct sti_access){.command = &command, .done = on_bootstrapped, .user = broker};
-        broker->users->upgrade = (struct sti_access){.command = &command, .done = on_upgraded};
+        broker->users->upgrade =
+            (struct sti_access){.command = &command, .done = on_upgraded, .user = broker};
         atomic_store(&broker->users->upgrade_due, true);
         const struct cat_image *image = cat_get(broker->catalog);
         if (cat_level_finalized(image, CAT_LEVEL_KAFKA_ACCESS)) {

@@ -12,6 +12,7 @@ import sys
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import certificates
+import cluster
 import harness
 import kafka
 import kafka_wire
@@ -131,15 +132,18 @@ def acl_filter(resource=ANY, name=None, pattern=ANY, principal=None, host=None, 
 
 
 class Case(harness.TestCase):
-    def start(self, *sets, plaintext="true", level=None):
+    def config(self, base=harness.CONFIG, plaintext="true"):
         with open(self.path("password"), "w", encoding="ascii") as file:
             file.write(PASSWORD)
         plugin = (f'auth_acl: {{ superusers = [ "admin" ]; superuser_password_file = "{self.path("password")}"; '
                   f"allow_plaintext = {plaintext}; password_iterations = 4096; }};")
-        text = harness.read(harness.CONFIG).decode().replace("plugins: {", f"plugins: {{ {plugin}", 1)
+        text = harness.read(base).decode().replace("plugins: {", f"plugins: {{ {plugin}", 1)
         with open(self.path("node.cfg"), "w", encoding="utf-8") as file:
             file.write(text.replace("broker: {", 'broker: { auth = "auth_acl";', 1))
-        self.host = self.node(config=self.path("node.cfg"), sets=sets)
+        return self.path("node.cfg")
+
+    def start(self, *sets, plaintext="true", level=None):
+        self.host = self.node(config=self.config(plaintext=plaintext), sets=sets)
         self.host.prefix = ["env", f"STREAMIT_FEATURE_LEVEL={level}"] if level else []
         self.host.start()
 
@@ -320,6 +324,31 @@ class Acls(Case):
         admin.create(rule(CLUSTER, "kafka-cluster", ALL))
         self.assertEqual((eve.rules(), eve.set_quota({"user": "eve"}, producer_byte_rate=None)), (admin.rules(), 0))
         self.assertEqual((eve.create(rule(TOPIC, "*", ALL)), eve.delete(acl_filter())), ([31], [31]))
+
+
+class Cluster(Case, cluster.ClusterCase):
+    def test_all_nodes_agree(self):
+        def logs_in(node, user):
+            try:
+                with Wire(node.kafka) as wire:
+                    return wire.login(user, mechanism=SHA_512).is_served()
+            except (Refused, kafka_wire.Closed):
+                return False
+
+        nodes = self.cluster()
+        config = self.config(nodes[1].config)
+        for node in nodes.nodes.values():
+            node.config = config
+        nodes.start()
+        for node in nodes.running:
+            harness.until("the superuser's second verifier", lambda: logs_in(node, "admin"))
+        admins = [self.enterContext(Wire(node.kafka)).login("admin") for node in nodes.running]
+        harness.until("the user is created", lambda: admins[0].set_user("eve", 2) == 0)
+        harness.until("the quota is stored", lambda: admins[1].set_quota({"user": "eve"}, consumer_byte_rate=5) == 0)
+        harness.until("another node has the quota", lambda: admins[2].quotas() == {("user", "eve"): {FETCH_RATE: 5}})
+        eve = self.enterContext(Wire(nodes[3].kafka)).login("eve", mechanism=SHA_512)
+        harness.until("the user is deleted", lambda: admins[1].alter_users(deletions=[{"name": "eve", "mechanism": 2}])["eve"] in (0, 91))
+        harness.until("another node closes the connection", lambda: not eve.is_served())
 
 
 class OpenNode(Case):
