@@ -87,8 +87,8 @@ class Produce(Case):
         self.begin("broker.auto_create_topics=true", settings={"max.message.bytes": "1024"})
         good = batch([b"x"])
         for code, records, fields in [
-                (87, None, {}), (87, b"", {}), (87, good + good, {}), (87, batch([b"x"], base_offset=5), {}), (2, good[:-1], {}),
-                (2, good[:30], {}), (2, batch([b"x"], crc=1), {}), (43, batch([b"x"], magic=1), {}), (76, batch([b"x"], attributes=5), {}),
+                (87, None, {}), (87, b"", {}), (87, good + good, {}), (87, batch([b"x"], base_offset=5), {}), (87, good[:-1], {}),
+                (87, good[:30], {}), (87, batch([]), {}), (2, batch([b"x"], crc=1), {}), (43, batch([b"x"], magic=1), {}), (76, batch([b"x"], attributes=5), {}),
                 (76, batch([b"x"], codec=record_batch.ZSTD), {"version": 6}), (10, batch([bytes(1000)]), {}), (21, good, {"acks": 2}),
                 (53, batch([b"x"], attributes=0x10, producer_id=1, producer_epoch=0, base_sequence=0), {"transactional_id": "a"}),
                 (3, good, {"topic": "missing"}), (3, good, {"topic": ""}), (3, good, {"partition": 2}), (3, good, {"partition": -1}),

@@ -63,7 +63,10 @@ static void row_failed(struct kfk_request *request, const struct row *row,
     row->out->error_code =
         kfk_partition_error(status, KFK_IN_FETCH, request->version >= ID_VERSION);
     row->out->high_watermark = -1;
-    row->out->aborted_transactions = no_transactions;
+    /* Kafka sends null, unless the request failed before the partition was looked at. */
+    bool is_early = status == STI_E_UNKNOWN_TOPIC || status == STI_E_UNKNOWN_PARTITION ||
+                    status == STI_E_PERMISSION_DENIED;
+    row->out->aborted_transactions = is_early ? no_transactions : NULL;
     if (leader >= 0 && request->version >= HINT_VERSION) {
         row->out->current_leader.leader_id = leader;
         row->out->current_leader.leader_epoch = in->current_leader_epoch;

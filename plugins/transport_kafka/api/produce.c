@@ -22,7 +22,8 @@ enum {
     LENGTH_POS = 8,
     LENGTH_END = 12,
     MAGIC_POS = 16,
-    ATTRIBUTES_POS = 21
+    ATTRIBUTES_POS = 21,
+    RECORD_COUNT_POS = 57
 };
 
 struct row {
@@ -128,12 +129,16 @@ static int16_t check_batch(const struct kfk_request *request, const struct kfk_r
     }
     uint64_t first_len =
         len < LENGTH_END ? 0 : LENGTH_END + (uint64_t)load_be32(batch + LENGTH_POS);
-    if (first_len == 0 || (first_len >= STI_BATCH_HEADER_LEN && first_len < len)) {
+    if (first_len == 0 || (first_len >= STI_BATCH_HEADER_LEN && first_len != len)) {
         *message = "expected exactly one record batch for each partition";
         return KFK_INVALID_RECORD;
     }
     if (len < STI_BATCH_HEADER_LEN) {
         return KFK_CORRUPT_MESSAGE;
+    }
+    if ((int32_t)load_be32(batch + RECORD_COUNT_POS) <= 0) {
+        *message = "the batch has no records";
+        return KFK_INVALID_RECORD;
     }
     uint32_t attributes = load_be16(batch + ATTRIBUTES_POS);
     uint32_t codec = attributes & STI_BATCH_CODEC_MASK;
