@@ -91,6 +91,7 @@ class Kafka:
         if users:
             self.kafka_sasl = f"127.0.0.1:{harness.reserve_port()}"
             base["listeners"] += f",SASL_PLAINTEXT://{self.kafka_sasl}"
+            base["listener.security.protocol.map"] = "PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT,SASL_PLAINTEXT:SASL_PLAINTEXT"
             base["authorizer.class.name"] = "org.apache.kafka.metadata.authorizer.StandardAuthorizer"
             base["super.users"] = "User:ANONYMOUS;User:admin"
             base["sasl.enabled.mechanisms"] = "PLAIN,SCRAM-SHA-256,SCRAM-SHA-512"

@@ -1,0 +1,56 @@
+"""The known differences between Kafka and StreamIt.
+
+An entry has the API, a regular expression for the start of "CASE: PATH: Kafka VALUE, StreamIt VALUE", and words from the row
+of docs/KAFKA_DIFFERENCES.md that gives the reason.
+"""
+
+SPECIFIC = "gets a specific error"
+OWN_DEFAULTS = r".*\[(segment.bytes\].value|max.message.bytes\].value|min.insync.replicas\].config_source): "
+
+ACCEPTED = [
+    ("ApiVersions", r"unknown version: api_keys\[18\].max_version: Kafka 5, StreamIt 4", "Version 4 is the newest"),
+    ("ApiVersions", r"valid: (supported|finalized)_features", "no features"),
+
+    ("Produce", r"(first|no rights, version [012]): connection: Kafka closed", SPECIFIC),
+    ("Produce", r"(unknown codec|bad gzip): .*error_code: Kafka -1, StreamIt (76|2)$", SPECIFIC),
+    ("Produce", r"magic \d: .*error_code: .* StreamIt 43", "UNSUPPORTED_FOR_MESSAGE_FORMAT"),
+    ("Produce", r"wrong count: .*error_code: Kafka 87, StreamIt 2$", "whose records cannot be read"),
+    ("Produce", r"(far future|compacted, no key): .*record_errors", "`record_errors` is empty"),
+    ("Produce", r"(wrong last|control|base offset|far future|compacted|gap|new epoch,|old epoch|no (records|sequence)).*log_start_offset: Kafka 0, StreamIt -1",
+     "After an error `log_start_offset` is -1"),
+    ("Produce", r"repeated: .*log_append_time_ms: Kafka 1000, StreamIt -1", "A repeated batch"),
+    ("Produce", r"no partitions: .* StreamIt an item", "one item for each item"),
+    ("Fetch", r"new session: session_id", "Sessions are declined"),
+    ("ListOffsets", r"(repeated partition|no partitions): .* StreamIt an item", "one item for each item"),
+    ("InitProducerId", r"no rights.*error_code: Kafka 31, StreamIt 0", "Every authenticated client"),
+
+    ("CreateTopics", r"colliding name: .*error_code: Kafka 17, StreamIt 0", "can both exist"),
+    ("CreateTopics", r"validate: .*topic_id", "the topic id is zero"),
+    ("CreateTopics", r"Java spelling: .*value: Kafka (compact, delete|1.0E-4|False),", "normal spelling"),
+    ("CreateTopics", OWN_DEFAULTS, "Defaults and documentation are StreamIt's"),
+    ("DescribeConfigs", OWN_DEFAULTS, "Defaults and documentation are StreamIt's"),
+    ("DescribeConfigs", r"synonyms: .*\[log.retention.ms\]: Kafka nothing", "Defaults and documentation are StreamIt's"),
+    ("DescribeConfigs", r"all: .*\[(storage|flush.policy|flush.interval.ms|producers?\.[a-z.]+)\]: Kafka nothing", "Its own settings"),
+    ("DescribeConfigs", r"all: .*\[errors.deadletterqueue.group.enable\]: Kafka an item", "share groups"),
+    ("IncrementalAlterConfigs", r"unknown operation: .*error_code: Kafka -1, StreamIt 42", SPECIFIC),
+    ("IncrementalAlterConfigs", r"one broker: .*error_code: Kafka 0, StreamIt 42", "A single broker accepts only the rates"),
+
+    ("OffsetCommit", r"empty group name: .*error_code: Kafka 0, StreamIt 24", "INVALID_GROUP_ID"),
+    ("OffsetCommit", r"KIP-848(, future epoch)?: .*error_code: Kafka 35, StreamIt (0|113)$", "a version below 9"),
+    ("OffsetCommit", r"after (a commit|odd commits): .*partitions\[1\]: Kafka an item", "A negative offset deletes"),
+    ("DescribeGroups", r"each kind: groups\[\$.consumer\]", "Kafka shows it as `Dead`"),
+    ("DescribeGroups", r".*authorized_operations: Kafka 3400, StreamIt 328", "never include DESCRIBE_CONFIGS"),
+    ("DeleteGroups", r"again: .* StreamIt an item", "one item for each item"),
+    ("ConsumerGroupHeartbeat", r"unknown group: error_code: Kafka 69, StreamIt 25", "a group that does not exist"),
+    ("ConsumerGroupHeartbeat", r".*heartbeat_interval_ms: Kafka 5000, StreamIt 1000?$", "The interval is 1 s"),
+    ("ConsumerGroupDescribe", r".*authorized_operations: Kafka 3400, StreamIt 328", "never include DESCRIBE_CONFIGS"),
+
+    ("SaslAuthenticate", r"without a handshake: connection: Kafka closed", SPECIFIC),
+    ("CreateAcls", r"(transactional ID|host): .*error_code: Kafka 0, StreamIt 42", "INVALID_REQUEST for a host"),
+    ("CreateAcls", r"(any \w+|match): .*error_code: Kafka -1, StreamIt 42|unknown operation: connection: Kafka closed", SPECIFIC),
+    ("DescribeAcls", r"unknown type: connection: Kafka closed", SPECIFIC),
+    ("DescribeAcls", r"unknown operation: error_code: Kafka 0, StreamIt 42", "A filter with an unknown operation"),
+    ("DeleteAcls", r"unknown type: connection: Kafka closed", SPECIFIC),
+    ("DescribeUserScramCredentials", r"no rights.*results\[\]: Kafka an item", "not repeated for each user"),
+    ("AlterClientQuotas", r"(pair|request percentage): .*error_code: Kafka 0, StreamIt 42", "the rest gets INVALID_REQUEST"),
+]
