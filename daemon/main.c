@@ -260,6 +260,10 @@ static void print_first_steps(struct krn_node *node, const char *program)
            "  %.*s consume --topic greetings --from beginning --until-end\n\n"
            "README.md has more under \"First five minutes\". Ctrl-C stops the node.\n",
            len, program, len, program, len, program);
+    port = strrchr(krn_node_address(node, "transport_kafka"), ':');
+    if (port != NULL) {
+        printf("Kafka clients: bootstrap.servers=localhost%s\n", port);
+    }
     port = strrchr(krn_node_address(node, "metrics_prom"), ':');
     if (port != NULL) {
         printf("Web console: http://localhost%s/\n", port);
