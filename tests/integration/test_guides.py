@@ -54,17 +54,6 @@ class Guides(harness.TestCase):
         self.assertEqual(self.run_block(3, node.server, also=[4]), "100 requests answered, the last record is at offset 106\n"
                          "100 records read\nall read below offset 107\n")
 
-    def test_first_record_in_python(self):
-        """The README's way: in a new folder of the clone."""
-        os.symlink(os.path.join(harness.ROOT, "proto"), self.path("proto"))
-        script = re.sub(r"^apt-get .*\n", "", block("../../README.md", "sh", -1), flags=re.M).replace("python3", sys.executable)
-        subprocess.run(["sh", "-e", "-c", script], cwd=self.folder, check=True)
-        node = self.node().start()
-        with open(self.path("app/hello.py"), "w", encoding="utf-8") as file:
-            file.write(block("../../README.md", "python").replace("localhost:8080", node.server))
-        out = subprocess.run([sys.executable, "hello.py"], cwd=self.path("app"), capture_output=True, text=True, timeout=60, check=False)
-        self.assertEqual(out.stdout, "0 b'greeting' b'hello world'\n", out.stderr)
-
     def test_group_consumer(self):
         """Members of the page's own program share a topic; one is killed, and only what it had not committed comes twice."""
         node = self.node().start()

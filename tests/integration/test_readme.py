@@ -1,9 +1,11 @@
 #!/usr/bin/python3
-"""The commands under "First five minutes" in README.md, run as they are written.
+"""The examples of README.md, run as they are written.
 
-They run in one shell, in a folder that looks like the root of a built tree, so that they leave no files in the tree itself.
+"First five minutes" and its continuation, docs/guides/first_steps.md, run in one shell, in a folder that looks like the root of a
+built tree, so that they leave no files in the tree itself.
 """
 
+import itertools
 import os
 import re
 import shutil
@@ -17,10 +19,56 @@ sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), ".."
 import harness  # noqa: E402
 
 
+# kafka-python gives up after 2 s if it cannot ask for the broker's version, which a busy machine can cause.
+PATIENT = """import kafka
+for client in kafka.KafkaProducer, kafka.KafkaConsumer:
+    client.DEFAULT_CONFIG["api_version_auto_timeout_ms"] = 60000
+"""
+
+
+def examples(heading, language, page="README.md"):
+    """The code blocks of one section."""
+    text = harness.read(os.path.join(harness.ROOT, page)).decode()
+    section = re.search(rf"^#+ {heading}$(.*?)(^## |\Z)", text, re.M | re.S).group(1)
+    return re.findall(rf"^```{language}\n(.*?)^```", section, re.M | re.S)
+
+
 def commands():
-    with open(os.path.join(harness.ROOT, "README.md"), encoding="utf-8") as file:
-        section = re.search(r"^## First five minutes$(.*?)^## ", file.read(), re.M | re.S).group(1)
-    return re.findall(r"^```sh\n(.*?)^```", section, re.M | re.S)
+    return examples("First five minutes", "sh") + examples("First steps with `streamit`", "sh", "docs/guides/first_steps.md")
+
+
+class Examples(harness.TestCase):
+    """With a node on free ports."""
+
+    def test_kafka_clients(self):
+        node = self.node().start()
+        (script,), (program,) = examples("Use any Kafka client", "sh"), examples("Use any Kafka client", "python")
+        os.symlink(harness.BUILD, self.path("build"))
+        out = subprocess.run(["sh", "-e", "-c", script.replace("localhost:9092", node.kafka)], cwd=self.folder, capture_output=True,
+                             text=True, env={**os.environ, "STREAMIT_SERVER": node.server}, timeout=120, check=False)
+        self.assertEqual(out.returncode, 0, out.stderr)
+        self.assertEqual(out.stdout.splitlines()[-1], "from kcat")
+        with open(self.path("out"), "wb") as file:
+            python = harness.spawn([sys.executable, "-u", "-c", PATIENT + program.replace("localhost:9092", node.kafka)], stdout=file)
+        harness.until("the program prints its record", lambda: python.poll() is not None or b"world'\n" in harness.read(self.path("out")))
+        python.kill()
+        python.wait()
+        self.assertEqual(harness.read(self.path("out")), b"0 b'from kcat'\n1 b'hello world'\n")
+
+    def test_swap_a_plugin(self):
+        (diff,) = examples("Swap a plugin", "diff")
+        old, new = (re.search(rf"^[{sign}](.*)$", diff, re.M).group(1) for sign in "-+")
+        text = harness.read(harness.CONFIG).decode()
+        self.assertIn(old, text)
+        node = self.node().start()
+        self.cli(node, "create-topic", "--name", "t")
+        self.cli(node, "produce", "--topic", "t", data=b"kept\n")
+        self.assertEqual(node.stop(), 0)
+        node.config = self.path("swapped.cfg")
+        with open(node.config, "w", encoding="utf-8") as file:
+            file.write(text.replace(old, new))
+        node.start()
+        self.assertEqual(self.cli(node, "consume", "--topic", "t", "--group", "g", "--from", "beginning", "--until-end").out, "kept\n")
 
 
 class FirstFiveMinutes(harness.TestCase):
@@ -68,11 +116,9 @@ class FirstFiveMinutes(harness.TestCase):
                 *(f"--set=plugins.{name}.port=0" for name in ("transport_grpc", "transport_kafka", "metrics_prom"))]
         node = harness.spawn([os.path.join(harness.BUILD, "bin", "streamitd"), "--config", harness.CONFIG, "--first-steps", *sets],
                              stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True)
-        steps = []
-        for line in node.stdout:
-            steps += [line] if line.startswith("  ") else []
-            if "Web console" in line:
-                break
+        lines = list(itertools.takewhile(lambda line: "Web console" not in line, node.stdout))
+        steps = [line for line in lines if line.startswith("  ")]
+        self.assertRegex(lines[-1], r"^Kafka clients: bootstrap.servers=localhost:[1-9]\d*$")
         self.assertEqual(len(steps), 4, steps)
         out = subprocess.run(["sh", "-e", "-c", "".join(steps)], capture_output=True, text=True, timeout=60, check=False)
         self.assertEqual(out.returncode, 0, out.stderr)

@@ -38,7 +38,7 @@
  * it also returns no record that could be lost in a power failure.
  *
  * Other protocols. The requests of Kafka's protocol (Produce, Fetch, ListOffsets, Metadata,
- * CreateTopics ...) correspond to these calls; only its transport would map the error codes.
+ * CreateTopics ...) correspond to these calls; its transport maps the error codes.
  *
  * Caveats. Rows are answered individually: a produce call may succeed for one partition and fail
  * for the next. TIMED_OUT means that the acknowledgement did not arrive in time; the records may be
@@ -651,7 +651,7 @@ struct sti_group_member {
     uint32_t topic_count;
     uint32_t metadata_len, assignment_len;
     const uint8_t *metadata, *assignment; /* of a classic member, while the group is STABLE */
-    const char *regex, *rack; /* see struct sti_group_heartbeat; NULL: none */
+    const char *regex, *rack;             /* see struct sti_group_heartbeat; NULL: none */
 };
 
 /* Since 0.15. Who computes the assignment of a group. */
