@@ -19,6 +19,8 @@ enum {
     DECODE_BYTES_MIN = 8 << 10,
     DECODE_BYTES_MAX = 32 << 20,
     DECODE_FACTOR = 16,
+    /* A share does not limit a client's only request, and a few bytes can ask for a long answer. */
+    ARENA_BYTES_MAX = 256 << 20,
     RETRY_MS_MIN = 5,
     RETRY_MS_MAX = 500
 };
@@ -408,6 +410,10 @@ bool kfk_reserve(struct kfk_request *request, uint64_t bytes,
                  void (*again)(struct kfk_request *request))
 {
     struct sti_err err;
+    if (request->arena.spent + bytes > ARENA_BYTES_MAX) {
+        kfk_disconnect(request, "a request and its response need more than 256 MiB");
+        return false;
+    }
     if (net_arena_reserve(&request->arena, bytes, &err) != STI_OK) {
         starve(request, &err, again);
         return false;

@@ -120,7 +120,8 @@ static inline const char *kfk_strdup(struct kfk_request *request, const char *te
 /* Charge the client for `bytes` before allocating them. Call this for each size that the client
  * controls, and before the request has an effect.
  * @return false if the client has used up its share. The step has then ended: `again` is the next
- * one, or the connection closes if the request has waited for stall_timeout_ms */
+ * one. The connection closes instead if the request has waited for stall_timeout_ms, or needs more
+ * than 256 MiB in all */
 bool kfk_reserve(struct kfk_request *request, uint64_t bytes,
                  void (*again)(struct kfk_request *request));
 

@@ -164,6 +164,13 @@ class Limits(Case):
         holder.close()
         self.assertEqual(waiter.receive()["error_code"], 0)
 
+    def test_a_small_request_cannot_ask_for_gigabytes(self):
+        self.start()
+        connection, count = self.connect(), 300000
+        connection.send_frame(header(10, 4) + b"\x00\x00" + kafka_wire.uvarint(count + 1) + b"\x01" * count + b"\x00")  # FindCoordinator
+        self.assertTrue(connection.is_closed())
+        self.holds_nothing()
+
 
 class Order(Case):
     def setUp(self):
