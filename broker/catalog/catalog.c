@@ -177,6 +177,22 @@ static bool topic_alter(struct cat_image *next, const struct cat_topic *topic,
     return ok;
 }
 
+/* Check that the settings from which a command was computed have not changed. `topic` may be NULL. */
+static int expected_check(const struct cat_topic *topic, const Streamit__Internal__AlterTopic *c,
+                          struct sti_err *err)
+{
+    for (size_t i = 0; i < c->n_expected; i++) {
+        const Streamit__Internal__Setting *expected = c->expected[i];
+        const char *value = cat_setting(topic, expected->key, NULL);
+        if (expected->reset ? value != NULL
+                            : value == NULL || strcmp(value, expected->value) != 0) {
+            return sti_err_set(err, STI_E_STALE_EPOCH, "%.80s was changed by another client",
+                               expected->key);
+        }
+    }
+    return STI_OK;
+}
+
 static int apply_alter(struct cat_image *next, const Streamit__Internal__AlterTopic *c,
                        struct sti_err *err)
 {
@@ -197,6 +213,9 @@ static int apply_alter(struct cat_image *next, const Streamit__Internal__AlterTo
                            "topic %s was changed by another client; try again", topic->name);
     }
     int rc = replicas_check(next, c->replicas, c->n_replicas, err);
+    if (rc == STI_OK) {
+        rc = expected_check(topic, c, err);
+    }
     return rc != STI_OK ? rc : topic_alter(next, topic, c, more) ? STI_OK : cat_no_memory(err);
 }
 
@@ -220,6 +239,10 @@ static int apply_defaults(const struct cat_image *image, struct cat_image *next,
     const Streamit__Internal__AlterTopic none = STREAMIT__INTERNAL__ALTER_TOPIC__INIT;
     struct cat_cursor at = {0};
     const struct cat_topic *topic;
+    int rc = expected_check(next->defaults, c, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
     bool ok = defaults_alter(next, c->settings, c->n_settings);
     while (ok && (topic = cat_next(image, &at)) != NULL) {
         ok = topic_alter(next, topic, &none, 0);

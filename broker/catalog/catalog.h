@@ -91,6 +91,9 @@ struct cat_alter {
     uint32_t replica_count;
     const struct cat_setting *settings; /* a NULL value resets a setting to its default */
     uint32_t setting_count;
+    /* The verdict is STI_E_STALE_EPOCH unless cat_setting still gives these values. */
+    const struct cat_setting *expected;
+    uint32_t expected_count;
 };
 
 /* Add partitions to a topic, or change settings. */

@@ -122,10 +122,13 @@ uint8_t *cat_encode_alter(const struct cat_alter *alter, size_t *len)
     m.settings = rows;
     m.n_replicas = alter->replica_count;
     m.replicas = numbers(alter->replicas);
+    m.n_expected = alter->expected_count;
+    m.expected = cat_setting_rows(alter->expected, alter->expected_count);
     uint8_t *data =
-        rows == NULL
+        rows == NULL || m.expected == NULL
             ? NULL
             : pack(alter->id == NULL ? KIND(ALTER_DEFAULTS) : KIND(ALTER_TOPIC), &m, 0, len);
+    free(m.expected);
     free(rows);
     return data;
 }

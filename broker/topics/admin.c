@@ -213,6 +213,19 @@ void brk_change_settled(struct brk_topic *topic, struct brk_change *waiting, boo
     }
 }
 
+/* Answer a call whose proposal has failed. An alteration that was computed from outdated settings
+ * runs again instead. */
+static void call_rejected(struct sti_topic_change *call, int status, const struct sti_err *err)
+{
+    const struct call_state state = *state_of(call);
+    struct sti_err cause;
+    if (status != STI_E_STALE_EPOCH || state.operation != STI_OP_ALTER) {
+        brk_topic_call_answer(call, status, err);
+    } else if (brk_alter_topic(state.broker, call, &cause) != STI_OK) {
+        brk_topic_call_answer(call, cause.code, &cause);
+    }
+}
+
 /* Handle the result of a creation's or alteration's proposal. The call is answered when the
  * partitions are open and the note is written.
  * @thread the metadata plugin's */
@@ -227,7 +240,7 @@ static void change_done(struct sti_proposal *proposal, int status, const struct 
     change_unlink(broker, change); /* in case the command was not applied */
     if (status != STI_OK) {
         pthread_mutex_unlock(&broker->admin_mu);
-        brk_topic_call_answer(call, status, err);
+        call_rejected(call, status, err);
         change_free(change);
         return;
     }

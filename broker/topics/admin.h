@@ -26,7 +26,9 @@ static inline int brk_topic_blame(struct sti_topic_change *call, enum sti_topic_
 
 /* The settings of a call in the form in which they are stored. A NULL value is a reset. */
 struct brk_settings {
-    uint32_t count;
+    uint32_t count, base_count;
+    struct cat_setting
+        bases[TOPIC_CONFIG_TOTAL]; /* the old values of lists that are extended or reduced */
     struct cat_setting rows[TOPIC_CONFIG_TOTAL + 2]; /* a creation may add two */
     char texts[][TOPIC_CONFIG_VALUE_MAX + 1];        /* the values of the rows */
 };
@@ -37,7 +39,7 @@ struct brk_settings {
 int brk_topic_settings_check(const struct sti_topic_change *call, bool alter, struct sti_err *err);
 /* Make all checks of a call's settings that concern one setting at a time, and convert them.
  * @param caller  the result of brk_owner_of
- * @param out     returned (free), also after an error; it borrows the keys from the call
+ * @param out     returned (free), also after an error; it borrows strings from the call and the image
  * @return as brk_topic_settings_check; STI_E_PERMISSION_DENIED, STI_E_NO_MEMORY */
 int brk_topic_settings_prepare(const struct broker *broker, const struct cat_image *image,
                                struct sti_topic_change *call, bool alter, const char *caller,

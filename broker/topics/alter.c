@@ -169,7 +169,9 @@ static int alter_propose(struct broker *broker, struct sti_topic_change *call,
                               .replicas = replicas,
                               .replica_count = (uint32_t)(more * replication),
                               .settings = settings->rows,
-                              .setting_count = settings->count};
+                              .setting_count = settings->count,
+                              .expected = settings->bases,
+                              .expected_count = settings->base_count};
     uint8_t *command = cat_encode_alter(&alter, &len);
     free(replicas);
     return brk_change_propose(broker, call, id, command, len,
@@ -182,11 +184,10 @@ static int alter_run(struct broker *broker, struct sti_topic_change *call, const
 {
     struct brk_settings *settings = NULL;
     struct target target = {.replication = 1, .min_insync = 1};
+    const struct cat_image *image = cat_get(broker->catalog);
     int rc = brk_topic_check_not_reserved(call->name, err);
     if (rc == STI_OK) {
-        const struct cat_image *image = cat_get(broker->catalog);
         rc = brk_topic_settings_prepare(broker, image, call, true, caller, &settings, err);
-        cat_unref(image);
     }
     if (rc == STI_OK) {
         rc = alter_check(broker, call, settings, &target, err);
@@ -200,6 +201,7 @@ static int alter_run(struct broker *broker, struct sti_topic_change *call, const
     } else if (rc == STI_OK) {
         rc = alter_propose(broker, call, settings, &target, err);
     }
+    cat_unref(image);
     free(settings);
     return rc;
 }

@@ -3,7 +3,8 @@
  *     rewrite (only with STI_TOPIC_LENIENT) -> check -> remove units -> check against the cluster
  *
  * Rewriting only changes texts, so the same checks hold for every client. A list is extended or
- * reduced from the image of the proposing node: of two such changes at one moment, the later wins.
+ * reduced from the image of the proposing node. The command names the old list; if another change
+ * has replaced it meanwhile, the command is rejected and the call runs again (admin.c).
  */
 #include <stdio.h>
 #include <stdlib.h>
@@ -206,6 +207,11 @@ static int settings_rewrite(const struct broker *broker, const struct cat_image 
                 return rc;
             }
             entry.value = out->texts[out->count];
+            if (operation != STI_CONFIG_SET &&
+                cat_level_finalized(image, CAT_LEVEL_KAFKA_SETTINGS)) {
+                out->bases[out->base_count++] = (struct cat_setting){
+                    .key = entry.key, .value = cat_setting(topic, entry.key, NULL)};
+            }
         }
         entries[out->count] = entry;
         config[out->count] = &entries[out->count];

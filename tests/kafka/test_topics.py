@@ -158,6 +158,17 @@ class OneNode(harness.TestCase):
         self.assertEqual([wire.update("missing"), wire.update(""), wire.update("t", kind=32)], [3, 42, 42])
         self.assertEqual([wire.describe("missing"), wire.describe(""), wire.describe("a b"), wire.describe("t", 32)], [3, 17, 17, 42])
 
+    def test_concurrent_changes_of_a_list_are_all_kept(self):
+        key, items = "leader.replication.throttled.replicas", [f"{i}:1" for i in range(8)]
+        wires = [self.enterContext(Admin(self.host.kafka)) for _ in items]
+        self.wire.create("t")
+        for operation, expected in [(APPEND, items), (SUBTRACT, [""])]:
+            for wire, item in zip(wires, items):
+                configs = [{"name": key, "config_operation": operation, "value": item}]
+                wire.send("IncrementalAlterConfigs", 1, resources=[{"resource_type": TOPIC, "resource_name": "t", "configs": configs}])
+            self.assertEqual([wire.receive()["responses"][0]["error_code"] for wire in wires], [0] * len(items))
+            self.assertEqual(sorted(self.wire.values("t")[key].split(",")), expected)
+
     def test_brokers(self):
         wire = self.wire
         wire.create("t")
