@@ -172,6 +172,12 @@ bool topic_config_is_list(const char *key)
            (row->type == TOPIC_CONFIG_REPLICAS || row->words == topic_config_cleanup_policies);
 }
 
+bool topic_config_is_throttle_list(const char *key)
+{
+    const struct config_row *row = row_find(key);
+    return row != NULL && row->type == TOPIC_CONFIG_REPLICAS;
+}
+
 bool topic_config_is_kafka_only(const char *key, const char *value)
 {
     const struct config_row *row = row_find(key);

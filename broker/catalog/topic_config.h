@@ -198,6 +198,8 @@ void topic_config_fallbacks(int i, const struct topic_config_defaults *defaults,
 bool topic_config_is_cluster_wide(const char *key);
 /* True if the values of this key are lists, separated by commas. */
 bool topic_config_is_list(const char *key);
+/* True for the lists of throttled replicas, which have no effect. */
+bool topic_config_is_throttle_list(const char *key);
 /* True if this checked setting needs CAT_LEVEL_KAFKA_SETTINGS. */
 bool topic_config_is_kafka_only(const char *key, const char *value);
 /* Rewrite Kafka's spellings of a ratio or a boolean in place. Other values stay as they are.

@@ -179,13 +179,24 @@ static int alter_propose(struct broker *broker, struct sti_topic_change *call,
                               target->owner, err);
 }
 
+/* True if a call changes only lists of throttled replicas. That is allowed for internal topics too,
+ * because Kafka's tool sets these lists for each topic that it reassigns. */
+static bool only_throttles(const struct sti_topic_change *call)
+{
+    bool only = call->partitions == -1 && call->config_count > 0;
+    for (uint32_t i = 0; only && i < call->config_count; i++) {
+        only = topic_config_is_throttle_list(call->config[i]->key);
+    }
+    return only;
+}
+
 static int alter_run(struct broker *broker, struct sti_topic_change *call, const char *caller,
                      struct sti_err *err)
 {
     struct brk_settings *settings = NULL;
     struct target target = {.replication = 1, .min_insync = 1};
     const struct cat_image *image = cat_get(broker->catalog);
-    int rc = brk_topic_check_not_reserved(call->name, err);
+    int rc = only_throttles(call) ? STI_OK : brk_topic_check_not_reserved(call->name, err);
     if (rc == STI_OK) {
         rc = brk_topic_settings_prepare(broker, image, call, true, caller, &settings, err);
     }

@@ -169,6 +169,16 @@ class OneNode(harness.TestCase):
             self.assertEqual([wire.receive()["responses"][0]["error_code"] for wire in wires], [0] * len(items))
             self.assertEqual(sorted(self.wire.values("t")[key].split(",")), expected)
 
+    def test_an_internal_topic_accepts_only_throttles(self):
+        name, keys = "__consumer_offsets", [f"{role}.replication.throttled.replicas" for role in ("leader", "follower")]
+        harness.until("the offsets topic", lambda: self.wire.call("FindCoordinator", 1, key="g")["error_code"] == 0)
+        before = self.wire.values(name)
+        self.assertEqual(self.wire.update(name, *((SET, key, "0:1") for key in keys)), 0)
+        self.assertEqual(self.wire.update(name, (SET, keys[0], "*"), (SET, "cleanup.policy", "delete")), 42)
+        self.assertEqual([self.wire.replace(name, {keys[0]: "*"}), self.wire.grow(name, 999)], [42, 42])
+        self.assertEqual(self.wire.update(name, *((DELETE, key, None) for key in keys)), 0)
+        self.assertEqual(self.wire.values(name), before)
+
     def test_brokers(self):
         wire = self.wire
         wire.create("t")
