@@ -181,7 +181,7 @@ int acl_authenticate(void *self, const struct sti_credentials *from, char *princ
 /* Validate the principal of one client, or a rule. @return STI_OK, STI_E_INVALID_ARGUMENT */
 int acl_principal_check(const char *principal, struct sti_err *err);
 int acl_rule_check(const struct sti_acl *rule, struct sti_err *err);
-/* True if only version 0.4 of the interface has the operation of this rule. */
+/* True if older versions cannot load this rule, so that it needs STI_ACCESS_NEW_ENTRIES. */
 bool acl_rule_is_new(const struct sti_acl *rule);
 /* Format the entry of a rule. */
 void acl_rule_entry(const struct sti_acl *rule, char entry[ACL_ENTRY_SIZE]);

@@ -91,7 +91,11 @@ int acl_rule_check(const struct sti_acl *rule, struct sti_err *err)
 
 bool acl_rule_is_new(const struct sti_acl *rule)
 {
-    return rule->operation > STI_OP_ALL || rule->operation == STI_OP_CLUSTER_ACTION ||
+    /* Older versions take every topic that begins with "__" for internal, and refuse such a prefix. */
+    bool reserved_prefix = rule->resource == STI_RESOURCE_TOPIC && !rule->deny &&
+                           strncmp(rule->name, "__", 2) == 0 && strchr(rule->name, '*') != NULL;
+    return reserved_prefix || rule->operation > STI_OP_ALL ||
+           rule->operation == STI_OP_CLUSTER_ACTION ||
            (rule->operation == STI_OP_CREATE && rule->resource == STI_RESOURCE_CLUSTER);
 }
 

@@ -276,6 +276,7 @@ class Credentials(Case):
         if admin.users() != {"admin": [(1, 4096)]}:
             self.skipTest("only a build with fault points can run at an older level")
         self.assertEqual(admin.create(rule(TOPIC, "t", READ)) + admin.create(rule(TOPIC, "t", ALTER_CONFIGS)), [0, 35])
+        self.assertEqual(admin.create(rule(TOPIC, "__t", READ)) + admin.create(rule(TOPIC, "__t", READ, PREFIXED)), [0, 35])
         self.assertEqual((admin.set_user("eve"), admin.set_quota({"user": "eve"}, producer_byte_rate=1)), (35, 35))
         self.host.stop()
         self.host.prefix = []
