@@ -81,7 +81,7 @@ struct acl_state {
     const struct acl_rule *denies;
     bool prefix_lens[ACL_NAME_MAX + 1]; /* true for each prefix length that a rule uses */
     struct hmac_sha256_ctx salt_key;    /* gives the false salts of unknown users */
-    bool has_salt_key;                  /* it has an entry; otherwise it is the first user's key */
+    bool has_salt_key;                  /* it has an entry; else it is derived from a token key */
 };
 
 /* One of several locks over the same state. Threads use different shards to avoid contention. */

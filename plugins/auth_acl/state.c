@@ -84,7 +84,10 @@ int acl_load(void *self, uint64_t version, const char *const *entries, uint32_t 
         at += size;
     }
     if (!state->has_salt_key) {
-        state->salt_key = state->user_count > 0 ? state->users[0].signer : acl->verified_key;
+        uint8_t key[ACL_KEY_LEN]; /* derived, because anybody can have texts signed with it */
+        acl_sign(state->user_count > 0 ? &state->users[0].signer : &acl->verified_key, "salt", 4,
+                 key);
+        hmac_sha256_set_key(&state->salt_key, sizeof key, key);
     }
     for (size_t i = 0; i < STI_METRIC_SHARDS; i++) {
         pthread_mutex_lock(&acl->shards[i].mu);
