@@ -206,6 +206,10 @@ int brk_describe_topic(void *self, const struct sti_request *request, const char
         rc = sti_err_set(err, STI_E_NO_MEMORY, "describe: out of memory");
     } else {
         rc = description_fill(broker, topic, d, err);
+        int resource = name[0] == '\0' ? STI_RESOURCE_CLUSTER : STI_RESOURCE_TOPIC;
+        if (!brk_is_authorized(broker, request, STI_OP_DESCRIBE_CONFIGS, resource, name)) {
+            d->info.config_count = 0;
+        }
     }
     if (rc == STI_OK) {
         visit(arg, &d->info);

@@ -326,6 +326,16 @@ class Acls(Case):
         self.assertEqual((eve.rules(), eve.set_quota({"user": "eve"}, producer_byte_rate=None)), (admin.rules(), 0))
         self.assertEqual((eve.create(rule(TOPIC, "*", ALL)), eve.delete(acl_filter())), ([31], [31]))
 
+    def test_a_denial_hides_settings_from_grpc_too(self):
+        self.start()
+        admin = self.admin()
+        self.assertEqual(admin.create(rule(TOPIC, "t", ALL)) + [admin.set_user("eve")], [0, 0])
+        options = ["--allow-plaintext", "--user", "eve", "--password-file", self.path("password"), "--json"]
+        self.cli(self.host, "create-topic", "t", options=options)
+        self.assertIn("retention.ms", str(self.cli(self.host, "describe-topic", "t", options=options).json))
+        self.assertEqual(admin.create(rule(TOPIC, "t", DESCRIBE_CONFIGS, permission=DENY)), [0])
+        self.assertNotIn("retention.ms", str(self.cli(self.host, "describe-topic", "t", options=options).json))
+
 
 class Cluster(Case, cluster.ClusterCase):
     def test_all_nodes_agree(self):
