@@ -647,8 +647,16 @@ static void call_run(struct sti_task *task)
     grp_flush(shard);
 }
 
+/* False if older nodes would take the record of this offset for corrupt, and drop it. */
+static bool is_storable(struct broker *broker, const struct sti_group_row *row)
+{
+    return grp_metadata_len(row) == 0 || memchr(row->metadata, 0, row->metadata_len) == NULL ||
+           grp_may_split(broker);
+}
+
 /* Check the offset and the metadata of a row of a commit. */
-static void value_check(const struct sti_group_call *call, struct sti_group_row *row)
+static void value_check(struct broker *broker, const struct sti_group_call *call,
+                        struct sti_group_row *row)
 {
     if (is_kafka(call) && grp_metadata_len(row) > GRP_METADATA_MAX) {
         grp_row_fail(row, STI_E_MESSAGE_TOO_LARGE, "metadata can have at most 4096 bytes");
@@ -660,6 +668,8 @@ static void value_check(const struct sti_group_call *call, struct sti_group_row 
                !grp_is_text(row->metadata, GRP_METADATA_MAX)) {
         grp_row_fail(row, STI_E_INVALID_ARGUMENT,
                      "metadata can have at most 4096 bytes and no control characters");
+    } else if (!is_storable(broker, row)) {
+        grp_row_fail(row, STI_E_UNSUPPORTED, "metadata with a zero byte needs feature level 3");
     }
 }
 
@@ -707,7 +717,7 @@ static int call_check(struct broker *broker, struct sti_group_call *call, struct
             row->message =
                 row->status == STI_E_PERMISSION_DENIED ? "no permission for the topic" : NULL;
         } else if (call->operation == STI_GROUP_COMMIT) {
-            value_check(call, row);
+            value_check(broker, call, row);
         }
     }
     return rc;

@@ -284,6 +284,22 @@ static void classic_groups_need_the_feature_level(void **state)
     assert_int_equal(call(*state, &a, STI_CLASSIC_JOIN), STI_E_UNSUPPORTED);
 }
 
+static void a_zero_byte_in_metadata_needs_the_feature_level(void **state)
+{
+    struct offsets o;
+    assert_int_equal(fix_create(*state, "t", 1, NULL, NULL), STI_OK);
+    for (uint32_t len = 1; len <= 2; len++) {
+        offsets_init(&o, STI_GROUP_COMMIT, "g", NULL);
+        o.call.flags = STI_GROUP_KAFKA;
+        o.call.member_epoch = -1;
+        offsets_add(&o, "t", 0, 5);
+        o.rows[0].metadata = "a";
+        o.rows[0].metadata_len = len;
+        assert_int_equal(offsets_run(*state, &o), STI_OK);
+        assert_int_equal(o.rows[0].status, len == 1 ? STI_OK : STI_E_UNSUPPORTED);
+    }
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -295,6 +311,7 @@ int main(void)
         TEST(a_cancelled_join_leaves_no_member_without_an_id),
         TEST(an_empty_group_changes_its_kind_and_keeps_its_offsets),
         TEST(members_and_unused_ids_count_against_the_share),
+        TEST_FIRST_LEVEL(a_zero_byte_in_metadata_needs_the_feature_level),
         TEST_FIRST_LEVEL(classic_groups_need_the_feature_level)};
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
