@@ -509,9 +509,12 @@ static void expire_topics(struct grp_shard *shard, struct grp_group *group)
     int64_t loaded_ms = (int64_t)((sti_now_us(broker->host) - shard->load_us) / 1000);
     bool may_expire = loaded_ms >= MIN(retention_ms, DAY_MS) && !group->stale &&
                       !atomic_load(&broker->clock_differs);
+    /* The topics of classic members are known only if they use the consumer protocol. */
+    bool reads_any =
+        group->classic != NULL && strcmp(group->classic->protocol_type, GRP_CONSUMER_TYPE) != 0;
     for (uint32_t t = 0; t < group->topic_count; t++) {
         struct grp_topic *topic = group->topics[t];
-        if (grp_is_read(topic)) {
+        if (reads_any || grp_is_read(topic)) {
             topic->used_ms = now_ms;
         } else if (may_expire && topic->used_ms < now_ms - retention_ms && grp_has_offsets(topic)) {
             struct sti_group_call *call = grp_tombstones(group, topic, NULL);

@@ -277,6 +277,22 @@ static void members_and_unused_ids_count_against_the_share(void **state)
     assert_int_equal(call(fix, &c, STI_CLASSIC_JOIN), STI_E_UNKNOWN_MEMBER);
 }
 
+static void members_of_another_protocol_type_keep_their_offsets(void **state)
+{
+    struct fixture *fix = *state;
+    struct member a;
+    assert_int_equal(fix_create(fix, "t", 2, NULL, NULL), STI_OK);
+    member_init(&a, "");
+    a.call.protocol_type = "other";
+    assert_int_equal(call(fix, &a, STI_CLASSIC_JOIN), STI_E_WOULD_BLOCK);
+    virtual_host_run(vh, SECOND_US / 2);
+    assert_int_equal(call(fix, &a, STI_CLASSIC_SYNC), STI_OK);
+    assert_int_equal(commit_as(fix, &a, a.call.generation), STI_OK);
+    fix->conf.groups.retention_ms = 2000;
+    beat(fix, &a, 6, STI_OK);
+    assert_int_equal(committed(fix, 0), 5);
+}
+
 static void classic_groups_need_the_feature_level(void **state)
 {
     struct member a;
@@ -311,6 +327,7 @@ int main(void)
         TEST(a_cancelled_join_leaves_no_member_without_an_id),
         TEST(an_empty_group_changes_its_kind_and_keeps_its_offsets),
         TEST(members_and_unused_ids_count_against_the_share),
+        TEST(members_of_another_protocol_type_keep_their_offsets),
         TEST_FIRST_LEVEL(a_zero_byte_in_metadata_needs_the_feature_level),
         TEST_FIRST_LEVEL(classic_groups_need_the_feature_level)};
     return cmocka_run_group_tests(tests, NULL, NULL);
