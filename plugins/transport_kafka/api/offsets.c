@@ -3,6 +3,7 @@
 
 enum {
     KEY_GROUP = 0,
+    KEY_TRANSACTION = 1,
     HOST_SIZE = 256,
     /* The first request for a coordinator creates the offsets topic. It waits for that, because
      * clients pause for up to a second before they ask again. */
@@ -66,7 +67,10 @@ static void find_begin(struct kfk_request *request, uint32_t i)
     if (state == NULL) {
         kfk_disconnect(request, no_memory);
     } else if (body->key_type != KEY_GROUP) {
-        find_fail(request, i, KFK_INVALID_REQUEST,
+        /* After INVALID_REQUEST, a transactional producer of librdkafka would retry forever. */
+        find_fail(request, i,
+                  body->key_type == KEY_TRANSACTION ? KFK_TRANSACTIONAL_ID_AUTHORIZATION_FAILED
+                                                    : KFK_INVALID_REQUEST,
                   "only groups have coordinators: transactions and share groups are not supported");
     } else {
         state->index = i;
