@@ -1,0 +1,79 @@
+package main
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/sasl"
+	"github.com/twmb/franz-go/pkg/sasl/plain"
+	"github.com/twmb/franz-go/pkg/sasl/scram"
+)
+
+type franzGo struct{}
+
+func (franzGo) connect(options ...kgo.Opt) *kgo.Client {
+	if mechanism != "" {
+		options = append(options, kgo.SASL(map[string]sasl.Mechanism{
+			"PLAIN":         plain.Auth{User: "admin", Pass: password}.AsMechanism(),
+			"SCRAM-SHA-256": scram.Auth{User: "admin", Pass: password}.AsSha256Mechanism(),
+			"SCRAM-SHA-512": scram.Auth{User: "admin", Pass: password}.AsSha512Mechanism(),
+		}[mechanism]))
+	}
+	return must(kgo.NewClient(append(options, kgo.SeedBrokers(server))...))
+}
+
+func (f franzGo) write(codec string, records [][]string) {
+	client := f.connect(kgo.ProducerBatchCompression(map[string]kgo.CompressionCodec{"none": kgo.NoCompression(),
+		"gzip": kgo.GzipCompression(), "snappy": kgo.SnappyCompression(), "lz4": kgo.Lz4Compression(), "zstd": kgo.ZstdCompression()}[codec]))
+	var messages []*kgo.Record
+	for _, record := range records {
+		messages = append(messages, &kgo.Record{Topic: topic, Key: []byte(record[0]), Value: []byte(record[1]),
+			Headers: []kgo.RecordHeader{{Key: "name", Value: []byte("value")}}})
+	}
+	check(client.ProduceSync(background, messages...).FirstErr())
+}
+
+func (f franzGo) read(count int) {
+	client := f.connect(kgo.ConsumeTopics(topic))
+	for count > 0 {
+		fetches := client.PollRecords(background, count)
+		check(fetches.Err())
+		fetches.EachRecord(func(record *kgo.Record) { show(0, record.Offset, record.Key, record.Value) })
+		count -= fetches.NumRecords()
+	}
+}
+
+func (f franzGo) member(ctx context.Context, mode, name string) {
+	options := []kgo.Opt{kgo.ConsumeTopics(topic), kgo.ConsumerGroup(topic)}
+	switch mode {
+	case "eager":
+		options = append(options, kgo.Balancers(kgo.RangeBalancer()))
+	case "static":
+		options = append(options, kgo.Balancers(kgo.RangeBalancer()), kgo.InstanceID(name))
+	}
+	client := f.connect(options...)
+	for fetches := client.PollFetches(ctx); ctx.Err() == nil; fetches = client.PollFetches(ctx) {
+		check(fetches.Err())
+		_ = client.CommitUncommittedOffsets(background) // may fail during a rebalance
+		fetches.EachRecord(func(record *kgo.Record) { show(record.Partition, record.Offset, record.Key, record.Value) })
+	}
+	client.Close()
+}
+
+func (f franzGo) admin() {
+	client := kadm.NewClient(f.connect())
+	must(client.CreateTopic(background, 2, 1, map[string]*string{"retention.ms": kadm.StringPtr("1000000")}, topic))
+	check(must(client.UpdatePartitions(background, 3, topic)).Error())
+	check(must(client.AlterTopicConfigs(background, []kadm.AlterConfig{{Name: "retention.ms", Value: kadm.StringPtr("2000000")}}, topic))[0].Err)
+	for _, setting := range must(client.DescribeTopicConfigs(background, topic))[0].Configs {
+		if setting.Key == "retention.ms" {
+			fmt.Println(*setting.Value)
+		}
+	}
+	must(client.DeleteTopic(background, "old"))
+	for group := range must(client.ListGroups(background)) {
+		fmt.Println(group)
+	}
+}

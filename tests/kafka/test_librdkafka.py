@@ -1,0 +1,130 @@
+#!/usr/bin/python3
+"""librdkafka's own test suite against one node. Debian's source package is fetched and built once, in the build folder."""
+
+import glob
+import os
+import re
+import shlex
+import shutil
+import subprocess
+import sys
+import unittest
+
+sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
+
+import compatibility
+import harness
+import kafka_java
+import test_security
+from test_security import PASSWORD
+
+CACHE = os.path.join(harness.BUILD, "extra", "librdkafka")
+SETTINGS = ["broker.auto_create_topics=true", "broker.default_partitions=4"]
+TRANSACTIONS = {"0103", "0129"}  # these must fail
+SUPERUSER = {"0081"}  # creates ACL rules
+SCRIPTS = {"0052", "0077", "0109", "0115", "0119"}  # call Kafka's tools, also to take rights from their user
+TOOLS = {"kafka-topics.sh": "org.apache.kafka.tools.TopicCommand", "kafka-acls.sh": "org.apache.kafka.tools.AclCommand"}
+
+
+def fetch():
+    """apt gets its own sources and lists, so that those of the machine do not change."""
+    if not shutil.which("apt-get") or not shutil.which("dpkg-source"):
+        raise unittest.SkipTest("needs apt-get and dpkg-dev")
+    shutil.rmtree(CACHE, ignore_errors=True)
+    os.makedirs(os.path.join(CACHE, "lists", "partial"))
+    mirror = subprocess.check_output(["apt-get", "indextargets", "--format", "$(REPO_URI)", "Label: Debian"], text=True).split()
+    with open(os.path.join(CACHE, "sources.list"), "w", encoding="ascii") as file:
+        file.write("deb-src [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] "
+                   f"{mirror[0] if mirror else 'http://deb.debian.org/debian'} bookworm main\n")
+    options = [f"-oDir::Etc::SourceList={CACHE}/sources.list", "-oDir::Etc::SourceParts=-", f"-oDir::State::Lists={CACHE}/lists",
+               f"-oDir::Cache={CACHE}"]
+    for command in ["update"], ["source", "librdkafka"]:
+        done = subprocess.run(["apt-get", *options, *command], cwd=CACHE, capture_output=True, text=True, check=False)
+        if done.returncode != 0:
+            raise unittest.SkipTest(f"apt-get cannot fetch the source of librdkafka: {done.stderr[-300:]}")
+
+
+def built_source():
+    if not glob.glob(f"{CACHE}/*/tests/test-runner"):
+        fetch()
+        jobs = f"-j{os.cpu_count()}"
+        script = ("cd librdkafka-*/; ./configure --disable-optimization --disable-debug-symbols --disable-curl --disable-gssapi; "
+                  f"make {jobs} libs; make {jobs} -C tests build")
+        done = subprocess.run(["sh", "-ec", script], cwd=CACHE, capture_output=True, text=True, check=False)
+        assert done.returncode == 0, done.stdout[-2000:] + done.stderr[-2000:]
+    return glob.glob(f"{CACHE}/librdkafka-*/")[0].rstrip("/")
+
+
+class Suite(test_security.Case):
+    def write(self, name, text):
+        with open(self.path(name), "w", encoding="utf-8") as file:
+            file.write(text)
+        return self.path(name)
+
+    def run_tests(self, node, numbers=(), user=None, **env):
+        """Run these tests, or all. Returns {number of a test: did it pass?}."""
+        config = f"bootstrap.servers={node.kafka}\n"
+        if user:
+            config += f"security.protocol=SASL_PLAINTEXT\nsasl.mechanism=PLAIN\nsasl.username={user}\nsasl.password={PASSWORD}\n"
+        if env:
+            config += "test.timeout.multiplier=5\n"  # for the start of Java
+        env.update(RDKAFKA_TEST_CONF=self.write("test.conf", config), LD_LIBRARY_PATH=f"{self.source}/src:{self.source}/src-cpp")
+        if numbers:
+            env["TESTS"] = ",".join(numbers)
+        log = os.path.join(CACHE, f"{'-'.join(sorted(numbers)) or 'suite'}.log")
+        print(f"\nthe output is in {log}", file=sys.stderr)
+        with open(log, "wb") as file:
+            # -Q: quick variants; -L: only tests that use a broker; -E: without the emulation of a slow network
+            harness.spawn(["./test-runner", "-p8", "-Q", "-L", "-E", "-V", "3.4.0"], cwd=f"{self.source}/tests", env={**os.environ, **env},
+                          stdin=subprocess.DEVNULL, stdout=file, stderr=file).wait()
+        rows = re.findall(r"\| (\d{4})_\w+ +\| +([A-Z]+) \|", harness.read(log).decode(errors="replace"))
+        self.assertTrue(rows, f"{log} has no summary")
+        return {number: result == "PASSED" for number, result in rows if result not in ("SKIPPED", "DNS")}
+
+    def run_with_scripts(self):
+        """The tests run as a user who may do everything with topics and groups. The tools run as the superuser."""
+        admin = self.admin()
+        self.assertEqual(admin.set_user("eve"), 0)
+        rules = [test_security.rule(kind, "*", test_security.ALL) for kind in (test_security.TOPIC, test_security.GROUP)]
+        self.assertEqual(admin.create(*rules), [0, 0])
+        login = self.write("login", "security.protocol=SASL_PLAINTEXT\nsasl.mechanism=PLAIN\nsasl.jaas.config=org.apache.kafka.common."
+                                    f'security.plain.PlainLoginModule required username="admin" password="{PASSWORD}";\n')
+        os.mkdir(self.path("bin"))
+        for name, tool in TOOLS.items():
+            command = shlex.join(kafka_java.command(tool, "--command-config", login))
+            os.chmod(self.write(f"bin/{name}", f'#!/bin/sh\nexec {command} "$@"\n'), 0o755)
+        return self.run_tests(self.host, SCRIPTS, "eve", KAFKA_PATH=self.folder, BROKERS=self.host.kafka)
+
+    def record(self, what, results, *notes):
+        failed = sorted(number for number, passed in results.items() if not passed)
+        text = "; ".join([f"{sum(results.values())} of {len(results)} passed", *notes,
+                          *(f"{number} {'needs transactions' if number in TRANSACTIONS else 'failed'}" for number in failed)])
+        print(text, file=sys.stderr)
+        compatibility.record([("librdkafka", self.source.rpartition("-")[2], f"its own test suite, on one node: {what}", text)])
+        self.assertLessEqual(set(failed), TRANSACTIONS)
+
+    def setUp(self):
+        super().setUp()
+        self.source = built_source()
+
+    def test_an_open_node(self):
+        node = self.node(sets=SETTINGS).start()
+        results = {number: passed for number, passed in self.run_tests(node).items() if number not in SUPERUSER | SCRIPTS}
+        # Some tests fail on a busy machine: 0015 waits 7 ms for librdkafka's own threads, where it means 7 s.
+        again = [number for number, passed in results.items() if not passed and number not in TRANSACTIONS]
+        for number in again:
+            results.update(self.run_tests(node, [number]))
+        self.record("tests without users or Kafka's tools", results, *(f"{number} ran a second time" for number in again))
+        self.assertEqual(node.stop(), 0)
+
+    def test_the_admin_calls(self):
+        self.start(*SETTINGS)
+        self.record("the admin test (0081), with SASL", self.run_tests(self.host, SUPERUSER, "admin"))
+
+    def test_with_the_tools_of_kafka(self):
+        self.start(*SETTINGS, "broker.compaction_interval_ms=1000")
+        self.record("tests that call Kafka's tools, with SASL", self.run_with_scripts())
+
+
+if __name__ == "__main__":
+    harness.main()
