@@ -1,5 +1,5 @@
 #!/usr/bin/python3
-"""Kafka's own tool for the files of a partition, kafka.tools.DumpLogSegments, judges what a node wrote. An extra: it needs
+"""Kafka's own tool for the files of a partition, DumpLogSegments, judges what a node wrote. An extra: it needs
 Java, and Kafka's libraries, which no Debian package has; what is not there is said, and the set is skipped.
 tests/lib/kafka_java.py says where the libraries come from.
 """
@@ -17,7 +17,7 @@ import written  # noqa: E402
 
 class KafkaTool(harness.TestCase):
     def tool(self, *args):
-        return kafka_java.run("kafka.tools.DumpLogSegments", *args)
+        return kafka_java.run("org.apache.kafka.tools.DumpLogSegments", *args)
 
     def test_segments_and_indexes(self):
         node = self.node()
