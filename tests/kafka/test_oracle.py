@@ -5,7 +5,7 @@ Each difference between the answers must be in oracle/accepted.py, and each entr
 docs/KAFKA_DIFFERENCES.md. The requests are in oracle/.
 
 To work on a handler, keep one Kafka running with `test_oracle.py --serve`, and set the variable that it prints.
-STREAMIT_ORACLE_APIS=Fetch,Produce runs only the scenarios of those APIs.
+STREAMIT_ORACLE_APIS=Fetch,no_rights runs only the scenarios with those APIs or names.
 """
 
 import collections
@@ -81,7 +81,7 @@ class Oracle(harness.TestCase):
 
     def compare(self, secured, kafka):
         """@return the versions in which each difference occurs"""
-        scenarios = [row for row in SCENARIOS if row[1] == secured and (not ONLY or row[0] in ONLY.split(","))]
+        scenarios = [row for row in SCENARIOS if row[1] == secured and (not ONLY or {row[0], row[2].__name__} & set(ONLY.split(",")))]
         addresses = kafka, scenarios and self.streamit(secured)
         found = collections.defaultdict(list)
         for api, _, function in scenarios:

@@ -60,6 +60,18 @@ def metadata(peer, version):
     peer.record("internal", {key: row[key] for key in ("error_code", "is_internal")})
 
 
+@scenario("Metadata")
+def frames(peer, version):
+    fields = {"topics": [{"name": peer.topic()[0], "_tags": {7: b"x"}}], "_tags": {0: b"", 900: b"unknown"}}
+    body = kafka_wire.encode_request("Metadata", version, fields)[4:]
+    for case, frame in {"unknown tags": body, "bytes after the end": body + b"more", "truncated": body[:-1], "only a header": body[:14],
+                        "half a header": body[:6], "empty": b"", "negative version": body[:2] + b"\xff\xff" + body[4:],
+                        "no client ID": kafka_wire.encode_request("Metadata", version, fields, client_id=None)[4:]}.items():
+        wire = peer.connect()
+        wire.send_frame(frame)
+        peer.record(f"frame: {case}", {"closed": wire.is_closed()})
+
+
 @scenario("DescribeCluster")
 def describe_cluster(peer, version):
     peer.ask("brokers")

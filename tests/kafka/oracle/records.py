@@ -82,6 +82,24 @@ def produce(peer, version):
         peer.record(case, {"closed": peer.wire.is_closed()} if index else {"next": peer.call("ApiVersions", 0)["error_code"]})
 
 
+@scenario("Produce")
+def log_append_time(peer, version):
+    if version < 3:
+        return
+    name, topic_id = peer.topic(message_timestamp_type="LogAppendTime")
+    rows = [{"index": index, "records": timed(1000, 2000, codec=codec)} for index, codec in enumerate((0, GZIP))]
+    answer = peer.ask("append time", acks=1, topic_data=[{"name": name, "topic_id": topic_id, "partition_data": rows}])
+    for row in answer["responses"][0]["partition_responses"]:
+        time, row["log_append_time_ms"] = row["log_append_time_ms"], row["log_append_time_ms"] > 2000
+        fetched = peer.call("Fetch", 11, min_bytes=1, max_wait_ms=60000,
+                            topics=[{"topic": name, "partitions": [{"partition": row["index"], "partition_max_bytes": 1000}]}])
+        (stored,) = kafka_wire.batches_of(fetched["responses"][0]["partitions"][0]["records"])
+        (found,) = peer.call("ListOffsets", 7, replica_id=-1, topics=[
+            {"name": name, "partitions": [{"partition_index": row["index"], "timestamp": -3}]}])["topics"][0]["partitions"]
+        row["stored"] = {"attributes": stored.attributes, "offset": found["offset"],
+                         "has that time": [stored.max_timestamp == time, found["timestamp"] == time]}
+
+
 @scenario("Fetch")
 def fetch(peer, version):
     topic = filled_topic(peer)

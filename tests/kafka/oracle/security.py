@@ -14,6 +14,10 @@ ANY, MATCH, LITERAL, PREFIXED = 1, 2, 3, 4
 ACL_TOPIC, ACL_GROUP, ACL_CLUSTER = 2, 3, 4
 READ, WRITE, DESCRIBE = 3, 4, 8
 DENY, ALLOW = 2, 3
+OPERATIONS = {"read": READ, "write": WRITE, "create": 5, "delete": 6, "describe": DESCRIBE}
+CODES = ("error_code", "topic_authorized_operations")
+ANY_RULE = {"resource_type_filter": ANY, "resource_name_filter": None, "pattern_type_filter": ANY, "principal_filter": None,
+            "host_filter": None, "operation": ANY, "permission_type": ANY}
 
 
 def credential(name, mechanism=1, iterations=4096, password="password"):
@@ -69,8 +73,7 @@ def filters(peer):
                                           rule(peer, resource_name="*", operation=DESCRIBE, permission_type=DENY),
                                           rule(peer, "g", resource_type=ACL_GROUP, operation=2)])
     peer.settle()
-    everything = {"resource_type_filter": ANY, "resource_name_filter": None, "pattern_type_filter": ANY, "host_filter": None,
-                  "principal_filter": "User:" + peer.name("user"), "operation": ANY, "permission_type": ANY}
+    everything = {**ANY_RULE, "principal_filter": "User:" + peer.name("user")}
     return {case: {**everything, **fields} for case, fields in {
         "other host": {"host_filter": "10.0.0.1"}, "unknown type": {"resource_type_filter": 0}, "unknown operation": {"operation": 99},
         "literal": {"resource_name_filter": peer.name("t"), "pattern_type_filter": LITERAL}, "operation": {"operation": READ},
@@ -169,7 +172,6 @@ def denied_requests(peer):
     named = {"name": topic, "topic_id": topic_id}
     rows, resource = [{"name": topic, "partitions": [{}]}], {"resource_type": TOPIC, "resource_name": topic}
     offsets = {"group_id": group, "topics": [{"name": topic, "partition_indexes": [0]}]}
-    everything = dict.fromkeys(("resource_type_filter", "pattern_type_filter", "operation", "permission_type"), ANY)
     return {
         "Produce": {"acks": 1, "topic_data": [{**named, "partition_data": [{"records": kafka_wire.batch([b"x"])}]}]},
         "Fetch": {"topics": [{"topic": topic, "topic_id": topic_id, "partitions": [{}]}]},
@@ -190,7 +192,7 @@ def denied_requests(peer):
         "SyncGroup": {"group_id": group, "protocol_type": "test", "protocol_name": "range"},
         "DescribeGroups": {"groups": [group]}, "ListGroups": {}, "DeleteGroups": {"groups_names": [group]},
         "ConsumerGroupHeartbeat": heartbeat_fields(group, topic), "ConsumerGroupDescribe": {"group_ids": [group]},
-        "DescribeAcls": everything, "CreateAcls": {"creations": [rule(peer)]}, "DeleteAcls": {"filters": [everything]},
+        "DescribeAcls": ANY_RULE, "CreateAcls": {"creations": [rule(peer)]}, "DeleteAcls": {"filters": [ANY_RULE]},
         "DescribeUserScramCredentials": {"users": [{"name": "admin"}]}, "AlterUserScramCredentials": {"upsertions": [credential("x")]},
         "DescribeClientQuotas": {}, "AlterClientQuotas": {"entries": [quota({"user": "x"})]},
     }
@@ -205,3 +207,29 @@ def no_rights(peer, _):
             answer = peer.ask(f"no rights, version {version}", api, version, **fields)
             if api == "InitProducerId":
                 answer["producer_id"] = min(answer["producer_id"], 0)
+
+
+@scenario(None, secured=True)
+def some_rights(peer, _):
+    """Each operation on the group, on the topic or on both allows some requests. Only the newest versions are sent."""
+    prefix = peer.prefix
+    for operation, resources in (("describe", "topic group"), ("read", "topic"), ("read", "group"), ("read", "topic group"),
+                                 ("write", "topic"), ("create", "topic"), ("delete", "topic group")):
+        peer.prefix = f"{prefix}.{operation}-{resources.replace(' ', '-')}"
+        peer.wire = peer.connect()
+        requests = denied_requests(peer)
+        requests["Metadata"]["include_topic_authorized_operations"] = True
+        requests["DeleteTopics"] = requests.pop("DeleteTopics")  # last
+        del requests["InitProducerId"], requests["DescribeUserScramCredentials"]  # they differ for every user
+        del requests["JoinGroup"], requests["ConsumerGroupHeartbeat"]  # the group stays empty
+        peer.call("CreateAcls", 1, creations=[
+            rule(peer, "", principal="User:alice", resource_pattern_type=PREFIXED, operation=OPERATIONS[operation],
+                 resource_type={"topic": ACL_TOPIC, "group": ACL_GROUP}[resource]) for resource in resources.split()])
+        peer.settle()
+        admin, peer.wire = peer.wire, peer.connect("alice")
+        for api, fields in requests.items():
+            answer = peer.wire.call(api, kafka_wire.versions(api)[-1], **fields)
+            peer.record(f"{operation} {resources}", {path: value for path, value in peer.flatten(answer) if path.endswith(CODES)}, api)
+        admin.call("DeleteAcls", 1, filters=[{**ANY_RULE, "principal_filter": "User:alice"}])
+    peer.wire = admin
+    peer.settle()
