@@ -22,7 +22,8 @@ enum {
     /* A share does not limit a client's only request, and a few bytes can ask for a long answer. */
     ARENA_BYTES_MAX = 256 << 20,
     RETRY_MS_MIN = 5,
-    RETRY_MS_MAX = 500
+    RETRY_MS_MAX = 500,
+    THROTTLED_MS = 100 /* if the broker gives no time */
 };
 
 static const char no_memory[] = "out of memory";
@@ -270,6 +271,12 @@ void kfk_continue(struct kfk_request *request, uint32_t delay_ms,
 {
     request->delay_ms = delay_ms;
     end_step(request, step);
+}
+
+void kfk_retry_after(struct kfk_request *request, uint32_t retry_after_ms,
+                     void (*step)(struct kfk_request *request))
+{
+    kfk_continue(request, retry_after_ms > 0 ? retry_after_ms : THROTTLED_MS, step);
 }
 
 void kfk_offload(struct kfk_request *request, void (*step)(struct kfk_request *request))

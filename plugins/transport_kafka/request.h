@@ -4,7 +4,8 @@
  * the connection. Each step leads to exactly one of these calls, at once or later, on any thread:
  *
  *     kfk_respond, kfk_respond_and_close, kfk_respond_nothing, kfk_disconnect    end the handler
- *     kfk_continue, kfk_offload, kfk_each, kfk_each_next, a failed kfk_reserve   name the next step
+ *     kfk_continue, kfk_retry_after, kfk_offload, kfk_each, kfk_each_next,
+ *     a failed kfk_reserve                                                       name the next step
  *
  * After that call the request may be gone, unless the caller is still inside a step.
  * Likewise, a step must not use the arena after it has made a call whose `done` may use it.
@@ -159,6 +160,11 @@ void kfk_throttle(struct kfk_request *request, uint32_t ms);
  * closes without a response. */
 void kfk_continue(struct kfk_request *request, uint32_t delay_ms,
                   void (*step)(struct kfk_request *request));
+
+/* kfk_continue for a call that the broker has throttled. `retry_after_ms` is the broker's time, or 0
+ * if it has given none, as when its audit log is full. */
+void kfk_retry_after(struct kfk_request *request, uint32_t retry_after_ms,
+                     void (*step)(struct kfk_request *request));
 
 /* Run `step` on the executor, where clients take turns. It is for work that would delay a loop.
  * `cancel` is not called for such a step. */

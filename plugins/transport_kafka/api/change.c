@@ -91,7 +91,7 @@ static void call_done(struct sti_topic_change *call)
 {
     struct kfk_change *change = call->user;
     if (call->status == STI_E_THROTTLED) {
-        kfk_continue(change->request, kfk_change_delay_ms(call->retry_after_ms), item_submit);
+        kfk_retry_after(change->request, call->retry_after_ms, item_submit);
     } else {
         item_end(change, error_of(change->request, call),
                  call->status == STI_OK ? NULL : call->err.msg);
@@ -185,5 +185,5 @@ void kfk_change_refuse(struct kfk_change *change, int16_t error_code, const char
 
 void kfk_change_retry(struct kfk_change *change)
 {
-    kfk_continue(change->request, kfk_change_delay_ms(change->request->retry_after_ms), item_begin);
+    kfk_retry_after(change->request, change->request->retry_after_ms, item_begin);
 }

@@ -67,10 +67,4 @@ void kfk_change_refuse(struct kfk_change *change, int16_t error_code, const char
 /* Run `begin` again, after the broker has throttled another call of the item. */
 void kfk_change_retry(struct kfk_change *change);
 
-/* How long to wait after THROTTLED. The broker gives no time if its audit log is the cause. */
-static inline uint32_t kfk_change_delay_ms(uint32_t retry_after_ms)
-{
-    return retry_after_ms > 0 ? retry_after_ms : 100;
-}
-
 #endif /* STREAMIT_TRANSPORT_KAFKA_API_CHANGE_H */

@@ -58,7 +58,7 @@ static void done(struct sti_group_classic *call)
     struct kfk_request *request = call->user;
     const struct member_call *state = request->state;
     if (call->status == STI_E_THROTTLED) {
-        kfk_continue(request, call->retry_after_ms + 1, submit);
+        kfk_retry_after(request, call->retry_after_ms, submit);
     } else {
         state->answer(request, call);
     }

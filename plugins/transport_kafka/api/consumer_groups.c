@@ -96,7 +96,7 @@ static void heartbeat_done(struct sti_group_poll *poll)
     struct kfk_request *request = poll->user;
     struct kfk_consumer_group_heartbeat_response *response = request->response;
     if (poll->status == STI_E_THROTTLED) {
-        kfk_continue(request, poll->retry_after_ms + 1, heartbeat_run);
+        kfk_retry_after(request, poll->retry_after_ms, heartbeat_run);
         return;
     }
     response->error_code = heartbeat_error(poll);

@@ -6,7 +6,8 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-#include "change.h"
+#include "../request.h"
+#include "config_names.h"
 
 enum { RESOURCE_BYTES = 32 << 10 }; /* the most that the description of a resource takes */
 
@@ -245,7 +246,7 @@ static void describe_next(struct kfk_request *request)
         &response->results[response->results_count];
     int rc = resource_describe(&d, &result->error_code, &err);
     if (rc == STI_E_THROTTLED) {
-        kfk_continue(request, kfk_change_delay_ms(request->retry_after_ms), describe_next);
+        kfk_retry_after(request, request->retry_after_ms, describe_next);
         return;
     }
     result->error_message = rc == STI_OK ? NULL : copy(&d, err.msg);

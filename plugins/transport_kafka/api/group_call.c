@@ -6,7 +6,7 @@ static void on_done(struct sti_group_call *call)
     struct kfk_request *request = call->user;
     const struct kfk_group_call *state = request->state;
     if (call->status == STI_E_THROTTLED) {
-        kfk_continue(request, call->retry_after_ms + 1, kfk_group_call_run);
+        kfk_retry_after(request, call->retry_after_ms, kfk_group_call_run);
     } else {
         state->answer(request);
     }

@@ -8,8 +8,7 @@ enum {
     /* The copy, the response and its encoding, for usual names and three replicas. The arena
      * charges what goes beyond that. */
     TOPIC_BYTES = 256,
-    PARTITION_BYTES = 256,
-    THROTTLED_MS_MIN = 100
+    PARTITION_BYTES = 256
 };
 
 static void attempt(struct kfk_request *request);
@@ -98,7 +97,7 @@ static void on_done(struct sti_topology *call)
     } else if (call->status == STI_E_RESOURCE_EXHAUSTED) {
         kfk_continue(request, 0, attempt);
     } else if (call->status == STI_E_THROTTLED) {
-        kfk_continue(request, MAX(request->retry_after_ms, THROTTLED_MS_MIN), attempt);
+        kfk_retry_after(request, request->retry_after_ms, attempt);
     } else if (call->status != STI_OK && call->status != STI_E_PERMISSION_DENIED) {
         kfk_disconnect(request, call->err.msg);
     } else {
