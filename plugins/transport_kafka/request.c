@@ -395,6 +395,24 @@ void kfk_node_address(const struct kfk_request *request, const char **host, int3
     }
 }
 
+int kfk_node_find(struct kfk_request *request, int32_t node_id, const char **host, int32_t *port)
+{
+    char name[KFK_HOST_SIZE];
+    struct sti_node_info node;
+    int rc = kfk_broker(request)->find_node(kfk_broker_self(request), &request->context, node_id,
+                                            name, &node);
+    if (rc != STI_OK) {
+        return rc;
+    }
+    *host = node_id == request->listener->host->node->node_id ? "" : kfk_strdup(request, name);
+    *port = node.port;
+    if (*host == NULL) {
+        return STI_E_NO_MEMORY;
+    }
+    kfk_node_address(request, host, port);
+    return STI_OK;
+}
+
 /* ---- shares ---------------------------------------------------------------------------------- */
 
 /* Try again later, at longer intervals. The wait is limited, because requests that hold their

@@ -101,6 +101,10 @@ static inline void *kfk_broker_self(const struct kfk_request *request)
  * client should use. The host lasts as long as the request. */
 void kfk_node_address(const struct kfk_request *request, const char **host, int32_t *port);
 
+/* Find the address that this client should use for a node. The host lasts as long as the request.
+ * @return STI_OK; STI_E_NOT_FOUND if the node lacks this listener; STI_E_NO_MEMORY */
+int kfk_node_find(struct kfk_request *request, int32_t node_id, const char **host, int32_t *port);
+
 /* ---- memory; the functions return NULL only if it has run out -------------------------------- */
 
 /* An array of `struct type`, with its defaults. */

@@ -4,7 +4,6 @@
 enum {
     KEY_GROUP = 0,
     KEY_TRANSACTION = 1,
-    HOST_SIZE = 256,
     /* The first request for a coordinator creates the offsets topic. It waits for that, because
      * clients pause for up to a second before they ask again. */
     FIND_RETRY_MS = 20,
@@ -34,25 +33,15 @@ static void find_answer(struct kfk_request *request)
     const struct sti_group_call *call = &state->call;
     struct kfk_find_coordinator_response *response = request->response;
     struct kfk_find_coordinator_response_coordinators *out = &response->coordinators[state->index];
-    struct sti_node_info node;
-    char host[HOST_SIZE];
     if (call->status == STI_E_UNAVAILABLE && state->index == 0 && state->attempts < FIND_ATTEMPTS) {
         kfk_continue(request, FIND_RETRY_MS, kfk_group_call_run);
     } else if (call->status != STI_OK) {
         find_fail(request, state->index, kfk_group_call_error(call), call->err.msg);
-    } else if (kfk_broker(request)->find_node(kfk_broker_self(request), &request->context,
-                                              call->leader_hint, host, &node) != STI_OK) {
+    } else if (kfk_node_find(request, call->leader_hint, &out->host, &out->port) != STI_OK) {
         find_fail(request, state->index, KFK_COORDINATOR_NOT_AVAILABLE,
                   "the coordinator of the group does not have this listener");
-    } else if ((out->host = kfk_strdup(request, host)) == NULL) {
-        kfk_disconnect(request, no_memory);
     } else {
-        out->node_id = node.node_id;
-        out->port = node.port;
-        if (node.node_id == request->listener->host->node->node_id) {
-            out->host = "";
-        }
-        kfk_node_address(request, &out->host, &out->port);
+        out->node_id = call->leader_hint;
         kfk_each_next(request);
     }
 }

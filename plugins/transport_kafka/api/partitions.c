@@ -72,24 +72,14 @@ uint32_t kfk_seen_add(struct kfk_seen *seen, int32_t partition, uint32_t row)
 
 void kfk_leaders_add(struct kfk_request *request, struct kfk_leaders *leaders, int32_t node_id)
 {
-    char host[KFK_HOST_SIZE];
-    struct sti_node_info node;
+    struct kfk_leader leader = {.node_id = node_id};
     for (uint32_t i = 0; i < leaders->count; i++) {
         if (leaders->nodes[i].node_id == node_id) {
             return;
         }
     }
-    if (leaders->count == KFK_LEADERS_MAX ||
-        kfk_broker(request)->find_node(kfk_broker_self(request), &request->context, node_id, host,
-                                       &node) != STI_OK) {
-        return;
-    }
-    struct kfk_leader leader = {.node_id = node_id, .port = node.port, .host = ""};
-    if (node_id != request->listener->host->node->node_id) {
-        leader.host = kfk_strdup(request, host);
-    }
-    if (leader.host != NULL) {
-        kfk_node_address(request, &leader.host, &leader.port);
+    if (leaders->count < KFK_LEADERS_MAX &&
+        kfk_node_find(request, node_id, &leader.host, &leader.port) == STI_OK) {
         leaders->nodes[leaders->count++] = leader;
     }
 }
