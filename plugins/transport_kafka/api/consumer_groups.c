@@ -125,6 +125,7 @@ static void heartbeat_run(struct kfk_request *request)
     if (rc != STI_OK) {
         state->poll.status = rc;
         state->poll.err = err;
+        state->poll.leader_hint = -1;
         heartbeat_done(&state->poll);
     }
 }

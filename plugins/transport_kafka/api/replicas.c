@@ -3,14 +3,15 @@
  * A change is one call of change_cluster, with a row for each partition in the order of the request.
  * The list may be long, so it is built and checked on the executor.
  */
+#include <sys/param.h>
+
+#include "partitions.h"
 #include "snapshot.h"
 
 enum {
     ELECTION_PREFERRED = 0,
     ELECTION_UNCLEAN = 1,
-    ROWS_MAX = 100000, /* a row takes 4 bytes in a request, and ROW_BYTES here */
-    TOPIC_BYTES = 128, /* in the response */
-    ROW_BYTES = 768    /* the row, the broker's plan for it, and the response */
+    ROW_BYTES = 768 /* the row, the broker's plan for it, and the response */
 };
 
 static const char no_memory[] = "out of memory";
@@ -29,11 +30,7 @@ struct change {
 static struct change *change_new(struct kfk_request *request, uint64_t topic_count, uint64_t count,
                                  void (*again)(struct kfk_request *request))
 {
-    if (count > ROWS_MAX) {
-        kfk_disconnect(request, "a request changes too many partitions");
-        return NULL;
-    }
-    if (!kfk_reserve(request, topic_count * TOPIC_BYTES + count * ROW_BYTES, again)) {
+    if (!kfk_reserve_rows(request, MAX(count, topic_count), ROW_BYTES, again)) {
         return NULL;
     }
     struct change *change = kfk_alloc(request, 1, sizeof *change);
