@@ -67,7 +67,7 @@ static bool must_wait(const struct kfk_conn *conn)
 }
 
 /* A producer with acks=0 may close its connection right after its last request. So the end of the
- * input closes a paused connection only if a request is waiting for the sake of the client. */
+ * input closes a paused connection only if a request waits, such as a Fetch. */
 static void pause_reading(struct kfk_conn *conn)
 {
     conn->paused = true;
@@ -216,11 +216,11 @@ static int read_once(struct kfk_conn *conn, unsigned *frames_left)
 {
     struct net_buffer *frame = conn->frame;
     size_t missing = frame != NULL ? frame->len - conn->have : 0;
-    bool far = conn->session.authenticated && !ledger_is_tight(conn->session.account) &&
-               (frame == NULL || frame->len <= KFK_READ_BYTES);
+    bool reads_ahead = conn->session.authenticated && !ledger_is_tight(conn->session.account) &&
+                       (frame == NULL || frame->len <= KFK_READ_BYTES);
     uint8_t *area = conn->listener->read_areas + (size_t)conn->base.loop_index * KFK_READ_BYTES;
     struct iovec iov[2] = {{frame != NULL ? frame->data + conn->have : NULL, missing},
-                           {area, far ? KFK_READ_BYTES : SHORT_READ_BYTES}};
+                           {area, reads_ahead ? KFK_READ_BYTES : SHORT_READ_BYTES}};
     ssize_t got = missing > 0 ? net_read(&conn->base, iov, 2) : net_read(&conn->base, iov + 1, 1);
     if (got <= 0) {
         return (int)got;

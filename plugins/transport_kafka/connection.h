@@ -25,7 +25,7 @@ struct kfk_conn {
 
     /* input */
     uint8_t size[KFK_SIZE_BYTES];
-    struct net_buffer *frame; /* the frame that is arriving; NULL while its size is */
+    struct net_buffer *frame; /* the frame that is arriving; NULL until its size has arrived */
     size_t have;              /* bytes received of `size` or of `frame` */
     struct net_waiter waiter; /* for the memory of `frame` */
     struct net_buffer *rest;  /* input that was read ahead and has to wait, or NULL */

@@ -130,7 +130,7 @@ static void on_posted(struct net_task *task)
     advance(request);
 }
 
-/* Have the loop go on with the request, or free it if the loop has stopped. @thread any */
+/* Continue the request on the loop, or free it if the loop has stopped. @thread any */
 static void post(struct kfk_request *request)
 {
     struct net_conn *base = &request->conn->base;
@@ -148,7 +148,7 @@ static void on_timer(struct sti_task *task)
 }
 
 /* An offloaded step both returns and ends, in either order. The later event posts the request.
- * @return true if the caller has that duty, or the step was not offloaded */
+ * @return true if the caller must post it, or the step was not offloaded */
 static bool offload_leave(struct kfk_request *request)
 {
     return atomic_load(&request->offload_refs) == 0 ||
@@ -417,8 +417,8 @@ int kfk_node_find(struct kfk_request *request, int32_t node_id, const char **hos
 
 /* Try again later, at longer intervals. The wait is limited, because requests that hold their
  * frames could otherwise wait for each other forever. */
-static void starve(struct kfk_request *request, const struct sti_err *err,
-                   void (*again)(struct kfk_request *request))
+static void wait_for_memory(struct kfk_request *request, const struct sti_err *err,
+                            void (*again)(struct kfk_request *request))
 {
     uint64_t now_us = sti_now_us(request->listener->host);
     uint64_t timeout_ms = (uint64_t)request->listener->conf->stall_timeout_ms;
@@ -440,7 +440,7 @@ bool kfk_reserve(struct kfk_request *request, uint64_t bytes,
         return false;
     }
     if (net_arena_reserve(&request->arena, bytes, &err) != STI_OK) {
-        starve(request, &err, again);
+        wait_for_memory(request, &err, again);
         return false;
     }
     return true;
@@ -507,7 +507,7 @@ static void decode(struct kfk_request *request)
     struct net_arena_mark mark = net_arena_mark(&request->arena);
     struct sti_err err;
     if (net_arena_check(&request->arena, request->decode_bytes, &err) != STI_OK) {
-        starve(request, &err, decode);
+        wait_for_memory(request, &err, decode);
         return;
     }
     int rc = decode_body(request);

@@ -68,8 +68,8 @@ struct kfk_request {
     struct net_task task;
     struct sti_timer timer;
     struct turn turn;
-    atomic_uint offload_refs; /* an offloaded step has yet to return; to end */
-    uint64_t starved_us;      /* since when it waits for memory; 0: it does not */
+    atomic_uint offload_refs; /* see offload_leave */
+    uint64_t starved_us;      /* when it first waited for memory; 0: never */
     uint64_t decode_bytes;    /* the memory that the next attempt to decode it may use */
     struct {
         uint32_t next, count;

@@ -25,7 +25,7 @@ static void call_for(struct kfk_request *request, int operation, uint32_t index,
     kfk_group_call_run(request);
 }
 
-/* True if there is no such group. A name that is not valid names none. */
+/* True if there is no such group. No group has an invalid name. */
 static bool is_missing(const struct sti_group_call *call)
 {
     return call->status == STI_E_NOT_FOUND || call->status == STI_E_INVALID_ARGUMENT;
@@ -248,19 +248,19 @@ void kfk_handle_describe_groups(struct kfk_request *request)
 
 /* ---- ListGroups ------------------------------------------------------------------------------ */
 
-/* A filter and what it has said so far. There are only a few names, all of them constants, so a long
- * filter is not searched again for each group. */
+/* A filter, and a cache of its results. Only a few constant names are tested, so a long filter is
+ * not searched again for each group. */
 struct filter {
     const char *const *names;
-    uint32_t count, known;
-    const char *asked[8];
+    uint32_t count, tested_count;
+    const char *tested[8];
     bool passes[8];
 };
 
 static bool filter_passes(struct filter *filter, const char *name)
 {
-    for (uint32_t i = 0; i < filter->known; i++) {
-        if (filter->asked[i] == name) {
+    for (uint32_t i = 0; i < filter->tested_count; i++) {
+        if (filter->tested[i] == name) {
             return filter->passes[i];
         }
     }
@@ -268,9 +268,9 @@ static bool filter_passes(struct filter *filter, const char *name)
     for (uint32_t i = 0; !passes && i < filter->count; i++) {
         passes = strcasecmp(filter->names[i], name) == 0;
     }
-    if (filter->known < sizeof filter->asked / sizeof *filter->asked) {
-        filter->asked[filter->known] = name;
-        filter->passes[filter->known++] = passes;
+    if (filter->tested_count < sizeof filter->tested / sizeof *filter->tested) {
+        filter->tested[filter->tested_count] = name;
+        filter->passes[filter->tested_count++] = passes;
     }
     return passes;
 }

@@ -260,8 +260,8 @@ static void fetch_answer(struct kfk_request *request)
     struct kfk_offset_fetch_response *response = request->response;
     struct kfk_offset_fetch_response_groups *out = &response->groups[state->index];
     const struct sti_group_row *const *rows = (const struct sti_group_row *const *)call->rows;
-    uint32_t count = call->status == STI_OK || request->version == 1 ? call->row_count : 0,
-             topics = 0;
+    uint32_t count = call->status == STI_OK || request->version == 1 ? call->row_count : 0;
+    uint32_t topics = 0;
     uint64_t bytes = 0;
     out->error_code = kfk_group_call_error(call);
     if (call->status == STI_E_STALE_EPOCH || call->status == STI_E_UNKNOWN_EPOCH) {

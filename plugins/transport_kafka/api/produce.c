@@ -281,7 +281,7 @@ void kfk_handle_init_producer_id(struct kfk_request *request)
         refuse_producer(request, KFK_INVALID_REQUEST);
         return;
     }
-    if (body->transactional_id != NULL) { /* the one code after which every client gives up */
+    if (body->transactional_id != NULL) { /* no client retries after this code */
         refuse_producer(request, KFK_TRANSACTIONAL_ID_AUTHORIZATION_FAILED);
         return;
     }

@@ -148,8 +148,8 @@ void kfk_snapshot_take(struct kfk_snapshot *snapshot, void (*answer)(struct kfk_
 {
     snapshot->answer = answer;
     snapshot->mark = net_arena_mark(&snapshot->request->arena);
-    snapshot->needed =
-        (uint64_t)snapshot->call.count * TOPIC_BYTES; /* covers the broker's memory */
+    /* This also covers the broker's memory. */
+    snapshot->needed = (uint64_t)snapshot->call.count * TOPIC_BYTES;
     attempt(snapshot->request);
 }
 

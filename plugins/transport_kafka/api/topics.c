@@ -101,8 +101,8 @@ static bool creation_replicas(struct kfk_change *change)
     }
     int32_t *replicas = replicas_new(change, count, replication);
     for (uint32_t i = 0; replicas != NULL && i < count; i++) {
-        replicas[(size_t)i * replication] =
-            -1; /* a partition without a list keeps this invalid node */
+        /* A partition without a list keeps this invalid node. */
+        replicas[(size_t)i * replication] = -1;
     }
     for (uint32_t i = 0; replicas != NULL && i < count; i++) {
         uint32_t index = (uint32_t)topic->assignments[i].partition_index;
