@@ -206,12 +206,12 @@ void grp_classic_remove(struct grp_group *group, struct grp_member *member, uint
 
 /* ---- checks -------------------------------------------------------------------------------- */
 
-int grp_classic_find(const struct grp_group *group, const char *member_id, const char *instance_id,
-                     struct grp_member **out, struct sti_err *err)
+int grp_find_named(const struct grp_group *group, const char *member_id, const char *instance_id,
+                   struct grp_member **out, struct sti_err *err)
 {
-    *out = group == NULL || group->classic == NULL ? NULL
-           : instance_id[0] != '\0'                ? grp_find_instance(group, instance_id)
-                                                   : grp_find_member(group, member_id);
+    *out = group == NULL            ? NULL
+           : instance_id[0] != '\0' ? grp_find_instance(group, instance_id)
+                                    : grp_find_member(group, member_id);
     if (*out == NULL) {
         sti_err_set(err, STI_E_UNKNOWN_MEMBER, "the group has no member %.80s", member_id);
         return STI_E_UNKNOWN_MEMBER;
@@ -223,6 +223,13 @@ int grp_classic_find(const struct grp_group *group, const char *member_id, const
         return STI_E_FENCED;
     }
     return STI_OK;
+}
+
+int grp_classic_find(const struct grp_group *group, const char *member_id, const char *instance_id,
+                     struct grp_member **out, struct sti_err *err)
+{
+    bool is_classic = group != NULL && group->classic != NULL;
+    return grp_find_named(is_classic ? group : NULL, member_id, instance_id, out, err);
 }
 
 int grp_classic_touch(const struct grp_group *group, const char *member_id, const char *instance_id,

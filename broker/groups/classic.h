@@ -99,6 +99,9 @@ void grp_pending_remove(struct grp_group *group, struct grp_pending **at);
 
 /* Find the member that a call names. `group` may be NULL or of any kind; `instance_id` may be "".
  * @return STI_OK, STI_E_UNKNOWN_MEMBER, STI_E_FENCED (the instance id has another member id) */
+int grp_find_named(const struct grp_group *group, const char *member_id, const char *instance_id,
+                   struct grp_member **out, struct sti_err *err);
+/* Like grp_find_named, but only members of classic groups are known. */
 int grp_classic_find(const struct grp_group *group, const char *member_id, const char *instance_id,
                      struct grp_member **out, struct sti_err *err);
 /* Like grp_classic_find. Also check the generation, and renew the session.

@@ -203,25 +203,28 @@ static int sync_or_heartbeat(struct grp_shard *shard, struct sti_group_classic *
                                                : rebalancing(group, err);
 }
 
+/* Tools remove members this way from groups of any kind. */
 static int leave(struct grp_shard *shard, const struct sti_group_classic *call, struct sti_err *err)
 {
     struct grp_group *group = grp_find(&shard->groups, call->group);
     struct grp_pending **pending = grp_pending_find(group, call->member_id);
     struct grp_member *member = NULL;
     int rc = STI_OK;
-    if (group != NULL && group->classic != NULL && call->member_id[0] == '\0') {
+    if (group != NULL && call->member_id[0] == '\0') {
         member = grp_find_instance(group, call->instance_id);
     }
     if (pending != NULL) {
         grp_pending_remove(group, pending);
         grp_mark_dirty(shard, group); /* a rebalance may have waited for it */
     } else if (member == NULL) {
-        rc = grp_classic_find(group, call->member_id, call->instance_id, &member, err);
+        rc = grp_find_named(group, call->member_id, call->instance_id, &member, err);
     }
-    if (member != NULL) {
+    if (group != NULL && member != NULL) {
         grp_set_cause(shard->broker, group, call->request);
         grp_evict(shard, group, member, NULL);
-        grp_classic_advance(shard, group);
+        if (group->classic != NULL) {
+            grp_classic_advance(shard, group);
+        }
     }
     return rc;
 }

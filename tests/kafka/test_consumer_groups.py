@@ -78,6 +78,16 @@ class ConsumerGroups(Case):
         a.wait(0)
         self.assertEqual((a.beat(member_epoch=-1), self.describe()["group_state"]), (0, "Empty"))
 
+    def test_tools_remove_members_with_leave_group(self):
+        self.start(t=3)
+        static, other, last = Member(self, "static", instance_id="i"), Member(self, "other"), Member(self, "last")
+        self.assertEqual([member.join("t") for member in (static, other, last)], [0, 0, 0])
+        rows = [{"member_id": m, "group_instance_id": i} for m, i in (("wrong", "i"), ("", "i"), ("", "i"), ("other", None), ("", None))]
+        answer = self.wire.call("LeaveGroup", 5, group_id="g", members=rows)
+        self.assertEqual([row["error_code"] for row in answer["members"]], [82, 0, 25, 0, 25])
+        self.assertEqual((static.beat(), other.beat()), (25, 25))
+        last.wait(3)
+
     def test_static_members_assignors_and_refusals(self):
         self.start("broker.assignment=coordinator_sticky", plugins=b"coordinator_range: {};", t=3, u=3)
         old, new, other = Member(self, "old", instance_id="i"), Member(self, "new", instance_id="i"), Member(self, "other")
