@@ -22,11 +22,11 @@ ARTIFACTS = ("kafka_2.13", "kafka-tools", "kafka-streams")
 JAVA = ["java", "-Xmx512m", "-XX:TieredStopAtLevel=1", "-Xshare:auto", "-XX:+UseSerialGC"]
 
 
-def _fetch(folder):
+def _fetch(folder, coordinates):
     if shutil.which("mvn") is None:
-        raise unittest.SkipTest("STREAMIT_KAFKA_LIBS is not set, and there is no mvn to fetch Kafka's jars")
-    rows = "".join(f"<dependency><groupId>org.apache.kafka</groupId><artifactId>{name}</artifactId>"
-                   f"<version>{VERSION}</version></dependency>" for name in ARTIFACTS)
+        raise unittest.SkipTest(f"there is no mvn to fetch {coordinates[0]}")
+    rows = "".join("<dependency><groupId>{}</groupId><artifactId>{}</artifactId><version>{}</version></dependency>".format(*name.split(":"))
+                   for name in coordinates)
     with tempfile.TemporaryDirectory(dir=harness.BUILD) as work:
         with open(os.path.join(work, "pom.xml"), "w", encoding="utf-8") as file:
             file.write("<project><modelVersion>4.0.0</modelVersion><groupId>streamit</groupId><artifactId>judge</artifactId>"
@@ -34,7 +34,7 @@ def _fetch(folder):
         got = subprocess.run(["mvn", "-q", "-B", "dependency:copy-dependencies", "-DoutputDirectory=libs"], cwd=work,
                              stdout=subprocess.PIPE, stderr=subprocess.STDOUT, timeout=600, check=False)
         if got.returncode != 0:
-            raise unittest.SkipTest(f"mvn cannot fetch Kafka {VERSION}: {got.stdout.decode(errors='replace')[-300:]}")
+            raise unittest.SkipTest(f"mvn cannot fetch {coordinates[0]}: {got.stdout.decode(errors='replace')[-300:]}")
         if not os.path.isdir(folder):  # another test may have been faster
             os.rename(os.path.join(work, "libs"), folder)
 
@@ -46,7 +46,15 @@ def libs():
     if not folder:
         folder = os.path.join(harness.BUILD, f"kafka-{VERSION}")
         if not os.path.isdir(folder):
-            _fetch(folder)
+            _fetch(folder, [f"org.apache.kafka:{name}:{VERSION}" for name in ARTIFACTS])
+    return folder
+
+
+def fetched(coordinates):
+    """A folder with the jar of GROUP:ARTIFACT:VERSION and those that it needs."""
+    folder = os.path.join(harness.BUILD, coordinates.replace(":", "-"))
+    if not os.path.isdir(folder):
+        _fetch(folder, [coordinates])
     return folder
 
 

@@ -1,0 +1,33 @@
+#!/usr/bin/python3
+"""Kafka's Java clients against three nodes, with both group protocols. The checks are in java/Clients.java."""
+
+import java_case  # first: it sets the path
+
+import harness
+
+CLASSIC = ["group.protocol=classic", "heartbeat.interval.ms=200"]
+COOPERATIVE = [*CLASSIC, "partition.assignment.strategy=org.apache.kafka.clients.consumer.CooperativeStickyAssignor"]
+CONSUMER = ["group.protocol=consumer"]
+CHECKS = {
+    "all codecs, headers, offsets by time, deleted and oversized records": ["records"],
+    "classic group, eager: join, leave, commit, new partitions": ["group", *CLASSIC],
+    "classic group, cooperative: join, leave, commit, new partitions": ["group", *COOPERATIVE],
+    "classic group: static member, restarted and removed": ["staticMember", *CLASSIC],
+    "classic group: subscription by pattern": ["pattern", *CLASSIC],
+    "KIP-848 group: join, leave, commit, new partitions": ["group", *CONSUMER],
+    "KIP-848 group: static member, restarted and removed": ["staticMember", *CONSUMER],
+    "KIP-848 group: subscription by pattern": ["pattern", *CONSUMER],
+}
+
+
+class Clients(java_case.Case):
+    def test_clients(self):
+        java_case.classes()
+        nodes = self.three_nodes()
+        for number, (what, args) in enumerate(CHECKS.items()):
+            with self.subTest(what), java_case.judged("kafka-clients (Java)", what):
+                self.main("Clients", nodes.kafka, f"check{number}", *args)
+
+
+if __name__ == "__main__":
+    harness.main()

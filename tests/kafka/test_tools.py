@@ -1,0 +1,153 @@
+#!/usr/bin/python3
+"""Kafka's command line tools against three nodes, with TLS and SCRAM."""
+
+import json
+import re
+
+import java_case  # first: it sets the path
+
+import harness
+
+
+class Tools(java_case.Case):
+    def tool(self, name, line, *more, **options):
+        return self.main(f"org.apache.kafka.tools.{name}", "--bootstrap-server", self.brokers.kafka, "--command-config", self.client,
+                         *line.split(), *more, **options)
+
+    def shows(self, name, line, pattern):
+        """Waits until the output matches: the tool may ask a node that does not have a change yet."""
+        text = []
+        harness.until(lambda: f"{name} {line} shows {pattern}:\n{text[-1]}",
+                      lambda: text.append(self.tool(name, line, status=None)) or re.search(pattern, text[-1], re.S), timeout=30)
+
+    def topic(self, name, layout="--partitions 2"):
+        self.tool("TopicCommand", f"--create --topic {name} {layout}")
+        self.brokers.wait_in_sync(name)
+
+    def fill(self, name):
+        self.topic(name, "--partitions 1")
+        self.tool("ConsoleProducer", f"--sync --topic {name}", data="".join(f"line{i}\n" for i in range(10)))
+
+    def topics(self):
+        """TopicCommand: create, list, describe, alter, delete"""
+        self.topic("t", "--partitions 2 --replication-factor 3 --config retention.ms=3600000")
+        self.assertIn("already exists", self.tool("TopicCommand", "--create --topic t", status=1))
+        self.tool("TopicCommand", "--alter --topic t --partitions 3")
+        self.shows("TopicCommand", "--describe --topic t", r"PartitionCount: 3\s+ReplicationFactor: 3.*retention.ms=3600000.*Isr: \d,\d,\d")
+        self.shows("TopicCommand", "--describe --under-replicated-partitions", r"\A\Z")
+        self.shows("TopicCommand", "--list", r"\bt\n")
+        self.tool("TopicCommand", "--delete --topic t")
+        self.shows("TopicCommand", "--describe --topic t", "does not exist")
+
+    def configs(self):
+        """ConfigCommand: topics, brokers, users and quotas"""
+        self.topic("c")
+        for entity, setting, shown in (
+                ("topics --entity-name c", "cleanup.policy=[compact,delete]", "cleanup.policy=compact,delete"),
+                ("brokers --entity-default", "log.retention.ms=7200000", "log.retention.ms=7200000"),
+                ("users --entity-name ann", f"SCRAM-SHA-256=[password={java_case.PASSWORD}]", "SCRAM-SHA-256=iterations=4096"),
+                ("users --entity-name bob", "producer_byte_rate=100000", "producer_byte_rate=100000"),
+                ("clients --entity-default", "consumer_byte_rate=90000000", "consumer_byte_rate=9")):
+            self.tool("ConfigCommand", f"--entity-type {entity} --alter --add-config {setting}")
+            self.shows("ConfigCommand", f"--entity-type {entity} --describe", shown)
+            self.shows("ConfigCommand", f"--entity-type {entity.split()[0]} --describe", shown)
+            self.tool("ConfigCommand", f"--entity-type {entity} --alter --delete-config {setting.split('=')[0]}")
+            self.shows("ConfigCommand", f"--entity-type {entity} --describe", rf"\A(?!.*({shown}|Exception))")
+        self.shows("ConfigCommand", "--entity-type brokers --entity-name 2 --describe --all", "num.partitions=")
+
+    def acls(self):
+        """AclCommand: add, list, remove"""
+        rules = "--allow-principal User:eve --producer --consumer --idempotent --topic shop --group shop --resource-pattern-type prefixed"
+        self.tool("AclCommand", f"--add {rules}")
+        self.shows("AclCommand", "--list --topic shop-1 --resource-pattern-type match", r"name=shop, patternType=PREFIXED.*User:eve.*WRITE")
+        self.tool("AclCommand", f"--remove --force {rules}")
+        self.shows("AclCommand", "--list", r"\A\s*\Z")
+
+    def groups(self):
+        """ConsoleProducer, ConsoleConsumer, GroupsCommand, ConsumerGroupCommand, with both group protocols"""
+        self.fill("g")
+        tool = "consumer.group.ConsumerGroupCommand"
+        for group in ("classic", "consumer"):
+            read = f"--topic g --group {group} --command-property group.protocol={group} --from-beginning --max-messages 4"
+            self.assertIn("line0\nline1\nline2\nline3\n", self.tool("consumer.ConsoleConsumer", read))
+            self.shows("GroupsCommand", "--list", rf"{group} +{group.title()} +consumer")
+            self.shows(tool, "--list --state", rf"{group} +Empty")
+            self.shows(tool, f"--describe --group {group}", rf"{group} +g +0 +4 +10 +6 ")
+            self.shows(tool, f"--describe --group {group} --state", r"Empty +0")
+            self.tool(tool, f"--reset-offsets --group {group} --topic g --shift-by 2 --execute")
+            self.assertIn("line6\nline7\nline8\nline9\n", self.tool("consumer.ConsoleConsumer", read))
+            self.assertIn("Successful", self.tool(tool, f"--delete-offsets --group {group} --topic g"))
+            self.tool(tool, f"--reset-offsets --group {group} --topic g --to-datetime 2020-01-01T00:00:00.000 --execute")
+            self.shows(tool, f"--describe --group {group} --verbose", r" 0 +10 +10 ")
+            self.assertIn("was successful", self.tool(tool, f"--delete --group {group}"))
+        self.shows(tool, "--describe --group missing", "not found|does not exist")
+
+    def reassignments(self):
+        """ReassignPartitionsCommand with a throttle, LeaderElectionCommand"""
+        tool = "reassign.ReassignPartitionsCommand"
+        self.topic("r", "--replica-assignment 1:2")
+        self.tool("ConsoleProducer", "--sync --topic r", data="moved\n")
+        topics = self.write("topics.json", json.dumps({"version": 1, "topics": [{"topic": "r"}]}))
+        self.assertIn("Proposed", self.tool(tool, f"--generate --topics-to-move-json-file {topics} --broker-list 2,3"))
+        plan = self.write("plan.json", json.dumps({"version": 1, "partitions": [{"topic": "r", "partition": 0, "replicas": [3, 1]}]}))
+        self.tool(tool, f"--execute --reassignment-json-file {plan} --throttle 10000000")
+        self.shows(tool, f"--verify --reassignment-json-file {plan}", r"r-0 is completed.*Clearing topic-level throttles on topic r\n\Z")
+        self.shows(tool, "--list", "No partition reassignments")
+        self.tool("LeaderElectionCommand", "--election-type preferred --all-topic-partitions")
+        self.shows("TopicCommand", "--describe --topic r", r"Leader: 3\s+Replicas: 3,1")
+
+    def offsets(self):
+        """GetOffsetShell, DeleteRecordsCommand, LogDirsCommand"""
+        self.fill("o")
+        deletion = self.write("delete.json", json.dumps({"version": 1, "partitions": [{"topic": "o", "partition": 0, "offset": 3}]}))
+        self.assertIn("low_watermark: 3", self.tool("DeleteRecordsCommand", f"--offset-json-file {deletion}"))
+        for time, offset in (("earliest", "3"), ("latest", "10"), ("1", "3"), ("max-timestamp", r"\d")):
+            self.shows("GetOffsetShell", f"--topic o --time {time}", rf"\Ao:0:{offset}\n")
+        self.shows("LogDirsCommand", "--describe --topic-list o", r'("partition":"o-0","size":[1-9].*){3}')
+
+    def cluster_tools(self):
+        """BrokerApiVersionsCommand, ClusterTool"""
+        self.shows("BrokerApiVersionsCommand", "", r"(Fetch\(1\): 4 to 17.*){3}")
+        for command, shown in (("cluster-id", r"Cluster ID: \S{22}"), ("list-endpoints", self.brokers[3].host)):
+            self.assertRegex(self.main("org.apache.kafka.tools.ClusterTool", command, "--bootstrap-server", self.brokers.kafka,
+                                       "--command-config", self.client), shown)
+
+    def performance(self):
+        """ProducerPerformance, ConsumerPerformance"""
+        self.topic("p")
+        self.assertIn("5000 records sent", self.tool("ProducerPerformance", "--topic p --num-records 5000 --record-size 100 --throughput -1"))
+        self.assertIn(" 5000, ", self.tool("ConsumerPerformance", "--topic p --num-records 5000 --timeout 120000"))
+
+    def dump(self):
+        """DumpLogSegments on a file of a node"""
+        self.fill("d")
+        segment, = self.brokers.leader("d", 0).segments("d", 0)
+        text = self.main("org.apache.kafka.tools.DumpLogSegments", "--print-data-log", "--files", segment)
+        self.assertRegex(text, r"(?s)isvalid: true.*offset: 9 .*payload: line9")
+
+    def compatibility(self):
+        """ClientCompatibilityTest"""
+        features = ("offsets-for-times", "cluster-id", "create-topics", "describe-acls", "describe-configs", "idempotent-producer")
+        self.main("org.apache.kafka.tools.ClientCompatibilityTest", "--bootstrap-server", self.brokers.kafka, "--topic", "compatibility",
+                  "--num-cluster-nodes", 3, "--expect-record-too-large-exception", "false",
+                  *(word for feature in features for word in (f"--{feature}-supported", "true")))
+
+    def judge(self, *checks):
+        for check in checks:
+            with self.subTest(check.__name__), java_case.judged("Kafka's tools", check.__doc__):
+                check()
+
+    def test_with_tls_and_scram(self):
+        self.three_nodes(secure=True)
+        self.client = self.properties("client.properties", self.scram("admin"))
+        self.judge(self.topics, self.configs, self.acls, self.groups, self.reassignments, self.offsets, self.cluster_tools,
+                   self.performance, self.dump)
+
+    def test_without_credentials(self):
+        """This tool has no option for credentials, and writes to a topic that it does not create."""
+        self.three_nodes(sets=["broker.auto_create_topics=true"])
+        self.judge(self.compatibility)
+
+
+if __name__ == "__main__":
+    harness.main()
