@@ -162,6 +162,12 @@ class OneNode(Case):
         member.lead()
         self.assertEqual((self.groups()["g"]["group_type"], self.offsets()), ("classic", {("t", 0): 0, ("t", 1): 0}))
 
+    def test_a_node_that_does_not_serve_the_group_yet_is_not_its_coordinator(self):
+        self.start()
+        member = Classic(self, self.host.kafka)
+        member.send_join()
+        self.assertEqual(member.joined()["error_code"], 16)
+
     def test_rights(self):
         self.start_secured(("read", "group", "g"))
         allowed, denied = self.member(), self.member("secret")

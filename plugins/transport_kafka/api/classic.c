@@ -20,6 +20,9 @@ static int16_t error_of(const struct sti_group_classic *call)
     case STI_CLASSIC_LOADING:
         return KFK_COORDINATOR_LOAD_IN_PROGRESS;
     default:
+        if (call->status == STI_E_UNAVAILABLE) {
+            return KFK_NOT_COORDINATOR; /* COORDINATOR_NOT_AVAILABLE crashes a KafkaJS consumer */
+        }
         return call->status == STI_E_PRECONDITION ? KFK_INCONSISTENT_GROUP_PROTOCOL
                                                   : kfk_error(call->status, KFK_IN_GROUP);
     }
