@@ -20,9 +20,14 @@ from test_security import PASSWORD
 
 CACHE = os.path.join(harness.BUILD, "extra", "librdkafka")
 SETTINGS = ["broker.auto_create_topics=true", "broker.default_partitions=4"]
-TRANSACTIONS = {"0103", "0129"}  # these must fail
-SUPERUSER = {"0081"}  # creates ACL rules
-SCRIPTS = {"0052", "0077", "0109", "0115", "0119"}  # call Kafka's tools, also to take rights from their user
+# The tests that cannot pass, and why.
+EXPECTED = {"0052": "needs message format 0", "0077": "sets a segment size that Kafka's tool refuses",
+            **dict.fromkeys(["0103", "0129"], "needs transactions"),
+            **dict.fromkeys(["0115", "0119"], "expects `User:*` to cover anonymous clients"),
+            "AlterConfigs": "changes a read-only option of the broker"}
+ADMIN = "0081"  # needs a superuser, and ends at its first failure: so its parts run one by one
+ADMIN_PARTS = ["Topics", "CreatePartitions", "Acls", "AlterConfigs", "DescribeConfigs", "DeleteRecords", "Group"]
+SCRIPTS = ["0052", "0077", "0109", "0115", "0119"]  # call Kafka's tools
 TOOLS = {"kafka-topics.sh": "org.apache.kafka.tools.TopicCommand", "kafka-acls.sh": "org.apache.kafka.tools.AclCommand"}
 
 
@@ -66,42 +71,40 @@ class Suite(test_security.Case):
         config = f"bootstrap.servers={node.kafka}\n"
         if user:
             config += f"security.protocol=SASL_PLAINTEXT\nsasl.mechanism=PLAIN\nsasl.username={user}\nsasl.password={PASSWORD}\n"
-        if env:
+        if "KAFKA_PATH" in env:
             config += "test.timeout.multiplier=5\n"  # for the start of Java
         env.update(RDKAFKA_TEST_CONF=self.write("test.conf", config), LD_LIBRARY_PATH=f"{self.source}/src:{self.source}/src-cpp")
         if numbers:
             env["TESTS"] = ",".join(numbers)
-        log = os.path.join(CACHE, f"{'-'.join(sorted(numbers)) or 'suite'}.log")
+        log = os.path.join(CACHE, f"{'-'.join(numbers) or 'suite'}{env.get('SUBTESTS', '')}.log")
         print(f"\nthe output is in {log}", file=sys.stderr)
         with open(log, "wb") as file:
             # -Q: quick variants; -L: only tests that use a broker; -E: without the emulation of a slow network
-            harness.spawn(["./test-runner", "-p8", "-Q", "-L", "-E", "-V", "3.4.0"], cwd=f"{self.source}/tests", env={**os.environ, **env},
+            command = ["./test-runner", "-p8", "-Q", "-L", "-E", "-V", "3.4.0"]
+            # After a failure it aborts, without flushing its summary.
+            harness.spawn(["prlimit", "--core=0", "stdbuf", "-oL", *command], cwd=f"{self.source}/tests", env={**os.environ, **env},
                           stdin=subprocess.DEVNULL, stdout=file, stderr=file).wait()
-        rows = re.findall(r"\| (\d{4})_\w+ +\| +([A-Z]+) \|", harness.read(log).decode(errors="replace"))
+        rows = re.findall(r"\|\S* (\d{4})_\w+ +\| +([A-Z]+) \|", harness.read(log).decode(errors="replace"))
         self.assertTrue(rows, f"{log} has no summary")
         return {number: result == "PASSED" for number, result in rows if result not in ("SKIPPED", "DNS")}
 
-    def run_with_scripts(self):
-        """The tests run as a user who may do everything with topics and groups. The tools run as the superuser."""
-        admin = self.admin()
-        self.assertEqual(admin.set_user("eve"), 0)
-        rules = [test_security.rule(kind, "*", test_security.ALL) for kind in (test_security.TOPIC, test_security.GROUP)]
-        self.assertEqual(admin.create(*rules), [0, 0])
+    def scripts(self):
+        """The environment in which the tests find Kafka's tools, which run as the superuser."""
         login = self.write("login", "security.protocol=SASL_PLAINTEXT\nsasl.mechanism=PLAIN\nsasl.jaas.config=org.apache.kafka.common."
                                     f'security.plain.PlainLoginModule required username="admin" password="{PASSWORD}";\n')
         os.mkdir(self.path("bin"))
         for name, tool in TOOLS.items():
             command = shlex.join(kafka_java.command(tool, "--command-config", login))
             os.chmod(self.write(f"bin/{name}", f'#!/bin/sh\nexec {command} "$@"\n'), 0o755)
-        return self.run_tests(self.host, SCRIPTS, "eve", KAFKA_PATH=self.folder, BROKERS=self.host.kafka)
+        return {"KAFKA_PATH": self.folder, "BROKERS": self.host.kafka}
 
     def record(self, what, results, *notes):
         failed = sorted(number for number, passed in results.items() if not passed)
         text = "; ".join([f"{sum(results.values())} of {len(results)} passed", *notes,
-                          *(f"{number} {'needs transactions' if number in TRANSACTIONS else 'failed'}" for number in failed)])
+                          *(f"{number} {EXPECTED.get(number, 'failed')}" for number in failed)])
         print(text, file=sys.stderr)
         compatibility.record([("librdkafka", self.source.rpartition("-")[2], f"its own test suite, on one node: {what}", text)])
-        self.assertLessEqual(set(failed), TRANSACTIONS)
+        self.assertLessEqual(set(failed), set(EXPECTED))
 
     def setUp(self):
         super().setUp()
@@ -109,9 +112,9 @@ class Suite(test_security.Case):
 
     def test_an_open_node(self):
         node = self.node(sets=SETTINGS).start()
-        results = {number: passed for number, passed in self.run_tests(node).items() if number not in SUPERUSER | SCRIPTS}
+        results = {number: passed for number, passed in self.run_tests(node).items() if number not in [ADMIN, *SCRIPTS]}
         # Some tests fail on a busy machine: 0015 waits 7 ms for librdkafka's own threads, where it means 7 s.
-        again = [number for number, passed in results.items() if not passed and number not in TRANSACTIONS]
+        again = [number for number, passed in results.items() if not passed and number not in EXPECTED]
         for number in again:
             results.update(self.run_tests(node, [number]))
         self.record("tests without users or Kafka's tools", results, *(f"{number} ran a second time" for number in again))
@@ -119,11 +122,19 @@ class Suite(test_security.Case):
 
     def test_the_admin_calls(self):
         self.start(*SETTINGS)
-        self.record("the admin test (0081), with SASL", self.run_tests(self.host, SUPERUSER, "admin"))
+        results = {part: self.run_tests(self.host, [ADMIN], "admin", SUBTESTS=part)[ADMIN] for part in ADMIN_PARTS}
+        self.record(f"the parts of the admin test ({ADMIN})", results)
 
     def test_with_the_tools_of_kafka(self):
-        self.start(*SETTINGS, "broker.compaction_interval_ms=1000")
-        self.record("tests that call Kafka's tools, with SASL", self.run_with_scripts())
+        """0109 runs as a user. The others skip themselves if they have to log in."""
+        self.start(*SETTINGS, "broker.compaction_interval_ms=1000", "plugins.auth_acl.anonymous=rules")
+        env, admin = self.scripts(), self.admin()
+        self.assertEqual(admin.set_user("eve"), 0)
+        rules = [test_security.rule(kind, "*", test_security.ALL, principal=f"User:{name}")
+                 for kind in (test_security.TOPIC, test_security.GROUP) for name in ("eve", "anonymous")]
+        self.assertEqual(set(admin.create(*rules)), {0})
+        results = self.run_tests(self.host, [number for number in SCRIPTS if number != "0109"], **env)
+        self.record("tests that call Kafka's tools", results | self.run_tests(self.host, ["0109"], "eve", **env))
 
 
 if __name__ == "__main__":
