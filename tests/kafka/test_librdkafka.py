@@ -113,8 +113,8 @@ class Suite(test_security.Case):
     def test_an_open_node(self):
         node = self.node(sets=SETTINGS).start()
         results = {number: passed for number, passed in self.run_tests(node).items() if number not in [ADMIN, *SCRIPTS]}
-        # Some tests fail on a busy machine: 0015 waits 7 ms for librdkafka's own threads, where it means 7 s.
-        again = [number for number, passed in results.items() if not passed and number not in EXPECTED]
+        # 0015 fails on a busy machine: it waits 7 ms for librdkafka's own threads, where it means 7 s.
+        again = [number for number, passed in results.items() if not passed and number == "0015"]
         for number in again:
             results.update(self.run_tests(node, [number]))
         self.record("tests without users or Kafka's tools", results, *(f"{number} ran a second time" for number in again))
