@@ -19,7 +19,9 @@ enum {
     DECODE_BYTES_MIN = 8 << 10,
     DECODE_BYTES_MAX = 32 << 20,
     DECODE_FACTOR = 16,
-    /* A share does not limit a client's only request, and a few bytes can ask for a long answer. */
+    /* A share does not limit a client's only request, and a few bytes can ask for a long answer. So
+     * a request gets half of memory_bytes_max, within these bounds. */
+    ARENA_BYTES_MIN = 4 << 20,
     ARENA_BYTES_MAX = 256 << 20,
     RETRY_MS_MIN = 5,
     RETRY_MS_MAX = 500,
@@ -434,9 +436,12 @@ static void wait_for_memory(struct kfk_request *request, const struct sti_err *e
 bool kfk_reserve(struct kfk_request *request, uint64_t bytes,
                  void (*again)(struct kfk_request *request))
 {
+    uint64_t half = (uint64_t)request->listener->conf->memory_bytes_max / 2;
+    uint64_t most = half == 0 ? ARENA_BYTES_MAX : MIN(MAX(half, ARENA_BYTES_MIN), ARENA_BYTES_MAX);
     struct sti_err err;
-    if (request->arena.spent + bytes > ARENA_BYTES_MAX) {
-        kfk_disconnect(request, "a request and its response need more than 256 MiB");
+    if (request->arena.spent + bytes > most) {
+        kfk_disconnect(request, "a request and its response need more than 256 MiB, or half of "
+                                "memory_bytes_max");
         return false;
     }
     if (net_arena_reserve(&request->arena, bytes, &err) != STI_OK) {
@@ -517,7 +522,9 @@ static void decode(struct kfk_request *request)
         request->decode_bytes *= DECODE_FACTOR;
         kfk_continue(request, 0, decode);
     } else if (rc == STI_E_RESOURCE_EXHAUSTED) {
-        reject(request, KFK_CLOSE_TOO_LARGE, "has too many items");
+        reject(request, KFK_CLOSE_TOO_LARGE, "needs too much memory when decoded");
+    } else if (rc == STI_E_MESSAGE_TOO_LARGE) {
+        reject(request, KFK_CLOSE_TOO_LARGE, "has more than 100000 items");
     } else if (rc == STI_E_INVALID_ARGUMENT) {
         reject(request, KFK_CLOSE_MALFORMED, "is malformed");
     } else if (rc != STI_OK || (request->response = kfk_new(

@@ -68,7 +68,8 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
         if (rc == STI_OK) {
             check_round_trip(schema, type, version, message, &arena);
         } else {
-            FUZZ_EXPECT(rc == STI_E_INVALID_ARGUMENT || rc == STI_E_RESOURCE_EXHAUSTED);
+            FUZZ_EXPECT(rc == STI_E_INVALID_ARGUMENT || rc == STI_E_RESOURCE_EXHAUSTED ||
+                        (rc == STI_E_MESSAGE_TOO_LARGE && len > KFK_ITEMS_MAX));
             FUZZ_EXPECT(message == NULL);
         }
         net_arena_fini(&arena);

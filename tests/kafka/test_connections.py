@@ -165,8 +165,8 @@ class Limits(Case):
         self.assertEqual(waiter.receive()["error_code"], 0)
 
     def test_a_small_request_cannot_ask_for_gigabytes(self):
-        self.start()
-        connection, count = self.connect(), 300000
+        self.start(memory_bytes_max="32M")
+        connection, count = self.connect(), 90000
         connection.send_frame(header(10, 4) + b"\x00\x00" + kafka_wire.uvarint(count + 1) + b"\x01" * count + b"\x00")  # FindCoordinator
         self.assertTrue(connection.is_closed())
         self.holds_nothing()

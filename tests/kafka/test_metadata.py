@@ -115,7 +115,7 @@ class OneNode(harness.TestCase):
             wire.send("Metadata", 1, topics=[{"name": "t" if i % 2 else f"t{i}"} for i in range(3000)])
         for wire in wires:
             self.assertEqual(errors(wire.receive()["topics"]), [3, 0] + [3] * 1499)
-        count = 200000
+        count = 100000
         wires[0].send_frame(struct.pack(">hhihi", 3, 1, 7, -1, count) + b"\x00\x01t" * count)
         self.assertLess(len(wires[0].receive_frame()), 1000)
         with self.assertRaises(kafka_wire.Closed):

@@ -273,7 +273,7 @@ void kfk_handle_fetch(struct kfk_request *request)
     }
     size_t row_bytes = sizeof(struct row) + sizeof(struct kfk_fetch_response_partitions) +
                        KFK_SEEN_BYTES + BROKER_ROW_BYTES;
-    if (!kfk_reserve_rows(request, count, row_bytes, kfk_handle_fetch)) {
+    if (!kfk_reserve(request, count * row_bytes, kfk_handle_fetch)) {
         return;
     }
     if (fetch_new(request, count)) {

@@ -42,8 +42,8 @@ static void lookup_done(struct sti_list_offsets *call)
 
 static bool reserve(struct kfk_request *request, size_t count, void (*again)(struct kfk_request *))
 {
-    return kfk_reserve_rows(request, count,
-                            sizeof(struct row) + KFK_SEEN_BYTES + RESPONSE_ROW_BYTES, again);
+    return kfk_reserve(request, count * (sizeof(struct row) + KFK_SEEN_BYTES + RESPONSE_ROW_BYTES),
+                       again);
 }
 
 /* Make room for `count` rows. Returns false without memory. */

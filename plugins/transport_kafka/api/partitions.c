@@ -6,20 +6,7 @@
 
 #include "lib/base/siphash.h"
 
-enum {
-    PAUSE_MAX_MS = 64,
-    ROWS_MAX = 100000 /* bounds the time for which one request occupies its loop */
-};
-
-bool kfk_reserve_rows(struct kfk_request *request, size_t count, size_t row_bytes,
-                      void (*again)(struct kfk_request *request))
-{
-    if (count > ROWS_MAX) {
-        kfk_disconnect(request, "a request names more than 100000 partitions");
-        return false;
-    }
-    return kfk_reserve(request, count * row_bytes, again);
-}
+enum { PAUSE_MAX_MS = 64 };
 
 bool kfk_seen_init(struct kfk_request *request, struct kfk_seen *seen, size_t count)
 {

@@ -34,10 +34,6 @@ struct kfk_leaders {
     } nodes[KFK_LEADERS_MAX];
 };
 
-/* kfk_reserve for the rows of a request. It also ends the step if there are too many. */
-bool kfk_reserve_rows(struct kfk_request *request, size_t count, size_t row_bytes,
-                      void (*again)(struct kfk_request *request));
-
 /* Prepare for `count` partitions. @return false if memory has run out */
 bool kfk_seen_init(struct kfk_request *request, struct kfk_seen *seen, size_t count);
 /* Begin the partitions of a topic. Both arguments are borrowed; `topic_id` may be NULL. */

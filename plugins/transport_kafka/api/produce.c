@@ -212,7 +212,7 @@ void kfk_handle_produce(struct kfk_request *request)
     for (uint32_t i = 0; i < body->topic_data_count; i++) {
         count += body->topic_data[i].partition_data_count;
     }
-    if (!kfk_reserve_rows(request, count, STI_PRODUCE_ROW_COST, kfk_handle_produce)) {
+    if (!kfk_reserve(request, count * STI_PRODUCE_ROW_COST, kfk_handle_produce)) {
         return;
     }
     struct produce *produce = kfk_alloc(request, 1, sizeof *produce + count * sizeof(struct row));

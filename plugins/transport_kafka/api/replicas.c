@@ -5,7 +5,6 @@
  */
 #include <sys/param.h>
 
-#include "partitions.h"
 #include "snapshot.h"
 
 enum {
@@ -30,7 +29,7 @@ struct change {
 static struct change *change_new(struct kfk_request *request, uint64_t topic_count, uint64_t count,
                                  void (*again)(struct kfk_request *request))
 {
-    if (!kfk_reserve_rows(request, MAX(count, topic_count), ROW_BYTES, again)) {
+    if (!kfk_reserve(request, MAX(count, topic_count) * ROW_BYTES, again)) {
         return NULL;
     }
     struct change *change = kfk_alloc(request, 1, sizeof *change);

@@ -19,6 +19,9 @@
 enum {
     KFK_UUID_LEN = 16,
     KFK_STRING_LEN_MAX = INT16_MAX,
+    /* Items of all arrays, and tagged fields, in one message. This bounds the time for which the
+     * decoder and the handler of a request occupy a loop. */
+    KFK_ITEMS_MAX = 100000,
     /* A C string holds a zero byte as these two bytes, which never occur in UTF-8. */
     KFK_ZERO_FIRST = 0xC0,
     KFK_ZERO_SECOND = 0x80
@@ -120,7 +123,8 @@ bool kfk_decode_header(struct cursor *in, struct kfk_header *header);
  * @param version    must be in the range of the schema
  * @param bytes_max  the most that may be allocated from the arena
  * @return STI_OK; STI_E_INVALID_ARGUMENT if the request is malformed; STI_E_RESOURCE_EXHAUSTED if
- *         it needs more than `bytes_max`; STI_E_NO_MEMORY */
+ *         it needs more than `bytes_max`; STI_E_MESSAGE_TOO_LARGE if it exceeds KFK_ITEMS_MAX;
+ *         STI_E_NO_MEMORY */
 int kfk_decode_request(const struct kfk_schema *schema, int16_t version, struct cursor *in,
                        struct net_arena *arena, uint64_t bytes_max, void **request);
 

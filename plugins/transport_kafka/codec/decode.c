@@ -15,6 +15,7 @@ struct decoder {
     struct cursor in;
     struct net_arena *arena;
     uint64_t bytes_left; /* that may still be allocated */
+    uint32_t items_left; /* of KFK_ITEMS_MAX */
     uint32_t version_bit;
     bool flexible;
     int failure; /* the result if the cursor has failed */
@@ -39,6 +40,15 @@ static bool may_allocate(struct decoder *dec, uint64_t len)
         dec->bytes_left -= len;
     }
     return !dec->in.failed;
+}
+
+static void count_items(struct decoder *dec, uint32_t count)
+{
+    if (count > dec->items_left) {
+        fail(dec, STI_E_MESSAGE_TOO_LARGE);
+    } else {
+        dec->items_left -= count;
+    }
 }
 
 static void *check_memory(struct decoder *dec, void *memory)
@@ -105,8 +115,10 @@ static const char *get_string(struct decoder *dec, const struct kfk_field *field
     if (text.len == 0) {
         return (const char *)text.data;
     }
+    bool plain = memchr(text.data, 0, text.len) == NULL &&
+                 memchr(text.data, KFK_ZERO_FIRST, text.len) == NULL;
     size_t zeros = 0;
-    for (uint32_t i = 0; i < text.len; i++) {
+    for (uint32_t i = 0; !plain && i < text.len; i++) {
         zeros += text.data[i] == 0;
         if (text.data[i] == KFK_ZERO_SECOND && i > 0 && text.data[i - 1] == KFK_ZERO_FIRST) {
             fail(dec, STI_E_INVALID_ARGUMENT);
@@ -115,6 +127,10 @@ static const char *get_string(struct decoder *dec, const struct kfk_field *field
     uint8_t *copy = new_bytes(dec, text.len + zeros + 1);
     if (copy == NULL) {
         return NULL;
+    }
+    copy[text.len + zeros] = '\0';
+    if (zeros == 0) {
+        return memcpy(copy, text.data, text.len);
     }
     uint8_t *at = copy;
     for (uint32_t i = 0; i < text.len; i++) {
@@ -125,7 +141,6 @@ static const char *get_string(struct decoder *dec, const struct kfk_field *field
             *at++ = text.data[i];
         }
     }
-    *at = '\0';
     return (const char *)copy;
 }
 
@@ -164,6 +179,7 @@ static void get_array(struct decoder *dec, const struct kfk_field *field, uint8_
     if (count > 1 && (uint64_t)count * least_len(dec, field->type) > dec->in.left) {
         fail(dec, STI_E_INVALID_ARGUMENT);
     }
+    count_items(dec, count > 0 ? (uint32_t)count : 0);
     uint8_t *items = count >= 0 ? new_structs(dec, field->type, (uint32_t)count) : NULL;
     store_pointer(member, items);
     store_count(member, items != NULL ? (uint32_t)count : 0);
@@ -230,6 +246,7 @@ static void get_field(struct decoder *dec, const struct kfk_field *field, void *
 static void get_tagged_fields(struct decoder *dec, const struct kfk_type *type, uint8_t *object)
 {
     for (uint32_t count = get_uvarint32(&dec->in); count > 0 && !dec->in.failed; count--) {
+        count_items(dec, 1);
         uint32_t tag = get_uvarint32(&dec->in);
         struct cursor value = cursor_split(&dec->in, get_uvarint32(&dec->in));
         for (size_t i = 0; i < type->field_count; i++) {
@@ -271,6 +288,7 @@ int kfk_decode(const struct kfk_schema *schema, const struct kfk_type *type, int
     struct decoder dec = {.in = *in,
                           .arena = arena,
                           .bytes_left = bytes_max,
+                          .items_left = KFK_ITEMS_MAX,
                           .version_bit = 1u << version,
                           .flexible = version >= schema->flexible_from,
                           .failure = STI_E_INVALID_ARGUMENT};
@@ -303,7 +321,12 @@ int kfk_decode_request(const struct kfk_schema *schema, int16_t version, struct 
 {
     if (version >= schema->flexible_from) {
         /* The header has no known tagged field. */
-        for (uint32_t count = get_uvarint32(in); count > 0 && !in->failed; count--) {
+        uint32_t count = get_uvarint32(in);
+        if (count > KFK_ITEMS_MAX && count <= in->left) {
+            *request = NULL;
+            return STI_E_MESSAGE_TOO_LARGE;
+        }
+        for (; count > 0 && !in->failed; count--) {
             get_uvarint32(in);
             cursor_copy(in, NULL, get_uvarint32(in));
         }

@@ -9,6 +9,7 @@
 
 #include "../members.h"
 #include "../messages.h"
+#include "lib/base/encoding.h"
 
 static struct net_arena arena;
 
@@ -241,6 +242,33 @@ static void memory_is_limited(void **state)
         kfk_decode(schema, schema->request, 1, &again, &arena, rows_len + 100, &request), STI_OK);
 }
 
+/* Items of arrays and tagged fields count together. Zeros are empty names, and empty tags. */
+static void items_are_limited(void **state)
+{
+    (void)state;
+    static uint8_t bytes[8 + 2 * KFK_ITEMS_MAX + 8];
+    void *request;
+    for (uint32_t extra = 0; extra < 2; extra++) {
+        const struct kfk_schema *schema = &kfk_schema_metadata;
+        int expected = extra == 0 ? STI_OK : STI_E_MESSAGE_TOO_LARGE;
+        uint32_t count = KFK_ITEMS_MAX + extra;
+        memset(bytes, 0, sizeof bytes);
+        store_be32(bytes, count);
+        struct cursor in = cursor_of_bytes(bytes, sizeof bytes);
+        assert_int_equal(kfk_decode(schema, schema->request, 1, &in, &arena, UINT64_MAX, &request),
+                         expected);
+
+        schema = &kfk_schema_list_groups; /* version 3 has only tagged fields */
+        const uint8_t varint[] = {(uint8_t)(count | 0x80), (uint8_t)(count >> 7 | 0x80),
+                                  (uint8_t)(count >> 14), 0};
+        memcpy(bytes, varint, sizeof varint);
+        struct cursor body = cursor_of_bytes(bytes, sizeof bytes), header = body;
+        assert_int_equal(kfk_decode(schema, schema->request, 3, &body, &arena, 4096, &request),
+                         expected);
+        assert_int_equal(kfk_decode_request(schema, 3, &header, &arena, 4096, &request), expected);
+    }
+}
+
 /* Give each field of the version a value that is not its default, and each array two items. */
 static void fill(const struct kfk_type *type, int16_t version, uint8_t *object)
 {
@@ -333,6 +361,7 @@ int main(void)
         cmocka_unit_test_teardown(a_long_string_is_not_cut, free_arena),
         cmocka_unit_test_teardown(unknown_tags_are_skipped, free_arena),
         cmocka_unit_test_teardown(memory_is_limited, free_arena),
+        cmocka_unit_test_teardown(items_are_limited, free_arena),
         cmocka_unit_test_teardown(every_message_in_every_version, free_arena),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
