@@ -348,13 +348,15 @@ bool quota_take(struct quota *q, const struct sti_request *request, enum quota_k
                 uint64_t amount, uint64_t now_us, struct quota_refusal *refusal)
 {
     struct bucket b;
-    if (sti_request_delays(request)) {
+    bool delays = sti_request_delays(request);
+    if (delays && kind == QUOTA_REQUESTS) {
         quota_charge(q, request, kind, amount, now_us);
         return true;
     }
+    uint64_t overdraft_ns = delays ? (uint64_t)QUOTA_OVERDRAFT_MS * 1000000u : 0;
     for (enum quota_by by = 0; by < QUOTA_BYS; by++) {
         if (bucket_lock(q, request, kind, by, now_us, &b)) {
-            if (bucket_empty(&b, kind)) {
+            if (b.entity->full_ns[kind] >= b.now_ns + b.window_ns + overdraft_ns) {
                 bucket_refuse(&b, by, kind, now_us, refusal);
                 pthread_mutex_unlock(&b.shard->mu);
                 sti_metric_add(q->throttled[by][kind], 1);
@@ -363,7 +365,7 @@ bool quota_take(struct quota *q, const struct sti_request *request, enum quota_k
             pthread_mutex_unlock(&b.shard->mu);
         }
     }
-    if (amount > 0) {
+    if (amount > 0 || delays) {
         quota_charge(q, request, kind, amount, now_us);
     }
     return true;

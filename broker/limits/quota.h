@@ -40,7 +40,12 @@ enum quota_kind {
 
 enum quota_by { QUOTA_CLIENT_ID = 0, QUOTA_PRINCIPAL = 1, QUOTA_BYS = 2 };
 
-enum { QUOTA_SHARDS = 64, QUOTA_NAME_MAX = 255, QUOTA_DEBT_MAX_MS = 86400000 };
+enum {
+    QUOTA_SHARDS = 64,
+    QUOTA_NAME_MAX = 255,
+    QUOTA_DEBT_MAX_MS = 86400000,
+    QUOTA_OVERDRAFT_MS = 1000
+};
 
 /* One row of broker.quotas. */
 struct quota_rule {
@@ -107,7 +112,8 @@ int quota_store(struct quota *q, struct quota_stored *rows, size_t count, struct
 int quota_check(const struct quota_conf *conf, struct sti_err *err);
 
 /* Check the quotas of the request's client ID and principal, then charge `amount` to both. A
- * request with STI_REQUEST_DELAY is never refused; it gets a delay, also from quota_charge.
+ * request with STI_REQUEST_DELAY gets a delay, also from quota_charge. It is refused only by a
+ * quota of bytes that is overdrawn by QUOTA_OVERDRAFT_MS: a new connection does not evade a delay.
  * @return false if one is exceeded; `refusal` is then filled, and nothing is charged */
 bool quota_take(struct quota *q, const struct sti_request *request, enum quota_kind kind,
                 uint64_t amount, uint64_t now_us, struct quota_refusal *refusal);

@@ -126,21 +126,28 @@ class Produce(Case):
                 (too_large, (10, -1)), (numbered(third, 11), (59, -1)), (numbered(third, 10), (0, 8))]:  # but skips no refused batch
             self.assertEqual(pick(self.produce(data), "error_code", "base_offset"), expected)
 
-    def test_a_quota_delays_and_never_refuses(self):
+    def test_a_quota_delays_also_new_connections(self):
         config = self.path("quota.cfg")
         with open(config, "w", encoding="utf-8") as file:
             file.write(harness.read(harness.CONFIG).decode().replace(
                 "broker: {", 'broker: { quotas: ( { client_id = "test"; produce_bytes_per_s = 1; fetch_bytes_per_s = 1; } );', 1))
         self.begin(config=config)
-        for offset in range(2):  # the second connection is over the quota from its start
-            with kafka_wire.Connection(self.server.kafka) as wire:
-                answer = wire.call("Produce", 9, **self.produce_fields(batch([bytes(9000)])))
-                self.assertEqual(pick(answer["responses"][0]["partition_responses"][0], "error_code", "base_offset"), (0, offset))
-                self.assertGreater(answer["throttle_time_ms"], HOUR_MS)
+        with kafka_wire.Connection(self.server.kafka) as wire:
+            answer = wire.call("Produce", 9, **self.produce_fields(batch([bytes(9000)])))
+            self.assertEqual(pick(answer["responses"][0]["partition_responses"][0], "error_code", "base_offset"), (0, 0))
+            self.assertGreater(answer["throttle_time_ms"], HOUR_MS)
         answer = self.wire.call("Fetch", 12, **self.fetch_fields({}))
         self.assertEqual(len(records_of(answer["responses"][0]["partitions"][0]["records"])), 1)
         self.assertGreater(answer["throttle_time_ms"], HOUR_MS)
-        self.assertEqual(self.server.stop(), 0)
+
+        with kafka_wire.Connection(self.server.kafka) as writer, kafka_wire.Connection(self.server.kafka) as reader:
+            writer.send("Produce", 9, **self.produce_fields(batch([b"waits"])))
+            reader.send("Fetch", 12, **self.fetch_fields({}))
+            for quota in ("produce", "fetch"):
+                harness.until("the request is tried again", lambda quota=quota: self.server.metric(
+                    f'streamit_quota_throttled_total{{quota="{quota}_bytes_per_s"}}') > 3)
+            self.assertEqual(self.server.stop(), 0)
+            self.assertEqual([writer.is_closed(), reader.is_closed()], [True, True])
 
 
 class Fetch(Case):
