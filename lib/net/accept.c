@@ -9,6 +9,9 @@
  * If neither exists, or the address has connections_per_address_max connections, the new connection
  * is opened with `refusal` set, so that the protocol can send an error.
  *
+ * The same happens when all listeners together have all_connections_max. A listener may always have
+ * a sixteenth of that number, so a crowd on one listener cannot close another.
+ *
  * When the process has no file descriptor left, an idle connection is evicted. If there is none, a
  * spare descriptor is used to accept the connection and close it, because the listener would
  * otherwise stay readable.
@@ -170,9 +173,9 @@ static bool evict_crowded(struct net_loop *loop, const struct net_address *addre
 }
 
 /* Make room for a new connection. @return false if no other one may be evicted */
-static bool evict_for(const struct net_conn *conn)
+static bool evict_for(const struct net_conn *conn, uint64_t max)
 {
-    uint64_t count, max = conn->net->conf.connections_max;
+    uint64_t count;
     const struct net_address *busiest = busiest_address(conn, &count);
     if (count > max / 16 && evict_idle_of(conn->loop, busiest)) {
         return true;
@@ -185,18 +188,31 @@ static bool evict_for(const struct net_conn *conn)
 
 /* ---- accept ---------------------------------------------------------------------------------- */
 
+/* The connections that may be open now, of which there are `count`. */
+static uint64_t connections_max(const struct net_conf *conf, uint64_t count)
+{
+    uint64_t max = conf->connections_max > 0 ? conf->connections_max : UINT64_MAX;
+    uint64_t all = 0;
+    for (size_t i = 0; conf->all_connections != NULL && i < STI_METRIC_SHARDS; i++) {
+        all += __atomic_load_n(&conf->all_connections->cells[i].value, __ATOMIC_RELAXED);
+    }
+    bool crowded = (int64_t)all > conf->all_connections_max;
+    return crowded ? MIN(max, MAX(count - 1, conf->all_connections_max / 16 + 1)) : max;
+}
+
 void net_accept_admit(struct net_task *task)
 {
     struct net_conn *conn = STI_CONTAINER_OF(task, struct net_conn, task);
     struct net_loop *loop = conn->loop;
     struct net *net = conn->net;
     uint64_t count = atomic_fetch_add(&net->connections, 1) + 1;
+    sti_metric_add(net->conf.all_connections, 1);
+    uint64_t max = connections_max(&net->conf, count);
     list_push_back(&loop->conns, &conn->loop_node);
     if (!address_enter(conn)) {
         conn->refusal = "the node takes no more connections from this address";
         (void)atomic_fetch_add(&net->refused_address, 1);
-    } else if (net->conf.connections_max > 0 && count > net->conf.connections_max &&
-               !evict_for(conn)) {
+    } else if (count > max && !evict_for(conn, max)) {
         conn->refusal = "the node takes no more connections";
         net_signal(net, loop, SIGNAL_EVICT); /* other loops can make room for the next one */
         (void)atomic_fetch_add(&net->refused, 1);

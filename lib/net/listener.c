@@ -5,6 +5,7 @@
 #include <sys/param.h>
 #include <sys/resource.h>
 
+#include "net.h"
 #include "streamit/broker.h"
 
 enum {
@@ -31,20 +32,27 @@ void net_listener_memory_init(struct ledger *ledger, char names[2][NET_OPTION_NA
                                                 .share = share});
 }
 
-uint32_t net_listener_connections_max(const struct sti_host *host, int64_t most)
+void net_listener_limit(const struct sti_host *host, int64_t most, struct net_conf *conf)
 {
     struct rlimit files;
-    if (most == 0 || getrlimit(RLIMIT_NOFILE, &files) != 0 || files.rlim_cur == RLIM_INFINITY ||
-        (uint64_t)most <= files.rlim_cur / 100 * FILES_PERCENT) {
-        return (uint32_t)most;
+    conf->connections_max = (uint32_t)most;
+    if (most == 0 || getrlimit(RLIMIT_NOFILE, &files) != 0) {
+        return;
     }
-    uint32_t fit = (uint32_t)(files.rlim_cur * FILES_PERCENT / 100);
+    uint32_t fit = (uint32_t)(MIN(files.rlim_cur, UINT32_MAX) * FILES_PERCENT / 100);
+    conf->all_connections_max = fit;
+    conf->all_connections =
+        host->metric(host->ctx, STI_METRIC_GAUGE, "streamit_client_connections", NULL,
+                     "Open connections of all listeners that limit their number");
+    if (most <= fit) {
+        return;
+    }
+    conf->connections_max = fit;
     sti_log(host, STI_LOG_INFO, "connections_limited",
             "connections_max is too high for the limit of open files of the process: using a lower "
             "limit",
             STI_F_INT("connections_max", most), STI_F_UINT("open_files_max", files.rlim_cur),
             STI_F_UINT("connections", fit));
-    return fit;
 }
 
 uint32_t net_listener_offers(const struct tls_conf *tls)

@@ -6,6 +6,8 @@
 #include "lib/tls/tls.h"
 #include "streamit/plugin.h"
 
+struct net_conf;
+
 enum { NET_OPTION_NAME_SIZE = 160 };
 
 /* Initialize the ledger for the options memory_bytes_max and memory_bytes_per_client_max. A share
@@ -14,9 +16,9 @@ enum { NET_OPTION_NAME_SIZE = 160 };
 void net_listener_memory_init(struct ledger *ledger, char names[2][NET_OPTION_NAME_SIZE],
                               const struct sti_host *host, uint64_t total, uint64_t share);
 
-/* The option connections_max, reduced so that enough file descriptors remain for other uses.
- * 0: no limit. */
-uint32_t net_listener_connections_max(const struct sti_host *host, int64_t most);
+/* Set the limits on connections from the option connections_max, so that all listeners together
+ * leave enough file descriptors for other uses. 0: no limit. */
+void net_listener_limit(const struct sti_host *host, int64_t most, struct net_conf *conf);
 
 /* The ways of authentication (STI_OFFERS_*) that these options allow. */
 uint32_t net_listener_offers(const struct tls_conf *tls);

@@ -149,7 +149,9 @@ struct net_conf {
     const char *thread_name; /* at most 13 characters; the index of the loop is appended */
     uint32_t loops;          /* at least 1 */
     uint32_t connections_max, connections_per_address_max; /* see accept.c */
-    uint64_t memory_bytes_max;                             /* the budget of all connections */
+    struct sti_metric *all_connections; /* NULL, or their number in all listeners of the process */
+    uint32_t all_connections_max;
+    uint64_t memory_bytes_max;     /* the budget of all connections */
     uint64_t connection_bytes_max; /* the part of the budget that one connection may hold */
     uint32_t idle_ms;              /* an idle connection is drained after this time */
     /* A connection is closed if its queued output does not move for this time, and is drained if it

@@ -77,10 +77,9 @@ static void on_auth(void *arg, const struct sti_binding *binding)
 static int listen_for_clients(struct kfk_listener *listener, int *port, struct sti_err *err)
 {
     const struct kfk_conf *conf = listener->conf;
-    const struct net_conf net = {
+    struct net_conf net = {
         .thread_name = "kafka",
         .loops = (uint32_t)conf->poller_threads,
-        .connections_max = net_listener_connections_max(listener->host, conf->connections_max),
         .connections_per_address_max = (uint32_t)conf->connections_per_address_max,
         .memory_bytes_max = (uint64_t)conf->memory_bytes_max,
         .connection_bytes_max = (uint64_t)conf->memory_bytes_max / CONNECTION_PART,
@@ -89,6 +88,7 @@ static int listen_for_clients(struct kfk_listener *listener, int *port, struct s
         .loop_share_percent = (uint32_t)conf->loop_share_percent,
         .handshake_ms = (uint32_t)conf->stall_timeout_ms,
         .tls = listener->tls};
+    net_listener_limit(listener->host, conf->connections_max, &net);
     int rc = net_new(listener->host, &net, &kfk_protocol, listener, &listener->net, err);
     return rc == STI_OK ? net_listen(listener->net, conf->host, port, err) : rc;
 }
@@ -188,8 +188,8 @@ static const struct sti_option *const options[] = {
         "Fetch requests return no records. One response is always sent. 0: no limit."),
     INT(connections_max, "15000", 0, 1 << 20, NULL,
         "Limit on open connections. Beyond it, idle connections are closed; if there are none, the "
-        "new one is. Never more than three quarters of the open files that the process may have. "
-        "0: no limit."),
+        "new one is. All listeners together get at most three quarters of the open files of the "
+        "process. 0: no limit."),
     INT(connections_per_address_max, "0", 0, 1 << 20, NULL,
         "Limit on open connections per client address. 0: no limit."),
     INT(connection_idle_ms, "600000", 0, 86400000, "ms",

@@ -14,6 +14,7 @@ sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), ".."
 
 import harness  # noqa: E402
 import http2  # noqa: E402
+import kafka_wire  # noqa: E402
 from grpc_client import Client, grpc, pb  # noqa: E402
 
 SERVICE = "/streamit.v1.StreamIt/"
@@ -394,7 +395,7 @@ class Connections(Hostile):
 class FewFiles(Hostile):
     """No file left for one more connection: the node neither spins nor stays deaf."""
 
-    files_max = 160
+    files_max = 240
 
     def test_exhausted(self):
         with self.attack():
@@ -403,7 +404,9 @@ class FewFiles(Hostile):
                 for _ in range(400):
                     with contextlib.suppress(OSError):
                         stack.enter_context(http2.Wire(self.host.server, timeout=2))
-                self.assertLess(self.files(), self.files_max * 0.95, "some are left for the log")
+                for _ in range(100):  # the other listener still serves, but gets no three quarters of its own
+                    stack.enter_context(kafka_wire.Connection(self.host.kafka)).call("ApiVersions", 0)
+                harness.until("some files are left for the log", lambda: self.files() < self.files_max * 0.95)
                 self.visible(self.host, "connections take the files that a listener may have")
                 began, cpu = time.monotonic(), cpu_s(self.pid)
                 time.sleep(1)  # the interval of the measurement

@@ -330,8 +330,8 @@ static int start(void *self, struct sti_err *err)
     int port = (int)listener->conf->gsv.port;
     int rc = gsv_start(listener->gsv, err);
     if (rc == STI_OK) {
-        listener->h2_conf.net.connections_max =
-            net_listener_connections_max(listener->host, listener->conf->gsv.connections_max);
+        net_listener_limit(listener->host, listener->conf->gsv.connections_max,
+                           &listener->h2_conf.net);
         rc = h2_new(listener->host, &listener->h2_conf, &events, listener, &listener->h2, err);
     }
     if (rc == STI_OK) {
