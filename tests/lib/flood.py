@@ -117,6 +117,9 @@ class Connection:
     def done(self):
         return self.closed or (self.exhausted and not self.open)
 
+    def close(self):
+        self.wire.close(reset=True)
+
     def _begin(self):
         """Begin the next call. Returns its stream, or None."""
         if len(self.open) >= self.settings.get(http2.MAX_CONCURRENT_STREAMS, 100):

@@ -34,7 +34,7 @@ class Closed(ConnectionError):
     """The server closed the connection instead of answering."""
 
 
-@dataclass
+@dataclass(eq=False)
 class Field:
     name: str
     kind: str  # a type of the tables; INT32S and STRINGS become ARRAY

@@ -149,39 +149,48 @@ def shapes(method):
     return out + (batch_shapes(method) if method.name.startswith("Produce") else [])
 
 
-def other_user(pipe, parents_pipe, rounds):
-    """The process of the other user. For each node that it gets from the pipe, it works until the next message."""
-    parents_pipe.close()
-    small = batch(10, 100)
+class OtherUser:
+    errors = (AssertionError, grpc.RpcError)
 
-    def work(caller, records):
-        row = caller.call("Produce", partitions=[{"topic": "shop", "batch": records}]).partitions[0]
+    def __init__(self, server, ca, token):
+        self.caller = Caller(server, grpc_client.OWN_CONNECTION, grpc.ssl_channel_credentials(ca))
+        self.caller.token, self.close = token, self.caller.close
+
+    def work(self, records):
+        row = self.caller.call("Produce", partitions=[{"topic": "shop", "batch": records}]).partitions[0]
         assert not row.HasField("error"), f"Produce: {row.error}"
         offset = row.base_offset
-        row = caller.call("Fetch", partitions=[{"topic": "shop", "offset": offset}]).partitions[0]
+        row = self.caller.call("Fetch", partitions=[{"topic": "shop", "offset": offset}]).partitions[0]
         assert len(row.batches) == len(records), f"Fetch: {row.error}"
-        row = caller.call("CommitOffsets", group="shop", partitions=[{"topic": "shop", "offset": row.next_offset}]).partitions[0]
+        row = self.caller.call("CommitOffsets", group="shop", partitions=[{"topic": "shop", "offset": row.next_offset}]).partitions[0]
         assert not row.HasField("error"), f"CommitOffsets: {row.error}"
 
-    callers = {}
+
+def other_user(pipe, parents_pipe, rounds, slowest):
+    """The process of the other user. A job from the pipe is a class like OtherUser, and its arguments. It works until the next message."""
+    parents_pipe.close()
+    small = batch(10, 100)
+    users = {}
     while job := pipe.recv():
-        server, ca, token = job
-        if job not in callers:
-            for caller in callers.values():
-                caller.close()
-            callers = {job: Caller(server, grpc_client.OWN_CONNECTION, grpc.ssl_channel_credentials(ca))}
-            callers[job].token = token
+        if job not in users:
+            for user in users.values():
+                user.close()
+            users = {job: job[0](*job[1:])}
         errors = []
-        last = False
+        last, slowest.value = False, 0
         while not last:
             last = pipe.poll(0 if MEASURE else 0.005)
+            begin = time.monotonic()
             try:
-                work(callers[job], STORED_BATCH if last else small)
-            except (AssertionError, grpc.RpcError) as error:
+                users[job].work(STORED_BATCH if last else small)
+            except users[job].errors as error:
                 errors.append(error.details() if isinstance(error, grpc.RpcError) else str(error))
+            slowest.value = max(slowest.value, time.monotonic() - begin)
             rounds.value += 1
         pipe.recv()
         pipe.send(errors[:1])
+    for user in users.values():
+        user.close()
 
 
 class Other:
@@ -189,9 +198,9 @@ class Other:
 
     def __init__(self):
         context = multiprocessing.get_context("fork")  # before gRPC has threads
-        self.counter = context.RawValue("q")
+        self.counter, self.slowest = context.RawValue("q"), context.RawValue("d")
         self.pipe, theirs = context.Pipe()
-        self.process = context.Process(target=other_user, args=(theirs, self.pipe, self.counter), daemon=True)
+        self.process = context.Process(target=other_user, args=(theirs, self.pipe, self.counter, self.slowest), daemon=True)
         self.process.start()
         theirs.close()
 
@@ -255,11 +264,12 @@ def body_of(method, shape, size):
 
 
 class Target:
-    """A new node with its users and topics."""
+    """A new node with its users and topics. A subclass for another protocol replaces `settings`, `other_job`, `body`, `plan`, `calls`
+    and `connect`."""
 
     def __init__(self, test):
         self.serial = itertools.count()
-        self.node = test.secured(*(f"{key}={value}" for key, value in SETTINGS.items())).start()
+        self.node = test.secured(*(f"{key}={value}" for key, value in self.settings().items())).start()
         self.tls = test.ca.context()
         self.tls.set_alpn_protocols(["h2"])
         self.admin = admin = test.caller(self.node).login("admin")
@@ -272,11 +282,19 @@ class Target:
             admin.call("CreateTopic", name=topic, partitions=partitions)
         admin.call("Produce", partitions=[{"topic": "eve", "batch": STORED_BATCH}])
         harness.until("groups work", lambda: admin.code("CommitOffsets", group="eve", partitions=[{"topic": "eve", "offset": 0}]) == "OK")
-        self.job = (self.node.server, harness.read(test.ca.file), self.tokens["shop"])
+        self.job = self.other_job(test)
         OTHER.start(self.job)
         OTHER.wait_rounds(10)
         test.assertEqual(OTHER.stop(), [])
         self.memory_before = self.memory()
+
+    def settings(self):
+        return SETTINGS
+
+    def other_job(self, test):
+        return OtherUser, self.node.server, harness.read(test.ca.file), self.tokens["shop"]
+
+    body = staticmethod(body_of)
 
     def close(self):
         self.admin.close()
@@ -340,7 +358,7 @@ class Target:
         errors = OTHER.stop()  # the calls are still open
         growth = self.memory() - self.memory_before
         for connection in connections:
-            connection.wire.close(reset=True)
+            connection.close()
         return growth, errors, sum(c.begun for c in connections)
 
     def measure(self, calls, reading):
@@ -356,14 +374,14 @@ class Target:
         return sorted(parts)[1], max(growths), sum(errors, []), sum(begun)
 
     def flood(self, calls, reading):
-        """Send the calls, until all have ended or the node takes and sends no more. A slow machine can only make the flood weaker.
-        Returns the results of `finish`, with the largest growth."""
+        """Send the calls, until all have ended or the node no longer takes, sends or grows. A slow machine can only make the flood
+        weaker. Returns the results of `finish`, with the largest growth."""
         connections = self.connect(calls, reading)
         OTHER.start(self.job)
         most, moved_at, rounds = 0, time.monotonic(), OTHER.rounds
         while busy := [c for c in connections if not c.done]:
-            most = max(most, self.memory())
-            if any([c.step() for c in busy]):
+            before, most = most, max(most, self.memory())
+            if any([c.step() for c in busy]) or most > before:
                 moved_at, rounds = time.monotonic(), OTHER.rounds
             elif OTHER.rounds >= rounds + 3 and time.monotonic() > moved_at + 0.03:
                 break
@@ -375,15 +393,16 @@ class Target:
 
 
 class FloodCase(Case):
+    target_class = Target
     sent_bytes_max = math.inf  # a flood that sends more is left out, and named in the table
 
     def run_on_one_node(self, floods):
         """Print a row for each flood. Returns what was wrong."""
-        target, wrong, reported = Target(self), [], GROWTH_MAX
+        target, wrong, reported = self.target_class(self), [], GROWTH_MAX
         plans = {key: target.plan(*key) for key in dict.fromkeys(row[:3] for row in floods)}  # first: a flood can change the answers
         for row in floods:
             plan = plans[row[:3]]
-            if plan.count * len(body_of(row.method, row.shape, plan.size)) > self.sent_bytes_max:
+            if plan.count * len(target.body(row.method, row.shape, plan.size)) > self.sent_bytes_max:
                 print(f"{row!s:72} {plan.size:8} left out")
                 continue
             calls = target.calls(row.method, row.shape, *(plan._replace(count=sys.maxsize) if MEASURE else plan))
@@ -393,13 +412,13 @@ class FloodCase(Case):
                 reported = growth + MB  # the node keeps freed memory, so later floods are not to blame for it
                 faults.append(f"the node has grown by {growth / MB:.1f} MB, over {GROWTH_MAX / MB:.1f} MB")
             rate = [f"{part:6.0%}"] if MEASURE else []
-            print(f"{row!s:72} {plan.size:8} {begun:6} {growth / MB:7.1f}", *rate, *faults, flush=True)
+            print(f"{row!s:72} {plan.size:8} {begun:6} {growth / MB:7.1f} {OTHER.slowest.value * 1000:6.0f}", *rate, *faults, flush=True)
             wrong += [f"{row}: {fault}" for fault in faults]
         self.assertEqual(target.close(), 0)
         return wrong
 
     def check(self, floods, node_of=lambda row: row.method.name):
-        print(f"\n{'flood':72} {'size':>8} {'calls':>6} {'MB':>7}" + "   rate" * MEASURE)
+        print(f"\n{'flood':72} {'size':>8} {'calls':>6} {'MB':>7} {'ms':>6}" + "   rate" * MEASURE)
         floods = [row for row in floods if re.search(ONLY, str(row))]
         wrong = [line for _, rows in itertools.groupby(floods, node_of) for line in self.run_on_one_node(list(rows))]
         if wrong:
