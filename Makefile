@@ -15,6 +15,8 @@ FUZZ_S    ?= 60
 # Seeds of `make chaos`.
 SEEDS      ?= 20
 FIRST_SEED ?= 1
+# Its clients: libstreamit (grpc), librdkafka (kafka), or both in turn.
+CLIENTS    ?= grpc kafka
 # Extra arguments for bench/run.py, e.g. BENCH_ARGS='--dir /data --priority'.
 BENCH_ARGS ?=
 # Extra arguments for ctest, e.g. CTEST_ARGS='-R roundtrip'.
@@ -76,8 +78,10 @@ fuzz: deps-build deps-lint ## run the fuzzers, FUZZ_S=60 seconds each
 demo: build deps-python ## kill nodes of a cluster under load: no record is lost (1 min)
 	@STREAMIT_BUILD=$(BUILD) tools/demo.py
 
-chaos: build-all ## random faults on three nodes (SEEDS=20, FIRST_SEED=1)
-	@STREAMIT_BUILD=$(BUILD) STREAMIT_SEEDS=$(SEEDS) STREAMIT_FIRST_SEED=$(FIRST_SEED) tests/chaos/test_cluster.py
+chaos: build-all ## random faults on three nodes (SEEDS=20, FIRST_SEED=1, CLIENTS='grpc kafka')
+	@for clients in $(CLIENTS); do \
+	    STREAMIT_BUILD=$(BUILD) STREAMIT_CLIENTS=$$clients STREAMIT_SEEDS=$(SEEDS) STREAMIT_FIRST_SEED=$(FIRST_SEED) \
+	    tests/chaos/test_cluster.py || exit; done
 
 # Other systems and perf are optional: without them their rows say so.
 bench: build-all deps-bench ## measure speed (12 min; BENCH_QUICK=1: 1 min)

@@ -8,3 +8,8 @@ streamit_scripts(chaos disk_full LABELS chaos slow TIMEOUT 3600)
 # These use tests/lib/faultfs, which replaces the same calls as the sanitizers.
 streamit_scripts(chaos power LABELS chaos release TIMEOUT 3600)
 streamit_scripts(chaos io_errors LABELS chaos release slow TIMEOUT 3600)
+
+foreach(name cluster groups)
+  streamit_test(chaos_${name}_kafka LABELS chaos kafka full TIMEOUT 3600
+    COMMAND env STREAMIT_CLIENTS=kafka /usr/bin/python3 ${CMAKE_CURRENT_SOURCE_DIR}/test_${name}.py)
+endforeach()

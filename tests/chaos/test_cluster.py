@@ -1,10 +1,11 @@
 #!/usr/bin/python3
 """Three nodes under load, and faults from a seed; afterwards the history of all clients is checked, and the replicas are compared.
 
-    make chaos SEEDS=20 [FIRST_SEED=1]
+    make chaos SEEDS=20 [FIRST_SEED=1] [CLIENTS=kafka]
 
 A seed decides which faults come, in which order, to which node and for how long. Real processes do not repeat exactly, but a seed that
 fails often fails again; how to run it again is printed. STREAMIT_KEEP=failed keeps logs and data of the seeds that failed.
+With STREAMIT_CLIENTS=kafka the clients are librdkafka's, and otherwise libstreamit's.
 """
 
 import os
@@ -17,14 +18,18 @@ sys.path.insert(0, os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(
 
 import faults  # noqa: E402
 import harness  # noqa: E402
-from cluster_load import LoadCase  # noqa: E402
+from cluster_load import Load, LoadCase  # noqa: E402
+from kafka_load import KafkaLoad  # noqa: E402
 
 SEEDS = int(os.environ.get("STREAMIT_SEEDS") or (20 if harness.FULL else 2))
 FIRST = int(os.environ.get("STREAMIT_FIRST_SEED") or 1)
+CLIENTS = os.environ.get("STREAMIT_CLIENTS") or "grpc"
 FAULTS = 4
 
 
 class Chaos(LoadCase):
+    load_class = {"grpc": Load, "kafka": KafkaLoad}[CLIENTS]
+
     def __init__(self, method="test_seed", seed=FIRST):
         super().__init__(method)
         self.seed = seed
@@ -50,7 +55,8 @@ class Chaos(LoadCase):
             gap = load.longest_gap(since)
             self.settle(cluster, load)
         except BaseException as error:
-            print(f"{story}: FAILED. Again: make chaos FIRST_SEED={self.seed} SEEDS=1\n{error!r:.2000}", file=sys.stderr, flush=True)
+            print(f"{story}: FAILED. Again: make chaos FIRST_SEED={self.seed} SEEDS=1 CLIENTS={CLIENTS}\n{error!r:.2000}",
+                  file=sys.stderr, flush=True)
             raise
         history = load.history
         print(f"{story}: {len(history.acked)} records acknowledged, 0 lost, {len(history.unknown)} with an unknown outcome, "

@@ -5,6 +5,7 @@ what was produced.
     STREAMIT_SEEDS=20 STREAMIT_FIRST_SEED=1 tests/chaos/test_groups.py
 
 Every record is processed. One is processed twice only if a member died, or was removed, before it had committed it.
+With STREAMIT_CLIENTS=kafka the group is a classic one, and its members and the producer are librdkafka's.
 """
 
 import os
@@ -16,11 +17,14 @@ import time
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(__file__))), "lib"))
 
 import harness  # noqa: E402
+import kafka_load  # noqa: E402
+import kafka_member  # noqa: E402
 from cluster import ClusterCase  # noqa: E402
 from group_member import Worker, wait_settled, wrong  # noqa: E402
 
 SEEDS = int(os.environ.get("STREAMIT_SEEDS") or (20 if harness.FULL else 1))
 FIRST = int(os.environ.get("STREAMIT_FIRST_SEED") or 1)
+CLIENTS = os.environ.get("STREAMIT_CLIENTS") or "grpc"
 STEPS, PARTITIONS, SESSION_MS = 12, 8, 3000
 
 
@@ -69,8 +73,11 @@ KINDS = [name for name in vars(Faults) if not name.startswith("_")]
 
 
 class Chaos(ClusterCase):
+    def new_worker(self, cluster):
+        return Worker(cluster, "g", ["t"], session_ms=SESSION_MS)
+
     def worker(self, cluster):
-        worker = Worker(cluster, "g", ["t"], session_ms=SESSION_MS)
+        worker = self.new_worker(cluster)
         self.workers.append(worker)
         self.addCleanup(worker.crash)
         return worker
@@ -87,7 +94,7 @@ class Chaos(ClusterCase):
             self.produced += 100
 
     def one_seed(self, seed):
-        rng = random.Random(seed)
+        self.seed, rng = seed, random.Random(seed)
         kinds = rng.choices(KINDS, k=STEPS)
         print(f"seed {seed}: {', '.join(kinds)}", file=sys.stderr, flush=True)
         self.workers, self.errors, self.produced, self.stopping = [], [], 0, threading.Event()
@@ -127,6 +134,24 @@ class Chaos(ClusterCase):
             self.one_seed(seed)
             self.doCleanups()
             self.setUp()
+
+
+class KafkaChaos(Chaos):
+    def new_worker(self, cluster):
+        return kafka_member.Worker(cluster, "g", ["t"], SESSION_MS, "range" if self.seed % 2 else "cooperative-sticky")
+
+    def produce(self, cluster):
+        producer = kafka_load.idempotent_producer(cluster)
+        while not self.stopping.wait(0.05):
+            for i in range(self.produced, self.produced + 20):
+                producer.produce("t", b"%d" % i, partition=i % PARTITIONS, on_delivery=lambda error, _: error and self.errors.append(error))
+            self.produced += 20
+            producer.poll(0)
+        producer.flush()
+
+
+def load_tests(loader, *_):
+    return loader.loadTestsFromTestCase({"grpc": Chaos, "kafka": KafkaChaos}[CLIENTS])
 
 
 if __name__ == "__main__":

@@ -167,6 +167,8 @@ class Load:
 
 
 class LoadCase(ClusterCase):
+    load_class = Load
+
     def loaded(self, *config, **kwargs):
         """A cluster under load."""
         cluster = self.cluster(**kwargs).start()
@@ -177,7 +179,7 @@ class LoadCase(ClusterCase):
         cluster.wait_formed()
         self.assertIsNotNone(cluster.ask("create-topic", "--name", "t", "--partitions", 3, "--replication", 3, *config))
         cluster.wait_in_sync("t")
-        load = Load(cluster, "t", 3).start()
+        load = self.load_class(cluster, "t", 3).start()
         self.addCleanup(load.close)
         load.wait_acked()
         return load
