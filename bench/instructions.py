@@ -6,6 +6,7 @@ at a time. A batch has ten records of 100 bytes. The counts hardly depend on oth
 a timing cannot. Only instructions in user space are counted. Needs valgrind.
 """
 
+import glob
 import os
 import re
 import subprocess
@@ -41,12 +42,22 @@ def instructions(node, folder, work, client):
         return int(re.search(r"^summary: (\d+)", file.read(), re.M).group(1)) / COUNT
 
 
+def config_for(build, folder):
+    """etc/standalone.cfg on free ports, without the Kafka listener if the build is older than that plugin."""
+    with open(os.path.join(ROOT, "etc", "standalone.cfg"), encoding="utf-8") as file:
+        text = re.sub(r"\bport = \d+", "port = 0", file.read())
+    if not glob.glob(os.path.join(build, "lib*", "**", "transport_kafka.so"), recursive=True):
+        text = re.sub(r"transport_kafka: \{.*?\};", "", text, flags=re.S)
+    with open(os.path.join(folder, "node.cfg"), "w", encoding="utf-8") as file:
+        file.write(text)
+    return file.name
+
+
 def measure(build):
     """Instructions for each request, by kind."""
     with tempfile.TemporaryDirectory(prefix="streamit-bench-") as folder:
         command = ["valgrind", "-q", "--tool=callgrind", f"--callgrind-out-file={folder}/counts", os.path.join(build, "bin", "streamitd"),
-                   "--config", os.path.join(ROOT, "etc", "standalone.cfg"), "--set", f"node.data_dir={folder}/data",
-                   "--set", "plugins.transport_grpc.port=0", "--set", "plugins.transport_kafka.port=0", "--set", "plugins.metrics_prom.port=0"]
+                   "--config", config_for(build, folder), "--set", f"node.data_dir={folder}/data"]
         with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as node:
             try:
                 ready = next(line for line in node.stderr if '"event":"ready"' in line)
