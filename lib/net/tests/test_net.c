@@ -23,7 +23,7 @@
 #include "lib/tls/tls.h"
 #include "test_host.h"
 
-enum { FOREVER_MS = 3600000, CLIENTS_MAX = 4 };
+enum { FOREVER_MS = 3600000, CLIENTS_MAX = 8 };
 
 struct client {
     int fd;
@@ -89,6 +89,7 @@ static int stop(void **state)
 static struct client *connect_socket(uint32_t from)
 {
     struct sockaddr_in at = {.sin_family = AF_INET, .sin_addr.s_addr = htonl(127u << 24 | from)};
+    assert_true(client_count < CLIENTS_MAX);
     struct client *client = &clients[client_count++];
     *client = (struct client){.fd = socket(AF_INET, SOCK_STREAM, 0)};
     assert_int_equal(bind(client->fd, (struct sockaddr *)&at, sizeof at), 0);
