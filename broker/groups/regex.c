@@ -3,25 +3,50 @@
 
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #define PCRE2_CODE_UNIT_WIDTH 8
 #include <pcre2.h>
 
-/* The limits count PCRE2's backtracking points. */
+/* The limits count points. One point is about the work of trying one simple item of an expression. */
 enum {
-    NAME_LIMIT_FIRST = 16,
     NAME_LIMIT = 1 << 18,
     SEARCH_LIMIT = 1 << 25,
-    POINT_STEPS = 4, /* the steps that one point counts as */
+    NAME_POINTS = 8,             /* for starting a match */
+    ITEM_BYTES_PER_POINT = 8,    /* of an item that is compared with one character */
+    SKIPPED_BYTES_PER_POINT = 8, /* of alternatives that are passed over */
+    FRAME_BYTES_PER_POINT = 256, /* of the state that is saved for backtracking */
+    POINT_STEPS = 4,             /* the steps that one point counts as */
     HEAP_KIB_MAX = 4096
 };
 
 struct grp_regex {
+    const char *text;
     pcre2_code *code;
     pcre2_match_data *data;
     pcre2_match_context *context;
-    uint64_t points;
+    size_t frame_bytes;
+    size_t pos; /* of the last item that was tried */
+    uint64_t points, points_max;
 };
+
+/* Charge the most that the next item can cost. PCRE2's own limit counts only backtracking, and a
+ * repeated class with a thousand members reads a whole name without any. */
+static int on_item(pcre2_callout_block *block, void *user)
+{
+    struct grp_regex *regex = user;
+    size_t pos = block->pattern_position, len = block->next_item_length, characters = 1;
+    for (const char *c = regex->text + pos; c < regex->text + pos + len && *c != '\0'; c++) {
+        if (*c == '*' || *c == '+' || *c == '{') {
+            characters = 1 + block->subject_length - block->current_position;
+        }
+    }
+    regex->points += 1 + len * characters / ITEM_BYTES_PER_POINT +
+                     (pos > regex->pos ? pos - regex->pos : 0) / SKIPPED_BYTES_PER_POINT +
+                     regex->frame_bytes / FRAME_BYTES_PER_POINT;
+    regex->pos = pos;
+    return regex->points > regex->points_max ? PCRE2_ERROR_CALLOUT : 0;
+}
 
 int grp_regex_new(const char *text, struct grp_regex **out, struct sti_err *err)
 {
@@ -38,7 +63,8 @@ int grp_regex_new(const char *text, struct grp_regex **out, struct sti_err *err)
     }
     regex->code =
         pcre2_compile((PCRE2_SPTR)text, strlen(text),
-                      PCRE2_ANCHORED | PCRE2_ENDANCHORED | PCRE2_NEVER_UTF, &code, &pos, NULL);
+                      PCRE2_ANCHORED | PCRE2_ENDANCHORED | PCRE2_NEVER_UTF | PCRE2_AUTO_CALLOUT,
+                      &code, &pos, NULL);
     if (regex->code == NULL) {
         (void)pcre2_get_error_message(code, reason, sizeof reason);
     } else {
@@ -52,6 +78,10 @@ int grp_regex_new(const char *text, struct grp_regex **out, struct sti_err *err)
     size_t size = 0;
     (void)pcre2_pattern_info(regex->code, PCRE2_INFO_SIZE, &size);
     (void)pcre2_set_heap_limit(regex->context, HEAP_KIB_MAX);
+    (void)pcre2_pattern_info(regex->code, PCRE2_INFO_FRAMESIZE, &regex->frame_bytes);
+    (void)pcre2_set_match_limit(regex->context, NAME_LIMIT);
+    (void)pcre2_set_callout(regex->context, on_item, regex);
+    regex->text = text;
     regex->points = size; /* for the compilation */
     *out = regex;
     return STI_OK;
@@ -69,16 +99,11 @@ void grp_regex_free(struct grp_regex *regex)
 
 int grp_regex_match(struct grp_regex *regex, const char *topic, bool *matches, struct sti_err *err)
 {
-    int result = PCRE2_ERROR_MATCHLIMIT;
-    /* PCRE2 does not report its work. A limit that doubles measures it. */
-    for (uint32_t limit = NAME_LIMIT_FIRST;
-         result == PCRE2_ERROR_MATCHLIMIT && limit <= NAME_LIMIT && regex->points < SEARCH_LIMIT;
-         limit *= 2) {
-        (void)pcre2_set_match_limit(regex->context, limit);
-        result = pcre2_match(regex->code, (PCRE2_SPTR)topic, strlen(topic), 0, 0, regex->data,
+    regex->points += NAME_POINTS;
+    regex->points_max = MIN(regex->points + NAME_LIMIT, (uint64_t)SEARCH_LIMIT);
+    regex->pos = 0;
+    int result = pcre2_match(regex->code, (PCRE2_SPTR)topic, strlen(topic), 0, 0, regex->data,
                              regex->context);
-        regex->points += limit;
-    }
     *matches = result >= 0;
     if (result == PCRE2_ERROR_NOMEMORY) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");

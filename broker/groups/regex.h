@@ -13,7 +13,8 @@
 
 struct grp_regex;
 
-/* Compile an expression for one search. @return STI_OK, STI_E_CONFIG, STI_E_NO_MEMORY */
+/* Compile an expression for one search. `text` is borrowed until grp_regex_free.
+ * @return STI_OK, STI_E_CONFIG, STI_E_NO_MEMORY */
 int grp_regex_new(const char *text, struct grp_regex **out, struct sti_err *err);
 /* NULL is allowed. */
 void grp_regex_free(struct grp_regex *regex);

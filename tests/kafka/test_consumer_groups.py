@@ -114,7 +114,9 @@ class ConsumerGroups(Case):
     def test_regular_expressions(self):
         self.start(a1=1, a1x=1, xa1=1, b=1, **{"a" * 60: 1})
         m = Member(self, "m")
-        for wrong in ("(", r"(a)\1", "a" * 4097, "(a+)+[bc]"):
+        # These backtrack little, but do much in between.
+        slow = ["(?:.|.){1,12}" + item + "[!#]" for item in ("[^" + r"\pZ" * 1300 + "]*+", "(?>" + "|" * 4000 + ")")]
+        for wrong in ("(", r"(a)\1", "a" * 4097, "(a+)+[bc]", *slow):
             self.assertEqual(m.join(subscribed_topic_regex=wrong), 128, wrong)
         regex = r"(?:a|a1|z)\d|__.*|" + "y" * 1000
         self.assertEqual(m.join(subscribed_topic_regex=regex), 0)
