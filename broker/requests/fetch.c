@@ -42,7 +42,10 @@
 
 enum fetch_state { FETCH_RUNNING = 0, FETCH_PARKED = 1 };
 
-enum { INLINE_ROWS_MAX = 16 }; /* the most rows of a fetch that an appending thread may serve */
+enum {
+    INLINE_ROWS_MAX = 16, /* the most rows of a fetch that an appending thread may serve */
+    SKIP_BYTES_MIN = 4096 /* what a read of only empty batches counts as, at least */
+};
 
 /* The broker's part of a struct sti_fetch. It lets a cancellation find the fetch. */
 struct fetch_call_state {
@@ -586,6 +589,26 @@ static int corruption_status(struct brk_partition *part, int64_t offset, struct 
     return STI_E_DATA_LOSS;
 }
 
+/* Remove the empty batches from the read that has just ended. Skipping them counts towards
+ * BRK_FETCH_COPY_MAX. If that is used up without a result, the client gets the last of them, and
+ * so can continue behind it.
+ * @return as brk_fetch_drop_empty; STI_E_WOULD_BLOCK: read on behind them, on the executor */
+static int drop_empty(struct brk_fetch *f, struct brk_fetch_row *row)
+{
+    struct sti_storage_read *op = &f->read;
+    uint64_t cost = MAX(op->bytes, (uint64_t)SKIP_BYTES_MIN);
+    bool is_last = op->next_offset >= op->end_offset ||
+                   (f->bytes == 0 && f->copied + cost >= BRK_FETCH_COPY_MAX);
+    int rc = brk_fetch_drop_empty(op, is_last);
+    if (rc != STI_OK || op->bytes > 0) {
+        f->copied += op->bytes;
+        return rc;
+    }
+    f->copied += cost;
+    row->from = op->next_offset;
+    return STI_E_WOULD_BLOCK;
+}
+
 static void read_done(struct sti_storage_read *op, int status, const struct sti_err *err)
 {
     struct brk_fetch *f = STI_CONTAINER_OF(op, struct brk_fetch, read);
@@ -596,12 +619,7 @@ static void read_done(struct sti_storage_read *op, int status, const struct sti_
     }
     brk_partition_read_end(row->part);
     if (status == STI_OK && row->compacted && op->bytes > 0) {
-        status = brk_fetch_drop_empty(op);
-        f->copied += op->bytes;
-        if (status == STI_OK && op->bytes == 0) { /* read on behind them, on the executor */
-            row->from = op->next_offset;
-            status = STI_E_WOULD_BLOCK;
-        }
+        status = drop_empty(f, row);
     }
     if (status == STI_OK && f->bytes > 0 && f->bytes + op->bytes > fetch_limit(f)) {
         /* The batch exceeds the limit, and only the first one may do that. */

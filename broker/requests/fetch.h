@@ -44,9 +44,9 @@ struct brk_fetch {
 };
 
 /* Replace the slices of a completed read by one copy without the batches that have no records. If
- * no batch is left and the read has reached its end offset, the last one stays, with codec 0.
+ * no batch is left and no other read follows (`is_last`), the last one stays, with codec 0.
  * @return STI_OK; STI_E_NO_MEMORY, STI_E_DATA_LOSS: the slices were released */
-int brk_fetch_drop_empty(struct sti_storage_read *read);
+int brk_fetch_drop_empty(struct sti_storage_read *read, bool is_last);
 
 static inline void row_retry_after(struct sti_fetch_row *row, uint32_t retry_after_ms)
 {

@@ -58,7 +58,7 @@ static void put_empty(uint8_t *to, const uint8_t *from, const struct sti_batch_h
     }
 }
 
-int brk_fetch_drop_empty(struct sti_storage_read *read)
+int brk_fetch_drop_empty(struct sti_storage_read *read, bool is_last)
 {
     size_t len = read->bytes, kept = 0;
     struct copy *copy = copy_take(read);
@@ -77,7 +77,7 @@ int brk_fetch_drop_empty(struct sti_storage_read *read)
         if (header.record_count > 0) {
             memmove(copy->bytes + kept, batch, header.total_len);
             kept += header.total_len;
-        } else if (kept == 0 && pos == len && read->next_offset >= read->end_offset) {
+        } else if (kept == 0 && pos == len && is_last) {
             put_empty(copy->bytes, batch, &header);
             kept = STI_BATCH_HEADER_LEN;
         }

@@ -677,7 +677,7 @@ static void test_only_empty_batches(void **state)
                                         .bytes = sizeof log,
                                         .next_offset = 10,
                                         .end_offset = end};
-        assert_int_equal(brk_fetch_drop_empty(&read), STI_OK);
+        assert_int_equal(brk_fetch_drop_empty(&read, end == 10), STI_OK);
         assert_int_equal(read.slice_count, end == 10 ? 1 : 0);
         if (read.slice_count > 0) {
             assert_int_equal(sti_batch_check(slices, 1, STI_CHECK_CRC, read.bytes, &header, NULL),

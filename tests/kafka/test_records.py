@@ -204,6 +204,16 @@ class Fetch(Case):
             self.assertEqual(batches_of(self.fetch(offset)["records"]), expected)
             self.assertEqual(batches_of(self.fetch(offset, max_bytes=1)["records"]), expected[:1])
 
+    def test_one_fetch_skips_only_so_many_empty_batches(self):
+        self.begin("broker.compaction_interval_ms=20", settings=COMPACT)
+        for i in range(300):  # the emptied batch of each producer stays
+            self.produce(batch([Record(b"x", b"key", timestamp=NOW)], producer_id=i, producer_epoch=0, base_sequence=0))
+        for _ in range(20):
+            self.produce(batch([Record(os.urandom(2000), b"key", timestamp=NOW)]))
+        harness.until("the log is compacted", lambda: batches_of(self.fetch(0)["records"])[0].base_offset >= 300)
+        self.assertEqual([(each.base_offset, each.records) for each in batches_of(self.fetch(0, max_bytes=1)["records"])], [(255, [])])
+        self.assertTrue(batches_of(self.fetch(256, max_bytes=1)["records"])[0].records)
+
 
 class Offsets(Case):
     def test_rights(self):
