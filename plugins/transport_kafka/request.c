@@ -20,15 +20,20 @@ enum {
     DECODE_BYTES_MAX = 32 << 20,
     DECODE_FACTOR = 16,
     /* A share does not limit a client's only request, and a few bytes can ask for a long answer. So
-     * a request gets half of memory_bytes_max, within these bounds. */
+     * a request gets a part of memory_bytes_max, within these bounds. With a whole share, that is
+     * three quarters of the total. */
+    ARENA_PART = 4,
     ARENA_BYTES_MIN = 4 << 20,
     ARENA_BYTES_MAX = 256 << 20,
+    UNUSED_BYTES_MAX = 16 << 10, /* of a reservation, that an unsent response may keep */
     RETRY_MS_MIN = 5,
     RETRY_MS_MAX = 500,
     THROTTLED_MS = 100 /* if the broker gives no time */
 };
 
 static const char no_memory[] = "out of memory";
+static const char too_large[] =
+    "a request and its response need more than 256 MiB, or a quarter of memory_bytes_max";
 
 static void advance(struct kfk_request *request);
 
@@ -40,6 +45,12 @@ static bool overlaps(const struct kfk_request *request)
 static struct kfk_api_metrics *metrics_of(const struct kfk_request *request)
 {
     return kfk_metrics_of(request->listener, request->api->schema);
+}
+
+static uint64_t arena_bytes_max(const struct kfk_request *request)
+{
+    uint64_t part = (uint64_t)request->listener->conf->memory_bytes_max / ARENA_PART;
+    return part == 0 ? ARENA_BYTES_MAX : MIN(MAX(part, ARENA_BYTES_MIN), ARENA_BYTES_MAX);
 }
 
 /* ---- the end of a request -------------------------------------------------------------------- */
@@ -100,6 +111,10 @@ static void finish(struct kfk_request *request)
     request->ended = true;
     unhold(request);
     release_frame(request);
+    if (request->arena.charged > request->arena.spent + UNUSED_BYTES_MAX) {
+        net_arena_rewind(&request->arena, net_arena_mark(&request->arena));
+        net_budget_wake(&conn->base);
+    }
     conn->running--;
     conn->unsent_bytes += request->out_bytes;
     sti_metric_add(metrics_of(request)->sent_bytes, request->out_bytes);
@@ -347,6 +362,7 @@ void kfk_respond(struct kfk_request *request)
 {
     const struct kfk_schema *schema = request->api->schema;
     struct kfk_encoded encoded = {.count = 0};
+    struct net_arena_mark mark = net_arena_mark(&request->arena);
     apply_quota_delay(request);
     if (request->throttle_ms > 0) {
         kfk_set_throttle_time(schema, request->response, (int32_t)request->throttle_ms);
@@ -356,6 +372,11 @@ void kfk_respond(struct kfk_request *request)
                                                 request->response, &request->arena, &encoded);
     if (rc != STI_OK) {
         kfk_disconnect(request, rc == STI_E_NO_MEMORY ? no_memory : "a response is too large");
+        return;
+    }
+    if (request->arena.spent > arena_bytes_max(request)) {
+        net_arena_rewind(&request->arena, mark);
+        kfk_disconnect(request, too_large);
         return;
     }
     request->out = encoded.slices;
@@ -436,12 +457,9 @@ static void wait_for_memory(struct kfk_request *request, const struct sti_err *e
 bool kfk_reserve(struct kfk_request *request, uint64_t bytes,
                  void (*again)(struct kfk_request *request))
 {
-    uint64_t half = (uint64_t)request->listener->conf->memory_bytes_max / 2;
-    uint64_t most = half == 0 ? ARENA_BYTES_MAX : MIN(MAX(half, ARENA_BYTES_MIN), ARENA_BYTES_MAX);
     struct sti_err err;
-    if (request->arena.spent + bytes > most) {
-        kfk_disconnect(request, "a request and its response need more than 256 MiB, or half of "
-                                "memory_bytes_max");
+    if (request->arena.spent + bytes > arena_bytes_max(request)) {
+        kfk_disconnect(request, too_large);
         return false;
     }
     if (net_arena_reserve(&request->arena, bytes, &err) != STI_OK) {

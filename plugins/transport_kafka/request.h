@@ -126,7 +126,7 @@ static inline const char *kfk_strdup(struct kfk_request *request, const char *te
  * controls, and before the request has an effect.
  * @return false if the client has used up its share. The step has then ended: `again` is the next
  * one. The connection closes instead if the request has waited for stall_timeout_ms, or needs more
- * than 256 MiB or half of memory_bytes_max in all */
+ * than 256 MiB or a quarter of memory_bytes_max in all */
 bool kfk_reserve(struct kfk_request *request, uint64_t bytes,
                  void (*again)(struct kfk_request *request));
 

@@ -171,6 +171,15 @@ class Limits(Case):
         self.assertTrue(connection.is_closed())
         self.holds_nothing()
 
+    def test_an_unread_response_holds_no_reservation(self):
+        self.start(stall_timeout_ms=0)
+        deaf, count = self.connect(), 90000
+        deaf.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 65536)
+        deaf.send_frame(header(10, 4) + b"\x00\x01" + kafka_wire.uvarint(count + 1) + b"\x01" * count + b"\x00")  # 1 KiB for each key
+        deaf.socket.recv(1)
+        self.host.wait_metric('streamit_kafka_requests_total{api="FindCoordinator"}', 1)
+        harness.until("the rest is given back", lambda: self.host.metric('streamit_resource_used{transport_kafka,resource="call_bytes"}') < 60 * MB)
+
 
 class Order(Case):
     def setUp(self):
