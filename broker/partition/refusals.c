@@ -5,28 +5,57 @@
  * leader yet, the second must not be accepted: the retry of the first would then be out of order.
  *
  * The table belongs to the node, because a refused batch may have no partition. It has a fixed
- * size, and a collision forgets a refusal. Batches of known producers that succeed never use it.
+ * size. A key belongs to one set of slots. If that is full, the client with the most slots in it
+ * loses one, so nobody can make the node forget the few refusals of another client. Batches of known
+ * producers that succeed never use the table.
  */
 #include "broker/partition/internal.h"
 #include "lib/base/hash.h"
+#include "lib/base/ledger.h"
 
-enum { REMEMBER_US = 30000000 };
+enum { REMEMBER_US = 30000000, SET_SLOTS = 16, OWNER_SHIFT = 40 };
 
-/* Return a hash of the connection, the partition, and the producer with its epoch. */
+/* Return a hash of the connection, the partition, and the producer with its epoch. The bits
+ * from OWNER_SHIFT on depend only on the client. */
 static uint64_t key_of(const struct sti_request *request, const struct sti_produce_row *row,
                        const struct sti_batch_header *header)
 {
     const int64_t numbers[] = {request == NULL ? 0 : (int64_t)request->connection, row->partition,
                                header->producer_id, header->producer_epoch};
     uint64_t key = hash64_bytes(HASH64_INIT, numbers, sizeof numbers);
-    return brk_id_is_zero(row->topic_id) ? hash64_text(key, row->topic)
-                                         : hash64_bytes(key, row->topic_id, sizeof row->topic_id);
+    key = brk_id_is_zero(row->topic_id) ? hash64_text(key, row->topic)
+                                        : hash64_bytes(key, row->topic_id, sizeof row->topic_id);
+    return ledger_owner_key(request) << OWNER_SHIFT |
+           ((key ^ key >> 32) & ((UINT64_C(1) << OWNER_SHIFT) - 1));
 }
 
-/* Return the slot for a key. @locks refusals->mu held */
-static struct brk_refusal *slot_of(struct brk_refusals *refusals, uint64_t key)
+/* Return the number of slots of a set that belong to the client of `key`. */
+static unsigned owned_count(const struct brk_refusal *set, uint64_t key)
 {
-    return &refusals->slots[(key ^ key >> 32) % BRK_REFUSALS];
+    unsigned count = 0;
+    for (unsigned i = 0; i < SET_SLOTS; i++) {
+        count += set[i].key >> OWNER_SHIFT == key >> OWNER_SHIFT ? 1 : 0;
+    }
+    return count;
+}
+
+/* Return the slot that has a key, or else the one to replace for it. @locks refusals->mu held */
+static struct brk_refusal *slot_of(struct brk_refusals *refusals, uint64_t key, uint64_t now_us)
+{
+    struct brk_refusal *set = &refusals->slots[key % (BRK_REFUSALS / SET_SLOTS) * SET_SLOTS];
+    struct brk_refusal *victim = set;
+    unsigned most = 0;
+    for (struct brk_refusal *slot = set; slot < set + SET_SLOTS; slot++) {
+        if (slot->key == key) {
+            return slot;
+        }
+        unsigned count = now_us >= slot->until_us ? SET_SLOTS + 1 : owned_count(set, slot->key);
+        if (count > most || (count == most && slot->until_us < victim->until_us)) {
+            most = count;
+            victim = slot;
+        }
+    }
+    return victim;
 }
 
 /* True if the slot has a recent refusal of this key with a lower sequence. Sequences wrap around. */
@@ -54,7 +83,7 @@ void brk_refusal_note(struct broker *broker, const struct sti_request *request,
     }
     uint64_t key = key_of(request, row, &header), now = sti_now_us(broker->host);
     pthread_mutex_lock(&refusals->mu);
-    struct brk_refusal *slot = slot_of(refusals, key);
+    struct brk_refusal *slot = slot_of(refusals, key, now);
     if (!is_lower(slot, key, header.base_sequence, now)) {
         *slot = (struct brk_refusal){
             .key = key, .until_us = now + REMEMBER_US, .sequence = header.base_sequence};
@@ -71,7 +100,7 @@ bool brk_may_continue_unknown(struct broker *broker, const struct brk_batch *bat
     uint64_t key = key_of(batch->request, batch->row, &batch->header);
     uint64_t now = sti_now_us(broker->host);
     pthread_mutex_lock(&refusals->mu);
-    bool refused = is_lower(slot_of(refusals, key), key, batch->header.base_sequence, now);
+    bool refused = is_lower(slot_of(refusals, key, now), key, batch->header.base_sequence, now);
     pthread_mutex_unlock(&refusals->mu);
     return !refused;
 }

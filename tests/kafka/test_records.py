@@ -126,6 +126,14 @@ class Produce(Case):
                 (too_large, (10, -1)), (numbered(third, 11), (59, -1)), (numbered(third, 10), (0, 8))]:  # but skips no refused batch
             self.assertEqual(pick(self.produce(data), "error_code", "base_offset"), expected)
 
+    def test_another_client_cannot_erase_a_refusal(self):
+        self.begin(settings={"max.message.bytes": "1024"})
+        self.assertEqual(self.produce(batch([bytes(1000)], producer_id=1, producer_epoch=0, base_sequence=0))["error_code"], 10)
+        with kafka_wire.Connection(self.server.kafka, source_address=("127.0.0.2", 0)) as other:
+            data = numbered(2, 0)
+            other.call("Produce", 7, acks=1, topic_data=[{"name": "missing", "partition_data": [{"index": i, "records": data} for i in range(8000)]}])
+        self.assertEqual([self.produce(numbered(1, sequence))["error_code"] for sequence in (1, 0)], [59, 0])
+
     def test_a_quota_delays_also_new_connections(self):
         config = self.path("quota.cfg")
         with open(config, "w", encoding="utf-8") as file:
