@@ -4,6 +4,8 @@
 import confluent_kafka
 from offsets_case import Case, harness, kafka_wire, settled
 
+import grpc_client  # offsets_case has set the path
+
 
 class Offsets(Case):
     def test_every_version(self):
@@ -52,6 +54,15 @@ class Offsets(Case):
         self.assertEqual(self.offsets(field="metadata"), {("t", 0): text, ("t", 1): "x" * 4096})
         self.assertEqual(self.commit(("t", 0, 5, b"\xff\xfe")), [0])
         self.cli_admin("describe-group", "g")
+
+    def test_repeated_metadata_cannot_fill_the_memory_of_a_listener(self):
+        self.start("plugins.transport_kafka.memory_bytes_max=64M", "plugins.transport_grpc.memory_bytes_max=64M", t=1)
+        self.assertEqual(self.commit(("t", 0, 1, "x" * 4096), group="a"), [0])
+        self.wire.send("OffsetFetch", 8, groups=[{"group_id": "a", "topics": None}] * 2000)  # fits until it is encoded
+        self.assertTrue(self.wire.is_closed())
+        request = grpc_client.pb.FetchOffsetsRequest(group="a", partitions=[{"topic": "t"}] * 2000)
+        with grpc_client.Client(self.host) as client, self.assertRaisesRegex(Exception, "a 16th of memory_bytes_max"):
+            client.api.FetchOffsets(request, timeout=harness.WAIT_S)
 
     def test_rights(self):
         self.start_secured(("read", "group", "g"), ("read", "topic", "t"), ("describe", "topic", "seen"), t=1, seen=1, secret=1)

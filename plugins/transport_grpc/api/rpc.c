@@ -9,6 +9,10 @@
 
 enum {
     SMALL_REQUEST_BYTES_MAX = 1 << 20, /* of every message that is unpacked rather than streamed */
+    /* A share does not limit a client's only call, and a short request can ask for the same metadata
+     * many times. So a reply gets a part of memory_bytes_max, but at least REPLY_BYTES_MIN. */
+    REPLY_PART = 16,
+    REPLY_BYTES_MIN = 4 << 20,
     REQUEST_FIELDS_MAX = 65536,
     FIELD_BYTES = 128, /* about what protobuf-c allocates for a field that is a message */
     SMALL_REPLY_BYTES = 64 << 10, /* smaller responses do not count as unread bytes */
@@ -210,6 +214,12 @@ void gsv_rpc_answer(struct gsv_rpc *rpc, struct sti_slice *slices, size_t count)
 int gsv_rpc_charge(struct gsv_rpc *rpc, const ProtobufCMessage *message, struct sti_err *err)
 {
     size_t len = protobuf_c_message_get_packed_size(message);
+    uint64_t total = rpc->gsv->memory.limits.total;
+    if (len > REPLY_BYTES_MIN && total != 0 && len > total / REPLY_PART) {
+        return sti_err_set(err, STI_E_RESOURCE_EXHAUSTED,
+                           "%s: a response of %zu bytes exceeds a 16th of memory_bytes_max",
+                           rpc->method->label, len);
+    }
     uint64_t bytes = 2 * (uint64_t)len; /* it is packed, and then copied by the transport */
     int rc = len <= TINY_REPLY_BYTES ? STI_OK : net_arena_check(&rpc->arena, bytes, err);
     return rc != STI_OK || len <= SMALL_REPLY_BYTES ? rc

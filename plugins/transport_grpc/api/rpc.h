@@ -149,7 +149,7 @@ void gsv_rpc_no_memory(struct gsv_rpc *rpc);
 void gsv_rpc_answer(struct gsv_rpc *rpc, struct sti_slice *slices, size_t count);
 void gsv_rpc_reply(struct gsv_rpc *rpc, const ProtobufCMessage *message);
 /* Check that the client has memory for a response, and charge a long one to its unread bytes until
- * it has been sent. @return STI_OK, STI_E_THROTTLED */
+ * it has been sent. @return STI_OK, STI_E_THROTTLED, STI_E_RESOURCE_EXHAUSTED */
 int gsv_rpc_charge(struct gsv_rpc *rpc, const ProtobufCMessage *message, struct sti_err *err);
 /* End the call at once, and drop what has not been sent. */
 void gsv_rpc_cut(struct gsv_rpc *rpc, int code, const struct sti_err *err);
