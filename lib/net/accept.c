@@ -4,6 +4,8 @@
  * 1. The oldest connection that never sent a request; else the one idle for the longest time.
  *    Those of the address with the most connections go first, if it has over a sixteenth of them.
  *    An address with over half of them evicts only its own.
+ *    Several users can share that address. If one of them has over half of all connections, it
+ *    loses one, even a busy one, before the idle ones of the others go.
  * 2. If all are busy: the longest silent connection of the address with the most connections,
  *    unless that is the address of the new connection.
  * If neither exists, or the address has connections_per_address_max connections, the new connection
@@ -132,6 +134,23 @@ static struct net_conn *first_of(struct list *list, const struct net_address *ad
     return NULL;
 }
 
+static void evict_idle(struct net_conn *conn)
+{
+    (void)atomic_fetch_add(&conn->net->evicted, 1);
+    sti_log(conn->net->host, STI_LOG_WARN, "connection_evicted",
+            "closed the connection that was idle for the longest time, to accept a new one: the "
+            "limit on connections, or on open files of the process, is reached",
+            STI_F_STR("peer", conn->peer));
+    net_conn_abort(conn, NET_ABORT_IDLE);
+}
+
+static void evict_busy(struct net_conn *conn, const char *reason)
+{
+    (void)atomic_fetch_add(&conn->net->evicted, 1);
+    net_conn_set_error(conn, reason);
+    net_conn_abort(conn, NET_ABORT_CROWDED);
+}
+
 static bool evict_idle_of(struct net_loop *loop, const struct net_address *address)
 {
     struct net_conn *conn = first_of(&loop->unused, address);
@@ -139,12 +158,7 @@ static bool evict_idle_of(struct net_loop *loop, const struct net_address *addre
     if (conn == NULL) {
         return false;
     }
-    (void)atomic_fetch_add(&loop->net->evicted, 1);
-    sti_log(loop->net->host, STI_LOG_WARN, "connection_evicted",
-            "closed the connection that was idle for the longest time, to accept a new one: the "
-            "limit on connections, or on open files of the process, is reached",
-            STI_F_STR("peer", conn->peer));
-    net_conn_abort(conn, NET_ABORT_IDLE);
+    evict_idle(conn);
     return true;
 }
 
@@ -166,9 +180,43 @@ static bool evict_crowded(struct net_loop *loop, const struct net_address *addre
     if (victim == NULL) {
         return false;
     }
-    (void)atomic_fetch_add(&victim->net->evicted, 1);
-    net_conn_set_error(victim, "the node has too many connections, most of them from this address");
-    net_conn_abort(victim, NET_ABORT_CROWDED);
+    evict_busy(victim, "the node has too many connections, most of them from this address");
+    return true;
+}
+
+/* The user of a connection from `address`; 0 if it has another address, or no user. */
+static uint64_t user_of(const struct net_conn *conn, const struct net_address *address)
+{
+    uint64_t client = atomic_load_explicit(&conn->client, memory_order_relaxed);
+    return conn->address == address && !conn->closing && client != conn->address_hash ? client : 0;
+}
+
+/* Close a connection of the user that has more than `most` on this loop, from `address`: an idle
+ * one, or else the longest silent one. @return false if there is no such user */
+static bool evict_greedy(struct net_loop *loop, const struct net_address *address, uint64_t most)
+{
+    uint64_t user = 0, lead = 0, count = 0;
+    struct net_conn *victim = NULL;
+    LIST_FOR_EACH (conn, &loop->conns, struct net_conn, loop_node) { /* a majority vote */
+        user = lead == 0 ? user_of(conn, address) : user;
+        lead = user == user_of(conn, address) ? lead + 1 : lead - 1;
+    }
+    LIST_FOR_EACH (conn, &loop->conns, struct net_conn, loop_node) {
+        if (user != 0 && user_of(conn, address) == user) {
+            count++;
+            victim = victim == NULL || conn->read_us < victim->read_us ? conn : victim;
+        }
+    }
+    if (count <= most) {
+        return false;
+    }
+    LIST_FOR_EACH (conn, &loop->idle, struct net_conn, idle_node) {
+        if (user_of(conn, address) == user) {
+            evict_idle(conn);
+            return true;
+        }
+    }
+    evict_busy(victim, "the node has too many connections, most of them of this user");
     return true;
 }
 
@@ -177,6 +225,10 @@ static bool evict_for(const struct net_conn *conn, uint64_t max)
 {
     uint64_t count;
     const struct net_address *busiest = busiest_address(conn, &count);
+    if (count > max / 2 && first_of(&conn->loop->unused, busiest) == NULL &&
+        evict_greedy(conn->loop, busiest, max / 2 / conn->net->conf.loops)) {
+        return true;
+    }
     if (count > max / 16 && evict_idle_of(conn->loop, busiest)) {
         return true;
     }

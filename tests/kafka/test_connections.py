@@ -251,6 +251,20 @@ class Secured(Case):
         self.assertEqual(self.connect(tls=self.ca.context()).socket.getpeercert(True), renewed)
         self.assertTrue(self.serves(old))
 
+    def test_a_user_cannot_take_all_connections_of_its_address(self):
+        with open(self.path("node.cfg"), "wb") as file:
+            file.write(harness.read(harness.CONFIG).replace(b"plugins: {", b'plugins: { auth_acl: { superusers = [ "Cert:eve" ]; };'))
+        self.start("broker.auth=auth_acl", *self.ca.sets("transport_kafka", client_certificate="accept"), config=self.path("node.cfg"),
+                   connections_max=8, poller_threads=1)
+        eve, bob = (self.ca.context(self.ca.client(name)) for name in ("eve", "bob"))
+        idle, first = self.connect(tls=bob), self.connect(tls=eve)
+        self.assertTrue(self.serves(idle))
+        first.call("CreateTopics", 7, topics=[{"name": "t", "num_partitions": 1, "replication_factor": 1}], timeout_ms=600000)
+        for connection in [first] + [self.connect(tls=eve) for _ in range(6)]:
+            connection.socket.sendall(connection.frame("ApiVersions", 0) + connection.frame("Fetch", 12, **fetch()))
+            connection.receive()
+        self.assertTrue(self.serves(self.connect(tls=bob)) and self.serves(idle))
+
     def test_without_credentials_a_client_gets_nothing(self):
         with open(self.path("node.cfg"), "wb") as file:
             file.write(harness.read(harness.CONFIG).replace(b"plugins: {", b'plugins: { auth_acl: { superusers = [ "Cert:root" ]; };'))
