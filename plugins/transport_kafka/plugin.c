@@ -1,5 +1,6 @@
 /* plugin.c -- transport_kafka: the options and the life of a listener for Kafka clients. */
 #include <stdlib.h>
+#include <string.h>
 
 #include "connection.h"
 #include "lib/base/address.h"
@@ -24,12 +25,27 @@ static void destroy(void *self)
     free(listener);
 }
 
+/* False for what Kafka's advertised.listeners has besides a host, and for "all addresses". */
+static bool is_reachable(const char *host)
+{
+    const char *colon = strchr(host, ':');
+    bool has_port = (colon != NULL && colon == strrchr(host, ':')) || strstr(host, "]:") != NULL;
+    return !has_port && strpbrk(host, "/, ") == NULL && strcmp(host, "0.0.0.0") != 0 &&
+           strcmp(host, "::") != 0 && strcmp(host, "[::]") != 0;
+}
+
 static int create(const struct sti_host *host, const void *options, void **self,
                   struct sti_err *err)
 {
     const struct kfk_conf *conf = options;
-    struct kfk_listener *listener = calloc(1, sizeof *listener);
     *self = NULL;
+    if (conf->advertised_host != NULL && !is_reachable(conf->advertised_host)) {
+        return sti_err_set(err, STI_E_CONFIG,
+                           "advertised_host = \"%.80s\": give one name or address that clients can "
+                           "connect to, without a protocol; the port belongs in advertised_port",
+                           conf->advertised_host);
+    }
+    struct kfk_listener *listener = calloc(1, sizeof *listener);
     if (listener == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory for a listener");
     }

@@ -132,6 +132,13 @@ class Limits(Case):
         self.assertTrue(silent.is_closed() and partial.is_closed() and idle.is_closed())
         self.holds_nothing()
 
+    def test_an_advertised_host_is_only_a_host(self):
+        for wrong in "host:9092", "PLAINTEXT://host", "[::1]:9092", "a,b", "0.0.0.0", "::":
+            result = self.daemon(*self.node(sets=[f"plugins.transport_kafka.advertised_host={wrong}"]).args()[1:])
+            self.assertNotEqual(result.status, 0, wrong)
+            self.assertIn("belongs in advertised_port", str(result.err))
+        self.start(advertised_host="::1")
+
     def test_connections_of_one_address(self):
         self.start(connections_per_address_max=1)
         self.assertTrue(self.serves(self.connect()))
