@@ -278,6 +278,12 @@ static int join_validate(struct broker *broker, struct sti_group_classic *call, 
     const struct cat_image *image = cat_get(broker->catalog);
     bool allowed = cat_level_finalized(image, CAT_LEVEL_CLASSIC_GROUPS);
     cat_unref(image);
+    if (!allowed) { /* the client sees only an error code */
+        sti_log(broker->host, STI_LOG_WARN, "group_needs_upgrade",
+                "a Kafka consumer cannot join its group at this feature level: run `streamit "
+                "cluster finalize-upgrade`",
+                STI_F_STR("group", call->group));
+    }
     return allowed
                ? STI_OK
                : sti_err_set(

@@ -293,11 +293,20 @@ static void members_of_another_protocol_type_keep_their_offsets(void **state)
     assert_int_equal(committed(fix, 0), 5);
 }
 
+static void count_warning(void *arg, int32_t node_id, const char *event)
+{
+    (void)node_id;
+    *(int *)arg += strcmp(event, "group_needs_upgrade") == 0;
+}
+
 static void classic_groups_need_the_feature_level(void **state)
 {
+    static int warnings;
     struct member a;
     member_init(&a, "");
+    virtual_host_watch(vh, count_warning, &warnings);
     assert_int_equal(call(*state, &a, STI_CLASSIC_JOIN), STI_E_UNSUPPORTED);
+    assert_int_equal(warnings, 1);
 }
 
 static void a_zero_byte_in_metadata_needs_the_feature_level(void **state)
