@@ -69,7 +69,7 @@ struct kfk_request {
     struct sti_timer timer;
     struct turn turn;
     atomic_uint offload_refs; /* see offload_leave */
-    uint64_t starved_us;      /* when it first waited for memory; 0: never */
+    uint64_t starved_us;      /* when it first waited for a share; 0: never */
     uint64_t decode_bytes;    /* the memory that the next attempt to decode it may use */
     struct {
         uint32_t next, count;

@@ -272,6 +272,15 @@ class Secured(Case):
             connection.receive()
         self.assertTrue(self.serves(self.connect(tls=bob)) and self.serves(idle))
 
+    def test_a_request_that_waits_for_the_audit_log_is_logged(self):
+        with open(self.path("node.cfg"), "wb") as file:
+            file.write(harness.read(harness.CONFIG).replace(b"plugins: {", b'plugins: { auth_acl: { superusers = [ "Cert:root" ]; };'))
+        self.start("broker.auth=auth_acl", "node.audit_bytes_per_client_max=256K",
+                   *self.ca.sets("transport_kafka", client_certificate="accept"), config=self.path("node.cfg"))
+        root = self.connect(tls=self.ca.context(self.ca.client("root")))
+        root.send("DescribeGroups", 0, groups=[f"{i:0200}" for i in range(5000)])
+        self.host.wait_log("request_delayed", api="DescribeGroups", principal="Cert:root")
+
     def test_without_credentials_a_client_gets_nothing(self):
         with open(self.path("node.cfg"), "wb") as file:
             file.write(harness.read(harness.CONFIG).replace(b"plugins: {", b'plugins: { auth_acl: { superusers = [ "Cert:root" ]; };'))
