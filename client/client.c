@@ -199,7 +199,7 @@ void cl_conn_record_status(struct cl_conn *conn, int code)
 #define REFUSED_GRACE_US 300000u /* long enough for a server that has just been started */
 #define WAITING_US       900000u /* the first attempt at a silent server takes 1 s */
 
-static const char closed[] = "the server closed the connection";
+static const char closed[] = "the server closed the connection; is this the gRPC port?";
 
 /* Fragments of gRPC's error texts, and their plain replacements. */
 static const struct {

@@ -201,6 +201,16 @@ void h2_conn_resume(struct conn *conn)
     }
 }
 
+/* Tell from its first byte which protocol a client uses instead of HTTP/2. */
+static const char *mismatch_of(uint8_t first)
+{
+    if (first == TLS_HANDSHAKE) {
+        return "the client uses TLS, but this port does not";
+    }
+    return first == 0 ? "the client does not use HTTP/2; a Kafka client needs the Kafka port"
+                      : "the client does not use HTTP/2";
+}
+
 static int parse_input(struct conn *conn, const uint8_t *data, size_t len)
 {
     while (len > 0 && !conn->base.closing) {
@@ -211,9 +221,7 @@ static int parse_input(struct conn *conn, const uint8_t *data, size_t len)
         }
         if (conn->in.preface_left > 0) {
             if (conn->in.preface_left == PREFACE && data[0] != 'P') {
-                conn->in.mismatch = data[0] == TLS_HANDSHAKE
-                                        ? "the client uses TLS, but this port does not"
-                                        : "the client does not use HTTP/2";
+                conn->in.mismatch = mismatch_of(data[0]);
                 h2_conn_reject(conn, NGHTTP2_PROTOCOL_ERROR);
                 return 0;
             }

@@ -133,6 +133,21 @@ static struct net_buffer *buffer_new(struct kfk_conn *conn, size_t len, unsigned
     return buffer;
 }
 
+/* The first bytes of other protocols read as the size of a very large frame. */
+static const char *why_too_large(const struct kfk_conn *conn)
+{
+    if (memcmp(conn->size, "\x16\x03", 2) == 0) {
+        return "the client uses TLS, but this port does not";
+    }
+    if (memcmp(conn->size, "PRI ", KFK_SIZE_BYTES) == 0) {
+        return "the client uses gRPC, but this port is for Kafka clients";
+    }
+    if (memcmp(conn->size, "GET ", KFK_SIZE_BYTES) == 0) {
+        return "the client uses HTTP, but this port is for Kafka clients";
+    }
+    return "a request exceeds max_message_bytes, or the client uses another protocol";
+}
+
 /* Check the size of a frame, and get its buffer. The few bytes of a login are never refused, so
  * clients without credentials cannot keep users out by holding memory. */
 static void frame_begin(struct kfk_conn *conn)
@@ -141,8 +156,7 @@ static void frame_begin(struct kfk_conn *conn)
     uint32_t len = load_be32(conn->size);
     conn->have = 0;
     if (len > conn->listener->conf->max_message_bytes) {
-        kfk_conn_fail(conn, KFK_CLOSE_TOO_LARGE,
-                      "a request exceeds max_message_bytes, or the client uses another protocol");
+        kfk_conn_fail(conn, KFK_CLOSE_TOO_LARGE, why_too_large(conn));
         return;
     }
     if (len > KFK_PUBLIC_BYTES_MAX && !session->authenticated &&

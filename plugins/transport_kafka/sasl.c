@@ -42,6 +42,11 @@ void kfk_handle_sasl_handshake(struct kfk_request *request)
         kfk_respond_and_close(request, "a second SaslHandshake during a login");
         return;
     }
+    if (!request->listener->auth) {
+        sti_log(request->listener->host, STI_LOG_INFO, "sasl_refused",
+                "a Kafka client tries to log in, but broker.auth is not set; connect without SASL",
+                STI_F_STR("peer", session->credentials.peer));
+    }
     if (!request->listener->auth ||
         (session->logged_in && request->listener->conf->reauthentication_ms == 0)) {
         response->error_code = KFK_ILLEGAL_SASL_STATE;

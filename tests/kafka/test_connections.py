@@ -112,11 +112,13 @@ class Frames(Case):
 
     def test_oversized_frames(self):
         self.start(max_message_bytes=MB)
-        for start in struct.pack(">i", MB + 1), struct.pack(">i", -1), b"GET / HTTP/1.1\r\n\r\n":
+        for start in struct.pack(">i", MB + 1), struct.pack(">i", -1), b"GET / HTTP/1.1\r\n\r\n", b"PRI * HTTP/2.0\r\n", b"\x16\x03\x01\x02\0":
             connection = self.connect()
             connection.socket.sendall(start)
             self.assertTrue(connection.is_closed())
-        self.closed("too_large", 3)
+        self.closed("too_large", 5)
+        for reason in "exceeds max_message_bytes", "uses HTTP", "uses gRPC", "uses TLS":
+            harness.until(f"the log has: {reason}", lambda reason=reason: reason in self.host.log_text())
         connection = self.connect()
         connection.send_frame(header(18, 0).ljust(MB, b"\x00"))
         self.assertFalse(connection.is_closed())

@@ -371,6 +371,7 @@ class OpenNode(Case):
         wire = self.connect()
         self.assertEqual((wire.handshake("PLAIN"), wire.rules(), wire.create(rule(TOPIC, "t", READ)), wire.delete(acl_filter())), (34, 54, [54], [54]))
         self.assertEqual((wire.users(), wire.users(["eve"]), wire.set_user("eve")), ({}, {"eve": 91}, 54))
+        self.host.wait_log("sasl_refused")
 
     def test_quotas_are_stored_and_applied(self):
         wire = self.connect()
