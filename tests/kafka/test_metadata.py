@@ -98,6 +98,11 @@ class OneNode(harness.TestCase):
         listed = json.loads(subprocess.run(["kcat", "-LJ", "-m", "240", "-b", self.host.kafka, "-t", "t"], capture_output=True, check=True).stdout)
         self.assertEqual([p["leader"] for p in listed["topics"][0]["partitions"]], [me, me])
 
+    def test_a_missing_topic_is_logged(self):
+        self.start()
+        self.assertEqual(errors(topics(self.connect(), "typo", allow_auto_topic_creation=True)), [3])
+        self.assertIn("broker.auto_create_topics", self.host.wait_log("topic_missing", topic="typo")["message"])
+
     def test_creation_on_first_use(self):
         self.start("broker.auto_create_topics=true")
         wire = self.connect()
