@@ -152,6 +152,8 @@ static void row_report(const struct row *row, system_limits_visit *visit, void *
         (void)snprintf(limit, sizeof limit, " (%s = %" PRIu64 ")",
                        total ? row->total_option : row->share_option,
                        total ? usage->total : usage->share);
+    } else if (strcmp(row->instance, "broker") != 0) { /* each listener has the same resources */
+        (void)snprintf(limit, sizeof limit, " (%.100s)", row->instance);
     }
     (void)snprintf(name, sizeof name, "%s:%s",
                    total   ? "limit_nearly_used"
