@@ -283,7 +283,7 @@ class Bench:
         def cell(values):
             spread = f" ({table.number(min(values))} .. {table.number(max(values))})" if len(values) > 1 else ""
             return table.number(statistics.median(values)) + spread
-        ratios = [a / b for a, b in zip(ours, theirs or [])]
+        ratios = [a / b for a, b in zip(ours, itertools.cycle(theirs or []))]  # Kafka's failover has one round
         met = table.meets(statistics.median(ratios), ratio) if ratio else statistics.median(ours) <= at_most
         self.rows.append([f"{what}, {unit}", cell(ours), f"{other}: {cell(theirs)}" if theirs else "", cell(ratios) if theirs else "",
                           f"ratio {ratio[0]} {ratio[1]:g}" if ratio else f"<= {at_most:g} {unit}", "yes" if met else "**no**"])
@@ -484,7 +484,9 @@ def main():
         harness._kill_all()
         shutil.rmtree(bench.folder, ignore_errors=True)
     others, stolen = measure.others_share(before, measure.own_s() - own, time.monotonic() - begin)
-    facts += [("run", f"Kafka {kafka_java.VERSION}; {options.rounds} rounds at scale {options.scale:g}; {time.monotonic() - begin:.0f} s in all"),
+    facts = [fact for fact in facts if fact[0] != "commit"]  # the build may be older than this folder
+    facts += [("servers", f"{measure.run([harness.DAEMON, '--version']).decode().strip()}; Kafka {kafka_java.VERSION}"),
+              ("run", f"{options.rounds} rounds at scale {options.scale:g}; {time.monotonic() - begin:.0f} s in all"),
               ("noise", f"others used {others:.0f} % of the cores meanwhile, the hypervisor took {stolen:.0f} %")]
     text = section(bench, facts, missing)
     print(f"\n{text}")
