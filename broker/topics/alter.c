@@ -40,6 +40,15 @@ static struct cat_setting *settings_merge(const struct cat_topic *topic,
     return merged;
 }
 
+/* Copy a topic without its block header, which the thread that applies commands may be writing. */
+static struct cat_topic draft_of(const struct cat_topic *topic)
+{
+    struct cat_topic draft = {0};
+    size_t skip = sizeof topic->block;
+    memcpy((char *)&draft + skip, (const char *)topic + skip, sizeof draft - skip);
+    return draft;
+}
+
 /* Check that the new settings are consistent and fit the topic's storage, and that the disk has
  * space for new partitions.
  * @locks admin_mu held */
@@ -48,7 +57,7 @@ static int alter_check_storage(struct broker *broker, struct sti_topic_change *c
                                struct sti_err *err)
 {
     STI_ASSERT_LOCKED(&broker->admin_mu);
-    struct cat_topic draft = *cat;
+    struct cat_topic draft = draft_of(cat);
     struct topic_config values;
     struct cat_setting *merged =
         settings_merge(cat, settings->rows, settings->count, &draft.setting_count);
@@ -89,7 +98,7 @@ static int defaults_check_storage(struct broker *broker, const struct sti_topic_
                  : STI_OK;
     defaults.settings = merged;
     while (rc == STI_OK && (topic = cat_next(image, &at)) != NULL) {
-        struct cat_topic draft = *topic;
+        struct cat_topic draft = draft_of(topic);
         struct topic_config values;
         draft.defaults = &defaults;
         topic_config_of(broker->defaults, &draft, &values);
