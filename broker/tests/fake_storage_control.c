@@ -29,6 +29,14 @@ unsigned fs_get(struct fake_storage *fs, const unsigned *counter)
     return value;
 }
 
+struct sti_storage_settings fs_settings(struct fake_storage *fs)
+{
+    pthread_mutex_lock(&fs->mu);
+    struct sti_storage_settings settings = fs->settings;
+    pthread_mutex_unlock(&fs->mu);
+    return settings;
+}
+
 /* Tell the broker of something that has happened to an open log. @locks fs->mu held */
 static struct sti_storage_partition *event_begin(const struct fs_log *log)
 {

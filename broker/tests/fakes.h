@@ -98,6 +98,8 @@ unsigned fs_release_reads(struct fake_storage *fs);
 /* Wait until a counter of `fs` has reached a value; fails the test after ten seconds. */
 void fs_wait(struct fake_storage *fs, const unsigned *counter, unsigned at_least);
 unsigned fs_get(struct fake_storage *fs, const unsigned *counter);
+/* The settings of the last open or change, read under the lock. */
+struct sti_storage_settings fs_settings(struct fake_storage *fs);
 /* Sync everything that was written to a partition, and send the event. */
 void fs_sync(struct fake_storage *fs, const char *topic, int32_t partition);
 /* Send a sync event without changing the log, like an event that arrives late. */

@@ -67,7 +67,7 @@ static void test_commit_waits_for_the_sync(void **state)
 {
     struct fixture *fix = with_topic(state, "flush.policy", "commit");
     struct produce_call leader, quorum;
-    assert_int_equal(fix->fs->settings.flush_policy, STI_FLUSH_COMMIT);
+    assert_int_equal(fs_settings(fix->fs).flush_policy, STI_FLUSH_COMMIT);
     start(fix, &leader, STI_ACKS_LEADER);
     start(fix, &quorum, STI_ACKS_QUORUM);
     fix_wait_metric(fix, "streamit_produce_acks_waiting", 2);

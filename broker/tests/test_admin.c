@@ -26,7 +26,7 @@ static void test_create(void **state)
     assert_int_equal(t.call.topic_id[6] >> 4, 4); /* a UUID of version 4 */
     assert_int_equal(t.call.topic_id[8] >> 6, 2);
     assert_int_equal(fs_get(fix->fs, &fix->fs->creates), 3);
-    assert_int_equal(fix->fs->settings.segment_bytes, 20000);
+    assert_int_equal(fs_settings(fix->fs).segment_bytes, 20000);
     assert_int_equal(fix_produce(fix, "orders", 2, 1), 0); /* served once it is answered */
     topic_call_init(&t, "orders", 1);
     refused(fix, fix->vt->create_topic, &t, STI_E_ALREADY_EXISTS, "topic orders already exists");
@@ -163,14 +163,15 @@ static void test_alter(void **state)
     assert_int_equal(p.rows[0].status, STI_E_MESSAGE_TOO_LARGE);
     produce_fini(&p);
     assert_int_equal(fix_alter(fix, "t", -1, "segment.bytes", "30000"), STI_OK);
-    fix_settle(fix, "t", 3);
-    assert_int_equal(fix->fs->settings.segment_bytes, 30000);
-    assert_int_equal(fix_alter(fix, "t", -1, "segment.bytes", NULL), STI_OK);
-    fix_settle(fix, "t", 3);
-    for (int i = 0; i < 3; i++) {
+    for (int i = 0; i < 4; i++) {
         fix_settle(fix, "t", i);
     }
-    assert_int_equal(fix->fs->settings.segment_bytes, 128 << 20);
+    assert_int_equal(fs_settings(fix->fs).segment_bytes, 30000);
+    assert_int_equal(fix_alter(fix, "t", -1, "segment.bytes", NULL), STI_OK);
+    for (int i = 0; i < 4; i++) {
+        fix_settle(fix, "t", i);
+    }
+    assert_int_equal(fs_settings(fix->fs).segment_bytes, 128 << 20);
     FAKE_SET(fix->fs, configure_status, STI_E_UNSUPPORTED);
     assert_int_equal(fix_alter(fix, "t", -1, "segment.bytes", "40000"), STI_OK);
     for (int i = 0; i < 4; i++) {

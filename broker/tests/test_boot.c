@@ -12,7 +12,7 @@ static void test_log_is_there_again(void **state)
     assert_int_equal(fix_produce(fix, "t", 1, 3), 0);
     fix_restart(fix);
     assert_int_equal(fix_partition(fix, "t", 1).high_watermark, 3);
-    assert_int_equal(fix->fs->settings.flush_policy, STI_FLUSH_COMMIT);
+    assert_int_equal(fs_settings(fix->fs).flush_policy, STI_FLUSH_COMMIT);
     assert_int_equal(fix_produce(fix, "t", 1, 1), 3);
     fm_compact(fix->fm); /* the same from a snapshot */
     fix_restart(fix);

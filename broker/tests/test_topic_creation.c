@@ -43,7 +43,7 @@ static void test_declared(void **state)
     fix_start(fix);
     assert_int_equal(partitions_of(fix, "a"), 3); /* there when start returns */
     assert_int_equal(partitions_of(fix, "b"), 1);
-    assert_int_equal(fix->fs->settings.segment_bytes, 128 << 20); /* of b, the newest */
+    assert_int_equal(fs_settings(fix->fs).segment_bytes, 128 << 20); /* of b, the newest */
     assert_int_equal(fix_produce(fix, "a", 2, 1), 0);
     assert_int_equal(test_host_logged(fix->th, "topic_declared"), 2);
     fix_restart(fix);
