@@ -1,11 +1,8 @@
 # Real daemons and the Kafka protocol.
-streamit_scripts(kafka connections LABELS integration kafka)
-streamit_scripts(kafka offsets consumer_groups classic LABELS integration kafka)
-streamit_scripts(kafka topics LABELS integration kafka)
-streamit_scripts(kafka records record_clients LABELS integration kafka)
-streamit_scripts(kafka metadata LABELS integration kafka)
-streamit_scripts(kafka java_clients streams applications tools mirror_maker connect LABELS integration kafka extra TIMEOUT 1800)
+streamit_scripts(kafka connections metadata records record_clients topics offsets classic consumer_groups security
+  LABELS integration kafka)
+
+# These download Kafka's jars and other clients.
 streamit_scripts(kafka tables LABELS kafka extra)
-streamit_scripts(kafka oracle LABELS integration kafka extra)
-streamit_scripts(kafka librdkafka libraries LABELS integration kafka extra TIMEOUT 3600)
-streamit_scripts(kafka security LABELS integration kafka)
+streamit_scripts(kafka oracle java_clients streams applications tools mirror_maker connect librdkafka libraries
+  LABELS integration kafka extra TIMEOUT 3600)
