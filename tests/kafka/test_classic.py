@@ -199,7 +199,7 @@ class OneNode(Case):
 class Failover(ClusterCase):
     def test_killing_the_coordinator_causes_no_rebalance(self):
         cluster = self.cluster([NO_DELAY, "broker.offsets_partitions=1"]).start()
-        cluster.wait_formed()
+        cluster.wait_voters()
 
         def coordinator():
             for node in cluster.running:

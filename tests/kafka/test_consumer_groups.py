@@ -149,7 +149,7 @@ class ThreeNodes(Case, cluster.ClusterCase):
     def test_a_new_coordinator_keeps_members_and_offsets(self):
         nodes = self.cluster(sets=["broker.offsets_partitions=1"])
         nodes.start()
-        nodes.wait_formed()
+        nodes.wait_voters()
         self.cli(nodes.servers, "create-topic", "t", "--partitions", 2)
         found = self.coordinator(nodes[1])
         self.host = nodes[found["node_id"]]

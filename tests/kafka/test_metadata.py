@@ -35,6 +35,12 @@ def elect(wire, topic, partitions, version=2, **fields):
     return errors(answer["replica_election_results"][0]["partition_result"])
 
 
+def elect_all(wire):
+    """The error code of the response, and those of the partitions that needed an election."""
+    answer = wire.call("ElectLeaders", 2, topic_partitions=None)
+    return errors([answer, *(row for topic in answer["replica_election_results"] for row in topic["partition_result"])])
+
+
 def reassign(wire, topic, *moves):
     rows = [{"partition_index": partition, "replicas": replicas} for partition, replicas in moves]
     return errors(wire.call("AlterPartitionReassignments", 0, topics=[{"name": topic, "partitions": rows}])["responses"][0]["partitions"])
@@ -180,6 +186,9 @@ class Cluster(ClusterCase):
             return [(b["node_id"], f"{b['host']}:{b['port']}") for b in answer["brokers"]]
         harness.until(lambda: f"other brokers than {listed()}", lambda: listed() == [(b.id, b.kafka) for b in brokers])
 
+    def wait_moved(self, node):
+        harness.until("no partition moves", lambda: self.call(node, "ListPartitionReassignments", 0)["topics"] == [])
+
     def change(self, node, function, *args, expected, **fields):
         """A change times out if the partition has changed meanwhile."""
         result = harness.until("the change is decided", lambda: (found := self.ask(node, function, *args, **fields)) and 7 not in found and found)
@@ -198,14 +207,16 @@ class Cluster(ClusterCase):
         self.wait_partition(one, leader_id=2, replica_nodes=[2])
         self.change(one, reassign, "t", (0, [1, 2]), expected=[[0]])
         self.wait_partition(one, leader_id=2, replica_nodes=[1, 2], isr_nodes=[1, 2])
+        self.wait_moved(one)
         self.change(one, elect, "t", [0], expected=[[0], [84]])
         self.wait_partition(one, leader_id=1)
         self.assertEqual(list(self.ask(one, log_dirs, only=[{"topic": "t", "partitions": [0]}])["storage_mmap"]), [("t", 0)])
         self.change(one, reassign, "t", (0, [2, 1]), expected=[[0]])
-        self.assertEqual(self.call(one, "ElectLeaders", 2, topic_partitions=None)["error_code"], 0)
+        self.wait_moved(one)
+        self.change(one, elect_all, expected=[[0], [0, 0]])
         self.wait_partition(one, leader_id=2)
 
-        harness.until("all nodes vote", lambda: all(node["voter"] for node in cluster.wait_formed()["nodes"]))
+        cluster.wait_voters()
         two.stop()
         self.wait_brokers(one, [one])
         self.wait_partition(one, error_code=0, leader_id=1, replica_nodes=[2, 1], isr_nodes=[1], offline_replicas=[2])
@@ -224,7 +235,7 @@ class Cluster(ClusterCase):
 
     def test_a_node_that_is_cut_off_closes_the_connection(self):
         cluster = self.cluster(patient=False, proxied=True).start()
-        harness.until("all nodes vote", lambda: all(node["voter"] for node in cluster.wait_formed()["nodes"]))
+        cluster.wait_voters()
         self.wait_brokers(cluster[1], cluster.running)
         cluster.cut(1)
 

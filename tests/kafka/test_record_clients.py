@@ -145,7 +145,7 @@ class Failover(cluster.ClusterCase):
     def test_an_idempotent_producer_loses_and_repeats_nothing(self):
         nodes = self.cluster()
         nodes.start()
-        nodes.wait_formed()
+        nodes.wait_voters()
         self.cli(nodes.servers, "create-topic", "--name", "t", "--partitions", 1, "--replication", 3)
         nodes.wait_in_sync("t")
         leader = nodes.leader("t", 0)

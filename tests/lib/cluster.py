@@ -307,6 +307,10 @@ class Cluster:
             return state and state["controller"] > 0 and ids <= {n["id"] for n in state["nodes"] if n["state"] == "up"} and state
         return harness.until(f"nodes {sorted(ids)} are up", formed)
 
+    def wait_voters(self):
+        """Until every node votes. Before that, a cluster that has formed may not survive the loss of one node."""
+        harness.until("all nodes vote", lambda: all(node["voter"] for node in self.wait_formed()["nodes"]))
+
     def partitions(self, topic):
         """Rows of describe-topic; waits until a node answers."""
         return harness.until(f"a node describes {topic}", lambda: self.ask("describe-topic", "--name", topic, timeout_ms=2000))["partitions"]
