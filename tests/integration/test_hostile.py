@@ -397,6 +397,12 @@ class FewFiles(Hostile):
 
     files_max = 240
 
+    def kafka_is_served(self, stack):
+        """The connection stays open. It is refused while connections that wait for a starved loop hold all files."""
+        with contextlib.suppress(kafka_wire.Closed):
+            return stack.enter_context(kafka_wire.Connection(self.host.kafka)).call("ApiVersions", 0)["error_code"] == 0
+        return False
+
     def test_exhausted(self):
         with self.attack():
             stack = contextlib.ExitStack()
@@ -405,7 +411,7 @@ class FewFiles(Hostile):
                     with contextlib.suppress(OSError):
                         stack.enter_context(http2.Wire(self.host.server, timeout=2))
                 for _ in range(100):  # the other listener still serves, but gets no three quarters of its own
-                    stack.enter_context(kafka_wire.Connection(self.host.kafka)).call("ApiVersions", 0)
+                    harness.until("a Kafka client is served", lambda: self.kafka_is_served(stack))
                 harness.until("some files are left for the log", lambda: self.files() < self.files_max * 0.95)
                 self.visible(self.host, "connections take the files that a listener may have")
                 began, cpu = time.monotonic(), cpu_s(self.pid)

@@ -83,7 +83,7 @@ class FirstFiveMinutes(harness.TestCase):
             config = os.path.join(place, "etc", "standalone.cfg")
             text = harness.read(config).decode()
             with open(config, "w", encoding="utf-8") as file:
-                file.write(text.replace("8080", port).replace("9090", "0").replace("9092", "0"))
+                file.write(text.replace("9090", "0").replace("9092", "0").replace("8080", port))
         script = "".join(blocks).replace("make build\n", "")
         # Into a file, not a pipe: a node that is left running would hold the pipe open.
         with open(self.path("out"), "wb") as out:
