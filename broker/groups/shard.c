@@ -305,7 +305,19 @@ static const struct grp_member *starter_of(const struct grp_group *group,
     return NULL;
 }
 
-/* Look up missing start offsets. */
+/* True if a partition that needs a start offset has a leader. */
+static bool can_start(const struct grp_topic *topic, const struct cat_topic *cat)
+{
+    for (int32_t i = 0; i < MIN(topic->count, cat->partition_count); i++) {
+        if (cat->partitions[i].leader >= 0 && grp_needs_start(&topic->partitions[i])) {
+            return true;
+        }
+    }
+    return false;
+}
+
+/* Look up missing start offsets. A lookup that cannot succeed is not started: the same topics would
+ * use up the client's share of lookups in every attempt, and the others would never start. */
 static void init_offsets(struct grp_shard *shard, struct grp_group *group,
                          const struct cat_image *image)
 {
@@ -316,7 +328,7 @@ static void init_offsets(struct grp_shard *shard, struct grp_group *group,
         const struct grp_member *starter =
             topic->subscribed && !all && !topic->initializing ? starter_of(group, topic) : NULL;
         const struct cat_topic *cat = starter == NULL ? NULL : cat_find(image, topic->name);
-        if (cat != NULL) {
+        if (cat != NULL && can_start(topic, cat)) {
             grp_init_offsets(shard, group, topic, starter,
                              grp_subscribed_before(group, topic->name, created_index(cat)));
         }

@@ -290,6 +290,28 @@ static void the_lookups_of_a_client_are_limited(void **state)
     ledger_close(account);
 }
 
+static void a_topic_without_a_leader_leaves_the_lookups_to_others(void **state)
+{
+    struct fixture *fix = *state;
+    struct reader r;
+    fix->conf.groups.lookups_per_client_max = 1;
+    fix_restart(fix);
+    assert_int_equal(fix_create(fix, "t1", 1, NULL, NULL), STI_OK);
+    assert_int_equal(fix_create(fix, "t2", 1, NULL, NULL), STI_OK);
+    const struct cat_image *image = cat_get(((struct broker *)fix->self)->catalog);
+    int32_t *leader = (int32_t *)(uintptr_t)&cat_find(image, "t1")->partitions[0].leader;
+    int32_t before = *leader;
+    *leader = -1; /* a single node has no elections */
+    assert_int_equal(join_as(fix, &r, &eve, "g", "t?"), STI_OK);
+    virtual_host_run(vh, TICK_US);
+    assert_false(grp_find_topic(group_g(fix), "t1")->ready);
+    assert_true(grp_find_topic(group_g(fix), "t2")->ready);
+    *leader = before;
+    virtual_host_run(vh, TICK_US);
+    assert_true(grp_find_topic(group_g(fix), "t1")->ready);
+    cat_unref(image);
+}
+
 static void keep_turn(struct sti_task *task)
 {
     (void)task;
@@ -402,6 +424,7 @@ int main(void)
         TEST(a_client_that_has_used_its_matching_time_delays_only_itself),
         TEST(the_queries_of_a_client_are_limited),
         TEST(the_lookups_of_a_client_are_limited),
+        TEST(a_topic_without_a_leader_leaves_the_lookups_to_others),
         TEST(a_search_takes_the_turns_of_its_client_until_its_deadline),
         TEST(clients_take_turns_at_a_shard),
         TEST(a_poll_with_many_topics_leaves_the_callers_thread),
