@@ -96,7 +96,7 @@ void brk_producers_expire(struct brk_partition *part)
     const struct producers_limits limits = limits_of(part);
     bool forgot = part->producers.known.forgot != 0;
     producers_expire(&part->producers.known, &limits, now_s(part));
-    if (forgot && part->producers.known.forgot == 0) { /* an old snapshot would mark them again */
+    if (forgot && part->producers.known.forgot == 0) { /* the last snapshot still has the marks */
         part->producers.behind += SAVE_AFTER + (uint64_t)before * PRODUCER_COST;
     }
     update_metrics(part, before);

@@ -245,7 +245,7 @@ static void row_decode(struct gsv_fetch *fetch, struct sti_fetch_row *row, uint6
     fetch->inflated += d.inflated;
     sti_metric_add(fetch->rpc->gsv->copied_bytes, d.copied);
     row_release(row);
-    /* The records can be longer than what was charged in advance, and the first even than max_bytes. */
+    /* The records can exceed what was charged in advance. The first one can exceed max_bytes. */
     uint64_t bytes = fetch->call.max_bytes - left + d.records.len;
     if (d.records.len > 0 &&
         (rc = gsv_client_charge(fetch->rpc, bytes, true, &row->err)) != STI_OK) {

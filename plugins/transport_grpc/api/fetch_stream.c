@@ -10,8 +10,8 @@
  * error.
  *
  * An idle stream needs no input from its client, so it must not repeat quickly. After an empty
- * message, a stream with a short max_wait_ms waits IDLE_MS_MIN instead, but for the first record
- * and not for min_bytes. So no record is sent later because of that.
+ * message, a stream with a short max_wait_ms waits IDLE_MS_MIN instead. That wait ends at the first
+ * record, whatever min_bytes is, so it delays no record.
  *
  * `round` counts the calls to the broker, so that a late event of one round cannot cancel the next.
  */
