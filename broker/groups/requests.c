@@ -650,7 +650,7 @@ static void call_run(struct sti_task *task)
 /* False if older nodes would take the record of this offset for corrupt, and drop it. */
 static bool is_storable(struct broker *broker, const struct sti_group_row *row)
 {
-    return grp_metadata_len(row) == 0 || memchr(row->metadata, 0, row->metadata_len) == NULL ||
+    return row->metadata == NULL || memchr(row->metadata, 0, row->metadata_len) == NULL ||
            grp_may_split(broker);
 }
 

@@ -37,10 +37,21 @@ static void golden_byte_for_byte(void **state)
     sti_batch_builder_free(builder);
 }
 
+/* Ten records of producer 7, with falling timestamps. Every second one is a tombstone. */
+static void append_ten(struct sti_batch_builder *builder)
+{
+    const struct sti_record_header header = {"h", "v", 1, 1};
+    for (int i = 0; i < 10; i++) {
+        const uint8_t key[] = {(uint8_t)i};
+        sti_batch_builder_append(builder, 1000 - i, key, 1, i % 2 == 0 ? "x" : NULL, 1, &header, 1,
+                                 NULL);
+    }
+    sti_batch_builder_producer(builder, 7, 1, 100);
+}
+
 /* What compaction leaves of a batch: some records, or none, and everything else as it was. */
 static void rewritten(void **state)
 {
-    const struct sti_record_header header = {"h", "v", 1, 1};
     (void)state;
     for (int codec = STI_CODEC_NONE; codec <= STI_CODEC_ZSTD; codec++) {
         struct sti_batch_builder *builder, *less;
@@ -51,12 +62,7 @@ static void rewritten(void **state)
         size_t len;
         assert_int_equal(sti_batch_builder_new(&builder, codec, 0, NULL), STI_OK);
         assert_int_equal(sti_batch_builder_new(&less, STI_CODEC_NONE, 0, NULL), STI_OK);
-        for (int i = 0; i < 10; i++) {
-            const uint8_t key[] = {(uint8_t)i};
-            sti_batch_builder_append(builder, 1000 - i, key, 1, i % 2 == 0 ? "x" : NULL, 1, &header,
-                                     1, NULL);
-        }
-        sti_batch_builder_producer(builder, 7, 1, 100);
+        append_ten(builder);
         uint8_t *whole = finish_copy(builder, &len);
         sti_batch_patch(whole, 500, len, 3);
         assert_int_equal(sti_batch_iter_init(&iter, whole, len, 1 << 20, NULL), STI_OK);
