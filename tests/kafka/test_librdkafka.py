@@ -38,9 +38,10 @@ def fetch():
     shutil.rmtree(CACHE, ignore_errors=True)
     os.makedirs(os.path.join(CACHE, "lists", "partial"))
     mirror = subprocess.check_output(["apt-get", "indextargets", "--format", "$(REPO_URI)", "Label: Debian"], text=True).split()
+    if not mirror:
+        raise unittest.SkipTest("apt knows no mirror of Debian: run apt-get update")
     with open(os.path.join(CACHE, "sources.list"), "w", encoding="ascii") as file:
-        file.write("deb-src [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] "
-                   f"{mirror[0] if mirror else 'http://deb.debian.org/debian'} bookworm main\n")
+        file.write(f"deb-src [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] {mirror[0]} bookworm main\n")
     options = [f"-oDir::Etc::SourceList={CACHE}/sources.list", "-oDir::Etc::SourceParts=-", f"-oDir::State::Lists={CACHE}/lists",
                f"-oDir::Cache={CACHE}"]
     for command in ["update"], ["source", "librdkafka"]:
