@@ -380,6 +380,10 @@ void kfk_respond(struct kfk_request *request)
     int rc = request->raw ? encode_token(request, &encoded)
                           : kfk_encode_response(schema, request->version, request->correlation_id,
                                                 request->response, &request->arena, &encoded);
+    if (rc == STI_E_THROTTLED) { /* it cannot wait: the response may point to borrowed memory */
+        kfk_disconnect(request, encoded.err.msg);
+        return;
+    }
     if (rc != STI_OK) {
         kfk_disconnect(request, rc == STI_E_NO_MEMORY ? no_memory : "a response is too large");
         return;

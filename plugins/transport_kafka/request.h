@@ -141,7 +141,8 @@ void kfk_charge_work(struct kfk_request *request, uint64_t work_us);
 /* ---- ending the handler ---------------------------------------------------------------------- */
 
 /* Encode request->response now, so it may point to borrowed memory. Only its records must last
- * until `release`. */
+ * until `release`. A long response that is not reserved and exceeds the client's share closes the
+ * connection. */
 void kfk_respond(struct kfk_request *request);
 
 /* Like kfk_respond, and close the connection afterwards. `reason` is for the log, and must last as

@@ -173,6 +173,30 @@ class Limits(Case):
         holder.close()
         self.assertEqual(waiter.receive()["error_code"], 0)
 
+    def test_a_long_response_needs_room_in_the_share(self):
+        self.start("broker.group_initial_rebalance_delay_ms=0", memory_bytes_per_client_max="4M", stall_timeout_ms=0)
+        member, holder = self.connect(), self.connect()
+
+        def join():
+            member.call("FindCoordinator", 1, key="g")
+            response = member.call("JoinGroup", 3, group_id="g", session_timeout_ms=600000, rebalance_timeout_ms=600000, member_id="",
+                                   protocol_type="x", protocols=[{"name": "p", "metadata": b""}])
+            return response["error_code"] == 0 and {"group_id": "g", "generation_id": response["generation_id"], "member_id": response["member_id"]}
+
+        ids = harness.until("the member has joined", join)
+        assignment = b"x" * (3 * MB)
+        self.assertEqual(member.call("SyncGroup", 2, **ids, assignments=[{"member_id": ids["member_id"], "assignment": assignment}])["error_code"], 0)
+        self.holds_nothing()
+        holder.socket.sendall(struct.pack(">i", 3 * MB // 2))
+        harness.until("the frame is charged", lambda: self.host.metric('streamit_resource_used{transport_kafka,resource="call_bytes"}') > MB)
+        self.assertEqual(member.call("Heartbeat", 2, **ids)["error_code"], 0)
+        with self.assertRaises(kafka_wire.Closed):
+            member.call("SyncGroup", 2, **ids)
+        harness.until("the log names the option", lambda: "memory_bytes_per_client_max = " in self.host.log_text())
+        holder.close()
+        self.holds_nothing()
+        self.assertEqual(len(self.connect().call("SyncGroup", 2, **ids)["assignment"]), len(assignment))
+
     def test_a_small_request_cannot_ask_for_gigabytes(self):
         self.start(memory_bytes_max="32M")
         connection, count = self.connect(), 90000

@@ -93,6 +93,7 @@ struct kfk_encoded {
     struct sti_slice *slices; /* in the arena; none is empty */
     uint32_t count;
     uint64_t len;
+    struct sti_err err; /* the reason for STI_E_THROTTLED */
 };
 
 /* All schemas, then NULL. */
@@ -130,6 +131,7 @@ int kfk_decode_request(const struct kfk_schema *schema, int16_t version, struct 
 
 /* Encode a whole frame: size, header and response. Everything but the records is copied.
  * @return STI_OK; STI_E_MESSAGE_TOO_LARGE if a string or the frame is too long for the protocol;
+ *         STI_E_THROTTLED if a long frame exceeds the limits of the arena's account;
  *         STI_E_NO_MEMORY */
 int kfk_encode_response(const struct kfk_schema *schema, int16_t version, int32_t correlation_id,
                         const void *response, struct net_arena *arena, struct kfk_encoded *out);

@@ -11,7 +11,7 @@
 #include "members.h"
 #include "messages.h"
 
-enum { NULL_LEN = -1 };
+enum { NULL_LEN = -1, UNCHECKED_BYTES_MAX = 16 << 10 };
 
 struct encoder {
     uint8_t *memory;          /* NULL in the first pass */
@@ -234,6 +234,14 @@ static void put_struct(struct encoder *enc, const struct kfk_type *type, const u
 
 /* NOLINTEND(misc-no-recursion) */
 
+/* Charge the client for an encoding before it is allocated. A request that has had an effect must
+ * be answered, so what it has reserved, the size of its own frame and a little more always pass. */
+static int reserve(struct net_arena *arena, uint64_t bytes, struct sti_err *err)
+{
+    uint64_t granted = arena->charged + arena->message_bytes + UNCHECKED_BYTES_MAX;
+    return arena->spent + bytes <= granted ? STI_OK : net_arena_reserve(arena, bytes, err);
+}
+
 /* Encode a message after `start.memory_len` bytes, which the caller fills in through `head`. */
 static int encode(struct encoder start, const struct kfk_type *type, const void *message,
                   struct net_arena *arena, uint8_t **head, struct kfk_encoded *out)
@@ -245,6 +253,10 @@ static int encode(struct encoder start, const struct kfk_type *type, const void 
     if (size.too_long || size.memory_len + size.records_len > INT32_MAX) {
         return STI_E_MESSAGE_TOO_LARGE;
     }
+    int rc = reserve(arena, size.slice_count * sizeof *size.slices + size.memory_len, &out->err);
+    if (rc != STI_OK) {
+        return rc;
+    }
     struct encoder enc = start;
     enc.slices = net_arena_alloc_raw(arena, size.slice_count * sizeof *enc.slices);
     enc.memory = net_arena_alloc_raw(arena, size.memory_len);
@@ -254,7 +266,9 @@ static int encode(struct encoder start, const struct kfk_type *type, const void 
     put_struct(&enc, type, message);
     end_piece(&enc);
     *head = enc.memory;
-    *out = (struct kfk_encoded){enc.slices, enc.slice_count, enc.memory_len + enc.records_len};
+    out->slices = enc.slices;
+    out->count = enc.slice_count;
+    out->len = enc.memory_len + enc.records_len;
     return STI_OK;
 }
 
