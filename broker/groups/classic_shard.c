@@ -11,6 +11,7 @@
 #include <sys/param.h>
 
 #include "broker/groups/fields.h"
+#include "broker/limits/limits.h"
 
 enum { TOPIC_STEPS = 64 /* the work of finding a topic by name: see grp_charge_matching */ };
 
@@ -253,15 +254,20 @@ void grp_classic_end_cancelled(struct grp_shard *shard, struct grp_group *group,
 /* ---- topics -------------------------------------------------------------------------------- */
 
 /* Read the name of a topic, and add the topic to the group if the member's owner has room for it.
+ * `request` must be allowed to describe the topic, or the group would reveal that it exists.
  * @return NULL if the group does not have it */
-static struct grp_topic *read_topic(struct grp_group *group, const struct grp_member *member,
+static struct grp_topic *read_topic(struct broker *broker, struct grp_group *group,
+                                    const struct grp_member *member,
+                                    const struct sti_request *request,
                                     const struct cat_image *image, struct cursor *in)
 {
     char name[GRP_NAME_MAX + 1];
     get_name(in, name);
     struct ledger_account *payer = member->charge.account;
     const struct cat_topic *cat = in->failed ? NULL : cat_find(image, name);
-    if (cat != NULL && grp_topic_check(group, name, cat->partition_count, payer, NULL) == STI_OK) {
+    if (cat != NULL &&
+        brk_is_authorized(broker, request, STI_OP_DESCRIBE, STI_RESOURCE_TOPIC, name) &&
+        grp_topic_check(group, name, cat->partition_count, payer, NULL) == STI_OK) {
         return grp_topic_put(group, name, cat->id, cat->partition_count, payer);
     }
     return cat == NULL ? NULL : grp_find_topic(group, name);
@@ -270,25 +276,29 @@ static struct grp_topic *read_topic(struct grp_group *group, const struct grp_me
 /* Note the subscription and the partitions of a member. Both are in Kafka's consumer protocol, whose
  * versions all begin alike. Malformed bytes are no error: they only matter to the members.
  * @return the work, in steps */
-static uint64_t note_member(struct grp_group *group, struct grp_member *member,
-                            const struct cat_image *image)
+static uint64_t note_member(struct broker *broker, struct grp_group *group,
+                            struct grp_member *member, const struct cat_image *image)
 {
     const struct sti_classic_entry *metadata =
         grp_classic_metadata(member, group->classic->protocol);
+    struct sti_request request = grp_member_request(member);
     uint64_t steps = member->classic->assignment_len;
     struct cursor in = metadata == NULL ? cursor_of_bytes(NULL, 0)
                                         : cursor_of_bytes(metadata->data, metadata->len);
     (void)cursor_get16(&in);
     for (int64_t t = (int32_t)cursor_get32(&in); t > 0 && !in.failed; t--, steps += TOPIC_STEPS) {
-        struct grp_topic *topic = read_topic(group, member, image, &in);
+        struct grp_topic *topic = read_topic(broker, group, member, &request, image, &in);
         if (topic != NULL) {
             topic->subscribed = true;
         }
     }
+    if (group->classic->leader != NULL) { /* it has written the assignment */
+        request = grp_member_request(group->classic->leader);
+    }
     in = cursor_of_bytes(member->classic->assignment, member->classic->assignment_len);
     (void)cursor_get16(&in);
     for (int64_t t = (int32_t)cursor_get32(&in); t > 0 && !in.failed; t--, steps += TOPIC_STEPS) {
-        struct grp_topic *topic = read_topic(group, member, image, &in);
+        struct grp_topic *topic = read_topic(broker, group, member, &request, image, &in);
         for (int64_t left = (int32_t)cursor_get32(&in); left > 0 && !in.failed; left--) {
             uint32_t i = cursor_get32(&in);
             if (!in.failed && topic != NULL && i < (uint32_t)topic->count) {
@@ -323,7 +333,8 @@ bool grp_classic_refresh(struct grp_shard *shard, struct grp_group *group,
     }
     for (uint32_t i = 0; consumes && i < group->member_count; i++) {
         struct grp_member *member = group->members[i];
-        grp_charge_matching(shard->broker, member, note_member(group, member, image));
+        grp_charge_matching(shard->broker, member,
+                            note_member(shard->broker, group, member, image));
     }
     classic->parsed_index = image->index + 1;
     group->stale = false;

@@ -176,6 +176,16 @@ class OneNode(Case):
         self.assertEqual((describe(self.wire, "secret")["error_code"], self.remove("g")), (30, [30]))
         self.assertEqual(describe(self.wire, include_authorized_operations=True)["authorized_operations"] & (1 << 3 | 1 << 6), 1 << 3)
 
+    def test_a_subscription_does_not_reveal_that_a_topic_exists(self):
+        self.start_secured(("read", "group", "g"), t=2)
+        member = self.member()
+        member.lead()
+        delete = ["delete-group", "g", "--topic", "t"]
+        self.assertIn("NOT_FOUND", self.cli(self.host, *delete, options=self.credentials, status=1).err)
+        self.allow(("read", "topic", "t"))
+        member.lead()
+        self.assertIn("stop them first", self.cli(self.host, *delete, options=self.credentials, status=1).err)
+
     def test_librdkafka_shares_partitions_eagerly_and_cooperatively(self):
         self.start(NO_DELAY, t=2)
         for strategy in ("range", "cooperative-sticky"):
