@@ -30,6 +30,87 @@ struct grp_regex {
     uint64_t points, points_max;
 };
 
+/* ---- syntax -------------------------------------------------------------------------------- */
+
+/* The points hold only for RE2's syntax, so only its forms pass. Each skip function returns the end
+ * of the form at `c`, or NULL if RE2 has no such form. PCRE2 finds the remaining errors. */
+
+#define WORD "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789_"
+
+static bool is_among(char c, const char *set)
+{
+    return c != '\0' && strchr(set, c) != NULL;
+}
+
+/* Skip any number of characters of `set`, and then `end`. */
+static const char *skip_until(const char *c, const char *set, const char *end)
+{
+    c += strspn(c, set);
+    return strncmp(c, end, strlen(end)) == 0 ? c + strlen(end) : NULL;
+}
+
+static const char *skip_escape(const char *c)
+{
+    if (is_among(c[1], "pPx") && c[2] == '{') {
+        return skip_until(c + 3, WORD "^", "}");
+    }
+    bool is_octal = is_among(c[1], "1234567") && is_among(c[2], "01234567");
+    bool is_known = is_octal || is_among(c[1], "0aftnrvxdDsSwWpPAzbBC_");
+    return is_known || (c[1] != '\0' && !is_among(c[1], WORD)) ? c + 2 : NULL;
+}
+
+static const char *skip_class(const char *c)
+{
+    c += c[1] == '^' ? 2 : 1;
+    do { /* a bracket in the first place is a member */
+        if (c[0] == '\\') {
+            c = skip_escape(c);
+        } else if (c[0] == '[' && c[1] == ':') {
+            c = skip_until(c + 2, WORD "^", ":]");
+        } else {
+            c = c[0] == '\0' ? NULL : c + 1;
+        }
+    } while (c != NULL && c[0] != ']');
+    return c == NULL ? NULL : c + 1;
+}
+
+/* Skip the start of a group, or a change of flags. */
+static const char *skip_opening(const char *c)
+{
+    if (c[1] != '?') {
+        return c[1] == '*' ? NULL : c + 1;
+    }
+    const char *name = c + (c[2] == 'P' ? 3 : 2);
+    if (name[0] == '<') {
+        return skip_until(name + 1, WORD, ">");
+    }
+    c += 2 + strspn(c + 2, "imsU-");
+    return is_among(c[0], ":)") ? c + 1 : NULL;
+}
+
+static bool is_re2(const char *c)
+{
+    bool repeats = false; /* the last form was a repetition, which a plus would make possessive */
+    while (c != NULL && c[0] != '\0') {
+        if (c[0] == '\\' && c[1] == 'Q') {
+            const char *end = strstr(c + 2, "\\E");
+            repeats = repeats && end == c + 2; /* PCRE2 ignores an empty quotation */
+            c = end == NULL ? "" : end + 2;
+        } else if (c[0] == '+' && repeats) {
+            return false;
+        } else {
+            repeats = is_among(c[0], "*+?}");
+            c = c[0] == '\\'  ? skip_escape(c)
+                : c[0] == '[' ? skip_class(c)
+                : c[0] == '(' ? skip_opening(c)
+                              : c + 1;
+        }
+    }
+    return c != NULL;
+}
+
+/* ---- matching ------------------------------------------------------------------------------ */
+
 /* Charge the most that the next item can cost. PCRE2's own limit counts only backtracking, and a
  * repeated class with a thousand members reads a whole name without any. */
 static int on_item(pcre2_callout_block *block, void *user)
@@ -52,10 +133,13 @@ int grp_regex_new(const char *text, struct grp_regex **out, struct sti_err *err)
 {
     PCRE2_UCHAR reason[128] = "back references are not supported";
     PCRE2_SIZE pos = 0;
-    uint32_t references = 0;
+    uint32_t references = 0; /* with enough groups, PCRE2 takes an octal escape for one */
     int code = 0;
-    struct grp_regex *regex = calloc(1, sizeof *regex);
     *out = NULL;
+    if (!is_re2(text)) {
+        return sti_err_set(err, STI_E_CONFIG, "the regular expression is not valid in RE2 syntax");
+    }
+    struct grp_regex *regex = calloc(1, sizeof *regex);
     if (regex == NULL || (regex->data = pcre2_match_data_create(1, NULL)) == NULL ||
         (regex->context = pcre2_match_context_create(NULL)) == NULL) {
         grp_regex_free(regex);

@@ -1,7 +1,8 @@
 /* regex.h -- matches topic names against the regular expression of a KIP-848 member, with PCRE2.
  *
- * An expression must match the whole name. PCRE2 backtracks, so the work is limited for each name
- * and for each search through all topics (decision 0078). Never call this on a network thread.
+ * An expression has RE2's syntax and must match the whole name. PCRE2 backtracks, so the work is
+ * limited for each name and for each search through all topics (decision 0078). Never call this on
+ * a network thread.
  */
 #ifndef STREAMIT_BROKER_GROUPS_REGEX_H
 #define STREAMIT_BROKER_GROUPS_REGEX_H
