@@ -5,7 +5,8 @@
  *    Those of the address with the most connections go first, if it has over a sixteenth of them.
  *    An address with over half of them evicts only its own.
  *    Several users can share that address. If one of them has over half of all connections, it
- *    loses one, even a busy one, before the idle ones of the others go.
+ *    loses one, even a busy one, before the idle ones of the others go. It also loses one before
+ *    those that never sent a request, while these are few: their users may be logging in.
  * 2. If all are busy: the longest silent connection of the address with the most connections,
  *    unless that is the address of the new connection.
  * If neither exists, or the address has connections_per_address_max connections, the new connection
@@ -220,13 +221,25 @@ static bool evict_greedy(struct net_loop *loop, const struct net_address *addres
     return true;
 }
 
+/* True if more than `most` connections of the address on this loop never sent a request. */
+static bool has_many_unused(struct net_loop *loop, const struct net_address *address, uint64_t most)
+{
+    uint64_t count = 0;
+    LIST_FOR_EACH (conn, &loop->unused, struct net_conn, idle_node) {
+        if (conn->address == address && ++count > most) {
+            return true;
+        }
+    }
+    return false;
+}
+
 /* Make room for a new connection. @return false if no other one may be evicted */
 static bool evict_for(const struct net_conn *conn, uint64_t max)
 {
-    uint64_t count;
+    uint64_t count, loop_max = max / conn->net->conf.loops;
     const struct net_address *busiest = busiest_address(conn, &count);
-    if (count > max / 2 && first_of(&conn->loop->unused, busiest) == NULL &&
-        evict_greedy(conn->loop, busiest, max / 2 / conn->net->conf.loops)) {
+    if (count > max / 2 && !has_many_unused(conn->loop, busiest, loop_max / 8 + 1) &&
+        evict_greedy(conn->loop, busiest, loop_max / 2)) {
         return true;
     }
     if (count > max / 16 && evict_idle_of(conn->loop, busiest)) {

@@ -90,6 +90,9 @@ static void handle(struct conn *conn, struct sti_slice bytes)
     struct request *request = request_new(conn, 1);
     request->slices[0] = bytes;
     if (bytes.data[0] == 'h') {
+        if (bytes.len == 2) {
+            net_conn_set_client(&conn->base, bytes.data[1]);
+        }
         request->ready = false;
         ((struct frames *)conn->base.ctx)->held = request;
         report(&conn->base, FRAMES_HELD);

@@ -4,7 +4,8 @@
  * leave in the order of their requests. The first byte of a request selects the response:
  *
  *   'f'    the first FRAMES_FILE_BYTES of `pattern`, in many pieces of memory and of `file`
- *   'h'    the request itself, but only after the test has called frames_release
+ *   'h'    the request itself, but only after the test has called frames_release. In a
+ *          request of two bytes, the second one names the user
  *   other  the request itself
  *
  * A connection that must be refused gets the reason as a response, and is closed.

@@ -230,6 +230,25 @@ static void test_busiest_address_is_evicted_first(void **state)
     }
 }
 
+static void test_greedy_user_is_evicted_before_a_login(void **state)
+{
+    (void)state;
+    serve((struct net_conf){.connections_max = 6});
+    struct request *held[5];
+    for (size_t i = 0; i < 5; i++) {
+        held[i] = hold(connect_from(1), "hu", 2);
+    }
+    struct client *login = connect_from(1), *second = connect_from(1);
+    send_request(login, "x", 1);
+    expect_text(login, "x");
+    send_request(second, "x", 1);
+    expect_text(second, "x");
+    assert_int_equal(stats().evicted_total, 1);
+    for (size_t i = 0; i < 5; i++) {
+        assert_true(frames_release(held[i]));
+    }
+}
+
 static void test_all_connections_are_busy(void **state)
 {
     (void)state;
@@ -642,6 +661,7 @@ int main(void)
         cmocka_unit_test_teardown(test_pieces_of_memory_and_files, stop),
         cmocka_unit_test_teardown(test_idle_connection_is_evicted, stop),
         cmocka_unit_test_teardown(test_busiest_address_is_evicted_first, stop),
+        cmocka_unit_test_teardown(test_greedy_user_is_evicted_before_a_login, stop),
         cmocka_unit_test_teardown(test_all_connections_are_busy, stop),
         cmocka_unit_test_teardown(test_connections_per_address, stop),
         cmocka_unit_test_teardown(test_timeouts, stop),
