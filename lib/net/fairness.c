@@ -81,3 +81,11 @@ uint64_t net_fair_ready_us(struct net_fairness *fair, uint64_t client, uint64_t 
     slot->paid_us = MIN(slot->paid_us, now_us + DEBT_KEPT_US);
     return turn_grant(slot, now_us);
 }
+
+bool net_fair_step(struct net_fairness *fair, uint64_t client, uint64_t took_us)
+{
+    struct net_fair_slot *slot = slot_of(fair, client);
+    slot->steps_us = (slot->round == fair->round ? slot->steps_us : 0) + took_us;
+    slot->round = fair->round;
+    return slot->steps_us < NET_FAIR_ROUND_US;
+}

@@ -6,7 +6,9 @@
  *   - After a client with less debt had a turn, it waits as long as its own turns take. A client
  *     that sends its next request after each response thus keeps the loop until the debt is paid.
  *   - Otherwise it goes on, but only at the start of a pass, so that others wait for one turn.
- * A loop with one client measures nothing. Clients with the same hash slot have one share.
+ * Work that needs no read is done in steps. In one round of the loop, a client's steps end after
+ * NET_FAIR_ROUND_US. Its first step always runs, and the loop never idles for this limit.
+ * A loop with one client measures only steps. Clients with the same hash slot have one share.
  *
  * The functions read no clock. Times are monotonic, in microseconds.
  */
@@ -16,19 +18,21 @@
 #include <stdbool.h>
 #include <stdint.h>
 
-enum { NET_FAIR_SLOTS = 1024, NET_FAIR_RECENT = 4 };
+enum { NET_FAIR_SLOTS = 1024, NET_FAIR_RECENT = 4, NET_FAIR_ROUND_US = 5000 };
 
 /* All zero at the start, except `percent`. */
 struct net_fairness {
     uint32_t percent; /* the share of a client; 1 to 99 */
+    uint64_t round;   /* the loop increments it */
     uint64_t last_client, shared_until_us;
     struct net_fair_turn {
         uint64_t client, ended_us, paid_us;
     } recent[NET_FAIR_RECENT]; /* the last turns of different clients, the newest first */
     struct net_fair_slot {
-        uint64_t paid_us;  /* the client is in debt until then */
-        uint64_t spent_us; /* the length of its current turn */
-        uint64_t turn_us;  /* the length of its longest recent turn */
+        uint64_t paid_us;         /* the client is in debt until then */
+        uint64_t spent_us;        /* the length of its current turn */
+        uint64_t turn_us;         /* the length of its longest recent turn */
+        uint64_t round, steps_us; /* the round of its last step, and its steps in that round */
     } slots[NET_FAIR_SLOTS];
 };
 
@@ -43,5 +47,9 @@ void net_fair_charge(struct net_fairness *fair, uint64_t client, uint64_t began_
  * @return `now_us` if the client may read, which begins a turn; otherwise when to ask again */
 uint64_t net_fair_ready_us(struct net_fairness *fair, uint64_t client, uint64_t pass_us,
                            uint64_t now_us);
+
+/* Count the time of a step, which may be 0.
+ * @return true if the client may run another one in this round */
+bool net_fair_step(struct net_fairness *fair, uint64_t client, uint64_t took_us);
 
 #endif /* STREAMIT_LIB_NET_FAIRNESS_H */

@@ -110,7 +110,9 @@ static void run_posted(struct net_loop *loop)
         oldest = newest;
         newest = next;
     }
+    loop->fair.round++; /* so that new requests cannot use up the time of those that wait */
     run_tasks(loop, oldest);
+    loop->fair.round++;
 }
 
 static void run_deferred(struct net_loop *loop)
@@ -223,6 +225,16 @@ void net_conn_charge(struct net_conn *conn, uint64_t work_us)
     if (now_us != 0) {
         net_fair_charge(&conn->loop->fair, conn->client, now_us, now_us + work_us);
     }
+}
+
+bool net_conn_may_step(struct net_conn *conn)
+{
+    return conn->loop->fair.percent == 0 || net_fair_step(&conn->loop->fair, conn->client, 0);
+}
+
+void net_conn_count_step(struct net_conn *conn, uint64_t took_us)
+{
+    (void)net_fair_step(&conn->loop->fair, conn->client, took_us);
 }
 
 /* True if the connection must wait for its client's turn. The loop then wakes up for it. */

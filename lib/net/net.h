@@ -218,6 +218,11 @@ void net_conn_set_client(struct net_conn *conn, uint64_t client);
 /* Charge that client for work that other threads will do, as if the loop did it. */
 void net_conn_charge(struct net_conn *conn, uint64_t work_us);
 
+/* Limit work that no read starts, and that the loop therefore cannot hold back. Ask before each
+ * step, and count it afterwards. If the answer is false, ask again in a posted task. */
+bool net_conn_may_step(struct net_conn *conn);
+void net_conn_count_step(struct net_conn *conn, uint64_t took_us);
+
 /* Set conn->error, unless it is already set. The text is copied. */
 void net_conn_set_error(struct net_conn *conn, const char *error);
 

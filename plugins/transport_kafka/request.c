@@ -159,6 +159,23 @@ static void post(struct kfk_request *request)
     net_conn_unref(base);
 }
 
+static void on_deferred(struct net_task *task)
+{
+    post(STI_CONTAINER_OF(task, struct kfk_request, task));
+}
+
+/* Continue later. A request that has just run goes behind those that have not, so that the requests
+ * of one client take turns. */
+static void yield(struct kfk_request *request, bool has_run)
+{
+    if (has_run) {
+        request->task.run = on_deferred;
+        net_defer(&request->conn->base, &request->task);
+    } else {
+        post(request);
+    }
+}
+
 static void on_timer(struct sti_task *task)
 {
     post(STI_CONTAINER_OF(task, struct kfk_request, timer.task));
@@ -226,10 +243,16 @@ static bool defer(struct kfk_request *request)
 /* Run the next step. @return true if it has ended before it returned */
 static bool run_step(struct kfk_request *request)
 {
+    const struct sti_host *host = request->listener->host;
+    bool counts = !overlaps(request);
+    uint64_t began_us = counts ? sti_now_us(host) : 0;
     request->step_ended = false;
     request->in_step = request->pending = true;
     request->step(request);
     request->in_step = false;
+    if (counts) {
+        net_conn_count_step(&request->conn->base, sti_now_us(host) - began_us);
+    }
     if (!request->step_ended && overlaps(request)) {
         unhold(request);
     }
@@ -242,8 +265,8 @@ static void advance(struct kfk_request *request)
     struct kfk_conn *conn = request->conn;
     for (unsigned steps = 0; request->step != NULL && !conn->base.closed; steps++) {
         conn->holder = conn->holder == NULL ? request : conn->holder;
-        if (steps == STEPS_PER_TURN) {
-            post(request);
+        if (steps == STEPS_PER_TURN || (!overlaps(request) && !net_conn_may_step(&conn->base))) {
+            yield(request, steps > 0);
         } else if (!defer(request) && run_step(request)) {
             continue;
         }

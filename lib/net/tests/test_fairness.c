@@ -72,11 +72,25 @@ static void test_one_client_is_not_measured(void **state)
     assert_false(net_fair_is_shared(&fair, POLITE, 60 * START_US));
 }
 
+static void test_steps_of_a_client_end_until_the_next_round(void **state)
+{
+    struct net_fairness fair = {.percent = 50};
+    (void)state;
+    assert_true(net_fair_step(&fair, FLOOD, NET_FAIR_ROUND_US - 1));
+    assert_false(net_fair_step(&fair, FLOOD, RUN_US));
+    assert_false(net_fair_step(&fair, FLOOD, 0));
+    assert_true(net_fair_step(&fair, POLITE, 0));
+    fair.round++;
+    assert_true(net_fair_step(&fair, FLOOD, 0));
+}
+
 int main(void)
 {
-    const struct CMUnitTest tests[] = {cmocka_unit_test(test_a_flood_leaves_half),
-                                       cmocka_unit_test(test_a_flood_of_small_requests_leaves_half),
-                                       cmocka_unit_test(test_a_rare_client_costs_little),
-                                       cmocka_unit_test(test_one_client_is_not_measured)};
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test(test_a_flood_leaves_half),
+        cmocka_unit_test(test_a_flood_of_small_requests_leaves_half),
+        cmocka_unit_test(test_a_rare_client_costs_little),
+        cmocka_unit_test(test_steps_of_a_client_end_until_the_next_round),
+        cmocka_unit_test(test_one_client_is_not_measured)};
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
