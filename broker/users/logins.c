@@ -13,7 +13,7 @@
 
 #include "broker/users/users.h"
 #include "lib/base/assert.h"
-#include "lib/base/hash.h"
+#include "lib/base/siphash.h"
 
 enum {
     KEYS = 2,
@@ -44,9 +44,12 @@ static struct sti_exchange *exchange_of(const struct sti_login *call)
     return call->struct_size > offsetof(struct sti_login, exchange) ? call->exchange : NULL;
 }
 
-static uint32_t *counter_of(struct brk_logins *logins, const char *text, size_t len)
+/* Each kind of key has its own counters, and the hash is secret. Otherwise a client could choose a
+ * source port that shares the counter of another client's address. */
+static uint32_t *counter_of(struct brk_logins *logins, size_t kind, const char *text, size_t len)
 {
-    return &logins->attempts[hash32_bytes(HASH32_INIT, text, len) % BRK_LOGIN_COUNTERS];
+    const size_t count = BRK_LOGIN_COUNTERS / KEYS;
+    return &logins->attempts[kind * count + siphash_slot(0, text, len) % count];
 }
 
 /* Dequeue the oldest login with the fewest attempts or, with `worst`, the newest with the most.
@@ -167,8 +170,8 @@ static struct sti_login *enqueue(struct broker *broker, struct sti_login *call, 
     logins->halved_us += halves * HALF_LIFE_US;
     state_of(call)->next = logins->waiting;
     state_of(call)->attempts[0] =
-        counter_of(logins, peer, port == NULL ? 0 : (size_t)(port - peer));
-    state_of(call)->attempts[1] = counter_of(logins, peer, strlen(peer));
+        counter_of(logins, 0, peer, port == NULL ? 0 : (size_t)(port - peer));
+    state_of(call)->attempts[1] = counter_of(logins, 1, peer, strlen(peer));
     for (int i = 0; i < KEYS; i++) {
         ++*state_of(call)->attempts[i];
     }

@@ -8,7 +8,7 @@
 
 struct cat_access;
 
-enum { BRK_LOGIN_COUNTERS = 4096 };
+enum { BRK_LOGIN_COUNTERS = 2 * 4096 }; /* one half for addresses, one for connections */
 
 /* The queue of logins. */
 struct brk_logins {
