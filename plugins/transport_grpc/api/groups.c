@@ -14,6 +14,7 @@
 #include "lib/base/escape.h"
 #include "rpc.h"
 #include "status_map.h"
+#include "wire.h"
 
 enum {
     ROW_EXTRA_BYTES = 384, /* memory for the broker's copy of a row, and for its result */
@@ -475,6 +476,21 @@ static void reply_rows(struct gsv_rpc *rpc, uint32_t count, const struct sti_gro
     }
 }
 
+/* Return a name for a string field, which must be UTF-8. Kafka clients choose any bytes. */
+static char *text(struct gsv_rpc *rpc, const char *from)
+{
+    if (from == NULL || is_utf8(from)) {
+        return (char *)(from == NULL ? "" : from);
+    }
+    size_t len = strlen(from);
+    char *copy = net_arena_strndup(&rpc->arena, from, len);
+    if (copy == NULL) {
+        return (char *)"?";
+    }
+    gsv_text_repair((uint8_t *)copy, len);
+    return copy;
+}
+
 static void reply_list(struct gsv_rpc *rpc, const struct sti_group_call *call)
 {
     Streamit__V1__ListGroupsResponse response = STREAMIT__V1__LIST_GROUPS_RESPONSE__INIT;
@@ -498,18 +514,13 @@ static void reply_list(struct gsv_rpc *rpc, const struct sti_group_call *call)
     for (uint32_t i = 0; i < call->group_count; i++) {
         const struct sti_group_info *from = call->groups[i];
         streamit__v1__group_summary__init(&groups[i]);
-        groups[i].group = (char *)from->name;
+        groups[i].group = text(rpc, from->name);
         groups[i].state = (Streamit__V1__GroupState)from->state;
         groups[i].members = (int32_t)from->member_count;
         response.groups[i] = &groups[i];
     }
     response.n_groups = call->group_count;
     gsv_rpc_reply(rpc, &response.base);
-}
-
-static char *text(const char *from)
-{
-    return (char *)(from == NULL ? "" : from);
 }
 
 static bool members_out(struct gsv_rpc *rpc, const struct sti_group_info *from,
@@ -524,10 +535,10 @@ static bool members_out(struct gsv_rpc *rpc, const struct sti_group_info *from,
     }
     for (uint32_t i = 0; i < from->member_count; i++) {
         streamit__v1__member_description__init(&members[i]);
-        members[i].member_id = text(from->members[i]->id);
-        members[i].instance_id = text(from->members[i]->instance_id);
-        members[i].client_id = text(from->members[i]->client_id);
-        members[i].host = text(from->members[i]->host);
+        members[i].member_id = text(rpc, from->members[i]->id);
+        members[i].instance_id = text(rpc, from->members[i]->instance_id);
+        members[i].client_id = text(rpc, from->members[i]->client_id);
+        members[i].host = text(rpc, from->members[i]->host);
         response->members[i] = &members[i];
     }
     response->n_members = from->member_count;
@@ -553,7 +564,7 @@ static bool offsets_out(struct gsv_rpc *rpc, const struct sti_group_info *from,
         offsets[i].log_start = from->rows[i]->start;
         offsets[i].read_error = (Streamit__V1__ErrorCode)-from->rows[i]->read_status;
         offsets[i].lag_ms = from->rows[i]->lag_ms;
-        offsets[i].member_id = text(from->rows[i]->member_id);
+        offsets[i].member_id = text(rpc, from->rows[i]->member_id);
         response->partitions[i] = &offsets[i];
     }
     response->n_partitions = from->row_count;
