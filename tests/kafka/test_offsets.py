@@ -64,6 +64,32 @@ class Offsets(Case):
         with grpc_client.Client(self.host) as client, self.assertRaisesRegex(Exception, "a 16th of memory_bytes_max"):
             client.api.FetchOffsets(request, timeout=harness.WAIT_S)
 
+    def test_a_long_topic_name_is_cut_for_the_broker_but_not_in_the_response(self):
+        self.start(t=1)
+        one, other = "t" * 32000, "t" * 32001
+        self.assertEqual(self.commit((one, 0, 1), ("t", 0, 5)), [3, 0])
+        self.assertEqual(self.delete(**{one: [0]}), [3])
+        for version in (1, 9):
+            self.assertEqual(self.offsets({one: [0, 1], "none": [], other: [0], "t": [0]}, version),
+                             {(one, 0): -1, (one, 1): -1, (other, 0): -1, ("t", 0): 5})
+        data = [{"name": one, "partition_data": [{"index": 0, "records": kafka_wire.batch([b"x"])}]}]
+        topic = self.wire.call("Produce", 9, acks=1, topic_data=data)["responses"][0]
+        self.assertEqual((topic["name"], topic["partition_responses"][0]["error_code"]), (one, 3))
+        # Both names are the same after the cut, so the partition counts as repeated.
+        topics = self.wire.call("ListOffsets", 1, topics=[{"name": name, "partitions": [{"timestamp": -1}]} for name in (one, other)])["topics"]
+        self.assertEqual([(t["name"], t["partitions"][0]["error_code"]) for t in topics], [(one, 42), (other, 42)])
+
+    def test_grpc_shows_names_that_are_not_utf8(self):
+        self.start("broker.group_initial_rebalance_delay_ms=0", t=1)
+        self.assertEqual(self.commit(("t", 0, 1), group=b"a\xff"), [0])
+        self.wire.call("JoinGroup", 5, group_id="b", session_timeout_ms=600000, rebalance_timeout_ms=600000, group_instance_id=b"i\xff",
+                       protocol_type="other", protocols=[{"name": "p", "metadata": b""}])
+        with grpc_client.Client(self.host) as client:
+            groups = client.api.ListGroups(grpc_client.pb.ListGroupsRequest(), timeout=harness.WAIT_S).groups
+            self.assertEqual(sorted(group.group for group in groups), ["a?", "b"])
+            members = client.api.DescribeGroup(grpc_client.pb.DescribeGroupRequest(group="b"), timeout=harness.WAIT_S).members
+            self.assertEqual([member.instance_id for member in members], ["i?"])
+
     def test_rights(self):
         self.start_secured(("read", "group", "g"), ("read", "topic", "t"), ("describe", "topic", "seen"), t=1, seen=1, secret=1)
         self.assertEqual(self.wire.call("FindCoordinator", 3, key="theirs")["error_code"], 30)

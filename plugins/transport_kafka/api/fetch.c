@@ -175,10 +175,10 @@ static void submit(struct kfk_request *request)
 
 /* Set the inputs of a row. It is not zeroed, because most of its kilobyte is for results. */
 static void row_fill(struct sti_fetch_row *row, const struct kfk_fetch_request_topics *topic,
-                     const struct kfk_fetch_request_partitions *in)
+                     const char *name, const struct kfk_fetch_request_partitions *in)
 {
     row->struct_size = sizeof *row;
-    row->topic = topic->topic;
+    row->topic = name;
     memcpy(row->topic_id, topic->topic_id, sizeof row->topic_id);
     row->partition = in->partition;
     row->offset = in->fetch_offset;
@@ -196,17 +196,18 @@ static bool add_topic(struct kfk_request *request, const struct kfk_fetch_reques
     struct fetch *fetch = request->state;
     struct kfk_fetch_response *response = request->response;
     struct kfk_fetch_response_responses *out = &response->responses[response->responses_count];
+    const char *name = kfk_row_topic(request, in->topic);
     out->topic = in->topic;
     memcpy(out->topic_id, in->topic_id, sizeof out->topic_id);
     out->partitions = KFK_NEW(request, kfk_fetch_response_partitions, in->partitions_count);
     if (out->partitions == NULL) {
         return false;
     }
-    kfk_seen_topic(seen, in->topic, request->version >= ID_VERSION ? in->topic_id : NULL);
+    kfk_seen_topic(seen, name, request->version >= ID_VERSION ? in->topic_id : NULL);
     for (uint32_t i = 0; i < in->partitions_count; i++) {
         uint32_t at = kfk_seen_add(seen, in->partitions[i].partition, fetch->call.row_count);
         struct row *row = &fetch->rows[at];
-        row_fill(&row->base, in, &in->partitions[i]);
+        row_fill(&row->base, in, name, &in->partitions[i]);
         if (at == fetch->call.row_count) {
             fetch->call.row_count++;
             row->out = &out->partitions[out->partitions_count++];

@@ -128,14 +128,15 @@ static bool add_offsets(struct kfk_request *request,
                         struct kfk_list_offsets_response_topics *out, struct kfk_seen *seen)
 {
     struct lookup *lookup = request->state;
+    const char *name = kfk_row_topic(request, in->name);
     out->name = in->name;
     out->partitions = KFK_NEW(request, kfk_list_offsets_response_partitions, in->partitions_count);
-    kfk_seen_topic(seen, in->name, NULL);
+    kfk_seen_topic(seen, name, NULL);
     for (uint32_t i = 0; out->partitions != NULL && i < in->partitions_count; i++) {
         const struct kfk_list_offsets_request_partitions *part = &in->partitions[i];
         uint32_t at = lookup->call.row_count, first = kfk_seen_add(seen, part->partition_index, at);
         out->partitions[out->partitions_count++].partition_index = part->partition_index;
-        row_add(request, in->name, part->partition_index, part->current_leader_epoch,
+        row_add(request, name, part->partition_index, part->current_leader_epoch,
                 &out->partitions[i])
             ->timestamp_ms = first == at ? part->timestamp : STI_OFFSET_LATEST;
         if (first != at) {
@@ -184,12 +185,13 @@ static bool add_epochs(struct kfk_request *request,
                        const struct kfk_offset_for_leader_epoch_request_topics *in,
                        struct kfk_offset_for_leader_epoch_response_topics *out)
 {
+    const char *name = kfk_row_topic(request, in->topic);
     out->topic = in->topic;
     out->partitions =
         KFK_NEW(request, kfk_offset_for_leader_epoch_response_partitions, in->partitions_count);
     for (uint32_t i = 0; out->partitions != NULL && i < in->partitions_count; i++) {
         const struct kfk_offset_for_leader_epoch_request_partitions *part = &in->partitions[i];
-        struct sti_list_offsets_row *row = row_add(request, in->topic, part->partition,
+        struct sti_list_offsets_row *row = row_add(request, name, part->partition,
                                                    part->current_leader_epoch, &out->partitions[i]);
         row->timestamp_ms = STI_OFFSET_EPOCH_END;
         row->ended_epoch = part->leader_epoch;
@@ -235,12 +237,13 @@ static bool add_deletions(struct kfk_request *request,
                           const struct kfk_delete_records_request_topics *in,
                           struct kfk_delete_records_response_topics *out)
 {
+    const char *name = kfk_row_topic(request, in->name);
     out->name = in->name;
     out->partitions =
         KFK_NEW(request, kfk_delete_records_response_partitions, in->partitions_count);
     for (uint32_t i = 0; out->partitions != NULL && i < in->partitions_count; i++) {
         const struct kfk_delete_records_request_partitions *part = &in->partitions[i];
-        row_add(request, in->name, part->partition_index, -1, &out->partitions[i])->offset =
+        row_add(request, name, part->partition_index, -1, &out->partitions[i])->offset =
             part->offset;
         out->partitions[out->partitions_count++].partition_index = part->partition_index;
     }

@@ -1,5 +1,6 @@
 /* offsets.c -- FindCoordinator, OffsetCommit, OffsetFetch and OffsetDelete. */
 #include "group_call.h"
+#include "partitions.h"
 
 enum {
     KEY_GROUP = 0,
@@ -166,13 +167,14 @@ static bool commit_add(struct kfk_request *request, struct sti_group_call *call,
                        const struct kfk_offset_commit_request_topics *topic,
                        struct kfk_offset_commit_response_topics *out)
 {
+    const char *name = kfk_row_topic(request, topic->name);
     out->name = topic->name;
     out->partitions =
         KFK_NEW(request, kfk_offset_commit_response_partitions, topic->partitions_count);
     out->partitions_count = topic->partitions_count;
     for (uint32_t i = 0; i < topic->partitions_count; i++) {
         const struct kfk_offset_commit_request_partitions *from = &topic->partitions[i];
-        struct sti_group_row *row = row_add(call, topic->name, from->partition_index);
+        struct sti_group_row *row = row_add(call, name, from->partition_index);
         row->offset = from->committed_offset;
         row->last_epoch = from->committed_leader_epoch < 0 ? -1 : from->committed_leader_epoch;
         row->metadata_len = from->committed_metadata.len;
@@ -253,6 +255,20 @@ static bool fetch_copy(struct kfk_request *request, const struct sti_group_row *
     return ok;
 }
 
+/* Give the rows of a finished call the whole names of their topics again; see kfk_row_topic. */
+static void fetch_restore_names(struct kfk_request *request)
+{
+    const struct kfk_group_call *state = request->state;
+    const struct kfk_offset_fetch_request *body = request->body;
+    const struct kfk_offset_fetch_request_groups *group = &body->groups[state->index];
+    uint32_t at = 0;
+    for (uint32_t t = 0; group->topics != NULL && t < group->topics_count; t++) {
+        for (uint32_t k = 0; k < group->topics[t].partition_indexes_count; k++) {
+            state->call.rows[at++]->topic = group->topics[t].name;
+        }
+    }
+}
+
 static void fetch_answer(struct kfk_request *request)
 {
     const struct kfk_group_call *state = request->state;
@@ -285,6 +301,7 @@ static void fetch_answer(struct kfk_request *request)
     if (!kfk_reserve(request, bytes + (uint64_t)topics * ITEM_BYTES, kfk_group_call_run)) {
         return;
     }
+    fetch_restore_names(request);
     out->topics = KFK_NEW(request, kfk_offset_fetch_response_groups_topics, topics);
     bool ok = out->topics != NULL;
     for (uint32_t first = 0, end = 0; ok && first < count; first = end) {
@@ -321,9 +338,9 @@ static void fetch_begin(struct kfk_request *request, uint32_t i)
         return;
     }
     for (uint32_t t = 0; group->topics != NULL && t < group->topics_count; t++) {
+        const char *name = kfk_row_topic(request, group->topics[t].name);
         for (uint32_t k = 0; k < group->topics[t].partition_indexes_count; k++) {
-            (void)row_add(&state->call, group->topics[t].name,
-                          group->topics[t].partition_indexes[k]);
+            (void)row_add(&state->call, name, group->topics[t].partition_indexes[k]);
         }
     }
     response->groups[i].group_id = group->group_id;
@@ -459,13 +476,14 @@ void kfk_handle_offset_delete(struct kfk_request *request)
     for (uint32_t t = 0; ok && t < body->topics_count; t++) {
         const struct kfk_offset_delete_request_topics *topic = &body->topics[t];
         struct kfk_offset_delete_response_topics *out = &response->topics[t];
+        const char *name = kfk_row_topic(request, topic->name);
         out->name = topic->name;
         out->partitions =
             KFK_NEW(request, kfk_offset_delete_response_partitions, topic->partitions_count);
         out->partitions_count = topic->partitions_count;
         ok = out->partitions != NULL;
         for (uint32_t i = 0; i < topic->partitions_count; i++) {
-            (void)row_add(&state->call, topic->name, topic->partitions[i].partition_index);
+            (void)row_add(&state->call, name, topic->partitions[i].partition_index);
         }
     }
     if (ok) {

@@ -6,7 +6,16 @@
 
 #include "lib/base/siphash.h"
 
-enum { PAUSE_MAX_MS = 64 };
+enum { PAUSE_MAX_MS = 64, ROW_TOPIC_MAX = 256 };
+
+const char *kfk_row_topic(struct kfk_request *request, const char *name)
+{
+    _Static_assert((int)ROW_TOPIC_MAX > (int)STI_TOPIC_NAME_MAX, "a cut name is no topic's name");
+    const char *cut = strnlen(name, ROW_TOPIC_MAX + 1) > ROW_TOPIC_MAX
+                          ? net_arena_strndup(&request->arena, name, ROW_TOPIC_MAX)
+                          : NULL;
+    return cut != NULL ? cut : name;
+}
 
 bool kfk_seen_init(struct kfk_request *request, struct kfk_seen *seen, size_t count)
 {

@@ -34,6 +34,10 @@ struct kfk_leaders {
     } nodes[KFK_LEADERS_MAX];
 };
 
+/* Return the name of a topic for its rows. The broker reads it once for each partition, so a name
+ * that is far too long is cut. It stays invalid. The response must repeat the whole name. */
+const char *kfk_row_topic(struct kfk_request *request, const char *name);
+
 /* Prepare for `count` partitions. @return false if memory has run out */
 bool kfk_seen_init(struct kfk_request *request, struct kfk_seen *seen, size_t count);
 /* Begin the partitions of a topic. Both arguments are borrowed; `topic_id` may be NULL. */

@@ -157,6 +157,7 @@ static bool add_topic(struct kfk_request *request, const struct kfk_produce_requ
                       struct kfk_produce_response_responses *out)
 {
     struct produce *produce = request->state;
+    const char *name = kfk_row_topic(request, in->name);
     out->name = in->name;
     memcpy(out->topic_id, in->topic_id, sizeof out->topic_id);
     out->partition_responses =
@@ -180,7 +181,7 @@ static bool add_topic(struct kfk_request *request, const struct kfk_produce_requ
         row->base.struct_size = sizeof row->base;
         row->base.flags = STI_PRODUCE_ANY_SEQUENCE | STI_PRODUCE_NO_CREATE;
         row->base.partition = data->index;
-        row->base.topic = in->name;
+        row->base.topic = name;
         memcpy(row->base.topic_id, in->topic_id, sizeof row->base.topic_id);
         row->base.slices = data->records.slices;
         row->base.slice_count = data->records.count;
