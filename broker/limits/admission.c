@@ -3,6 +3,8 @@
  * Produce requests count their bytes, plus 1 KiB per partition, against broker.inflight_bytes_max.
  * Fetch requests count their partitions against broker.fetch_partitions_max. A request beyond the
  * limit is refused unless nothing else is in flight; otherwise a large request could never succeed.
+ * With shares, one request counts as at most half of the limit, so that it cannot keep all others
+ * out. The transports limit its real memory.
  *
  * Shares. A connection that has requests in flight may add one only if its total stays within
  * inflight_share_percent of what would remain free. At 100, one flooding connection gets half of
@@ -37,6 +39,12 @@ static uint64_t held_by(struct brk_sketch *sketch, uint64_t key)
     uint64_t a = atomic_load_explicit(counter(sketch, key, 0), memory_order_relaxed);
     uint64_t b = atomic_load_explicit(counter(sketch, key, 1), memory_order_relaxed);
     return MIN(a, b);
+}
+
+/* What a request of this size counts as. */
+static uint64_t counted(const struct brk_budget *budget, uint64_t percent, uint64_t size)
+{
+    return percent == 0 ? size : MIN(size, budget->limit - budget->limit / 2);
 }
 
 static struct brk_claim claim_of(const struct sti_request *request, uint64_t amount)
@@ -109,6 +117,7 @@ int brk_budget_enter(struct broker *broker, struct brk_budget *budget,
                      struct sti_err *err)
 {
     uint64_t percent = (uint64_t)broker->limits->conf->inflight_share_percent;
+    amount = counted(budget, percent, amount);
     *claim = claim_of(request, amount);
     uint64_t now = atomic_load_explicit(&budget->used, memory_order_relaxed);
     do {
@@ -259,12 +268,13 @@ int brk_admit(void *self, struct sti_admit *admit)
 {
     struct brk_limits *limits = ((struct broker *)self)->limits;
     struct brk_budget *budget = &limits->produce_budget;
+    uint64_t percent = (uint64_t)limits->conf->inflight_share_percent;
+    uint64_t amount = counted(budget, percent, admit->bytes);
     resume_waiters(limits);
-    if (fits_anybody(budget, (uint64_t)limits->conf->inflight_share_percent,
-                     atomic_load(&budget->used), admit->bytes)) {
+    if (fits_anybody(budget, percent, atomic_load(&budget->used), amount)) {
         return STI_OK;
     }
-    struct brk_claim claim = claim_of(admit->request, admit->bytes);
+    struct brk_claim claim = claim_of(admit->request, amount);
     if (!must_wait(limits, &claim)) {
         return STI_OK;
     }

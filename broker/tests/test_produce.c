@@ -241,7 +241,7 @@ static void test_throttled(void **state)
     struct fixture *fix = with_topic(state, "t");
     struct produce_call first, second;
     struct admit a = {.admit = {.bytes = 100, .resume = admit_resume}};
-    ((struct broker *)fix->self)->limits->produce_budget.limit = 200;
+    ((struct broker *)fix->self)->limits->produce_budget.limit = 1;
     assert_int_equal(fix->vt->admit(fix->self, &a.admit), STI_OK);
     FAKE_SET(fix->fs, hold_appends, true);
     produce_init(&first, STI_ACKS_LEADER);
@@ -325,6 +325,27 @@ static void test_only_waiters_that_fit_are_resumed(void **state)
     assert_false(atomic_load(&broker->limits->admit_waiting));
 }
 
+static void test_one_request_leaves_room(void **state)
+{
+    struct fixture *fix = *state;
+    struct broker *broker = fix->self;
+    struct brk_budget *budget = &broker->limits->produce_budget;
+    const struct sti_request large = {.principal = "a", .connection = 1};
+    const struct sti_request sibling = {.principal = "a", .connection = 2};
+    const struct sti_request other = {.principal = "b", .connection = 3};
+    struct sti_admit admit = {.bytes = 5000, .resume = note_resumed, .request = &other};
+    struct brk_claim refused;
+    budget->limit = 1000;
+    struct brk_claim first = take(broker, &large, 5000);
+    assert_int_equal(brk_budget_enter(broker, budget, &sibling, 5000, &refused, NULL),
+                     STI_E_THROTTLED);
+    assert_int_equal(brk_admit(broker, &admit), STI_OK);
+    struct brk_claim second = take(broker, &other, admit.bytes);
+    brk_admission_leave(broker, &first);
+    brk_admission_leave(broker, &second);
+    assert_int_equal(atomic_load(&budget->used), 0);
+}
+
 static void test_not_serving(void **state)
 {
     struct fixture *fix = with_topic(state, "t");
@@ -342,10 +363,19 @@ static void test_not_serving(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        TEST(appends_in_order), TEST(call_errors),       TEST(unknown_places),
-        TEST(bad_batches),      TEST(transactions),      TEST(scattered_batch),
-        TEST(combining),        TEST(append_is_bounded), TEST(rows_answer_alone),
-        TEST(throttled),        TEST(not_serving),       TEST(only_waiters_that_fit_are_resumed),
+        TEST(appends_in_order),
+        TEST(call_errors),
+        TEST(unknown_places),
+        TEST(bad_batches),
+        TEST(transactions),
+        TEST(scattered_batch),
+        TEST(combining),
+        TEST(append_is_bounded),
+        TEST(rows_answer_alone),
+        TEST(throttled),
+        TEST(not_serving),
+        TEST(one_request_leaves_room),
+        TEST(only_waiters_that_fit_are_resumed),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
