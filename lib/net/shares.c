@@ -14,9 +14,11 @@
 
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "lib/base/hash.h"
 #include "streamit/auth.h"
+#include "streamit/slice.h"
 
 enum { CLOSED_MAX = 64 };
 
@@ -210,6 +212,22 @@ bool net_share_wait(struct net_share *share, uint64_t waiting_max)
     client->waiting_count += fits ? 1 : 0;
     pthread_mutex_unlock(&client->shard->mu);
     return fits;
+}
+
+uint64_t net_share_files(const struct sti_slice *slices, size_t count)
+{
+    uint64_t files = 0;
+    for (size_t i = 0; i < count; i++) {
+        files += slices[i].fd >= 0 && slices[i].owner != NULL ? 1 : 0;
+    }
+    return files;
+}
+
+uint64_t net_share_weight(uint64_t bytes, uint64_t files, uint64_t unread_bytes_max)
+{
+    enum { FILE_BYTES = 64 << 10, FILES_PART = 4 };
+    uint64_t for_files = MIN(files * FILE_BYTES, unread_bytes_max / FILES_PART);
+    return MAX(bytes, for_files);
 }
 
 bool net_share_charge(struct net_share *share, uint64_t bytes, uint64_t unread_bytes_max)

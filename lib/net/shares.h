@@ -87,6 +87,15 @@ bool net_share_wait(struct net_share *share, uint64_t waiting_max);
  * @return false if the client would have more than `unread_bytes_max`; the old charge then stays */
 bool net_share_charge(struct net_share *share, uint64_t bytes, uint64_t unread_bytes_max);
 
+/* The number of slices that keep a file open. */
+struct sti_slice;
+uint64_t net_share_files(const struct sti_slice *slices, size_t count);
+
+/* What to charge for a response of `bytes` that keeps `files` open, which may be deleted meanwhile.
+ * A file counts as 64 KiB, but all of them as at most a quarter of `unread_bytes_max`, so that a
+ * response from thousands of small partitions still fits beside the client's other responses. */
+uint64_t net_share_weight(uint64_t bytes, uint64_t files, uint64_t unread_bytes_max);
+
 /* Reduce the charge of a request to at most `keep` bytes. @return the number of bytes released */
 uint64_t net_share_release(struct net_share *share, uint64_t keep);
 

@@ -262,6 +262,24 @@ class Unread(Case):
         harness.until("the client gets records again", lambda: values_of(waiter.call("Fetch", 12, **fetch(47))))
         self.holds_nothing()
 
+    def test_open_files_are_charged(self):
+        self.start(unread_bytes_per_client_max="64M", stall_timeout_ms=0)
+        self.cli(self.host, "create-topic", "t", "--partitions", 1)
+        self.cli(self.host, "produce", "t", "--size", 500000, "--count", 24)
+        self.cli(self.host, "create-topic", "small", "--partitions", 260)
+        deaf, reader = self.connect(), self.connect()
+        rows = [{"index": i, "records": kafka_wire.batch([b"x"])} for i in range(260)]
+        reader.call("Produce", 9, acks=-1, timeout_ms=3600000, topic_data=[{"name": "small", "partition_data": rows}])
+        small = {"topic": "small", "partitions": [{"partition": i, "partition_max_bytes": MB} for i in range(260)]}
+        both = fetch()
+        both["topics"].append(small)
+        deaf.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 65536)
+        deaf.send("Fetch", 12, **both)
+        harness.until("the files count as a quarter of the limit",
+                      lambda: self.host.metric('streamit_resource_largest_holder{transport_kafka,resource="unread_bytes"}', 0) == 16 << 20)
+        answer = reader.call("Fetch", 12, topics=[small])
+        self.assertEqual([bool(row["records"]) for row in answer["responses"][0]["partitions"]], [True] * 260)
+
 
 class Secured(Case):
     def setUp(self):

@@ -9,6 +9,7 @@ sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), ".."
 import certificates
 import grpc_client
 import harness
+import http2
 import kafka_wire
 import record_batch
 from kafka_wire import batch, batches_of, records_of
@@ -63,6 +64,22 @@ class Case(harness.TestCase):
     def offset(self, timestamp, version=7, topic="t", **row):
         topics = [{"name": topic, "partitions": [{"timestamp": timestamp, **row}]}]
         return self.wire.call("ListOffsets", version, replica_id=-1, topics=topics)["topics"][0]["partitions"][0]
+
+
+class OpenFiles(Case):
+    def test_unread_files_are_charged_on_grpc(self):
+        self.begin("plugins.transport_grpc.unread_bytes_per_client_max=4M", partitions=40)
+        for partition in range(40):
+            self.assertEqual(self.produce(batch([b"x"]), partition=partition)["error_code"], 0)
+        request = grpc_client.pb.FetchRequest(partitions=[{"topic": "t", "partition": i} for i in range(40)])
+        with http2.Wire(self.server.server, timeout=harness.WAIT_S) as wire:
+            wire.begin(initial_window=0)
+            for stream, method in (1, "Fetch"), (3, "FetchStream"):
+                wire.headers(stream, http2.request("/streamit.v1.StreamIt/" + method))
+                wire.data(stream, http2.message(request.SerializeToString()), end=True)
+            harness.until("each counts as a quarter", lambda: self.server.metric("streamit_grpc_unread_bytes") == 2 << 20)
+            self.assertEqual([row.next_offset for row in self.grpc.api.Fetch(request).partitions], [1] * 40)
+            self.assertGreaterEqual(self.server.metric("streamit_grpc_unread_bytes"), 2 << 20)
 
 
 class Produce(Case):

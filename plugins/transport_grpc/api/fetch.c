@@ -182,19 +182,34 @@ bool gsv_fetch_needs_executor(const struct gsv_fetch *fetch)
     return work;
 }
 
+static uint64_t weight(const struct gsv_fetch *fetch, uint64_t bytes, uint64_t files)
+{
+    return net_share_weight(bytes, files,
+                            (uint64_t)fetch->rpc->gsv->conf->unread_bytes_per_client_max);
+}
+
+void gsv_fetch_reduce_charge(struct gsv_fetch *fetch, const struct sti_slice *slices, size_t count)
+{
+    gsv_client_reduce_charge(
+        fetch->rpc, weight(fetch, sti_slices_len(slices, count), net_share_files(slices, count)));
+}
+
 int gsv_fetch_charge(struct gsv_fetch *fetch, struct sti_err *err)
 {
     const struct sti_fetch *call = &fetch->call;
-    uint64_t bytes = 0;
+    uint64_t bytes = 0, files = 0;
     bool compressed = false;
     for (uint32_t r = 0; r < call->row_count; r++) {
         const struct sti_fetch_row *row = call->rows[r];
         bytes += sti_slices_len(row->slices, row->slice_count);
+        files += net_share_files(row->slices, row->slice_count);
         compressed = compressed || (fetch->decode && is_compressed(row));
     }
     if (fetch->decode) { /* charge the maximum; the unused part is returned later */
         bytes = compressed || bytes > call->max_bytes / DECODED_TIMES ? call->max_bytes
                                                                       : bytes * DECODED_TIMES;
+    } else {
+        bytes = weight(fetch, bytes, files);
     }
     return bytes == 0 ? STI_OK : gsv_client_charge(fetch->rpc, bytes, fetch->decode, err);
 }
@@ -383,7 +398,7 @@ static int answer(struct gsv_rpc *rpc, struct gsv_fetch *fetch, struct sti_err *
         rc == STI_OK ? gsv_fetch_encode(&rpc->arena, outs, count, &slice_count) : NULL;
     gsv_fetch_out_free(outs, count);
     if (slices != NULL) {
-        gsv_client_reduce_charge(rpc, sti_slices_len(slices, slice_count));
+        gsv_fetch_reduce_charge(fetch, slices, slice_count);
         gsv_rpc_answer(rpc, slices, slice_count);
         return STI_OK;
     }

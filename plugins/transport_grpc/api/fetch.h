@@ -52,6 +52,9 @@ void gsv_fetch_cancel(struct gsv_rpc *rpc);
 bool gsv_fetch_needs_executor(const struct gsv_fetch *fetch);
 /* Charge the bytes of the response to the client's share. @return as gsv_client_charge */
 int gsv_fetch_charge(struct gsv_fetch *fetch, struct sti_err *err);
+
+/* Release the part of that charge which the encoded response does not need. */
+void gsv_fetch_reduce_charge(struct gsv_fetch *fetch, const struct sti_slice *slices, size_t count);
 /* Fill `out` from a completed row, and decode it if the client asked for that. The slices of a row
  * with an error are released.
  * @param left   in and out: the bytes that the message may still take

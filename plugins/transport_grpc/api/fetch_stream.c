@@ -188,8 +188,7 @@ static int answer(struct gsv_fetch *fetch, bool *sent, struct sti_err *err)
     gsv_fetch_out_free(outs, count);
     gsv_fetch_out_free(updates, n);
     sti_fetch_release(call);
-    /* Release the part of the charge that is not sent. */
-    gsv_client_reduce_charge(fetch->rpc, slices == NULL ? 0 : sti_slices_len(slices, slice_count));
+    gsv_fetch_reduce_charge(fetch, slices, slices == NULL ? 0 : slice_count);
     if (rc == STI_OK && *sent) { /* the next round may begin at once */
         rc = send_response(fetch, slices, slice_count);
     }

@@ -128,11 +128,13 @@ static void respond_later(struct kfk_request *request)
 static void fetch_done(struct sti_fetch *call)
 {
     struct kfk_request *request = call->user;
-    uint64_t bytes = 0;
+    uint64_t max = (uint64_t)request->listener->conf->unread_bytes_per_client_max;
+    uint64_t bytes = 0, files = 0;
     for (uint32_t i = 0; i < call->row_count; i++) {
         bytes += call->rows[i]->bytes;
+        files += net_share_files(call->rows[i]->slices, call->rows[i]->slice_count);
     }
-    if (kfk_charge_unread(request, bytes)) {
+    if (kfk_charge_unread(request, net_share_weight(bytes, files, max))) {
         respond(request);
     } else {
         sti_fetch_release(call);
