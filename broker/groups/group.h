@@ -148,7 +148,7 @@ struct grp_group {
     int64_t active_ms; /* wall-clock time of the last commit, or when the last member left */
     /* The shard manages the following fields. */
     struct grp_group *dirty_next, *sent_next;
-    bool dirty;         /* the group is in shard->dirty */
+    bool dirty;         /* the group is in shard->dirty or shard->left_groups */
     char *cause;        /* principal and client ID whose quota pays for the rebalance, or NULL */
     int32_t sent_epoch; /* the epoch that is being written */
     uint64_t rebalance_start_us; /* 0: no rebalance is in progress */

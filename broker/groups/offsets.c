@@ -212,6 +212,10 @@ int grp_delete_partitions(struct grp_shard *shard, struct sti_group_call *call, 
         return sti_err_set(err, STI_E_PRECONDITION, "group %.80s has members: stop them first",
                            call->group);
     }
+    int rc = grp_admit_commit(shard, call, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
     bool refreshed = grp_refresh(shard, group);
     grp_mark_dirty(shard, group);
     if (!refreshed) {
@@ -240,7 +244,6 @@ int grp_delete_partitions(struct grp_shard *shard, struct sti_group_call *call, 
         }
     }
     cat_unref(image);
-    grp_quota_charge(shard->broker, call->request, len);
-    grp_commit(shard, call);
+    grp_commit_rows(shard, call, len);
     return STI_OK;
 }

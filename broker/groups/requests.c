@@ -465,6 +465,9 @@ static int commit_begin(struct grp_shard *shard, struct sti_group_call *call, st
         rc = sti_err_set(err, STI_E_UNAVAILABLE, "the group is being deleted; try again");
     }
     if (rc == STI_OK) {
+        rc = grp_admit_commit(shard, call, err);
+    }
+    if (rc == STI_OK) {
         rc = grp_quota_check(shard->broker, call->request, &call->retry_after_ms, err);
     }
     if (rc == STI_OK) {
@@ -475,9 +478,7 @@ static int commit_begin(struct grp_shard *shard, struct sti_group_call *call, st
     }
     if (rc == STI_OK && group != NULL && payer != NULL) {
         group->active_ms = sti_now_ms(shard->broker->host);
-        grp_quota_charge(shard->broker, call->request,
-                         rows_admit(shard, group, member, call, payer));
-        grp_commit(shard, call);
+        grp_commit_rows(shard, call, rows_admit(shard, group, member, call, payer));
     }
     ledger_close(payer);
     return rc;

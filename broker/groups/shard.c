@@ -46,7 +46,7 @@ static void unload(struct grp_shard *shard)
     }
     grp_fail_commits(shard, rc, leader, &err);
     grp_clear(&shard->groups);
-    shard->dirty = shard->sent_groups = NULL;
+    shard->dirty = shard->left_groups = shard->sent_groups = NULL;
     grp_lags_set(shard, NULL);
     brk_partition_unref(shard->part);
     shard->part = NULL;
@@ -725,6 +725,7 @@ static struct grp_shard *shard_new(struct broker *broker, int32_t index)
     shard->timer.strand = &shard->strand;
     shard->timer_us = GRP_NEVER;
     shard->commits_end = &shard->commits;
+    ledger_init(&shard->queued, &(struct ledger_limits){.resource = "queued_commit_bytes"});
     host->strand_init(host->ctx, &shard->strand);
     sti_work_begin(broker->groups->pending);
     return shard;
@@ -748,6 +749,7 @@ void grp_shard_free(struct grp_shard *shard)
 {
     if (shard != NULL) {
         grp_clear(&shard->groups);
+        ledger_fini(&shard->queued);
         sti_batch_builder_free(shard->builder);
         free(shard->lags);
         free(shard);

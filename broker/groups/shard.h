@@ -41,7 +41,10 @@ struct grp_poll_state {
 
 /* What the broker keeps in the `state` of any other group call. */
 struct grp_call_state {
-    struct sti_task task;
+    union {
+        struct sti_task task;     /* until the call runs */
+        struct grp_charge queued; /* while it is in shard->commits: see grp_commit_rows */
+    };
     struct grp_shard *shard;     /* NULL for an internal call that no client waits for */
     struct sti_group_call *next; /* in shard->commits or shard->sent */
 };
@@ -120,6 +123,9 @@ struct grp_shard {
     struct sti_group_call *sent;                   /* calls in the batch being written */
     struct grp_group *dirty;                       /* groups to reconcile and store */
     struct grp_group *sent_groups;                 /* groups in the batch being written */
+    struct grp_group *left_groups; /* dirty groups that a full batch has left: see fill_batch */
+    size_t left_commits;           /* how many of the first `commits` it has left */
+    struct ledger queued;          /* the bytes that each client has in `commits` */
     struct sti_batch_builder *builder;
     struct brk_batch batch;
     struct sti_slice batch_slices[2];
@@ -178,6 +184,9 @@ bool grp_may_match(struct broker *broker, const struct grp_group *group,
                    const struct grp_member *member);
 /* Charge the work of matching to the owner of a member. */
 void grp_charge_matching(struct broker *broker, const struct grp_member *member, uint64_t steps);
+/* Check that the client has at most GRP_WRITE_MAX bytes in the queue of commits.
+ * @return STI_OK, STI_E_THROTTLED, STI_E_UNAVAILABLE */
+int grp_admit_commit(struct grp_shard *shard, struct sti_group_call *call, struct sti_err *err);
 /* Charge the working memory of a description, listing or reset, until grp_charge_end.
  * @return STI_OK, STI_E_THROTTLED, STI_E_UNAVAILABLE @thread any */
 int grp_admit_query(struct broker *broker, struct sti_group_call *call, size_t bytes,
@@ -278,6 +287,8 @@ void grp_load_run(struct sti_task *task);
 
 /* Queue a call for the next batch. Rows with status STI_OK are written; then `done` runs. */
 void grp_commit(struct grp_shard *shard, struct sti_group_call *call);
+/* Like grp_commit, for rows that a client has named. Their `len` bytes count while they wait. */
+void grp_commit_rows(struct grp_shard *shard, struct sti_group_call *call, size_t len);
 /* Allocate a commit for partitions 0 to `count` - 1. Its offsets are -1, which deletes the stored
  * ones. `done` must free the call, and may be NULL. `user` points to `text_len` spare bytes.
  * @return NULL if memory has run out */

@@ -171,6 +171,20 @@ int grp_admit_group(struct grp_shard *shard, const char *name, struct ledger_acc
     return *group != NULL ? STI_OK : sti_err_set(err, STI_E_UNAVAILABLE, "out of memory");
 }
 
+int grp_admit_commit(struct grp_shard *shard, struct sti_group_call *call, struct sti_err *err)
+{
+    struct ledger_account *account;
+    int rc = account_open(&shard->queued, call->request, &account, err);
+    if (rc == STI_OK && ledger_held(account) > GRP_WRITE_MAX) {
+        call->retry_after_ms = GRP_RETRY_US / 1000;
+        rc = sti_err_set(err, STI_E_THROTTLED,
+                         "over 8 MiB of commits of %.80s wait to be stored; try again",
+                         account->owner);
+    }
+    ledger_close(account);
+    return rc;
+}
+
 bool grp_may_split(struct broker *broker)
 {
     const struct cat_image *image = cat_get(broker->catalog);

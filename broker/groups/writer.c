@@ -37,19 +37,39 @@ void grp_commit(struct grp_shard *shard, struct sti_group_call *call)
             p->commits_pending++;
         }
     }
+    grp_call_state(call)->queued = (struct grp_charge){.account = NULL};
     enqueue(&shard->commits_end, call);
     /* The timer is not running yet if this is the first group of the shard and has no members. */
     grp_shard_schedule(shard, sti_now_us(shard->broker->host) + GRP_TICK_US);
 }
 
+void grp_commit_rows(struct grp_shard *shard, struct sti_group_call *call, size_t len)
+{
+    char owner[LEDGER_OWNER_SIZE];
+    ledger_owner_of(call->request, owner);
+    struct ledger_account *account = ledger_open(&shard->queued, owner);
+    grp_quota_charge(shard->broker, call->request, len);
+    grp_commit(shard, call);
+    grp_charge_set(&grp_call_state(call)->queued, account, len);
+    ledger_close(account);
+}
+
+/* Empty the queue of commits. @return its first call */
+static struct sti_group_call *take_commits(struct grp_shard *shard)
+{
+    struct sti_group_call *first = shard->commits;
+    shard->commits = NULL;
+    shard->commits_end = &shard->commits;
+    shard->left_commits = 0;
+    return first;
+}
+
 void grp_fail_commits(struct grp_shard *shard, int status, int32_t leader,
                       const struct sti_err *err)
 {
-    struct sti_group_call *call = shard->commits, *next;
-    shard->commits = NULL;
-    shard->commits_end = &shard->commits;
-    for (; call != NULL; call = next) {
+    for (struct sti_group_call *call = take_commits(shard), *next; call != NULL; call = next) {
         next = grp_call_state(call)->next;
+        grp_charge_end(&grp_call_state(call)->queued);
         grp_call_end(call, status, leader, err);
     }
 }
@@ -218,17 +238,19 @@ static int fill_groups(struct grp_shard *shard, int64_t now_ms, struct sti_err *
     return rc;
 }
 
-static int fill_commits(struct grp_shard *shard, int64_t now_ms, struct sti_err *err)
+/* Add at most `max` calls to the batch. */
+static int fill_commits(struct grp_shard *shard, size_t max, int64_t now_ms, struct sti_err *err)
 {
     struct sti_group_call **end = &shard->sent;
     int rc = STI_OK;
-    while (shard->commits != NULL && rc == STI_OK &&
+    while (shard->commits != NULL && rc == STI_OK && max-- > 0 &&
            sti_batch_builder_len(shard->builder) <= BATCH_BYTES) {
         struct sti_group_call *call = shard->commits;
         shard->commits = grp_call_state(call)->next;
         if (shard->commits == NULL) {
             shard->commits_end = &shard->commits;
         }
+        grp_charge_end(&grp_call_state(call)->queued);
         enqueue(&end, call);
         const struct grp_group *group = grp_find(&shard->groups, call->group);
         if (call->operation == STI_GROUP_DELETE && group != NULL) {
@@ -240,6 +262,33 @@ static int fill_commits(struct grp_shard *shard, int64_t now_ms, struct sti_err 
                                       err);
             }
         }
+    }
+    return rc;
+}
+
+/* Fill the batch with groups, and then with commits. A commit never precedes an earlier change of
+ * its group: the tombstones of a deleted topic, for example, rely on the stored subscription.
+ * If groups fill the batch, the groups and commits that are left go before all later ones, so that
+ * a large group which changes all the time cannot keep them waiting. */
+static int fill_batch(struct grp_shard *shard, int64_t now_ms, struct sti_err *err)
+{
+    bool resumes = shard->left_groups != NULL || shard->left_commits > 0;
+    struct grp_group *later = NULL;
+    if (resumes) {
+        later = shard->dirty;
+        shard->dirty = shard->left_groups;
+    }
+    int rc = fill_groups(shard, now_ms, err);
+    shard->left_groups = shard->dirty;
+    shard->dirty = later;
+    if (rc == STI_OK && sti_batch_builder_len(shard->builder) <= BATCH_BYTES) {
+        size_t max = resumes ? shard->left_commits : SIZE_MAX;
+        shard->left_commits = 0;
+        return fill_commits(shard, max, now_ms, err);
+    }
+    for (struct sti_group_call *call = shard->commits; !resumes && call != NULL;
+         call = grp_call_state(call)->next) {
+        shard->left_commits++;
     }
     return rc;
 }
@@ -424,12 +473,10 @@ static void fail_stuck_calls(struct grp_shard *shard, const struct sti_err *err)
             grp_call_end(call, err->code, -1, err);
         }
     }
-    struct sti_group_call *call = shard->commits, *next;
-    shard->commits = NULL;
-    shard->commits_end = &shard->commits;
-    for (; call != NULL; call = next) {
+    for (struct sti_group_call *call = take_commits(shard), *next; call != NULL; call = next) {
         next = grp_call_state(call)->next;
         if (is_refused(shard, call)) {
+            grp_charge_end(&grp_call_state(call)->queued);
             apply_call(shard, call, false);
             grp_call_end(call, err->code, -1, err);
         } else {
@@ -456,6 +503,7 @@ static void write_done(struct grp_shard *shard)
     stored = rc == STI_OK;
     shard->failure.code = STI_OK;
     if (!stored) {
+        shard->left_commits = 0; /* the groups of this batch must go first again */
         sti_err_set(&shard->failure, STI_E_UNAVAILABLE, "not stored: %.200s", err.msg);
         sti_log(shard->broker->host, STI_LOG_WARN, "group_write_failed", err.msg,
                 STI_F_INT("partition", shard->index), STI_F_STR("code", sti_status_name(rc)));
@@ -500,14 +548,11 @@ void grp_flush(struct grp_shard *shard)
         fail_stuck_calls(shard, &stuck);
     }
     while (!shard->writing && shard->state == GRP_SERVING &&
-           (shard->commits != NULL || shard->dirty != NULL) &&
+           (shard->commits != NULL || shard->dirty != NULL || shard->left_groups != NULL) &&
            sti_now_us(shard->broker->host) >= shard->retry_us) {
         int64_t now_ms = sti_now_ms(shard->broker->host);
         sti_batch_builder_reset(shard->builder);
-        int rc = fill_groups(shard, now_ms, &shard->write_err);
-        if (rc == STI_OK) {
-            rc = fill_commits(shard, now_ms, &shard->write_err);
-        }
+        int rc = fill_batch(shard, now_ms, &shard->write_err);
         shard->writing = true;
         shard->write_generation = shard->generation;
         shard->write_status = rc;

@@ -390,6 +390,105 @@ static void clients_take_turns_at_a_shard(void **state)
     assert_in_range(f.bobs_place, 1, 2);
 }
 
+/* Let the shard of "g" write nothing for a while. @return that shard */
+static struct grp_shard *delay_writes(struct fixture *fix)
+{
+    const struct broker *broker = fix->self;
+    struct grp_shard *shard = broker->groups->shards['g' % 2];
+    shard->retry_us = sti_now_us(broker->host) + TICK_US;
+    return shard;
+}
+
+static void commit_send(struct fixture *fix, struct offsets *o, const struct sti_request *who)
+{
+    o->call.request = who;
+    assert_int_equal(fix->vt->group_call(fix->self, &o->call, NULL), STI_OK);
+    virtual_host_run(vh, RETRY_US);
+}
+
+static void a_client_with_many_queued_commits_is_throttled(void **state)
+{
+    enum { ROWS = 1100, CALLS = 4 }; /* two calls exceed GRP_WRITE_MAX; the last one is bob's */
+    static struct sti_group_row *rows[CALLS][ROWS];
+    struct fixture *fix = *state;
+    struct offsets o[CALLS];
+    char note[4000] = "";
+    memset(note, 'x', sizeof note - 1);
+    assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
+    assert_int_equal(commit_as(fix, &eve, "g", 0, NULL), STI_OK);
+    struct grp_shard *shard = delay_writes(fix);
+    for (int i = 0; i < CALLS; i++) {
+        offsets_init(&o[i], STI_GROUP_COMMIT, "g", NULL);
+        offsets_add(&o[i], "t", 0, i);
+        o[i].rows[0].metadata = note;
+        for (int k = 0; k < ROWS; k++) {
+            rows[i][k] = &o[i].rows[0];
+        }
+        o[i].call.rows = rows[i];
+        o[i].call.row_count = i < 2 ? ROWS : 1;
+        commit_send(fix, &o[i], i < CALLS - 1 ? &eve : &bob);
+    }
+    for (int i = 0; i < CALLS; i++) {
+        flag_wait(&o[i].done, 1);
+        assert_int_equal(o[i].call.status, i == 2 ? STI_E_THROTTLED : STI_OK);
+    }
+    assert_int_equal(committed(fix, 0), CALLS - 1);
+    assert_int_equal(atomic_load(&shard->queued.used), 0);
+}
+
+struct rewrites {
+    struct grp_shard *shard;
+    struct reader reader;
+    struct offsets commit;
+    unsigned count, before_commit;
+};
+
+/* The large group is stored. Change it and wait for it again, before the next batch is filled. */
+static void rewrite(struct sti_group_poll *call)
+{
+    struct rewrites *w = call->user;
+    struct grp_group *group = grp_find(&w->shard->groups, call->group);
+    assert_int_equal(call->status, STI_OK);
+    w->before_commit += flag_get(&w->commit.done) == 0;
+    if (++w->count < 4) {
+        group->members[0]->epoch = ++group->epoch;
+        group->members[0]->poll = call;
+        grp_mark_dirty(w->shard, group);
+    }
+    flag_raise(&w->reader.done);
+}
+
+/* At the first feature level, each change writes the whole group. */
+static void a_large_group_that_keeps_changing_lets_commits_pass(void **state)
+{
+    enum { NAMES = 5000 };
+    static const char *topics[NAMES];
+    struct fixture *fix = *state;
+    struct rewrites w = {.count = 0};
+    char name[240] = "";
+    memset(name, 'x', sizeof name - 1);
+    for (int i = 0; i < NAMES; i++) {
+        topics[i] = name;
+    }
+    assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
+    assert_int_equal(commit_as(fix, &bob, "g", 0, NULL), STI_OK);
+    w.shard = delay_writes(fix);
+    reader_init(&w.reader, "a", "t");
+    w.reader.call.session_timeout_ms = 30000;
+    w.reader.call.topics = topics;
+    w.reader.call.topic_count = NAMES;
+    w.reader.call.done = rewrite;
+    w.reader.call.user = &w;
+    reader_send(fix, &w.reader);
+    offsets_init(&w.commit, STI_GROUP_COMMIT, "g", NULL);
+    offsets_add(&w.commit, "t", 0, 2);
+    commit_send(fix, &w.commit, &bob);
+    flag_wait(&w.reader.done, 4);
+    flag_wait(&w.commit.done, 1);
+    assert_int_equal(w.commit.call.status, STI_OK);
+    assert_int_equal(w.before_commit, 1);
+}
+
 /* The shard refuses an unknown member at once, which shows where the poll has run. */
 static void a_poll_with_many_topics_leaves_the_callers_thread(void **state)
 {
@@ -427,6 +526,8 @@ int main(void)
         TEST(a_topic_without_a_leader_leaves_the_lookups_to_others),
         TEST(a_search_takes_the_turns_of_its_client_until_its_deadline),
         TEST(clients_take_turns_at_a_shard),
+        TEST(a_client_with_many_queued_commits_is_throttled),
+        TEST_FIRST_LEVEL(a_large_group_that_keeps_changing_lets_commits_pass),
         TEST(a_poll_with_many_topics_leaves_the_callers_thread),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
