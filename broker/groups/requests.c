@@ -10,8 +10,9 @@
 #include <sys/param.h>
 
 enum {
-    FINISHING_MS = 100,   /* longest wait of a poll while its member has revoked partitions */
-    QUICK_TOPICS_MAX = 32 /* with more topics, a poll does not run on the caller's thread */
+    FINISHING_MS = 100,    /* longest wait of a poll while its member has revoked partitions */
+    QUICK_TOPICS_MAX = 32, /* with more topics, a poll does not run on the caller's thread */
+    QUICK_ROWS_MAX = 256   /* nor does another call with more rows */
 };
 
 /* ---- routing -------------------------------------------------------------------------------- */
@@ -705,13 +706,17 @@ static int call_check(struct broker *broker, struct sti_group_call *call, struct
                                     : sti_err_set(err, STI_E_INVALID_ARGUMENT,
                                                   "offsets are deleted in one topic at a time");
     }
+    const char *allowed = NULL; /* the rows of a topic often share its name: check it once */
     for (uint32_t i = 0; rc == STI_OK && i < call->row_count; i++) {
         struct sti_group_row *row = call->rows[i];
         struct sti_err reason;
         row->message = NULL;
-        row->status =
-            brk_authorize(broker, call->request,
-                          deletes ? STI_OP_READ : operations[call->operation], row->topic, &reason);
+        row->status = allowed != NULL && row->topic == allowed
+                          ? STI_OK
+                          : brk_authorize(broker, call->request,
+                                          deletes ? STI_OP_READ : operations[call->operation],
+                                          row->topic, &reason);
+        allowed = row->status == STI_OK ? row->topic : NULL;
         if (row->status != STI_OK && call->operation == STI_GROUP_RESET) {
             rc = sti_err_set(err, row->status, "%s", reason.msg);
         } else if (row->status != STI_OK) {
@@ -755,8 +760,8 @@ int brk_group_call(void *self, struct sti_group_call *call, struct sti_err *err)
         return STI_OK;
     }
     if (rc == STI_OK) {
-        rc = grp_dispatch(broker, call->request, call->group, &state->task, true, &state->shard,
-                          &leader, &reason);
+        rc = grp_dispatch(broker, call->request, call->group, &state->task,
+                          call->row_count <= QUICK_ROWS_MAX, &state->shard, &leader, &reason);
     }
     if (rc != STI_OK) {
         grp_call_end(call, rc, leader, &reason);

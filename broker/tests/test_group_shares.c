@@ -510,6 +510,27 @@ static void a_poll_with_many_topics_leaves_the_callers_thread(void **state)
     assert_int_equal(r.call.status, STI_E_UNKNOWN_MEMBER);
 }
 
+static void a_commit_with_many_rows_leaves_the_callers_thread(void **state)
+{
+    struct fixture *fix = *state;
+    struct sti_group_row *rows[300];
+    struct offsets o;
+    assert_int_equal(operate(fix, &o, STI_GROUP_OFFSETS), STI_OK);
+    virtual_host_run(vh, RETRY_US);
+    offsets_init(&o, STI_GROUP_COMMIT, "g", NULL);
+    offsets_add(&o, "t", 0, 1);
+    for (int i = 0; i < 300; i++) {
+        rows[i] = &o.rows[0];
+    }
+    o.call.member_id = "unknown";
+    o.call.rows = rows;
+    o.call.row_count = 300;
+    assert_int_equal(fix->vt->group_call(fix->self, &o.call, NULL), STI_OK);
+    assert_int_equal(flag_get(&o.done), 0);
+    flag_wait(&o.done, 1);
+    assert_int_equal(o.call.status, STI_E_UNKNOWN_MEMBER);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -529,6 +550,7 @@ int main(void)
         TEST(a_client_with_many_queued_commits_is_throttled),
         TEST_FIRST_LEVEL(a_large_group_that_keeps_changing_lets_commits_pass),
         TEST(a_poll_with_many_topics_leaves_the_callers_thread),
+        TEST(a_commit_with_many_rows_leaves_the_callers_thread),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
