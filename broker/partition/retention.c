@@ -240,6 +240,9 @@ static int records_delete(struct brk_partition *part, int64_t *offset, struct st
     if (rc == STI_OK && before > start) {
         rc = move_start(part, part->store, before, err);
         if (rc == STI_OK) {
+            pthread_mutex_lock(&part->mu);
+            part->stall.append = 0; /* appends wait behind deletions, but the disk works */
+            pthread_mutex_unlock(&part->mu);
             sti_log(part->broker->host, STI_LOG_INFO, "records_deleted",
                     "a client has deleted the oldest records", STI_F_STR("topic", part->topic),
                     STI_F_INT("partition", part->index), STI_F_INT("log_start", before));

@@ -44,7 +44,7 @@ static uint8_t count_if(bool condition, uint8_t count)
     return condition ? (uint8_t)MIN(count + 1, UINT8_MAX) : 0;
 }
 
-/* The end of an append resets stall.append. @locks part->mu held */
+/* The end of an append or of a deletion resets stall.append. @locks part->mu held */
 static bool is_hung(struct brk_partition *part)
 {
     STI_ASSERT_LOCKED(&part->mu);
