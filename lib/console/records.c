@@ -134,6 +134,13 @@ static void show_next(struct con_query *q)
     if (rc == STI_OK && header.total_len > len) {
         rc = sti_err_set(&work->err, STI_E_CORRUPT_BATCH, "a batch is longer than what was read");
     }
+    /* Input takes time even if it gives no output, so the limit applies to both. */
+    if (rc == STI_OK && header.base_offset < work->end && header.total_len > INFLATED_BYTES &&
+        (header.attributes & STI_BATCH_CODEC_MASK) != STI_CODEC_NONE) {
+        rc = sti_err_set(&work->err, STI_E_MESSAGE_TOO_LARGE,
+                         "the console does not show compressed batches of more than %d MiB",
+                         INFLATED_BYTES >> 20);
+    }
     if (rc == STI_OK && header.base_offset < work->end) {
         work->shown += (size_t)header.total_len;
         rc = batch_show(work, data, (size_t)header.total_len);

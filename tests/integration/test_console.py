@@ -120,6 +120,15 @@ class Data(harness.TestCase):
             self.assertEqual(answer["records"][-1][3][1], "x" * TEXT_LIMIT)
             before = {"before": answer["from"]}
 
+    def test_a_huge_compressed_batch_is_not_decompressed(self):
+        node = self.node(sets=["broker.max_message_bytes=20M", "plugins.transport_grpc.max_message_bytes=20M"]).start()
+        with Client(node) as client:
+            client.api.CreateTopic(pb.CreateTopicRequest(name="t", partitions=1), timeout=30)
+            request = pb.ProduceRequest(acks=pb.ACKS_LEADER)
+            request.partitions.add(topic="t", compression=pb.COMPRESSION_LZ4, records=[pb.Record(value=os.urandom(17 << 20))])
+            self.assertFalse(client.api.Produce(request, timeout=60).partitions[0].HasField("error"))
+        self.assertIn("compressed batches of more than 16 MiB", self.get(node, "records", topic="t")[1]["error"])
+
     def test_rights(self):
         text = harness.read(harness.CONFIG).decode().replace("plugins: {", LIST % AUTH, 1).replace("broker: {", 'broker: { auth = "auth_list";', 1)
         config = self.path("node.cfg")
