@@ -307,14 +307,18 @@ static void show_named(struct topology *t, uint32_t index)
 
 /* ---- the call ------------------------------------------------------------------------------- */
 
+static bool may_describe(const struct topology *t, const struct cat_topic *topic)
+{
+    return has_flag(t, STI_TOPOLOGY_OPERATOR) ||
+           permitted(t, 1u << STI_OP_DESCRIBE, STI_RESOURCE_TOPIC, topic->name) != 0;
+}
+
 /* Measure or show one topic. Returns false if none was left. */
 static bool step(struct topology *t)
 {
     if (has_flag(t, STI_TOPOLOGY_ALL)) {
         const struct cat_topic *topic = t->begun ? cat_next(t->image, &t->cursor) : NULL;
-        if (topic != NULL && (has_flag(t, STI_TOPOLOGY_OPERATOR) ||
-                              brk_is_authorized(t->broker, t->call->request, STI_OP_DESCRIBE,
-                                                STI_RESOURCE_TOPIC, topic->name))) {
+        if (topic != NULL && may_describe(t, topic)) {
             show_topic(t, topic);
         }
         return topic != NULL;
@@ -331,7 +335,10 @@ static bool step(struct topology *t)
     } else {
         const struct cat_topic *topic = find_named(t, index);
         t->cluster.topic_count++;
-        t->cluster.partition_count += topic == NULL ? 0 : (uint64_t)topic->partition_count;
+        /* The size must not reveal a topic that the client may not see. */
+        if (topic != NULL && may_describe(t, topic)) {
+            t->cluster.partition_count += (uint64_t)topic->partition_count;
+        }
     }
     return true;
 }

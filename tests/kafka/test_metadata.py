@@ -138,6 +138,7 @@ class OneNode(harness.TestCase):
             plugin = b'plugins: { auth_acl: { superusers = [ "Cert:root" ]; };'
             file.write(harness.read(harness.CONFIG).replace(b"plugins: {", plugin))
         self.start("broker.auth=auth_acl", "broker.auto_create_topics=true",
+                   "plugins.transport_kafka.memory_bytes_per_client_max=4M", "plugins.transport_kafka.stall_timeout_ms=0",
                    *ca.sets("transport_kafka", "transport_grpc", client_certificate="accept"), config=self.path("node.cfg"))
         pair = ca.client("root")
         options = ["--tls-ca", ca.file, "--tls-certificate", pair.certificate, "--tls-key", pair.key]
@@ -158,6 +159,12 @@ class OneNode(harness.TestCase):
         refused = [app.call("DescribeLogDirs", 4, topics=None), app.call("ListPartitionReassignments", 0),
                    app.call("ElectLeaders", 2, topic_partitions=None)]
         self.assertEqual(errors(refused) + elect(app, "open", [0]) + reassign(app, "open", (0, None)), [31] * 5)
+
+        # With a nearly full share, waiting for memory would reveal a hidden topic.
+        self.cli(self.host, "create-topic", "--name", "wide", "--partitions", 200, options=options)
+        self.connect(tls=ca.context(ca.client("app"))).socket.sendall(struct.pack(">i", (4 << 20) - 30000))
+        app.call("ApiVersions", 0)  # gives the node time to charge that frame
+        self.assertEqual(errors(topics(app, "wide")), [29])
 
 
 class Cluster(ClusterCase):
