@@ -400,6 +400,7 @@ struct con *con_new(const struct sti_host *host, uint64_t total, uint64_t share)
                                             .share_option = "metrics_prom.queries_per_client_max",
                                             .total = total,
                                             .share = share});
+        turns_init(&con->readers, host, CON_READERS_MAX, 1);
         pthread_mutex_init(&con->mu, NULL);
         pthread_cond_init(&con->idle, NULL);
     }
@@ -475,6 +476,7 @@ void con_free(struct con *con)
     if (con != NULL) {
         pthread_cond_destroy(&con->idle);
         pthread_mutex_destroy(&con->mu);
+        turns_fini(&con->readers);
         ledger_fini(&con->places);
         explicit_bzero(&con->logins, sizeof con->logins);
         free(con);

@@ -1,8 +1,9 @@
 /* console.h -- the data of the web console, as JSON. It uses no HTTP library.
  *
- * A query has a name and arguments. Queries run on the executor, one after the other, so the
- * console uses at most one core. Clients take turns, and each has a share of the places for queries;
- * further ones are refused at once. Every result has a limit on its rows.
+ * A query has a name and arguments. Queries run on the executor, one after the other. Only records
+ * are read and decoded beside them, on one thread for each client. Clients take turns, and each has
+ * a share of the places for queries; further ones are refused at once. Every result has a limit on
+ * its rows.
  *
  *     name     arguments                  result
  *     cluster                             nodes, and the counts of unhealthy partitions

@@ -7,12 +7,14 @@
 #include <sys/param.h>
 
 #include "console.h"
+#include "lib/base/turns.h"
 #include "streamit/broker.h"
 #include "streamit/engine.h"
 #include "streamit/peer.h"
 
 enum {
     CON_ROWS_MAX = 1000,  /* rows of one result */
+    CON_READERS_MAX = 4,  /* clients whose records are read at the same time */
     CON_TIMEOUT_MS = 3000 /* timeout of a query */
 };
 
@@ -21,6 +23,7 @@ enum { CON_DIGEST_SIZE = 32, CON_KNOWN_MAX = 128, CON_SUSPECTS_MAX = 1024 };
 /* A password that is known to be right. `user` and `digest` are as in logins.c. */
 struct con_known {
     uint64_t user, used_us, until_us;
+    uint64_t resume_us; /* no password is compared with this one before that time */
     uint8_t digest[CON_DIGEST_SIZE];
     char token[STI_TOKEN_MAX + 1];
 };
@@ -32,7 +35,8 @@ struct con_suspect {
 
 struct con_logins {
     uint8_t key[CON_DIGEST_SIZE]; /* random */
-    struct list waiting;
+    struct list paused;           /* wait for the comparison with a known password */
+    struct list waiting;          /* wait in the broker */
     struct con_known known[CON_KNOWN_MAX];
     struct con_suspect suspects[CON_SUSPECTS_MAX];
 };
@@ -44,6 +48,7 @@ struct con {
     struct con_peer *peers;    /* @thread strand */
     struct con_logins logins;  /* @thread strand */
     struct ledger places;      /* of queries, except those that wait for a login */
+    struct turns readers;      /* queries for records, which run beside the strand */
     struct list waiting;       /* queries that wait for their turn. @thread strand */
     struct sti_task turn;      /* runs the first of them */
     bool turn_posted;          /* @thread strand */
@@ -70,7 +75,7 @@ void con_fail(struct con_query *q, int status, const struct sti_err *err);
 void con_continue(struct con_query *q, void (*next)(struct con_query *q));
 
 /* True if nobody waits for the result any more. The request is then marked as cancelled.
- * @thread strand */
+ * @thread any */
 bool con_is_gone(struct con_query *q);
 
 /* Check the password of a query.

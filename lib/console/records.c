@@ -2,6 +2,10 @@
  *
  * The partition's leader fetches the last RECORDS_MAX offsets. If they exceed the size of one
  * fetch, it retries with fewer, so that the newest records are always included.
+ *
+ * One batch can take a second to decompress. So the work leaves the strand, and has a turn in
+ * con->readers from its first fetch until its result is built. A client thus uses one thread, and
+ * holds the batches of one query.
  */
 #include "internal.h"
 
@@ -21,14 +25,14 @@ enum {
 };
 
 struct records {
+    struct turn turn; /* its task runs each step */
+    struct con_query *query;
     struct sti_fetch fetch;
     struct sti_fetch_row row;
     struct sti_fetch_row *rows[1];
     int64_t start, end; /* the log start, and the end of the requested range */
     int64_t want;       /* number of offsets to fetch */
     int64_t from;       /* the first offset of the result */
-    uint8_t *data;      /* the fetched batches */
-    size_t len, shown;  /* bytes of `data`, and of the batches that are done */
     json_t *out;
     struct sti_err err;
 };
@@ -98,64 +102,61 @@ static int batch_show(struct records *work, const uint8_t *data, size_t len)
 
 /* ---- fetching ------------------------------------------------------------------------------ */
 
-static void finish(struct con_query *q, int rc)
+/* End the turn and the query. */
+static void finish(struct records *work, int rc)
 {
-    struct records *work = q->work;
+    struct con_query *q = work->query;
     struct sti_err err = work->err;
-    json_t *out = NULL;
+    char *body = NULL;
     if (rc == STI_OK) {
-        out = json_pack("{s:I,s:I,s:I,s:O}", "start", (json_int_t)work->start, "from",
-                        (json_int_t)work->from, "end", (json_int_t)work->end, "records", work->out);
+        body = con_dump(json_pack("{s:I,s:I,s:I,s:O}", "start", (json_int_t)work->start, "from",
+                                  (json_int_t)work->from, "end", (json_int_t)work->end, "records",
+                                  work->out));
     }
     json_decref(work->out);
-    free(work->data);
+    turns_leave(&q->con->readers, work->turn.owner);
     free(work);
     if (rc == STI_OK) {
-        con_finish(q, out);
+        con_finish_text(q, body, body == NULL ? 0 : strlen(body));
     } else {
         con_fail(q, rc, &err);
     }
 }
 
-static void fetch(struct con_query *q);
-
-/* Decode one batch in each turn, because decompression takes time. @thread strand */
-static void show_next(struct con_query *q)
+static int batches_show(struct records *work, const uint8_t *data, size_t len)
 {
-    struct records *work = q->work;
     struct sti_batch_header header;
-    const uint8_t *data = work->data + work->shown;
-    size_t len = work->len - work->shown;
-    if (len == 0 || con_is_gone(q)) {
-        finish(q, len == 0 ? STI_OK : STI_E_CANCELLED);
-        return;
-    }
-    int rc = sti_batch_header_decode(data, len, &header, &work->err);
-    if (rc == STI_OK && header.total_len > len) {
-        rc = sti_err_set(&work->err, STI_E_CORRUPT_BATCH, "a batch is longer than what was read");
-    }
-    /* Input takes time even if it gives no output, so the limit applies to both. */
-    if (rc == STI_OK && header.base_offset < work->end && header.total_len > INFLATED_BYTES &&
-        (header.attributes & STI_BATCH_CODEC_MASK) != STI_CODEC_NONE) {
-        rc = sti_err_set(&work->err, STI_E_MESSAGE_TOO_LARGE,
-                         "the console does not show compressed batches of more than %d MiB",
-                         INFLATED_BYTES >> 20);
-    }
-    if (rc == STI_OK && header.base_offset < work->end) {
-        work->shown += (size_t)header.total_len;
-        rc = batch_show(work, data, (size_t)header.total_len);
-        if (rc == STI_OK) {
-            con_continue(q, show_next);
-            return;
+    for (size_t pos = 0; pos < len; pos += (size_t)header.total_len) {
+        int rc = con_is_gone(work->query)
+                     ? STI_E_CANCELLED
+                     : sti_batch_header_decode(data + pos, len - pos, &header, &work->err);
+        if (rc != STI_OK || header.base_offset >= work->end) {
+            return rc;
+        }
+        if (header.total_len > len - pos) {
+            return sti_err_set(&work->err, STI_E_CORRUPT_BATCH,
+                               "a batch is longer than what was read");
+        }
+        /* Input takes time even if it gives no output, so the limit applies to both. */
+        if (header.total_len > INFLATED_BYTES &&
+            (header.attributes & STI_BATCH_CODEC_MASK) != STI_CODEC_NONE) {
+            return sti_err_set(&work->err, STI_E_MESSAGE_TOO_LARGE,
+                               "the console does not show compressed batches of more than %d MiB",
+                               INFLATED_BYTES >> 20);
+        }
+        rc = batch_show(work, data + pos, (size_t)header.total_len);
+        if (rc != STI_OK) {
+            return rc;
         }
     }
-    finish(q, rc);
+    return STI_OK;
 }
 
-/* @thread strand */
-static void fetched(struct con_query *q)
+static void fetch(struct sti_task *task);
+
+static void fetched(struct sti_task *task)
 {
-    struct records *work = q->work;
+    struct records *work = STI_CONTAINER_OF(task, struct records, turn.task);
     int rc = work->row.status;
     if (rc != STI_OK) {
         work->err = work->row.err;
@@ -163,28 +164,30 @@ static void fetched(struct con_query *q)
     } else if (work->row.next_offset < work->end && work->want > 1) {
         sti_fetch_release(&work->fetch);
         work->want = work->want > 4 ? work->want / 4 : 1;
-        fetch(q);
+        fetch(task);
         return;
     } else {
-        work->data = slices_join(work->row.slices, work->row.slice_count, &work->len);
+        size_t len;
+        uint8_t *data = slices_join(work->row.slices, work->row.slice_count, &len);
         sti_fetch_release(&work->fetch);
-        if (work->data != NULL) {
-            show_next(q);
-            return;
-        }
-        rc = STI_E_NO_MEMORY;
+        rc = data == NULL ? STI_E_NO_MEMORY : batches_show(work, data, len);
+        free(data);
     }
-    finish(q, rc);
+    finish(work, rc);
 }
 
 static void on_fetched(struct sti_fetch *fetch)
 {
-    con_continue(fetch->user, fetched);
+    struct records *work = fetch->user;
+    const struct sti_host *host = work->query->con->host;
+    work->turn.task.run = fetched;
+    host->post(host->ctx, &work->turn.task);
 }
 
-static void fetch(struct con_query *q)
+static void fetch(struct sti_task *task)
 {
-    struct records *work = q->work;
+    struct records *work = STI_CONTAINER_OF(task, struct records, turn.task);
+    struct con_query *q = work->query;
     work->from = work->end - work->want;
     work->from = MAX(work->from, work->start);
     work->rows[0] = &work->row;
@@ -202,10 +205,11 @@ static void fetch(struct con_query *q)
                                      .row_count = 1,
                                      .max_bytes = FETCH_BYTES,
                                      .done = on_fetched,
-                                     .user = q};
-    int rc = con_broker(q)->fetch(q->con->broker.self, &work->fetch, &work->err);
+                                     .user = work};
+    int rc = con_is_gone(q) ? STI_E_CANCELLED
+                            : con_broker(q)->fetch(q->con->broker.self, &work->fetch, &work->err);
     if (rc != STI_OK) {
-        finish(q, rc);
+        finish(work, rc);
     }
 }
 
@@ -278,10 +282,12 @@ void con_records(struct con_query *q)
         return;
     }
     int64_t before = con_number(q, "before", ends.end);
-    q->work = work;
+    work->query = q;
     work->out = json_array();
     work->start = ends.start;
     work->end = before < ends.start ? ends.start : before < ends.end ? before : ends.end;
     work->want = RECORDS_MAX;
-    fetch(q); /* even an empty range: the fetch checks permissions */
+    work->turn.owner = ledger_owner_key(&q->request);
+    work->turn.task.run = fetch; /* even for an empty range: the fetch checks permissions */
+    turns_enter(&q->con->readers, &work->turn);
 }

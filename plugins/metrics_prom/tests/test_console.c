@@ -95,6 +95,33 @@ static int fake_list_topics(void *self, const struct sti_request *request,
     return STI_OK;
 }
 
+static int fake_describe_topic(void *self, const struct sti_request *request, const char *name,
+                               void (*visit)(void *arg, const struct sti_topic_info *topic),
+                               void *arg, struct sti_err *err)
+{
+    const struct sti_partition_info partition = {.leader = *(const int32_t *)self};
+    const struct sti_partition_info *partitions[] = {&partition};
+    (void)request;
+    (void)err;
+    visit(arg,
+          &(struct sti_topic_info){.name = name, .partition_count = 1, .partitions = partitions});
+    return STI_OK;
+}
+
+static sem_t fetching, unblocked;
+
+/* Keep the thread until the test posts `unblocked`, and return no records. */
+static int fake_fetch(void *self, struct sti_fetch *call, struct sti_err *err)
+{
+    (void)self;
+    (void)err;
+    (void)sem_post(&fetching);
+    while (sem_wait(&unblocked) != 0) {
+    }
+    call->done(call);
+    return STI_OK;
+}
+
 static void fake_metrics_visit(void *ctx, const struct sti_metrics_visitor *visitor, void *arg)
 {
     static const char *const labels[] = {
@@ -114,6 +141,8 @@ static const struct sti_broker broker = {.iface = {.struct_size = sizeof broker,
                                          .authenticate = fake_authenticate,
                                          .authorize = fake_authorize,
                                          .describe_cluster = fake_describe_cluster,
+                                         .describe_topic = fake_describe_topic,
+                                         .fetch = fake_fetch,
                                          .login = fake_login,
                                          .list_topics = fake_list_topics,
                                          .group_call = fake_group_call};
@@ -126,6 +155,24 @@ static struct test_host *host;
 static struct sti_host table; /* of `host`, with the metrics above */
 static struct con *con;
 
+static int32_t node_id;
+static _Atomic uint64_t now_us;
+static struct sti_timer *armed; /* @thread the console's strand, or after settle() */
+
+static uint64_t fake_clock_us(void *ctx, int clock_id)
+{
+    (void)ctx;
+    (void)clock_id;
+    return now_us;
+}
+
+static void fake_timer_arm(void *ctx, struct sti_timer *timer, uint64_t due_us)
+{
+    (void)ctx;
+    timer->due_us = due_us;
+    armed = timer;
+}
+
 /* `*state` is NULL, or the node's auth plugin. */
 static int setup(void **state)
 {
@@ -134,12 +181,18 @@ static int setup(void **state)
     denied = tokens_revoked = false;
     login_count = 0;
     host = test_host_new("/nowhere", 2);
-    test_host_provide(host, "broker", &broker.iface, NULL);
+    test_host_provide(host, "broker", &broker.iface, &node_id);
     if (*state != NULL) {
         test_host_provide(host, "auth", *state, NULL);
     }
     table = *test_host_for(host, "metrics_prom");
     table.metrics_visit = fake_metrics_visit;
+    table.clock_us = fake_clock_us;
+    table.timer_arm = fake_timer_arm;
+    node_id = table.node->node_id;
+    now_us = 1000000;
+    (void)sem_init(&fetching, 0, 0);
+    (void)sem_init(&unblocked, 0, 0);
     con = con_new(&table, 4 * SHARE, SHARE);
     assert_non_null(con);
     assert_int_equal(con_start(con, true, &err), STI_OK);
@@ -270,8 +323,6 @@ static void test_lag_names_only_what_the_broker_lists(void **state)
     assert_null(strstr(asked.body, "*"));
 }
 
-static sem_t unblocked;
-
 static void block_run(struct sti_task *task)
 {
     (void)task;
@@ -284,7 +335,6 @@ static void test_clients_have_shares_and_take_turns(void **state)
     static struct asked flood[SHARE + 1], other;
     static struct sti_task block = {.run = block_run};
     (void)state;
-    (void)sem_init(&unblocked, 0, 0);
     table.strand_post(table.ctx, &con->strand, &block);
     for (size_t i = 0; i <= SHARE; i++) {
         ask(&flood[i], "node", "none");
@@ -302,6 +352,27 @@ static void test_clients_have_shares_and_take_turns(void **state)
     assert_string_equal(flood[SHARE].query.err.msg,
                         "10.0.0.1 would exceed its share of queries of the console "
                         "(metrics_prom.queries_per_client_max = 8)");
+}
+
+static void test_records_take_one_thread_and_not_the_strand(void **state)
+{
+    struct asked reads[2], other;
+    (void)state;
+    for (size_t i = 0; i < 2; i++) {
+        reads[i] = (struct asked){.query = {.what = "records",
+                                            .args = json_pack("{s:s}", "topic", "own"),
+                                            .principal = "User:eve",
+                                            .done = on_done}};
+        con_query_start(con, &reads[i].query);
+    }
+    assert_int_equal(sem_wait(&fetching), 0);
+    ask(&other, "node", "none");
+    assert_int_equal(wait_for(&other), STI_OK);
+    assert_int_not_equal(sem_trywait(&fetching), 0);
+    for (size_t i = 0; i < 2; i++) {
+        (void)sem_post(&unblocked);
+        assert_int_equal(wait_for(&reads[i]), STI_OK);
+    }
 }
 
 /* Send a password. @return true if its login waits in the broker */
@@ -333,13 +404,50 @@ static void test_a_known_password_does_not_wait(void **state)
     login_end(&asked, STI_E_UNAUTHENTICATED);
     assert_false(login_waits(&asked, "10.0.0.1", "right"));
     assert_int_equal(wait_for(&asked), STI_OK);
-    assert_true(login_waits(&asked, "10.0.0.1", "wrong")); /* nor can the same address */
-    login_end(&asked, STI_E_UNAUTHENTICATED);
-    assert_true(login_waits(&asked, "10.0.0.1", "right"));
-    login_end(&asked, STI_OK);
     tokens_revoked = true;
     assert_true(login_waits(&asked, "10.0.0.1", "right"));
     login_end(&asked, STI_E_UNAUTHENTICATED);
+}
+
+/* Advance the clock to the timer, and run it. @return the time that has passed */
+static uint64_t timer_fire(void)
+{
+    struct sti_timer *timer = armed;
+    uint64_t waited_us = timer->due_us - now_us;
+    armed = NULL;
+    now_us += waited_us;
+    table.strand_post(table.ctx, timer->strand, &timer->task);
+    settle();
+    return waited_us;
+}
+
+static void test_guesses_from_its_address_only_delay_a_known_password(void **state)
+{
+    static struct asked guesses[2 * SHARE], user;
+    (void)state;
+    assert_true(login_waits(&user, "10.0.0.1", "right"));
+    login_end(&user, STI_OK);
+    assert_true(login_waits(&guesses[0], "10.0.0.1", "wrong"));
+    login_end(&guesses[0], STI_E_UNAUTHENTICATED);
+    for (size_t i = 0; i < 2 * SHARE; i++) {
+        assert_false(login_waits(&guesses[i], "10.0.0.1", "wrong"));
+    }
+    __atomic_store_n(&guesses[2 * SHARE - 1].gone, true, __ATOMIC_RELAXED);
+    assert_false(login_waits(&user, "10.0.0.1", "right"));
+    assert_int_equal(wait_for(&guesses[2 * SHARE - 1]), STI_E_CANCELLED);
+    for (size_t i = 0; i < 2 * SHARE; i++) { /* a right guess would be no faster */
+        assert_false(user.answered);
+        assert_int_equal(timer_fire(), 20000);
+    }
+    assert_int_equal(wait_for(&user), STI_OK);
+    assert_null(armed);
+    for (size_t i = 1; i < 2 * SHARE - 1; i++) {
+        assert_int_equal(wait_for(&guesses[i]), STI_E_THROTTLED);
+    }
+    tokens_revoked = true; /* the user must log in again, while a guess has the address's place */
+    assert_true(login_waits(&user, "10.0.0.1", "right"));
+    login_end(&user, STI_OK);
+    login_end(&guesses[0], STI_E_UNAUTHENTICATED);
 }
 
 static void test_guesses_leave_places_for_a_first_login(void **state)
@@ -439,6 +547,10 @@ int main(void)
                                                  teardown, &auth),
         cmocka_unit_test_prestate_setup_teardown(test_guesses_leave_places_for_a_first_login, setup,
                                                  teardown, &auth),
+        cmocka_unit_test_prestate_setup_teardown(
+            test_guesses_from_its_address_only_delay_a_known_password, setup, teardown, &auth),
+        cmocka_unit_test_setup_teardown(test_records_take_one_thread_and_not_the_strand, setup,
+                                        teardown),
         cmocka_unit_test_setup_teardown(test_drain, setup, teardown),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
