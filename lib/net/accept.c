@@ -15,6 +15,10 @@
  * The same happens when all listeners together have all_connections_max. A listener may always have
  * a sixteenth of that number, so a crowd on one listener cannot close another.
  *
+ * The kernel takes megabytes for a socket whose peer does not read. Only the first FULL_QUEUES_MAX
+ * connections of an address may use that. Further ones queue UNSENT_BYTES_MAX beyond what the peer
+ * has room for. This costs more system calls for long responses, but does not limit the bandwidth.
+ *
  * When the process has no file descriptor left, an idle connection is evicted. If there is none, a
  * spare descriptor is used to accept the connection and close it, because the listener would
  * otherwise stay readable.
@@ -22,6 +26,7 @@
 #include <arpa/inet.h>
 #include <errno.h>
 #include <fcntl.h>
+#include <netinet/tcp.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/epoll.h>
@@ -31,13 +36,11 @@
 #include "lib/base/hash.h"
 #include "net_internal.h"
 
-enum { ACCEPTS_PER_PASS = 64, PAUSE_US = 50000 };
-
-/* The number of connections from one IP address. Guarded by net->mu. */
-struct net_address {
-    struct net_address *next; /* in its bucket */
-    uint64_t hash;
-    uint32_t count;
+enum {
+    ACCEPTS_PER_PASS = 64,
+    PAUSE_US = 50000,
+    FULL_QUEUES_MAX = 128,
+    UNSENT_BYTES_MAX = 64 << 10
 };
 
 /* ---- connections of one address -------------------------------------------------------------- */
@@ -46,20 +49,25 @@ struct net_address {
 static bool address_enter(struct net_conn *conn)
 {
     struct net *net = conn->net;
-    uint32_t limit = net->conf.connections_per_address_max;
+    uint32_t limit = net->conf.connections_per_address_max, count = 0;
+    size_t size = sizeof(struct net_address) + net->conf.loops * sizeof(struct net_handshakes);
     pthread_mutex_lock(&net->mu);
     struct net_address **at = &net->addresses[conn->address_hash % ADDRESS_BUCKETS];
     while (*at != NULL && (*at)->hash != conn->address_hash) {
         at = &(*at)->next;
     }
-    if (*at == NULL && (*at = calloc(1, sizeof **at)) != NULL) {
+    if (*at == NULL && (*at = calloc(1, size)) != NULL) {
         (*at)->hash = conn->address_hash;
     }
     if (*at != NULL && (limit == 0 || (*at)->count < limit)) {
         conn->address = *at;
-        conn->address->count++;
+        count = ++conn->address->count;
     }
     pthread_mutex_unlock(&net->mu);
+    if (count > FULL_QUEUES_MAX) {
+        const int bytes = UNSENT_BYTES_MAX;
+        (void)setsockopt(conn->fd, IPPROTO_TCP, TCP_NOTSENT_LOWAT, &bytes, sizeof bytes);
+    }
     return conn->address != NULL || limit == 0;
 }
 

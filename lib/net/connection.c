@@ -293,12 +293,12 @@ void net_conn_close_now(struct net_conn *conn, const char *error)
     if (fd >= 0) {
         (void)close(fd);
     }
+    net_handshake_dequeue(conn);
     net_address_leave(conn);
     (void)atomic_fetch_sub(&conn->net->connections, 1);
     sti_metric_sub(conn->net->conf.all_connections, conn->dialed ? 0 : 1);
     list_remove(&conn->idle_node);
     list_remove(&conn->flush_node);
-    list_remove(&conn->handshake_node);
     list_remove(&conn->held_node);
     list_remove(&conn->loop_node);
     list_push_back(&conn->loop->closed, &conn->loop_node);

@@ -1,8 +1,9 @@
 /* handshake.c -- runs the TLS handshake of a new connection.
  *
- * A step of a handshake can take a millisecond. So a ready socket only joins the loop's queue, and
- * is not watched meanwhile. Each pass runs a few steps from that queue: a thousand new clients
- * delay each other, but not the requests on open connections.
+ * A step of a handshake can take a millisecond. So a ready socket only joins the queue of its
+ * address, and is not watched meanwhile. Each pass runs a few steps, and the addresses take turns.
+ * All handshakes together have the share of one client in the loop's time. So a thousand new
+ * connections delay each other, but hardly those of other addresses, or requests on open ones.
  */
 #include <errno.h>
 #include <netinet/tcp.h>
@@ -54,21 +55,66 @@ static void run_step(struct net_conn *conn)
     }
 }
 
+static struct net_handshakes *queue_of(struct net_conn *conn)
+{
+    return conn->address != NULL ? &conn->address->handshakes[conn->loop_index]
+                                 : &conn->loop->refused_handshakes;
+}
+
 void net_handshake_event(struct net_conn *conn)
 {
     if (conn->dialed) { /* the node's own connections do not wait behind those of clients */
         run_step(conn);
     } else if (!list_is_linked(&conn->handshake_node)) {
-        list_push_back(&conn->loop->handshakes, &conn->handshake_node);
+        struct net_handshakes *queue = queue_of(conn);
+        if (list_is_empty(&queue->conns)) {
+            list_push_back(&conn->loop->handshakes, &queue->node);
+        }
+        list_push_back(&queue->conns, &conn->handshake_node);
+    }
+}
+
+void net_handshake_dequeue(struct net_conn *conn)
+{
+    struct net_handshakes *queue = queue_of(conn);
+    list_remove(&conn->handshake_node);
+    if (list_is_empty(&queue->conns)) {
+        list_remove(&queue->node);
+    }
+}
+
+static void run_steps(struct net_loop *loop)
+{
+    struct list_node *node;
+    for (int i = 0; i < STEPS_PER_PASS && (node = list_pop_front(&loop->handshakes)) != NULL; i++) {
+        struct net_handshakes *queue = STI_CONTAINER_OF(node, struct net_handshakes, node);
+        struct net_conn *conn =
+            STI_CONTAINER_OF(list_first(&queue->conns), struct net_conn, handshake_node);
+        list_push_back(&loop->handshakes, node);
+        net_handshake_dequeue(conn);
+        run_step(conn);
     }
 }
 
 void net_handshakes_run(struct net_loop *loop)
 {
-    struct list_node *node;
-    for (int i = 0; i < STEPS_PER_PASS && (node = list_pop_front(&loop->handshakes)) != NULL; i++) {
-        run_step(STI_CONTAINER_OF(node, struct net_conn, handshake_node));
+    struct net_fairness *fair = &loop->fair;
+    if (list_is_empty(&loop->handshakes)) {
+        return;
     }
+    if (fair->percent == 0 || !net_fair_is_shared(fair, NET_HANDSHAKE_CLIENT, loop->now_us)) {
+        run_steps(loop);
+        return;
+    }
+    uint64_t began_us = sti_now_us(loop->net->host);
+    uint64_t ready_us = net_fair_ready_us(fair, NET_HANDSHAKE_CLIENT, loop->now_us, began_us);
+    if (ready_us > began_us) {
+        loop->handshakes_us = ready_us - 1;
+        return;
+    }
+    loop->handshakes_us = 0;
+    run_steps(loop);
+    net_fair_charge(fair, NET_HANDSHAKE_CLIENT, began_us, sti_now_us(loop->net->host));
 }
 
 uint64_t net_handshake_check(struct net_conn *conn)

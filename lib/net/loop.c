@@ -172,6 +172,10 @@ static int wait_ms(struct net_loop *loop)
         now_us = sti_now_us(loop->net->host);
         until_us = MIN(until_us, loop->held_until_us - 1);
     }
+    if (!list_is_empty(&loop->handshakes)) {
+        now_us = sti_now_us(loop->net->host);
+        until_us = MIN(until_us, loop->handshakes_us);
+    }
     if (until_us == UINT64_MAX) {
         return -1;
     }
@@ -284,9 +288,8 @@ static void run_held(struct net_loop *loop)
 
 static bool has_work(const struct net_loop *loop)
 {
-    return !list_is_empty(&loop->flushes) || !list_is_empty(&loop->handshakes) ||
-           loop->deferred != NULL || atomic_load(&loop->posted) != NULL ||
-           atomic_load(&loop->signals) != 0 ||
+    return !list_is_empty(&loop->flushes) || loop->deferred != NULL ||
+           atomic_load(&loop->posted) != NULL || atomic_load(&loop->signals) != 0 ||
            atomic_load(&loop->stop_requested) != loop->stop_phase;
 }
 

@@ -17,6 +17,23 @@
 
 enum { POOL_CLASSES = 64, ADDRESS_BUCKETS = 256 };
 
+/* The client that pays for all TLS handshakes on a loop (fairness.h). */
+#define NET_HANDSHAKE_CLIENT UINT64_MAX
+
+/* The connections of one address, on one loop, whose TLS handshake can continue. */
+struct net_handshakes {
+    struct list_node node; /* in loop->handshakes, while `conns` is not empty */
+    struct list conns;
+};
+
+/* The connections from one IP address. Guarded by net->mu, except for `handshakes`. */
+struct net_address {
+    struct net_address *next; /* in its bucket */
+    uint64_t hash;
+    uint32_t count;
+    struct net_handshakes handshakes[]; /* one for each loop, which only that loop uses */
+};
+
 union net_sockaddr {
     struct sockaddr any;
     struct sockaddr_in v4;
@@ -84,11 +101,14 @@ struct net_loop {
     struct list conns;
     struct list unused, idle; /* connections that never had a request; that have none now */
     struct list flushes;      /* connections that may have something to send */
-    struct list handshakes;   /* connections whose TLS handshake can continue */
+    struct list handshakes;   /* struct net_handshakes, in the order of their turns */
     struct list closed;       /* connections that an event of this pass may still point to */
     struct list waiters;      /* struct net_waiter, in order of arrival */
     struct list held;         /* readable connections that wait for their client's turn */
     uint64_t held_until_us;   /* the earliest time at which one of them may read */
+
+    struct net_handshakes refused_handshakes; /* of connections that count for no address */
+    uint64_t handshakes_us;                   /* the last time at which handshakes must wait */
 
     struct net_fairness fair; /* not used if its `percent` is 0 */
 };
@@ -156,6 +176,8 @@ void net_address_leave(struct net_conn *conn);
 void net_handshake_begin(struct net_conn *conn);
 /* Handle an epoll event of a connection in its handshake. */
 void net_handshake_event(struct net_conn *conn);
+/* Remove the connection from the queue, if it is there. Call this before net_address_leave. */
+void net_handshake_dequeue(struct net_conn *conn);
 /* Run a few steps of the queued handshakes. */
 void net_handshakes_run(struct net_loop *loop);
 /* Close an accepted connection after handshake_ms. @return the time of the next check */

@@ -1,4 +1,7 @@
-/* tls_proxy.c -- the thread that accepts connections, and decrypts those that use TLS. */
+/* tls_proxy.c -- the thread that accepts connections, and decrypts those that use TLS.
+ *
+ * A step of a handshake can take a millisecond. So each pass runs only one, and addresses take turns.
+ */
 #include "tls_proxy.h"
 
 #include <errno.h>
@@ -10,9 +13,11 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/eventfd.h>
+#include <sys/param.h>
 #include <unistd.h>
 
 #include "lib/base/address.h"
+#include "lib/base/siphash.h"
 
 enum {
     ACCEPTS = 8,   /* connections accepted in one pass */
@@ -33,6 +38,8 @@ struct client {
     } from;
     socklen_t from_len;
     char peer[80];
+    uint64_t address; /* a hash of the IP address */
+    uint64_t round;   /* in which its handshake continues; 0 if it waits for its socket */
     size_t request_pos, request_len; /* decrypted bytes that the server has not read yet */
     uint8_t request[PIECE];
 };
@@ -44,6 +51,7 @@ struct mpr_proxy {
     struct mpr_connections *all;
     pthread_t thread;
     size_t count, count_max;
+    uint64_t round; /* of the last step of a handshake */
     struct client **clients;
     struct pollfd *fds; /* OWN_FDS, then `outer` and `inner` of each client */
 };
@@ -118,6 +126,18 @@ static bool handshake(struct mpr_proxy *proxy, struct client *client)
                             : step == TLS_WANTS_READ || step == TLS_WANTS_WRITE;
 }
 
+/* Give the client the first round in which its address has no turn yet. */
+static void handshake_queue(struct mpr_proxy *proxy, struct client *client)
+{
+    uint64_t last = proxy->round;
+    for (size_t i = 0; i < proxy->count; i++) {
+        if (proxy->clients[i]->address == client->address) {
+            last = MAX(last, proxy->clients[i]->round);
+        }
+    }
+    client->round = last + 1;
+}
+
 static void copy_request(struct client *client)
 {
     do {
@@ -170,7 +190,10 @@ static bool client_run(struct mpr_proxy *proxy, struct client *client, const str
     if (client->inner < 0) {
         /* connections.c has shut it down */
         bool cut = (fds[0].revents & (POLLHUP | POLLERR)) == POLLHUP;
-        return !cut && handshake(proxy, client);
+        if (client->round == 0) {
+            handshake_queue(proxy, client);
+        }
+        return !cut;
     }
     if ((fds[0].revents & (POLLHUP | POLLERR)) != 0) {
         return false;
@@ -228,9 +251,37 @@ static int accept_one(struct mpr_proxy *proxy)
                       NI_NUMERICHOST);
     /* The port has the same offset in an IPv4 address. */
     address_format(client->peer, sizeof client->peer, host, ntohs(client->from.in6.sin6_port));
+    client->address = siphash_slot(0, host, strlen(host));
     client->limited = mpr_connection_open(proxy->all, client->outer, &client->from.any);
     proxy->clients[proxy->count++] = client;
     return 0;
+}
+
+static void drop(struct mpr_proxy *proxy, size_t index)
+{
+    client_free(proxy, proxy->clients[index]);
+    proxy->clients[index] = proxy->clients[--proxy->count];
+}
+
+/* Run the handshake with the earliest round. The other sockets stay ready, so poll does not wait. */
+static void handshake_next(struct mpr_proxy *proxy)
+{
+    struct client *next = NULL;
+    size_t index = 0;
+    for (size_t i = 0; i < proxy->count; i++) {
+        struct client *client = proxy->clients[i];
+        if (client->round != 0 && (next == NULL || client->round < next->round)) {
+            next = client;
+            index = i;
+        }
+    }
+    if (next != NULL) {
+        proxy->round = next->round;
+        next->round = 0;
+        if (!handshake(proxy, next)) {
+            drop(proxy, index);
+        }
+    }
 }
 
 static void *run(void *arg)
@@ -249,10 +300,10 @@ static void *run(void *arg)
         (void)poll(fds, OWN_FDS + 2 * proxy->count, paused ? PAUSE_MS : -1);
         for (size_t i = proxy->count; i-- > 0;) {
             if (!client_run(proxy, proxy->clients[i], &fds[OWN_FDS + 2 * i])) {
-                client_free(proxy, proxy->clients[i]);
-                proxy->clients[i] = proxy->clients[--proxy->count];
+                drop(proxy, i);
             }
         }
+        handshake_next(proxy);
         why = fds[1].revents != 0 ? 0 : EAGAIN;
         for (int i = 0; i < ACCEPTS && why == 0 && proxy->count < proxy->count_max; i++) {
             why = accept_one(proxy);

@@ -13,6 +13,7 @@
 #include <gnutls/abstract.h>
 #include <gnutls/gnutls.h>
 #include <gnutls/x509.h>
+#include <netinet/tcp.h>
 #include <signal.h>
 #include <string.h>
 #include <sys/mman.h>
@@ -20,6 +21,7 @@
 
 #include "frames.h"
 #include "lib/base/encoding.h"
+#include "lib/net/net_internal.h"
 #include "lib/tls/tls.h"
 #include "test_host.h"
 
@@ -611,6 +613,86 @@ static void test_tls_refuses_repeated_key_exchanges(void **state)
     tls_free(tls);
 }
 
+/* ---- a loop that the test runs itself, on a virtual clock ------------------------------------ */
+
+static uint64_t virtual_us = 1000000;
+
+static uint64_t virtual_clock(void *ctx, int clock_id)
+{
+    (void)ctx;
+    (void)clock_id;
+    return virtual_us;
+}
+
+static struct net_loop *loop_begin(struct net_conf conf)
+{
+    static struct sti_host host;
+    host = *test_host_for(th, "net");
+    host.clock_us = virtual_clock;
+    conf.loops = 1;
+    assert_int_equal(net_new(&host, &conf, &frames_protocol, &frames, &net, NULL), STI_OK);
+    net_current_loop = net->loops;
+    return net->loops;
+}
+
+static void loop_end(void)
+{
+    atomic_store(&net->loops->stop_requested, STOP_ABORT);
+    net_loop_pass(net->loops);
+    net_current_loop = NULL;
+    assert_int_equal(stats().connections, 0);
+    net_free(net);
+    net = NULL;
+}
+
+static struct net_conn *admit(int fd, uint64_t address)
+{
+    struct net_conn *conn = net_conn_new(net, fd);
+    conn->address_hash = address;
+    net_accept_admit(&conn->task);
+    return conn;
+}
+
+static void test_handshakes_take_turns_and_have_a_share(void **state)
+{
+    enum { FLOOD = 6, USER = 7 };
+    struct net_conn *conns[FLOOD + 1];
+    struct tls *tls = tls_with_certificate();
+    struct net_loop *loop = loop_begin((struct net_conf){.tls = tls, .loop_share_percent = 50});
+    for (size_t i = 0; i <= FLOOD; i++) {
+        int pair[2];
+        assert_int_equal(socketpair(AF_UNIX, SOCK_STREAM | SOCK_NONBLOCK, 0, pair), 0);
+        clients[client_count++] = (struct client){.fd = pair[1]};
+        conns[i] = admit(pair[0], i < FLOOD ? 1 : 2);
+        assert_int_equal(write(pair[1], "", 1), 1); /* not TLS: one step opens the connection */
+    }
+    (void)net_fair_is_shared(&loop->fair, USER, virtual_us);
+    net_fair_charge(&loop->fair, NET_HANDSHAKE_CLIENT, virtual_us - 5000, virtual_us);
+    net_fair_charge(&loop->fair, USER, virtual_us, virtual_us);
+    net_loop_pass(loop);
+    assert_false(conns[0]->open);
+    virtual_us += 5000;
+    net_loop_pass(loop);
+    assert_true(conns[0]->open && conns[FLOOD]->open && !conns[1]->open);
+    loop_end();
+    (void)stop(state);
+    tls_free(tls);
+}
+
+static void test_few_connections_of_an_address_get_a_full_send_queue(void **state)
+{
+    (void)state;
+    (void)loop_begin((struct net_conf){0});
+    for (int i = 0; i <= 129; i++) {
+        int bytes = -1, fd = socket(AF_INET, SOCK_STREAM | SOCK_NONBLOCK, 0);
+        socklen_t len = sizeof bytes;
+        (void)admit(fd, i <= 128 ? 1 : 2);
+        assert_int_equal(getsockopt(fd, IPPROTO_TCP, TCP_NOTSENT_LOWAT, &bytes, &len), 0);
+        assert_int_equal(bytes, i == 128 ? 64 << 10 : 0);
+    }
+    loop_end();
+}
+
 /* ---- stop ------------------------------------------------------------------------------------ */
 
 static void *stop_on_thread(void *rc)
@@ -672,6 +754,8 @@ int main(void)
         cmocka_unit_test_teardown(test_refused_connections_get_few_bytes_and_little_time, stop),
         cmocka_unit_test(test_tls_refuses_expensive_certificates),
         cmocka_unit_test(test_tls_refuses_repeated_key_exchanges),
+        cmocka_unit_test(test_handshakes_take_turns_and_have_a_share),
+        cmocka_unit_test(test_few_connections_of_an_address_get_a_full_send_queue),
         cmocka_unit_test_teardown(test_stop_lets_requests_finish, stop),
         cmocka_unit_test_teardown(test_request_outlives_the_loops, stop)};
     (void)signal(SIGPIPE, SIG_IGN);
