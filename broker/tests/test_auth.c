@@ -4,6 +4,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "broker/users/users.h"
 #include "fixture.h"
 
 /* Lets "User:root" do everything, others only what `allowed` names, with topics that begin with
@@ -353,6 +354,69 @@ static void test_rows_by_id(void **state)
     fetch_fini(&f);
 }
 
+static int refuse_change(void *self, const struct sti_access_command *command,
+                         struct sti_auth_change *change, struct sti_err *err)
+{
+    (void)self;
+    (void)command;
+    (void)change;
+    return sti_err_set(err, STI_E_UNAVAILABLE, "no users");
+}
+
+static int refuse_login(void *self, const struct sti_credentials *from, struct sti_token *token,
+                        struct sti_err *err)
+{
+    (void)self;
+    (void)from;
+    (void)token;
+    return sti_err_set(err, STI_E_UNAUTHENTICATED, "wrong password");
+}
+
+static void on_login(struct sti_login *call)
+{
+    (void)call;
+}
+
+/* Whatever source ports a client chooses, it raises the counter of only one address. */
+static void test_login_counters(void **state)
+{
+    enum { PORTS = 32 };
+    static struct sti_login calls[PORTS];
+    static struct sti_request requests[PORTS];
+    static char peers[PORTS][32];
+    static const struct sti_credentials from = {.struct_size = sizeof from, .identity = "bob"};
+    static struct sti_auth managed;
+    managed = guard.vtable;
+    managed.iface.caps = STI_AUTH_MANAGED;
+    managed.manage = refuse_change;
+    managed.login = refuse_login;
+    struct fixture *fix = *state = fix_new();
+    test_host_provide(fix->th, "guard", &managed.iface, &guard);
+    fix->conf.limits.auth = "guard";
+    fix_start(fix);
+    struct broker *broker = fix->self;
+    struct brk_logins *logins = &broker->users->logins;
+    for (int i = 0; i < PORTS; i++) {
+        snprintf(peers[i], sizeof peers[i], "10.0.0.1:%d", 1000 + i);
+        requests[i] = who(STI_PRINCIPAL_ANONYMOUS);
+        requests[i].peer = peers[i];
+        calls[i] = (struct sti_login){.struct_size = sizeof calls[i],
+                                      .request = &requests[i],
+                                      .credentials = &from,
+                                      .done = on_login};
+        assert_int_equal(fix->vt->login(broker, &calls[i], NULL), STI_OK);
+    }
+    unsigned addresses = 0, connections = 0;
+    pthread_mutex_lock(&logins->mu);
+    for (size_t i = 0; i < BRK_LOGIN_COUNTERS / 2; i++) {
+        addresses += logins->attempts[i] > 0;
+        connections += logins->attempts[BRK_LOGIN_COUNTERS / 2 + i] > 0;
+    }
+    pthread_mutex_unlock(&logins->mu);
+    assert_int_equal(addresses, 1);
+    assert_true(connections > 0);
+}
+
 #define TEST(name) cmocka_unit_test_setup_teardown(test_##name, setup, fix_teardown)
 
 int main(void)
@@ -364,6 +428,7 @@ int main(void)
         TEST(looks),
         TEST(changes),
         TEST(authenticate),
+        cmocka_unit_test_teardown(test_login_counters, fix_teardown),
         cmocka_unit_test(test_binding),
         cmocka_unit_test(test_allow_all),
     };
