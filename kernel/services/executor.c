@@ -9,19 +9,31 @@
 #include <string.h>
 #include <time.h>
 
-#include "lib/base/assert.h"
+#include "lib/base/list.h"
+#include "lib/base/strand.h"
 
 enum {
-    STRAND_BURST = 64, /* tasks of one strand before others get their turn */
-    PROBE_EVERY = 32   /* one in this number of tasks is measured                 */
+    STRAND_BURST = 64,  /* tasks of one strand before others get their turn */
+    PROBE_EVERY = 32,   /* one in this number of tasks is measured                 */
+    LANES = 1021,       /* owners whose hashes collide share a lane */
+    RESERVE_DIVISOR = 8 /* this part of the threads is kept from owners that have one */
+};
+
+/* The queued work of one owner. */
+struct lane {
+    struct sti_task *head, *tail;
+    struct list_node node; /* in `waiting` while the lane has tasks, except for the node's lane */
+    uint32_t running;      /* threads that run its tasks */
 };
 
 struct krn_executor {
-    pthread_mutex_t mu; /* protects the queue and the thread counts */
-    sem_t wakes;        /* posted once for each idle thread that must wake up */
-    struct sti_task *head, *tail;
+    pthread_mutex_t mu;    /* protects the queue and the thread counts */
+    sem_t wakes;           /* posted once for each idle thread that must wake up */
+    struct lane node_lane; /* tasks and strands without an owner */
+    struct list waiting;   /* lanes of owners, in the order of their turns */
+    bool owners_next;      /* `waiting` goes before node_lane */
     uint64_t queued;
-    uint32_t thread_count, idle, threads_max;
+    uint32_t thread_count, idle, running, threads_max;
     bool waking; /* a woken or new thread has not checked the queue yet */
     bool stopping;
     pthread_t *threads;
@@ -36,6 +48,8 @@ struct krn_executor {
     size_t heap_count, heap_capacity;
     bool timer_stopping, timer_started;
     pthread_t timer_thread;
+
+    struct lane lanes[LANES]; /* @locks mu */
 };
 
 /* The layout of the words of a struct sti_strand. */
@@ -45,7 +59,7 @@ struct strand {
     struct sti_task *ready;           /* oldest first; owned by the thread that runs it    */
     struct krn_executor *executor;
 };
-_Static_assert(sizeof(struct strand) <= STRAND_THREAD_WORD * sizeof(uint64_t),
+_Static_assert(sizeof(struct strand) <= STRAND_OWNER_WORD * sizeof(uint64_t),
                "a strand fits its words");
 
 static struct sti_task busy_mark; /* ends an inbox of a strand that is queued or running */
@@ -61,6 +75,59 @@ uint64_t krn_clock_us(int clock_id)
     return (uint64_t)ts.tv_sec * 1000000u + (uint64_t)ts.tv_nsec / 1000u;
 }
 
+/* ---- lanes --------------------------------------------------------------------------------- */
+
+/* Return the lane whose turn it is, or NULL if no task may start. @locks ex->mu held */
+static struct lane *lane_next(struct krn_executor *ex)
+{
+    STI_ASSERT_LOCKED(&ex->mu);
+    struct lane *node_lane = ex->node_lane.head != NULL ? &ex->node_lane : NULL;
+    if (node_lane != NULL && !ex->owners_next) {
+        return node_lane;
+    }
+    bool plenty = ex->running < ex->threads_max - ex->threads_max / RESERVE_DIVISOR;
+    LIST_FOR_EACH (lane, &ex->waiting, struct lane, node) {
+        if (plenty || lane->running == 0) {
+            return lane;
+        }
+    }
+    return node_lane;
+}
+
+/* Take the first task of a lane, and end the lane's turn. @locks ex->mu held */
+static struct sti_task *lane_take(struct krn_executor *ex, struct lane *lane)
+{
+    STI_ASSERT_LOCKED(&ex->mu);
+    struct sti_task *task = lane->head;
+    lane->head = task->next;
+    ex->queued--;
+    ex->owners_next = lane == &ex->node_lane;
+    if (lane != &ex->node_lane) {
+        list_remove(&lane->node);
+        if (lane->head != NULL) {
+            list_push_back(&ex->waiting, &lane->node);
+        }
+    }
+    return task;
+}
+
+/* @locks ex->mu held */
+static void lane_add(struct krn_executor *ex, uint64_t owner, struct sti_task *task)
+{
+    STI_ASSERT_LOCKED(&ex->mu);
+    struct lane *lane = owner == 0 ? &ex->node_lane : &ex->lanes[owner % LANES];
+    if (lane->head == NULL && owner != 0) {
+        list_push_back(&ex->waiting, &lane->node);
+    }
+    if (ex->queued == 0) {
+        ex->owners_next = owner != 0; /* the first to come is served first */
+    }
+    task->next = NULL;
+    *(lane->head != NULL ? &lane->tail->next : &lane->head) = task;
+    lane->tail = task;
+    ex->queued++;
+}
+
 /* ---- pool ---------------------------------------------------------------------------------- */
 
 static void run_measured(struct krn_executor *ex, struct sti_task *task, uint64_t posted_us)
@@ -73,14 +140,14 @@ static void run_measured(struct krn_executor *ex, struct sti_task *task, uint64_
 
 static void *worker_main(void *arg);
 
-/* Wake or start one more thread, unless the queue is empty or a thread is already on its way. That
+/* Wake or start one more thread, unless no task may start or a thread is already on its way. That
  * thread calls this again after it has taken its task, so few threads run short tasks.
  * @return true if the caller must post `wakes` after it has unlocked
  * @locks ex->mu held */
 static bool wake_thread(struct krn_executor *ex)
 {
     STI_ASSERT_LOCKED(&ex->mu);
-    if (ex->head == NULL || ex->waking || ex->stopping) {
+    if (ex->waking || ex->stopping || lane_next(ex) == NULL) {
         return false;
     }
     if (ex->idle > 0) {
@@ -102,7 +169,8 @@ static void *worker_main(void *arg)
     pthread_mutex_lock(&ex->mu);
     ex->waking = false;
     for (;;) {
-        while (ex->head == NULL && !ex->stopping) {
+        struct lane *lane;
+        while ((lane = lane_next(ex)) == NULL && !ex->stopping) {
             ex->idle++;
             pthread_mutex_unlock(&ex->mu);
             while (sem_wait(&ex->wakes) != 0) {
@@ -110,15 +178,12 @@ static void *worker_main(void *arg)
             pthread_mutex_lock(&ex->mu);
             ex->waking = false;
         }
-        struct sti_task *task = ex->head;
-        if (task == NULL) {
-            break;
+        if (lane == NULL) {
+            break; /* if a lane still has tasks, one of its threads takes them */
         }
-        ex->head = task->next;
-        if (ex->head == NULL) {
-            ex->tail = NULL;
-        }
-        ex->queued--;
+        struct sti_task *task = lane_take(ex, lane);
+        lane->running++;
+        ex->running++;
         uint64_t posted_us = task == ex->probe ? ex->probe_us : 0;
         if (task == ex->probe) {
             ex->probe = NULL;
@@ -135,6 +200,8 @@ static void *worker_main(void *arg)
             run_measured(ex, task, posted_us);
         }
         pthread_mutex_lock(&ex->mu);
+        lane->running--;
+        ex->running--;
     }
     pthread_mutex_unlock(&ex->mu);
     return NULL;
@@ -207,17 +274,10 @@ void krn_executor_free(struct krn_executor *ex)
     free(ex);
 }
 
-void krn_executor_post(struct krn_executor *ex, struct sti_task *task)
+static void post_for(struct krn_executor *ex, uint64_t owner, struct sti_task *task)
 {
-    task->next = NULL;
     pthread_mutex_lock(&ex->mu);
-    if (ex->tail != NULL) {
-        ex->tail->next = task;
-    } else {
-        ex->head = task;
-    }
-    ex->tail = task;
-    ex->queued++;
+    lane_add(ex, owner, task);
     if (ex->wait_us != NULL && ex->posts++ % PROBE_EVERY == 0 && ex->probe == NULL) {
         ex->probe = task;
         ex->probe_us = krn_clock_us(STI_CLOCK_MONOTONIC);
@@ -229,11 +289,24 @@ void krn_executor_post(struct krn_executor *ex, struct sti_task *task)
     }
 }
 
+void krn_executor_post(struct krn_executor *ex, struct sti_task *task)
+{
+    post_for(ex, 0, task);
+}
+
 /* ---- strands ------------------------------------------------------------------------------- */
 
 static struct strand *strand_of(struct sti_strand *strand)
 {
     return (struct strand *)(void *)strand->words;
+}
+
+/* Let a strand that has tasks wait for a thread. */
+static void strand_queue(struct strand *s)
+{
+    struct sti_strand *strand = (struct sti_strand *)(void *)s;
+    strand_set_queued(strand, true);
+    post_for(s->executor, strand_owner(strand), &s->task);
 }
 
 /* Move the inbox to the ready list, oldest first. */
@@ -271,7 +344,7 @@ static bool strand_run_task(struct strand *s, struct sti_task *task)
 static void strand_run(struct sti_task *self)
 {
     struct strand *s = (struct strand *)(void *)self;
-    struct krn_executor *ex = s->executor;
+    strand_set_queued((struct sti_strand *)(void *)s, false);
     for (int burst = 0; burst < STRAND_BURST; burst++) {
         if (s->ready == NULL) {
             strand_gather(s);
@@ -290,7 +363,7 @@ static void strand_run(struct sti_task *self)
             return;
         }
     }
-    krn_executor_post(ex, &s->task);
+    strand_queue(s);
 }
 
 void krn_strand_init(struct krn_executor *ex, struct sti_strand *strand)
@@ -311,14 +384,13 @@ void krn_strand_post(struct sti_strand *strand, struct sti_task *task)
     } while (!atomic_compare_exchange_weak_explicit(&s->inbox, &old, task, memory_order_acq_rel,
                                                     memory_order_relaxed));
     if (old == IDLE) {
-        krn_executor_post(s->executor, &s->task);
+        strand_queue(s);
     }
 }
 
 bool krn_strand_try_run(struct sti_strand *strand, struct sti_task *task)
 {
     struct strand *s = strand_of(strand);
-    struct krn_executor *ex = s->executor;
     struct sti_task *expected = IDLE;
     if (!atomic_compare_exchange_strong_explicit(&s->inbox, &expected, BUSY, memory_order_acq_rel,
                                                  memory_order_relaxed)) {
@@ -328,7 +400,7 @@ bool krn_strand_try_run(struct sti_strand *strand, struct sti_task *task)
     expected = BUSY;
     if (alive && !atomic_compare_exchange_strong_explicit(
                      &s->inbox, &expected, IDLE, memory_order_acq_rel, memory_order_relaxed)) {
-        krn_executor_post(ex, &s->task);
+        strand_queue(s);
     }
     return true;
 }

@@ -1,7 +1,7 @@
 /* executor.h -- the thread pool of a node, with strands and timers.
  *
  * Tasks live in the caller's memory, so posting allocates nothing and cannot fail. At most
- * `threads_max` threads take tasks from one queue. A thread is started when work waits and none is
+ * `threads_max` threads take the queued tasks. A thread is started when work waits and none is
  * idle, and is then kept. Only one thread is woken at a time; it wakes the next one if more work is
  * queued.
  *
@@ -9,6 +9,11 @@
  * strand itself on the queue. The thread that takes it runs the waiting tasks, up to a limit, and
  * then queues the strand again, so a busy strand does not block others. A caller may also run one
  * task of an idle strand on its own thread.
+ *
+ * A strand may have an owner (lib/base/strand.h). Each owner has its own queue, a lane. Owners take
+ * turns, and together they alternate with the work that has no owner. An owner that has a thread
+ * gets none of the last eighth of the threads. So nobody waits for the backlog of another owner,
+ * even if its tasks block.
  *
  * Timers are in a heap. One thread sleeps until the earliest is due, and posts its task.
  *

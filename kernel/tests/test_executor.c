@@ -11,6 +11,7 @@
 #include <string.h>
 
 #include "kernel/services/executor.h"
+#include "lib/base/strand.h"
 
 /* A gate to wait at. */
 struct gate {
@@ -328,6 +329,82 @@ static void test_free_runs_what_is_queued(void **state)
     assert_int_equal(atomic_load(&late), 100);
 }
 
+/* A strand with one task. */
+struct owned {
+    struct sti_task task;
+    struct sti_strand strand;
+};
+
+static pthread_rwlock_t disk = PTHREAD_RWLOCK_INITIALIZER;
+static char order[16];
+
+static void owned_post(struct krn_executor *ex, struct owned *owned, uint64_t owner,
+                       void (*run)(struct sti_task *task))
+{
+    owned->task.run = run;
+    krn_strand_init(ex, &owned->strand);
+    strand_set_owner(&owned->strand, owner);
+    krn_strand_post(&owned->strand, &owned->task);
+}
+
+static void wait_for_disk(struct sti_task *task)
+{
+    (void)task;
+    gate_open();
+    pthread_rwlock_rdlock(&disk);
+    pthread_rwlock_unlock(&disk);
+}
+
+static void note_owner(struct sti_task *task)
+{
+    uint64_t owner = strand_owner(&((struct owned *)(void *)task)->strand);
+    order[strlen(order)] = (char)('0' + owner);
+    gate_open();
+}
+
+static void test_owners_take_turns(void **state)
+{
+    (void)state;
+    static const char posted[] = "1111220000";
+    struct owned blocker, strands[sizeof posted - 1];
+    struct krn_executor *ex;
+    assert_int_equal(krn_executor_new(&ex, 1, NULL), STI_OK);
+    pthread_rwlock_wrlock(&disk);
+    owned_post(ex, &blocker, 0, wait_for_disk);
+    gate_wait(1);
+    for (size_t i = 0; posted[i] != '\0'; i++) {
+        owned_post(ex, &strands[i], (uint64_t)(posted[i] - '0'), note_owner);
+        assert_true(strand_is_queued(&strands[i].strand));
+    }
+    pthread_rwlock_unlock(&disk);
+    gate_wait((int)strlen(posted));
+    krn_executor_free(ex);
+    assert_string_equal(order, "1020102011");
+    assert_false(strand_is_queued(&strands[0].strand));
+}
+
+static void test_an_owner_leaves_threads_to_others(void **state)
+{
+    (void)state;
+    enum { THREADS = 8, STRANDS = 20 };
+    struct owned other, strands[STRANDS];
+    struct krn_executor *ex;
+    memset(order, 0, sizeof order);
+    assert_int_equal(krn_executor_new(&ex, THREADS, NULL), STI_OK);
+    pthread_rwlock_wrlock(&disk);
+    for (int i = 0; i < STRANDS; i++) {
+        owned_post(ex, &strands[i], 1, wait_for_disk);
+    }
+    gate_wait(THREADS - 1);
+    owned_post(ex, &other, 2, note_owner);
+    gate_wait(1);
+    assert_string_equal(order, "2");
+    assert_true(strand_is_queued(&strands[THREADS - 1].strand));
+    pthread_rwlock_unlock(&disk);
+    krn_executor_free(ex);
+    gate_wait(STRANDS - (THREADS - 1));
+}
+
 static int setup(void **state)
 {
     (void)state;
@@ -353,6 +430,8 @@ int main(void)
         cmocka_unit_test(test_many_timers_cancel_anywhere),
         cmocka_unit_test(test_threads_grow_when_tasks_block),
         cmocka_unit_test(test_free_runs_what_is_queued),
+        cmocka_unit_test(test_owners_take_turns),
+        cmocka_unit_test(test_an_owner_leaves_threads_to_others),
     };
     return cmocka_run_group_tests(tests, setup, teardown);
 }

@@ -1,0 +1,37 @@
+/* strand.h -- tells the executor whose work a strand does, so that owners take turns at its threads.
+ *
+ * Like STRAND_THREAD_WORD, the two words are a private agreement between our hosts and this header,
+ * and no part of the plugin ABI. A host may ignore them. kernel/services/executor.h has the rules.
+ */
+#ifndef STREAMIT_LIB_BASE_STRAND_H
+#define STREAMIT_LIB_BASE_STRAND_H
+
+#include "lib/base/assert.h"
+
+enum { STRAND_QUEUED_WORD = STRAND_THREAD_WORD - 1, STRAND_OWNER_WORD = STRAND_THREAD_WORD - 2 };
+
+/* Call this after host->strand_init, and before the first post.
+ * @param owner  a hash of the owner's name; 0, the default, is the node itself */
+static inline void strand_set_owner(struct sti_strand *strand, uint64_t owner)
+{
+    strand->words[STRAND_OWNER_WORD] = owner;
+}
+
+static inline uint64_t strand_owner(const struct sti_strand *strand)
+{
+    return strand->words[STRAND_OWNER_WORD];
+}
+
+/* True if the strand has tasks and waits for a thread. Any thread may call this. */
+static inline bool strand_is_queued(const struct sti_strand *strand)
+{
+    return __atomic_load_n(&strand->words[STRAND_QUEUED_WORD], __ATOMIC_RELAXED) != 0;
+}
+
+/* Only a host calls this. */
+static inline void strand_set_queued(struct sti_strand *strand, bool queued)
+{
+    __atomic_store_n(&strand->words[STRAND_QUEUED_WORD], queued, __ATOMIC_RELAXED);
+}
+
+#endif /* STREAMIT_LIB_BASE_STRAND_H */
