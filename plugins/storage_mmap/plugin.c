@@ -2,6 +2,7 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/resource.h>
+#include <unistd.h>
 
 #include "lib/base/option_row.h"
 #include "storage_mmap.h"
@@ -117,6 +118,14 @@ static int64_t files_max(const struct smm_conf *conf)
     return most;
 }
 
+/* The limit on background syncs and removals: half of the executor's default number of threads. */
+static uint32_t turns_max(void)
+{
+    enum { LEAST = 8 };
+    long cores = sysconf(_SC_NPROCESSORS_ONLN);
+    return (uint32_t)MIN(MAX(cores, LEAST), TURNS_MAX);
+}
+
 static int create(const struct sti_host *host, const void *conf, void **self, struct sti_err *err)
 {
     struct smm_store *store = calloc(1, sizeof *store);
@@ -132,6 +141,7 @@ static int create(const struct sti_host *host, const void *conf, void **self, st
     atomic_init(&store->free_bytes, UINT64_MAX);
     pthread_mutex_init(&store->table_mu, NULL);
     pthread_mutex_init(&store->files_mu, NULL);
+    turns_init(&store->turns, host, turns_max(), TURNS_MAX);
     *self = store;
     return STI_OK;
 }
@@ -161,6 +171,7 @@ static void destroy(void *self)
 {
     struct smm_store *store = self;
     sti_work_free(store->work);
+    turns_fini(&store->turns);
     pthread_mutex_destroy(&store->files_mu);
     pthread_mutex_destroy(&store->table_mu);
     free(store);

@@ -33,6 +33,7 @@
 
 #include "lib/base/assert.h"
 #include "lib/base/list.h"
+#include "lib/base/turns.h"
 #include "streamit/engine.h"
 #include "streamit/fault.h"
 #include "streamit/log_files.h"
@@ -80,7 +81,8 @@ struct smm_metrics {
  * then frees itself instead of running. */
 enum smm_job_state { SMM_JOB_IDLE, SMM_JOB_POSTED, SMM_JOB_RUNNING, SMM_JOB_ABANDONED };
 struct smm_job {
-    struct sti_timer timer; /* timer.task runs the job */
+    struct sti_timer timer; /* runs an armed job */
+    struct turn turn;       /* runs a posted job */
     _Atomic int state;
     struct smm_store *store;
     struct sti_storage_partition *part;
@@ -113,6 +115,7 @@ struct smm_store {
     struct smm_job *sweep;      /* the timer that closes idle files */
     bool stopping;
 
+    struct turns turns;    /* of posted jobs, by topic, and of removals */
     struct sti_work *work; /* counts posted tasks and open files */
 };
 
@@ -336,7 +339,7 @@ void smm_store_post_removal(struct smm_store *store, const char *name);
 /* Allocate an idle job. `part` may be NULL. @return NULL if memory has run out */
 struct smm_job *smm_job_new(struct smm_store *store, struct sti_storage_partition *part,
                             void (*fn)(struct smm_job *job));
-/* Run a job as soon as possible. The job must be idle, or must be the caller. */
+/* Run a job of a partition in the turn of its topic. The job must be idle, or must be the caller. */
 void smm_job_post(struct smm_job *job);
 /* Run a job at the time `due_us`. The job must be idle, or must be the caller. */
 void smm_job_arm(struct smm_job *job, uint64_t due_us);

@@ -3,6 +3,9 @@
  * A removal renames the partition's folder to a name that no partition can have, and syncs the
  * instance's folder. The executor then deletes the files. After a crash, the next startup finishes
  * the removal. Other files in the instance's folder are never touched.
+ *
+ * One request can cause a sync or a removal in thousands of partitions. So these jobs use only a
+ * part of the executor's threads, and topics take turns at them.
  */
 #include <ctype.h>
 #include <dirent.h>
@@ -21,16 +24,31 @@
 
 /* ---- jobs ---------------------------------------------------------------------------------- */
 
-static void job_run(struct sti_task *task)
+static void job_run(struct smm_job *job)
 {
-    struct smm_job *job = STI_CONTAINER_OF(task, struct smm_job, timer.task);
-    struct smm_store *store = job->store;
     int expected = SMM_JOB_POSTED;
     if (atomic_compare_exchange_strong(&job->state, &expected, SMM_JOB_RUNNING)) {
         job->fn(job); /* may free the job */
     } else {
         free(job);
     }
+}
+
+static void job_on_timer(struct sti_task *task)
+{
+    struct smm_job *job = STI_CONTAINER_OF(task, struct smm_job, timer.task);
+    struct smm_store *store = job->store;
+    job_run(job);
+    sti_work_end(store->work);
+}
+
+static void job_on_turn(struct sti_task *task)
+{
+    struct smm_job *job = STI_CONTAINER_OF(task, struct smm_job, turn.task);
+    struct smm_store *store = job->store;
+    uint64_t owner = job->turn.owner;
+    job_run(job);
+    turns_leave(&store->turns, owner);
     sti_work_end(store->work);
 }
 
@@ -39,7 +57,8 @@ struct smm_job *smm_job_new(struct smm_store *store, struct sti_storage_partitio
 {
     struct smm_job *job = calloc(1, sizeof *job);
     if (job != NULL) {
-        job->timer.task.run = job_run;
+        job->timer.task.run = job_on_timer;
+        job->turn.task.run = job_on_turn;
         job->store = store;
         job->part = part;
         job->fn = fn;
@@ -53,7 +72,8 @@ void smm_job_post(struct smm_job *job)
     STI_ASSERT(job->state == SMM_JOB_IDLE || job->state == SMM_JOB_RUNNING);
     sti_work_begin(job->store->work);
     atomic_store(&job->state, SMM_JOB_POSTED);
-    job->store->host->post(job->store->host->ctx, &job->timer.task);
+    job->turn.owner = hash64_bytes(HASH64_INIT, job->part->topic_id, sizeof job->part->topic_id);
+    turns_enter(&job->store->turns, &job->turn);
 }
 
 void smm_job_arm(struct smm_job *job, uint64_t due_us)
@@ -76,8 +96,10 @@ bool smm_job_cancel(struct smm_job *job)
 
 /* ---- removal ------------------------------------------------------------------------------- */
 
+enum { REMOVALS_OWNER = 0 }; /* all removals share one turn */
+
 struct removal {
-    struct sti_task task;
+    struct turn turn;
     struct smm_store *store;
     char name[96];
 };
@@ -107,10 +129,11 @@ static void remove_folder(struct smm_store *store, const char *name)
 
 static void removal_run(struct sti_task *task)
 {
-    struct removal *job = STI_CONTAINER_OF(task, struct removal, task);
+    struct removal *job = STI_CONTAINER_OF(task, struct removal, turn.task);
     struct smm_store *store = job->store;
     remove_folder(store, job->name);
     free(job);
+    turns_leave(&store->turns, REMOVALS_OWNER);
     sti_work_end(store->work);
 }
 
@@ -160,11 +183,11 @@ void smm_store_post_removal(struct smm_store *store, const char *name)
     if (job == NULL) {
         return; /* the next startup removes the folder */
     }
-    job->task.run = removal_run;
+    job->turn = (struct turn){.task.run = removal_run, .owner = REMOVALS_OWNER};
     job->store = store;
     (void)snprintf(job->name, sizeof job->name, "%s", name);
     sti_work_begin(store->work);
-    store->host->post(store->host->ctx, &job->task);
+    turns_enter(&store->turns, &job->turn);
 }
 
 /* ---- the table of open partitions ---------------------------------------------------------- */

@@ -517,6 +517,43 @@ static void test_a_sync_changes_no_age(void **state)
     assert_int_equal(fx.api->close(other, NULL), STI_OK);
 }
 
+/* ---- many partitions ----------------------------------------------------------------------- */
+
+static pthread_rwlock_t slow_disk = PTHREAD_RWLOCK_INITIALIZER;
+
+static int wait_for_disk(const char *point)
+{
+    if (strcmp(point, "flush.before_sync") == 0) {
+        pthread_rwlock_rdlock(&slow_disk);
+        pthread_rwlock_unlock(&slow_disk);
+    }
+    return 0;
+}
+
+static void test_background_syncs_leave_a_thread_free(void **state)
+{
+    (void)state;
+    static const char *const topics[] = {"a", "b", "c"}; /* one for each thread */
+    struct sti_storage_partition *parts[3];
+    struct sti_storage_state opened;
+    part->store->turns.max = 2;
+    for (int i = 0; i < 3; i++) {
+        assert_int_equal(fx_open(&fx, topics[i], STI_STORAGE_CREATE, &parts[i], &opened), STI_OK);
+        assert_int_equal(fx_append(&fx, parts[i], 0, 1, PAYLOAD, 1, 1), STI_OK);
+    }
+    pthread_rwlock_wrlock(&slow_disk);
+    sti_fault_set_hook(wait_for_disk);
+    for (int i = 0; i < 3; i++) {
+        smm_flush_request(parts[i], 1);
+    }
+    test_host_settle(fx.th, NULL);
+    pthread_rwlock_unlock(&slow_disk);
+    for (int i = 0; i < 3; i++) {
+        assert_int_equal(fx_sync(&fx, parts[i], NULL), STI_OK);
+        assert_int_equal(fx.api->close(parts[i], NULL), STI_OK);
+    }
+}
+
 #define CASE(f, s) cmocka_unit_test_setup_teardown(f, s, teardown)
 int main(void)
 {
@@ -535,6 +572,7 @@ int main(void)
         CASE(test_no_job_beside_the_writers_sync, setup),
         CASE(test_what_cannot_be_removed_is_not_forgotten, setup),
         CASE(test_a_sync_changes_no_age, setup),
+        CASE(test_background_syncs_leave_a_thread_free, setup),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
