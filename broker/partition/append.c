@@ -359,8 +359,8 @@ static bool append_end(struct brk_partition *part)
     pthread_mutex_lock(&part->mu);
     STI_ASSERT(part->append.active);
     bool wake = part->append.wake_pending;
+    brk_stall_progress(part);
     part->append.active = part->append.is_inline = part->append.wake_pending = false;
-    part->stall.append = 0;
     while (part->append.held != NULL) {
         struct sti_task *task = part->append.held;
         part->append.held = task->next;

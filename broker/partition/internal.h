@@ -42,6 +42,17 @@ static inline void brk_strand_post(struct brk_partition *part, struct sti_task *
     host->strand_post(host->ctx, &part->strand, task);
 }
 
+/* Tell stall.c that a task of this partition has ended work on the disk. @locks part->mu held */
+static inline void brk_stall_progress(struct brk_partition *part)
+{
+    STI_ASSERT_LOCKED(&part->mu);
+    _Atomic bool *progressed = &part->broker->partitions->progressed;
+    part->stall.append = 0;
+    if (!part->append.is_inline && !atomic_load_explicit(progressed, memory_order_relaxed)) {
+        atomic_store(progressed, true);
+    }
+}
+
 /* Wake the fetches that are parked at a partition. @locks none */
 static inline void brk_wake_fetches(struct brk_partition *part, enum brk_wake reason)
 {

@@ -660,6 +660,7 @@ void brk_close_run(struct sti_task *task)
     pthread_mutex_lock(&part->mu);
     struct sti_replication_partition *repl = part->repl;
     part->repl = NULL;
+    brk_stall_progress(part);
     if (!part->close.remove && (rc != STI_OK || part->health.unsaved)) {
         atomic_store(&part->broker->partitions->unsaved, true);
     }

@@ -3,7 +3,8 @@
  * A node is ready before its partitions are open, because recovering all logs can take a long time.
  * Partitions wait in the background queue and are opened a few at a time. A request moves its
  * partition to the urgent queue, which has priority and one reserved slot. So a client never waits
- * behind a long background recovery. Partitions of new topics are urgent from the start.
+ * behind a long background recovery. Partitions of new topics are urgent from the start. In the
+ * urgent queue, the owners of topics take turns.
  *
  *     BACKGROUND --request--> URGENT --free slot--> POSTED to the strand --> online or offline
  *
@@ -46,14 +47,32 @@ static void start_open(struct brk_open_queue *queue, struct brk_partition *part)
     brk_strand_post(part, &part->open.task);
 }
 
+static struct list *urgent_lane(struct brk_open_queue *queue, const struct brk_partition *part)
+{
+    return &queue->urgent[strand_owner(&part->strand) % BRK_OPEN_LANES];
+}
+
+/* Return the first urgent partition of the next owner, or NULL. @locks queue->mu held */
+static struct brk_partition *next_urgent(struct brk_open_queue *queue)
+{
+    STI_ASSERT_LOCKED(&queue->mu);
+    struct list_node *node = NULL;
+    for (int i = 0; i < BRK_OPEN_LANES && node == NULL; i++) {
+        queue->lane = (queue->lane + 1) % BRK_OPEN_LANES;
+        node = list_first(&queue->urgent[queue->lane]);
+    }
+    return LIST_OBJECT(node, struct brk_partition, open.node);
+}
+
 /* Start to open as many partitions as there are free slots. @locks queue->mu held */
 static void start_next(struct brk_open_queue *queue)
 {
     STI_ASSERT_LOCKED(&queue->mu);
     uint32_t background = queue->parallel > 1 ? queue->parallel - 1 : 1;
+    struct brk_partition *part;
     while (queue->pauses == 0 && queue->running < queue->parallel &&
-           !list_is_empty(&queue->urgent)) {
-        start_open(queue, LIST_OBJECT(list_first(&queue->urgent), struct brk_partition, open.node));
+           (part = next_urgent(queue)) != NULL) {
+        start_open(queue, part);
     }
     while (queue->pauses == 0 && queue->running < background &&
            !list_is_empty(&queue->background)) {
@@ -141,7 +160,7 @@ void brk_open_queue_add(struct brk_partition *part, bool urgent)
         atomic_fetch_add(&queue->total, 1);
         atomic_fetch_add(&queue->pending, 1);
     }
-    list_push_back(urgent ? &queue->urgent : &queue->background, &part->open.node);
+    list_push_back(urgent ? urgent_lane(queue, part) : &queue->background, &part->open.node);
     start_next(queue);
     pthread_mutex_unlock(&queue->mu);
 }
@@ -153,7 +172,7 @@ void brk_open_queue_prioritize(struct brk_partition *part)
     if (part->open.queue_state == BRK_OPEN_BACKGROUND) {
         list_remove(&part->open.node);
         part->open.queue_state = BRK_OPEN_URGENT;
-        list_push_back(&queue->urgent, &part->open.node);
+        list_push_back(urgent_lane(queue, part), &part->open.node);
         start_next(queue);
     }
     pthread_mutex_unlock(&queue->mu);

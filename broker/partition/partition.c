@@ -80,6 +80,7 @@ struct brk_partition *brk_partition_new(struct brk_topic *parent, int32_t index,
     part->close.task.run = brk_close_run;
     pthread_mutex_init(&part->mu, NULL);
     broker->host->strand_init(broker->host->ctx, &part->strand);
+    strand_set_owner(&part->strand, parent->owner);
     return part;
 }
 

@@ -15,6 +15,7 @@
 #include "broker/common/propose.h"
 #include "broker/limits/limits.h"
 #include "broker/partition/producer_state.h"
+#include "lib/base/strand.h"
 #include "lib/base/turns.h"
 #include "streamit/broker.h"
 #include "streamit/log_files.h"
@@ -25,6 +26,7 @@ enum {
     BRK_APPEND_FEW = 8,       /* an append with up to this many batches does not allocate */
     BRK_WARNED_CLIENTS = 256, /* hash slots for clients that were warned about timestamps */
     BRK_REFUSALS = 1024,      /* hash slots for refused sequences */
+    BRK_OPEN_LANES = 61,      /* hash slots for the owners of partitions that wait to be opened */
     BRK_STAMP_LEN = STI_BATCH_HEADER_LEN - STI_BATCH_PATCH_LEN,
     BRK_BATCH_COST = 16 << 10, /* the fixed cost of reading a batch, expressed in bytes */
     BRK_STORAGE_MINOR_MIN = 7  /* the oldest supported minor version of the storage interface */
@@ -91,10 +93,11 @@ struct brk_table_shard {
 /* Partitions that wait to be opened: open_queue.c. */
 struct brk_open_queue {
     pthread_mutex_t mu;
-    struct list urgent, background; /* @locks mu */
-    uint32_t running;               /* opens in progress. @locks mu */
-    uint32_t parallel;              /* the limit of `running` */
-    uint32_t pauses;                /* no open starts while this is above 0. @locks mu */
+    struct list urgent[BRK_OPEN_LANES], background; /* @locks mu */
+    uint32_t lane;     /* the index in `urgent` that was served last. @locks mu */
+    uint32_t running;  /* opens in progress. @locks mu */
+    uint32_t parallel; /* the limit of `running` */
+    uint32_t pauses;   /* no open starts while this is above 0. @locks mu */
     uint64_t started_us;
     _Atomic uint32_t total, pending, failed; /* counts of the partitions found at startup */
     _Atomic uint64_t bytes, cut_bytes;       /* bytes that recovery has read and truncated */
@@ -167,6 +170,7 @@ struct brk_partitions {
     struct brk_refusals refusals;
     struct ledger producer_bytes;         /* the memory of remembered producers: producer_state.h */
     _Atomic uint64_t checks_without_read; /* runs of stall.c since a follower last read */
+    _Atomic bool progressed; /* a strand has ended work on the disk since stall.c last ran */
     _Atomic uint32_t offline;
     pthread_mutex_t offline_mu;
     struct list offline_list; /* starts with the earliest failure. @locks offline_mu */
@@ -446,6 +450,7 @@ struct brk_topic {
     _Atomic uint32_t refs;
     char *name;
     uint8_t id[16];
+    uint64_t owner; /* a hash of its creator, or of its name if it counts for no client */
     int32_t replication;
     int32_t partition_count;           /* @locks shard lock */
     struct brk_partition **partitions; /* NULL where this node has no replica. @locks shard lock */

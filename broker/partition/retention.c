@@ -114,6 +114,9 @@ static int move_start(struct brk_partition *part, struct sti_storage_partition *
         atomic_store(&part->disk->trim_failed, true); /* retention tries again soon */
     }
     if (rc == STI_OK) {
+        pthread_mutex_lock(&part->mu);
+        brk_stall_progress(part); /* appends may wait behind many trims */
+        pthread_mutex_unlock(&part->mu);
         sti_storage_of(&part->storage)->state(store, &state);
         atomic_store(&part->offsets.log_start, state.log_start);
         brk_replication_notify(part); /* followers of an idle partition need the new start too */
@@ -240,9 +243,6 @@ static int records_delete(struct brk_partition *part, int64_t *offset, struct st
     if (rc == STI_OK && before > start) {
         rc = move_start(part, part->store, before, err);
         if (rc == STI_OK) {
-            pthread_mutex_lock(&part->mu);
-            part->stall.append = 0; /* appends wait behind deletions, but the disk works */
-            pthread_mutex_unlock(&part->mu);
             sti_log(part->broker->host, STI_LOG_INFO, "records_deleted",
                     "a client has deleted the oldest records", STI_F_STR("topic", part->topic),
                     STI_F_INT("partition", part->index), STI_F_INT("log_start", before));

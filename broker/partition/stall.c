@@ -1,7 +1,8 @@
 /* stall.c -- finds partitions that make no progress although their node runs (decision 0067).
  *
  * A hung disk. An append has not ended, or a sync that acknowledgements wait for has not advanced.
- * This file only counts such partitions; cluster/watchdog.c gets the node fenced.
+ * An append that waits for a thread does not count while other partitions make progress: its owner
+ * has a backlog. This file only counts hung partitions; cluster/watchdog.c gets the node fenced.
  *
  * A leader without followers. The ISR is too small to acknowledge records. Enough other replicas
  * are up, but none of them fetches, so they probably cannot reach this node. The leader then hands
@@ -33,7 +34,7 @@ struct handover {
 
 struct check {
     const struct cat_image *image;
-    bool may_hand_over;
+    bool may_hand_over, progressed;
     bool followers_read; /* a follower has read some partition within ALONE_CHECKS */
     struct brk_stalls found;
     struct buffer handovers;
@@ -44,13 +45,14 @@ static uint8_t count_if(bool condition, uint8_t count)
     return condition ? (uint8_t)MIN(count + 1, UINT8_MAX) : 0;
 }
 
-/* The end of an append or of a deletion resets stall.append. @locks part->mu held */
-static bool is_hung(struct brk_partition *part)
+/* brk_stall_progress resets stall.append. @locks part->mu held */
+static bool is_hung(struct brk_partition *part, const struct check *check)
 {
     STI_ASSERT_LOCKED(&part->mu);
     int64_t synced_end = atomic_load(&part->offsets.synced_end);
     bool online = part->state == BRK_PART_ONLINE;
-    bool appends = part->append.active || part->append.queue.head != NULL;
+    bool backlog = check->progressed && strand_is_queued(&part->strand);
+    bool appends = (part->append.active || part->append.queue.head != NULL) && !backlog;
     /* The sync still counts after the requests that waited for it have timed out. */
     bool awaited = part->acks.queue.head != NULL || part->stall.sync > 0;
     bool syncs = awaited && atomic_load(&part->config.durable) &&
@@ -101,7 +103,7 @@ static void check_followers(struct brk_partition *part, struct check *check)
 static void check_partition(struct brk_partition *part, struct check *check)
 {
     pthread_mutex_lock(&part->mu);
-    if (is_hung(part)) {
+    if (is_hung(part, check)) {
         check->found.hung++;
         check->found.replicated = check->found.replicated || part->role->replica_count > 1;
     }
@@ -174,6 +176,7 @@ struct brk_stalls brk_stall_check(struct broker *broker, bool may_hand_over)
     uint64_t unread = atomic_fetch_add(&broker->partitions->checks_without_read, 1);
     struct check check = {.image = cat_get(broker->catalog),
                           .may_hand_over = may_hand_over,
+                          .progressed = atomic_exchange(&broker->partitions->progressed, false),
                           .followers_read = unread < ALONE_CHECKS};
     /* brk_table_visit would sort the topics, which takes too long for an urgent task. */
     for (int i = 0; i < BRK_SHARDS; i++) {

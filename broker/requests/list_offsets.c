@@ -11,7 +11,8 @@
  * Fairness. A request with a search or with many rows takes turns with those of other clients
  * (lib/base/turns.h). So they use at most BRK_SEARCHES_MAX threads of the executor, one client uses
  * at most one, and a short search does not wait for a long one. If the client cancels or its
- * deadline passes, the request ends after the current row.
+ * deadline passes, the request ends after the current row. Deletions sync files, so they always take
+ * turns, in a queue of their own. A row keeps its turn while it is on the partition's strand.
  */
 #include <stdlib.h>
 #include <string.h>
@@ -424,6 +425,7 @@ static void deletion_done(struct brk_deletion *deletion, int status, const struc
         row->err = *err;
     }
     o->part = NULL;
+    turn_leave(o->turns, o->turn.owner);
     if (status == STI_E_NOT_ENOUGH_REPLICAS && brk_await_pause(&o->await)) {
         return;
     }
@@ -464,7 +466,6 @@ static bool row_continue(struct brk_list_offsets *o)
     o->deleted = false;
     if (o->deletes && o->part != NULL) {
         o->deletion = (struct brk_deletion){.offset = row->offset, .done = deletion_done};
-        turn_leave(o->turns, o->turn.owner);
         brk_records_delete(o->part, &o->deletion);
         return false;
     }
@@ -527,8 +528,11 @@ static void offsets_resume(struct brk_await *await)
 static struct turns *turns_of(struct broker *broker, const struct sti_list_offsets *call,
                               bool deletes)
 {
+    if (deletes) {
+        return &broker->requests->deleting;
+    }
     bool slow = call->row_count > BRK_QUICK_ROWS_MAX;
-    for (uint32_t i = 0; i < call->row_count && !slow && !deletes; i++) {
+    for (uint32_t i = 0; i < call->row_count && !slow; i++) {
         slow = is_search(call->rows[i]);
     }
     return slow ? &broker->requests->searching : NULL;

@@ -32,7 +32,7 @@ struct brk_requests {
     /* For cancelling fetches; chosen by the call's address. */
     pthread_mutex_t parked_mu[BRK_SHARDS];
     struct brk_produce_queue queues[BRK_SHARDS];
-    struct turns inflating, searching, fetching;
+    struct turns inflating, searching, deleting, fetching;
 };
 
 void brk_requests_init(struct broker *broker, const struct brk_requests_conf *conf);

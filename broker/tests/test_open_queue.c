@@ -154,6 +154,26 @@ static int position_of(struct fixture *fix, const char *topic)
 
 /* ---- order --------------------------------------------------------------------------------- */
 
+static void test_owners_take_turns(void **state)
+{
+    struct fixture *fix = *state;
+    struct topic_call wide, narrow;
+    fix_stop(fix);
+    fix->conf.partitions.opening_parallel = 1;
+    fix_start(fix);
+    FAKE_SET(fix->fs, hold_opens, true);
+    topic_call_init(&wide, "wide", 20);
+    topic_call_init(&narrow, "narrow", 1);
+    topic_call_send(fix, fix->vt->create_topic, &wide);
+    fs_wait(fix->fs, &fix->fs->opens_begun, 1);
+    topic_call_send(fix, fix->vt->create_topic, &narrow);
+    fix_wait_metric(fix, "streamit_topics", 2);
+    release(fix);
+    flag_wait(&wide.done, 1);
+    flag_wait(&narrow.done, 1);
+    assert_int_equal(position_of(fix, "narrow"), 1);
+}
+
 static void test_a_touch_goes_first(void **state)
 {
     struct fixture *fix = restarted(state, NULL, NULL, NULL);
@@ -491,6 +511,7 @@ int main(void)
         TEST(a_cancelled_fetch_leaves),   TEST(a_failure_is_its_own),
         TEST(deleted_while_it_waits),     TEST(altered_while_it_waits),
         TEST(stopped_while_they_wait),    TEST(the_timer_is_faster),
+        TEST(owners_take_turns),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -41,9 +41,8 @@ static void offsets_done(struct sti_list_offsets *call)
 
 typedef int (*offsets_fn)(void *self, struct sti_list_offsets *call, struct sti_err *err);
 
-static const struct sti_list_offsets_row *offsets_run(struct fixture *fix, offsets_fn fn,
-                                                      struct offsets_call *o, const char *topic,
-                                                      int32_t partition, int64_t argument)
+static void offsets_send(struct fixture *fix, offsets_fn fn, struct offsets_call *o,
+                         const char *topic, int32_t partition, int64_t argument)
 {
     struct sti_err err;
     *o = (struct offsets_call){
@@ -57,6 +56,13 @@ static const struct sti_list_offsets_row *offsets_run(struct fixture *fix, offse
     o->call.rows = o->row_ptrs;
     o->call.user = o;
     assert_int_equal(fn(fix->self, &o->call, &err), STI_OK);
+}
+
+static const struct sti_list_offsets_row *offsets_run(struct fixture *fix, offsets_fn fn,
+                                                      struct offsets_call *o, const char *topic,
+                                                      int32_t partition, int64_t argument)
+{
+    offsets_send(fix, fn, o, topic, partition, argument);
     flag_wait(&o->done, 1);
     return &o->rows[0];
 }
@@ -349,14 +355,161 @@ static void test_delete_records(void **state)
         STI_E_INVALID_ARGUMENT);
 }
 
+/* ---- backlogs ------------------------------------------------------------------------------ */
+
+enum { BACKLOG = 4 * BRK_STALL_CHECKS_PER_SESSION, THREADS = 4 };
+
+/* A task that keeps its thread until it is released. */
+struct blocker {
+    struct sti_task task;
+    struct flag begun, released, ended;
+};
+
+static void blocker_run(struct sti_task *task)
+{
+    struct blocker *blocker = STI_CONTAINER_OF(task, struct blocker, task);
+    flag_raise(&blocker->begun);
+    flag_wait(&blocker->released, 1);
+    flag_raise(&blocker->ended);
+}
+
+static void blocker_release(struct blocker *blocker)
+{
+    flag_raise(&blocker->released);
+    flag_wait(&blocker->ended, 1);
+}
+
+/* Create the topic "t" with BACKLOG records. @return its partition, with a reference */
+static struct brk_partition *filled_partition(struct fixture *fix)
+{
+    struct brk_partition *part;
+    assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
+    fix_produce(fix, "t", 0, BACKLOG);
+    fix_settle(fix, "t", 0);
+    assert_int_equal(brk_lookup(fix->self, "t", (uint8_t[16]){0}, 0, &part, NULL), STI_OK);
+    return part;
+}
+
+static void block_strand(struct fixture *fix, struct brk_partition *part, struct blocker *blocker)
+{
+    *blocker = (struct blocker){.task.run = blocker_run};
+    fix->host.strand_post(fix->host.ctx, &part->strand, &blocker->task);
+}
+
+static void produce_start(struct fixture *fix, struct produce_call *p)
+{
+    produce_init(p, STI_ACKS_LEADER);
+    produce_add(p, "t", 0, 1, 10, 0);
+    produce_send(fix, p);
+}
+
+static void test_deletions_take_turns(void **state)
+{
+    struct fixture *fix = *state;
+    struct brk_partition *part = filled_partition(fix);
+    struct turns *turns = &part->broker->requests->deleting;
+    static struct offsets_call calls[BACKLOG];
+    struct blocker blocker;
+    block_strand(fix, part, &blocker);
+    for (int i = 0; i < BACKLOG; i++) {
+        offsets_send(fix, fix->vt->delete_records, &calls[i], "t", 0, i + 1);
+    }
+    test_host_settle(fix->th, NULL);
+    pthread_mutex_lock(&turns->mu);
+    bool limited = turns->running < turns->max && !list_is_empty(&turns->waiting);
+    pthread_mutex_unlock(&turns->mu);
+    blocker_release(&blocker);
+    for (int i = 0; i < BACKLOG; i++) {
+        flag_wait(&calls[i].done, 1);
+        assert_int_equal(calls[i].rows[0].status, STI_OK);
+    }
+    assert_true(limited);
+    assert_int_equal(fix_partition(fix, "t", 0).log_start, BACKLOG);
+    brk_partition_unref(part);
+}
+
+static _Atomic uint32_t hung;
+
+/* Each deletion takes as long as the interval between two checks. */
+static void check_for_stalls(struct brk_deletion *deletion, int status, const struct sti_err *err)
+{
+    (void)status;
+    (void)err;
+    hung += brk_stall_check(deletion->part->broker, false).hung;
+}
+
+static void test_an_append_behind_deletions_does_not_hang(void **state)
+{
+    struct fixture *fix = *state;
+    struct brk_partition *part = filled_partition(fix);
+    struct brk_deletion deletions[BACKLOG];
+    struct blocker blocker;
+    struct produce_call p;
+    block_strand(fix, part, &blocker);
+    for (int i = 0; i < BACKLOG; i++) {
+        deletions[i] = (struct brk_deletion){.offset = i + 1, .done = check_for_stalls};
+        brk_partition_ref(part);
+        brk_records_delete(part, &deletions[i]);
+    }
+    produce_start(fix, &p);
+    blocker_release(&blocker);
+    produce_wait(&p);
+    produce_fini(&p);
+    assert_int_equal(hung, 0);
+    brk_partition_unref(part);
+}
+
+static void test_an_append_without_a_thread_hangs_only_if_all_do(void **state)
+{
+    struct fixture *fix = *state;
+    struct brk_partition *part = filled_partition(fix);
+    struct blocker threads[THREADS], strand;
+    struct produce_call p;
+    uint32_t with_progress = 0, without = 0;
+    for (int i = 0; i < THREADS; i++) {
+        threads[i] = (struct blocker){.task.run = blocker_run};
+        fix->host.post(fix->host.ctx, &threads[i].task);
+        flag_wait(&threads[i].begun, 1);
+    }
+    block_strand(fix, part, &strand);
+    produce_start(fix, &p);
+    for (int i = 0; i < BACKLOG; i++) {
+        atomic_store(&part->broker->partitions->progressed, true);
+        with_progress += brk_stall_check(fix->self, false).hung;
+    }
+    for (int i = 0; i < BACKLOG; i++) {
+        without += brk_stall_check(fix->self, false).hung;
+    }
+    for (int i = 0; i < THREADS; i++) {
+        blocker_release(&threads[i]);
+    }
+    blocker_release(&strand);
+    produce_wait(&p);
+    produce_fini(&p);
+    assert_int_equal(with_progress, 0);
+    assert_true(without > 0);
+    brk_partition_unref(part);
+}
+
 #define TEST(name) cmocka_unit_test_setup_teardown(test_##name, setup_retention, fix_teardown)
 
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        TEST(by_bytes),    TEST(by_age),        TEST(damaged),          TEST(at_start),
-        TEST(clock_jumps), TEST(clock_settles), TEST(early_timestamps), TEST(watermark_bounds),
-        TEST(trim_fails),  TEST(offsets),       TEST(delete_records),
+        TEST(by_bytes),
+        TEST(by_age),
+        TEST(damaged),
+        TEST(at_start),
+        TEST(clock_jumps),
+        TEST(clock_settles),
+        TEST(early_timestamps),
+        TEST(watermark_bounds),
+        TEST(trim_fails),
+        TEST(offsets),
+        TEST(delete_records),
+        TEST(deletions_take_turns),
+        TEST(an_append_behind_deletions_does_not_hang),
+        TEST(an_append_without_a_thread_hangs_only_if_all_do),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -15,6 +15,7 @@
 #include "broker/cluster/cluster.h"
 #include "broker/topics/admin.h"
 #include "broker/users/users.h"
+#include "lib/base/hash.h"
 
 /* ---- local topics --------------------------------------------------------------------------- */
 
@@ -34,6 +35,8 @@ static struct brk_topic *topic_new(struct broker *broker, const struct cat_topic
     atomic_init(&topic->refs, 1);
     topic->broker = broker;
     memcpy(topic->id, from->id, sizeof topic->id);
+    const char *owner = from->owner[0] != '\0' ? from->owner : from->name;
+    topic->owner = hash64_text(HASH64_INIT, owner);
     topic->replication = from->replication;
     return topic;
 }
