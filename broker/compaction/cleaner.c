@@ -25,14 +25,15 @@
 #include "lib/base/assert.h"
 
 enum {
-    READ_BYTES = 256 << 10,       /* bytes that one task reads */
-    TASK_INFLATED = 4 << 20,      /* a task takes no more batches after it has decompressed this */
-    RUN_INFLATED = 64 << 20,      /* bytes that a run may decompress while another owner waits, */
-    INFLATED_PER_BYTE = 200,      /* and this many more for each byte that it has read */
-    HEADERS = 2000,               /* batch headers that one task reads */
-    GROUP_BYTES = 512 << 20,      /* limit on segments that are rewritten together */
-    RETRY_CANCELLED_US = 1000000, /* delay before the next run, after a cancellation */
-    RETRY_FAILED_US = 600000000   /* delay before the next run, after a failure */
+    READ_BYTES = 256 << 10,        /* bytes that one task reads */
+    TASK_INFLATED = 4 << 20,       /* a task takes no more batches after it has decompressed this */
+    RUN_INFLATED = 64 << 20,       /* a run is heavy once it has decompressed this, */
+    INFLATED_PER_BYTE = 200,       /* and this many more for each byte that it has read */
+    HEADERS = 2000,                /* batch headers that one task reads */
+    GROUP_BYTES = 512 << 20,       /* limit on segments that are rewritten together */
+    RETRY_CANCELLED_US = 1000000,  /* delay before the next run, after a cancellation */
+    RETRY_POSTPONED_US = 60000000, /* delay before the next run, after giving way */
+    RETRY_FAILED_US = 600000000    /* delay before the next run, after a failure */
 };
 
 struct run {
@@ -54,6 +55,7 @@ struct run {
     int64_t segment, segment_end; /* offsets of the current segment */
     uint64_t segment_bytes;
     uint32_t headers;
+    bool heavy; /* counted in compaction->heavy */
     int status; /* result of the last step */
     struct sti_err err;
     struct sti_storage_read read;
@@ -67,6 +69,21 @@ static void run_end(struct run *run);
 
 /* ---- steps --------------------------------------------------------------------------------- */
 
+/* True if the run must give its place to a waiting owner, because it decompresses much. Heavy runs
+ * may keep all places but one. So they do finish, and the last place stays available. */
+static bool gives_way(struct run *run)
+{
+    struct brk_compaction *all = run->broker->compaction;
+    if (run->heavy || run->filter.inflated <= RUN_INFLATED + run->read_bytes * INFLATED_PER_BYTE) {
+        return false;
+    }
+    uint32_t heavy = atomic_load(&all->heavy);
+    while (!run->heavy && heavy < all->conf->parallel) {
+        run->heavy = atomic_compare_exchange_weak(&all->heavy, &heavy, heavy + 1);
+    }
+    return !run->heavy && atomic_exchange(&all->crowded, false);
+}
+
 static void run_task(struct sti_task *task)
 {
     struct run *run = STI_CONTAINER_OF(task, struct run, timer.task);
@@ -74,15 +91,8 @@ static void run_task(struct sti_task *task)
         (run->status == STI_OK && brk_partition_snapshot(run->part).closing)) {
         run->status = STI_E_CANCELLED;
     }
-    if (run->status == STI_OK && run->step != run_end &&
-        run->filter.inflated > RUN_INFLATED + run->read_bytes * INFLATED_PER_BYTE &&
-        atomic_exchange(&run->broker->compaction->crowded, false)) {
-        run->status =
-            sti_err_set(&run->err, STI_E_THROTTLED,
-                        "stopped because other topics wait (broker.compaction_parallel): "
-                        "%llu bytes were decompressed to %llu, more than %d times as many",
-                        (unsigned long long)run->read_bytes,
-                        (unsigned long long)run->filter.inflated, INFLATED_PER_BYTE);
+    if (run->status == STI_OK && run->step != run_end && gives_way(run)) {
+        run->status = STI_E_THROTTLED;
     }
     if (run->status == STI_OK) {
         run->step(run);
@@ -203,6 +213,14 @@ static void report(struct run *run)
     if (run->status == STI_E_CANCELLED) {
         return; /* a later run starts over */
     }
+    if (run->status == STI_E_THROTTLED) {
+        sti_log(
+            host, STI_LOG_WARN, "compaction_postponed",
+            "the partition decompresses much, and other topics wait (broker.compaction_parallel)",
+            STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index),
+            STI_F_UINT("bytes", run->read_bytes), STI_F_UINT("decompressed", run->filter.inflated));
+        return;
+    }
     if (run->status != STI_OK) {
         if (run->err.msg[0] == '\0') {
             sti_err_set(&run->err, run->status, "%s", sti_status_text(run->status));
@@ -220,6 +238,20 @@ static void report(struct run *run)
             STI_F_UINT("bytes_removed", run->removed_bytes), STI_F_UINT("took_ms", took_us / 1000));
 }
 
+static uint64_t retry_delay_us(int status)
+{
+    switch (status) {
+    case STI_OK:
+        return 0;
+    case STI_E_CANCELLED:
+        return RETRY_CANCELLED_US;
+    case STI_E_THROTTLED:
+        return RETRY_POSTPONED_US;
+    default:
+        return RETRY_FAILED_US;
+    }
+}
+
 static void run_end(struct run *run)
 {
     STI_ASSERT(atomic_load(&run->part->compaction.running));
@@ -233,14 +265,12 @@ static void run_end(struct run *run)
         (void)run->vt->close(run->staged, NULL);
     }
     report(run);
-    atomic_store(&part->compaction.retry_us, run->status == STI_OK ? now
-                                             : run->status == STI_E_CANCELLED
-                                                 ? now + RETRY_CANCELLED_US
-                                                 : now + RETRY_FAILED_US);
+    atomic_store(&part->compaction.retry_us, now + retry_delay_us(run->status));
     /* Clear `running` after retry_us is set: the ticker reads them in the opposite order. */
     atomic_store(&part->compaction.running, false);
     filter_fini(&run->filter);
     output_fini(&run->output);
+    atomic_fetch_sub(&broker->compaction->heavy, run->heavy ? 1 : 0);
     atomic_store(&run->place->taken, false);
     atomic_fetch_sub(&broker->compaction->running, 1);
     brk_ticker_schedule(&broker->compaction->ticker, now); /* start the next run */

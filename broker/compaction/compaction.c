@@ -17,11 +17,9 @@
 #include "broker/compaction/compaction.h"
 
 #include <stdlib.h>
-#include <string.h>
 #include <sys/param.h>
 
 #include "broker/catalog/catalog.h"
-#include "lib/base/hash.h"
 
 enum { RATIO_ONE = 1000000 /* topic settings store ratios in millionths */ };
 
@@ -90,12 +88,6 @@ struct candidate {
     uint32_t running; /* runs in progress before the check */
 };
 
-static uint64_t owner_of(const struct cat_topic *topic)
-{
-    const char *name = topic->owner[0] != '\0' ? topic->owner : topic->name;
-    return hash64_bytes(HASH64_INIT, name, strlen(name));
-}
-
 /* True if a due partition of `owner` goes before the candidate. Owners go round in the order of
  * their hashes. Among the partitions of one owner, the one that has waited longest goes first. */
 static bool goes_first(const struct brk_compaction *all, const struct candidate *candidate,
@@ -126,9 +118,10 @@ static void plan_release(struct brk_compact_plan *plan)
 }
 
 /* Make a partition the candidate if it is due and goes first. Takes over the caller's reference. */
-static void consider(struct candidate *candidate, struct brk_partition *part, uint64_t owner,
+static void consider(struct candidate *candidate, struct brk_partition *part,
                      const struct topic_config *values)
 {
+    uint64_t owner = strand_owner(&part->strand);
     struct brk_compact_plan plan = {.part = part,
                                     .store = brk_partition_read_begin(part),
                                     .now_ms = candidate->now_ms,
@@ -175,7 +168,7 @@ static void choose(struct broker *broker, struct candidate *candidate)
         topic_config_of(broker->defaults, topic, &values);
         for (int32_t i = 0; topic_config_compacts(&values) && i < topic->partition_count; i++) {
             if (brk_lookup(broker, topic->name, topic->id, i, &part, NULL) == STI_OK) {
-                consider(candidate, part, owner_of(topic), &values);
+                consider(candidate, part, &values);
             }
         }
     }

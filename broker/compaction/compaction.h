@@ -27,6 +27,7 @@ struct brk_compaction {
     struct brk_ticker ticker;
     struct brk_ticker stale;  /* stale_replica.c */
     _Atomic uint32_t running; /* at least the number of taken places */
+    _Atomic uint32_t heavy;   /* runs that may decompress without a limit; at most `parallel` */
     _Atomic bool crowded;     /* all places are taken, and an owner without one waits */
     uint64_t last_owner;      /* of the newest run; only the ticker uses it */
     struct brk_compact_place places[BRK_COMPACTION_PARALLEL_MAX + 1];

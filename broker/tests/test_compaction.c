@@ -442,7 +442,8 @@ static void test_a_run_that_inflates_much_gives_way(void **state)
     wait_for_metric(fix, "streamit_compaction_dirty_bytes", 12000); /* "t" waits */
     release_reads();
     wait_for_metric(fix, "streamit_compaction_removed_records_total", 1);
-    assert_true(test_host_metric(fix->th, "streamit_compactions_failed_total", NULL) > 0);
+    assert_int_equal(test_host_metric(fix->th, "streamit_compactions_failed_total", NULL), 0);
+    assert_in_range(test_host_logged(fix->th, "compaction_postponed"), 0, 1); /* one may finish */
     (void)check(&w);
     world_end(&w);
 }
