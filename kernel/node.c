@@ -62,11 +62,12 @@ const struct sti_option *const krn_node_options[] = {
     OPTION_INT(
         CONF, "audit_repeat_ms", audit.repeat_ms, "60000", 1000, 86400000, "ms",
         "Repeats of an event within this time become one line of the audit log, with a count."),
-    OPTION_INT(CONF, "audit_bytes_per_client_max", audit.bytes_per_client_max, "4M", 256 << 10,
+    OPTION_INT(CONF, "audit_bytes_per_client_max", audit.bytes_per_client_max, "8M", 256 << 10,
                INT64_C(1) << 40, "bytes",
                "Limit on what the allowed requests of one principal add to the audit log within "
                "audit_repeat_ms. Each different action, name and address takes about 250 bytes. "
-               "Beyond it, requests that need a new line fail with THROTTLED."),
+               "Beyond half of it, names and addresses get separate lines. Beyond it, requests "
+               "that need a new line fail with THROTTLED."),
     OPTION_INT(CONF, "audit_entries_max", audit.entries_max, "100000", 1000, 10000000, NULL,
                "Limit on the different allowed events that the audit log counts at a time; one "
                "principal can use half of it. Beyond it, requests fail with THROTTLED."),

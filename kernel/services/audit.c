@@ -37,8 +37,9 @@ static const struct {
                   [DENIED] = {"denied", 10, 500, 64, RESOURCE, 256},
                   [UNAUTHENTICATED] = {"denied", 50, 1000, 64, ADDRESS, 64}};
 
-/* A factor on the limits. Summaries get more room than the events that they stand for. */
-enum room { ROOM_UNLIMITED = 0, ROOM_NORMAL = 1, ROOM_DOUBLE = 2 };
+/* How much of the limits an entry may use. Summaries get more room than the events that they stand
+ * for. ROOM_HALF halves only the shares of the client. */
+enum room { ROOM_HALF, ROOM_NORMAL, ROOM_DOUBLE, ROOM_UNLIMITED };
 
 struct entry {
     struct entry *chain; /* in its bucket */
@@ -181,11 +182,12 @@ static bool has_room(const struct krn_audit *audit, enum kind kind, uint32_t cli
                      uint32_t line_len, enum room room)
 {
     const struct usage *usage = &audit->usage[kind];
-    int64_t max = audit->conf.entries_max * room, own = usage->clients[client];
-    int64_t bytes = (usage->client_bytes[client] + line_len) * kinds[kind].bytes_part;
+    int64_t factor = room == ROOM_DOUBLE ? 2 : 1, weight = room == ROOM_HALF ? 2 : 1;
+    int64_t max = audit->conf.entries_max * factor, own = usage->clients[client] * weight;
+    int64_t bytes = (usage->client_bytes[client] + line_len) * kinds[kind].bytes_part * weight;
     return room == ROOM_UNLIMITED ||
            (own < max / kinds[kind].client_part && own < max / kinds[kind].part - usage->all &&
-            bytes <= audit->conf.bytes_per_client_max * room);
+            bytes <= audit->conf.bytes_per_client_max * factor);
 }
 
 /* Create an entry. @return NULL if there is no room for it */
@@ -243,10 +245,22 @@ static bool count(struct krn_audit *audit, const struct sti_audit *event, enum r
     return entry != NULL;
 }
 
+/* Count an allowed event once by its name, and once by its address. The machines of a large
+ * application then need an entry each, and not one for each name that they use. */
+static bool count_apart(struct krn_audit *audit, const struct sti_audit *event)
+{
+    struct sti_audit by_name = *event, by_address = *event;
+    by_name.peer = "*";
+    by_address.name = "*";
+    by_address.reason = "the names are in the lines with the address *";
+    return count(audit, &by_name, ROOM_NORMAL) && count(audit, &by_address, ROOM_NORMAL);
+}
+
 int krn_audit_add(struct krn_audit *audit, const struct sti_audit *event)
 {
     enum kind kind = kind_of(event);
-    if (count(audit, event, ROOM_NORMAL)) {
+    if (kind == ALLOWED ? count(audit, event, ROOM_HALF) || count_apart(audit, event)
+                        : count(audit, event, ROOM_NORMAL)) {
         return STI_OK;
     }
     struct sti_audit rest = *event;

@@ -9,6 +9,8 @@
  *   - a denied event is counted in an entry of its client and action, without the name;
  *   - an allowed event is refused, and counted as denied. One principal gets at most half of the
  *     free entries. So nothing is allowed without a line that names it.
+ * From half of a principal's share on, its allowed events are counted twice: by name without the
+ * address, and by address without the name.
  *
  * Growth. An entry is charged the length of its line, and stays for `repeat_ms` after each line. So
  * the allowed events of a principal write at most `bytes_per_client_max` in that time. Denials get a
