@@ -117,7 +117,8 @@ const struct sti_option *const brk_options[] = {
     OPTION_INT(
         CONF, "group_match_steps_per_client_per_s", groups.match_steps_per_client_per_s,
         "100000000", 0, INT64_C(1000000000000), NULL,
-        "Limit on the work of finding the topics that the subscriptions of one client match. "
+        "Limit on the work of finding the topics that the subscriptions of one client match, "
+        "and of assigning its large groups. "
         "A step takes a few nanoseconds, and a pattern about 10 to 100 steps for each topic "
         "of the cluster. Beyond it, the assignments of its groups are delayed. 0: no limit."),
     OPTION_INT(
@@ -220,9 +221,9 @@ const struct sti_option *const brk_options[] = {
                "140 bytes for each producer and partition."),
     OPTION_INT(CONF, "producer_state_bytes_per_client_max",
                partitions.producer_bytes_per_client_max, "128M", 1 << 12, INT64_MAX, "bytes",
-               "Share of producer_state_bytes_max for each principal; anonymous clients have one "
-               "together. Above half of it, producers are forgotten after 5 idle minutes. Beyond "
-               "it, new producers get THROTTLED, or replace the oldest if they are anonymous."),
+               "Share of producer_state_bytes_max for one principal, or for one address without "
+               "authentication. Above half of it, producers are forgotten after 5 idle minutes. "
+               "Beyond it, new producers get THROTTLED."),
     OPTION_INT(CONF, "quota_entities_max", limits.quota.entities_max, "10000", 64, 10000000, NULL,
                "Limit on the client IDs, and on the principals, whose usage is tracked. Beyond it, "
                "the one that was idle for the longest time is forgotten."),

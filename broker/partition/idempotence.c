@@ -397,7 +397,7 @@ static int check_producer(struct brk_partition *part, struct brk_batch *batch, s
     if (rc != STI_OK) {
         return sequence_error(part, batch, rc, err);
     }
-    if (owned && !producers_has(producers, header->producer_id) &&
+    if (!batch->replicated && !producers_has(producers, header->producer_id) &&
         (rc = reserve_producer(part, batch, err)) != STI_OK) {
         return rc;
     }

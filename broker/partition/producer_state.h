@@ -14,13 +14,14 @@
  * removed producer, so that a retry of its first batch is not taken for a new producer.
  *
  * Memory. A table is charged to an account of the node's ledger: to its principal after
- * producers_claim, and to its tag before that. Without room, producers_reserve refuses a new
- * producer. A batch that is already in a log cannot be refused: its producer replaces the oldest of
- * the same table. Producers expire after minutes while their account is crowded.
+ * producers_claim, and to its tag before that. The table of IDs without an owner is charged to the
+ * client that has added the last one. Without room, producers_reserve refuses a new producer.
+ * A batch that is already in a log cannot be refused: its producer replaces the oldest of the same
+ * table. Producers expire after minutes while their account is crowded.
  *
  * Such a replica cannot tell a new producer from the retry of a first batch that it has forgotten.
  * So it marks the owner, and producers_reserve refuses that owner for PRODUCERS_CROWDED_IDLE_S.
- * IDs without an owner are never refused, and have only their tombstones.
+ * IDs without an owner are not marked, and have only their tombstones.
  *
  * A producer takes 128 bytes. The caller serializes all calls; nothing here does I/O.
  */

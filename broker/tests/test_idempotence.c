@@ -457,13 +457,37 @@ static void test_share_of_a_principal(void **state)
                         "(broker.producer_state_bytes_per_client_max = 4096)");
     produce_fini(&p);
     assert_int_equal(produce(fix, first, 0, 1, 1), count + 1); /* known producers continue */
-    for (int64_t unowned = 0; unowned < 100; unowned++) {
-        assert_true(produce(fix, unowned, 0, 0, 1) > 0);
-    }
+    assert_true(produce(fix, 7, 0, 0, 1) < 0); /* an ID without an owner counts too */
     assert_true(test_host_metric(fix->th, "streamit_producers", NULL) < 2 * 4096 / 128);
     sender = &shop;
     check_replay(fix, kept, 0, 0, 1, 0);
     assert_true(produce(fix, id_for(fix, &shop), 0, 0, 1) > 0);
+}
+
+/* At its share, an anonymous client is refused. It would otherwise evict producers, whose first
+ * batches could then be stored again. */
+static void test_share_of_an_address(void **state)
+{
+    struct fixture *fix = *state;
+    static struct sti_request elsewhere;
+    elsewhere = anonymous;
+    elsewhere.peer = "10.1.2.3:4";
+    sender = &anonymous;
+    int64_t count = 0;
+    while (produce(fix, count, 0, 0, 1) >= 0) {
+        assert_true(++count < 4096 / 128);
+    }
+    check_replay(fix, 0, 0, 0, 1, 0);
+    assert_int_equal(fix_create(fix, "u", 1, NULL, NULL), STI_OK);
+    struct produce_call p;
+    sender = &elsewhere;
+    produce_init(&p, STI_ACKS_LEADER);
+    add(&p, count, 0, 0, 1);
+    p.rows[0].topic = "u";
+    produce_send(fix, &p);
+    produce_wait(&p);
+    assert_int_equal(p.rows[0].status, STI_OK);
+    produce_fini(&p);
 }
 
 /* ---- a long log -------------------------------------------------------------------------------
@@ -536,6 +560,7 @@ int main(void)
         cmocka_unit_test_setup_teardown(test_ids_have_owners, start_secured, stop_secured),
         cmocka_unit_test_setup_teardown(test_anonymous_id_stays_valid, start_secured, stop_secured),
         cmocka_unit_test_setup_teardown(test_share_of_a_principal, start_secured, stop_secured),
+        cmocka_unit_test_setup_teardown(test_share_of_an_address, start_secured, stop_secured),
         cmocka_unit_test_setup_teardown(test_snapshots, start, fix_teardown),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
