@@ -13,6 +13,9 @@
  * marked SETTLED, and later searches skip them. In the end the largest load and the sum of the
  * squared loads are minimal (Harvey, Ladner, Lovasz, Tamir: "Semi-matchings for bipartite graphs
  * and load balancing", 2003).
+ *
+ * Crafted subscriptions can make every search long. So after CHAIN_STEPS_MAX steps in chains, only
+ * direct moves are made, and the result may be less even.
  */
 #include "assign.h"
 
@@ -22,6 +25,8 @@
 
 #define NOBODY  STI_ASSIGNMENT_NOBODY
 #define SETTLED UINT32_MAX
+
+enum { CHAIN_STEPS_MAX = 1 << 26 };
 
 /* The working memory. Arrays are indexed like the members or the topics of the input. */
 struct work {
@@ -36,6 +41,7 @@ struct work {
     uint32_t *topic_at;     /* for each member, the next of its topics to try */
     uint32_t *partition_at; /* for each topic, the next partition to try */
 
+    uint64_t chain_steps;  /* topics that searches have visited beyond those of the receiver */
     uint32_t search;       /* number of the current search for a donor */
     uint32_t *member_seen; /* the last search that visited each member, or SETTLED */
     uint32_t *topic_seen;  /* the last search that visited each topic, or SETTLED */
@@ -232,7 +238,11 @@ static void balance_member(struct work *w, uint32_t receiver, uint32_t most)
     w->member_seen[receiver] = w->search;
     for (uint32_t i = 0, level = 1; i < count && w->load[best] < w->load[receiver] + 2;
          level = count) {
+        if (i > 0 && w->chain_steps > CHAIN_STEPS_MAX) {
+            break;
+        }
         for (; i < level && w->load[best] < most; i++) {
+            w->chain_steps += i == 0 ? 0 : w->in->members[w->found[i]]->topic_count;
             best = find_donors(w, w->found[i], &count, best, most);
         }
     }
