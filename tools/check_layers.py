@@ -63,7 +63,7 @@ FILE_ORDER = {
                        "maintenance", "describe", "producer_ids", "cluster"],
 
     # "broker/groups"
-    "broker/groups": ["charge", "pattern", "regex", "group", "assign", "classic", "classic_records", "records", "state", "shares", "reply", "offsets_topic",
+    "broker/groups": ["charge", "pattern", "regex", "index", "group", "assign", "classic", "classic_records", "records", "state", "shares", "reply", "offsets_topic",
                       "shard load writer log_offsets offset_reset lag classic_shard", "offsets", "heartbeat", "describe", "requests", "classic_requests", "groups"],
 }
 

@@ -354,10 +354,10 @@ static bool has_protocols(const struct grp_classic_member *member,
 /* ---- joining ------------------------------------------------------------------------------- */
 
 /* Copy the ids, protocols and timeouts of a JOIN to its member. */
-static bool member_update(struct grp_member *member, const char *id,
+static bool member_update(struct grp_group *group, struct grp_member *member, const char *id,
                           const struct sti_group_classic *call, const struct grp_joiner *joiner)
 {
-    if (!grp_rename_member(member, id, call->request->client_id, call->request->peer) ||
+    if (!grp_rename_member(group, member, id, call->request->client_id, call->request->peer) ||
         !grp_classic_set_protocols(member, call->entries, call->entry_count, joiner->payer)) {
         return false;
     }
@@ -377,7 +377,7 @@ static struct grp_member *join_new(struct grp_group *group, const struct sti_gro
     if (member == NULL) {
         return NULL;
     }
-    if (!member_update(member, id, call, joiner)) {
+    if (!member_update(group, member, id, call, joiner)) {
         grp_remove_released(group, member);
         return NULL;
     }
@@ -406,7 +406,7 @@ static bool join_replacing(struct grp_group *group, struct grp_member *member,
         (member->classic->former_id = strdup(member->id)) == NULL) {
         return false;
     }
-    if (!member_update(member, joiner->new_id, call, joiner)) {
+    if (!member_update(group, member, joiner->new_id, call, joiner)) {
         return false;
     }
     member->join_epoch = store(group, joiner->now_us);
@@ -426,7 +426,7 @@ static bool join_again(struct grp_group *group, struct grp_member *member,
 {
     const struct grp_classic *classic = group->classic;
     bool same = has_protocols(member->classic, call);
-    if (!member_update(member, call->member_id, call, joiner)) {
+    if (!member_update(group, member, call->member_id, call, joiner)) {
         return false;
     }
     if (!same || (classic->phase == GRP_STABLE && classic->leader == member)) {

@@ -120,8 +120,13 @@ static int join(struct grp_shard *shard, struct sti_group_classic *call, struct 
 {
     struct grp_group *group = grp_find(&shard->groups, call->group);
     struct ledger_account *payer = NULL;
-    struct grp_member *member;
-    int rc = join_check(group, call, &member, err);
+    struct grp_member *member = NULL;
+    struct grp_work work; /* the protocols of the call are compared with those of all members */
+    int rc = grp_work_admit(shard->broker, call->request, call->group, &work, &call->retry_after_ms,
+                            err);
+    if (rc == STI_OK) {
+        rc = join_check(group, call, &member, err);
+    }
     if (rc == STI_OK) {
         rc = grp_payer_open(shard->broker, call->request, &payer, err);
     }
@@ -135,6 +140,7 @@ static int join(struct grp_shard *shard, struct sti_group_classic *call, struct 
         rc = join_admitted(shard, group, member, call, payer, err);
     }
     ledger_close(payer);
+    grp_work_end(shard->broker, &work);
     return rc;
 }
 
@@ -149,12 +155,12 @@ static int rebalancing(const struct grp_group *group, struct sti_err *err)
 }
 
 static int take_assignments(struct grp_shard *shard, struct grp_group *group,
-                            const struct sti_group_classic *call, struct sti_err *err)
+                            struct sti_group_classic *call, struct sti_err *err)
 {
     struct ledger_account *payer = NULL;
     int rc = grp_payer_open(shard->broker, call->request, &payer, err);
     if (rc == STI_OK) {
-        rc = grp_admit_assignments(group, call, payer, err);
+        rc = grp_admit_assignments(shard->broker, group, call, payer, err);
     }
     if (rc == STI_OK && !grp_classic_assign(group, call, payer, sti_now_us(shard->broker->host))) {
         rc = no_memory(err);
@@ -220,13 +226,26 @@ static int leave(struct grp_shard *shard, const struct sti_group_classic *call, 
         rc = grp_find_named(group, call->member_id, call->instance_id, &member, err);
     }
     if (group != NULL && member != NULL) {
-        grp_set_cause(shard->broker, group, call->request);
+        grp_set_cause(group, call->request);
         grp_evict(shard, group, member, NULL);
         if (group->classic != NULL) {
             grp_classic_advance(shard, group);
         }
     }
     return rc;
+}
+
+/* A throttled call shows that its member is alive. Renew the session, and have the client retry
+ * well before that ends. */
+static void keep_session(struct grp_shard *shard, struct sti_group_classic *call)
+{
+    struct grp_member *member;
+    if (grp_classic_find(grp_find(&shard->groups, call->group), call->member_id, call->instance_id,
+                         &member, NULL) == STI_OK) {
+        member->session_due_us =
+            sti_now_us(shard->broker->host) + member->session_ms * UINT64_C(1000);
+        call->retry_after_ms = MIN(call->retry_after_ms, member->session_ms / 3 + 1);
+    }
 }
 
 static void call_run(struct sti_task *task)
@@ -244,6 +263,9 @@ static void call_run(struct sti_task *task)
         rc = leave(shard, call, &err);
     } else {
         rc = sync_or_heartbeat(shard, call, &err);
+    }
+    if (rc == STI_E_THROTTLED) {
+        keep_session(shard, call);
     }
     if (rc != STI_OK || !waits) {
         grp_classic_complete(shard->broker, call, rc, &err);

@@ -195,6 +195,7 @@ void grp_drop(struct grp_table *table, struct grp_group *group)
     grp_set_stored(group, INT32_MAX);
     grp_charge_end(&group->charge);
     free(group->cause);
+    free(group->slots);
     free(group->members);
     free(group->topics);
     free(group->name);
@@ -221,17 +222,6 @@ size_t grp_topics_len(const char *const *topics, uint32_t count)
     return len;
 }
 
-bool grp_has_topics(const struct grp_subscription *subscription, const char *const *topics,
-                    uint32_t count)
-{
-    bool same = subscription->topic_count == count;
-    bool is_own = topics == (const char *const *)subscription->topics;
-    for (uint32_t i = 0; same && !is_own && i < count; i++) {
-        same = strcmp(subscription->topics[i], topics[i]) == 0;
-    }
-    return same;
-}
-
 const char *grp_regex_of(const struct grp_subscription *subscription)
 {
     uint32_t count = subscription->topic_count;
@@ -239,15 +229,29 @@ const char *grp_regex_of(const struct grp_subscription *subscription)
     return last[0] == GRP_REGEX_MARK ? strrchr(last, GRP_REGEX_MARK) + 1 : NULL;
 }
 
-struct grp_subscription *grp_find_subscription(const struct grp_group *group,
-                                               const char *const *topics, uint32_t count)
+static void subscription_unlink(struct grp_subscription *s)
 {
-    struct grp_subscription *s = group->subscriptions;
-    size_t len = grp_topics_len(topics, count);
-    while (s != NULL && (s->len != len || !grp_has_topics(s, topics, count))) {
-        s = s->next;
+    *s->link = s->next;
+    if (s->next != NULL) {
+        s->next->link = s->link;
     }
-    return s;
+}
+
+/* Put a subscription behind the past ones. That is its place whether it has members or not. */
+static void subscription_place(struct grp_group *group, struct grp_subscription *s)
+{
+    if (s->link != NULL) {
+        subscription_unlink(s);
+    }
+    s->link = &group->subscriptions;
+    while (grp_is_past(*s->link)) {
+        s->link = &(*s->link)->next;
+    }
+    s->next = *s->link;
+    *s->link = s;
+    if (s->next != NULL) {
+        s->next->link = &s->next;
+    }
 }
 
 /* Find or create the subscription with these names. @return NULL if memory has run out */
@@ -258,11 +262,7 @@ static struct grp_subscription *subscription_get(struct grp_group *group, const 
     if (made != NULL) {
         return made;
     }
-    struct grp_subscription **at = &group->subscriptions;
     size_t bytes = grp_topics_len(topics, count);
-    while (*at != NULL) {
-        at = &(*at)->next;
-    }
     made = calloc(1, sizeof *made);
     char **copy = malloc(count * sizeof(*copy) + bytes + 1);
     if (made == NULL || copy == NULL) {
@@ -279,25 +279,29 @@ static struct grp_subscription *subscription_get(struct grp_group *group, const 
     made->topics = copy;
     made->topic_count = count;
     made->len = bytes;
-    *at = made;
+    made->hash = grp_topics_hash(topics, count);
+    subscription_place(group, made);
     return made;
+}
+
+uint32_t grp_past_count(const struct grp_group *group)
+{
+    uint32_t count = 0;
+    for (const struct grp_subscription *s = group->subscriptions; grp_is_past(s); s = s->next) {
+        count++;
+    }
+    return count;
 }
 
 void grp_subscriptions_trim(struct grp_group *group)
 {
-    uint32_t past = 0;
-    for (const struct grp_subscription *s = group->subscriptions; s != NULL; s = s->next) {
-        past += s->members == 0;
-    }
-    for (struct grp_subscription **at = &group->subscriptions; *at != NULL;) {
-        struct grp_subscription *s = *at;
-        if (s->members == 0 &&
-            (past > GRP_PAST_MAX || s->len > GRP_PAST_LEN_MAX || s->since_index == 0)) {
+    uint32_t past = grp_past_count(group);
+    for (struct grp_subscription *s = group->subscriptions, *next; grp_is_past(s); s = next) {
+        next = s->next;
+        if (past > GRP_PAST_MAX || s->len > GRP_PAST_LEN_MAX || s->since_index == 0) {
             past--;
-            *at = s->next;
+            subscription_unlink(s);
             subscription_free(s);
-        } else {
-            at = &s->next;
         }
     }
 }
@@ -326,11 +330,14 @@ static void subscription_set(struct grp_group *group, struct grp_member *member,
     struct grp_subscription *old = member->subscription;
     STI_ASSERT(old == NULL || old->members > 0);
     member->subscription = subscription;
-    if (subscription != NULL) {
-        subscription->members++;
+    if (subscription != NULL && subscription->members++ == 0) {
+        subscription_place(group, subscription);
+        grp_index_add_subscription(group, subscription);
         grp_charge_end(&subscription->charge);
     }
     if (old != NULL && --old->members == 0) {
+        grp_index_remove_subscription(group, old);
+        subscription_place(group, old);
         make_past(group, old, member->charge.account);
         grp_subscriptions_trim(group);
     }
@@ -353,26 +360,6 @@ struct grp_subscription *grp_subscribe(struct grp_group *group, struct grp_membe
 
 /* ---- members ------------------------------------------------------------------------------- */
 
-struct grp_member *grp_find_member(const struct grp_group *group, const char *id)
-{
-    for (uint32_t i = 0; i < group->member_count; i++) {
-        if (strcmp(group->members[i]->id, id) == 0) {
-            return group->members[i];
-        }
-    }
-    return NULL;
-}
-
-struct grp_member *grp_find_instance(const struct grp_group *group, const char *instance_id)
-{
-    for (uint32_t i = 0; instance_id[0] != '\0' && i < group->member_count; i++) {
-        if (strcmp(group->members[i]->instance_id, instance_id) == 0) {
-            return group->members[i];
-        }
-    }
-    return NULL;
-}
-
 struct grp_member *grp_find_caller(const struct grp_group *group, const struct sti_group_poll *call)
 {
     return call->member_id[0] == '\0' ? grp_find_instance(group, call->instance_id)
@@ -388,7 +375,7 @@ struct grp_member *grp_add_member(struct grp_group *group, const char *id, const
         return NULL;
     }
     group->members = members;
-    struct grp_member *member = calloc(1, sizeof *member);
+    struct grp_member *member = grp_index_fit(group) ? calloc(1, sizeof *member) : NULL;
     if (member == NULL) {
         return NULL;
     }
@@ -404,22 +391,25 @@ struct grp_member *grp_add_member(struct grp_group *group, const char *id, const
     member->session_due_us = member->revoke_due_us = GRP_NEVER;
     member->index = group->member_count++;
     members[member->index] = member;
+    grp_index_add(group, member);
     group->stale = true;
     return member;
 }
 
-bool grp_rename_member(struct grp_member *member, const char *id, const char *client_id,
-                       const char *host)
+bool grp_rename_member(struct grp_group *group, struct grp_member *member, const char *id,
+                       const char *client_id, const char *host)
 {
     char *copies[] = {text_copy(id), text_copy(client_id), text_copy(host)};
     char **fields[] = {&member->id, &member->client_id, &member->host};
     bool ok = copies[0] != NULL && copies[1] != NULL && copies[2] != NULL;
+    grp_index_remove(group, member);
     for (int i = 0; i < 3; i++) {
         free(ok ? *fields[i] : copies[i]);
         if (ok) {
             *fields[i] = copies[i];
         }
     }
+    grp_index_add(group, member);
     return ok;
 }
 
@@ -526,7 +516,8 @@ static void release_revoked(struct grp_group *group, const struct grp_member *me
 static int rename_member(struct grp_group *group, struct grp_member *member,
                          const struct sti_group_poll *call, const char *id, struct sti_err *err)
 {
-    return grp_rename_member(member, id, call->request == NULL ? "" : call->request->client_id,
+    return grp_rename_member(group, member, id,
+                             call->request == NULL ? "" : call->request->client_id,
                              call->request == NULL ? "" : call->request->peer)
                ? STI_OK
                : sti_err_set(err, STI_E_NO_MEMORY, "group %s: out of memory", group->name);
@@ -658,6 +649,8 @@ void grp_remove_released(struct grp_group *group, struct grp_member *member)
     struct grp_member *last = group->members[--group->member_count];
     group->members[member->index] = last;
     last->index = member->index;
+    grp_index_remove(group, member);
+    (void)grp_index_fit(group);
     group->stale = true;
     if (member->classic != NULL) { /* it has no records of its own */
         member_free(member);

@@ -35,6 +35,7 @@ enum {
     GRP_PAST_LEN_MAX = 16384
 };
 
+struct grp_slot;
 struct grp_topic;
 struct grp_classic;
 struct grp_classic_member;
@@ -46,11 +47,13 @@ extern const char *const grp_assignor_names[GRP_ASSIGNORS];
 /* A list of topic names and patterns, shared by all members with that list. It outlives its last
  * member, so that the group skips no records of a matching topic that is created later. */
 struct grp_subscription {
-    struct grp_subscription *next; /* the next newer subscription */
+    struct grp_subscription *next, **link; /* in group->subscriptions; `link` points to this one */
+    struct grp_subscription *next_in_slot; /* see index.c */
     uint32_t members;
     uint32_t topic_count;
     char **topics;          /* names and patterns */
     size_t len;             /* grp_topics_len of `topics` */
+    uint64_t hash;          /* grp_topics_hash of `topics` */
     uint64_t since_index;   /* metadata index of the first use; 0: not known yet */
     uint64_t checked_index; /* topics created up to this metadata index were matched */
     uint64_t searched_index, searched_us; /* when all topics were last matched */
@@ -76,6 +79,7 @@ struct grp_member {
     char *id, *instance_id, *client_id, *host;
     struct grp_charge charge;
     struct grp_member *next_removed;
+    struct grp_member *next_in_slot[2]; /* see index.c */
     uint8_t *loaded; /* during a load: the partitions as its last record lists them */
     size_t loaded_len;
     bool embedded;                /* it was loaded from the record of the group */
@@ -140,16 +144,19 @@ struct grp_group {
     struct grp_classic *classic; /* see classic.h; NULL: the group is server-driven */
     struct grp_member *removed;  /* members whose removal is not stored yet, the newest first */
     uint32_t member_count, topic_count;
-    struct grp_member **members;            /* unsorted */
+    struct grp_member **members; /* unsorted */
+    struct grp_slot *slots;      /* see index.c */
+    uint32_t slot_count;
     struct grp_topic **topics;              /* sorted by name */
-    struct grp_subscription *subscriptions; /* the oldest first */
+    struct grp_subscription *subscriptions; /* the past ones, oldest first, then the others */
     bool stale;        /* members, subscriptions or topics have changed since grp_assign */
     uint32_t moving;   /* number of partitions that are being revoked or reassigned */
     int64_t active_ms; /* wall-clock time of the last commit, or when the last member left */
     /* The shard manages the following fields. */
     struct grp_group *dirty_next, *sent_next;
     bool dirty;         /* the group is in shard->dirty or shard->left_groups */
-    char *cause;        /* principal and client ID whose quota pays for the rebalance, or NULL */
+    char *cause;        /* principal, client ID and peer that pay for the rebalance, or NULL */
+    bool shrunk;        /* the last change since grp_assign has removed a member */
     int32_t sent_epoch; /* the epoch that is being written */
     uint64_t rebalance_start_us; /* 0: no rebalance is in progress */
     bool deleting;               /* the tombstone of the group is queued or being written */
@@ -179,6 +186,12 @@ static inline bool grp_is_heartbeat(const struct sti_group_poll *call)
            call->heartbeat != NULL;
 }
 
+/* True for a subscription without members; false for NULL. */
+static inline bool grp_is_past(const struct grp_subscription *subscription)
+{
+    return subscription != NULL && subscription->members == 0;
+}
+
 /* Find a group. @return NULL if there is none */
 struct grp_group *grp_find(const struct grp_table *table, const char *name);
 /* Find a group, or create it at the cost of `payer`. @return NULL if memory has run out */
@@ -192,6 +205,16 @@ void grp_classic_end(struct grp_group *group);
 /* Free all groups, and leave the table empty. */
 void grp_clear(struct grp_table *table);
 
+/* Resize the index of the members, with room for one more. @return false if there is no index */
+bool grp_index_fit(struct grp_group *group);
+/* Add a member to the index, or remove it. Its ids must not change in between. */
+void grp_index_add(struct grp_group *group, struct grp_member *member);
+void grp_index_remove(struct grp_group *group, const struct grp_member *member);
+/* The same for a subscription, which is in the index while it has members. */
+void grp_index_add_subscription(struct grp_group *group, struct grp_subscription *s);
+void grp_index_remove_subscription(struct grp_group *group, const struct grp_subscription *s);
+/* A hash of the names of a subscription. It differs from run to run. */
+uint64_t grp_topics_hash(const char *const *topics, uint32_t count);
 /* Find a member by its id. @return NULL if there is none */
 struct grp_member *grp_find_member(const struct grp_group *group, const char *id);
 /* Find a static member. @return NULL if there is none, or if `instance_id` is "" */
@@ -208,8 +231,8 @@ int grp_poll(struct grp_group *group, const struct sti_group_poll *call,
              const struct grp_times *times, const char *new_id, struct ledger_account *payer,
              struct grp_member **out, struct sti_err *err);
 /* Replace the id, client ID and host of a member. @return false if memory has run out */
-bool grp_rename_member(struct grp_member *member, const char *id, const char *client_id,
-                       const char *host);
+bool grp_rename_member(struct grp_group *group, struct grp_member *member, const char *id,
+                       const char *client_id, const char *host);
 /* Replace the rack of a member. It has none if `rack` is "", or if memory has run out. */
 void grp_set_rack(struct grp_member *member, const char *rack);
 /* The regular expression of a subscription, or NULL. */
@@ -240,6 +263,8 @@ size_t grp_topics_len(const char *const *topics, uint32_t count);
 struct grp_subscription *grp_subscribe(struct grp_group *group, struct grp_member *member,
                                        const char *const *topics, uint32_t count,
                                        struct ledger_account *payer);
+/* The number of past subscriptions. */
+uint32_t grp_past_count(const struct grp_group *group);
 /* Free the past subscriptions that exceed the limits or have no `since_index`. */
 void grp_subscriptions_trim(struct grp_group *group);
 /* Remove a member and release its partitions at once. It must have no waiting poll. */

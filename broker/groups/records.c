@@ -193,15 +193,9 @@ static void put_assignment(struct buffer *out, const struct holdings *h,
 
 static void put_past(struct buffer *out, const struct grp_group *group)
 {
-    uint32_t past = 0;
-    for (const struct grp_subscription *s = group->subscriptions; s != NULL; s = s->next) {
-        past += s->members == 0;
-    }
-    buffer_put32(out, past);
-    for (const struct grp_subscription *s = group->subscriptions; s != NULL; s = s->next) {
-        if (s->members == 0) {
-            put_subscription(out, s, &s->charge);
-        }
+    buffer_put32(out, grp_past_count(group));
+    for (const struct grp_subscription *s = group->subscriptions; grp_is_past(s); s = s->next) {
+        put_subscription(out, s, &s->charge);
     }
 }
 
@@ -623,8 +617,8 @@ static int read_member(const struct grp_table *table, struct grp_group *group, s
 /* Forget the past subscriptions. */
 static void past_clear(struct grp_group *group)
 {
-    for (struct grp_subscription *s = group->subscriptions; s != NULL; s = s->next) {
-        s->since_index = s->members == 0 ? 0 : s->since_index;
+    for (struct grp_subscription *s = group->subscriptions; grp_is_past(s); s = s->next) {
+        s->since_index = 0;
     }
     grp_subscriptions_trim(group);
 }
@@ -782,7 +776,7 @@ static int read_split_member(const struct grp_table *table, struct grp_group *gr
     }
     if (member == NULL) {
         member = grp_add_member(group, id, instance_id, client_id, host);
-    } else if (!grp_rename_member(member, id, client_id, host)) {
+    } else if (!grp_rename_member(group, member, id, client_id, host)) {
         member = NULL;
     }
     if (member == NULL) {

@@ -493,7 +493,7 @@ static int leave(struct grp_shard *shard, const struct sti_group_call *call, str
         return sti_err_set(err, STI_E_UNKNOWN_MEMBER, "group %.80s has no member %.80s",
                            call->group, call->member_id);
     }
-    grp_set_cause(shard->broker, group, call->request);
+    grp_set_cause(group, call->request);
     grp_evict(shard, group, member, NULL);
     return STI_OK;
 }

@@ -343,12 +343,28 @@ static const struct sti_binding *assignment_of(const struct brk_groups *groups,
     return wanted->vtable != NULL ? wanted : &groups->assignment;
 }
 
+/* Compute the assignment if it is stale, and look up the start offsets that it needs. */
+static void assign(struct grp_shard *shard, struct grp_group *group, const struct cat_image *image)
+{
+    struct broker *broker = shard->broker;
+    struct grp_work work;
+    struct sti_err err;
+    grp_work_begin(broker, group, &work);
+    group->shrunk = false;
+    group->stale = grp_mark_subscribed(group) || group->stale;
+    if (group->stale && broker->groups->assignment.vtable != NULL &&
+        grp_assign(group, assignment_of(broker->groups, group), &err) != STI_OK) {
+        sti_log(broker->host, STI_LOG_ERROR, "group_not_assigned", err.msg,
+                STI_F_STR("group", group->name));
+    }
+    init_offsets(shard, group, image);
+    grp_work_end(broker, &work);
+}
+
 bool grp_refresh(struct grp_shard *shard, struct grp_group *group)
 {
     STI_ASSERT_ON_STRAND(&shard->strand);
-    struct broker *broker = shard->broker;
-    const struct cat_image *image = cat_get(broker->catalog);
-    struct sti_err err;
+    const struct cat_image *image = cat_get(shard->broker->catalog);
     for (uint32_t t = 0; t < group->topic_count; t++) {
         struct grp_topic *topic = group->topics[t];
         const struct cat_topic *cat = cat_find(image, topic->name);
@@ -371,20 +387,14 @@ bool grp_refresh(struct grp_shard *shard, struct grp_group *group)
         cat_unref(image);
         return done;
     }
-    if (!match_members(shard, group, image)) {
+    bool done = grp_may_assign(shard, group) && match_members(shard, group, image);
+    if (done) {
+        assign(shard, group, image);
+    } else {
         group->stale = true; /* each tick tries again */
-        cat_unref(image);
-        return false;
     }
-    group->stale = grp_mark_subscribed(group) || group->stale;
-    if (group->stale && broker->groups->assignment.vtable != NULL &&
-        grp_assign(group, assignment_of(broker->groups, group), &err) != STI_OK) {
-        sti_log(broker->host, STI_LOG_ERROR, "group_not_assigned", err.msg,
-                STI_F_STR("group", group->name));
-    }
-    init_offsets(shard, group, image);
     cat_unref(image);
-    return true;
+    return done;
 }
 
 /* ---- time ---------------------------------------------------------------------------------- */
@@ -407,12 +417,13 @@ void grp_evict(struct grp_shard *shard, struct grp_group *group, struct grp_memb
     }
     if (reason != NULL) {
         const struct sti_request request = grp_member_request(member);
-        grp_set_cause(shard->broker, group, &request);
+        grp_set_cause(group, &request);
     }
     if (group->classic != NULL) {
         grp_classic_remove(group, member, sti_now_us(shard->broker->host));
     } else {
         grp_remove_member(group, member);
+        group->shrunk = true;
     }
     if (group->member_count == 0) {
         group->active_ms = sti_now_ms(shard->broker->host);

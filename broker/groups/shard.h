@@ -81,6 +81,12 @@ struct grp_waiting {
     _Atomic bool posted;  /* `task` is posted or running */
 };
 
+/* Work on the strand whose time is charged to a client, like that of matching. */
+struct grp_work {
+    uint64_t began_us, cpu_us; /* began_us is GRP_NEVER if the work is free */
+    char owner[LEDGER_OWNER_SIZE];
+};
+
 struct grp_lags;
 
 struct grp_shard {
@@ -176,14 +182,28 @@ int grp_admit_poll(struct grp_shard *shard, struct grp_group *group, struct sti_
 int grp_admit_join(struct broker *broker, struct grp_group *group, const struct grp_member *member,
                    struct sti_group_classic *call, struct ledger_account *payer,
                    struct sti_err *err);
-/* Check the limits for the SYNC of a leader. @return STI_OK, STI_E_RESOURCE_EXHAUSTED */
-int grp_admit_assignments(const struct grp_group *group, const struct sti_group_classic *call,
-                          struct ledger_account *payer, struct sti_err *err);
+/* Check the limits for the SYNC of a leader.
+ * @return STI_OK, STI_E_RESOURCE_EXHAUSTED, STI_E_THROTTLED */
+int grp_admit_assignments(struct broker *broker, struct grp_group *group,
+                          struct sti_group_classic *call, struct ledger_account *payer,
+                          struct sti_err *err);
 /* True if the owner of a member has time left to match its subscription. Logs it if not. */
 bool grp_may_match(struct broker *broker, const struct grp_group *group,
                    const struct grp_member *member);
 /* Charge the work of matching to the owner of a member. */
 void grp_charge_matching(struct broker *broker, const struct grp_member *member, uint64_t steps);
+/* True if the group is server-driven, and its assignment can take a millisecond or more. */
+bool grp_is_large(const struct grp_group *group);
+/* True if a server-driven group may get a new assignment now. A large one needs time, and one that
+ * has lost a member needs produce quota. Otherwise the timer tries again. */
+bool grp_may_assign(struct grp_shard *shard, struct grp_group *group);
+/* Start to measure work for a group, if it is large. The cause of its rebalance pays. */
+void grp_work_begin(struct broker *broker, const struct grp_group *group, struct grp_work *work);
+/* Start to measure a call, if its client has time left. @return STI_OK, STI_E_THROTTLED */
+int grp_work_admit(struct broker *broker, const struct sti_request *request, const char *group,
+                   struct grp_work *work, uint32_t *retry_after_ms, struct sti_err *err);
+/* Charge the time since either of them, on the same thread. */
+void grp_work_end(struct broker *broker, const struct grp_work *work);
 /* Check that the client has at most GRP_WRITE_MAX bytes in the queue of commits.
  * @return STI_OK, STI_E_THROTTLED, STI_E_UNAVAILABLE */
 int grp_admit_commit(struct grp_shard *shard, struct sti_group_call *call, struct sti_err *err);
@@ -198,9 +218,8 @@ int grp_quota_check(struct broker *broker, const struct sti_request *request,
                     uint32_t *retry_after_ms, struct sti_err *err);
 /* Charge written bytes to the produce quota of the caller. */
 void grp_quota_charge(struct broker *broker, const struct sti_request *request, size_t bytes);
-/* Note whose quota pays for the writes of the group, until its rebalance ends. */
-void grp_set_cause(struct broker *broker, struct grp_group *group,
-                   const struct sti_request *request);
+/* Note who pays for the writes and the time of the group, until its rebalance ends. */
+void grp_set_cause(struct grp_group *group, const struct sti_request *request);
 /* Charge written bytes to the client that has caused the rebalance, if there is one. */
 void grp_charge_cause(struct broker *broker, const struct grp_group *group, size_t bytes);
 /* About the bytes of the record of one offset, without its metadata and owner. */
@@ -246,7 +265,7 @@ void grp_evict_denied(struct grp_shard *shard, struct grp_group *group);
 void grp_shard_loaded(struct grp_shard *shard, int status, const struct sti_err *err);
 /* Update the topics of a group from the cluster metadata, and compute a new assignment if
  * needed. A member is removed if its owner has no room for its topics.
- * @return false if the matches are incomplete (grp_may_match); the assignment then stays */
+ * @return false if that must wait (grp_may_match, grp_may_assign); the assignment then stays */
 bool grp_refresh(struct grp_shard *shard, struct grp_group *group);
 
 /* ---- classic_shard.c ---- */

@@ -5,14 +5,23 @@
  * Writes count against the produce quota. A join or a changed subscription pays for its own record
  * at once, and for the records of the following rebalance as they are written. Heartbeats, leaving
  * and deleting are never refused, so a client over its quota can keep or free what it has.
+ * But the assignment that follows a departure waits while nobody can pay for it.
  */
 #include "broker/groups/shard.h"
 
 #include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
+#include <time.h>
 
-enum { OFFSET_RECORD_BYTES = 64, RETRY_MS = 50 };
+enum {
+    OFFSET_RECORD_BYTES = 64,
+    RETRY_MS = 50,
+    DEBT_MS = 10000, /* a rebalance may overdraw a quota this far, because producers use it up */
+    FREE_US = 1000,  /* shorter work is not charged */
+    STEPS_PER_US = 250,
+    LARGE_STEPS = 1 << 18 /* an assignment of this size can take a millisecond */
+};
 
 /* ---- the produce quota ---------------------------------------------------------------------- */
 
@@ -43,30 +52,71 @@ void grp_quota_charge(struct broker *broker, const struct sti_request *request, 
     }
 }
 
-void grp_set_cause(struct broker *broker, struct grp_group *group,
-                   const struct sti_request *request)
+void grp_set_cause(struct grp_group *group, const struct sti_request *request)
 {
     free(group->cause);
     group->cause = NULL;
-    if (request != NULL && has_quota(broker, request)) {
+    if (request != NULL && request != &brk_internal_request) {
         size_t principal = strlen(request->principal) + 1;
         size_t client_id = strnlen(request->client_id, GRP_NAME_MAX);
-        group->cause = calloc(1, principal + client_id + 1);
+        size_t peer = strnlen(request->peer, GRP_NAME_MAX);
+        group->cause = calloc(1, principal + client_id + peer + 2);
         if (group->cause != NULL) {
             memcpy(group->cause, request->principal, principal);
             memcpy(group->cause + principal, request->client_id, client_id);
+            memcpy(group->cause + principal + client_id + 1, request->peer, peer);
         }
     }
+}
+
+/* A request in the name of the cause, which the group must have. It borrows its strings. */
+static struct sti_request cause_request(const struct grp_group *group)
+{
+    struct sti_request request = brk_internal_request;
+    request.principal = group->cause;
+    request.client_id = request.principal + strlen(request.principal) + 1;
+    request.peer = request.client_id + strlen(request.client_id) + 1;
+    return request;
 }
 
 void grp_charge_cause(struct broker *broker, const struct grp_group *group, size_t bytes)
 {
     if (group->cause != NULL) {
-        struct sti_request request = brk_internal_request;
-        request.principal = group->cause;
-        request.client_id = group->cause + strlen(group->cause) + 1;
+        const struct sti_request request = cause_request(group);
         grp_quota_charge(broker, &request, bytes);
     }
+}
+
+/* True if the client has overdrawn its produce quota by more than DEBT_MS. */
+static bool is_in_debt(struct broker *broker, const struct sti_request *request,
+                       struct quota_refusal *refusal)
+{
+    return has_quota(broker, request) &&
+           !quota_take(&broker->limits->quota, request, QUOTA_PRODUCE_BYTES, 0,
+                       sti_now_us(broker->host), refusal) &&
+           refusal->retry_after_ms > DEBT_MS;
+}
+
+/* Check that somebody can pay for storing a new assignment: the cause of the rebalance, or else the
+ * client of `member`. So a client in debt does not stop the group of others by leaving it.
+ * @return STI_OK, STI_E_THROTTLED */
+static int check_rebalance(struct broker *broker, struct grp_group *group,
+                           const struct sti_request *member, uint32_t *retry_after_ms,
+                           struct sti_err *err)
+{
+    struct quota_refusal refusal;
+    if (group->cause != NULL) {
+        const struct sti_request cause = cause_request(group);
+        if (!is_in_debt(broker, &cause, &refusal)) {
+            return STI_OK;
+        }
+    }
+    if (!is_in_debt(broker, member, &refusal)) {
+        grp_set_cause(group, member);
+        return STI_OK;
+    }
+    *retry_after_ms = refusal.retry_after_ms - DEBT_MS;
+    return brk_quota_refused(broker, member, &refusal, err);
 }
 
 size_t grp_offset_len(const char *group, const char *topic)
@@ -273,7 +323,8 @@ int grp_admit_poll(struct grp_shard *shard, struct grp_group *group, struct sti_
     }
     if (rc == STI_OK) {
         grp_quota_charge(broker, call->request, len);
-        grp_set_cause(broker, group, call->request);
+        group->shrunk = false;
+        grp_set_cause(group, call->request);
     }
     return rc;
 }
@@ -315,54 +366,159 @@ int grp_admit_join(struct broker *broker, struct grp_group *group, const struct 
     if (rc == STI_OK && !follows) {
         rc = grp_quota_check(broker, call->request, &call->retry_after_ms, err);
         if (rc == STI_OK) {
-            grp_set_cause(broker, group, call->request);
+            grp_set_cause(group, call->request);
         }
     }
     return rc;
 }
 
-int grp_admit_assignments(const struct grp_group *group, const struct sti_group_classic *call,
-                          struct ledger_account *payer, struct sti_err *err)
+int grp_admit_assignments(struct broker *broker, struct grp_group *group,
+                          struct sti_group_classic *call, struct ledger_account *payer,
+                          struct sti_err *err)
 {
     size_t len = 0;
     for (uint32_t i = 0; i < call->entry_count; i++) {
         len += call->entries[i]->len;
     }
     int rc = check_record_len(group, len, err);
-    return rc == STI_OK ? grp_check_room(&group->classic->charge, payer, len, err) : rc;
+    if (rc == STI_OK) {
+        rc = grp_check_room(&group->classic->charge, payer, len, err);
+    }
+    return rc == STI_OK ? check_rebalance(broker, group, call->request, &call->retry_after_ms, err)
+                        : rc;
 }
 
-/* ---- the time to match subscriptions -------------------------------------------------------- */
+/* ---- the time to match and to assign -------------------------------------------------------- */
 
-static struct sti_request owner_request(const struct grp_member *member)
+static struct sti_request owner_request(const char *owner)
 {
     struct sti_request request = brk_internal_request;
-    request.principal = grp_owner(&member->charge);
+    request.principal = owner;
     return request;
+}
+
+/* @return how long an owner must wait for more time, in ms; 0 if it has some left */
+static uint32_t time_wait_ms(struct broker *broker, const char *group, const char *owner)
+{
+    const struct sti_request request = owner_request(owner);
+    struct quota_refusal refusal;
+    if (quota_take(&broker->groups->matching, &request, QUOTA_REQUESTS, 0, sti_now_us(broker->host),
+                   &refusal)) {
+        return 0;
+    }
+    if (refusal.should_log) {
+        sti_log(broker->host, STI_LOG_WARN, "group_matching_delayed",
+                "the groups of a client exceed broker.group_match_steps_per_client_per_s: "
+                "their assignments are delayed",
+                STI_F_STR("group", group), STI_F_STR("principal", owner),
+                STI_F_INT("limit", refusal.rate));
+    }
+    return refusal.retry_after_ms;
+}
+
+static void charge_steps(struct broker *broker, const char *owner, uint64_t steps)
+{
+    const struct sti_request request = owner_request(owner);
+    quota_charge(&broker->groups->matching, &request, QUOTA_REQUESTS, steps,
+                 sti_now_us(broker->host));
 }
 
 bool grp_may_match(struct broker *broker, const struct grp_group *group,
                    const struct grp_member *member)
 {
-    const struct sti_request request = owner_request(member);
-    struct quota_refusal refusal;
-    bool may = quota_take(&broker->groups->matching, &request, QUOTA_REQUESTS, 0,
-                          sti_now_us(broker->host), &refusal);
-    if (!may && refusal.should_log) {
-        sti_log(broker->host, STI_LOG_WARN, "group_matching_delayed",
-                "the subscriptions of a client exceed broker.group_match_steps_per_client_per_s: "
-                "the assignments of its groups are delayed",
-                STI_F_STR("group", group->name), STI_F_STR("principal", request.principal),
-                STI_F_INT("limit", refusal.rate));
-    }
-    return may;
+    return time_wait_ms(broker, group->name, grp_owner(&member->charge)) == 0;
 }
 
 void grp_charge_matching(struct broker *broker, const struct grp_member *member, uint64_t steps)
 {
-    const struct sti_request request = owner_request(member);
-    quota_charge(&broker->groups->matching, &request, QUOTA_REQUESTS, steps,
-                 sti_now_us(broker->host));
+    charge_steps(broker, grp_owner(&member->charge), steps);
+}
+
+static uint64_t thread_cpu_us(void)
+{
+    struct timespec ts = {.tv_sec = 0};
+    (void)clock_gettime(CLOCK_THREAD_CPUTIME_ID, &ts);
+    return (uint64_t)ts.tv_sec * 1000000u + (uint64_t)ts.tv_nsec / 1000u;
+}
+
+/* The client that pays for the time of a group with members: its cause, or else a member. */
+static struct sti_request worker_request(const struct grp_group *group)
+{
+    return group->cause != NULL ? cause_request(group) : grp_member_request(group->members[0]);
+}
+
+static void work_begin(struct broker *broker, const struct sti_request *request,
+                       struct grp_work *work)
+{
+    ledger_owner_of(request, work->owner);
+    work->began_us = sti_now_us(broker->host);
+    work->cpu_us = thread_cpu_us();
+}
+
+void grp_work_begin(struct broker *broker, const struct grp_group *group, struct grp_work *work)
+{
+    work->began_us = GRP_NEVER;
+    if (grp_is_large(group)) {
+        const struct sti_request request = worker_request(group);
+        work_begin(broker, &request, work);
+    }
+}
+
+int grp_work_admit(struct broker *broker, const struct sti_request *request, const char *group,
+                   struct grp_work *work, uint32_t *retry_after_ms, struct sti_err *err)
+{
+    work_begin(broker, request, work);
+    *retry_after_ms = time_wait_ms(broker, group, work->owner);
+    return *retry_after_ms == 0
+               ? STI_OK
+               : sti_err_set(err, STI_E_THROTTLED,
+                             "the groups of %.80s exceed broker.group_match_steps_per_client_per_s",
+                             work->owner);
+}
+
+/* CPU time leaves out pauses of the thread. The host's clock keeps simulations deterministic. */
+void grp_work_end(struct broker *broker, const struct grp_work *work)
+{
+    uint64_t now = sti_now_us(broker->host);
+    if (work->began_us != GRP_NEVER && now > work->began_us + FREE_US) {
+        uint64_t cpu_us = thread_cpu_us() - work->cpu_us;
+        charge_steps(broker, work->owner, MIN(cpu_us, now - work->began_us) * STEPS_PER_US);
+    }
+}
+
+bool grp_is_large(const struct grp_group *group)
+{
+    uint64_t partitions = 0;
+    if (group->classic != NULL || group->member_count == 0) {
+        return false;
+    }
+    for (uint32_t t = 0; t < group->topic_count; t++) {
+        partitions += (uint64_t)group->topics[t]->count;
+    }
+    /* Each partition may move, and each move may search the members and their subscriptions. */
+    uint64_t members = group->member_count, topics = group->topic_count;
+    return partitions * (members + topics + members * topics / 16) > LARGE_STEPS;
+}
+
+bool grp_may_assign(struct grp_shard *shard, struct grp_group *group)
+{
+    struct broker *broker = shard->broker;
+    uint32_t wait_ms = 0;
+    if (group->shrunk && group->member_count > 0) {
+        const struct sti_request member = grp_member_request(group->members[0]);
+        struct sti_err err;
+        (void)check_rebalance(broker, group, &member, &wait_ms, &err);
+    }
+    if (wait_ms == 0 && grp_is_large(group)) {
+        const struct sti_request request = worker_request(group);
+        char owner[LEDGER_OWNER_SIZE];
+        ledger_owner_of(&request, owner);
+        wait_ms = time_wait_ms(broker, group->name, owner);
+    }
+    if (wait_ms > 0) {
+        grp_shard_schedule(shard, sti_now_us(broker->host) + wait_ms * UINT64_C(1000));
+    }
+    return wait_ms == 0;
 }
 
 /* ---- queries -------------------------------------------------------------------------------- */

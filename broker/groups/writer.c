@@ -188,8 +188,8 @@ static int write_group(struct grp_shard *shard, struct grp_group *group, int64_t
     if (group->sent_epoch != group->epoch && len > paid) { /* a repeated write is free */
         grp_charge_cause(shard->broker, group, len - paid);
     }
-    if (group->moving == 0) {
-        grp_set_cause(shard->broker, group, NULL);
+    if (group->moving == 0 && !group->stale) {
+        grp_set_cause(group, NULL);
     }
     return rc;
 }
@@ -209,7 +209,9 @@ static int fill_groups(struct grp_shard *shard, int64_t now_ms, struct sti_err *
         if (group->classic != NULL) {
             grp_classic_advance(shard, group);
         }
-        if (group->stale) {
+        if (group->stale && !shard->on_executor && grp_is_large(group)) {
+            grp_shard_schedule(shard, now); /* not on a network thread, and once for many changes */
+        } else if (group->stale) {
             grp_refresh(shard, group);
         }
         if (group->dirty) {
@@ -529,7 +531,10 @@ static void write_done(struct grp_shard *shard)
         next_group = groups->sent_next;
         if (stored) {
             grp_set_stored(groups, groups->sent_epoch);
+            struct grp_work work;
+            grp_work_begin(shard->broker, groups, &work);
             grp_notify(shard, groups);
+            grp_work_end(shard->broker, &work);
             grp_classic_notify(shard, groups);
         }
         if (!stored || groups->moving > 0 || groups->epoch != groups->stored_epoch) {

@@ -2,6 +2,7 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "broker/groups/groups.h"
 #include "group_fixture.h"
 #include "streamit/broker_classic.h"
 
@@ -293,6 +294,35 @@ static void members_of_another_protocol_type_keep_their_offsets(void **state)
     assert_int_equal(committed(fix, 0), 5);
 }
 
+static void the_sync_after_a_departure_needs_quota(void **state)
+{
+    static const struct quota_rule rule = {.principal = "*", .rate = {1000}};
+    static const void *const rules[] = {&rule};
+    struct fixture *fix = *state;
+    struct member a, b;
+    fix->conf.limits.quota.rules = (struct sti_option_rows){.rows = rules, .count = 1};
+    fix_restart(fix);
+    const struct broker *broker = fix->self;
+    for (int shared = 0; shared < 2; shared++) {
+        member_init(&a, "");
+        member_init(&b, "");
+        b.request.principal = shared ? "User:b" : "User:a";
+        form(fix, &a, &b);
+        quota_charge(&broker->limits->quota, &b.request, QUOTA_PRODUCE_BYTES, 30000,
+                     sti_now_us(broker->host));
+        assert_int_equal(call(fix, &b, STI_CLASSIC_LEAVE), STI_OK);
+        assert_int_equal(call(fix, &a, STI_CLASSIC_JOIN), STI_OK);
+        int waits = 0; /* they last longer than the session */
+        for (; call(fix, &a, STI_CLASSIC_SYNC) == STI_E_THROTTLED; waits++) {
+            virtual_host_run(vh, a.call.retry_after_ms * UINT64_C(1000));
+        }
+        assert_int_equal(a.call.status, STI_OK);
+        assert_true(shared ? waits == 0 : waits > 3);
+        assert_int_equal(call(fix, &a, STI_CLASSIC_LEAVE), STI_OK);
+        virtual_host_run(vh, 20 * SECOND_US);
+    }
+}
+
 static void count_warning(void *arg, int32_t node_id, const char *event)
 {
     (void)node_id;
@@ -336,6 +366,7 @@ int main(void)
         TEST(a_cancelled_join_leaves_no_member_without_an_id),
         TEST(an_empty_group_changes_its_kind_and_keeps_its_offsets),
         TEST(members_and_unused_ids_count_against_the_share),
+        TEST(the_sync_after_a_departure_needs_quota),
         TEST(members_of_another_protocol_type_keep_their_offsets),
         TEST_FIRST_LEVEL(a_zero_byte_in_metadata_needs_the_feature_level),
         TEST_FIRST_LEVEL(classic_groups_need_the_feature_level)};

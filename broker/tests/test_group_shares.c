@@ -241,6 +241,54 @@ static void a_client_that_has_used_its_matching_time_delays_only_itself(void **s
     assert_int_equal(group_g(fix)->moving, 0);
 }
 
+static void the_assignment_after_a_departure_needs_quota(void **state)
+{
+    static const struct quota_rule rule = {.principal = "User:eve", .rate = {1000}};
+    static const void *const rules[] = {&rule};
+    struct fixture *fix = *state;
+    struct reader r[2];
+    fix->conf.limits.quota.rules = (struct sti_option_rows){.rows = rules, .count = 1};
+    fix_restart(fix);
+    const struct broker *broker = fix->self;
+    assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
+    assert_int_equal(join_as(fix, &r[0], &eve, "g", "t"), STI_OK);
+    reader_await(fix, &r[0], 1);
+    assert_int_equal(join_as(fix, &r[1], &eve, "g", "t"), STI_OK);
+    quota_charge(&broker->limits->quota, &eve, QUOTA_PRODUCE_BYTES, 20000,
+                 sti_now_us(broker->host));
+    assert_int_equal(run_as(fix, &eve, STI_GROUP_LEAVE, "g", &r[0]), STI_OK);
+    virtual_host_run(vh, 2 * TICK_US);
+    assert_null(group_g(fix)->topics[0]->partitions[0].assignee);
+    reader_await(fix, &r[1], 1);
+}
+
+static void the_assignment_of_a_large_group_needs_time(void **state)
+{
+    enum { PARTITIONS = 70000 };
+    struct fixture *fix = *state;
+    struct reader first, second, other;
+    fix->conf.groups.match_steps_per_client_per_s = 1000000;
+    fix_restart(fix);
+    const struct broker *broker = fix->self;
+    assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
+    assert_int_equal(fix_create(fix, "unread", 1, NULL, NULL), STI_OK);
+    assert_int_equal(join_as(fix, &first, &eve, "g", "t"), STI_OK);
+    reader_await(fix, &first, 1);
+    struct grp_group *group = grp_find(&broker->groups->shards['g' % 2]->groups, "g");
+    struct grp_topic *unread = grp_topic_put(group, "unread", (uint8_t[16]){0}, PARTITIONS, NULL);
+    unread->partitions[0].offset = 0; /* keeps the topic in the group */
+    quota_charge(&broker->groups->matching, &eve, QUOTA_REQUESTS,
+                 4 * (uint64_t)fix->conf.groups.match_steps_per_client_per_s,
+                 sti_now_us(broker->host));
+    assert_int_equal(join_as(fix, &second, &eve, "g", "t"), STI_OK);
+    assert_int_equal(join_as(fix, &other, &bob, "c", "t"), STI_OK);
+    reader_await(fix, &other, 1);
+    virtual_host_run(vh, TICK_US);
+    assert_true(group->stale);
+    virtual_host_run(vh, 2 * TICK_US);
+    assert_false(group->stale);
+}
+
 static void the_queries_of_a_client_are_limited(void **state)
 {
     struct fixture *fix = *state;
@@ -538,6 +586,8 @@ int main(void)
         TEST_FIRST_LEVEL(a_client_at_its_share_adds_nothing_and_can_free_state),
         TEST(new_partitions_do_not_take_a_member_beyond_its_share),
         TEST(one_client_cannot_use_up_the_groups_or_members),
+        TEST(the_assignment_after_a_departure_needs_quota),
+        TEST(the_assignment_of_a_large_group_needs_time),
         TEST(a_join_writes_what_has_changed_and_counts_against_the_quota),
         TEST(a_join_without_room_for_its_topics_does_not_change_the_group),
         TEST(a_throttled_member_keeps_its_session),
