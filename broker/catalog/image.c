@@ -129,18 +129,15 @@ int cat_replica_index(const struct cat_partition *partition, int32_t node)
 
 /* ---- pages ---------------------------------------------------------------------------------- */
 
-/* It differs from run to run, so topics are listed by the pages of their IDs. */
+/* The two hashes differ from run to run, so topics are listed by other pages. */
 static uint32_t hash_name(const char *name)
 {
     return (uint32_t)siphash_slot(0, name, strlen(name));
 }
 
-/* The first four bytes of an ID are random; the version bits of the UUID come later. */
 static uint32_t hash_id(const uint8_t id[16])
 {
-    uint32_t hash;
-    memcpy(&hash, id, sizeof hash);
-    return hash;
+    return (uint32_t)siphash_slot(0, id, 16);
 }
 
 /* Schedule a block to be freed with the last older image, whose readers may still use it. */
@@ -210,7 +207,8 @@ static void free_topics(struct cat_page *page)
 static void free_all(struct cat_image *image)
 {
     for (int i = 0; i < CAT_PAGES; i++) {
-        free_topics(image->by_id[i]);
+        free_topics(image->listed[i]);
+        free(image->by_id[i]);
         free(image->by_name[i]);
     }
     free_topics(image->deleted);
@@ -291,7 +289,7 @@ const struct cat_topic *cat_find_id(const struct cat_image *image, const uint8_t
 const struct cat_topic *cat_next(const struct cat_image *image, struct cat_cursor *at)
 {
     for (; at->page < CAT_PAGES; at->page++, at->slot = 0) {
-        const struct cat_page *page = image->by_id[at->page];
+        const struct cat_page *page = image->listed[at->page];
         if (page != NULL && at->slot < page->count) {
             return page->slots[at->slot++].topic;
         }
@@ -350,20 +348,20 @@ void cat_diff(const struct cat_image *before, const struct cat_image *after,
               void *ctx)
 {
     for (int i = 0; before != NULL && i < CAT_PAGES; i++) {
-        const struct cat_page *page = before->by_id[i];
-        for (uint32_t k = 0; page != after->by_id[i] && page != NULL && k < page->count; k++) {
-            if (!is_near(after->by_id[i], k, page->slots[k].topic) &&
+        const struct cat_page *page = before->listed[i];
+        for (uint32_t k = 0; page != after->listed[i] && page != NULL && k < page->count; k++) {
+            if (!is_near(after->listed[i], k, page->slots[k].topic) &&
                 cat_find_id(after, page->slots[k].topic->id) == NULL) {
                 changed(ctx, page->slots[k].topic, NULL);
             }
         }
     }
     for (int i = 0; i < CAT_PAGES; i++) {
-        const struct cat_page *page = after->by_id[i];
-        bool same = before != NULL && page == before->by_id[i];
+        const struct cat_page *page = after->listed[i];
+        bool same = before != NULL && page == before->listed[i];
         for (uint32_t k = 0; !same && page != NULL && k < page->count; k++) {
             const struct cat_topic *topic = page->slots[k].topic;
-            if (before != NULL && is_near(before->by_id[i], k, topic)) {
+            if (before != NULL && is_near(before->listed[i], k, topic)) {
                 continue;
             }
             const struct cat_topic *old = before == NULL ? NULL : cat_find_id(before, topic->id);
@@ -396,6 +394,7 @@ struct cat_image *cat_image_copy(const struct cat_image *from, uint64_t index)
         image->base = from;
         memcpy(image->by_name, from->by_name, sizeof image->by_name);
         memcpy(image->by_id, from->by_id, sizeof image->by_id);
+        memcpy(image->listed, from->listed, sizeof image->listed);
         image->deleted = from->deleted;
         image->term = from->term;
         image->recovered = from->recovered;
@@ -494,7 +493,8 @@ bool cat_image_put(struct cat_image *image, const struct cat_topic *old,
     }
     retire(image, old);
     return page_put(image, &image->by_name[name % CAT_PAGES], name, old, topic) &&
-           page_put(image, &image->by_id[id % CAT_PAGES], id, old, topic);
+           page_put(image, &image->by_id[id % CAT_PAGES], id, old, topic) &&
+           page_put(image, &image->listed[any->id[0] % CAT_PAGES], 0, old, topic);
 }
 
 bool cat_image_defaults(struct cat_image *image, const struct cat_topic *value)

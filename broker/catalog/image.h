@@ -161,7 +161,9 @@ struct cat_image {
      * none. */
     const struct cat_topic *defaults;
     const struct cat_access *access; /* NULL if there never were any entries */
-    struct cat_page *by_name[CAT_PAGES], *by_id[CAT_PAGES];
+    /* Each topic is in all three. A client may choose names and IDs, so searches use secret hashes.
+     * `listed` has an order that is the same on every node. */
+    struct cat_page *by_name[CAT_PAGES], *by_id[CAT_PAGES], *listed[CAT_PAGES];
     /* The last CAT_DELETED_MAX deleted topics, oldest first. A node that was down uses them to
      * delete its files. It reports and keeps the files of older deleted topics. */
     struct cat_page *deleted;

@@ -718,6 +718,24 @@ static void test_many(void **state)
     }
 }
 
+/* A client may choose IDs that differ only at their end. A search still compares few of them. */
+static void test_chosen_ids(void **state)
+{
+    enum { MANY = 200 };
+    struct machine *m = *state;
+    struct sti_err err;
+    char name[16];
+    for (int i = 0; i < MANY; i++) {
+        const uint8_t id[16] = {1, [15] = (uint8_t)i};
+        snprintf(name, sizeof name, "c%d", i);
+        assert_int_equal(create(m, name, id, 1, &err), STI_OK);
+        assert_string_equal(cat_find_id(m->image, id)->name, name);
+    }
+    for (int i = 0; i < CAT_PAGES; i++) {
+        assert_true(m->image->by_id[i] == NULL || m->image->by_id[i]->count < MANY / 4);
+    }
+}
+
 /* Looks at topics as long as there are any, and sees each image as a whole. */
 static void *look(void *arg)
 {
@@ -814,6 +832,7 @@ int main(void)
         TEST(defaults),
         TEST(snapshot_of_isr),
         TEST(many),
+        TEST(chosen_ids),
         TEST(readers),
         TEST(damaged_snapshots),
         TEST(damaged_commands),
