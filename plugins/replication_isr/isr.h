@@ -22,6 +22,7 @@
 
 enum {
     ISR_LAG_TICKS = 8, /* lag checks in replica_lag_max_ms */
+    ISR_QUEUES = 256,  /* queues of a responder; the hash of a topic's ID selects one */
     /* The bytes of a response that are not available for records. */
     ISR_HEADROOM = 4096 + ISR_ROWS_MAX * sizeof(struct isr_row)
 };
@@ -71,8 +72,8 @@ struct isr_replica {
     int64_t log_start;       /* INT64_MAX: an older version, which does not report it */
     uint64_t piece_position; /* the bytes of the batch at written_end that were sent in pieces */
     int64_t lag_target;      /* a past end of this log that it has not reached; -1: none */
-    struct list_node link;   /* responder->mu: in `updates` or `watermarks` */
-    bool urgent;             /* responder->mu: it is in `updates` */
+    struct list_node link;   /* responder->mu: in one of `queues`, or in `watermarks` */
+    bool urgent;             /* responder->mu: it is in one of `queues` */
 };
 
 /* A proposed change of the ISR. */
@@ -88,6 +89,7 @@ struct isr_partition {
     struct isr_partition *chain; /* isr->mu: the next partition in the hash bucket */
     struct list_node watch;      /* isr->mu: in isr->watched */
     uint8_t topic_id[16];
+    uint32_t topic_hash;
     int32_t index;
 
     pthread_mutex_t mu;
@@ -172,10 +174,22 @@ struct isr_fetcher {
     uint64_t session;
     struct list members, changed, retry, after_fetch;
     struct isr_call records, state;
-    struct sti_task send_task;
+    struct list backlog;        /* jobs that backlog_task starts */
+    atomic_bool backlog_posted; /* backlog_task is posted or runs; changed under `mu` */
+    /* Only the thread that has set `processing` uses the next three. */
+    uint32_t jobs;       /* the jobs of the current response */
+    uint32_t last_topic; /* the topic_hash of the last job */
+    uint64_t same_topic; /* the jobs of that topic since the last one of another topic */
+    struct sti_task send_task, backlog_task;
     struct sti_timer throttle_timer, retry_timer;
     bool throttle_armed, retry_armed;
     uint64_t retry_us, retried_us;
+};
+
+/* The replicas of one topic, or of a few, that have urgent updates for a follower. */
+struct isr_queue {
+    struct list replicas;
+    struct list_node turn; /* in `updates` of the responder, unless `replicas` is empty */
 };
 
 /* This node as a leader of another node, on one lane. */
@@ -185,7 +199,8 @@ struct isr_responder {
     _Atomic uint64_t session;          /* increases with each new session */
     uint64_t number;                   /* the follower's number for the session */
     uint64_t incarnation;              /* the follower's process */
-    struct list updates, watermarks;   /* replicas with urgent updates, and with others */
+    struct list updates;               /* the queues that are not empty; they take turns */
+    struct list watermarks;            /* replicas whose updates are not urgent */
     struct sti_peer_incoming *waiting; /* the parked fetch, answered by deadline_us */
     uint64_t deadline_us;
     bool responding, posted, armed;
@@ -194,6 +209,7 @@ struct isr_responder {
     struct isr_response *response;
     struct sti_task task;
     struct sti_timer timer;
+    struct isr_queue queues[ISR_QUEUES];
 };
 
 /* Another node of the cluster. It lives as long as the instance. */
@@ -309,7 +325,7 @@ void isr_handle_request(void *ctx, struct sti_peer_incoming *incoming);
 void isr_responder_stop(struct isr_responder *responder);
 enum isr_update { ISR_WATERMARK, ISR_RECORDS, ISR_FIRST };
 /* Include a replica in the next response. ISR_WATERMARK does not cause a response, ISR_RECORDS
- * does, and ISR_FIRST also puts the replica at the front of the queue.
+ * does, and ISR_FIRST also makes it the next replica to be served.
  * @param deferred  may be NULL while the responder is building a response
  * @locks part->mu held */
 void isr_queue_update(struct isr_replica *replica, enum isr_update what,

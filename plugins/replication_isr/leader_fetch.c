@@ -2,7 +2,8 @@
  *
  * A fetch is parked until there are records for the follower, at most for fetch_wait_ms. Replicas
  * with pending updates are queued, so an idle partition costs nothing. An entry in `updates` causes
- * a response; an entry in `watermarks` is only added to the next one.
+ * a response; an entry in `watermarks` is only added to the next one. Topics take turns in
+ * `updates`, so a partition does not wait for the backlog of a topic with many partitions.
  *
  * A responder builds one response at a time. It takes replicas from the queues, reads the log for
  * those that want records, and adds their rows until the response is full. A read may complete
@@ -17,11 +18,18 @@
 
 #include "isr.h"
 
-enum { INLINE_ROWS_MAX = 16 };
+enum {
+    INLINE_ROWS_MAX = 16,
+    /* A response with several topics ends when it has this many rows, and has taken this long. */
+    MIXED_ROWS = 64,
+    MIXED_US = 1000
+};
 
 struct isr_response {
     struct isr_responder *responder;
     bool is_inline; /* the current thread must not block */
+    bool is_mixed;  /* it has rows of several topics */
+    uint64_t begun_us;
     struct sti_peer_incoming *incoming;
     struct isr_replica *replica; /* the replica that is being read; holds its partition */
     struct sti_replica_read read;
@@ -43,19 +51,42 @@ static void response_send(struct isr_response *resp);
 
 /* ---- pending updates ------------------------------------------------------------------------- */
 
+static struct isr_queue *queue_of(struct isr_responder *responder, const struct isr_replica *r)
+{
+    return &responder->queues[r->part->topic_hash % ISR_QUEUES];
+}
+
+/* Remove a replica from its list, if it is in one. @locks responder->mu held */
+static void dequeue(struct isr_responder *responder, struct isr_replica *r)
+{
+    STI_ASSERT_LOCKED(&responder->mu);
+    struct isr_queue *queue = queue_of(responder, r);
+    list_remove(&r->link);
+    if (r->urgent && list_is_empty(&queue->replicas)) {
+        list_remove(&queue->turn);
+    }
+    r->urgent = false;
+}
+
 void isr_queue_update(struct isr_replica *r, enum isr_update what, struct isr_deferred *deferred)
 {
     STI_ASSERT_LOCKED(&r->part->mu);
     struct isr_responder *responder = r->responder;
+    struct isr_queue *queue = queue_of(responder, r);
     if (atomic_load(&r->part->closed)) {
         return;
     }
     pthread_mutex_lock(&responder->mu);
     if (what == ISR_FIRST) {
         list_remove(&r->link);
-        list_push_front(&responder->updates, &r->link);
+        list_push_front(&queue->replicas, &r->link);
+        list_remove(&queue->turn);
+        list_push_front(&responder->updates, &queue->turn);
     } else if (what == ISR_RECORDS && !r->urgent) {
-        isr_move_to(&responder->updates, &r->link);
+        isr_move_to(&queue->replicas, &r->link);
+        if (!list_is_linked(&queue->turn)) {
+            list_push_back(&responder->updates, &queue->turn);
+        }
     } else if (!list_is_linked(&r->link)) {
         isr_move_to(&responder->watermarks, &r->link);
     }
@@ -74,8 +105,7 @@ void isr_cancel_update(struct isr_replica *r)
     STI_ASSERT_LOCKED(&r->part->mu);
     struct isr_responder *responder = r->responder;
     pthread_mutex_lock(&responder->mu);
-    list_remove(&r->link);
-    r->urgent = false;
+    dequeue(responder, r);
     pthread_mutex_unlock(&responder->mu);
 }
 
@@ -83,11 +113,15 @@ void isr_cancel_update(struct isr_replica *r)
 static struct isr_replica *pop_update(struct isr_responder *responder)
 {
     pthread_mutex_lock(&responder->mu);
-    struct list *list =
-        !list_is_empty(&responder->updates) ? &responder->updates : &responder->watermarks;
-    struct isr_replica *r = LIST_OBJECT(list_pop_front(list), struct isr_replica, link);
+    struct isr_queue *queue = LIST_OBJECT(list_first(&responder->updates), struct isr_queue, turn);
+    struct list *list = &responder->watermarks;
+    if (queue != NULL) {
+        isr_move_to(&responder->updates, &queue->turn);
+        list = &queue->replicas;
+    }
+    struct isr_replica *r = LIST_OBJECT(list_first(list), struct isr_replica, link);
     if (r != NULL) {
-        r->urgent = false;
+        dequeue(responder, r);
         (void)atomic_fetch_add(&r->part->refs, 1);
     }
     pthread_mutex_unlock(&responder->mu);
@@ -116,6 +150,8 @@ static struct isr_row *row_add(struct isr_response *resp, const struct isr_parti
     STI_ASSERT(resp->head.count < ISR_ROWS_MAX);
     struct isr_row *row = &resp->rows[resp->head.count++];
     row_init(row, part->topic_id, part->index, part->leader_epoch, request_id, status);
+    resp->is_mixed =
+        resp->is_mixed || memcmp(row->topic_id, resp->rows[0].topic_id, sizeof row->topic_id) != 0;
     row->high_watermark = part->high_watermark;
     row->log_start = part->log_start;
     return row;
@@ -123,7 +159,9 @@ static struct isr_row *row_add(struct isr_response *resp, const struct isr_parti
 
 static bool is_full(const struct isr_response *resp)
 {
-    return resp->bytes >= resp->fetch_bytes || resp->slice_count + 1 >= STI_PEER_SLICE_MAX;
+    return resp->bytes >= resp->fetch_bytes || resp->slice_count + 1 >= STI_PEER_SLICE_MAX ||
+           (resp->is_mixed && resp->head.count >= MIXED_ROWS &&
+            sti_now_us(resp->responder->node->isr->host) > resp->begun_us + MIXED_US);
 }
 
 static void read_done(struct sti_replica_read *op, int status, const struct sti_err *err)
@@ -385,6 +423,8 @@ static void response_begin(struct isr_responder *responder, bool due, bool is_in
         resp->bytes_max = atomic_load(&responder->node->response_bytes_max);
         resp->fetch_bytes = MIN((uint64_t)responder->node->isr->conf->fetch_bytes, resp->bytes_max);
         resp->is_inline = is_inline;
+        resp->is_mixed = false;
+        resp->begun_us = sti_now_us(responder->node->isr->host);
         responder->waiting = NULL;
         responder->responding = true;
         (void)atomic_fetch_add(&responder->node->isr->tasks, 1);

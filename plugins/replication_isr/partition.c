@@ -9,6 +9,8 @@
 #include <string.h>
 
 #include "isr.h"
+#include "lib/base/hash.h"
+#include "lib/base/siphash.h"
 
 enum { TABLE_MIN = 64 };
 
@@ -19,11 +21,10 @@ static struct isr_partition *partition_of(struct sti_replication_partition *opaq
 
 /* ---- the table ------------------------------------------------------------------------------ */
 
+/* The hash is secret, because a client may choose the ID of its topic. */
 static size_t hash(const uint8_t topic_id[16], int32_t index)
 {
-    uint64_t id;
-    memcpy(&id, topic_id, sizeof id);
-    return (size_t)((id ^ (uint64_t)(uint32_t)index) * UINT64_C(0x9e3779b97f4a7c15) >> 24);
+    return (size_t)siphash_slot(0, topic_id, 16) + (uint32_t)index;
 }
 
 /* Double the table. If memory runs out, the chains just get longer. @locks isr->mu held */
@@ -146,6 +147,7 @@ int isr_open(void *self, const struct sti_replication_open *args,
         part->leader_epoch = part->partition_epoch = -1;
         part->generation = part->early_generation = args->role->generation - 1;
         memcpy(part->topic_id, args->topic_id, sizeof part->topic_id);
+        part->topic_hash = hash32_bytes(HASH32_INIT, part->topic_id, sizeof part->topic_id);
         memcpy(part->topic, args->topic, topic_len);
         atomic_init(&part->refs, 1);
         pthread_mutex_init(&part->mu, NULL);

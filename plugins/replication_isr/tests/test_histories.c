@@ -80,6 +80,7 @@ static void history(void)
     struct world *w = world_new(&(struct world_conf){.seed = seed,
                                                      .nodes = NODES,
                                                      .partitions = PARTITIONS,
+                                                     .second_topic = PARTITIONS - 1,
                                                      .min_insync = seed % 3 == 0 ? 1 : 2,
                                                      .durable = seed % 2 == 0,
                                                      .unsteady = seed % 5 != 0,

@@ -86,6 +86,60 @@ static void test_small_answers(void **state)
     finish(w);
 }
 
+/* Append a record to each of the first `count` partitions that node 0 leads. */
+static void produce_wide(struct world *w, int count)
+{
+    for (int i = 0; i < count; i += 3) {
+        assert_true(world_produce(w, 0, i, 1) > 0);
+    }
+}
+
+/* Reading or appending the records of one topic takes 100 ms. Another topic waits for few of them,
+ * both if its record is in the same response and if it comes later. */
+static void check_turns(long read_us, long append_us)
+{
+    enum { WIDE = 3000 };
+    struct world *w = start_with((struct world_conf){
+        .partitions = WIDE + 1, .second_topic = WIDE, .read_us = read_us, .append_us = append_us});
+    world_run(w, SECOND);
+    produce_wide(w, WIDE);
+    for (int round = 1; round <= 3; round++) {
+        assert_int_equal(world_produce(w, 0, WIDE, 1), round);
+        world_run(w, 20 * MS);
+        assert_int_equal(committed(w, WIDE), round);
+    }
+    assert_int_equal(committed(w, WIDE - 3), 0);
+    world_run(w, 100 * MS); /* no position waits for the end of a parked fetch */
+    assert_int_equal(committed(w, WIDE - 3), 1);
+    finish(w);
+}
+
+static void test_topics_take_turns(void **state)
+{
+    (void)state;
+    check_turns(100, 0);
+    check_turns(0, 100);
+}
+
+/* Without a competitor, a follower appends a whole response before it sends the next message. */
+static void test_one_topic_takes_no_turns(void **state)
+{
+    (void)state;
+    enum { WIDE = 3000 };
+    struct world *w = start_with((struct world_conf){.partitions = WIDE, .append_us = 100});
+    for (int round = 0; round < 18; round++) { /* until ALONE_JOBS is reached */
+        produce_wide(w, WIDE);
+        world_run(w, 200 * MS);
+    }
+    produce_wide(w, WIDE);
+    world_run(w, 20 * MS);
+    uint64_t before = world_messages(w);
+    world_run(w, 50 * MS);
+    assert_int_equal(committed(w, 3 * 32), 18);
+    assert_true(world_messages(w) - before <= 8); /* the idle fetches of the other leaders */
+    finish(w);
+}
+
 /* What an idle cluster sends does not depend on how many partitions it has. */
 static void test_idle_costs_nothing(void **state)
 {
@@ -523,6 +577,8 @@ int main(void)
         cmocka_unit_test(test_records_flow),
         cmocka_unit_test(test_durable_ends),
         cmocka_unit_test(test_small_answers),
+        cmocka_unit_test(test_topics_take_turns),
+        cmocka_unit_test(test_one_topic_takes_no_turns),
         cmocka_unit_test(test_idle_costs_nothing),
         cmocka_unit_test(test_a_follower_lags),
         cmocka_unit_test(test_too_few_replicas),

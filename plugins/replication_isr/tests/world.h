@@ -25,8 +25,11 @@ enum {
 struct world_conf {
     uint64_t seed;
     int nodes, partitions, min_insync;
-    bool durable;  /* flush.policy=commit */
-    bool unsteady; /* proposals are lost, delayed, or have an unknown outcome */
+    int second_topic; /* the partitions from this one on belong to another topic; 0: none does */
+    long read_us;     /* a leader's read blocks its caller for this long */
+    long append_us;   /* a follower's append blocks its caller for this long */
+    bool durable;     /* flush.policy=commit */
+    bool unsteady;    /* proposals are lost, delayed, or have an unknown outcome */
     uint32_t lost_per_million;
     const char *const *options; /* of replication_isr: key, value, ..., NULL */
 };

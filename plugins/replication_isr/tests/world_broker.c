@@ -1,4 +1,6 @@
 /* world_broker.c -- the fake broker: logs in memory, and the operations that the plugin calls. */
+#include <time.h>
+
 #include "world_internal.h"
 
 static const uint64_t magic = UINT64_C(0x1c0ffee12345678f);
@@ -227,9 +229,17 @@ static void read_run(struct sti_task *task)
     op->done(op, rc, NULL);
 }
 
+static void block_for(long us)
+{
+    if (us > 0) {
+        (void)nanosleep(&(struct timespec){.tv_nsec = us * 1000}, NULL);
+    }
+}
+
 static int on_read(void *ctx, struct sti_replica_read *op)
 {
     struct replica *r = ctx;
+    block_for(r->process->world->conf.read_us);
     assert_non_null(r->repl);
     if (world_random(r->process->world, 4) == 0) { /* it has to wait for the disk */
         job_post(r, read_run, (struct job){.read = op});
@@ -315,6 +325,7 @@ static void append_run(struct sti_task *task)
 static int on_append(void *ctx, struct sti_replica_append *op)
 {
     struct replica *r = ctx;
+    block_for(r->process->world->conf.append_us);
     int rc = check_follows(r, op->leader_epoch);
     assert_non_null(r->repl);
     if (rc == STI_OK) {
@@ -442,10 +453,11 @@ static void role_run(struct sti_task *task)
         broker_report_role(r);
         return;
     }
+    bool second = w->conf.second_topic > 0 && r->partition >= w->conf.second_topic;
     struct sti_replication_open open = {.struct_size = sizeof open,
                                         .partition = r->partition,
                                         .topic = "t",
-                                        .topic_id = {1, 2, 3},
+                                        .topic_id = {1, 2, second ? 4 : 3},
                                         .ops = &ops,
                                         .ctx = r,
                                         .role = role};
