@@ -20,7 +20,7 @@ LAYOUT_VALUE(STI_CONFIG_NODE, 1);
 LAYOUT_VALUE(STI_CONFIG_TOPIC, 2);
 LAYOUT_VALUE(STI_CONFIG_CLUSTER, 3);
 LAYOUT_VALUE(STI_BROKER_MAJOR, 0);
-LAYOUT_VALUE(STI_BROKER_MINOR, 15);
+LAYOUT_VALUE(STI_BROKER_MINOR, 16);
 LAYOUT_VALUE(STI_TOPIC_NAME_MAX, 249);
 LAYOUT_VALUE(STI_FETCH_SLICES_MAX, 16);
 LAYOUT_VALUE(STI_FETCH_MEMORY, 1);
@@ -80,7 +80,7 @@ LAYOUT_FIELD(sti_produce, replicas_synced_min, 36, 4);
 LAYOUT_FIELD(sti_produce, done, 40, 8);
 LAYOUT_FIELD(sti_produce, user, 48, 8);
 
-LAYOUT_SIZE(sti_fetch_row, 1024);
+LAYOUT_SIZE(sti_fetch_row, 1032);
 LAYOUT_FIELD(sti_fetch_row, struct_size, 0, 4);
 LAYOUT_FIELD(sti_fetch_row, partition, 4, 4);
 LAYOUT_FIELD(sti_fetch_row, topic, 8, 8);
@@ -104,8 +104,9 @@ LAYOUT_FIELD(sti_fetch_row, diverging_offset, 1000, 8);
 LAYOUT_FIELD(sti_fetch_row, diverging_epoch, 1008, 4);
 LAYOUT_FIELD(sti_fetch_row, next_last_epoch, 1012, 4);
 LAYOUT_FIELD(sti_fetch_row, next_offset, 1016, 8);
+LAYOUT_FIELD(sti_fetch_row, state, 1024, 8);
 
-LAYOUT_SIZE(sti_fetch, 80);
+LAYOUT_SIZE(sti_fetch, 88);
 LAYOUT_FIELD(sti_fetch, struct_size, 0, 4);
 LAYOUT_FIELD(sti_fetch, flags, 4, 4);
 LAYOUT_FIELD(sti_fetch, request, 8, 8);
@@ -119,6 +120,8 @@ LAYOUT_FIELD(sti_fetch, reserved, 44, 4);
 LAYOUT_FIELD(sti_fetch, done, 48, 8);
 LAYOUT_FIELD(sti_fetch, user, 56, 8);
 LAYOUT_FIELD(sti_fetch, state, 64, 16);
+LAYOUT_FIELD(sti_fetch, watch, 80, 8);
+LAYOUT_VALUE(STI_WATCH_ROW_COST, 192);
 
 LAYOUT_SIZE(sti_list_offsets_row, 336);
 LAYOUT_FIELD(sti_list_offsets_row, struct_size, 0, 4);
@@ -476,7 +479,7 @@ LAYOUT_FIELD(sti_group_call, user, 360, 8);
 LAYOUT_FIELD(sti_group_call, state, 368, 32);
 LAYOUT_FIELD(sti_group_call, instance_id, 400, 8);
 
-LAYOUT_SIZE(sti_broker, 272);
+LAYOUT_SIZE(sti_broker, 304);
 LAYOUT_FIELD(sti_broker, iface, 0, 24);
 LAYOUT_FIELD(sti_broker, produce, 24, 8);
 LAYOUT_FIELD(sti_broker, fetch, 32, 8);
@@ -509,6 +512,10 @@ LAYOUT_FIELD(sti_broker, group_classic, 240, 8);
 LAYOUT_FIELD(sti_broker, group_classic_cancel, 248, 8);
 LAYOUT_FIELD(sti_broker, describe_settings, 256, 8);
 LAYOUT_FIELD(sti_broker, describe_options, 264, 8);
+LAYOUT_FIELD(sti_broker, watch_open, 272, 8);
+LAYOUT_FIELD(sti_broker, watch_update, 280, 8);
+LAYOUT_FIELD(sti_broker, watch_remove, 288, 8);
+LAYOUT_FIELD(sti_broker, watch_close, 296, 8);
 
 LAYOUT_SIZE(sti_login, 1112);
 LAYOUT_FIELD(sti_login, struct_size, 0, 4);

@@ -50,6 +50,7 @@
 #define STREAMIT_BROKER_H
 
 #include "streamit/auth.h"
+#include "streamit/broker_groups.h"
 #include "streamit/broker_topology.h"
 #include "streamit/plugin.h"
 #include "streamit/request.h"
@@ -61,7 +62,7 @@ extern "C" {
 
 #define STI_BROKER_ID    "streamit.broker"
 #define STI_BROKER_MAJOR 0
-#define STI_BROKER_MINOR 15
+#define STI_BROKER_MINOR 16
 
 #define STI_TOPIC_NAME_MAX 249u
 
@@ -207,7 +208,28 @@ struct sti_fetch_row {
                                 next fetch; -1 without slices */
     int64_t next_offset;     /* the offset after that batch: the `offset` of the next fetch. Without
                                 slices it is `offset` */
+    /* since 0.16 */
+    void *state; /* for the broker, while the row is in a watch; NULL before it is added */
 };
+
+/* Since 0.16. A set of rows that the broker keeps from one fetch to the next. A fetch with a watch
+ * reads and returns only rows with news, so its cost does not depend on the size of the set.
+ *
+ * A row has news if it was added or updated, if its offset is not the end of the readable records,
+ * if its last result was an error, or if the high watermark, log start, leader or state of its
+ * partition has changed. A fetch may also return rows without news. Permissions are checked
+ * whenever a row is read. The other rows are checked when a fetch begins or wakes, at most once a
+ * second.
+ *
+ * Rows take turns: the first one that returned records, and each updated one, moves to the end.
+ *
+ * A watch has one user at a time. Between `fetch` and its `done`, no other call may use the watch,
+ * and its rows belong to the broker. At other times the caller may change the inputs of a row. It
+ * must release the slices before the next fetch. The caller limits the number of rows, and charges
+ * STI_WATCH_ROW_COST bytes for each to its client. */
+struct sti_watch;
+
+#define STI_WATCH_ROW_COST 192u
 
 struct sti_fetch {
     uint32_t struct_size;
@@ -223,6 +245,10 @@ struct sti_fetch {
     void (*done)(struct sti_fetch *call);
     void *user;     /* for the caller */
     void *state[2]; /* for the broker; zero before the call */
+    /* Since 0.16. NULL, or a watch with at least one row. `rows` and `row_count` are then results:
+     * the rows that were read, possibly none. The array is valid until a row is added to the watch,
+     * or until its next fetch or its close. */
+    struct sti_watch *watch;
 };
 
 #define STI_FETCH_MEMORY 0x1u /* the transport needs bytes in memory, not file ranges */
@@ -515,210 +541,6 @@ struct sti_cluster_change {
     uint32_t reserved;
 };
 
-/* ---- consumer groups */
-
-/* A partition in a call about a group. */
-struct sti_group_row {
-    uint32_t struct_size;
-    int32_t partition;
-    const char *topic;
-    uint8_t topic_id[16]; /* all zero: the topic that has this name now */
-    int64_t offset;       /* the committed offset: the next record to read; -1: none */
-    int32_t last_epoch;   /* leader epoch of the record before it, see struct sti_fetch_row; -1: not
-                             known */
-    int32_t status;       /* result */
-    const char *metadata; /* the consumer's text for this offset; NULL: none */
-    const char *message;  /* result: the error message, or NULL */
-    /* results of a description */
-    const char *member_id; /* the member that reads the partition; NULL: none */
-    int64_t end;           /* high watermark; -1: not known */
-    int64_t lag_ms; /* age of the first record that is not committed, by its timestamp; 0: there
-                       is none; -1: not known */
-    int64_t start;  /* since 0.13: the log start offset; records before it are no lag */
-    int32_t read_status; /* since 0.14: the `status` with which the member lists it as owned */
-    /* Since 0.15: the bytes of `metadata`, which may be any with STI_GROUP_KAFKA. 0: it ends at its
-     * first zero byte. In a result, a zero byte always follows it. */
-    uint32_t metadata_len;
-    /* Since 0.15, in a description: the member that reads the partition, and the one that will.
-     * Each is an index into sti_group_info.members, or -1. */
-    int32_t member_index, target_index;
-};
-
-/* Where a group begins to read. */
-struct sti_group_start {
-    int64_t timestamp_ms; /* STI_OFFSET_*, or a time: the first record at or after it */
-    int64_t offset;       /* -1, or this offset instead */
-};
-
-#define STI_MEMBER_LEAVES (-1) /* member_epoch: the member leaves the group */
-#define STI_MEMBER_PAUSES (-2) /* member_epoch: a static member stops, and keeps its partitions */
-
-/* Since 0.15: makes a poll a heartbeat of Kafka's KIP-848. It differs from other polls:
- * - It waits only until its changes are stored. The member calls again after `interval_ms`.
- * - The member may choose its id. It joins with member_epoch 0; see also STI_MEMBER_*.
- * - `topics` and `owned` with NULL, and rebalance_timeout_ms 0, mean "unchanged". `topics` has no
- *   patterns. The rows of `owned` need only topic_id and partition.
- * - The member needs DESCRIBE for its topics, and finds its own start offsets.
- * - A closed connection does not shorten its session.
- * - While the group is being loaded, leader_hint is this node.
- * More statuses: UNKNOWN_EPOCH (the member never had that epoch, or has paused); IN_USE (a member
- * that has not paused has the instance id); NOT_FOUND (no such assignor); CONFIG (`regex` is not
- * valid, or too slow); PRECONDITION (no such group, or it is of another kind). */
-struct sti_group_heartbeat {
-    uint32_t struct_size;
-    uint32_t interval_ms; /* result */
-    /* NULL means "unchanged" in each of these, and "" means "none". */
-    const char *regex;    /* also subscribe to the topics whose whole name matches */
-    const char *assignor; /* "uniform" or "range" */
-    const char *rack;     /* only shown in descriptions */
-    bool topic_denied;    /* result: PERMISSION_DENIED is about a topic, not the group */
-};
-
-/* A member of a group polls for its assignment. The first call joins the group. The member calls
- * again right after each response; this is its heartbeat. A call waits for a change, at most for a
- * third of the session timeout. The caller keeps the struct valid until `done`.
- *
- * `assigned` lists all partitions that the member may read from then on. If a partition is no
- * longer listed, the member stops reading it, commits its offset, and leaves it out of `owned` in
- * the next call. Only then does another member get the partition. Since 0.14, the `status` of a row
- * in `owned` says why the member cannot read that partition. */
-struct sti_group_poll {
-    uint32_t struct_size;
-    int32_t member_epoch; /* from the last response; 0 to join */
-    const struct sti_request *request;
-    const char *group;
-    const char *member_id; /* from the last response; "" to join */
-    /* A static member keeps its partitions across a restart. "": the member is not static. */
-    const char *instance_id;
-    const char *const *topics;                /* names, or patterns with * and ? */
-    const struct sti_group_row *const *owned; /* the partitions that the member still reads */
-    uint32_t topic_count, owned_count;
-    uint32_t session_timeout_ms;   /* 0: the broker's default */
-    uint32_t rebalance_timeout_ms; /* time to stop reading and commit; 0: the broker's default */
-    struct sti_group_start start;  /* for topics that the group has not subscribed to before */
-    /* results; pointers are valid while `done` runs */
-    int32_t status;
-    int32_t epoch;                               /* the next member_epoch */
-    const char *member;                          /* the next member_id */
-    const struct sti_group_row *const *assigned; /* each with the offset to begin at */
-    uint32_t assigned_count;
-    bool unchanged;      /* the assignment is the same as before; `assigned` is empty */
-    int32_t leader_hint; /* with COORDINATOR_MOVED the node to ask; else -1 */
-    uint32_t retry_after_ms;
-    struct sti_err err;
-    void (*done)(struct sti_group_poll *call);
-    void *user;     /* for the caller */
-    void *state[4]; /* for the broker; zero before the call */
-    /* Since 0.15. NULL, or the poll is a heartbeat of KIP-848. */
-    struct sti_group_heartbeat *heartbeat;
-};
-
-enum sti_group_operation {
-    /* Store the offsets of `rows`. A member must have been assigned each partition since
-     * `member_epoch`. Without member_id, the group must be empty. */
-    STI_GROUP_COMMIT = 1,
-    STI_GROUP_OFFSETS = 2, /* read the committed offsets of `rows`; offset -1: none */
-    STI_GROUP_LEAVE = 3,   /* remove member_id, and reassign its partitions */
-    STI_GROUP_LIST = 4,    /* list the groups that this node coordinates */
-    /* Describe `group`: its members, and every partition that is subscribed to or has an offset. */
-    STI_GROUP_DESCRIBE = 5,
-    /* Set the offsets of `rows` to `start`; partition -1 means all partitions of the topic. The
-     * result has the new offsets. Refused while the group has members. */
-    STI_GROUP_RESET = 6,
-    STI_GROUP_DELETE = 7, /* delete the group; refused while it has members */
-    /* For transports: the connection of member_id closed while it had no poll waiting. If a poll is
-     * waiting, use group_poll_cancel. */
-    STI_GROUP_GONE = 8,
-    /* Since 0.13: delete the offsets in the topic of the only row. Refused while a member reads it. */
-    STI_GROUP_DELETE_OFFSETS = 9,
-    /* Since 0.15: return the coordinator of `group` in leader_hint. Any node can answer. */
-    STI_GROUP_FIND = 10
-};
-
-enum sti_group_state {
-    STI_GROUP_EMPTY = 0,
-    STI_GROUP_STABLE = 1,
-    STI_GROUP_REBALANCING = 2,
-    STI_GROUP_STALLED = 3 /* since 0.14: a member cannot read one of its partitions */
-};
-
-struct sti_group_member {
-    uint32_t struct_size;
-    int32_t epoch;
-    const char *id, *instance_id, *client_id, *host;
-    /* since 0.15 */
-    const char *const *topics; /* the subscription of a member that polls: names and patterns */
-    uint32_t topic_count;
-    uint32_t metadata_len, assignment_len;
-    const uint8_t *metadata, *assignment; /* of a classic member, while the group is STABLE */
-    const char *regex, *rack;             /* see struct sti_group_heartbeat; NULL: none */
-};
-
-/* Since 0.15. Who computes the assignment of a group. */
-enum sti_group_kind {
-    STI_GROUP_SERVER_DRIVEN = 0, /* the broker; the members poll */
-    /* A member: see broker_classic.h. As in Kafka, also a group that only ever had offsets. */
-    STI_GROUP_CLASSIC = 1
-};
-
-struct sti_group_info {
-    uint32_t struct_size;
-    int32_t state; /* enum sti_group_state */
-    int32_t epoch;
-    uint32_t member_count, row_count;
-    const char *name;
-    const struct sti_group_member *const *members; /* NULL with STI_GROUP_LIST, like `rows` */
-    const struct sti_group_row *const *rows;       /* by topic and partition */
-    /* since 0.15 */
-    int32_t kind; /* enum sti_group_kind */
-    bool joining; /* a classic group is REBALANCING, and still waits for its members to join */
-    const char *protocol_type, *protocol; /* of a classic group, else ""; LIST has no protocol */
-    const char *assignor; /* only with DESCRIBE: "uniform", "range", or "" for another one */
-};
-
-#define STI_GROUP_VALIDATE_ONLY 0x1u /* RESET: change nothing */
-/* Since 0.15: Kafka's rules apply. While the group is being loaded, leader_hint is this node.
- * COMMIT: a member with its current epoch may commit any partition; a newer epoch is UNKNOWN_EPOCH.
- * With an older one, rows of partitions that it has not had since then get STALE_EPOCH.
- * A negative offset deletes the stored one. Too much metadata is MESSAGE_TOO_LARGE.
- * With a negative member_epoch, an empty group accepts any member_id. Otherwise a missing group is
- * NOT_FOUND, and a missing member UNKNOWN_MEMBER. A classic member gets REBALANCE_IN_PROGRESS while
- * it waits for its assignment, and FENCED if its instance id has another member id.
- * OFFSETS: member_id and member_epoch are checked, unless they are "" and negative. With `rows`
- * NULL, the result is one group with all offsets that the caller may see.
- * DELETE_OFFSETS: each row is a partition, and needs READ for its topic. Row statuses: IN_USE (a
- * member subscribes to the topic), NOT_FOUND (there was no offset). */
-#define STI_GROUP_KAFKA 0x100u
-
-/* All other operations on groups. Caller's memory until `done`. */
-struct sti_group_call {
-    uint32_t struct_size;
-    int32_t operation; /* enum sti_group_operation */
-    const struct sti_request *request;
-    const char *group;     /* NULL with LIST */
-    const char *member_id; /* COMMIT, LEAVE; "": none */
-    int32_t member_epoch;
-    uint32_t flags;                    /* STI_GROUP_* */
-    struct sti_group_row *const *rows; /* COMMIT, OFFSETS: each gets its status */
-    uint32_t row_count;
-    uint32_t group_count;         /* result */
-    struct sti_group_start start; /* RESET */
-    /* results; pointers, also those of the rows, are valid while `done` runs */
-    const struct sti_group_info *const *groups; /* LIST; one with DESCRIBE and RESET */
-    int32_t status;
-    /* With COORDINATOR_MOVED: the coordinator. With LIST: the next node to ask, in the ring of
-     * possible coordinators. Otherwise, or if unknown, -1. */
-    int32_t leader_hint;
-    uint32_t retry_after_ms;
-    uint32_t reserved;
-    struct sti_err err;
-    void (*done)(struct sti_group_call *call);
-    void *user;     /* for the caller */
-    void *state[4]; /* for the broker; zero before the call */
-    /* Since 0.15, for COMMIT with STI_GROUP_KAFKA: that of a static classic member, or NULL. */
-    const char *instance_id;
-};
-
 struct sti_group_classic; /* broker_classic.h */
 
 /* ---- users and rules */
@@ -983,6 +805,19 @@ struct sti_broker {
     int (*describe_options)(void *self, const struct sti_request *request,
                             void (*visit)(void *arg, const struct sti_topic_config *option),
                             void *arg, struct sti_err *err);
+
+    /* Since minor 16. Create an empty watch. The four calls for watches run on any thread, and do
+     * not block. @return NULL if memory has run out */
+    struct sti_watch *(*watch_open)(void *self);
+    /* Add a row, or report that its offset, limit or epochs have changed. The next fetch reads it.
+     * The row and its topic name are borrowed until it is removed; its partition must not change.
+     * @return STI_OK; STI_E_NO_MEMORY, only for a new row */
+    int (*watch_update)(void *self, struct sti_watch *watch, struct sti_fetch_row *row);
+    /* Remove a row that is in the watch. */
+    void (*watch_remove)(void *self, struct sti_watch *watch, struct sti_fetch_row *row);
+    /* Remove all rows, and free the watch. Allowed inside `done`; required before the transport's
+     * `stop` returns. */
+    void (*watch_close)(void *self, struct sti_watch *watch);
 };
 
 /* The vtable behind a binding. */
