@@ -159,6 +159,11 @@ static void frame_begin(struct kfk_conn *conn)
         kfk_conn_fail(conn, KFK_CLOSE_TOO_LARGE, why_too_large(conn));
         return;
     }
+    uint64_t part = kfk_request_part(conn->listener);
+    if (part > 0 && len > part) {
+        kfk_conn_fail(conn, KFK_CLOSE_TOO_LARGE, "a request exceeds a quarter of memory_bytes_max");
+        return;
+    }
     if (len > KFK_PUBLIC_BYTES_MAX && !session->authenticated &&
         kfk_session_check(session, "request", NULL) != STI_OK) {
         kfk_conn_fail(conn, KFK_CLOSE_TOO_LARGE, "a request before authentication exceeds 64 KiB");

@@ -57,6 +57,8 @@ void kfk_conn_leave(struct kfk_conn *conn);
 
 /* ---- request.c */
 
+/* The most bytes of memory_bytes_max that one frame, or one arena, may take; 0: no limit. */
+uint64_t kfk_request_part(const struct kfk_listener *listener);
 /* True if the frame has a request that may start while earlier ones run. */
 bool kfk_frame_overlaps(const struct net_buffer *frame);
 /* Take over a complete frame, and start its request. */

@@ -185,7 +185,7 @@ static const struct sti_option *const options[] = {
         "may use while other clients send requests. 100: no limit."),
     INT(max_message_bytes, "100M", 65536, 1 << 30, "bytes",
         "Limit on the size of a request, like Kafka's socket.request.max.bytes. A larger request "
-        "closes its connection."),
+        "closes its connection. So does one of over 4M and over a quarter of memory_bytes_max."),
     INT(fetch_response_bytes_max, "64M", 1024, 1 << 30, "bytes",
         "Limit on the bytes of records in one Fetch response. The first batch is returned even if "
         "it is larger."),

@@ -22,8 +22,8 @@ enum {
     /* A share does not limit a client's only request, and a few bytes can ask for a long answer. So
      * a request gets a part of memory_bytes_max, within these bounds. With a whole share, that is
      * three quarters of the total. */
-    ARENA_PART = 4,
-    ARENA_BYTES_MIN = 4 << 20,
+    REQUEST_PART = 4,
+    PART_BYTES_MIN = 4 << 20,
     ARENA_BYTES_MAX = 256 << 20,
     UNUSED_BYTES_MAX = 16 << 10, /* of a reservation, that an unsent response may keep */
     RETRY_MS_MIN = 5,
@@ -47,10 +47,16 @@ static struct kfk_api_metrics *metrics_of(const struct kfk_request *request)
     return kfk_metrics_of(request->listener, request->api->schema);
 }
 
+uint64_t kfk_request_part(const struct kfk_listener *listener)
+{
+    uint64_t total = (uint64_t)listener->conf->memory_bytes_max;
+    return total == 0 ? 0 : MAX(total / REQUEST_PART, PART_BYTES_MIN);
+}
+
 static uint64_t arena_bytes_max(const struct kfk_request *request)
 {
-    uint64_t part = (uint64_t)request->listener->conf->memory_bytes_max / ARENA_PART;
-    return part == 0 ? ARENA_BYTES_MAX : MIN(MAX(part, ARENA_BYTES_MIN), ARENA_BYTES_MAX);
+    uint64_t part = kfk_request_part(request->listener);
+    return part == 0 ? ARENA_BYTES_MAX : MIN(part, ARENA_BYTES_MAX);
 }
 
 /* ---- the end of a request -------------------------------------------------------------------- */

@@ -173,6 +173,13 @@ class Limits(Case):
         holder.close()
         self.assertEqual(waiter.receive()["error_code"], 0)
 
+    def test_one_frame_cannot_take_all_memory(self):
+        self.start(memory_bytes_max="64M", stall_timeout_ms=0)
+        connection = self.connect()
+        connection.socket.sendall(struct.pack(">i", 16 * MB + 1))
+        self.assertTrue(connection.is_closed())
+        self.closed("too_large")
+
     def test_a_long_response_needs_room_in_the_share(self):
         self.start("broker.group_initial_rebalance_delay_ms=0", memory_bytes_per_client_max="4M", stall_timeout_ms=0)
         member, holder = self.connect(), self.connect()
