@@ -300,6 +300,10 @@ void net_conn_close_now(struct net_conn *conn, const char *error)
     list_remove(&conn->idle_node);
     list_remove(&conn->flush_node);
     list_remove(&conn->held_node);
+    if (conn->held_task != NULL) {
+        net_defer(conn, conn->held_task);
+        conn->held_task = NULL;
+    }
     list_remove(&conn->loop_node);
     list_push_back(&conn->loop->closed, &conn->loop_node);
 }

@@ -10,7 +10,8 @@
  * is edge-triggered and never read.
  *
  * A readable connection whose client has used up its share of the loop (fairness.h) is held: epoll
- * ignores its input, and it reads later, in the order of arrival.
+ * ignores its input, and it reads later, in the order of arrival. A task waits in the same queue
+ * with net_hold.
  *
  * There are no timers. At `check_us` the loop checks the timeouts of all its connections, at most
  * every CHECK_MIN_US. A loop without a pending timeout sleeps until the next event.
@@ -252,14 +253,38 @@ static bool must_wait(struct net_conn *conn, uint64_t now_us)
     return ready_us > now_us;
 }
 
+bool net_conn_has_turn(struct net_conn *conn)
+{
+    uint64_t now_us = turn_begin(conn);
+    return now_us == 0 || !must_wait(conn, now_us);
+}
+
+static void hold(struct net_conn *conn)
+{
+    if (!list_is_linked(&conn->held_node)) {
+        list_push_back(&conn->loop->held, &conn->held_node);
+    }
+}
+
+void net_hold(struct net_conn *conn, struct net_task *task)
+{
+    struct net_loop *loop = conn->loop;
+    STI_ASSERT(net_on_loop(conn));
+    if (loop->fair.percent == 0 || conn->closed || conn->held_task != NULL) {
+        net_defer(conn, task);
+        return;
+    }
+    conn->held_task = task;
+    loop->held_until_us = MIN(loop->held_until_us, loop->now_us);
+    hold(conn);
+}
+
 /* Handle the events of an open connection, but hold its input if it has no turn. */
 static void serve(struct net_conn *conn, uint32_t events)
 {
     uint64_t client = conn->client, began_us = turn_begin(conn);
     if (began_us != 0 && (events & ~(uint32_t)EPOLLOUT) == EPOLLIN && must_wait(conn, began_us)) {
-        if (!list_is_linked(&conn->held_node)) {
-            list_push_back(&conn->loop->held, &conn->held_node);
-        }
+        hold(conn);
         net_conn_event(conn, events & EPOLLOUT);
         return;
     }
@@ -270,16 +295,34 @@ static void serve(struct net_conn *conn, uint32_t events)
     }
 }
 
-/* Let the held connections read whose clients have a turn. */
+/* Run the task of a held connection. Then let it read, unless the task has held it again. */
+static void release(struct net_conn *conn)
+{
+    struct net_task *task = conn->held_task;
+    conn->held_task = NULL;
+    list_remove(&conn->held_node);
+    if (task != NULL) {
+        task->run(task);
+    }
+    if (!conn->closed && !list_is_linked(&conn->held_node)) {
+        net_conn_event(conn, conn->closing ? 0 : EPOLLIN);
+    }
+}
+
+/* Continue the held connections whose clients have a turn, each at most once. */
 static void run_held(struct net_loop *loop)
 {
     uint64_t now_us = loop->now_us;
+    const struct list_node *last = list_last(&loop->held);
     loop->held_until_us = UINT64_MAX;
+    loop->fair.round++;
     LIST_FOR_EACH_SAFE (conn, &loop->held, struct net_conn, held_node) {
         if (!must_wait(conn, now_us)) {
-            list_remove(&conn->held_node);
-            net_conn_event(conn, conn->closing ? 0 : EPOLLIN);
+            release(conn);
             now_us = turn_end(loop, conn->client, now_us);
+        }
+        if (&conn->held_node == last) {
+            break;
         }
     }
 }

@@ -67,6 +67,7 @@ struct net_conn {
     struct net_task task; /* hands a new connection to its loop */
     struct list_node loop_node, idle_node, flush_node, handshake_node;
     struct list_node held_node;  /* linked while the connection waits for its client's turn */
+    struct net_task *held_task;  /* runs in that turn; see net_hold */
     _Atomic uint64_t client;     /* see net_conn_set_client */
     struct net_address *address; /* where the connection is counted, or NULL */
     struct net_dial *dial;       /* NULL unless a dialed connection is being established */
@@ -218,8 +219,12 @@ void net_conn_set_client(struct net_conn *conn, uint64_t client);
 /* Charge that client for work that other threads will do, as if the loop did it. */
 void net_conn_charge(struct net_conn *conn, uint64_t work_us);
 
-/* Limit work that no read starts, and that the loop therefore cannot hold back. Ask before each
- * step, and count it afterwards. If the answer is false, ask again in a posted task. */
+/* False if the client has used up its share of the loop, and others need it. The loop checks this
+ * before a read. A posted task that begins more work asks itself, and else calls net_hold. */
+bool net_conn_has_turn(struct net_conn *conn);
+
+/* Limit the length of a client's turn. Ask before each step of work, and count it afterwards. If the
+ * answer is false, continue with net_hold. */
 bool net_conn_may_step(struct net_conn *conn);
 void net_conn_count_step(struct net_conn *conn, uint64_t took_us);
 
@@ -267,6 +272,10 @@ bool net_post(struct net_conn *conn, struct net_task *task);
 /* Run a task after the events and the posted tasks of this pass, but before the flush. A protocol
  * uses this to collect several responses into one message. */
 void net_defer(struct net_conn *conn, struct net_task *task);
+
+/* Run a task in a later turn of the connection's client, or when the connection has closed. The
+ * connection is not read until then. A second task of the connection is only deferred. */
+void net_hold(struct net_conn *conn, struct net_task *task);
 
 /* True if the calling thread is the loop of `conn`. @thread any */
 bool net_on_loop(const struct net_conn *conn);

@@ -104,8 +104,8 @@ struct net_loop {
     struct list handshakes;   /* struct net_handshakes, in the order of their turns */
     struct list closed;       /* connections that an event of this pass may still point to */
     struct list waiters;      /* struct net_waiter, in order of arrival */
-    struct list held;         /* readable connections that wait for their client's turn */
-    uint64_t held_until_us;   /* the earliest time at which one of them may read */
+    struct list held;         /* connections that wait for their client's turn */
+    uint64_t held_until_us;   /* the earliest time at which one of them may continue */
 
     struct net_handshakes refused_handshakes; /* of connections that count for no address */
     uint64_t handshakes_us;                   /* the last time at which handshakes must wait */

@@ -146,11 +146,27 @@ static void finish(struct kfk_request *request)
 
 /* ---- steps ----------------------------------------------------------------------------------- */
 
+static void on_held(struct net_task *task)
+{
+    advance(STI_CONTAINER_OF(task, struct kfk_request, task));
+}
+
+/* Continue in a later turn of the client, behind its other connections that wait. */
+static void yield(struct kfk_request *request)
+{
+    request->task.run = on_held;
+    net_hold(&request->conn->base, &request->task);
+}
+
 static void on_posted(struct net_task *task)
 {
     struct kfk_request *request = STI_CONTAINER_OF(task, struct kfk_request, task);
     request->delayed = false;
-    advance(request);
+    if (request->step == NULL || net_conn_has_turn(&request->conn->base)) {
+        advance(request);
+    } else {
+        yield(request);
+    }
 }
 
 /* Continue the request on the loop, or free it if the loop has stopped. @thread any */
@@ -163,23 +179,6 @@ static void post(struct kfk_request *request)
         destroy(request);
     }
     net_conn_unref(base);
-}
-
-static void on_deferred(struct net_task *task)
-{
-    post(STI_CONTAINER_OF(task, struct kfk_request, task));
-}
-
-/* Continue later. A request that has just run goes behind those that have not, so that the requests
- * of one client take turns. */
-static void yield(struct kfk_request *request, bool has_run)
-{
-    if (has_run) {
-        request->task.run = on_deferred;
-        net_defer(&request->conn->base, &request->task);
-    } else {
-        post(request);
-    }
 }
 
 static void on_timer(struct sti_task *task)
@@ -250,15 +249,12 @@ static bool defer(struct kfk_request *request)
 static bool run_step(struct kfk_request *request)
 {
     const struct sti_host *host = request->listener->host;
-    bool counts = !overlaps(request);
-    uint64_t began_us = counts ? sti_now_us(host) : 0;
+    uint64_t began_us = sti_now_us(host);
     request->step_ended = false;
     request->in_step = request->pending = true;
     request->step(request);
     request->in_step = false;
-    if (counts) {
-        net_conn_count_step(&request->conn->base, sti_now_us(host) - began_us);
-    }
+    net_conn_count_step(&request->conn->base, sti_now_us(host) - began_us);
     if (!request->step_ended && overlaps(request)) {
         unhold(request);
     }
@@ -271,8 +267,8 @@ static void advance(struct kfk_request *request)
     struct kfk_conn *conn = request->conn;
     for (unsigned steps = 0; request->step != NULL && !conn->base.closed; steps++) {
         conn->holder = conn->holder == NULL ? request : conn->holder;
-        if (steps == STEPS_PER_TURN || (!overlaps(request) && !net_conn_may_step(&conn->base))) {
-            yield(request, steps > 0);
+        if (steps == STEPS_PER_TURN || !net_conn_may_step(&conn->base)) {
+            yield(request);
         } else if (!defer(request) && run_step(request)) {
             continue;
         }
