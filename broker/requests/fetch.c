@@ -28,11 +28,11 @@
  * it reads no more than is left of the quota, except for its first batch, and is charged for what
  * it returns.
  *
- * Turns. One append or one tick can wake all fetches of a client. So if its other fetches hold more
- * than BRK_FETCH_ROWS_FREE partitions, a fetch begins and continues in the turns of that client. It
- * does not wait for the disk in a turn. The thread that moves a high watermark also replicates
- * other topics, so it checks only BRK_FETCH_CHECKS_MAX waiting rows. If there are more, they move
- * to the list `unchecked`, and come back in turns of that size.
+ * Turns. One append or one tick can wake all fetches of a client. So if a fetch, or the other fetches
+ * of its client, hold more than BRK_FETCH_ROWS_FREE partitions, it begins and continues in the turns
+ * of that client. It does not wait for the disk in a turn. The thread that moves a high watermark
+ * also replicates other topics, so it checks only BRK_FETCH_CHECKS_MAX waiting rows. If there are
+ * more, they move to the list `unchecked`, and come back in turns of that size.
  *
  * Lifetime. `refs` counts the owner, the timeout, and each call of fetch_park in progress.
  */
@@ -951,7 +951,8 @@ int brk_fetch(void *self, struct sti_fetch *call, struct sti_err *err)
     }
     f->claim = claim;
     sti_metric_add(broker->metrics.fetch_requests, 1);
-    if (brk_budget_others_exceed(&broker->limits->fetch_budget, &claim, BRK_FETCH_ROWS_FREE)) {
+    if (f->row_count > BRK_FETCH_ROWS_FREE ||
+        brk_budget_others_exceed(&broker->limits->fetch_budget, &claim, BRK_FETCH_ROWS_FREE)) {
         f->takes_turns = true;
         fetch_resume(f);
         return STI_OK;

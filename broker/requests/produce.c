@@ -5,8 +5,9 @@
  * topic and partition, the CRC of the batch, and each of its records, so that consumers can decode
  * everything that is stored. A row that fails gets its own error; the others continue.
  *
- * A request with a compressed batch is checked on the executor instead (produce_queue.c). Its
- * remaining rows fail when its client has gone, or when it has reached inflate_bytes_max.
+ * A request with a compressed batch or very many rows is checked on the executor instead
+ * (produce_queue.c). Its remaining rows fail when its client has gone, or when it has reached
+ * inflate_bytes_max.
  *
  * A request that is over a quota (limits/quota.c) or a limit on requests in flight
  * (limits/admission.c) fails with THROTTLED in all rows. A disk that fills up only affects the rows

@@ -28,8 +28,8 @@ struct brk_produce {
     struct brk_produce_row rows[];
 };
 
-/* Queue a request if it has a compressed batch, or if its connection has a queued request. Its turn
- * starts after those of the connection's earlier requests.
+/* Queue a request if it has a compressed batch or very many rows, or if its connection has a queued
+ * request. Its turn starts after those of the connection's earlier requests.
  * @return true if it was queued; the caller must then not use it any more */
 bool brk_produce_enqueue(struct brk_produce *p);
 /* Queue a request for which brk_produce_enqueue has returned false, without starting its turn. */

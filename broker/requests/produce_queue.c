@@ -2,8 +2,9 @@
  *
  * A compressed batch is decompressed to check its records, and a few kilobytes can grow to
  * STI_BATCH_INFLATED_MAX. So a request with such a batch takes turns with those of other clients
- * (lib/base/turns.h). Later requests of its connection wait behind it, which keeps the order of
- * their appends. All of them count towards inflight_bytes_max, which limits the queue.
+ * (lib/base/turns.h). So does one with more than BRK_PRODUCE_ROWS_FREE rows. Later requests of its
+ * connection wait behind it, which keeps the order of their appends. All of them count towards
+ * inflight_bytes_max, which limits the queue.
  *
  * A shard lists the first request of each connection. That request has the others in `later`.
  */
@@ -52,27 +53,27 @@ static struct brk_produce *first_of(struct brk_produce_queue *queue, const struc
 bool brk_produce_enqueue(struct brk_produce *p)
 {
     struct brk_produce_queue *queue = queue_of(p);
-    bool compressed = false;
-    for (uint32_t i = 0; i < p->row_count && !compressed; i++) {
-        compressed = is_compressed(p->call->rows[i]);
+    bool slow = p->row_count > BRK_PRODUCE_ROWS_FREE;
+    for (uint32_t i = 0; i < p->row_count && !slow; i++) {
+        slow = is_compressed(p->call->rows[i]);
     }
     /* An earlier request of this connection was counted before its call returned. */
-    if (!compressed && atomic_load_explicit(&queue->count, memory_order_acquire) == 0) {
+    if (!slow && atomic_load_explicit(&queue->count, memory_order_acquire) == 0) {
         return false;
     }
     pthread_mutex_lock(&queue->mu);
     struct brk_produce *first = first_of(queue, p);
     if (first != NULL) {
         list_push_back(&first->later, &p->node);
-    } else if (compressed) {
+    } else if (slow) {
         list_push_back(&queue->firsts, &p->node);
         atomic_fetch_add(&queue->count, 1);
     }
     pthread_mutex_unlock(&queue->mu);
-    if (first == NULL && compressed) {
+    if (first == NULL && slow) {
         turns_enter(&p->broker->requests->inflating, &p->turn);
     }
-    return first != NULL || compressed;
+    return first != NULL || slow;
 }
 
 void brk_produce_hold(struct brk_produce *p)
