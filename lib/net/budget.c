@@ -4,7 +4,8 @@
  * A thread that returns memory to the budget wakes the loops if any buffer waits. Each loop then
  * funds its own waiters in order of arrival. A waiter that is held back only by the limit of its
  * connection, or by a ledger, does not block the others. A ledger has room for a client that holds
- * little when it has none for the others.
+ * little when it has none for the others. The waiters of one account stand behind its first one, so
+ * that thousands of them cost nothing while that account has no room.
  *
  * Small buffers come from malloc. Large ones are mapped, in four size classes for each power of
  * two, and are reused: a new megabyte costs 256 page faults, which is more than copying it. A
@@ -125,6 +126,27 @@ static unsigned try_fund(struct net_buffer *buffer)
     return 0;
 }
 
+static void waiter_add(struct net_loop *loop, struct net_waiter *waiter)
+{
+    const struct ledger_account *account = waiter->buffer->account;
+    struct list *queue = &loop->waiters;
+    LIST_FOR_EACH (other, &loop->waiters, struct net_waiter, node) {
+        queue = account != NULL && other->buffer->account == account ? &other->later : queue;
+    }
+    list_push_back(queue, &waiter->node);
+    (void)atomic_fetch_add(&loop->net->waiters, 1);
+}
+
+/* Move the next waiter of the same account into the loop's queue, right behind this one. */
+static void waiter_promote_next(struct net_waiter *waiter)
+{
+    struct net_waiter *next = LIST_OBJECT(list_pop_front(&waiter->later), struct net_waiter, node);
+    if (next != NULL) {
+        list_move_all(&next->later, &waiter->later);
+        list_insert_after(&waiter->node, &next->node);
+    }
+}
+
 bool net_buffer_fund(struct net_buffer *buffer, struct net_waiter *waiter,
                      void (*resume)(struct net_waiter *waiter))
 {
@@ -135,8 +157,8 @@ bool net_buffer_fund(struct net_buffer *buffer, struct net_waiter *waiter,
     }
     waiter->buffer = buffer;
     waiter->resume = resume;
-    list_push_back(&loop->waiters, &waiter->node);
-    (void)atomic_fetch_add(&loop->net->waiters, 1);
+    waiter->later = (struct list){0};
+    waiter_add(loop, waiter);
     /* Try once more: another thread may have returned memory before it saw the waiter. */
     (void)atomic_fetch_or(&loop->signals, SIGNAL_BUDGET);
     return false;
@@ -145,6 +167,7 @@ bool net_buffer_fund(struct net_buffer *buffer, struct net_waiter *waiter,
 void net_waiter_cancel(struct net_waiter *waiter)
 {
     if (net_waiter_is_queued(waiter)) {
+        waiter_promote_next(waiter);
         list_remove(&waiter->node);
         (void)atomic_fetch_sub(&waiter->buffer->conn->net->waiters, 1);
     }
@@ -152,8 +175,13 @@ void net_waiter_cancel(struct net_waiter *waiter)
 
 void net_budget_resume(struct net_loop *loop)
 {
-    LIST_FOR_EACH_SAFE (waiter, &loop->waiters, struct net_waiter, node) {
+    for (struct list_node *node = list_first(&loop->waiters); node != NULL;) {
+        struct net_waiter *waiter = STI_CONTAINER_OF(node, struct net_waiter, node);
         unsigned exceeded = try_fund(waiter->buffer);
+        if (exceeded != NET_LIMIT_SHARE || !ledger_is_tight(waiter->buffer->account)) {
+            waiter_promote_next(waiter); /* it may fit */
+        }
+        node = list_next(&loop->waiters, node);
         if (exceeded == 0) {
             net_waiter_cancel(waiter);
             waiter->resume(waiter);

@@ -39,6 +39,7 @@ struct net_buffer {
 /* A place in the queue of buffers that wait for the budget. It starts as all zero. */
 struct net_waiter {
     struct list_node node; /* private, as are the other fields */
+    struct list later; /* in the loop's queue: the waiters of the same account behind this one */
     struct net_buffer *buffer;
     void (*resume)(struct net_waiter *waiter);
 };

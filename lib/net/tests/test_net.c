@@ -345,12 +345,16 @@ static void test_share_holds_back_only_its_client(void **state)
     struct request *held = hold(a, large, sizeof large); /* the first request always fits */
     send_request(also_a, pattern, 8000);
     await_event(FRAMES_WAITING);
+    struct client *third_a = connect_from(1);
+    send_request(third_a, pattern, 7000);
+    await_event(FRAMES_WAITING);
     send_request(b, pattern, 8000);
     expect_bytes(b, pattern, 8000);
     assert_int_equal(recv(also_a->fd, response, 1, MSG_DONTWAIT), -1);
     assert_true(frames_release(held));
     expect_bytes(a, large, sizeof large);
     expect_bytes(also_a, pattern, 8000);
+    expect_bytes(third_a, pattern, 7000);
     (void)stop(state);
     frames.ledger = NULL;
     ledger_fini(&ledger);
