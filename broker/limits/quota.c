@@ -349,10 +349,6 @@ bool quota_take(struct quota *q, const struct sti_request *request, enum quota_k
 {
     struct bucket b;
     bool delays = sti_request_delays(request);
-    if (delays && kind == QUOTA_REQUESTS) {
-        quota_charge(q, request, kind, amount, now_us);
-        return true;
-    }
     uint64_t overdraft_ns = delays ? (uint64_t)QUOTA_OVERDRAFT_MS * 1000000u : 0;
     for (enum quota_by by = 0; by < QUOTA_BYS; by++) {
         if (bucket_lock(q, request, kind, by, now_us, &b)) {

@@ -113,7 +113,7 @@ int quota_check(const struct quota_conf *conf, struct sti_err *err);
 
 /* Check the quotas of the request's client ID and principal, then charge `amount` to both. A
  * request with STI_REQUEST_DELAY gets a delay, also from quota_charge. It is refused only by a
- * quota of bytes that is overdrawn by QUOTA_OVERDRAFT_MS: a new connection does not evade a delay.
+ * quota that is overdrawn by QUOTA_OVERDRAFT_MS: a new connection does not evade a delay.
  * @return false if one is exceeded; `refusal` is then filled, and nothing is charged */
 bool quota_take(struct quota *q, const struct sti_request *request, enum quota_kind kind,
                 uint64_t amount, uint64_t now_us, struct quota_refusal *refusal);

@@ -581,7 +581,7 @@ static int offsets_call(struct broker *broker, struct sti_list_offsets *call, bo
     }
     int rc =
         brk_request_enter(broker, call->request, sti_now_us(broker->host), &retry_after_ms, err);
-    if (rc == STI_E_THROTTLED) {
+    if (rc == STI_E_THROTTLED && !sti_request_delays(call->request)) {
         offsets_throttle(call, err->msg, retry_after_ms);
         return STI_OK;
     }

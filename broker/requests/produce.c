@@ -426,6 +426,9 @@ int brk_produce(void *self, struct sti_produce *call, struct sti_err *err)
     if (rc == STI_OK) {
         rc = brk_request_enter(broker, call->request, now, &retry_after_ms, err);
     }
+    if (rc == STI_E_THROTTLED && sti_request_delays(call->request)) {
+        return rc;
+    }
     for (uint32_t i = 0; i < call->row_count; i++) {
         row_clear(call->rows[i]);
     }

@@ -97,6 +97,23 @@ static void test_bucket(void **state)
     bench_free(b);
 }
 
+static void test_new_connections_do_not_evade_a_delay(void **state)
+{
+    (void)state;
+    struct bench *b =
+        bench_new(1, (struct quota_rule[]){{.client_id = "*", .rate = {[QUOTA_REQUESTS] = 10}}});
+    uint32_t delay_ms = 0, taken = 0;
+    struct sti_request a = who("a", "User:x");
+    a.flags = STI_REQUEST_DELAY;
+    a.delay_ms = &delay_ms;
+    for (int i = 0; i < 100; i++) {
+        taken += take(b, &a, QUOTA_REQUESTS, 1, S) == 0;
+    }
+    assert_int_equal(taken, 20); /* the window and the overdraft */
+    assert_int_equal(take(b, &a, QUOTA_REQUESTS, 1, S + delay_ms * UINT64_C(1000)), 0);
+    bench_free(b);
+}
+
 static void test_client_id_of_another_principal(void **state)
 {
     (void)state;
@@ -495,6 +512,7 @@ int main(void)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_bucket),
         cmocka_unit_test(test_client_id_of_another_principal),
+        cmocka_unit_test(test_new_connections_do_not_evade_a_delay),
         cmocka_unit_test(test_credit),
         cmocka_unit_test(test_clock_steps),
         cmocka_unit_test(test_both),

@@ -180,6 +180,20 @@ class Limits(Case):
         self.assertTrue(connection.is_closed())
         self.closed("too_large")
 
+    def test_requests_far_over_a_quota_wait_and_get_no_error(self):
+        with open(self.path("node.cfg"), "wb") as file:
+            file.write(harness.read(harness.CONFIG).replace(b"broker: {", b'broker: { quotas: ( { client_id = "test"; requests_per_s = 100; } );', 1))
+        self.start("broker.quota_window_ms=100", config=self.path("node.cfg"))
+        self.cli(self.host, "create-topic", "t", "--partitions", 1)
+        calls = [("Produce", 9, produce([b"x"])), ("Fetch", 12, fetch(wait_ms=0)), ("InitProducerId", 1, {"transactional_id": None}),
+                 ("ListOffsets", 5, {"topics": [{"name": "t", "partitions": [{"timestamp": -1}]}]}),
+                 ("DescribeClientQuotas", 0, {}), ("ElectLeaders", 1, {"topic_partitions": []})] * 25
+        connections = [self.connect() for _ in calls]
+        for connection, (api, version, fields) in zip(connections, calls):
+            connection.send(api, version, **fields)
+        for connection, call in zip(connections, calls):
+            self.assertNotRegex(str(connection.receive()), "'error_code': [^0]", call)
+
     def test_a_long_response_needs_room_in_the_share(self):
         self.start("broker.group_initial_rebalance_delay_ms=0", memory_bytes_per_client_max="4M", stall_timeout_ms=0)
         member, holder = self.connect(), self.connect()

@@ -27,24 +27,32 @@ static void on_done(struct sti_access *call)
     access->done(access->request);
 }
 
-void kfk_access_run(struct kfk_access *access, int operation,
-                    void (*done)(struct kfk_request *request))
+static void submit(struct kfk_request *request)
 {
-    struct kfk_request *request = access->request;
+    struct kfk_access *access = request->state;
     struct sti_err err = {0};
-    access->done = done;
-    access->command.operation = operation;
+    request->retry_after_ms = 0;
     access->call = (struct sti_access){.struct_size = sizeof access->call,
                                        .request = &request->context,
                                        .command = &access->command,
                                        .done = on_done,
                                        .user = access};
     int rc = kfk_broker(request)->access(kfk_broker_self(request), &access->call, &err);
-    if (rc != STI_OK) {
+    if (rc == STI_E_THROTTLED && request->retry_after_ms > 0) { /* by a quota */
+        kfk_retry_after(request, request->retry_after_ms, submit);
+    } else if (rc != STI_OK) {
         access->call.status = rc;
         access->call.err = err;
-        done(request);
+        access->done(request);
     }
+}
+
+void kfk_access_run(struct kfk_access *access, int operation,
+                    void (*done)(struct kfk_request *request))
+{
+    access->done = done;
+    access->command.operation = operation;
+    submit(access->request);
 }
 
 void *kfk_access_alloc(struct kfk_access *access, size_t count, size_t size)

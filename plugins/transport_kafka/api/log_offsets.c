@@ -25,6 +25,7 @@ struct lookup {
     struct sti_list_offsets call;
     struct sti_list_offsets_row **pointers;
     void (*answer)(const struct kfk_request *request, const struct row *row);
+    int (*submit)(void *self, struct sti_list_offsets *call, struct sti_err *err);
     struct row rows[];
 };
 
@@ -82,6 +83,20 @@ static struct sti_list_offsets_row *row_add(struct kfk_request *request, const c
     return &row->base;
 }
 
+static void lookup_submit(struct kfk_request *request)
+{
+    struct lookup *lookup = request->state;
+    int rc = lookup->submit(kfk_broker_self(request), &lookup->call, NULL);
+    if (rc == STI_E_THROTTLED) {
+        kfk_retry_after(request, request->retry_after_ms, lookup_submit);
+    } else if (rc != STI_OK) {
+        for (uint32_t i = 0; i < lookup->call.row_count; i++) {
+            lookup->rows[i].base.status = rc;
+        }
+        lookup_done(&lookup->call);
+    }
+}
+
 /* End the handler. @param built  false if memory has run out */
 static void lookup_start(struct kfk_request *request, bool built,
                          int (*call)(void *, struct sti_list_offsets *, struct sti_err *))
@@ -92,13 +107,8 @@ static void lookup_start(struct kfk_request *request, bool built,
         return;
     }
     kfk_charge_work(request, (uint64_t)lookup->call.row_count * ROW_US);
-    int rc = call(kfk_broker_self(request), &lookup->call, NULL);
-    if (rc != STI_OK) {
-        for (uint32_t i = 0; i < lookup->call.row_count; i++) {
-            lookup->rows[i].base.status = rc;
-        }
-        lookup_done(&lookup->call);
-    }
+    lookup->submit = call;
+    lookup_submit(request);
 }
 
 /* ---- ListOffsets ----------------------------------------------------------------------------- */

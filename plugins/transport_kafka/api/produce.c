@@ -273,6 +273,18 @@ static void init_producer_done(struct sti_init_producer *call)
     kfk_respond(request);
 }
 
+static void init_producer_submit(struct kfk_request *request)
+{
+    struct sti_init_producer *call = request->state;
+    call->retry_after_ms = 0;
+    int rc = kfk_broker(request)->init_producer(kfk_broker_self(request), call, &call->err);
+    if (rc == STI_E_THROTTLED) {
+        kfk_retry_after(request, call->retry_after_ms, init_producer_submit);
+    } else if (rc != STI_OK) {
+        refuse_producer(request, kfk_error(rc, KFK_IN_PRODUCER_ID));
+    }
+}
+
 /* A producer without a transactional id always gets a new id, even if it names its old one. */
 void kfk_handle_init_producer_id(struct kfk_request *request)
 {
@@ -295,8 +307,6 @@ void kfk_handle_init_producer_id(struct kfk_request *request)
     call->request = &request->context;
     call->done = init_producer_done;
     call->user = request;
-    int rc = kfk_broker(request)->init_producer(kfk_broker_self(request), call, &call->err);
-    if (rc != STI_OK) {
-        refuse_producer(request, kfk_error(rc, KFK_IN_PRODUCER_ID));
-    }
+    request->state = call;
+    init_producer_submit(request);
 }

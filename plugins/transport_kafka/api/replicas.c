@@ -50,6 +50,8 @@ static struct change *change_new(struct kfk_request *request, uint64_t topic_cou
                                                .user = change};
     change->request = request;
     change->rows = rows;
+    change->of_all = request->state != NULL; /* the snapshot */
+    request->state = change;
     return change;
 }
 
@@ -62,12 +64,20 @@ static struct sti_cluster_row *change_add(struct change *change, const char *top
     return row;
 }
 
-static void change_start(struct change *change)
+static void change_start(struct kfk_request *request);
+
+static void offload_change(struct kfk_request *request)
 {
-    struct sti_cluster_change *call = &change->call;
-    int rc = kfk_broker(change->request)
-                 ->change_cluster(kfk_broker_self(change->request), call, &call->err);
-    if (rc != STI_OK) {
+    kfk_offload(request, change_start);
+}
+
+static void change_start(struct kfk_request *request)
+{
+    struct sti_cluster_change *call = &((struct change *)request->state)->call;
+    int rc = kfk_broker(request)->change_cluster(kfk_broker_self(request), call, &call->err);
+    if (rc == STI_E_THROTTLED) {
+        kfk_retry_after(request, request->retry_after_ms, offload_change);
+    } else if (rc != STI_OK) {
         call->status = rc;
         call->done(call);
     }
@@ -155,12 +165,11 @@ static void elect(struct kfk_request *request)
             (void)change_add(change, topic->topic, topic->partitions[i]);
         }
     }
-    change->of_all = request->state != NULL; /* the snapshot */
     change->call.operation = STI_CLUSTER_ELECT;
     change->call.flags = body->election_type == ELECTION_UNCLEAN ? STI_CLUSTER_ACCEPT_LOSS : 0;
     change->call.done = on_elected;
     if (body->election_type == ELECTION_PREFERRED || body->election_type == ELECTION_UNCLEAN) {
-        change_start(change);
+        change_start(request);
     } else {
         change->call.status = sti_err_set(&change->call.err, STI_E_INVALID_ARGUMENT,
                                           "unknown election type %d", body->election_type);
@@ -274,7 +283,7 @@ static void reassign(struct kfk_request *request)
     }
     change->call.operation = STI_CLUSTER_MOVE;
     change->call.done = on_reassigned;
-    change_start(change);
+    change_start(request);
 }
 
 void kfk_handle_alter_partition_reassignments(struct kfk_request *request)
