@@ -5,6 +5,7 @@
  */
 #include <sys/param.h>
 
+#include "partitions.h"
 #include "snapshot.h"
 
 enum {
@@ -161,8 +162,9 @@ static void elect(struct kfk_request *request)
     }
     for (uint32_t t = 0; t < body->topic_partitions_count; t++) {
         const struct kfk_elect_leaders_request_topic_partitions *topic = &body->topic_partitions[t];
+        const char *name = kfk_row_topic(request, topic->topic);
         for (uint32_t i = 0; i < topic->partitions_count; i++) {
-            (void)change_add(change, topic->topic, topic->partitions[i]);
+            (void)change_add(change, name, topic->partitions[i]);
         }
     }
     change->call.operation = STI_CLUSTER_ELECT;
@@ -272,11 +274,11 @@ static void reassign(struct kfk_request *request)
         return;
     }
     for (uint32_t t = 0; t < body->topics_count; t++) {
+        const char *name = kfk_row_topic(request, body->topics[t].name);
         for (uint32_t i = 0; i < body->topics[t].partitions_count; i++) {
             const struct kfk_alter_partition_reassignments_request_partitions *from =
                 &body->topics[t].partitions[i];
-            struct sti_cluster_row *row =
-                change_add(change, body->topics[t].name, from->partition_index);
+            struct sti_cluster_row *row = change_add(change, name, from->partition_index);
             row->replicas = from->replicas;
             row->replica_count = from->replicas_count;
         }
