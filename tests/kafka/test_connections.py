@@ -194,6 +194,11 @@ class Limits(Case):
         for connection, call in zip(connections, calls):
             self.assertNotRegex(str(connection.receive()), "'error_code': [^0]", call)
 
+    def test_the_node_limits_the_wait_of_a_fetch(self):
+        self.start("broker.fetch_wait_max_ms=1")
+        self.cli(self.host, "create-topic", "t", "--partitions", 1)
+        self.assertEqual(values_of(self.connect().call("Fetch", 12, **fetch(wait_ms=2**31 - 1))), [])
+
     def test_a_long_response_needs_room_in_the_share(self):
         self.start("broker.group_initial_rebalance_delay_ms=0", memory_bytes_per_client_max="4M", stall_timeout_ms=0)
         member, holder = self.connect(), self.connect()
