@@ -1,6 +1,6 @@
 /* topology.c -- the call `metadata`: shows the nodes and partitions of one image to a transport.
  *
- *     measure the named topics -> begin, which may refuse the size -> show each topic -> done
+ *     measure the topics -> begin, which may refuse the size -> show each topic -> done
  *
  * A client chooses the size of the answer, with a request of a few bytes. So only a small call runs
  * on the caller's thread; a large one continues in the turns of its client. A topic that is named
@@ -15,7 +15,8 @@
 
 enum {
     QUICK_PARTITIONS_MAX = 512, /* the most partitions that are shown without a turn */
-    CREATIONS_MAX = 64          /* the most creations that one call tries to start */
+    SLOT_BITS = 32,
+    CREATIONS_MAX = 64 /* the most creations that one call tries to start */
 };
 
 struct topology {
@@ -26,11 +27,13 @@ struct topology {
     struct sti_topology_cluster cluster;
     int32_t *listed; /* the IDs of cluster.nodes */
     bool in_turn, begun, logged;
-    uint32_t next;            /* the next of the named topics */
+    uint32_t next;            /* the index of the next topic */
     struct cat_cursor cursor; /* the next of all topics */
     uint32_t creations;
     size_t slot_count;
-    uint32_t slots[]; /* a hash set of the named topics: 1 + their first index, or 0 */
+    /* A hash set of the named topics: 1 + their first index, or 0. For all topics: a bit for each
+     * one that was measured, so that a change of rules cannot make the answer larger. */
+    uint32_t slots[];
 };
 
 static bool has_flag(const struct topology *t, uint32_t flag)
@@ -313,15 +316,30 @@ static bool may_describe(const struct topology *t, const struct cat_topic *topic
            permitted(t, 1u << STI_OP_DESCRIBE, STI_RESOURCE_TOPIC, topic->name) != 0;
 }
 
+/* As `step`, for a call for all topics. */
+static bool step_all(struct topology *t)
+{
+    const struct cat_topic *topic = cat_next(t->image, &t->cursor);
+    if (topic == NULL) {
+        return false;
+    }
+    uint32_t *slot = &t->slots[t->next / SLOT_BITS], bit = 1u << t->next % SLOT_BITS;
+    t->next++;
+    if (t->begun && (*slot & bit) != 0) {
+        show_topic(t, topic);
+    } else if (!t->begun && may_describe(t, topic)) {
+        *slot |= bit;
+        t->cluster.topic_count++;
+        t->cluster.partition_count += (uint64_t)topic->partition_count;
+    }
+    return true;
+}
+
 /* Measure or show one topic. Returns false if none was left. */
 static bool step(struct topology *t)
 {
     if (has_flag(t, STI_TOPOLOGY_ALL)) {
-        const struct cat_topic *topic = t->begun ? cat_next(t->image, &t->cursor) : NULL;
-        if (topic != NULL && may_describe(t, topic)) {
-            show_topic(t, topic);
-        }
-        return topic != NULL;
+        return step_all(t);
     }
     if (t->next == t->call->count) {
         return false;
@@ -359,9 +377,9 @@ static int admit(struct topology *t)
 
 static bool is_large(const struct topology *t)
 {
-    return t->slot_count / 2 > BRK_QUICK_ROWS_MAX ||
-           (t->begun && (t->cluster.topic_count > BRK_QUICK_ROWS_MAX ||
-                         t->cluster.partition_count > QUICK_PARTITIONS_MAX));
+    uint64_t topics = has_flag(t, STI_TOPOLOGY_ALL) ? t->image->topic_count : t->call->count;
+    return topics > BRK_QUICK_ROWS_MAX ||
+           (t->begun && t->cluster.partition_count > QUICK_PARTITIONS_MAX);
 }
 
 /* Continue the call. Returns false if it needs a new turn, and true if it has its status. */
@@ -388,6 +406,7 @@ static bool advance(struct topology *t)
             rc = rc == STI_OK ? admit(t) : rc;
             t->begun = true;
             t->next = 0;
+            t->cursor = (struct cat_cursor){0};
         }
     }
     call->status = rc;
@@ -432,25 +451,23 @@ int brk_metadata(void *self, struct sti_topology *call, struct sti_err *err)
 {
     struct broker *broker = self;
     bool all = (call->flags & STI_TOPOLOGY_ALL) != 0;
-    size_t slot_count = all ? 0 : 2 * (size_t)call->count;
     int rc = check_access(broker, call, err);
     if (rc != STI_OK) {
         return rc;
     }
+    const struct cat_image *image = cat_get(broker->catalog);
+    size_t slot_count = all ? image->topic_count / SLOT_BITS + 1u : 2 * (size_t)call->count;
     struct topology *t = calloc(1, sizeof *t + slot_count * sizeof t->slots[0]);
     if (t == NULL) {
+        cat_unref(image);
         return sti_err_set(err, STI_E_NO_MEMORY, "metadata: out of memory");
     }
     t->turn.task.run = run;
     t->turn.owner = ledger_owner_key(call->request);
     t->broker = broker;
     t->call = call;
-    t->image = cat_get(broker->catalog);
+    t->image = image;
     t->slot_count = slot_count;
-    if (all) {
-        t->cluster.topic_count = t->image->topic_count;
-        t->cluster.partition_count = t->image->partition_count;
-    }
     sti_err_clear(&call->err);
     run(&t->turn.task);
     return STI_OK;

@@ -392,15 +392,40 @@ static void gather_summary(void *arg, const struct sti_topic_info *topic)
     g->topics[g->count++] = summary;
 }
 
-void gsv_list_topics_handle(struct gsv_rpc *rpc)
+/* A call whose few bytes can ask for thousands of topics or partitions. One read of a connection can
+ * bring many of them, so they run in the turns of their client. */
+struct query {
+    struct sti_task task; /* first */
+    struct gsv_rpc *rpc;
+    const void *request;
+    struct sti_await await; /* DescribeTopic waits for the partitions of its topic */
+};
+
+/* Decode the request, and post `run`, which takes over the handler's reference. */
+static void query_post(struct gsv_rpc *rpc, const ProtobufCMessageDescriptor *descriptor,
+                       void (*run)(struct sti_task *task))
 {
-    struct gsv *gsv = rpc->gsv;
-    struct gather g = {.rpc = rpc};
-    struct sti_err err;
-    if (gsv_rpc_unpack(rpc, &streamit__v1__list_topics_request__descriptor) == NULL) {
+    const void *request = gsv_rpc_unpack(rpc, descriptor);
+    if (request == NULL) {
         gsv_rpc_unref(rpc);
         return;
     }
+    struct query *query = net_arena_alloc(&rpc->arena, 1, sizeof *query);
+    if (query == NULL) {
+        gsv_rpc_no_memory(rpc);
+        gsv_rpc_unref(rpc);
+        return;
+    }
+    *query = (struct query){.task.run = run, .rpc = rpc, .request = request};
+    gsv_rpc_post(rpc, &query->task);
+}
+
+static void list_topics(struct sti_task *task)
+{
+    struct gsv_rpc *rpc = STI_CONTAINER_OF(task, struct query, task)->rpc;
+    struct gsv *gsv = rpc->gsv;
+    struct gather g = {.rpc = rpc};
+    struct sti_err err;
     sti_err_clear(&err);
     int rc =
         gsv_broker(gsv)->list_topics(gsv->broker.self, &rpc->request, gather_summary, &g, &err);
@@ -415,6 +440,11 @@ void gsv_list_topics_handle(struct gsv_rpc *rpc)
         gsv_rpc_reply(rpc, &response.base);
     }
     gsv_rpc_unref(rpc);
+}
+
+void gsv_list_topics_handle(struct gsv_rpc *rpc)
+{
+    query_post(rpc, &streamit__v1__list_topics_request__descriptor, list_topics);
 }
 
 static int32_t *keep_nodes(struct gather *g, const int32_t *nodes, size_t count)
@@ -566,37 +596,21 @@ static void describe_topic(struct gsv_rpc *rpc, const Streamit__V1__DescribeTopi
     gsv_rpc_unref(rpc);
 }
 
-/* A DescribeTopic call that waits for the partitions of its topic. */
-struct describe_wait {
-    struct sti_await await;
-    const Streamit__V1__DescribeTopicRequest *request;
-};
-
 static void on_awaited(struct sti_await *await)
 {
-    describe_topic(await->user, STI_CONTAINER_OF(await, struct describe_wait, await)->request);
+    describe_topic(await->user, STI_CONTAINER_OF(await, struct query, await)->request);
 }
 
 /* Wait for the topic's partitions first. Their offsets are unknown until they are open. */
-void gsv_describe_topic_handle(struct gsv_rpc *rpc)
+static void await_topic(struct sti_task *task)
 {
+    struct query *query = STI_CONTAINER_OF(task, struct query, task);
+    const Streamit__V1__DescribeTopicRequest *request = query->request;
+    struct gsv_rpc *rpc = query->rpc;
     struct gsv *gsv = rpc->gsv;
     const struct sti_broker *broker = gsv_broker(gsv);
+    struct sti_await *await = &query->await;
     struct sti_err err;
-    Streamit__V1__DescribeTopicRequest *request =
-        gsv_rpc_unpack(rpc, &streamit__v1__describe_topic_request__descriptor);
-    if (request == NULL) {
-        gsv_rpc_unref(rpc);
-        return;
-    }
-    struct describe_wait *wait = net_arena_alloc(&rpc->arena, 1, sizeof *wait);
-    if (wait == NULL) {
-        gsv_rpc_no_memory(rpc);
-        gsv_rpc_unref(rpc);
-        return;
-    }
-    struct sti_await *await = &wait->await;
-    wait->request = request;
     *await = (struct sti_await){.struct_size = sizeof *await,
                                 .request = &rpc->request,
                                 .topic = request->name,
@@ -608,4 +622,9 @@ void gsv_describe_topic_handle(struct gsv_rpc *rpc)
     if (!can_wait || broker->await_topic(gsv->broker.self, await, &err) != STI_OK) {
         describe_topic(rpc, request); /* reports the error, if there is one */
     }
+}
+
+void gsv_describe_topic_handle(struct gsv_rpc *rpc)
+{
+    query_post(rpc, &streamit__v1__describe_topic_request__descriptor, await_topic);
 }
