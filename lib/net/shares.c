@@ -15,12 +15,14 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
+#include <unistd.h>
 
+#include "arena.h"
 #include "lib/base/hash.h"
 #include "streamit/auth.h"
 #include "streamit/slice.h"
 
-enum { CLOSED_MAX = 64 };
+enum { CLOSED_MAX = 64, FILE_BYTES = 64 << 10, FILES_PART = 4 };
 
 struct net_client {
     struct net_shares_shard *shard; /* constant; its lock guards the other fields */
@@ -214,20 +216,50 @@ bool net_share_wait(struct net_share *share, uint64_t waiting_max)
     return fits;
 }
 
+static bool keeps_file(const struct sti_slice *slice)
+{
+    return slice->fd >= 0 && slice->owner != NULL;
+}
+
 uint64_t net_share_files(const struct sti_slice *slices, size_t count)
 {
     uint64_t files = 0;
     for (size_t i = 0; i < count; i++) {
-        files += slices[i].fd >= 0 && slices[i].owner != NULL ? 1 : 0;
+        files += keeps_file(&slices[i]) ? 1 : 0;
     }
     return files;
 }
 
 uint64_t net_share_weight(uint64_t bytes, uint64_t files, uint64_t unread_bytes_max)
 {
-    enum { FILE_BYTES = 64 << 10, FILES_PART = 4 };
     uint64_t for_files = MIN(files * FILE_BYTES, unread_bytes_max / FILES_PART);
     return MAX(bytes, for_files);
+}
+
+bool net_share_has_many_files(uint64_t files, uint64_t unread_bytes_max)
+{
+    return unread_bytes_max > 0 && files * FILE_BYTES > unread_bytes_max / FILES_PART;
+}
+
+uint64_t net_share_small_bytes(const struct sti_slice *slices, size_t count)
+{
+    uint64_t bytes = 0;
+    for (size_t i = 0; i < count; i++) {
+        bytes += keeps_file(&slices[i]) && slices[i].len < FILE_BYTES ? slices[i].len : 0;
+    }
+    return bytes;
+}
+
+void net_share_copy_small(struct sti_slice *slices, size_t count, struct net_arena *arena)
+{
+    for (struct sti_slice *slice = slices; slice < slices + count; slice++) {
+        size_t len = (size_t)net_share_small_bytes(slice, 1);
+        uint8_t *copy = len > 0 ? net_arena_alloc_raw(arena, len) : NULL;
+        if (copy != NULL && pread(slice->fd, copy, len, (off_t)slice->file_pos) == (ssize_t)len) {
+            sti_slice_release(slice);
+            *slice = sti_slice_borrow(copy, len);
+        }
+    }
 }
 
 bool net_share_charge(struct net_share *share, uint64_t bytes, uint64_t unread_bytes_max)

@@ -96,6 +96,18 @@ uint64_t net_share_files(const struct sti_slice *slices, size_t count);
  * response from thousands of small partitions still fits beside the client's other responses. */
 uint64_t net_share_weight(uint64_t bytes, uint64_t files, uint64_t unread_bytes_max);
 
+/* True if net_share_weight charges less than 64 KiB for each file. The response must then let go of
+ * its small parts of files with net_share_copy_small, so that its weight limits the open files. */
+bool net_share_has_many_files(uint64_t files, uint64_t unread_bytes_max);
+
+/* The bytes that net_share_copy_small would allocate. */
+uint64_t net_share_small_bytes(const struct sti_slice *slices, size_t count);
+
+/* Release each slice of less than 64 KiB that keeps a file open, and replace it with a copy in the
+ * arena. A slice stays as it is if memory has run out, or its file cannot be read. */
+struct net_arena;
+void net_share_copy_small(struct sti_slice *slices, size_t count, struct net_arena *arena);
+
 /* Reduce the charge of a request to at most `keep` bytes. @return the number of bytes released */
 uint64_t net_share_release(struct net_share *share, uint64_t keep);
 

@@ -493,6 +493,12 @@ static void wait_for_memory(struct kfk_request *request, const struct sti_err *e
     }
 }
 
+uint64_t kfk_room(const struct kfk_request *request)
+{
+    uint64_t max = arena_bytes_max(request);
+    return max - MIN(request->arena.spent, max);
+}
+
 bool kfk_reserve(struct kfk_request *request, uint64_t bytes,
                  void (*again)(struct kfk_request *request))
 {

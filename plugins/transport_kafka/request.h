@@ -130,6 +130,9 @@ static inline const char *kfk_strdup(struct kfk_request *request, const char *te
 bool kfk_reserve(struct kfk_request *request, uint64_t bytes,
                  void (*again)(struct kfk_request *request));
 
+/* The bytes that the request may still allocate before it exceeds the limit for one request. */
+uint64_t kfk_room(const struct kfk_request *request);
+
 /* Charge the client for `bytes` of records until the response has been sent. This replaces an
  * earlier charge of the request.
  * @return false if that exceeds unread_bytes_per_client_max: release the records, and try later */

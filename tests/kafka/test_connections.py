@@ -304,7 +304,9 @@ class Unread(Case):
         harness.until("the files count as a quarter of the limit",
                       lambda: self.host.metric('streamit_resource_largest_holder{transport_kafka,resource="unread_bytes"}', 0) == 16 << 20)
         answer = reader.call("Fetch", 12, topics=[small])
-        self.assertEqual([bool(row["records"]) for row in answer["responses"][0]["partitions"]], [True] * 260)
+        self.assertEqual([kafka_wire.records_of(row["records"])[0].value for row in answer["responses"][0]["partitions"]], [b"x"] * 260)
+        self.assertEqual(reader.call("DeleteTopics", 4, topic_names=["small"])["responses"][0]["error_code"], 0)
+        harness.until("the unread response keeps no file of the topic open", lambda: len(os.listdir(f"/proc/{self.host.process.pid}/fd")) < 260)
 
 
 class Secured(Case):

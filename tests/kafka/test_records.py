@@ -67,7 +67,7 @@ class Case(harness.TestCase):
 
 
 class OpenFiles(Case):
-    def test_unread_files_are_charged_on_grpc(self):
+    def test_unread_responses_keep_few_files_open_on_grpc(self):
         self.begin("plugins.transport_grpc.unread_bytes_per_client_max=4M", partitions=40)
         for partition in range(40):
             self.assertEqual(self.produce(batch([b"x"]), partition=partition)["error_code"], 0)
@@ -77,9 +77,11 @@ class OpenFiles(Case):
             for stream, method in (1, "Fetch"), (3, "FetchStream"):
                 wire.headers(stream, http2.request("/streamit.v1.StreamIt/" + method))
                 wire.data(stream, http2.message(request.SerializeToString()), end=True)
-            harness.until("each counts as a quarter", lambda: self.server.metric("streamit_grpc_unread_bytes") == 2 << 20)
+            harness.until("both are charged only for their copies",
+                          lambda: 2 * 40 * len(batch([b"x"])) < self.server.metric("streamit_grpc_unread_bytes") < 64 << 10)
             self.assertEqual([row.next_offset for row in self.grpc.api.Fetch(request).partitions], [1] * 40)
-            self.assertGreaterEqual(self.server.metric("streamit_grpc_unread_bytes"), 2 << 20)
+            self.cli(self.server, "delete-topic", "t")
+            harness.until("the files are closed", lambda: len(os.listdir(f"/proc/{self.server.process.pid}/fd")) < 80)
 
 
 class Produce(Case):

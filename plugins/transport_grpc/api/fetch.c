@@ -194,7 +194,22 @@ void gsv_fetch_reduce_charge(struct gsv_fetch *fetch, const struct sti_slice *sl
         fetch->rpc, weight(fetch, sti_slices_len(slices, count), net_share_files(slices, count)));
 }
 
-int gsv_fetch_charge(struct gsv_fetch *fetch, struct sti_err *err)
+/* @return STI_OK; STI_E_THROTTLED if the client has no memory for the copies now */
+static int copy_small(struct gsv_fetch *fetch, struct net_arena *arena, struct sti_err *err)
+{
+    const struct sti_fetch *call = &fetch->call;
+    uint64_t bytes = 0;
+    for (uint32_t r = 0; r < call->row_count; r++) {
+        bytes += net_share_small_bytes(call->rows[r]->slices, call->rows[r]->slice_count);
+    }
+    int rc = bytes == 0 ? STI_OK : net_arena_check(&fetch->rpc->arena, bytes, err);
+    for (uint32_t r = 0; rc == STI_OK && r < call->row_count; r++) {
+        net_share_copy_small(call->rows[r]->slices, call->rows[r]->slice_count, arena);
+    }
+    return rc;
+}
+
+int gsv_fetch_charge(struct gsv_fetch *fetch, struct net_arena *arena, struct sti_err *err)
 {
     const struct sti_fetch *call = &fetch->call;
     uint64_t bytes = 0, files = 0;
@@ -211,7 +226,11 @@ int gsv_fetch_charge(struct gsv_fetch *fetch, struct sti_err *err)
     } else {
         bytes = weight(fetch, bytes, files);
     }
-    return bytes == 0 ? STI_OK : gsv_client_charge(fetch->rpc, bytes, fetch->decode, err);
+    uint64_t max = (uint64_t)fetch->rpc->gsv->conf->unread_bytes_per_client_max;
+    int rc = bytes == 0 ? STI_OK : gsv_client_charge(fetch->rpc, bytes, fetch->decode, err);
+    return rc == STI_OK && !fetch->decode && net_share_has_many_files(files, max)
+               ? copy_small(fetch, arena, err)
+               : rc;
 }
 
 static void row_release(struct sti_fetch_row *row)
@@ -384,7 +403,7 @@ static int answer(struct gsv_rpc *rpc, struct gsv_fetch *fetch, struct sti_err *
     if (outs == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory for a response");
     }
-    int rc = gsv_fetch_charge(fetch, err);
+    int rc = gsv_fetch_charge(fetch, &rpc->arena, err);
     for (; rc == STI_OK && count < call->row_count; count++) {
         struct sti_fetch_row *row = call->rows[count];
         if (row->status == STI_E_CANCELLED && atomic_load(&rpc->gsv->draining)) {

@@ -50,8 +50,9 @@ void gsv_fetch_cancel(struct gsv_rpc *rpc);
 /* True if decoding the result is too much work for a network thread. That is always so for
  * compressed batches, which can grow to any size. */
 bool gsv_fetch_needs_executor(const struct gsv_fetch *fetch);
-/* Charge the bytes of the response to the client's share. @return as gsv_client_charge */
-int gsv_fetch_charge(struct gsv_fetch *fetch, struct sti_err *err);
+/* Charge the bytes of the response to the client's share. If it would keep too many files open, copy
+ * their small parts into `arena`. @return as gsv_client_charge */
+int gsv_fetch_charge(struct gsv_fetch *fetch, struct net_arena *arena, struct sti_err *err);
 
 /* Release the part of that charge which the encoded response does not need. */
 void gsv_fetch_reduce_charge(struct gsv_fetch *fetch, const struct sti_slice *slices, size_t count);

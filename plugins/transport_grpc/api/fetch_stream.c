@@ -156,7 +156,7 @@ static int answer(struct gsv_fetch *fetch, bool *sent, struct sti_err *err)
         net_arena_fini(&arena);
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory for a response");
     }
-    if (gsv_fetch_charge(fetch, err) !=
+    if (gsv_fetch_charge(fetch, &arena, err) !=
         STI_OK) { /* fetch it again after the client has read other responses */
         sti_fetch_release(call);
         fetch->pause_ms =

@@ -124,6 +124,33 @@ static void respond_later(struct kfk_request *request)
     respond(request);
 }
 
+/* Copy the small parts of files, so that a response from many partitions keeps few files open. As
+ * with max_bytes, partitions that do not fit into one request get no records this time.
+ * @return false if the client has no memory for that now */
+static bool copy_small(struct kfk_request *request, const struct sti_fetch *call)
+{
+    uint64_t room = kfk_room(request) / 2, wanted = 0;
+    for (uint32_t i = 0; i < call->row_count; i++) {
+        wanted += net_share_small_bytes(call->rows[i]->slices, call->rows[i]->slice_count);
+    }
+    if (wanted > 0 && net_arena_reserve(&request->arena, MIN(wanted, room), NULL) != STI_OK) {
+        return false;
+    }
+    for (uint32_t i = 0; i < call->row_count; i++) {
+        struct sti_fetch_row *row = call->rows[i];
+        uint64_t bytes = net_share_small_bytes(row->slices, row->slice_count);
+        if (bytes <= room) {
+            room -= bytes;
+            net_share_copy_small(row->slices, row->slice_count, &request->arena);
+            continue;
+        }
+        while (row->slice_count > 0) {
+            sti_slice_release(&row->slices[--row->slice_count]);
+        }
+    }
+    return true;
+}
+
 /* A client that has too many unread responses gets one without records, after a pause. */
 static void fetch_done(struct sti_fetch *call)
 {
@@ -134,7 +161,8 @@ static void fetch_done(struct sti_fetch *call)
         bytes += call->rows[i]->bytes;
         files += net_share_files(call->rows[i]->slices, call->rows[i]->slice_count);
     }
-    if (kfk_charge_unread(request, net_share_weight(bytes, files, max))) {
+    if (kfk_charge_unread(request, net_share_weight(bytes, files, max)) &&
+        (!net_share_has_many_files(files, max) || copy_small(request, call))) {
         respond(request);
     } else {
         sti_fetch_release(call);
