@@ -253,6 +253,15 @@ class Order(Case):
         self.assertEqual([offset_of(connection.receive()) for _ in range(666)], [i for i in range(999) if i % 3 != 2])
         self.assertEqual(len(values_of(connection.receive())), 1, "the Fetch has waited for the appends")
 
+    def test_wide_requests_that_wait_for_turns_keep_their_order(self):
+        wide = produce([b"x"], acks=0)
+        wide["topic_data"][0]["partition_data"] *= 1100
+        with kafka_wire.Connection(self.host.kafka) as gone:
+            gone.socket.sendall((gone.frame("Produce", 9, **wide) + gone.frame("Produce", 9, **produce([b"last"], acks=0))) * 8)
+        self.host.wait_metric('streamit_topic_produced_records_total{topic="t"}', 8 * 1101)
+        harness.until("the last record can be read", lambda: values_of(self.connect().call("Fetch", 12, **fetch(8 * 1101 - 1))) == [b"last"])
+        self.holds_nothing()
+
     def test_a_producer_may_close_after_its_last_request(self):
         with kafka_wire.Connection(self.host.kafka) as connection:
             connection.socket.sendall(b"".join(connection.frame("Produce", 9, **produce([b"x"], acks=0)) for _ in range(500)))
