@@ -274,11 +274,21 @@ void producer_busy_end(struct sti_producer *producer)
     pthread_mutex_unlock(&producer->mu);
 }
 
-/* ---- linger: all batches wait equally long, so the list is ordered by due time --------------- */
+/* ---- linger -------------------------------------------------------------------------------------
+ *
+ * With linger_ms, all batches wait equally long, so the list is ordered by due time. Without it,
+ * the list has the batches that `pace` holds, and they all leave together. */
 
 static struct partition *linger_first(const struct sti_producer *producer)
 {
     return LIST_OBJECT(list_first(&producer->lingering), struct partition, linger_node);
+}
+
+static uint64_t linger_due_us(const struct partition *part)
+{
+    const struct sti_producer *producer = part->topic->producer;
+    uint64_t linger_us = (uint64_t)producer->config.linger_ms * 1000u;
+    return linger_us > 0 ? part->open->first_us + linger_us : pace_pause_us(&producer->pace);
 }
 
 static void linger_arm(struct sti_producer *producer)
@@ -286,8 +296,7 @@ static void linger_arm(struct sti_producer *producer)
     const struct partition *part = linger_first(producer);
     if (part != NULL && !producer->linger_armed && !producer->closing) {
         producer->linger_armed = true;
-        producer_timer_start(producer, &producer->linger,
-                             part->open->first_us + (uint64_t)producer->config.linger_ms * 1000u);
+        producer_timer_start(producer, &producer->linger, linger_due_us(part));
     }
 }
 
@@ -299,21 +308,63 @@ struct batch *producer_open_take(struct partition *part)
     return b;
 }
 
+/* Send the lingering batches that are due by `until_us`.
+ * @locks producer->mu held, released meanwhile */
+static void linger_release(struct sti_producer *producer, uint64_t until_us)
+{
+    struct partition *part;
+    while ((part = linger_first(producer)) != NULL && linger_due_us(part) <= until_us) {
+        list_remove(&part->linger_node);
+        (void)producer_enlist(part);
+    }
+    producer_pump(producer);
+}
+
+static bool is_holding(const struct sti_producer *producer)
+{
+    return producer->config.linger_ms == 0 && !list_is_empty(&producer->lingering);
+}
+
+/* Tell `pace` if it has held batches in vain. */
+static void linger_check_pause(struct sti_producer *producer, uint64_t now_us)
+{
+    if (is_holding(producer) && now_us >= pace_pause_us(&producer->pace)) {
+        pace_missed(&producer->pace);
+    }
+}
+
 static void linger_fire(struct cl_timer *timer, bool cancelled)
 {
     struct sti_producer *producer = STI_CONTAINER_OF(timer, struct sti_producer, linger);
-    uint64_t linger_us = (uint64_t)producer->config.linger_ms * 1000u;
     (void)cancelled;
     pthread_mutex_lock(&producer->mu);
+    uint64_t now = cl_now_us();
+    linger_check_pause(producer, now);
+    linger_release(producer, now);
     producer->linger_armed = false;
-    struct partition *part;
-    while ((part = linger_first(producer)) != NULL &&
-           cl_now_us() >= part->open->first_us + linger_us) {
-        list_remove(&part->linger_node);
-        producer_kick(part);
-    }
     linger_arm(producer);
     producer_busy_end(producer);
+}
+
+/* Let the batch of a new record linger, or send it together with those that were held.
+ * @locks producer->mu held, released meanwhile */
+static void linger_on_record(struct partition *part, uint64_t bytes)
+{
+    struct sti_producer *producer = part->topic->producer;
+    bool begins = part->open->count == 1, waits = true;
+    if (producer->config.linger_ms == 0 && (begins || is_holding(producer))) {
+        uint64_t now = begins ? part->open->first_us : cl_now_us();
+        linger_check_pause(producer, now);
+        waits = pace_holds(&producer->pace, now, bytes, producer_in_flight(producer));
+    }
+    if (begins) {
+        list_push_back(&producer->lingering, &part->linger_node);
+    }
+    if (!waits) {
+        linger_release(producer, UINT64_MAX);
+    } else if (begins) {
+        linger_arm(producer);
+    }
 }
 
 /* ---- choosing the next batch ----------------------------------------------------------------- */
@@ -321,12 +372,8 @@ static void linger_fire(struct cl_timer *timer, bool cancelled)
 /* Return true if the open batch should be sent although it is not full. */
 static bool open_is_due(const struct partition *part)
 {
-    const struct sti_producer *producer = part->topic->producer;
-    uint64_t linger_us = (uint64_t)producer->config.linger_ms * 1000u;
-    return producer->flushing > 0 ||
-           (part->pending == 0 &&
-            (linger_us == 0 || (!list_is_linked(&part->linger_node) &&
-                                cl_now_us() >= part->open->first_us + linger_us)));
+    return part->topic->producer->flushing > 0 ||
+           (part->pending == 0 && !list_is_linked(&part->linger_node));
 }
 
 bool producer_has_sendable(struct partition *part)
@@ -419,14 +466,10 @@ static void open_begin(struct partition *part, struct batch *b)
     producer->outstanding++;
     producer_expiry_arm(producer, producer_batch_due_us(b));
     producer_silence_watch(producer);
-    if (producer->config.linger_ms > 0) {
-        list_push_back(&producer->lingering, &part->linger_node);
-        linger_arm(producer);
-    }
 }
 
 /* Append a record to the open batch of its partition, which has space for it.
- * @locks producer->mu held */
+ * @locks producer->mu held, released meanwhile */
 static int record_append(struct partition *part, const struct sti_producer_record *record,
                          uint64_t bytes, struct sti_err *err)
 {
@@ -459,6 +502,7 @@ static int record_append(struct partition *part, const struct sti_producer_recor
     part->load += bytes;
     producer->window_used += bytes;
     producer->window_count++;
+    linger_on_record(part, bytes);
     return STI_OK;
 }
 
@@ -545,7 +589,7 @@ int sti_producer_send(struct sti_producer_topic *topic, const struct sti_produce
     struct partition *part = topic->parts[rc];
     bool quick = part->open != NULL && !window_is_full(producer, bytes) && !producer->closing &&
                  !producer->stopped && producer->flushing == 0 && open_accepts(part, bytes, limit);
-    if (quick) { /* the partition was already kicked when the batch was opened */
+    if (quick && !is_holding(producer)) { /* this keeps the lock, and nothing becomes due */
         rc = record_append(part, record, bytes, err);
         pthread_mutex_unlock(&producer->mu);
         return rc;
@@ -778,7 +822,7 @@ uint64_t sti_producer_topic_message_bytes_max(struct sti_producer_topic *topic)
 }
 
 /* Call a function for every partition.
- * @locks producer->mu held, released meanwhile */
+ * @locks producer->mu held */
 static void for_all(struct sti_producer *producer, void (*what)(struct partition *part))
 {
     for (struct sti_producer_topic *topic = producer->topics; topic != NULL; topic = topic->next) {
@@ -788,9 +832,15 @@ static void for_all(struct sti_producer *producer, void (*what)(struct partition
     }
 }
 
+static void enlist(struct partition *part)
+{
+    (void)producer_enlist(part);
+}
+
 void producer_kick_all(struct sti_producer *producer)
 {
-    for_all(producer, producer_kick);
+    for_all(producer, enlist);
+    producer_pump(producer);
 }
 
 int sti_producer_flush(struct sti_producer *producer, uint32_t timeout_ms, struct sti_err *err)

@@ -16,6 +16,7 @@
 #define CLIENT_PRODUCER_H
 
 #include "internal.h"
+#include "pace.h"
 
 enum batch_state {
     BATCH_OPEN,      /* accepts records */
@@ -148,7 +149,8 @@ struct pstream {
     grpc_call *call;
     uint32_t ops; /* outstanding completions */
     bool sending, has_status;
-    bool purged; /* the call was cancelled by the user */
+    bool answering; /* the poll thread handles a response, and writes only after its last row */
+    bool purged;    /* the call was cancelled by the user */
     struct cl_tag init_tag, send_tag, recv_tag, status_tag, close_tag;
     grpc_byte_buffer *in, *out;
     grpc_metadata metadata[CL_METADATA_MAX];
@@ -179,7 +181,8 @@ struct sti_producer {
     bool expiry_armed;
     struct cl_timer silence; /* checks for servers that do not respond */
     bool silence_armed;
-    struct list lingering;
+    struct pace pace;
+    struct list lingering; /* partitions whose open batch waits for linger_ms or for `pace` */
     struct cl_timer linger;
     bool linger_armed;
     /* Batches that failed on another thread; the poll thread reports them. */
@@ -229,7 +232,7 @@ void producer_batch_end(struct batch *b, const Streamit__V1__ProduceResult *resu
 struct batch *producer_open_take(struct partition *part);
 /* Remove and return the next batch to send. producer_has_sendable must be true. */
 struct batch *producer_take(struct partition *part);
-/* Call producer_kick for all partitions. */
+/* Like producer_kick for all partitions. Those of one server share a message. */
 void producer_kick_all(struct sti_producer *producer);
 /* Fail all batches that are not in flight, with `err`, or STI_E_CANCELLED if it is NULL. */
 void producer_fail_queued(struct sti_producer *producer, const struct sti_err *err);
@@ -257,6 +260,12 @@ void producer_sticky_advance(struct partition *part, uint64_t bytes);
 
 /* Send the batches of a partition that may be sent now. */
 void producer_kick(struct partition *part);
+/* The two halves of producer_kick, so that several partitions share a message. The first keeps the
+ * lock, and returns the stream for which the partition now waits, or NULL. */
+struct pstream *producer_enlist(struct partition *part);
+void producer_pump(struct sti_producer *producer);
+/* Return true if a request has no response yet. Keeps the lock. */
+bool producer_in_flight(const struct sti_producer *producer);
 /* Arm the timer that checks for servers that do not respond. */
 void producer_silence_watch(struct sti_producer *producer);
 /* Cancel a stream that has requests in flight. Their outcome is unknown. */

@@ -111,16 +111,40 @@ static bool may_send(struct partition *part)
            producer_can_assign_sequence(part);
 }
 
-void producer_kick(struct partition *part)
+struct pstream *producer_enlist(struct partition *part)
 {
     if (part->listed || !may_send(part)) {
-        return; /* a listed partition is handled when its stream can write */
+        return NULL; /* a listed partition is handled when its stream can write */
     }
     struct pstream *s = stream_of(part);
     if (s != NULL) {
         ready_push(s, part);
+    }
+    return s;
+}
+
+void producer_kick(struct partition *part)
+{
+    struct pstream *s = producer_enlist(part);
+    if (s != NULL && !(s->answering && cl_on_poll_thread(s->producer->client))) {
         stream_pump(s);
     }
+}
+
+void producer_pump(struct sti_producer *producer)
+{
+    for (struct pstream *s = producer->streams; s != NULL; s = s->next) {
+        stream_pump(s);
+    }
+}
+
+bool producer_in_flight(const struct sti_producer *producer)
+{
+    const struct pstream *s = producer->streams;
+    while (s != NULL && s->requests == NULL) {
+        s = s->next;
+    }
+    return s != NULL;
 }
 
 /* ---- opening ------------------------------------------------------------------------------- */
@@ -566,7 +590,10 @@ static void recv_complete(struct cl_tag *tag, bool ok)
     } else {
         s->last_response_us = cl_now_us();
         cl_conn_record_status(s->conn, STI_OK);
-        if ((m == NULL || !answer_take(s, m)) && s->state == PSTREAM_OPEN) {
+        s->answering = true;
+        bool understood = m != NULL && answer_take(s, m);
+        s->answering = false;
+        if (!understood && s->state == PSTREAM_OPEN) {
             s->state = PSTREAM_ENDING;
             (void)grpc_call_cancel_with_status(s->call, GRPC_STATUS_INTERNAL,
                                                "the answer cannot be understood", NULL);

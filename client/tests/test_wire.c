@@ -1,5 +1,5 @@
 /* test_wire.c -- tests the hand-written codecs against protobuf-c, the partitioner against Kafka's,
- * the traits of failures, and the timers.
+ * the traits of failures, the timers, and adaptive batching.
  */
 #include <setjmp.h>
 #include <stdarg.h>
@@ -10,6 +10,7 @@
 #include <cmocka.h>
 
 #include "internal.h"
+#include "pace.h"
 
 /* Results of org.apache.kafka.common.utils.Utils.murmur2, from its own tests. */
 static void test_murmur2_is_kafkas(void **state)
@@ -354,6 +355,51 @@ static void test_backoff_grows_and_stays_in_bounds(void **state)
     }
 }
 
+/* Send records at a fixed distance, and return how many of them release a request. */
+static int pace_stream(struct pace *pace, uint64_t *now, int count, uint64_t gap_us, uint64_t bytes,
+                       bool in_flight)
+{
+    int requests = 0;
+    for (int i = 0; i < count; i++) {
+        *now += gap_us;
+        requests += pace_holds(pace, *now, bytes, in_flight) ? 0 : 1;
+    }
+    return requests;
+}
+
+static void test_only_a_steady_stream_is_held(void **state)
+{
+    struct pace pace = {0};
+    uint64_t now = 1000000;
+    (void)state;
+    assert_int_equal(pace_stream(&pace, &now, 1000, 50, 100, false), 1000); /* one at a time */
+    assert_int_equal(pace_stream(&pace, &now, 1000, 2 * PACE_US, 100, true), 1000);
+    assert_int_equal(pace_stream(&pace, &now, PACE_STREAK_MIN, 1, 100, true), PACE_STREAK_MIN);
+    assert_int_equal(pace_stream(&pace, &now, 1000, PACE_US / 10, 100, false), 100);
+    assert_int_equal(pace_stream(&pace, &now, 1000, 1, PACE_BYTES / 4, true), 250);
+    assert_int_equal(pace_stream(&pace, &now, 1, 2 * PACE_US, 100, true), 1); /* after a pause */
+    assert_int_equal(pace_stream(&pace, &now, 5, 1, 100, true), 5);
+}
+
+/* An application that waits for its reports sends nothing while its records are held. */
+static void test_holding_in_vain_becomes_rare(void **state)
+{
+    struct pace pace = {0};
+    uint64_t now = 1000000;
+    int misses = 0;
+    (void)state;
+    for (int i = 0; i < 10 * PACE_STREAK_MAX; i++) {
+        if (pace_stream(&pace, &now, 1, 50, 100, true) == 0) {
+            now = pace_pause_us(&pace);
+            pace_missed(&pace);
+            misses++;
+        }
+    }
+    assert_in_range(misses, 10, 14);
+    (void)pace_stream(&pace, &now, 2 * PACE_STREAK_MAX, 50, 100, true); /* it no longer waits */
+    assert_int_equal(pace.penalty, 0);
+}
+
 static void check_address(const char *in, const char *out)
 {
     char *got = cl_address_normalise(in, strlen(in));
@@ -393,6 +439,8 @@ int main(void)
         cmocka_unit_test(test_statuses_become_codes),
         cmocka_unit_test(test_timers_fire_in_order),
         cmocka_unit_test(test_backoff_grows_and_stays_in_bounds),
+        cmocka_unit_test(test_only_a_steady_stream_is_held),
+        cmocka_unit_test(test_holding_in_vain_becomes_rare),
         cmocka_unit_test(test_addresses),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);

@@ -342,7 +342,7 @@ class Producing(Case):
         self.assertEqual(server.requests, [])
         driver.ok("flush", 60000)
         self.assertEqual(len(driver.reports()), 30)
-        self.assertLessEqual(len(server.requests), 3)
+        self.assertEqual(len(server.requests), 1)
         driver.end()
         driver = self.producer(server, linger_ms=150)
         driver.ok("send", 2, 0, "w")

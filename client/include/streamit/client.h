@@ -216,8 +216,8 @@ struct sti_producer_config {
     int acks;        /* enum sti_producer_acks (default: quorum) */
     int codec;       /* enum sti_codec (default: none) */
     int codec_level; /* compression level (default: 0, the codec's own default) */
-    /* How long a batch waits for more records while its partition has nothing in flight (default:
-     * 0). While a request is in flight, the next batch fills in any case. */
+    /* How long a batch waits for more records; it also fills while its partition has a request in
+     * flight. With 0 (default), a lone record leaves at once, and a steady stream every 0.5 ms. */
     uint32_t linger_ms;
     /* Size limit of a batch; the topic's max.message.bytes applies if it is lower. A larger record
      * gets a batch of its own (default: 1 MiB). */
