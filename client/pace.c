@@ -25,8 +25,13 @@ uint64_t pace_pause_us(const struct pace *pace)
     return pace->since_us + 2 * (uint64_t)PACE_US;
 }
 
+void pace_reset(struct pace *pace)
+{
+    pace->streak = 0;
+}
+
 void pace_missed(struct pace *pace)
 {
     pace->penalty = MIN(4 * pace->penalty + PACE_STREAK_MIN, PACE_STREAK_MAX - PACE_STREAK_MIN);
-    pace->streak = 0;
+    pace_reset(pace);
 }

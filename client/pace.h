@@ -36,7 +36,9 @@ struct pace {
 bool pace_holds(struct pace *pace, uint64_t now_us, uint64_t bytes, bool in_flight);
 /* Return the time at which the stream counts as paused. Held records must then be sent. */
 uint64_t pace_pause_us(const struct pace *pace);
-/* Note that records were held until the stream paused. */
+/* End the steady stream, because batches become full without being held. */
+void pace_reset(struct pace *pace);
+/* End the steady stream, because records were held in vain. */
 void pace_missed(struct pace *pace);
 
 #endif /* CLIENT_PACE_H */

@@ -408,6 +408,7 @@ static void open_close(struct partition *part)
     b->state = BATCH_FINISHING;
     batch_list_push(&part->queue, b);
     producer_sticky_advance(part, UINT64_MAX);
+    pace_reset(&producer->pace);
     producer->busy++;
     pthread_mutex_unlock(&producer->mu);
     producer_batch_finish(b);
@@ -433,11 +434,16 @@ static bool window_is_full(const struct sti_producer *producer, uint64_t bytes)
 }
 
 /* Wait for space in the window. The delivery timeout limits the wait.
- * @locks producer->mu held */
+ * @locks producer->mu held, released meanwhile */
 static int window_wait(struct sti_producer *producer, uint64_t bytes, bool no_wait,
                        struct sti_err *err)
 {
     while (window_is_full(producer, bytes) && !producer->closing && !producer->stopped) {
+        if (is_holding(producer)) { /* no further record can join them */
+            pace_missed(&producer->pace);
+            linger_release(producer, UINT64_MAX);
+            continue;
+        }
         if (no_wait || cl_on_poll_thread(producer->client)) {
             return sti_err_set(err, STI_E_WOULD_BLOCK, "the producer's window is full");
         }

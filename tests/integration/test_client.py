@@ -349,6 +349,21 @@ class Producing(Case):
         driver.wait(lambda d: len(d.lines) == 2, "the reports without a flush")
         driver.end()
 
+    def test_the_end_of_a_steady_stream_needs_no_flush(self):
+        """Each record begins a batch while a request is in flight. Unless the machine is busy, the last ones are held."""
+        server = self.server(partitions=64)
+        driver = self.producer(server)
+        driver.ok("send", 1, 0, "connect")
+        driver.ok("flush", 60000)
+        sent = threading.Event()
+        self.addCleanup(sent.set)
+        server.on_row = lambda row: sent.wait() and None
+        for p in range(64):
+            driver.ok("send", 1, p, "v")
+        sent.set()
+        driver.wait(lambda d: len(d.lines) == 65, "the reports without a flush")
+        driver.end()
+
     def test_a_record_that_no_message_can_hold(self):
         """It is refused before it is sent, and the stream goes on as if it had not been there."""
         server = self.server()
