@@ -67,4 +67,15 @@ static inline uint8_t *raw_buffer(size_t len)
     return data;
 }
 
+static inline int raw_by_value(const void *a, const void *b)
+{
+    double x = *(const double *)a, y = *(const double *)b;
+    return (x > y) - (x < y);
+}
+
+static inline void raw_sort(double *values, size_t count)
+{
+    qsort(values, count, sizeof *values, raw_by_value);
+}
+
 #endif /* STREAMIT_BENCH_RAW_H */

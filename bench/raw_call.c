@@ -15,12 +15,6 @@ enum { COUNT_MAX = 1000000, WARM_UP = 50 };
 
 static const char usage[] = "raw_call HOST:PORT TOPIC COUNT   (COUNT at most 1000000)";
 
-static int by_value(const void *a, const void *b)
-{
-    double x = *(const double *)a, y = *(const double *)b;
-    return (x > y) - (x < y);
-}
-
 static void check(int rc, const struct sti_err *err)
 {
     if (rc != STI_OK) {
@@ -63,7 +57,7 @@ int main(int argc, char **argv)
         last = now;
     }
     sti_client_free(client);
-    qsort(took, count, sizeof *took, by_value);
+    raw_sort(took, count);
     (void)printf("{\"calls_per_s\":%.0f,\"p50_us\":%.1f,\"p99_us\":%.1f}\n",
                  (double)count / (last - begin), took[count / 2], took[count * 99 / 100]);
     free(took);

@@ -23,12 +23,6 @@ enum { BLOCK = 1 << 20, COUNT_MAX = 1000000, WRITE_MAX = 16 << 20 };
 
 static const char usage[] = "raw_disk sync FOLDER COUNT SIZE | read FILE... | drop FILE...";
 
-static int by_value(const void *a, const void *b)
-{
-    double x = *(const double *)a, y = *(const double *)b;
-    return (x > y) - (x < y);
-}
-
 static void sync_run(const char *folder, size_t count, size_t size)
 {
     char path[4096];
@@ -57,8 +51,8 @@ static void sync_run(const char *folder, size_t count, size_t size)
         sync[i] = (end - written) * 1e6;
         both[i] = (end - begin) * 1e6;
     }
-    qsort(sync, count, sizeof *sync, by_value);
-    qsort(both, count, sizeof *both, by_value);
+    raw_sort(sync, count);
+    raw_sort(both, count);
     (void)printf("{\"sync_p50_us\":%.1f,\"sync_p99_us\":%.1f,\"write_sync_p50_us\":%.1f}\n",
                  sync[count / 2], sync[count * 99 / 100], both[count / 2]);
     (void)close(fd);

@@ -213,7 +213,7 @@ class Limits(unittest.TestCase):
                      ["raw_tcp", "sendfile", "1", "1", "1"], ["raw_tcp", "flood", "1", "1"], ["raw_cpu", "-1"],
                      ["raw_call", "localhost:1", "t"], ["raw_disk", "read"], ["raw_disk", "sync", ".", "1"], ["raw_zstd"],
                      ["raw_peer", "redis", "1", "2", "3"], ["raw_peer", "kafka", "1", "2", "3", "4"],
-                     ["raw_grpc", "1"], ["fill", "localhost:1", "1", "1", "remove"]):
+                     ["raw_grpc", "1"], ["raw_produce", "udp", "1", "t", "1"], ["fill", "localhost:1", "1", "1", "remove"]):
             ended = subprocess.run([os.path.join(measure.harness.BUILD, "bench", args[0]), *args[1:]], capture_output=True,
                                    stdin=subprocess.DEVNULL, timeout=20, check=False)
             self.assertEqual(ended.returncode, 2, args)
