@@ -11,6 +11,11 @@ streamit_bench_program(raw_grpc streamit_grpc)
 streamit_bench_program(raw_zstd streamit_batch PkgConfig::ZSTD)
 streamit_bench_program(raw_peer streamit_client PkgConfig::JANSSON)
 target_sources(raw_peer PRIVATE ../cli/load.c ../cli/histogram.c)
+streamit_bench_program(raw_kafka streamit_client PkgConfig::JANSSON rdkafka)
+target_sources(raw_kafka PRIVATE ../cli/load.c ../cli/histogram.c)
+streamit_bench_program(raw_paced PkgConfig::ISAL)
+target_sources(raw_paced PRIVATE ../cli/histogram.c)
+streamit_bench_program(raw_sleep)
 streamit_bench_program(fill streamit_client)
 streamit_bench_program(raw_write)
 streamit_bench_program(raw_open)
@@ -20,6 +25,11 @@ streamit_bench_program(raw_produce streamit_batch streamit_proto streamit_grpc)
 streamit_bench_program(groups streamit_client)
 streamit_bench_program(assign ${CMAKE_DL_LIBS})
 streamit_bench_program(storage streamit_batch streamit_test_host ${CMAKE_DL_LIBS})
+
+# All that run.py needs besides `programs`.
+add_custom_target(bench_tools)
+add_dependencies(bench_tools fill raw_call raw_cpu raw_disk raw_grpc raw_kafka raw_open raw_paced raw_peer raw_sleep raw_tcp
+                 raw_write raw_zstd)
 
 streamit_test(bench_programs LABELS unit release COMMAND tests/test_run.py)
 streamit_test(bench_round LABELS integration release bench COMMAND tests/test_run.py --round)

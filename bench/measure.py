@@ -1,6 +1,7 @@
 """What every benchmark here needs of the machine: processes that end, their CPU and memory, the noise of others."""
 
-import csv
+import contextlib
+import glob
 import json
 import os
 import platform
@@ -14,6 +15,7 @@ HERE = os.path.dirname(os.path.abspath(__file__))
 ROOT = os.path.dirname(HERE)
 sys.path.insert(0, os.path.join(ROOT, "tests", "lib"))
 import harness  # noqa: E402  (needs the path above, and STREAMIT_BUILD)
+import kafka_java  # noqa: E402,F401
 import table  # noqa: E402
 
 MIB = 1 << 20
@@ -60,9 +62,32 @@ def run_json(args, limit_s=RUN_S):
     return json.loads(run(args, limit_s).splitlines()[-1])
 
 
+def summary(result):
+    """The summary of a client, if none of its records failed."""
+    if result.get("errors"):
+        raise Failure(f"{result['errors']} records failed")
+    return result
+
+
+@contextlib.contextmanager
+def background(commands):
+    """Run clients during the block, then wait for their end. Gives a list that holds their summaries after that."""
+    processes, results = [harness.spawn(args, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.PIPE) for args in commands], []
+    try:
+        yield results
+        results += [summary(json.loads(finish(process, args).splitlines()[-1])) for process, args in zip(processes, commands)]
+    finally:
+        for process in processes:
+            end(process)
+
+
+def program(name):
+    return os.path.join(harness.BUILD, "bench", name)
+
+
 def raw(name, *args):
     """One of the limit programs."""
-    return run_json([os.path.join(harness.BUILD, "bench", name), *map(str, args)])
+    return run_json([program(name), *args])
 
 
 def free_port():
@@ -94,10 +119,6 @@ def end(process):
             process.kill()
             process.wait()
     harness._running.pop(process.pid, None)
-
-
-def csv_rows(text):
-    return list(csv.DictReader(text.decode(errors="replace").splitlines()))
 
 
 # ---- CPU, memory, disk
@@ -157,6 +178,34 @@ def busy_s():
     return (fields[0] + fields[1] + fields[2] + fields[5] + fields[6]) / TICKS, fields[7] / TICKS
 
 
+def disk_mb():
+    """MB that all disks have read and written so far. Loop devices and the like have no `device`."""
+    stats = [harness.read(os.path.join(os.path.dirname(device), "stat")).split() for device in glob.glob("/sys/block/*/device")]
+    return [sum(int(fields[i]) for fields in stats) * 512 / 1e6 for i in (2, 6)]
+
+
+@contextlib.contextmanager
+def watch():
+    """Gives a dict that holds, after the block, what the machine did meanwhile: see table.MACHINE."""
+    sleeper, seen = harness.spawn([program("raw_sleep")], stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE), {}
+    stolen, (read, written), begin = busy_s()[1], disk_mb(), time.monotonic()
+    try:
+        yield seen
+    finally:
+        late = json.loads(finish(sleeper, ["raw_sleep"]))
+    seen.update(steal_pct=(busy_s()[1] - stolen) / (time.monotonic() - begin) / CORES * 100, late_pct=late["late_pct"],
+                late_max_ms=late["late_max_ms"], read_mb=disk_mb()[0] - read, written_mb=disk_mb()[1] - written)
+
+
+def cache(files):
+    """Bring files into the page cache. Returns the percentage that mincore finds there."""
+    for _ in range(3):
+        if (cached := raw("raw_disk", "cached", *files)["cached_pct"]) >= 99.9:
+            break
+        subprocess.run(["cat", *files], stdout=subprocess.DEVNULL, check=True)
+    return cached
+
+
 def own_s():
     """CPU seconds of this program and all that it has waited for."""
     return sum(os.times()[:4])
@@ -186,8 +235,8 @@ def go_first():
 def commit():
     def git(*args):
         return subprocess.run(["git", "-C", ROOT, *args], capture_output=True, text=True, check=False).stdout.strip()
-    return (git("rev-parse", "--short=12", "HEAD") or "unknown") + (", with local changes" if git("status", "--porcelain",
-                                                                                              "-uno") else "")
+    changed = git("status", "--porcelain", "-uno", "--", ":!*.md", ":!docs", ":!bench/results.json")  # not by a run before this one
+    return (git("rev-parse", "--short=12", "HEAD") or "unknown") + (", with local changes" if changed else "")
 
 
 def field(path, key):
@@ -213,8 +262,8 @@ def machine(folder):
 
 
 def write_section(new):
-    """Into docs/benchmarks.md, between its marks."""
-    path = os.path.join(ROOT, "docs", "benchmarks.md")
+    """Into RESULTS.md, between its marks."""
+    path = os.path.join(HERE, "RESULTS.md")
     with open(path, encoding="utf-8") as file:
         text = file.read()
     with open(path, "w", encoding="utf-8") as file:
@@ -222,16 +271,6 @@ def write_section(new):
 
 
 # ---- histograms as `streamit bench --histogram` keeps them
-
-
-def merge(histograms):
-    """Several as one."""
-    counts = {}
-    for one in histograms:
-        for low, high, count in one["buckets"]:
-            counts[(low, high)] = counts.get((low, high), 0) + count
-    return {"count": sum(one["count"] for one in histograms), "max": max((one["max"] for one in histograms), default=0),
-            "buckets": [[low, high, count] for (low, high), count in sorted(counts.items())]}
 
 
 def percentile_ms(histogram, q):

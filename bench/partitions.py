@@ -11,7 +11,7 @@ Each partition has three replicas and a record. Columns:
     in sync    from the restart of the broker until all replicas are in sync
     idle       CPU of the busiest broker, in percent of a core; memory: MB that are anonymous
 
-With --write the table goes into docs/benchmarks.md, between its marks.
+With --write the table goes into bench/RESULTS.md, between its marks.
 """
 
 import argparse
@@ -33,14 +33,14 @@ from cluster import Cluster  # noqa: E402
 
 LIMIT_S = 300
 BEGIN, END = "<!-- partitions: written by bench/partitions.py -->", "<!-- end of partitions -->"
-# Column, title, unit, highest value that meets the target.
+# Column, title, unit.
 ROWS = (
-    ("idle", "idle: CPU of the busiest broker", "% of a core", 2),
-    ("memory", "idle: anonymous memory of the largest broker", "MB", 60),
-    ("elected", "kill -9 of a broker: all partitions have a leader", "s", 2),
-    ("serving", "a new client has reached the leader of each partition", "s", None),
-    ("before", "the same without a kill", "s", None),
-    ("in sync", "restart of the broker: all replicas are in sync", "s", None),
+    ("idle", "idle: CPU of the busiest broker", "% of a core"),
+    ("memory", "idle: anonymous memory of the largest broker", "MB"),
+    ("elected", "kill -9 of a broker: all partitions have a leader", "s"),
+    ("serving", "a new client has reached the leader of each partition", "s"),
+    ("before", "the same without a kill", "s"),
+    ("in sync", "restart of the broker: all replicas are in sync", "s"),
 )
 
 
@@ -91,11 +91,11 @@ def play(cluster, args, victim):
 
 
 def section(rounds, args, folder):
-    figures = [table.Figure(table.Row("", title, unit, name, "", "<=" if most else "", most), rounds) for name, title, unit, most in ROWS]
+    lines = [table.lines(table.Row(title, unit, name), rounds, {})[0][:3] for name, title, unit in ROWS]
     return "\n\n".join([BEGIN, "## Many replicated partitions",
                         f"Written by `bench/partitions.py --write`: {args.topics * args.partitions:,} partitions with 3 replicas. Three brokers and "
                         "the client share this machine.", table.markdown([list(fact) for fact in measure.machine(folder)], ["", ""]),
-                        table.markdown([figure.cells() for figure in figures], table.HEAD[:5]), END]) + "\n"
+                        table.markdown(lines, table.HEAD[:3]), END]) + "\n"
 
 
 def main():
@@ -106,7 +106,7 @@ def main():
     parser.add_argument("--idle-s", type=float, default=3)
     parser.add_argument("--dir", help="where the data folders are made")
     parser.add_argument("--keep", action="store_true", help="keep the folders, for their logs")
-    parser.add_argument("--write", action="store_true", help="into docs/benchmarks.md")
+    parser.add_argument("--write", action="store_true", help="into bench/RESULTS.md")
     args = parser.parse_args()
     folder = tempfile.mkdtemp(prefix="partitions.", dir=args.dir)
     cluster = Cluster(folder)

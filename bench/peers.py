@@ -1,31 +1,42 @@
-"""Other logs on the same machine, in the same round: Redis streams, NATS JetStream, and Kafka where its libraries are.
+"""The servers of the benchmark: Redis streams, NATS JetStream, Apache Kafka and StreamIt.
 
-Redis and NATS get the load of `streamit bench` from raw_peer.c, Kafka has a load program of its own.
-
-All of them are optional. What is not there is Skipped with the reason, and the table prints it. Each runs on a free port of
-loopback, with its files in the benchmark's own folder, and is ended and removed with it.
+What is not installed is Skipped, and the table prints the reason. tests/lib/kafka_java.py says where Kafka's jars come from. Each server
+runs on free ports of loopback, with its files in the benchmark's own folder.
 """
 
+import collections
 import contextlib
+import functools
 import glob
+import itertools
 import os
+import re
 import shutil
 import subprocess
+import threading
 import time
 
 import measure
-from measure import Skipped
+from measure import Skipped, harness, kafka_java
 
-KAFKA = "org.apache.kafka"
+import kafka_wire  # in the path since measure was imported
+from cluster import Cluster
+
+# The heap and the collector of kafka-server-start.sh. The last option keeps compiler threads alive, so that their time can be read.
+BROKER_JVM = ["java", "-Xms1g", "-Xmx1g", "-XX:+UseG1GC", "-XX:MaxGCPauseMillis=20", "-XX:InitiatingHeapOccupancyPercent=35",
+              "-XX:-UseDynamicNumberOfCompilerThreads"]
+Running = collections.namedtuple("Running", "port pid ready_s")
 
 
 @contextlib.contextmanager
-def server(args, port, env=None):
-    """A peer that listens. Gives its process, and how long it took to listen."""
-    process = measure.harness.spawn(args, stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL, env=env)
+def server(args, port):
+    begin = time.monotonic()
+    process = harness.spawn(args, stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
     try:
-        yield process, measure.wait_port(port, process, 60 if env else 10)
+        measure.wait_port(port, process)
+        yield Running(port, process.pid, time.monotonic() - begin)
     finally:
+        process.kill()
         measure.end(process)
 
 
@@ -46,16 +57,15 @@ def redis_server(folder):
 
 
 @contextlib.contextmanager
-def redis(folder, fsync="everysec"):
-    """Gives the port, the process and the seconds until it listened."""
+def redis(folder):
     program, port = redis_server(folder), measure.free_port()
     place = os.path.join(folder, "redis")
     os.mkdir(place)
     try:
         args = [program, "--port", str(port), "--bind", "127.0.0.1", "--dir", place, "--save", "", "--appendonly", "yes",
-                "--appendfsync", fsync, "--auto-aof-rewrite-percentage", "0", "--daemonize", "no"]
-        with server(args, port) as (process, seconds):
-            yield port, process, seconds
+                "--appendfsync", "everysec", "--auto-aof-rewrite-percentage", "0", "--daemonize", "no"]
+        with server(args, port) as running:
+            yield running
     finally:
         shutil.rmtree(place, ignore_errors=True)
 
@@ -65,15 +75,14 @@ def redis(folder, fsync="everysec"):
 
 @contextlib.contextmanager
 def nats(folder):
-    """Gives the port, the process and the seconds until it listened."""
     program = shutil.which("nats-server") or shutil.which("nats-server", path="/usr/sbin")
     if program is None:
         raise Skipped("no nats-server here (apt-get install nats-server)")
     place, port = os.path.join(folder, "nats"), measure.free_port()
     os.mkdir(place)
     try:
-        with server([program, "-js", "-sd", place, "-a", "127.0.0.1", "-p", str(port)], port) as (process, seconds):
-            yield port, process, seconds
+        with server([program, "-js", "-sd", place, "-a", "127.0.0.1", "-p", str(port)], port) as running:
+            yield running
     finally:
         shutil.rmtree(place, ignore_errors=True)
 
@@ -81,50 +90,185 @@ def nats(folder):
 SERVERS = {"redis": redis, "nats": nats}  # by their names in raw_peer
 
 
-# ---- Kafka
+# ---- Kafka and StreamIt
 
 
-def kafka_classes():
-    lib = os.environ.get("STREAMIT_KAFKA_LIB")
-    if not lib:
-        raise Skipped("STREAMIT_KAFKA_LIB names no folder with Kafka's libraries")
-    if shutil.which("java") is None:
-        raise Skipped("no java here")
-    if not glob.glob(os.path.join(lib, "kafka-tools-*.jar")) or not glob.glob(os.path.join(lib, "kafka_2*.jar")):
-        raise Skipped(f"{lib} lacks kafka_2.NN or kafka-tools")
-    return os.path.join(lib, "*")
+class Servers:
+    """What Kafka and StreamIt have in common. `addresses` and `pids` are by node ID."""
+
+    @property
+    def bootstrap(self):
+        return ",".join(self.addresses.values())
+
+    def call(self, api, version, node=1, **fields):
+        with kafka_wire.Connection(self.addresses[node]) as wire:
+            return wire.call(api, version, **fields)
+
+    def partitions(self, topic, node=1):
+        """The partitions as a node sees them, once all their replicas are in sync."""
+        def in_sync():
+            with contextlib.suppress(ConnectionError):
+                rows = self.call("Metadata", 4, node, topics=[{"name": topic}], allow_auto_topic_creation=False)["topics"][0]["partitions"]
+                return all(row["leader_id"] > 0 and len(row["isr_nodes"]) == len(self.addresses) for row in rows) and rows
+        return harness.until(f"{self.name}: all replicas of {topic} are in sync", in_sync)
+
+    def create(self, topic, partitions, config=None):
+        """A topic with a replica on every node."""
+        nodes = len(self.addresses)
+        config = {"min.insync.replicas": min(nodes, 2), **self.TOPIC_CONFIG, **(config or {})}
+        row = {"name": topic, "num_partitions": partitions, "replication_factor": nodes,
+               "configs": [{"name": name, "value": str(value)} for name, value in config.items()]}
+        answer = self.call("CreateTopics", 4, topics=[row], timeout_ms=60000)["topics"][0]
+        if answer["error_code"]:
+            raise measure.Failure(f"{self.name}: {answer}")
+        for node in self.addresses:
+            self.partitions(topic, node)
+
+    @contextlib.contextmanager
+    def topic(self, topic, partitions, config=None):
+        self.create(topic, partitions, config)
+        yield topic
+        if len(self.pids()) == len(self.addresses):  # the failover leaves a node of Kafka dead
+            self.call("DeleteTopics", 3, topic_names=[topic], timeout_ms=60000)
+
+    def end_offset(self, topic, leader=1):
+        """Of the first partition."""
+        answer = self.call("ListOffsets", 1, leader, replica_id=-1, topics=[{"name": topic, "partitions": [{"partition_index": 0, "timestamp": -1}]}])
+        return answer["topics"][0]["partitions"][0]["offset"]
+
+    def segments(self, topic):
+        """The files of the first partition."""
+        return sorted(glob.glob(f"{self.folder}/{self.LOG_FOLDERS}/{topic}-0/*.log"))
+
+    def _threads_s(self, compilers):
+        total = 0
+        for pid in self.pids().values():
+            for task in os.listdir(f"/proc/{pid}/task"):
+                with contextlib.suppress(OSError):  # the thread has ended
+                    if (b"CompilerThre" in harness.read(f"/proc/{pid}/task/{task}/comm")) == compilers:
+                        total += int(harness.read(f"/proc/{pid}/task/{task}/schedstat").split()[0])
+        return total / 1e9
+
+    def cpu_s(self):
+        """CPU seconds of all nodes so far, without the compiler threads of a JVM: in a long run those come to rest."""
+        return self._threads_s(False)
+
+    def compiler_s(self):
+        return self._threads_s(True)
+
+    def close(self):
+        for node in self.pids():
+            self.kill(node)
+        shutil.rmtree(self.folder, ignore_errors=True)
 
 
-@contextlib.contextmanager
-def kafka(folder):
-    """One node, KRaft, its defaults otherwise. Gives the class path and the port."""
-    classes, port, control = kafka_classes(), measure.free_port(), measure.free_port()
-    place = os.path.join(folder, "kafka")
-    os.mkdir(place)
-    config = os.path.join(place, "server.properties")
-    settings = {"process.roles": "broker,controller", "node.id": "1", "controller.quorum.voters": f"1@127.0.0.1:{control}",
-                "listeners": f"PLAINTEXT://127.0.0.1:{port},CONTROLLER://127.0.0.1:{control}",
-                "controller.listener.names": "CONTROLLER", "log.dirs": os.path.join(place, "log"),
-                "offsets.topic.replication.factor": "1", "num.partitions": "1"}
-    with open(config, "w", encoding="ascii") as file:
-        file.write("".join(f"{key}={value}\n" for key, value in settings.items()))
-    try:
-        java = ["java", "-Xmx1g", "-cp", classes]
-        measure.run([*java, "kafka.tools.StorageTool", "format", "-t", "MkU3OEVBNTcwNTJENDM2Qk", "-c", config])
-        with server([*java, "kafka.Kafka", config], port, env=dict(os.environ, LOG_DIR=place)):
-            yield classes, port
-    except measure.Failure as error:
-        raise Skipped(str(error)[:200]) from None
-    finally:
-        shutil.rmtree(place, ignore_errors=True)
+class StreamIt(Servers):
+    name = "StreamIt"
+    LOG_FOLDERS, TOPIC_CONFIG = "*/storage_mmap", {}
+
+    def __init__(self, folder, count, sets=()):
+        os.makedirs(folder, exist_ok=True)
+        self.folder, self.cluster = folder, Cluster(folder, sets=sets).start() if count > 1 else None
+        if self.cluster:
+            self.cluster.wait_voters()
+        self.nodes = self.cluster.nodes if self.cluster else {1: harness.Node(folder, sets=sets).start()}
+        self.addresses = {i: node.kafka for i, node in self.nodes.items()}
+        self.grpc = ",".join(node.server for node in self.nodes.values())
+
+    def pids(self):
+        return {i: node.process.pid for i, node in self.nodes.items() if node.process}
+
+    def kill(self, node):
+        self.nodes[node].kill()
+
+    def start(self, node):
+        self.nodes[node].start()
+        self.cluster.wait_voters()
 
 
-def kafka_produce(classes, port, count, size):
-    """Kafka's own ProducerPerformance, acks=1, batches of 1 MiB. Returns records a second."""
-    time.sleep(1)  # it listens before it leads
-    out = measure.run(["java", "-Xmx512m", "-cp", classes, f"{KAFKA}.tools.ProducerPerformance", "--topic", f"t{size}",
-                       "--num-records", str(count), "--record-size", str(size), "--throughput", "-1", "--producer-props",
-                       f"bootstrap.servers=127.0.0.1:{port}", "acks=1", "batch.size=1048576", "linger.ms=5",
-                       "buffer.memory=67108864", "max.request.size=2097152"])
-    text = out.decode(errors="replace").strip().splitlines()[-1]
-    return float(text.split("records/sec")[0].split()[-1])
+class Kafka(Servers):
+    """Every node is a broker and a controller, as in StreamIt."""
+
+    name = "Kafka"
+    LOG_FOLDERS, TOPIC_CONFIG = "kafka*", {"max.message.bytes": 2 * measure.MIB, "file.delete.delay.ms": 0}
+
+    def __init__(self, folder, count):
+        self.folder, self.processes = folder, {}
+        self.warm_up = None  # its seconds, once it is done
+        self.addresses, voters = ({i: f"127.0.0.1:{harness.reserve_port()}" for i in range(1, count + 1)} for _ in range(2))
+        for i, address in self.addresses.items():
+            settings = {"process.roles": "broker,controller", "node.id": i, "log.dirs": f"{folder}/kafka{i}",
+                        "controller.quorum.voters": ",".join(f"{j}@{voter}" for j, voter in voters.items()),
+                        "listeners": f"PLAINTEXT://{address},CONTROLLER://{voters[i]}", "controller.listener.names": "CONTROLLER",
+                        "offsets.topic.replication.factor": count, "offsets.topic.num.partitions": 1,
+                        "group.initial.rebalance.delay.ms": 0, "log.segment.delete.delay.ms": 0}
+            with open(f"{folder}/kafka{i}.properties", "w", encoding="ascii") as file:
+                file.writelines(f"{key}={value}\n" for key, value in settings.items())
+            kafka_java.run("kafka.tools.StorageTool", "format", "-t", "c3RyZWFtaXQtYmVuY2ghIQ", "-c", file.name)
+        begin = time.monotonic()
+        for i in self.addresses:
+            self.start(i)
+        for i in self.addresses:
+            harness.until(f"node {i} of Kafka knows all brokers", functools.partial(self.knows_all, i))
+        self.ready_s, self.resident_mb = time.monotonic() - begin, measure.memory_mb(self.processes[1].pid, "VmRSS")
+
+    def knows_all(self, node):
+        with contextlib.suppress(ConnectionError):
+            return len(self.call("Metadata", 1, node, topics=[])["brokers"]) == len(self.addresses)
+
+    def pids(self):
+        return {i: process.pid for i, process in self.processes.items()}
+
+    def kill(self, node):
+        self.processes[node].kill()
+        self.processes.pop(node).wait()
+
+    def start(self, node):
+        command = [*BROKER_JVM, "-cp", os.path.join(kafka_java.libs(), "*"), "kafka.Kafka", f"{self.folder}/kafka{node}.properties"]
+        self.processes[node] = harness.spawn(command, stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+
+
+class Java:
+    """Kafka's own load tools, in one JVM that stays warm: KafkaLoad.java."""
+
+    def __init__(self, folder):
+        self.payload = os.path.join(folder, "payload")
+        self.groups = itertools.count()
+        command = ["java", "-Xms1g", "-Xmx1g", "-cp", os.path.join(kafka_java.libs(), "*"), os.path.join(measure.HERE, "KafkaLoad.java")]
+        self.process = harness.spawn(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
+
+    def ask(self, *words):
+        """The output of a command."""
+        print(*words, sep="\t", file=self.process.stdin, flush=True)
+        timer, text = threading.Timer(measure.RUN_S, self.process.kill), ""
+        timer.start()
+        try:
+            for line in self.process.stdout:
+                if line == "end\n":
+                    return text
+                text += line
+        finally:
+            timer.cancel()
+        raise measure.Failure(f"the Java client ended: {text[-1000:]}")
+
+    def produce(self, servers, topic, load):
+        with open(self.payload, "w", encoding="ascii") as file:  # otherwise the tool spends its time on random bytes
+            file.write("x" * load.size)
+        text = self.ask("org.apache.kafka.tools.ProducerPerformance", "--bootstrap-server", servers.bootstrap, "--topic", topic,
+                        "--num-records", load.count, "--payload-file", self.payload, "--throughput", -1, "--command-property",
+                        f"acks={'all' if load.acks == 'quorum' else 1}", "batch.size=1000000", "linger.ms=5", "send.buffer.bytes=-1")
+        return {"records_per_s": found(rf"^{load.count} records sent, ([\d.]+) records/sec.*99th", text)}
+
+    def consume(self, servers, topic, count):
+        """The rate excludes the time to join the group."""
+        text = self.ask("org.apache.kafka.tools.ConsumerPerformance", "--bootstrap-server", servers.bootstrap, "--topic", topic,
+                        "--num-records", count, "--group", f"g{next(self.groups)}", "--timeout", 60000)
+        return {"records": found(r", (\d+)(?:, [\d.-]+){5}$", text), "records_per_s": found(r", ([\d.]+)$", text)}
+
+
+def found(pattern, text):
+    """The number in the last line that matches."""
+    numbers = re.findall(pattern, text, re.M)
+    if not numbers:
+        raise measure.Failure(f"not all records were handled: {text[-1000:]}")
+    return float(numbers[-1])

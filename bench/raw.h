@@ -14,6 +14,7 @@
 #include <stdlib.h>
 #include <string.h>
 #include <time.h>
+#include <unistd.h>
 
 enum { RAW_USAGE = 2, RAW_CHUNK_MAX = 64 << 20 };
 
@@ -22,6 +23,14 @@ static inline double raw_now_s(void)
     struct timespec ts;
     (void)clock_gettime(CLOCK_MONOTONIC, &ts);
     return (double)ts.tv_sec + (double)ts.tv_nsec / 1e9;
+}
+
+/* Sleep until a time of raw_now_s. */
+static inline void raw_sleep_until(double when_s)
+{
+    struct timespec ts = {.tv_sec = (time_t)when_s};
+    ts.tv_nsec = (long)((when_s - (double)ts.tv_sec) * 1e9);
+    (void)clock_nanosleep(CLOCK_MONOTONIC, TIMER_ABSTIME, &ts, NULL);
 }
 
 /* Print `what` with the errno message, and exit. */
@@ -47,6 +56,18 @@ static inline uint64_t raw_number(const char *text, uint64_t max, const char *us
         raw_usage(usage);
     }
     return value;
+}
+
+/* Create a file without a name in `folder`. @return its descriptor */
+static inline int raw_temporary(const char *folder)
+{
+    char path[4096];
+    int len = snprintf(path, sizeof path, "%s/raw-XXXXXX", folder);
+    int fd = len < 0 || (size_t)len >= sizeof path ? -1 : mkstemp(path);
+    if (fd < 0 || unlink(path) != 0) {
+        raw_die(folder);
+    }
+    return fd;
 }
 
 /* Allocate a buffer and fill it with pseudo-random bytes, so that every page is resident. The

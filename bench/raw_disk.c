@@ -3,13 +3,15 @@
  *     raw_disk sync FOLDER COUNT SIZE     {"sync_p50_us":N,"sync_p99_us":N,"write_sync_p50_us":N}
  *     raw_disk read FILE...               {"bytes":N,"seconds":S,"mb_per_s":N,"cached_pct":N}
  *     raw_disk drop FILE...               {"bytes":N,"cached_pct":N}
+ *     raw_disk cached FILE...             {"bytes":N,"cached_pct":N}
  *
  * `sync` appends SIZE bytes to preallocated space and calls fdatasync, COUNT times.
  *
  * `drop` syncs the files and evicts them from the page cache with POSIX_FADV_DONTNEED, which needs
  * no privilege but does not evict mapped pages. `cached_pct` is the part that remains cached.
  *
- * `read` does the same as `drop`, and then reads the files in order, 1 MiB per call.
+ * `read` does the same as `drop`, and then reads the files in order, 1 MiB per call. `cached`
+ * evicts nothing: it only counts, with mincore.
  */
 #include <fcntl.h>
 #include <stdbool.h>
@@ -21,18 +23,13 @@
 
 enum { BLOCK = 1 << 20, COUNT_MAX = 1000000, WRITE_MAX = 16 << 20 };
 
-static const char usage[] = "raw_disk sync FOLDER COUNT SIZE | read FILE... | drop FILE...";
+static const char usage[] = "raw_disk sync FOLDER COUNT SIZE | read|drop|cached FILE...";
 
 static void sync_run(const char *folder, size_t count, size_t size)
 {
-    char path[4096];
-    int len = snprintf(path, sizeof path, "%s/raw-disk-XXXXXX", folder);
-    int fd = len < 0 || (size_t)len >= sizeof path ? -1 : mkostemp(path, O_CLOEXEC);
+    int fd = raw_temporary(folder);
     double *sync = calloc(count, sizeof *sync), *both = calloc(count, sizeof *both);
     uint8_t *data = raw_buffer(size);
-    if (fd < 0 || unlink(path) != 0) {
-        raw_die(folder);
-    }
     if (sync == NULL || both == NULL) {
         raw_die("memory");
     }
@@ -61,17 +58,18 @@ static void sync_run(const char *folder, size_t count, size_t size)
     free(data);
 }
 
-/* Open a file and evict its pages. *len receives its size, *cached the bytes still cached.
+/* Open a file and evict its pages if `drops`. *len receives its size, *cached the bytes still
+ * cached.
  * @return the descriptor */
-static int open_dropped(const char *path, size_t *len, size_t *cached)
+static int open_counted(const char *path, bool drops, size_t *len, size_t *cached)
 {
     struct stat st;
     size_t page = (size_t)sysconf(_SC_PAGESIZE);
     int fd = open(path, O_RDONLY | O_CLOEXEC);
-    if (fd < 0 || fstat(fd, &st) != 0 || fdatasync(fd) != 0) {
+    if (fd < 0 || fstat(fd, &st) != 0 || (drops && fdatasync(fd) != 0)) {
         raw_die(path);
     }
-    errno = posix_fadvise(fd, 0, 0, POSIX_FADV_DONTNEED);
+    errno = drops ? posix_fadvise(fd, 0, 0, POSIX_FADV_DONTNEED) : 0;
     if (errno != 0) {
         raw_die(path);
     }
@@ -102,15 +100,18 @@ int main(int argc, char **argv)
                  (size_t)raw_number(argv[4], WRITE_MAX, usage));
         return EXIT_SUCCESS;
     }
-    if (argc < 3 || (strcmp(argv[1], "read") != 0 && strcmp(argv[1], "drop") != 0)) {
+    if (argc < 3) {
         raw_usage(usage);
     }
-    bool reads = strcmp(argv[1], "read") == 0;
+    bool reads = strcmp(argv[1], "read") == 0, drops = reads || strcmp(argv[1], "drop") == 0;
+    if (!drops && strcmp(argv[1], "cached") != 0) {
+        raw_usage(usage);
+    }
     uint8_t *block = raw_buffer(BLOCK);
     for (int i = 2; i < argc; i++) {
         size_t len, cached;
         ssize_t n;
-        int fd = open_dropped(argv[i], &len, &cached);
+        int fd = open_counted(argv[i], drops, &len, &cached);
         bytes += len;
         all_cached += cached;
         (void)posix_fadvise(fd, 0, 0, POSIX_FADV_SEQUENTIAL); /* increase the readahead */

@@ -1,41 +1,43 @@
-"""Figures as a table: medians of rounds, the spread, the target and whether it is met, the limits of the same round."""
+"""Figures as a table: medians of rounds, their spread, and their ratios to peers and bare programs, which have the targets."""
 
 import dataclasses
 import statistics
-from typing import Callable, Optional, Tuple, Union
+from typing import Callable, Optional, Tuple
 
-HEAD = ["figure", "median", "lowest .. highest", "target", "met", "limit, same round", "its median", "ratio"]
+HEAD = ["figure", "median", "lowest .. highest", "beside", "its median", "ratio", "target", "met", "disturbed rounds"]
+MACHINE_HEAD = ["group", "load", "steal, %", "sleeper late, % of the time", "sleeper's longest delay, ms", "disk reads, MB", "disk writes, MB",
+                "Kafka's compilers, cores", "disturbed rounds"]
+MACHINE = ("steal_pct", "late_pct", "late_max_ms", "read_mb", "written_mb", "compiler_cores")
+DISTURBED = {"steal_pct": 3, "late_pct": 3, "compiler_cores": 0.25}  # above these
+WARM_PCT, WARM_READ_MB = 99, 20
 
 
 @dataclasses.dataclass(frozen=True)
 class Limit:
-    """What the figure stands beside: a bare loop, or a peer. A name that no round has was skipped."""
+    """What a figure is compared with: a peer or a bare program. The target is for figure / limit."""
     text: str
-    name: str
-    factor: float = 1.0  # into the figure's unit
+    name: str  # in the values of a round
+    sense: str = ""  # ">=", "<=", or none: reported only
+    goal: float = 0
+    choices: Optional[dict] = None  # {name: text}, instead of `name`: the one with the best median counts
 
 
 @dataclasses.dataclass(frozen=True)
 class Row:
-    group: str
     title: str
     unit: str
-    value: Union[str, Callable]  # a name in the round's values, or a function of them
-    settings: str
-    sense: str = ""  # ">=", "<=", or none: reported only
-    goal: Union[float, Callable, None] = None
-    goal_text: Optional[str] = None  # what the goal is made of, if it is no plain number
+    name: str  # in the values of a round
     limits: Tuple[Limit, ...] = ()
 
-    def of(self, values):
-        """The figure in one round; None when the round has it not."""
-        try:
-            return self.value(values) if callable(self.value) else values[self.value]
-        except KeyError:
-            return None
 
-    def goal_of(self, values):
-        return self.goal(values) if callable(self.goal) else self.goal
+@dataclasses.dataclass(frozen=True)
+class Group:
+    """Rows that are measured together."""
+    name: str
+    measure: Callable  # one round; takes a loads.Bench
+    rounds: int
+    settings: str
+    rows: Tuple[Row, ...]
 
 
 def number(value):
@@ -45,86 +47,69 @@ def number(value):
     return f"{value:.1f}" if value >= 10 else f"{value:.2f}" if value >= 0.1 or value == 0 else f"{value:.3f}"
 
 
-def shown(value, unit):
-    """A figure: shares of a hundred with a tenth, as their targets have."""
-    return f"{value:.1f}" if unit.startswith("%") and value >= 10 else number(value)
-
-
 def meets(value, target):
     """target: (sense, number)."""
     return value >= target[1] if target[0] == ">=" else value <= target[1]
 
 
 def median(rounds, name):
-    return statistics.median(r[name] for r in rounds)
+    return statistics.median(r[name] for r in rounds if name in r)
 
 
 def spread(rounds, name):
-    values = [r[name] for r in rounds]
+    values = [r[name] for r in rounds if name in r]
     return f"{number(min(values))} .. {number(max(values))}"
 
 
-class Figure:
-    """One row over all rounds that have it."""
-
-    def __init__(self, row, rounds):
-        self.row = row
-        self.rounds = [r for r in rounds if row.of(r) is not None]
-        self.values = [row.of(r) for r in self.rounds]
-        self.measured = bool(self.values)
-        self.median = statistics.median(self.values) if self.values else 0.0
-        self.goal = self.share = None
-        self.met = True
-        if self.measured and row.sense:
-            # The goal may move with the round's limits: it is held against the figure round by round.
-            goals = [row.goal_of(r) for r in self.rounds]
-            self.goal = statistics.median(goals)
-            self.share = statistics.median(v / g if g else float(v > 0) for v, g in zip(self.values, goals))
-            self.met = meets(self.share, (row.sense, 1.0)) if callable(row.goal) else meets(self.median, (row.sense, self.goal))
-
-    def cells(self):
-        row = self.row
-        if not self.measured:
-            return [row.title, "not measured", "", self.target(), "NO" if row.sense else ""]
-        low, high = shown(min(self.values), row.unit), shown(max(self.values), row.unit)
-        return [row.title, f"{shown(self.median, row.unit)} {row.unit}", f"{low} .. {high}", self.target(), self.verdict()]
-
-    def target(self):
-        row = self.row
-        if not row.sense:
-            return ""
-        if row.goal_text is None:
-            return f"{row.sense} {number(row.goal)}"
-        return f"{row.sense} {row.goal_text}" + (f" = {number(self.goal)}" if callable(row.goal) and self.goal is not None else "")
-
-    def verdict(self):
-        if not self.row.sense:
-            return ""
-        return "yes" if self.met else f"MISSED, {self.share:.2f} of it"
-
-    def limit_cells(self, limit, skipped):
-        pairs = [(v, r[limit.name] * limit.factor) for v, r in zip(self.values, self.rounds) if limit.name in r]
-        if not pairs:
-            return [limit.text, "skipped: " + skipped.get(limit.name, "not measured"), ""]
-        top = statistics.median(b for _, b in pairs)
-        # Ratios are taken round by round: the machine's state cancels out of them.
-        # A share has been taken of its limit already.
-        ratios = [v / b for v, b in pairs if b > 0 and self.row.unit != "%"]
-        return [limit.text, number(top), f"{statistics.median(ratios):.2f}" if ratios else ""]
+def load_of(name):
+    """The load that a value comes from: "kafka" for "kafka.p99". Values without a dot come from the whole round."""
+    return name.partition(".")[0] if "." in name else "round"
 
 
-def lines(figures, skipped):
-    """The table's rows as lists of texts, one line for each limit of a figure."""
-    out = []
-    for figure in figures:
-        cells = figure.cells()
-        if not figure.row.limits or not figure.measured:
-            out.append(cells + [""] * 3)
-            continue
-        for limit in figure.row.limits:
-            out.append(cells + figure.limit_cells(limit, skipped))
-            cells = [""] * 5
-    return out
+def disturbed(values, load):
+    """Did the machine disturb this load in this round?"""
+    cached = values.get(f"{load}.cached_pct")
+    cold = cached is not None and (cached < WARM_PCT or values.get(f"{load}.read_mb", 0) > WARM_READ_MB)
+    return cold or any(values.get(f"{load}.{name}", 0) > most for name, most in DISTURBED.items())
+
+
+def disturbed_cell(rounds, *loads):
+    return ", ".join(str(i + 1) for i, values in enumerate(rounds) if any(disturbed(values, load) for load in loads))
+
+
+def compare(row, limit, rounds, skipped):
+    """The cells from "beside" to "disturbed rounds"."""
+    target = f"{limit.sense} {limit.goal:g}" if limit.sense else ""
+    names = [name for name in limit.choices or [limit.name] if any(r.get(name) for r in rounds)]
+    if not names:
+        why = skipped.get(load_of(next(iter(limit.choices or [limit.name]))), "not measured")
+        return [limit.text, f"skipped: {why}", "", target, "NO" if target else "", ""]
+    name = (max if row.unit == "MB/s" else min)(names, key=lambda one: median(rounds, one))
+    # Ratios are taken round by round, so that the state of the machine cancels out. What was measured once counts for all rounds.
+    ratios = [r[row.name] / (r.get(name) or median(rounds, name)) for r in rounds if row.name in r]
+    ratio = statistics.median(ratios)
+    met = "" if not target else "yes" if meets(ratio, (limit.sense, limit.goal)) else "NO"
+    return [f"{limit.text}: {limit.choices[name]}" if limit.choices else limit.text, number(median(rounds, name)),
+            f"{number(ratio)} ({number(min(ratios))} .. {number(max(ratios))})", target, met,
+            disturbed_cell(rounds, load_of(row.name), load_of(name))]
+
+
+def lines(row, rounds, skipped):
+    """The lines of a row, as lists of texts: one for each of its limits."""
+    if not any(row.name in r for r in rounds):
+        return [[row.title, "not measured", "", skipped.get(load_of(row.name), ""), "", "", "", "NO", ""]]
+    own = [row.title, f"{number(median(rounds, row.name))} {row.unit}", spread(rounds, row.name)]
+    others = [compare(row, limit, rounds, skipped) for limit in row.limits] or [[""] * 5 + [disturbed_cell(rounds, load_of(row.name))]]
+    return [(own if i == 0 else [""] * 3) + cells for i, cells in enumerate(others)]
+
+
+def machine_lines(group, rounds):
+    """For each load, what the machine did in each round."""
+    loads = dict.fromkeys(load_of(name) for r in rounds for name in r if name.endswith(".steal_pct"))
+
+    def cell(name):
+        return " ".join(f"{r[name]:.{2 if name.endswith('cores') else 0 if name.endswith('mb') else 1}f}" for r in rounds if name in r)
+    return [[group, load, *(cell(f"{load}.{name}") for name in MACHINE), disturbed_cell(rounds, load)] for load in loads]
 
 
 def plain(rows, head=None):

@@ -3,6 +3,7 @@
 
 import json
 import os
+import re
 import shutil
 import signal
 import socket
@@ -12,15 +13,18 @@ import tempfile
 import threading
 import time
 import unittest
+import xml.dom.minidom
 import zlib
 from unittest import mock
 
 BENCH = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
 sys.path.insert(0, BENCH)
 
+import figures  # noqa: E402
+import loads  # noqa: E402
 import measure  # noqa: E402
+import page  # noqa: E402
 import peers  # noqa: E402
-import rows  # noqa: E402
 import run  # noqa: E402
 import stalls  # noqa: E402
 import storage  # noqa: E402
@@ -31,32 +35,10 @@ FACTS = [("machine", "any")]
 RUN = [os.path.join(BENCH, "run.py"), measure.harness.BUILD]
 
 
-class Everything(dict):
-    """Values of a round in which every name has the same figure, less those that are given."""
-
-    def __init__(self, number, **given):
-        super().__init__(given)
-        self.number = float(number)
-
-    def __missing__(self, key):
-        return self.number
-
-    def __contains__(self, key):
-        return True
-
-
-def round_figures(rounds, title):
-    return [table.Figure(row, rounds) for row in rows.ROWS if row.title == title]
-
-
 class Arithmetic(unittest.TestCase):
-    def rounds(self, **given):
-        return [Everything(n, **given) for n in (1, 5, 3)]
-
     def test_numbers_have_three_digits(self):
         self.assertEqual([table.number(n) for n in (0.0125, 0.125, 12.34, 123.4, 1234567)],
                          ["0.013", "0.12", "12.3", "123", "1,234,567"])
-        self.assertEqual(table.shown(100.44, "%"), "100.4")
 
     def test_a_target_is_met_on_its_own_side(self):
         self.assertTrue(table.meets(5, (">=", 5)))
@@ -64,60 +46,49 @@ class Arithmetic(unittest.TestCase):
         self.assertTrue(table.meets(5, ("<=", 5)))
         self.assertFalse(table.meets(5.1, ("<=", 5)))
 
-    def test_medians_and_spread(self):
-        self.assertEqual(table.median(self.rounds(), "any"), 3)
-        self.assertEqual(table.spread(self.rounds(), "any"), "1.00 .. 5.00")
+    def test_ratios_are_taken_round_by_round(self):
+        row = table.Row("rate", "MB/s", "native.mb", (figures.peer("kafka", "mb", ">=", 2),))
+        rounds = [{"native.mb": ours, "kafka.mb": theirs} for ours, theirs in ((2, 1), (10, 5), (3, 6))]
+        self.assertEqual(table.lines(row, rounds, {}),
+                         [["rate", "3.00 MB/s", "2.00 .. 10.0", "Kafka, librdkafka", "5.00", "2.00 (0.50 .. 2.00)", ">= 2", "yes", ""]])
 
-    def test_shares_and_ratios_are_taken_round_by_round(self):
-        rounds = [Everything(n, large_sink=limit) for n, limit in ((1, 2.0), (5, 10.0), (3, 6.1))]
-        (figure,) = round_figures(rounds, "produce 1 KB, of the wire")
-        self.assertEqual((figure.median, figure.met), (50.0, True))
-        self.assertEqual(table.lines([figure], {})[0][5:], ["raw TCP sink, MB/s", "6.10", ""])
-        (figure,) = round_figures(rounds, "produce 1 KB")
-        self.assertEqual(figure.cells()[3:], [">= 1,000", "MISSED, 0.00 of it"])
+    def test_the_best_peer_is_the_fastest_or_has_the_shortest_time(self):
+        rounds = [{"native.x": 4, "nats.x": 2, "redis.x": 8}]
+        for unit, name, ratio in (("ms", "NATS JetStream", "2.00"), ("MB/s", "Redis streams", "0.50")):
+            (line,) = table.lines(table.Row("", unit, "native.x", (figures.best("best", ("kafka", "nats", "redis"), "x"),)), rounds, {})
+            self.assertEqual((line[3], line[5].split()[0]), (f"best: {name}", ratio))
 
-    def test_a_goal_that_moves_is_held_against_its_own_round(self):
-        rounds = [{"one_onroll_p50": p50, "one_onroll_call": call} for p50, call in ((0.1, 0.06), (0.5, 0.46), (0.2, 0.1))]
-        (figure,) = round_figures(rounds, "one at a time, onroll, p50")
-        self.assertTrue(figure.met)
-        self.assertEqual(figure.cells()[3], "<= null call + 0.04 = 0.14")
-        rounds[0]["one_onroll_p50"] = rounds[1]["one_onroll_p50"] = 0.6
-        (figure,) = round_figures(rounds, "one at a time, onroll, p50")
-        self.assertEqual(figure.cells()[4], "MISSED, 1.43 of it")
+    def test_what_was_not_measured_meets_no_target(self):
+        row = table.Row("", "ms", "native.p99", (figures.peer("nats", "p99", "<=", 1),))
+        self.assertEqual(table.lines(row, [{"native.p99": 1}], {"nats": "none here"})[0][4:8], ["skipped: none here", "", "<= 1", "NO"])
+        self.assertEqual(table.lines(row, [{}], {})[0][7], "NO")
 
-    def test_what_a_round_lacks_is_left_out_and_a_peer_that_is_not_there_says_why(self):
-        rounds = [{"large_mb": 2000.0, "large_roll": 4000.0}, {"other": 1.0}]
-        (figure,) = round_figures(rounds, "produce 1 KB")
-        self.assertEqual(figure.values, [2000.0])
-        found = {line[5]: line[6:] for line in table.lines([figure], {"large_redis": "no redis-tools here"})}
-        self.assertEqual(found["write and sync on roll"], ["4,000", "0.50"])
-        self.assertEqual(found["Redis stream"], ["skipped: no redis-tools here", ""])
+    def test_disturbed_rounds_are_marked(self):
+        row = table.Row("", "MB/s", "native.mb", (figures.peer("kafka", "mb"),))
+        seen = ({"native.steal_pct": 1, "native.read_mb": 500, "nats.steal_pct": 9}, {"native.steal_pct": 9}, {"kafka.late_pct": 9},
+                {"native.cached_pct": 75}, {"native.cached_pct": 100, "native.read_mb": 500}, {"native.cached_pct": 100})
+        self.assertEqual(table.lines(row, [{"native.mb": 1, "kafka.mb": 1, **one} for one in seen], {})[0][8], "2, 3, 4, 5")
 
-    def test_a_row_that_was_not_measured_is_no_row_that_was_met(self):
-        (figure,) = round_figures([{}], "produce 100 B")
-        self.assertEqual(figure.cells()[1], "not measured")
-        self.assertEqual(figure.cells()[4], "NO")
+    def test_only_appends_count_for_the_time_outside_of_writes(self):
+        events = ("1 1.0: b:append:", "2 1.5: syscalls:sys_enter_pwritev:", "2 1.75: syscalls:sys_exit_pwritev:",
+                  "1 2.0: syscalls:sys_enter_pwritev:", "1 7.0: syscalls:sys_exit_pwritev:", "1 7.5: b:append__return:",
+                  "1 8.0: syscalls:sys_enter_pwritev:", "1 9.0: syscalls:sys_exit_pwritev:")
+        self.assertEqual(figures.outside_of_writes("\n".join(events)), (1.5, 8))
 
-    def test_the_document_has_every_row(self):
-        bench = rows.Bench(".", rows.Plan(True))
-        groups = [name for name, _, _ in rows.GROUPS]
-        text = run.Report(self.rounds(), groups, FACTS, bench).document()
-        for row in rows.ROWS:
-            self.assertIn(f"| {row.title} |", text)
-        for line in text.splitlines():
-            self.assertEqual(line.startswith("|"), line.endswith("|"), line)
+    def test_a_repeated_group_replaces_only_itself_in_the_documents(self):
+        def result(**values):
+            return {"facts": {**dict(measure.machine(".")), "seconds": "1"}, "rounds": [values], "skipped": {}}
+        with tempfile.TemporaryDirectory() as folder:
+            path = os.path.join(folder, "results.json")
+            run.merge(path, {"produce": result(**{"native.mb": 111}), "fetch": result(**{"native.mb": 222})})
+            results = run.merge(path, {"produce": result(**{"native.mb": 333})})
+        for text in (run.section(results), page.text(results), page.chart(results)):
+            self.assertEqual([bool(re.search(rf"[ >]{n}[ <]", text)) for n in (111, 222, 333)], [False, True, True])
+        xml.dom.minidom.parseString(page.chart(results))
 
-    def test_every_row_and_every_group_know_each_other(self):
-        groups = {name for name, _, _ in rows.GROUPS}
-        self.assertEqual({row.group for row in rows.ROWS} | {"core"}, groups)
-        self.assertLessEqual({group for _, _, group in rows.CORES}, groups)
-
-    def test_histograms_merge_as_the_program_merges_them(self):
-        fast = {"count": 9980, "max": 100, "buckets": [[100, 101, 9980]]}
-        slow = {"count": 20, "max": 50000, "buckets": [[100, 101, 5], [49152, 50175, 15]]}
-        whole = measure.merge([fast, slow])
-        self.assertEqual((whole["count"], whole["max"], whole["buckets"]), (10000, 50000, [[100, 101, 9985], [49152, 50175, 15]]))
-        self.assertEqual([measure.percentile_ms(whole, q) for q in (0.5, 0.99, 0.999)], [0.101, 0.101, 50.0])
+    def test_percentiles_of_a_histogram(self):
+        histogram = {"count": 10000, "max": 50000, "buckets": [[100, 101, 9985], [49152, 50175, 15]]}
+        self.assertEqual([measure.percentile_ms(histogram, q) for q in (0.5, 0.99, 0.999)], [0.101, 0.101, 50.0])
 
     def test_a_disk_that_is_too_small_is_refused_before(self):
         with tempfile.TemporaryDirectory() as folder, self.assertRaises(measure.Failure) as caught:
@@ -152,8 +123,6 @@ class Storage(unittest.TestCase):
         self.assertEqual(again.count(storage.BEGIN), 1)
         self.assertIn("APPEND", again)
         self.assertTrue(again.endswith("\n" + other))
-        self.assertEqual(run.others_sections(again), "\n" + again[again.index(storage.BEGIN):])
-        self.assertEqual(run.others_sections("# Benchmarks\n"), "")
 
 
 class Stalls(unittest.TestCase):
@@ -196,6 +165,8 @@ class Limits(unittest.TestCase):
         self.assertEqual(measure.raw("raw_write", self.folder, 5 * MIB, 2 * MIB)["bytes"], 5 * MIB)
         sync = measure.raw("raw_disk", "sync", self.folder, 20, 1024)
         self.assertGreaterEqual(sync["write_sync_p50_us"], sync["sync_p50_us"])
+        self.assertEqual(measure.raw("raw_paced", "commit", self.folder, 20000, 100)["ack_us"]["count"], 100)
+        self.assertIn("cpu_cores", measure.raw("raw_paced", "relay", self.folder, 20000, 100, 2000))
         self.assertEqual(os.listdir(self.folder), [])
 
     def test_a_cold_read_reads_all_of_it_and_says_what_was_cached(self):
@@ -213,6 +184,7 @@ class Limits(unittest.TestCase):
                      ["raw_tcp", "sendfile", "1", "1", "1"], ["raw_tcp", "flood", "1", "1"], ["raw_cpu", "-1"],
                      ["raw_call", "localhost:1", "t"], ["raw_disk", "read"], ["raw_disk", "sync", ".", "1"], ["raw_zstd"],
                      ["raw_peer", "redis", "1", "2", "3"], ["raw_peer", "kafka", "1", "2", "3", "4"],
+                     ["raw_kafka", "produce"], ["raw_paced", "relay", ".", "1", "1"], ["raw_sleep", "1"],
                      ["raw_grpc", "1"], ["raw_produce", "udp", "1", "t", "1"], ["fill", "localhost:1", "1", "1", "remove"]):
             ended = subprocess.run([os.path.join(measure.harness.BUILD, "bench", args[0]), *args[1:]], capture_output=True,
                                    stdin=subprocess.DEVNULL, timeout=20, check=False)
@@ -232,14 +204,11 @@ class Limits(unittest.TestCase):
             with peers.nats(self.folder):
                 pass
         self.assertIn("nats-server", str(caught.exception))
-        with mock.patch.dict(os.environ, {"STREAMIT_KAFKA_LIB": ""}), self.assertRaises(measure.Skipped) as caught:
-            peers.kafka_classes()
-        self.assertIn("STREAMIT_KAFKA_LIB", str(caught.exception))
 
     def test_unknown_rows_are_refused(self):
         ended = subprocess.run([*RUN, "--rows", "nothing"], capture_output=True, text=True, timeout=20, check=False)
         self.assertEqual(ended.returncode, 1)
-        self.assertIn("no group 'nothing'; there are core, ", ended.stderr)
+        self.assertIn("no group 'nothing'; there are figures, ", ended.stderr)
 
 
 class Server(threading.Thread):
@@ -290,7 +259,7 @@ class Peers(unittest.TestCase):
         for kind in peers.SERVERS:
             with self.subTest(kind=kind):
                 server = Server(kind, 100, stall_after=600, stall_s=0.5)
-                got = self.load(server, 1000, rows.OPEN_LOOP, 1000, 100)
+                got = self.load(server, 1000, loads.OPEN_LOOP, 1000, 100)
                 server.join(measure.harness.WAIT_S)
                 self.assertEqual((len(server.values), got["ack_us"]["count"], got["late_us"]["count"]), (1100, 1000, 1000))
                 self.assertGreaterEqual(got["ack_us"]["max"], 490_000)
@@ -309,7 +278,7 @@ class Whole(unittest.TestCase):
         self.addCleanup(shutil.rmtree, self.folder)
 
     def start(self, *args):
-        return measure.harness.spawn([*RUN, "--quick", "--dir", self.folder, *args], stdout=subprocess.PIPE, stderr=subprocess.PIPE,
+        return measure.harness.spawn([*RUN, "--quick", "--no-kafka", "--dir", self.folder, *args], stdout=subprocess.PIPE, stderr=subprocess.PIPE,
                                      text=True)
 
     def left(self):
@@ -322,16 +291,14 @@ class Whole(unittest.TestCase):
         process = self.start("--json", values)
         out, err = process.communicate(timeout=200)
         self.assertEqual(process.returncode, 0, err)
-        for row in rows.ROWS:
-            self.assertIn(f"\n{row.title} ", out)
         self.assertIn("no figure here means anything", out)
         with open(values, encoding="utf-8") as file:
             found = json.load(file)
-        self.assertEqual([row.title for row in rows.ROWS if row.of(found["rounds"][0]) is None], [])
-        self.assertGreaterEqual(found["rounds"][0]["rolls_onroll"], 3)
-        self.assertGreaterEqual(found["rounds"][0]["rolls_commit"], 3)
-        limits = {limit.name for row in rows.ROWS for limit in row.limits}
-        self.assertEqual([n for n in limits if n not in found["rounds"][0] and n not in found["skipped"]], [])
+        for group in run.GROUPS:
+            (first,), skipped = found[group.name]["rounds"], found[group.name]["skipped"]
+            names = [name for row in group.rows for name in (row.name, *(one for limit in row.limits for one in limit.choices or [limit.name]))]
+            self.assertEqual([name for name in names if name not in first and table.load_of(name) not in skipped], [], group.name)
+            self.assertTrue(table.machine_lines(group.name, [first]) or "native" in skipped, group.name)
         self.assertEqual(os.listdir(self.folder), ["values.json"])
 
     def test_stalls_are_shown(self):
@@ -350,7 +317,7 @@ class Whole(unittest.TestCase):
         self.assertEqual(one["open_segments"], 5000)
 
     def test_an_interrupt_leaves_nothing(self):
-        process = self.start("--rows", "latency")
+        process = self.start("--rows", "latency", "--rounds", "1000")
         while "latency" not in process.stderr.readline():
             pass
         time.sleep(1)
@@ -360,11 +327,10 @@ class Whole(unittest.TestCase):
         self.assertEqual((os.listdir(self.folder), self.left()), ([], []))
 
     def test_a_node_that_dies_ends_it_with_an_error(self):
-        process = self.start("--rows", "end-to-end")
-
-        def pids(pattern):
-            return subprocess.run(["pgrep", "-f", f"{pattern}.*{self.folder}"], capture_output=True, text=True, check=False).stdout.split()
-        found = measure.harness.until("the node is under load", lambda: pids("end-to-end") and pids(f"^{measure.harness.DAEMON}"))
+        process = self.start("--rows", "latency", "--rounds", "1000")
+        while "round 2" not in process.stderr.readline():
+            self.assertIsNone(process.poll())
+        found = subprocess.check_output(["pgrep", "-f", f"^{measure.harness.DAEMON}.*{self.folder}"]).split()
         os.kill(int(found[0]), signal.SIGKILL)
         _, err = process.communicate(timeout=60)
         self.assertEqual(process.returncode, 1, err)

@@ -1,8 +1,7 @@
-"""Apache Kafka itself, for the tests with the label `extra`: its jars, its tools, and a broker of one node.
+"""Apache Kafka itself, for the tests with the label `extra` and the benchmarks: its jars, its tools, and a broker of one node.
 
-STREAMIT_KAFKA_LIBS names a folder with the jars of kafka_2.13, kafka-tools and kafka-streams; so does STREAMIT_KAFKA_LIB,
-which the benchmarks read. Without it Maven fetches them once into the build folder. If Java or the jars are missing,
-the functions raise unittest.SkipTest with the reason.
+STREAMIT_KAFKA_LIBS names a folder with the jars of kafka_2.13, kafka-tools and kafka-streams. Without it Maven fetches them
+once into the build folder. If Java or the jars are missing, the functions raise unittest.SkipTest with the reason.
 """
 
 import functools
@@ -42,7 +41,7 @@ def _fetch(folder, coordinates):
 @functools.cache
 def libs():
     """The folder with the jars."""
-    folder = os.environ.get("STREAMIT_KAFKA_LIBS") or os.environ.get("STREAMIT_KAFKA_LIB")
+    folder = os.environ.get("STREAMIT_KAFKA_LIBS")
     if not folder:
         folder = os.path.join(harness.BUILD, f"kafka-{VERSION}")
         if not os.path.isdir(folder):

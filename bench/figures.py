@@ -1,0 +1,307 @@
+"""The main figures: StreamIt beside Kafka, NATS, Redis and bare programs. `run.py --rows figures` measures all of them.
+
+Each function measures one round of a group. loads.py names the players. The groups of one node come first, so that each Kafka is
+started and warmed up only once.
+"""
+
+import contextlib
+import glob
+import os
+import shutil
+import time
+
+import measure
+import peers
+from loads import SEGMENT, Load
+from measure import MIB, Failure, Skipped, harness, raw
+from table import Group, Limit, Row
+
+LOGS = ("native", "wire", "kafka")
+EVERYBODY = (*LOGS, "nats", "redis")
+FOLLOWED_RATE, PROBE_RATE = 1000, 500  # records per second
+SETTLE_S = 0.3  # from the start of a server until its memory is read
+
+
+def paced(bench, **how):
+    return Load(int(bench.plan.rate * bench.plan.paced_s), rate=bench.plan.rate, **how)
+
+
+# ---- one node
+
+
+def start(bench):
+    def idle(player, pid, seconds):
+        time.sleep(SETTLE_S)
+        bench.put(player, ready_ms=seconds * 1e3, resident_mb=measure.memory_mb(pid, "VmRSS"))
+
+    def play(player):
+        if player == "kafka":
+            if bench.number == 0:
+                kafka = bench.kafka()
+                bench.put(player, ready_ms=kafka.ready_s * 1e3, resident_mb=kafka.resident_mb)
+            return
+        with bench.watch(player):
+            if player == "native":
+                node, begin = bench.node(), time.monotonic()
+                idle(player, node.start().process.pid, time.monotonic() - begin)
+            else:
+                with peers.SERVERS[player](bench.folder) as server:
+                    idle(player, server.pid, server.ready_s)
+    bench.in_turns(("native", "nats", "redis", "kafka"), play)
+
+
+def produce(bench):
+    load = Load(bench.plan.large)
+    bench.in_turns((*EVERYBODY, "java"), lambda player: bench.produce(player, load))
+    bench.prepare(load.count * load.size)
+    with bench.watch("bare"):
+        bench.put("bare", mb=raw("raw_write", bench.folder, load.count * load.size, SEGMENT)["mb_per_s"])
+
+
+@contextlib.contextmanager
+def append_probes():
+    """Gives the names of perf's events for the start and the end of an append in the storage engine."""
+    if shutil.which("perf") is None or os.geteuid() != 0:
+        raise Skipped("this needs perf and root")
+    group = f"streamit_bench_{os.getpid()}"
+    (plugin,) = glob.glob(os.path.join(harness.BUILD, "lib*", "streamit", "storage_mmap.so"))
+    try:
+        measure.run(["perf", "probe", "-x", plugin, "-a", f"{group}:append=smm_append", "-a", f"{group}:append=smm_append%return"])
+    except Failure as why:
+        raise Skipped(str(why)) from None
+    try:
+        yield f"{group}:*"
+    finally:
+        measure.run(["perf", "probe", "-d", f"{group}:*"])
+
+
+def outside_of_writes(trace):
+    """The seconds that appends spent outside of pwritev, and the seconds from the first to the last event.
+
+    @param trace  lines of `perf script`: thread, time, event"""
+    since, outside, times = {}, 0, []  # since: by thread that is in an append
+    for thread, at, event in (line.replace(":", " ", 1).split() for line in trace.splitlines()):
+        times.append(float(at))
+        if event.endswith(":append:") or ("sys_exit" in event and thread in since):
+            since[thread] = times[-1]
+        elif thread in since:
+            outside += times[-1] - (since.pop(thread) if "return" in event else since[thread])
+    if not outside:
+        raise Failure("perf saw no append")
+    return outside, times[-1] - times[0]
+
+
+def appender(bench):
+    """Tracing costs time, so this is a load of its own."""
+    load, servers, path = Load(2 * bench.plan.large), bench.streamit(), os.path.join(bench.folder, "appends.data")
+    events = bench.keep("probes", append_probes) + ",syscalls:sys_enter_pwritev,syscalls:sys_exit_pwritev"
+    with bench.place("native", load) as topic:
+        bench.prepare(load.count * load.size)
+        with bench.watch("native"):
+            measure.run(["perf", "record", "-q", "-B", "-N", "--no-bpf-event", "-o", path, "-e", events, "-p", servers.pids()[1], "--",
+                         *bench.command("native", servers, topic, load)])
+    outside, whole = outside_of_writes(measure.run(["perf", "script", "-i", path, "--ns", "-F", "tid,time,event"]).decode())
+    bench.put("native", outside_ms=outside * 1e3, whole_ms=whole * 1e3)
+
+
+def fetch(bench):
+    load = Load(bench.plan.read)
+
+    @contextlib.contextmanager
+    def filled(player):
+        with bench.place(player, load) as topic:
+            measure.run(bench.command(player, bench.servers(player), topic, load))
+            os.sync()
+            yield topic
+
+    def play(player):
+        owner = "kafka" if player in ("kafka", "java") else "native"
+        servers, topic = bench.servers(owner), bench.keep(owner, lambda: filled(owner))
+        files = servers.segments(topic)
+        bench.put(player, cached_pct=measure.cache(files))
+        with bench.watch(player), bench.cpu(player, servers, load.count * load.size):
+            if player == "bare":
+                bench.put(player, mb=raw("raw_tcp", "sendfile", load.count * load.size // 2, MIB, 4, files[0])["mb_per_s"])
+                return
+            if player == "java":
+                result = bench.java.consume(servers, topic, load.count)
+            else:
+                command = ([harness.CLI, "--server", servers.grpc, "--json", "bench", "consume", "--topic", topic] if player == "native"
+                           else [measure.program("raw_kafka"), "consume", servers.bootstrap, topic, 1, load.count])
+                result = bench.run(player, command, servers.pids()[1])
+        if result["records"] < load.count:
+            raise Failure(f"{result['records']} of {load.count} records came back")
+        bench.put(player, mb=result["records_per_s"] * load.size / 1e6)
+    bench.in_turns((*LOGS, "java", "bare"), play)
+
+
+def latency(bench):
+    bench.in_turns(EVERYBODY, lambda player: bench.produce(player, paced(bench)))
+
+
+def commit(bench):
+    load = paced(bench)
+
+    def play(player):
+        if player == "native":
+            bench.produce(player, load, {"flush.policy": "commit"})
+            return
+        os.sync()
+        with bench.watch(player):
+            acks = raw("raw_paced", "commit", bench.folder, load.rate, load.count)["ack_us"]
+        bench.put(player, p50=measure.percentile_ms(acks, 0.5))
+    bench.in_turns(("native", "bare"), play)
+
+
+def one_at_a_time(bench):
+    bench.in_turns(EVERYBODY, lambda player: bench.produce(player, Load(bench.plan.one, one=True)))
+
+
+def cpu(bench):
+    load = paced(bench)
+
+    def appends():
+        return bench.streamit().nodes[1].metric("streamit_produce_appends_total")
+
+    def play(player):
+        servers = bench.servers(player)
+        with bench.place(player, load) as topic:
+            commands = [bench.command(player, servers, topic, load, "end-to-end")]
+            if player != "native":
+                commands.append([measure.program("raw_kafka"), "consume", servers.bootstrap, topic, 1, load.count])
+            bench.prepare(load.count * load.size)
+            before = appends()
+            bench.steady(player, servers, topic, commands)
+            if player == "native":
+                bench.put(player, requests=(appends() - before) / (bench.plan.paced_s + bench.plan.warm_ms / 1e3))
+    bench.in_turns(LOGS, play)
+    with bench.watch("bare"):
+        relay = raw("raw_paced", "relay", bench.folder, load.rate, load.count // 2, max(1, round(bench.values["native.requests"])))
+    bench.put("bare", cpu_cores=relay["cpu_cores"], requests=relay["requests_per_s"])
+    bench.put("machine", cpu_cores=measure.CORES)
+
+
+def followed(bench):
+    """A node of its own: the other loads must not pay for these partitions."""
+    plan = bench.plan
+    widths, load = {"native": plan.followed, "narrow": 1}, Load(int(FOLLOWED_RATE * plan.paced_s), rate=FOLLOWED_RATE)
+
+    @contextlib.contextmanager
+    def prepared():
+        with contextlib.closing(peers.StreamIt(os.path.join(bench.folder, "followed"), 1,
+                                               [f"broker.partitions_per_topic_max={plan.followed}"])) as servers:
+            for topic, width in widths.items():
+                servers.create(topic, width)
+                measure.run(bench.command("native", servers, topic, Load(10), "end-to-end"))  # opens the partitions
+            os.sync()
+            yield servers
+    servers = bench.keep("servers", prepared)
+    for topic in sorted(widths, reverse=bench.number % 2 == 1):
+        bench.steady(topic, servers, topic, [bench.command("native", servers, topic, load, "end-to-end")])
+
+
+# ---- three nodes
+
+
+def three_paced(acks):
+    return lambda bench: bench.in_turns(LOGS, lambda player: bench.produce(player, paced(bench, nodes=3, partitions=6, acks=acks)))
+
+
+def three_produce(bench):
+    load = Load(bench.plan.replicated, nodes=3, partitions=6, acks="quorum")
+    bench.in_turns((*LOGS, "java"), lambda player: bench.produce(player, load))
+
+
+def failover(bench):
+    """Kafka's leader is killed only once, because that takes 10 s."""
+    load = Load(PROBE_RATE, rate=PROBE_RATE, nodes=3, acks="quorum")
+    warm = 1 + PROBE_RATE * bench.plan.warm_ms // 1000  # records that are not measured
+
+    def play(player):
+        servers = bench.servers(player, 3)
+        with bench.place(player, load) as topic:
+            leader = servers.partitions(topic)[0]["leader_id"]
+            with bench.watch(player), measure.background([bench.command(player, servers, topic, load)]) as results:
+                harness.until("the warm-up is over", lambda: servers.end_offset(topic, leader) > warm)
+                servers.kill(leader)
+            if player != "kafka":
+                servers.start(leader)
+                servers.partitions(topic, leader)
+        bench.put(player, wait_ms=results[0]["latency_ms"]["max"] if player == "native" else results[0]["ack_us"]["max"] / 1e3)
+    bench.in_turns(LOGS if bench.number == 0 else ("native", "wire"), play)
+    if bench.number == 0:
+        bench.stop_servers()  # Kafka lacks a node now
+
+
+# ---- the rows
+
+NAMES = {"kafka": "Kafka, librdkafka", "java": "Kafka, Java client", "nats": "NATS JetStream", "redis": "Redis streams"}
+
+
+def peer(player, metric, *target):
+    return Limit(NAMES[player], f"{player}.{metric}", *target)
+
+
+def best(text, players, metric, *target):
+    """The one of these players that has the best median."""
+    return Limit(text, "", *target, choices={f"{player}.{metric}": NAMES[player] for player in players})
+
+
+def both(title, unit, metric, own, same_target, *more):
+    """Two rows: libstreamit beside `own` and `more`, and librdkafka on StreamIt beside librdkafka on Kafka."""
+    return (Row(f"{title}; libstreamit", unit, f"native.{metric}", (own, *more)),
+            Row(f"{title}; same client", unit, f"wire.{metric}", (peer("kafka", metric, *same_target),)))
+
+
+def fastest(*target):
+    return best("Kafka's fastest client", ("kafka", "java"), "mb", *target)
+
+
+def tail(metric, title):
+    return both(f"20,000 records/s, onroll: {title}", "ms", metric, best("the best peer", ("kafka", "nats", "redis"), metric, "<=", 1), ("<=", 1),
+                *(peer(player, metric) for player in ("kafka", "nats", "redis")))
+
+
+def three_paced_group(acks):
+    return Group(f"three-{acks}", three_paced(acks), 5, f"6 partitions, 3 replicas, 20,000 records/s of 1 KB, acks={acks}; open loop",
+                 (*both(f"three nodes, acks={acks}: p95", "ms", "p95", peer("kafka", "p95", "<=", 0.25), ("<=", 0.25)),
+                  *both(f"three nodes, acks={acks}: p99", "ms", "p99", peer("kafka", "p99"), ())))
+
+
+GROUPS = (
+    Group("start", start, 5, "an empty folder, until the server is ready; VmRSS 0.3 s later. Kafka starts only once, and formatting its folder is not counted", (
+        Row("empty node: start", "ms", "native.ready_ms",
+            (peer("nats", "ready_ms", "<=", 1), peer("redis", "ready_ms"), Limit("Kafka", "kafka.ready_ms"))),
+        Row("empty node: resident memory", "MB", "native.resident_mb",
+            (peer("nats", "resident_mb", "<=", 1), peer("redis", "resident_mb"), Limit("Kafka", "kafka.resident_mb"))))),
+    Group("produce", produce, 3, "500,000 records of 1 KB (NATS, Redis: 50,000), 1 partition, acks=leader, unlimited rate. The bare program "
+          "writes files of 128 MiB, and a second thread syncs each full file", (
+              *both("produce 1 KB", "MB/s", "mb", fastest(">=", 5.5), (">=", 1), peer("java", "mb"), peer("nats", "mb"), peer("redis", "mb"),
+                    Limit("bare writes", "bare.mb")),
+              *both("produce 1 KB: CPU of the node", "s/GB", "cpu_per_gb", peer("kafka", "cpu_per_gb"), ("<=", 0.5)))),
+    Group("appender", appender, 3, "1,000,000 such records, traced by perf: the time in smm_append, less its calls of pwritev", (
+        Row("produce 1 KB: appends outside of pwritev", "ms", "native.outside_ms", (Limit("the whole load", "native.whole_ms", "<=", 0.02),)),)),
+    Group("fetch", fetch, 3, "2 GB of one partition, every CRC checked. Before each load, mincore checks that the files are in the page cache", (
+        *both("warm fetch", "MB/s", "mb", fastest(">=", 1), (">=", 1), peer("java", "mb"), Limit("bare sendfile", "bare.mb")),
+        *both("warm fetch: CPU of the node", "s/GB", "cpu_per_gb", peer("kafka", "cpu_per_gb", "<=", 0.5), ()))),
+    Group("latency", latency, 5, "20,000 records/s of 1 KB for 1.5 s after 0.3 s of warm-up, acks=leader; open loop, from the scheduled time to the ack", (
+        *both("20,000 records/s, onroll: p50", "ms", "p50", best("the best peer", ("kafka", "nats", "redis"), "p50"), ()),
+        *tail("p99", "p99"), *tail("p999", "p99.9"))),
+    Group("commit", commit, 3, "the same with flush.policy=commit. The bare program is raw_paced.c", (
+        Row("20,000 records/s, commit: p50", "ms", "native.p50", (Limit("bare, recycled file", "bare.p50", "<=", 2.5),)),)),
+    Group("cpu", cpu, 3, "20,000 records/s of 1 KB, and a consumer that waits for them. The bare server is raw_paced.c", (
+        *both("20,000 records/s in and out: CPU of the node", "cores", "cpu_cores", Limit("the machine", "machine.cpu_cores", "<=", 0.13), (),
+              Limit("bare server, as many requests", "bare.cpu_cores", "<=", 1.5), peer("kafka", "cpu_cores")),
+        Row("20,000 records/s in and out: appends; libstreamit", "per s", "native.requests", (Limit("bare server", "bare.requests"),)))),
+    Group("one-at-a-time", one_at_a_time, 5, "2,000 records of 1 KB, each after the ack of the one before, acks=leader",
+          both("one record at a time: p50", "ms", "p50", peer("nats", "p50", "<=", 1), ("<=", 1), peer("redis", "p50"), peer("kafka", "p50"))),
+    Group("followed", followed, 3, "1,000 records/s to one partition, while one consumer of libstreamit follows all partitions of the topic", (
+        Row("3,000 followed partitions: CPU of the node", "cores", "native.cpu_cores", (Limit("one partition", "narrow.cpu_cores", "<=", 1.5),)),)),
+    three_paced_group("leader"),
+    three_paced_group("quorum"),
+    Group("three-produce", three_produce, 3, "200,000 records of 1 KB, 6 partitions, 3 replicas, acks=quorum, unlimited rate", (
+        *both("three nodes: produce 1 KB", "MB/s", "mb", fastest(">=", 5.5), (">=", 1), peer("java", "mb")),
+        *both("three nodes: CPU of all nodes", "s/GB", "cpu_per_gb", peer("kafka", "cpu_per_gb"), ("<=", 0.5)))),
+    Group("failover", failover, 3, "500 records/s, acks=quorum: the longest wait of a record. Kafka's leader is killed only once",
+          both("kill -9 of the leader", "ms", "wait_ms", peer("kafka", "wait_ms", "<=", 0.025), ("<=", 0.15))),
+)

@@ -1,0 +1,121 @@
+"""docs/PERFORMANCE.md and its chart, from the measured values of figures.py."""
+
+import html
+import os
+
+import measure
+import table
+
+PLAYERS = {"native": "StreamIt, libstreamit", "wire": "StreamIt, librdkafka", "kafka": "Kafka, librdkafka", "java": "Kafka, Java",
+           "nats": "NATS", "redis": "Redis"}
+WITHOUT_CLIENT = {"native": "StreamIt", "kafka": "Kafka"}
+# Title, unit, group, metric, and whether the chart shows it.
+LINES = (
+    ("Write", "MB/s", "produce", "mb", True),
+    ("Read from the page cache", "MB/s", "fetch", "mb", True),
+    ("20,000 records/s: p99", "ms", "latency", "p99", True),
+    ("20,000 records/s: p99.9", "ms", "latency", "p999", False),
+    ("20,000 records/s in and out: CPU", "cores", "cpu", "cpu_cores", False),
+    ("One record at a time: p50", "ms", "one-at-a-time", "p50", False),
+    ("Three replicas: write", "MB/s", "three-produce", "mb", True),
+    ("Three replicas, 20,000 records/s: p95", "ms", "three-quorum", "p95", False),
+    ("Wait after kill -9 of the leader", "ms", "failover", "wait_ms", True),
+    ("Start", "ms", "start", "ready_ms", False),
+    ("Idle memory", "MB", "start", "resident_mb", True),
+)
+# The background is transparent. These colors have a contrast of at least 3.5 on white, and on GitHub's dark background.
+TEXT, OURS, THEIRS = "#737d87", "#2f81f7", "#737d87"
+PANEL_WIDTH, LABEL_WIDTH, BAR_WIDTH, LINE_HEIGHT = 420, 150, 200, 21
+
+PAGE = """<!-- bench/page.py writes this page. -->
+# Performance
+
+StreamIt beside Apache Kafka, NATS JetStream and Redis streams, with records of 1 KB. All servers and clients share one machine.
+
+![Bar charts of the figures in the table below](performance.svg)
+
+{table}
+
+The two librdkafka columns compare **the servers**: the client and the protocol are the same. To compare **each system with its fastest
+client**, take libstreamit and the better of Kafka's two columns. An empty cell was not measured.
+
+{facts}
+
+## Settings
+
+- A figure is the median of three to five rounds, in which the systems take turns. Kafka's start and failover are measured once.
+- One node has one partition and `acks=1`. Three nodes have six partitions, `acks=all` and `min.insync.replicas=2`.
+  There is no TLS and no compression, and no system syncs a record to disk before it acknowledges it.
+- StreamIt runs with the files in `etc/`. Kafka {kafka} has its defaults and a heap of 1 GB. Redis has `appendfsync everysec`. NATS stores in files.
+- Batches hold up to 1 MB. Kafka's clients have `linger.ms=5` at full speed, 1 at a fixed rate, and 0 for single records.
+- Latency counts from the time at which a record was scheduled, so a stalled server cannot slow the load down.
+
+## What is unfair
+
+- **To Kafka:** three JVMs and a client compete for the same cores. Expect Kafka to do much better on three machines. It gets up to 20 s
+  of load to compile its code, or 35 s with three nodes, which may not be enough. Its CPU time excludes that compilation.
+  Its failover is mostly a session timeout of 9 s, which you can lower. StreamIt sees the closed connections of a killed process at once;
+  it needs a timeout too when a machine fails.
+- **To NATS and Redis:** they get a command for each record, over one connection, from a small client of ours. The others get batches.
+- **To StreamIt:** it writes to the disk during a load. Kafka and NATS leave that to the kernel, and these loads end before it starts.
+- **To all:** a load lasts a few seconds at most, and there is no real network. On a virtual machine, the host can stop the CPUs for
+  milliseconds, and tail latencies then differ several times between rounds. Trust factors, not percents.
+
+## Repeat it
+
+    make bench BENCH_ARGS='--rows figures'
+
+This takes about seven minutes and rewrites this page. [All results](../bench/RESULTS.md) have the spread of the rounds, the disturbed
+rounds and the project's targets, also those that it misses. [The method](../bench/README.md) has the details.
+"""
+
+
+def medians(results, group, metric):
+    """{player: median}, for the players that were measured."""
+    rounds = results.get(group, {}).get("rounds", [])
+    return {player: table.median(rounds, f"{player}.{metric}") for player in PLAYERS if any(f"{player}.{metric}" in r for r in rounds)}
+
+
+def panel(title, unit, values, names):
+    """The elements of one bar chart. Its scale is linear and starts at zero."""
+    better = "more" if unit == "MB/s" else "less"
+    out = [f'<text y="14" font-weight="bold">{html.escape(title)}, {unit} <tspan font-weight="normal">({better} is better)</tspan></text>']
+    for i, (player, value) in enumerate(values.items()):
+        y, width = 26 + i * LINE_HEIGHT, max(1, value / max(values.values()) * BAR_WIDTH)
+        color = OURS if player in ("native", "wire") else THEIRS
+        out += [f'<text x="{LABEL_WIDTH - 8}" y="{y + 12}" text-anchor="end">{names[player]}</text>',
+                f'<rect x="{LABEL_WIDTH}" y="{y}" width="{width:.1f}" height="15" fill="{color}"/>',
+                f'<text x="{LABEL_WIDTH + width + 6:.1f}" y="{y + 12}">{table.number(value)}</text>']
+    return out
+
+
+def chart(results):
+    panels = [(title, unit, medians(results, group, metric), {**PLAYERS, **(WITHOUT_CLIENT if group == "start" else {})})
+              for title, unit, group, metric, shown in LINES if shown]
+    out, top = [], 4
+    for pair in zip(panels[::2], panels[1::2]):
+        for column, one in enumerate(pair):
+            out += [f'<g transform="translate({column * PANEL_WIDTH} {top})">', *panel(*one), "</g>"]
+        top += 44 + LINE_HEIGHT * max(len(one[2]) for one in pair)
+    head = (f'<svg xmlns="http://www.w3.org/2000/svg" width="{2 * PANEL_WIDTH}" height="{top}" viewBox="0 0 {2 * PANEL_WIDTH} {top}" '
+            f'font-family="sans-serif" font-size="13" fill="{TEXT}">')
+    return "\n".join([head, "<title>StreamIt beside Kafka, NATS and Redis</title>", *out, "</svg>"]) + "\n"
+
+
+def text(results):
+    lines = []
+    for title, unit, group, metric, _ in LINES:
+        values = medians(results, group, metric)
+        lines.append([f"{title}, {unit}", *(table.number(values[player]) if player in values else "" for player in PLAYERS)])
+    facts = [results[group]["facts"] for _, _, group, _, _ in LINES if group in results]
+
+    def all_of(name, length=None):
+        return "; ".join(sorted({one[name][:length] for one in facts}))
+    where = f"Measured on {all_of('when', 10)}, at commit {all_of('commit')}. The machine: {all_of('machine')}." if facts else "Not measured yet."
+    return PAGE.format(table=table.markdown(lines, ["", *PLAYERS.values()]), facts=where, kafka=measure.kafka_java.VERSION)
+
+
+def write(results):
+    for name, content in (("PERFORMANCE.md", text(results)), ("performance.svg", chart(results))):
+        with open(os.path.join(measure.ROOT, "docs", name), "w", encoding="utf-8") as file:
+            file.write(content)
