@@ -297,6 +297,10 @@ static const struct sti_broker vtable = {
     .access = brk_access,
     .offer = brk_offer,
     .metadata = brk_metadata,
+    .watch_open = brk_watch_open,
+    .watch_update = brk_watch_update,
+    .watch_remove = brk_watch_remove,
+    .watch_close = brk_watch_close,
 };
 static const struct sti_iface *const provides[] = {&vtable.iface, NULL};
 

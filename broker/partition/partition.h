@@ -115,7 +115,7 @@ struct brk_clock {
 
 /* Why fetches that wait at a partition are woken. */
 enum brk_wake {
-    BRK_WAKE_RECORDS = 0, /* the high watermark has advanced */
+    BRK_WAKE_RECORDS = 0, /* the high watermark or the log start has advanced */
     BRK_WAKE_INLINE = 1,  /* likewise, and one fetch may be served on this thread */
     BRK_WAKE_ALL = 2      /* the state of the partition has changed */
 };
@@ -339,10 +339,11 @@ struct brk_partition {
     } acks;
 
     struct {
-        struct list waiters;   /* parked fetches: requests/fetch.c */
+        struct list waiters;   /* rows of parked fetches and of watches: requests/watch.c */
         struct list unchecked; /* more of them, which `turn` will check for new records */
         struct turn turn;
         bool checking;           /* `turn` is in use, and holds a reference */
+        uint32_t changes;        /* counts BRK_WAKE_ALL, for rows that were not linked then */
         uint64_t readable_bytes; /* the part of counts.bytes below the high watermark */
         int64_t mark;            /* an earlier log end offset */
         uint64_t mark_bytes;     /* the part of counts.bytes below `mark` */

@@ -120,6 +120,7 @@ static int move_start(struct brk_partition *part, struct sti_storage_partition *
         sti_storage_of(&part->storage)->state(store, &state);
         atomic_store(&part->offsets.log_start, state.log_start);
         brk_replication_notify(part); /* followers of an idle partition need the new start too */
+        brk_wake_fetches(part, BRK_WAKE_RECORDS); /* and so do watches */
     }
     return rc;
 }

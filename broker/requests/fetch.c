@@ -20,6 +20,9 @@
  * request is read again when it needs nothing more. A second row of the same partition would count
  * the same bytes again, so a request that names a partition twice is refused.
  *
+ * Watches. A fetch with a watch has only the rows with news, and gets more of them when it wakes.
+ * watch.c keeps the other rows.
+ *
  * Opening. If a partition is still being opened after a start, it moves to the front of the queue,
  * and the request waits for it, even if it would not wait for records. Records of other rows are
  * not delayed by that.
@@ -40,8 +43,6 @@
 
 #include "broker/requests/fetch.h"
 
-enum fetch_state { FETCH_RUNNING = 0, FETCH_PARKED = 1 };
-
 enum {
     INLINE_ROWS_MAX = 16, /* the most rows of a fetch that an appending thread may serve */
     SKIP_BYTES_MIN = 4096 /* what a read of only empty batches counts as, at least */
@@ -61,6 +62,7 @@ static struct fetch_call_state *call_state(struct sti_fetch *call)
 }
 
 static void fetch_begin_in_turn(struct brk_fetch *f);
+static void rows_open(struct brk_fetch *f, uint32_t first);
 static void read_rows(struct brk_fetch *f);
 static void fetch_continue(struct brk_fetch *f);
 static void fetch_task_run(struct sti_task *task);
@@ -68,9 +70,9 @@ static void fetch_task_run(struct sti_task *task);
 static void fetch_unref(struct brk_fetch *f)
 {
     if (atomic_fetch_sub_explicit(&f->refs, 1, memory_order_acq_rel) == 1) {
-        for (uint32_t i = 0; i < f->row_count; i++) {
-            if (f->rows[i].part != NULL) {
-                brk_partition_unref(f->rows[i].part);
+        for (uint32_t i = 0; f->watch == NULL && i < f->row_count; i++) {
+            if (f->rows[i]->part != NULL) {
+                brk_partition_unref(f->rows[i]->part);
             }
         }
         free(f);
@@ -85,10 +87,10 @@ static void fetch_count(struct brk_fetch *f)
     sti_metric_add(f->broker->metrics.fetch_bytes, f->bytes);
     uint64_t ok = 0;
     for (uint32_t i = 0; i < f->row_count; i++) {
-        struct brk_partition *part = f->rows[i].part;
-        ok += f->rows[i].row->status == STI_OK ? 1 : 0;
-        if (part != NULL && f->rows[i].row->slice_count > 0) {
-            (void)__atomic_fetch_add(&part->counts.fetched, f->rows[i].row->bytes,
+        struct brk_partition *part = f->rows[i]->part;
+        ok += f->rows[i]->row->status == STI_OK ? 1 : 0;
+        if (part != NULL && f->rows[i]->row->slice_count > 0) {
+            (void)__atomic_fetch_add(&part->counts.fetched, f->rows[i]->row->bytes,
                                      __ATOMIC_RELAXED);
         }
     }
@@ -111,6 +113,9 @@ static void fetch_respond(struct brk_fetch *f)
     sti_histogram_record(broker->metrics.fetch_us, now - f->started_us);
     brk_timings_fetched(broker, f->call, f->started_us, &f->times, f->bytes, now);
     STI_ASSERT(atomic_load(&f->state) == FETCH_RUNNING && !f->parked);
+    if (f->watch != NULL) {
+        brk_watch_return(f);
+    }
     f->call->done(f->call);
     fetch_unref(f);
 }
@@ -138,8 +143,8 @@ static void fetch_fail_cancelled(struct brk_fetch *f)
     sti_fetch_release(f->call);
     f->bytes = 0;
     for (uint32_t i = 0; i < f->row_count; i++) {
-        if (f->rows[i].row->status == STI_OK) {
-            row_fail(&f->rows[i], STI_E_CANCELLED, &err);
+        if (f->rows[i]->row->status == STI_OK) {
+            row_fail(f->rows[i], STI_E_CANCELLED, &err);
         }
     }
 }
@@ -160,35 +165,12 @@ static void parked_set(struct brk_fetch *f, struct brk_fetch *parked)
     pthread_mutex_unlock(mu);
 }
 
-/* Subtract the newly readable bytes from bytes_needed. Returns true if the fetch must be woken.
- * @locks part->mu held */
-static bool row_should_wake(struct brk_fetch_row *row)
-{
-    const struct brk_partition *part = row->part;
-    STI_ASSERT_LOCKED(&part->mu);
-    if (!list_is_linked(&row->node)) {
-        return false; /* the fetch was already woken */
-    }
-    if (row->opening || part->state == BRK_PART_CLOSED) {
-        return part->state != BRK_PART_OPENING;
-    }
-    if (part->role->leader_epoch != row->row->current_leader_epoch) {
-        return true;
-    }
-    if (atomic_load(&part->offsets.high_watermark) <= row->seen) {
-        return false;
-    }
-    int64_t grown = (int64_t)(part->fetch.readable_bytes - row->counted);
-    row->counted = part->fetch.readable_bytes;
-    return atomic_fetch_sub(&row->fetch->bytes_needed, grown) <= grown;
-}
-
 /* True if any row waits for its partition to be opened. */
 static bool fetch_opening(const struct brk_fetch *f)
 {
     bool opening = false;
     for (uint32_t i = 0; i < f->row_count; i++) {
-        opening = opening || f->rows[i].opening;
+        opening = opening || f->rows[i]->opening;
     }
     return opening;
 }
@@ -197,31 +179,6 @@ static bool fetch_opening(const struct brk_fetch *f)
 static uint64_t fetch_due(const struct brk_fetch *f)
 {
     return fetch_opening(f) ? MAX(f->open_due_us, f->due_us) : f->due_us;
-}
-
-static void row_link(struct brk_fetch_row *row)
-{
-    struct brk_partition *part = row->part;
-    int64_t offset = row->row->offset, high = row->row->high_watermark;
-    pthread_mutex_lock(&part->mu);
-    row->seen = MAX(offset, high); /* everything below the watermark was read */
-    list_push_front(&part->fetch.waiters, &row->node);
-    pthread_mutex_unlock(&part->mu);
-}
-
-static void row_unlink(struct brk_fetch_row *row)
-{
-    struct brk_partition *part = row->part;
-    pthread_mutex_lock(&part->mu);
-    list_remove(&row->node);
-    pthread_mutex_unlock(&part->mu);
-}
-
-/* Try to become the owner of a parked fetch. Only one caller succeeds. */
-static bool fetch_claim(struct brk_fetch *f)
-{
-    int expected = FETCH_PARKED;
-    return atomic_compare_exchange_strong(&f->state, &expected, FETCH_RUNNING);
 }
 
 /* Continue a claimed fetch on the executor, where it may wait for the disk. */
@@ -290,7 +247,6 @@ static void on_timeout(struct brk_timeout *timeout)
 static void fetch_park(struct brk_fetch *f, uint64_t bytes_needed)
 {
     const struct sti_host *host = f->broker->host;
-    bool ready = false;
     uint64_t now = sti_now_us(host);
     atomic_fetch_add(&f->refs, 1); /* held until this function returns */
     f->parked = true;
@@ -300,7 +256,7 @@ static void fetch_park(struct brk_fetch *f, uint64_t bytes_needed)
     parked_set(f, f);
     sti_metric_add(f->broker->metrics.fetches_parked, 1);
     for (uint32_t i = 0; i < f->row_count; i++) {
-        row_link(&f->rows[i]);
+        brk_row_link(f->rows[i], f->claim.owner);
     }
     uint64_t due = fetch_due(f);
     if (!atomic_load(&f->timer_armed)) {
@@ -310,13 +266,7 @@ static void fetch_park(struct brk_fetch *f, uint64_t bytes_needed)
         brk_timeout_start(&f->broker->timeouts, &f->timeout, now < f->due_us ? f->due_us : due);
     }
     bool cancelled = fetch_cancelled(f);
-    atomic_store(&f->state, FETCH_PARKED);
-    for (uint32_t i = 0; i < f->row_count; i++) {
-        struct brk_partition *part = f->rows[i].part;
-        pthread_mutex_lock(&part->mu);
-        ready = row_should_wake(&f->rows[i]) || ready;
-        pthread_mutex_unlock(&part->mu);
-    }
+    bool ready = brk_rows_park(f);
     if ((ready || cancelled || atomic_load(&f->cancelled) || now >= due ||
          !atomic_load(&f->timer_armed) || atomic_load(&f->broker->state) != BRK_SERVING) &&
         fetch_claim(f)) {
@@ -336,7 +286,7 @@ static void check_later(struct brk_partition *part)
     if (row != NULL && !part->fetch.checking) {
         part->fetch.checking = true;
         brk_partition_ref(part);
-        turn_enter(part->broker, &part->fetch.turn, row->fetch->claim.owner, check_turn_run);
+        turn_enter(part->broker, &part->fetch.turn, row->owner, check_turn_run);
     }
 }
 
@@ -350,8 +300,9 @@ static void check_turn_run(struct sti_task *task)
         struct brk_fetch_row *row =
             STI_CONTAINER_OF(list_pop_front(&part->fetch.unchecked), struct brk_fetch_row, node);
         list_push_back(&part->fetch.waiters, &row->node);
-        if (row_should_wake(row) && fetch_claim(row->fetch)) {
-            fetch_resume(row->fetch);
+        struct brk_fetch *f = brk_row_check(row);
+        if (f != NULL) {
+            fetch_resume(f);
         }
     }
     part->fetch.checking = false;
@@ -369,22 +320,24 @@ void brk_fetch_wake(struct brk_partition *part, enum brk_wake reason)
     pthread_mutex_lock(&part->mu);
     if (reason == BRK_WAKE_ALL) {
         list_move_all(&part->fetch.waiters, &part->fetch.unchecked);
+        part->fetch.changes++;
         checks_left = UINT32_MAX;
     }
-    LIST_FOR_EACH (row, &part->fetch.waiters, struct brk_fetch_row, node) {
+    LIST_FOR_EACH_SAFE (row, &part->fetch.waiters, struct brk_fetch_row, node) {
         if (checks_left-- == 0) {
             list_move_all(&part->fetch.unchecked, &part->fetch.waiters);
             check_later(part);
             break;
         }
-        if ((reason != BRK_WAKE_ALL && !row_should_wake(row)) || !fetch_claim(row->fetch)) {
+        struct brk_fetch *f = brk_row_check(row);
+        if (f == NULL) {
             continue;
         }
         if (reason == BRK_WAKE_INLINE && inline_fetch == NULL &&
-            row->fetch->row_count <= INLINE_ROWS_MAX) {
-            inline_fetch = row->fetch;
+            brk_fetch_work(f) <= INLINE_ROWS_MAX) {
+            inline_fetch = f;
         } else {
-            fetch_resume(row->fetch);
+            fetch_resume(f);
         }
     }
     pthread_mutex_unlock(&part->mu);
@@ -422,7 +375,7 @@ static uint64_t fetch_limit(const struct brk_fetch *f)
 static void fetch_fail_opening(struct brk_fetch *f)
 {
     for (uint32_t i = 0; i < f->row_count; i++) {
-        struct brk_fetch_row *row = &f->rows[i];
+        struct brk_fetch_row *row = f->rows[i];
         struct sti_err err;
         if (row->opening && row->row->status == STI_OK) {
             sti_err_set(&err, STI_E_UNAVAILABLE, "%s-%d is still being opened", row->part->topic,
@@ -477,9 +430,8 @@ static bool drops_empty(const struct brk_fetch_row *row)
 }
 
 /* Fill the row with the state of its partition, and decide what to do with it.
- * @param loaded  row_load has just run
- * @param end     out: where reading stops */
-static enum row_step row_prepare(struct brk_fetch_row *row, bool loaded, int64_t *end)
+ * @param loaded  row_load has just run */
+static enum row_step row_prepare(struct brk_fetch_row *row, bool loaded)
 {
     struct brk_partition *part = row->part;
     struct sti_fetch_row *out = row->row;
@@ -490,12 +442,13 @@ static enum row_step row_prepare(struct brk_fetch_row *row, bool loaded, int64_t
     pthread_mutex_lock(&part->mu);
     int64_t empty_end = drops_empty(row) ? brk_compacted_empty_end(part) : 0;
     int state = part->state;
-    int64_t start = atomic_load(&part->offsets.log_start),
+    int64_t start = atomic_load(&part->offsets.log_start), end = row_readable_end(row),
             high = atomic_load(&part->offsets.high_watermark);
     int64_t written = atomic_load(&part->offsets.written_end);
     bool readable = part->store != NULL;
     bool known = atomic_load(&part->offsets.high_known);
     row->counted = part->fetch.readable_bytes;
+    row->changes = part->fetch.changes;
     row->opening = state == BRK_PART_OPENING; /* the offsets are not known yet */
     out->current_leader_epoch = part->role->leader_epoch;
     int rc = brk_role_check_serving(part, out->leader_epoch, &err);
@@ -516,7 +469,7 @@ static enum row_step row_prepare(struct brk_fetch_row *row, bool loaded, int64_t
         diverges = brk_epochs_diverge(part, out->offset, last_epoch, &epoch_end, &epoch);
     }
     pthread_mutex_unlock(&part->mu);
-    *end = high;
+    row->end = end;
     row->compacted = empty_end < 0 || row->from < empty_end;
     out->bytes = 0; /* the row may be read for a second time */
     row_next(out, out->offset, -1);
@@ -538,7 +491,7 @@ static enum row_step row_prepare(struct brk_fetch_row *row, bool loaded, int64_t
         row_fail_out_of_range(row, start, high);
         return ROW_ANSWERED;
     }
-    return row->from < high ? ROW_READ : ROW_ANSWERED;
+    return row->from < end ? ROW_READ : ROW_ANSWERED;
 }
 
 /* Load the leader epochs and the cleaner checkpoint, if the row needs them. Returns false if the row
@@ -612,7 +565,7 @@ static int drop_empty(struct brk_fetch *f, struct brk_fetch_row *row)
 static void read_done(struct sti_storage_read *op, int status, const struct sti_err *err)
 {
     struct brk_fetch *f = STI_CONTAINER_OF(op, struct brk_fetch, read);
-    struct brk_fetch_row *row = &f->rows[f->next_row];
+    struct brk_fetch_row *row = f->rows[f->next_row];
     struct sti_err own;
     if (status == STI_E_OFFSET_OUT_OF_RANGE) {
         refresh_log_start(row->part, f->store);
@@ -662,20 +615,19 @@ static void read_done(struct sti_storage_read *op, int status, const struct sti_
  * @return false if no read was started: the row has its result, or would_block is set */
 static bool read_start(struct brk_fetch *f, uint32_t flags)
 {
-    struct brk_fetch_row *row = &f->rows[f->next_row];
+    struct brk_fetch_row *row = f->rows[f->next_row];
     struct sti_fetch_row *out = row->row;
     uint64_t limit = fetch_limit(f);
-    int64_t end;
     if (out->status != STI_OK) {
         return false;
     }
-    enum row_step step = row_prepare(row, false, &end);
+    enum row_step step = row_prepare(row, false);
     if (step == ROW_LOAD && !f->on_executor) {
         f->would_block = true;
         return false;
     }
     if (step == ROW_LOAD && row_load(row)) {
-        step = row_prepare(row, true, &end);
+        step = row_prepare(row, true);
     }
     if (step != ROW_READ) {
         return false;
@@ -697,7 +649,7 @@ static bool read_start(struct brk_fetch *f, uint32_t flags)
     f->read = (struct sti_storage_read){.struct_size = sizeof f->read,
                                         .flags = flags,
                                         .offset = row->from,
-                                        .end_offset = end,
+                                        .end_offset = row->end,
                                         .max_bytes = MIN(out->max_bytes, left),
                                         .slices = out->slices,
                                         .slice_max = STI_FETCH_SLICES_MAX,
@@ -736,7 +688,7 @@ static void read_begin(struct brk_fetch *f)
     f->next_row = 0;
     f->copied = 0;
     for (uint32_t i = 0; i < f->row_count; i++) {
-        f->rows[i].from = f->rows[i].row->offset;
+        f->rows[i]->from = f->rows[i]->row->offset;
     }
     f->quota_left = UINT64_MAX;
     if (quota_active(quota, QUOTA_FETCH_BYTES)) {
@@ -766,8 +718,11 @@ static void fetch_continue(struct brk_fetch *f)
         f->times.wait_us += now - f->times.mark_us;
         f->times.mark_us = now;
         for (uint32_t i = 0; i < f->row_count; i++) {
-            row_unlink(&f->rows[i]);
-            row_authorize_again(f, &f->rows[i]);
+            brk_row_unlink(f->rows[i]);
+            row_authorize_again(f, f->rows[i]);
+        }
+        if (f->watch != NULL) {
+            rows_open(f, f->row_count);
         }
         parked_set(f, NULL);
         sti_metric_sub(f->broker->metrics.fetches_parked, 1);
@@ -793,10 +748,12 @@ static void row_open(struct brk_fetch *f, struct brk_fetch_row *row)
     const char *topic = in->topic;
     char name[STI_TOPIC_NAME_MAX + 1];
     struct sti_err err;
+    row->fetch = f;
+    row->opening = false;
     row_clear(in);
     int rc = brk_authorize_row(broker, f->call->request, STI_OP_READ, NULL, &topic, in->topic_id,
                                name, &err);
-    if (rc == STI_OK) {
+    if (rc == STI_OK && row->part == NULL) { /* a row of a watch keeps its partition */
         rc = brk_lookup(broker, topic, in->topic_id, in->partition, &row->part, &err);
     }
     if (rc == STI_E_NOT_LEADER) {
@@ -825,7 +782,7 @@ static int check_unique_rows(const struct brk_fetch *f, struct sti_err *err)
         return sti_err_set(err, STI_E_NO_MEMORY, "fetch: out of memory");
     }
     for (uint32_t i = 0; i < f->row_count && rc == STI_OK; i++) {
-        const struct brk_partition *part = f->rows[i].part;
+        const struct brk_partition *part = f->rows[i]->part;
         size_t at = (size_t)(((uint64_t)(uintptr_t)part * UINT64_C(0x9e3779b97f4a7c15)) >> 32);
         while (seen[at & (size - 1)] != NULL && seen[at & (size - 1)] != part) {
             at++;
@@ -842,14 +799,21 @@ static int check_unique_rows(const struct brk_fetch *f, struct sti_err *err)
     return rc;
 }
 
-/* @return as check_unique_rows */
-static inline int rows_open(struct brk_fetch *f, struct sti_err *err)
+/* Open the rows from `first` on. With a watch, these are the rows with news. */
+static void rows_open(struct brk_fetch *f, uint32_t first)
 {
-    for (uint32_t i = 0; i < f->row_count; i++) {
-        f->rows[i].fetch = f;
-        f->rows[i].row = f->call->rows[i];
-        row_open(f, &f->rows[i]);
+    if (f->watch != NULL) {
+        brk_watch_take(f);
     }
+    for (uint32_t i = first; i < f->row_count; i++) {
+        row_open(f, f->rows[i]);
+    }
+}
+
+/* @return as check_unique_rows */
+static int fetch_open(struct brk_fetch *f, struct sti_err *err)
+{
+    rows_open(f, 0);
     return f->row_count > 1 ? check_unique_rows(f, err) : STI_OK;
 }
 
@@ -857,9 +821,9 @@ static inline int rows_open(struct brk_fetch *f, struct sti_err *err)
 static void fetch_begin_in_turn(struct brk_fetch *f)
 {
     struct sti_err err;
-    int rc = rows_open(f, &err);
+    int rc = fetch_open(f, &err);
     for (uint32_t i = 0; rc != STI_OK && i < f->row_count; i++) {
-        row_fail(&f->rows[i], rc, &err);
+        row_fail(f->rows[i], rc, &err);
     }
     read_begin(f);
 }
@@ -868,6 +832,9 @@ static void fetch_begin_in_turn(struct brk_fetch *f)
 static void fetch_throttle(struct broker *broker, struct sti_fetch *call, const char *reason,
                            uint32_t retry_after_ms)
 {
+    if (call_watch(call) != NULL) {
+        brk_watch_list_all(call->watch, call);
+    }
     for (uint32_t i = 0; i < call->row_count; i++) {
         struct sti_fetch_row *row = call->rows[i];
         row_clear(row);
@@ -885,7 +852,8 @@ static int fetch_enter(struct broker *broker, const struct sti_fetch *call, uint
                        struct brk_claim *claim, uint32_t *retry_after_ms, struct sti_err *err)
 {
     struct quota_refusal refusal;
-    if (call->row_count == 0) {
+    uint32_t count = call_watch(call) != NULL ? brk_watch_count(call->watch) : call->row_count;
+    if (count == 0) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "fetch: no partitions");
     }
     int rc = brk_request_enter(broker, call->request, now_us, retry_after_ms, err);
@@ -897,8 +865,8 @@ static int fetch_enter(struct broker *broker, const struct sti_fetch *call, uint
     }
     if (rc == STI_OK) {
         *retry_after_ms = BRK_RETRY_AFTER_MS;
-        rc = brk_budget_enter(broker, &broker->limits->fetch_budget, call->request, call->row_count,
-                              claim, err);
+        rc = brk_budget_enter(broker, &broker->limits->fetch_budget, call->request, count, claim,
+                              err);
     }
     return rc;
 }
@@ -906,7 +874,8 @@ static int fetch_enter(struct broker *broker, const struct sti_fetch *call, uint
 static struct brk_fetch *fetch_new(struct broker *broker, struct sti_fetch *call, uint64_t now_us)
 {
     const struct brk_requests_conf *conf = broker->requests->conf;
-    struct brk_fetch *f = calloc(1, sizeof *f + call->row_count * sizeof(struct brk_fetch_row));
+    struct brk_fetch *f =
+        calloc(1, sizeof *f + call->row_count * (sizeof f->own[0] + sizeof(void *)));
     if (f == NULL) {
         return NULL;
     }
@@ -915,7 +884,13 @@ static struct brk_fetch *fetch_new(struct broker *broker, struct sti_fetch *call
     atomic_init(&f->refs, 1);
     f->broker = broker;
     f->call = call;
+    f->watch = call_watch(call);
     f->row_count = call->row_count;
+    f->rows = (struct brk_fetch_row **)(void *)(f->own + f->row_count);
+    for (uint32_t i = 0; i < f->row_count; i++) {
+        f->rows[i] = &f->own[i];
+        f->own[i].row = call->rows[i];
+    }
     f->timeout.expire = on_timeout;
     f->started_us = now_us;
     f->times.mark_us = now_us;
@@ -935,6 +910,9 @@ int brk_fetch(void *self, struct sti_fetch *call, struct sti_err *err)
     if (err == NULL) {
         err = &own;
     }
+    if (call_watch(call) != NULL) {
+        call->row_count = 0;
+    }
     struct brk_claim claim = {0};
     int rc = fetch_enter(broker, call, now, &claim, &retry_after_ms, err);
     if (rc == STI_E_THROTTLED && !sti_request_delays(call->request)) {
@@ -951,14 +929,17 @@ int brk_fetch(void *self, struct sti_fetch *call, struct sti_err *err)
     }
     f->claim = claim;
     sti_metric_add(broker->metrics.fetch_requests, 1);
-    if (f->row_count > BRK_FETCH_ROWS_FREE ||
+    if (brk_fetch_work(f) > BRK_FETCH_ROWS_FREE ||
         brk_budget_others_exceed(&broker->limits->fetch_budget, &claim, BRK_FETCH_ROWS_FREE)) {
         f->takes_turns = true;
         fetch_resume(f);
         return STI_OK;
     }
-    rc = rows_open(f, err);
+    rc = fetch_open(f, err);
     if (rc != STI_OK) {
+        if (f->watch != NULL) {
+            brk_watch_return(f);
+        }
         brk_budget_leave(&broker->limits->fetch_budget, &claim);
         fetch_unref(f);
         return rc;

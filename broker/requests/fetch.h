@@ -1,5 +1,5 @@
-/* fetch.h -- the state of a fetch request, shared with fetch_compacted.c, and access to the fields
- * that the rows of an older transport lack. */
+/* fetch.h -- the state of a fetch request, shared with watch.c and fetch_compacted.c, and access to
+ * the fields that the rows of an older transport lack. */
 #ifndef STREAMIT_BROKER_REQUESTS_FETCH_H
 #define STREAMIT_BROKER_REQUESTS_FETCH_H
 
@@ -8,13 +8,19 @@
 
 enum { BRK_FETCH_COPY_MAX = 1 << 20 }; /* what one response reads from compacted parts of logs */
 
+enum fetch_state { FETCH_RUNNING = 0, FETCH_PARKED = 1 };
+
 struct brk_fetch_row {
-    struct list_node node; /* in a list of part->fetch while it is parked. @locks part->mu */
-    struct brk_fetch *fetch;
+    struct list_node node;   /* in a list of part->fetch while it waits. @locks part->mu */
+    struct brk_fetch *fetch; /* with a watch: valid only while that fetch has the row */
+    struct sti_watch *watch; /* or NULL */
     struct sti_fetch_row *row;
     struct brk_partition *part; /* holds a reference, or NULL */
     bool opening;               /* the partition was being opened at the last read */
     bool compacted;             /* the current read may return batches without records */
+    uint32_t changes;           /* part->fetch.changes at the last read. @locks part->mu */
+    int64_t end;                /* row_readable_end at the last read */
+    uint64_t owner;             /* the client that pays for checks. @locks part->mu */
     int64_t from;               /* the offset to read at; above row->offset after empty batches */
     int64_t seen;               /* the offset up to which a parked row has read. @locks part->mu */
     uint64_t counted;           /* readable_bytes at the last check. @locks part->mu */
@@ -23,7 +29,8 @@ struct brk_fetch_row {
 struct brk_fetch {
     struct broker *broker;
     struct sti_fetch *call;
-    struct turn turn; /* its task continues the fetch on the executor, also without a turn */
+    struct sti_watch *watch; /* or NULL */
+    struct turn turn;        /* its task continues the fetch on the executor, also without a turn */
     struct brk_timeout timeout;
     struct brk_claim claim;
     _Atomic uint32_t refs;
@@ -40,13 +47,62 @@ struct brk_fetch {
     uint64_t quota_left;                 /* the client's remaining quota when reading began */
     struct sti_storage_read read;        /* the read of row next_row */
     struct sti_storage_partition *store; /* the log of that row */
-    struct brk_fetch_row rows[];
+    struct brk_fetch_row **rows;
+    struct brk_fetch_row own[]; /* the rows of a fetch without a watch; `rows` follows them */
 };
+
+/* Return the offset at which reading stops. Reads and waits have no other upper bound.
+ * @locks part->mu held */
+static inline int64_t row_readable_end(const struct brk_fetch_row *row)
+{
+    return atomic_load(&row->part->offsets.high_watermark);
+}
+
+/* Try to become the owner of a parked fetch. Only one caller succeeds. */
+static inline bool fetch_claim(struct brk_fetch *f)
+{
+    int expected = FETCH_PARKED;
+    return atomic_compare_exchange_strong(&f->state, &expected, FETCH_RUNNING);
+}
+
+/* ---- watch.c */
+
+/* Add a row that was read to the list of its partition. Its fetch must not be parked. */
+void brk_row_link(struct brk_fetch_row *row, uint64_t owner);
+/* Remove a row from that list, if it is in it. */
+void brk_row_unlink(struct brk_fetch_row *row);
+/* Look for news at a linked row. This may unlink it.
+ * @return its fetch, if that must continue and the caller has claimed it; otherwise NULL
+ * @locks part->mu held */
+struct brk_fetch *brk_row_check(struct brk_fetch_row *row);
+/* Mark a fetch as parked, after its rows were linked. Another thread may own it from then on.
+ * @return true if enough has happened since the rows were read */
+bool brk_rows_park(struct brk_fetch *f);
+/* The number of rows that a fetch visits if it begins or continues now. For its owner. */
+uint32_t brk_fetch_work(struct brk_fetch *f);
+
+uint32_t brk_watch_count(const struct sti_watch *watch);
+/* Append the rows with news to those of the fetch and of its call. They are unlinked. */
+void brk_watch_take(struct brk_fetch *f);
+/* Give the unlinked rows of a fetch back to its watch. */
+void brk_watch_return(struct brk_fetch *f);
+/* Make all rows the results of a call that reads nothing. The next fetch reads all of them. */
+void brk_watch_list_all(struct sti_watch *watch, struct sti_fetch *call);
+
+/* ---- fetch_compacted.c */
 
 /* Replace the slices of a completed read by one copy without the batches that have no records. If
  * no batch is left and no other read follows (`is_last`), the last one stays, with codec 0.
  * @return STI_OK; STI_E_NO_MEMORY, STI_E_DATA_LOSS: the slices were released */
 int brk_fetch_drop_empty(struct sti_storage_read *read, bool is_last);
+
+/* ---- fields that older transports lack */
+
+static inline struct sti_watch *call_watch(const struct sti_fetch *call)
+{
+    bool present = call->struct_size >= offsetof(struct sti_fetch, watch) + sizeof(void *);
+    return present ? call->watch : NULL;
+}
 
 static inline void row_retry_after(struct sti_fetch_row *row, uint32_t retry_after_ms)
 {

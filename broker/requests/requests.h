@@ -46,6 +46,10 @@ void brk_fetch_wake(struct brk_partition *part, enum brk_wake reason);
 int brk_produce(void *self, struct sti_produce *call, struct sti_err *err);
 int brk_fetch(void *self, struct sti_fetch *call, struct sti_err *err);
 void brk_fetch_cancel(void *self, struct sti_fetch *call);
+struct sti_watch *brk_watch_open(void *self);
+int brk_watch_update(void *self, struct sti_watch *watch, struct sti_fetch_row *in);
+void brk_watch_remove(void *self, struct sti_watch *watch, struct sti_fetch_row *in);
+void brk_watch_close(void *self, struct sti_watch *watch);
 int brk_list_offsets(void *self, struct sti_list_offsets *call, struct sti_err *err);
 /* brk_list_offsets as a part of another request, which is already authorized and counted. */
 int brk_search_offsets(struct broker *broker, struct sti_list_offsets *call, struct sti_err *err);

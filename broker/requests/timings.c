@@ -122,7 +122,8 @@ static void log_fetch(const struct broker *broker, const struct sti_fetch *call,
                       uint64_t read, const struct brk_fetch_times *times, uint64_t bytes)
 {
     const struct sti_request *request = call->request;
-    const struct sti_fetch_row *row = call->rows[0];
+    static const struct sti_fetch_row none = {.topic = "", .partition = -1}; /* a quiet watch */
+    const struct sti_fetch_row *row = call->row_count > 0 ? call->rows[0] : &none;
     for (uint32_t i = 0; i < call->row_count; i++) {
         if (call->rows[i]->bytes > row->bytes) {
             row = call->rows[i];
