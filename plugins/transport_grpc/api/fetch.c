@@ -104,7 +104,6 @@ static struct gsv_fetch *fetch_make(struct gsv_rpc *rpc, const Streamit__V1__Fet
     }
     fetch->rpc = rpc;
     fetch->rows = rows;
-    fetch->row_pointers = pointers;
     fetch->decode = request->decode != 0;
     bool files = rpc->gsv->wire->files && !fetch->decode;
     fetch->call = (struct sti_fetch){.struct_size = sizeof fetch->call,

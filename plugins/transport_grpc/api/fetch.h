@@ -12,13 +12,13 @@ struct gsv_fetch {
     struct sti_task task; /* first; decodes on the executor */
     struct gsv_rpc *rpc;
     struct sti_fetch call;
-    struct sti_fetch_row **row_pointers;
     struct sti_fetch_row *rows;
     uint64_t inflated; /* bytes that were decompressed for the current message */
     bool decode;
     bool answered; /* the broker's `done` has started. @locks rpc->mu */
     /* FetchStream only */
     bool streamed;
+    uint32_t rows_left;     /* those in the watch; an error removes a row */
     bool epochs_wanted;     /* the first message reports epochs that the client did not send */
     uint32_t wait_ms;       /* longest time without a message */
     uint32_t min_bytes;     /* of the request */

@@ -4,10 +4,12 @@
  *
  * The steps never overlap, so a client that does not read pins only one message. A row is sent if
  * it has records, an error, or a diverging offset. After max_wait_ms without such a row, an empty
- * message shows that the stream is alive. An error ends the fetching of its partition. The rows
- * rotate, so that a partition with much data does not starve the others. After THROTTLED the stream
- * waits and retries by itself, unless the wait is longer than max_wait_ms; then the client gets the
- * error.
+ * message shows that the stream is alive. An error ends the fetching of its partition. After
+ * THROTTLED the stream waits and retries by itself, unless the wait is longer than max_wait_ms; then
+ * the client gets the error.
+ *
+ * The rows are in a watch of the broker. So a round has only the rows with news, and they take
+ * turns: a partition with much data does not starve the others.
  *
  * An idle stream needs no input from its client, so it must not repeat quickly. After an empty
  * message, a stream with a short max_wait_ms waits IDLE_MS_MIN instead. That wait ends at the first
@@ -83,12 +85,12 @@ static void pause_cut(struct gsv_fetch *fetch)
 /* ---- a message ---- */
 
 /* Advance each row past what was sent, and remove the rows that have an error. */
-static void advance_rows(struct sti_fetch *call, struct gsv_fetch *fetch,
-                         const struct gsv_fetch_out *outs, size_t count)
+static void advance_rows(struct gsv_fetch *fetch, const struct gsv_fetch_out *outs, size_t count)
 {
-    uint32_t kept = 0;
+    struct gsv *gsv = fetch->rpc->gsv;
     for (size_t i = 0; i < count; i++) {
         struct sti_fetch_row *row = outs[i].row;
+        bool moved = row->offset != outs[i].result.next_offset;
         row->offset = outs[i].result.next_offset;
         if (row->diverging_offset >= 0) {
             row->last_epoch = row->diverging_epoch;
@@ -97,17 +99,13 @@ static void advance_rows(struct sti_fetch *call, struct gsv_fetch *fetch,
         } else if (row->last_epoch < 0) {
             row->last_epoch = row->current_leader_epoch;
         }
-        if (row->status == STI_OK) {
-            fetch->row_pointers[kept++] = row;
+        if (row->status != STI_OK) {
+            gsv_broker(gsv)->watch_remove(gsv->broker.self, fetch->call.watch, row);
+            fetch->rows_left--;
+        } else if (moved) { /* only a new row can fail */
+            (void)gsv_broker(gsv)->watch_update(gsv->broker.self, fetch->call.watch, row);
         }
     }
-    if (kept > 1) { /* rotate the rows */
-        struct sti_fetch_row *first = fetch->row_pointers[0];
-        memmove((void *)fetch->row_pointers, (void *)(fetch->row_pointers + 1),
-                (kept - 1) * sizeof(void *));
-        fetch->row_pointers[kept - 1] = first;
-    }
-    call->row_count = kept;
 }
 
 /* Move the rows that must be sent to the front. @return their number */
@@ -183,7 +181,7 @@ static int answer(struct gsv_fetch *fetch, bool *sent, struct sti_err *err)
         rc = sti_err_set(err, STI_E_NO_MEMORY, "no memory for a response");
     }
     if (rc == STI_OK) {
-        advance_rows(call, fetch, outs, count);
+        advance_rows(fetch, outs, count);
     }
     gsv_fetch_out_free(outs, count);
     gsv_fetch_out_free(updates, n);
@@ -259,7 +257,7 @@ void gsv_fetch_stream_sent(struct gsv_rpc *rpc)
     pthread_mutex_unlock(&rpc->mu);
     if (gsv_context_continues(rpc, &err) != STI_OK) {
         gsv_stream_end(fetch->rpc, err.code, &err);
-    } else if (fetch->call.row_count == 0) { /* no partition is left */
+    } else if (fetch->rows_left == 0) {
         gsv_stream_end(fetch->rpc, STI_OK, NULL);
     } else if (fetch->pause_ms > 0) {
         begin_later(fetch);
@@ -331,6 +329,21 @@ void gsv_fetch_stream_drain(struct gsv_rpc *rpc)
     pthread_mutex_unlock(&rpc->mu);
 }
 
+/* Put the rows of the request into a watch, which lasts as long as the call.
+ * @return false if memory has run out */
+static bool watch_rows(struct gsv_fetch *fetch)
+{
+    struct gsv *gsv = fetch->rpc->gsv;
+    struct sti_watch *watch = gsv_broker(gsv)->watch_open(gsv->broker.self);
+    fetch->call.watch = fetch->rpc->watch = watch;
+    fetch->rows_left = fetch->call.row_count;
+    bool ok = watch != NULL;
+    for (uint32_t i = 0; ok && i < fetch->rows_left; i++) {
+        ok = gsv_broker(gsv)->watch_update(gsv->broker.self, watch, &fetch->rows[i]) == STI_OK;
+    }
+    return ok;
+}
+
 void gsv_fetch_stream_handle(struct gsv_rpc *rpc)
 {
     struct gsv_fetch *fetch = gsv_fetch_new(rpc, MESSAGE_BYTES_DEFAULT, on_fetched);
@@ -345,6 +358,10 @@ void gsv_fetch_stream_handle(struct gsv_rpc *rpc)
     sti_err_clear(&err);
     if (gsv_client_wait(rpc, &err) != STI_OK) {
         gsv_stream_end(rpc, STI_E_THROTTLED, &err);
+        return;
+    }
+    if (!watch_rows(fetch)) {
+        gsv_stream_end(rpc, sti_err_set(&err, STI_E_NO_MEMORY, "no memory for a stream"), &err);
         return;
     }
     gsv_park(rpc);

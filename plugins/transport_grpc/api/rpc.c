@@ -62,6 +62,9 @@ void gsv_rpc_unref(struct gsv_rpc *rpc)
     if (rpc->share.client != NULL) {
         net_share_leave(&rpc->share);
     }
+    if (rpc->watch != NULL) {
+        gsv_broker(gsv)->watch_close(gsv->broker.self, rpc->watch);
+    }
     gsv_payload_release(&rpc->payload);
     gsv_answer_release(rpc);
     net_arena_fini(&rpc->arena);

@@ -139,7 +139,8 @@ struct gsv_rpc {
     struct net_arena_mark admitted; /* what a unary call keeps of its arena once it is answered */
     _Atomic uint64_t answer_bytes;  /* charged for the transport's copy of a message */
     struct gsv_payload payload;
-    void *state; /* the handler's state, in the arena */
+    void *state;             /* the handler's state, in the arena */
+    struct sti_watch *watch; /* of a FetchStream, or NULL; closed before the arena is freed */
 
     /* Recursive: fetch_cancel runs under it, and may run `done` on the same thread. */
     pthread_mutex_t mu;

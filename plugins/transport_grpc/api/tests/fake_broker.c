@@ -226,9 +226,58 @@ static void waiter_due(struct sti_task *task)
     }
 }
 
+/* Every row of this watch always has news. */
+struct sti_watch {
+    uint32_t count;
+    struct sti_fetch_row **rows, **results;
+};
+
+static struct sti_watch *fake_watch_open(void *self)
+{
+    (void)self;
+    return calloc(1, sizeof(struct sti_watch));
+}
+
+static void fake_watch_remove(void *self, struct sti_watch *watch, struct sti_fetch_row *row)
+{
+    uint32_t kept = 0;
+    (void)self;
+    for (uint32_t i = 0; i < watch->count; i++) {
+        watch->rows[kept] = watch->rows[i];
+        kept += watch->rows[i] != row ? 1 : 0;
+    }
+    watch->count = kept;
+}
+
+static int fake_watch_update(void *self, struct sti_watch *watch, struct sti_fetch_row *row)
+{
+    if (row->state != NULL) {
+        fake_watch_remove(self, watch, row);
+    } else {
+        watch->rows = realloc(watch->rows, (watch->count + 1) * sizeof(void *));
+        watch->results = realloc(watch->results, (watch->count + 1) * sizeof(void *));
+    }
+    row->state = watch;
+    watch->rows[watch->count++] = row;
+    return STI_OK;
+}
+
+static void fake_watch_close(void *self, struct sti_watch *watch)
+{
+    (void)self;
+    free(watch->rows);
+    free(watch->results);
+    free(watch);
+}
+
 static int fake_fetch(void *self, struct sti_fetch *call, struct sti_err *err)
 {
     struct fake_broker *fb = self;
+    if (call->watch != NULL) {
+        call->row_count = call->watch->count;
+        call->rows =
+            memcpy(call->watch->results, call->watch->rows, call->row_count * sizeof(void *));
+    }
     if (strcmp(call->rows[0]->topic, "busy") == 0) {
         return sti_err_set(err, STI_E_UNAVAILABLE, "the broker is starting");
     }
@@ -797,6 +846,10 @@ static const struct sti_broker fake_vtable = {.iface = {.struct_size = sizeof fa
                                               .produce = fake_produce,
                                               .fetch = fake_fetch,
                                               .fetch_cancel = fake_fetch_cancel,
+                                              .watch_open = fake_watch_open,
+                                              .watch_update = fake_watch_update,
+                                              .watch_remove = fake_watch_remove,
+                                              .watch_close = fake_watch_close,
                                               .list_offsets = fake_list_offsets,
                                               .create_topic = fake_create,
                                               .alter_topic = fake_alter,
