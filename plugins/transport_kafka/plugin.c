@@ -1,4 +1,5 @@
 /* plugin.c -- transport_kafka: the options and the life of a listener for Kafka clients. */
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -18,6 +19,7 @@ static void destroy(void *self)
     net_free(listener->net);
     tls_free(listener->tls);
     ledger_fini(&listener->memory);
+    ledger_fini(&listener->fetch_sessions);
     net_shares_fini(&listener->shares);
     turns_fini(&listener->turns);
     sti_work_free(listener->work);
@@ -32,6 +34,24 @@ static bool is_reachable(const char *host)
     bool has_port = (colon != NULL && colon == strrchr(host, ':')) || strstr(host, "]:") != NULL;
     return !has_port && strpbrk(host, "/, ") == NULL && strcmp(host, "0.0.0.0") != 0 &&
            strcmp(host, "::") != 0 && strcmp(host, "[::]") != 0;
+}
+
+static void fetch_sessions_init(struct kfk_listener *listener)
+{
+    static const char *const keys[] = {"fetch_session_bytes_max",
+                                       "fetch_session_bytes_per_client_max"};
+    for (int i = 0; i < 2; i++) {
+        (void)snprintf(listener->fetch_session_options[i], NET_OPTION_NAME_SIZE,
+                       "plugins.%.100s.%s", listener->host->instance, keys[i]);
+    }
+    struct ledger_limits limits = {
+        .resource = "fetch_session_bytes",
+        .what = "bytes of fetch sessions",
+        .total_option = listener->fetch_session_options[0],
+        .share_option = listener->fetch_session_options[1],
+        .total = (uint64_t)listener->conf->fetch_session_bytes_max,
+        .share = (uint64_t)listener->conf->fetch_session_bytes_per_client_max};
+    ledger_init(&listener->fetch_sessions, &limits);
 }
 
 static int create(const struct sti_host *host, const void *options, void **self,
@@ -56,6 +76,7 @@ static int create(const struct sti_host *host, const void *options, void **self,
     net_listener_memory_init(&listener->memory, listener->memory_options, host,
                              (uint64_t)conf->memory_bytes_max,
                              (uint64_t)conf->memory_bytes_per_client_max);
+    fetch_sessions_init(listener);
     listener->work = sti_work_new();
     listener->read_areas = malloc((size_t)conf->poller_threads * KFK_READ_BYTES);
     int rc = listener->work != NULL && listener->read_areas != NULL
@@ -189,6 +210,11 @@ static const struct sti_option *const options[] = {
     INT(fetch_response_bytes_max, "64M", 1024, 1 << 30, "bytes",
         "Limit on the bytes of records in one Fetch response. The first batch is returned even if "
         "it is larger."),
+    INT(fetch_session_bytes_max, "256M", 0, INT64_C(1) << 40, "bytes",
+        "Memory for fetch sessions, about 1.3 KB for each partition of a consumer. Beyond it, "
+        "consumers are served without a session, which costs more CPU time. 0: no limit."),
+    INT(fetch_session_bytes_per_client_max, "64M", 0, INT64_C(1) << 40, "bytes",
+        "The part of fetch_session_bytes_max that one client may use. 0: no limit."),
     INT(requests_per_connection_max, "128", 1, 65536, NULL,
         "Limit on the requests in flight on one connection. At the limit, the node stops reading "
         "from the connection until a response has been sent."),

@@ -64,6 +64,9 @@ void kfk_session_fini(struct kfk_session *session)
     if (session->sasl_free != NULL) {
         session->sasl_free(session->sasl);
     }
+    if (session->fetch != NULL) {
+        session->fetch_free(session->fetch);
+    }
     login_free(session->login, session->credentials.secret_len);
     ledger_close(session->account);
 }

@@ -27,6 +27,10 @@ struct kfk_session {
     bool raw_tokens;
     uint64_t expires_us; /* the client must log in again before this time; 0: never */
 
+    /* For the handler of Fetch: api/fetch_session.h. */
+    void *fetch;                     /* the fetch session, or NULL */
+    void (*fetch_free)(void *fetch); /* runs when the connection ends with one */
+
     /* Handlers may read the rest. */
     struct kfk_listener *listener;
     struct sti_credentials credentials;

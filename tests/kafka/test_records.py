@@ -1,6 +1,7 @@
 #!/usr/bin/python3
 """Produce, Fetch, ListOffsets, InitProducerId, OffsetForLeaderEpoch and DeleteRecords on the wire, in every version."""
 
+import itertools
 import os
 import sys
 
@@ -212,6 +213,59 @@ class Fetch(Case):
         self.wire.send("Fetch", 12, **self.fetch_fields({"fetch_offset": 1}, **wait))
         self.server.wait_metric("streamit_fetch_parked", 1)
         self.assertEqual(self.server.stop(), 0)
+
+    def open_session(self, *partitions, version=12):
+        """Returns the first response, and a function for the next ones. That waits for news, and returns the rows by partition."""
+        first, epochs = self.wire.call("Fetch", version, **self.fetch_fields(*partitions, session_epoch=0)), itertools.count(1)
+
+        def fetch(*changed, forget=(), max_wait_ms=HOUR_MS):
+            gone = [{"topic": "t", "topic_id": self.topic_id, "partitions": list(forget)}]
+            answer = self.wire.call("Fetch", version, **self.fetch_fields(*changed, session_id=first["session_id"], session_epoch=next(epochs),
+                                                                          forgotten_topics_data=gone, min_bytes=1, max_wait_ms=max_wait_ms))
+            return answer["error_code"] or {row["partition_index"]: row for topic in answer["responses"] for row in topic["partitions"]}
+        return first, fetch
+
+    def test_a_session_reports_only_changes_in_every_version(self):
+        self.begin(f"broker.fetch_wait_max_ms={HOUR_MS}", partitions=8)
+        for end, version in enumerate(version for version in kafka_wire.versions("Fetch") if version >= 7):
+            first, fetch = self.open_session(*({"partition": i, "fetch_offset": end if i < 2 else 0} for i in range(7)), version=version)
+            self.assertEqual([row["partition_index"] for row in first["responses"][0]["partitions"]], list(range(7)))
+            self.assertEqual(fetch(max_wait_ms=0), {})
+            self.assertEqual(list(fetch({"partition": 7}, forget=[0], max_wait_ms=0)), [7])
+            for partition in 0, 1:
+                self.produce(batch([b"news"]), partition=partition)
+            rows = fetch()
+            self.assertEqual((list(rows), rows[1]["high_watermark"], len(records_of(rows[1]["records"]))), ([1], end + 1, 1))
+            self.assertEqual(fetch({"partition": 1, "fetch_offset": end + 1}, max_wait_ms=0), {})
+
+    def test_a_session_notices_a_new_log_start_and_a_deleted_topic(self):
+        self.begin(f"broker.fetch_wait_max_ms={HOUR_MS}")
+        self.produce(timed(1, 2))
+        _, fetch = self.open_session({"fetch_offset": 2}, version=13)
+        self.wire.call("DeleteRecords", 2, topics=[{"name": "t", "partitions": [{"offset": 1}]}], timeout_ms=HOUR_MS)
+        self.assertEqual(harness.until("the row is reported", lambda: fetch(max_wait_ms=1))[0]["log_start_offset"], 1)
+        self.wire.call("DeleteTopics", 4, topic_names=["t"], timeout_ms=HOUR_MS)
+        self.assertEqual([fetch()[0]["error_code"] for _ in range(2)], [100, 100])
+
+    def test_sessions_are_private_and_bounded(self):
+        self.begin("plugins.transport_kafka.fetch_session_bytes_per_client_max=4096", partitions=8)
+        used = 'streamit_resource_used{transport_kafka,resource="fetch_session_bytes"}'
+        many = [{"partition": i} for i in range(8)]
+        first, _ = self.open_session(*many)
+        self.assertEqual((first["session_id"], len(first["responses"][0]["partitions"])), (0, 8))
+        first, fetch = self.open_session({})
+        ids = {"session_id": first["session_id"]}
+        with kafka_wire.Connection(self.server.kafka) as other:
+            self.assertEqual([other.call("Fetch", 12, session_epoch=epoch, **ids)["error_code"] for epoch in (1, -1)], [70, 0])
+        self.assertEqual(self.wire.call("Fetch", 12, session_epoch=2, **ids)["error_code"], 71)
+        self.assertEqual(self.wire.call("Fetch", 13, session_epoch=1, **ids)["error_code"], 106)
+        self.assertEqual([fetch(max_wait_ms=0), fetch(*many)], [{}, 70])
+        _, fetch = self.open_session({})
+        self.assertEqual([fetch(forget=[0]), fetch()], [{}, 70])
+        self.open_session({})
+        self.assertGreater(self.server.metric(used), 0)
+        self.wire.close()
+        self.server.wait_metric(used, 0)
 
     def test_batches_without_records_are_left_out(self):
         self.begin("broker.compaction_interval_ms=20", settings=COMPACT)

@@ -4,6 +4,7 @@
 import base64
 import hashlib
 import hmac
+import itertools
 import json
 import os
 import subprocess
@@ -291,6 +292,19 @@ class Acls(Case):
     RULES = [rule(TOPIC, "orders", READ), rule(TOPIC, "orders", DESCRIBE_CONFIGS), rule(TOPIC, "ord", WRITE, PREFIXED),
              rule(TOPIC, "*", ALTER_CONFIGS, principal="User:*", permission=DENY), rule(GROUP, "orders", ALL),
              *(rule(CLUSTER, "kafka-cluster", operation) for operation in [CREATE, CLUSTER_ACTION, IDEMPOTENT_WRITE])]
+
+    def test_a_fetch_session_notices_a_deleted_rule(self):
+        self.start()
+        admin = self.admin()
+        admin.call("CreateTopics", 5, topics=[{"name": "t", "num_partitions": 1, "replication_factor": 1}], timeout_ms=600000)
+        self.assertEqual([admin.set_user("eve"), *admin.create(rule(TOPIC, "t", READ, principal="User:eve"))], [0, 0])
+        eve, epochs = self.connect().login("eve", mechanism=SHA_256), itertools.count(1)
+        first = eve.call("Fetch", 12, session_epoch=0, topics=[{"topic": "t", "partitions": [{}]}])
+        self.assertEqual(first["responses"][0]["partitions"][0]["error_code"], 0)
+        admin.delete(acl_filter())
+        topics = harness.until("the row is reported", lambda: eve.call("Fetch", 12, session_id=first["session_id"],
+                                                                       session_epoch=next(epochs))["responses"])
+        self.assertEqual(topics[0]["partitions"][0]["error_code"], 29)
 
     def test_rules_are_listed_as_they_were_created(self):
         self.start()

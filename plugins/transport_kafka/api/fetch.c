@@ -4,21 +4,18 @@
  * with sendfile; the request holds their references until then. The response is encoded on the
  * thread that completes the call, which is the loop if the records are in the page cache.
  *
- * Sessions are declined with id 0, so every request names all its partitions, and every response
- * has each of them once.
+ * Without a session, a request names all its partitions, and the response has each of them once.
+ * With one (fetch_session.h), the broker reads rows of the session. Those that must be reported are
+ * then moved into the request, because the next Fetch may begin before this response is sent.
  */
 #include <string.h>
 #include <sys/param.h>
 
-#include "partitions.h"
+#include "fetch_session.h"
 
 enum {
     HINT_VERSION = 12,
-    ID_VERSION = 13,
     ENDPOINTS_VERSION = 16,
-    /* session epochs of a request that names all its partitions */
-    SESSION_NEW = 0,
-    SESSION_NONE = -1,
     UNREAD_PAUSE_MS = 20,
     BROKER_ROW_BYTES = 128 /* about what the broker allocates for a row */
 };
@@ -33,6 +30,10 @@ struct fetch {
     struct row *rows;
     uint32_t pause_ms;
 };
+
+/* The memory for one partition of a response. */
+#define ROW_BYTES                                                                                  \
+    (sizeof(struct row) + sizeof(struct kfk_fetch_response_partitions) + sizeof(void *))
 
 /* An array that is empty, but not null. */
 static struct kfk_fetch_response_aborted_transactions no_transactions[1];
@@ -61,7 +62,7 @@ static void row_failed(struct kfk_request *request, const struct row *row,
                      : status == STI_E_STALE_EPOCH ? request->listener->host->node->node_id
                                                    : -1;
     row->out->error_code =
-        kfk_partition_error(status, KFK_IN_FETCH, request->version >= ID_VERSION);
+        kfk_partition_error(status, KFK_IN_FETCH, request->version >= KFK_FETCH_ID_VERSION);
     row->out->high_watermark = -1;
     /* Kafka sends null, unless the request failed before the partition was looked at. */
     bool is_early = status == STI_E_UNKNOWN_TOPIC || status == STI_E_UNKNOWN_PARTITION ||
@@ -152,9 +153,9 @@ static bool copy_small(struct kfk_request *request, const struct sti_fetch *call
 }
 
 /* A client that has too many unread responses gets one without records, after a pause. */
-static void fetch_done(struct sti_fetch *call)
+static void respond_within_limits(struct kfk_request *request)
 {
-    struct kfk_request *request = call->user;
+    struct sti_fetch *call = &((struct fetch *)request->state)->call;
     uint64_t max = (uint64_t)request->listener->conf->unread_bytes_per_client_max;
     uint64_t bytes = 0, files = 0;
     for (uint32_t i = 0; i < call->row_count; i++) {
@@ -167,6 +168,84 @@ static void fetch_done(struct sti_fetch *call)
     } else {
         sti_fetch_release(call);
         kfk_continue(request, UNREAD_PAUSE_MS, respond_later);
+    }
+}
+
+static bool same_topic(const struct kfk_fetch_response_responses *out,
+                       const struct sti_fetch_row *row)
+{
+    return strcmp(out->topic, row->topic) == 0 &&
+           memcmp(out->topic_id, row->topic_id, sizeof out->topic_id) == 0;
+}
+
+/* Move the rows that the session must report into the request, with their slices. Neighbours of one
+ * topic share an item of the response. Returns false without memory. */
+static bool take_session_rows(struct kfk_request *request)
+{
+    struct fetch *fetch = request->state;
+    struct kfk_fetch_response *response = request->response;
+    uint32_t read = fetch->call.row_count, count = 0;
+    struct sti_fetch_row **pointers = kfk_alloc(request, read, sizeof(struct sti_fetch_row *));
+    struct kfk_fetch_response_partitions *outs =
+        KFK_NEW(request, kfk_fetch_response_partitions, read);
+    struct kfk_fetch_response_responses *topic = NULL;
+    fetch->rows = net_arena_alloc_raw(&request->arena, read * sizeof *fetch->rows);
+    response->responses = KFK_NEW(request, kfk_fetch_response_responses, read);
+    if (pointers == NULL || outs == NULL || fetch->rows == NULL || response->responses == NULL) {
+        return false;
+    }
+    for (uint32_t i = 0; i < read; i++) {
+        struct sti_fetch_row *in = fetch->call.rows[i];
+        if (!kfk_fetch_session_report(in)) {
+            continue;
+        }
+        if (topic == NULL || !same_topic(topic, in)) {
+            topic = &response->responses[response->responses_count++];
+            topic->topic = in->topic; /* it is encoded before the session can change */
+            memcpy(topic->topic_id, in->topic_id, sizeof topic->topic_id);
+            topic->partitions = &outs[count];
+        }
+        topic->partitions_count++;
+        outs[count].partition_index = in->partition;
+        fetch->rows[count] = (struct row){.base = *in, .out = &outs[count]};
+        pointers[count] = &fetch->rows[count].base;
+        in->slice_count = 0;
+        count++;
+    }
+    fetch->call.rows = pointers;
+    fetch->call.row_count = count;
+    return true;
+}
+
+static void session_read(struct kfk_request *request);
+
+static void session_read_later(struct kfk_request *request)
+{
+    request->cancel = NULL; /* the call has ended */
+    session_read(request);
+}
+
+/* The broker has read rows of a session. Only now is their number known. */
+static void session_read(struct kfk_request *request)
+{
+    const struct fetch *fetch = request->state;
+    size_t row_bytes = ROW_BYTES + sizeof(struct kfk_fetch_response_responses);
+    if (!kfk_reserve(request, fetch->call.row_count * row_bytes, session_read_later)) {
+        return;
+    }
+    if (take_session_rows(request)) {
+        respond_within_limits(request);
+    } else {
+        kfk_disconnect(request, "out of memory");
+    }
+}
+
+static void fetch_done(struct sti_fetch *call)
+{
+    if (call->watch != NULL) {
+        session_read(call->user);
+    } else {
+        respond_within_limits(call->user);
     }
 }
 
@@ -184,6 +263,8 @@ static void release(struct kfk_request *request)
     sti_fetch_release(&fetch->call);
 }
 
+static void fetch_without_session(struct kfk_request *request);
+
 static void submit(struct kfk_request *request)
 {
     struct fetch *fetch = request->state;
@@ -197,25 +278,15 @@ static void submit(struct kfk_request *request)
         kfk_retry(request, &fetch->pause_ms, submit);
         return;
     }
+    if (fetch->call.watch != NULL) { /* only a full response can have the error in every row */
+        kfk_fetch_session_abandon(request);
+        fetch_without_session(request);
+        return;
+    }
     for (uint32_t i = 0; i < fetch->call.row_count; i++) {
         fetch->rows[i].base.status = rc;
     }
     respond(request);
-}
-
-/* Set the inputs of a row. It is not zeroed, because most of its kilobyte is for results. */
-static void row_fill(struct sti_fetch_row *row, const struct kfk_fetch_request_topics *topic,
-                     const char *name, const struct kfk_fetch_request_partitions *in)
-{
-    row->struct_size = sizeof *row;
-    row->topic = name;
-    memcpy(row->topic_id, topic->topic_id, sizeof row->topic_id);
-    row->partition = in->partition;
-    row->offset = in->fetch_offset;
-    row->max_bytes = (uint32_t)MAX(in->partition_max_bytes, 0);
-    row->leader_epoch = in->current_leader_epoch;
-    row->last_epoch = in->last_fetched_epoch;
-    row->slice_count = 0;
 }
 
 /* Add the partitions of a topic to the response and the call. A repeated partition keeps its first
@@ -233,11 +304,11 @@ static bool add_topic(struct kfk_request *request, const struct kfk_fetch_reques
     if (out->partitions == NULL) {
         return false;
     }
-    kfk_seen_topic(seen, name, request->version >= ID_VERSION ? in->topic_id : NULL);
+    kfk_seen_topic(seen, name, request->version >= KFK_FETCH_ID_VERSION ? in->topic_id : NULL);
     for (uint32_t i = 0; i < in->partitions_count; i++) {
         uint32_t at = kfk_seen_add(seen, in->partitions[i].partition, fetch->call.row_count);
         struct row *row = &fetch->rows[at];
-        row_fill(&row->base, in, name, &in->partitions[i]);
+        kfk_fetch_row_fill(&row->base, in, name, &in->partitions[i]);
         if (at == fetch->call.row_count) {
             fetch->call.row_count++;
             row->out = &out->partitions[out->partitions_count++];
@@ -248,66 +319,87 @@ static bool add_topic(struct kfk_request *request, const struct kfk_fetch_reques
     return true;
 }
 
-/* Build the call for `count` partitions. Returns false without memory. */
-static bool fetch_new(struct kfk_request *request, size_t count)
+/* Build the call, without rows. Returns false without memory. */
+static bool fetch_new(struct kfk_request *request, struct sti_watch *watch)
 {
     const struct kfk_fetch_request *body = request->body;
-    struct kfk_fetch_response *response = request->response;
-    struct kfk_seen seen;
     struct fetch *fetch = kfk_alloc(request, 1, sizeof *fetch);
-    struct sti_fetch_row **pointers = kfk_alloc(request, count, sizeof(struct sti_fetch_row *));
-    struct row *rows = net_arena_alloc_raw(&request->arena, count * sizeof *rows);
-    response->responses = KFK_NEW(request, kfk_fetch_response_responses, body->topics_count);
-    if (fetch == NULL || pointers == NULL || rows == NULL || response->responses == NULL ||
-        !kfk_seen_init(request, &seen, count)) {
+    if (fetch == NULL) {
         return false;
     }
-    for (size_t i = 0; i < count; i++) {
-        pointers[i] = &rows[i].base;
-    }
     int64_t bytes_max = request->listener->conf->fetch_response_bytes_max;
-    fetch->rows = rows;
     fetch->call = (struct sti_fetch){
         .struct_size = sizeof fetch->call,
         .flags = STI_FETCH_NO_EMPTY,
         .request = &request->context,
-        .rows = pointers,
         .max_bytes = (uint32_t)MIN(MAX(body->max_bytes, 0), bytes_max),
         .min_bytes = (uint32_t)MAX(body->min_bytes, 0),
         .max_wait_ms = body->min_bytes > 0 ? (uint32_t)MAX(body->max_wait_ms, 0) : 0,
         .isolation = body->isolation_level == 1 ? STI_READ_COMMITTED : STI_READ_UNCOMMITTED,
         .done = fetch_done,
-        .user = request};
+        .user = request,
+        .watch = watch};
     request->state = fetch;
     request->release = release;
-    bool ok = true;
+    return true;
+}
+
+/* Give the call the `count` partitions of the request. Returns false without memory. */
+static bool add_topics(struct kfk_request *request, size_t count)
+{
+    const struct kfk_fetch_request *body = request->body;
+    struct kfk_fetch_response *response = request->response;
+    struct fetch *fetch = request->state;
+    struct kfk_seen seen;
+    struct sti_fetch_row **pointers = kfk_alloc(request, count, sizeof(struct sti_fetch_row *));
+    fetch->rows = net_arena_alloc_raw(&request->arena, count * sizeof *fetch->rows);
+    response->responses = KFK_NEW(request, kfk_fetch_response_responses, body->topics_count);
+    bool ok = pointers != NULL && fetch->rows != NULL && response->responses != NULL &&
+              kfk_seen_init(request, &seen, count);
+    for (size_t i = 0; ok && i < count; i++) {
+        pointers[i] = &fetch->rows[i].base;
+    }
+    fetch->call.rows = pointers;
     for (uint32_t i = 0; ok && i < body->topics_count; i++) {
         ok = add_topic(request, &body->topics[i], &seen);
     }
     return ok;
 }
 
-void kfk_handle_fetch(struct kfk_request *request)
+static size_t count_partitions(const struct kfk_fetch_request *body)
 {
-    const struct kfk_fetch_request *body = request->body;
-    struct kfk_fetch_response *response = request->response;
     size_t count = 0;
     for (uint32_t i = 0; i < body->topics_count; i++) {
         count += body->topics[i].partitions_count;
     }
-    if (body->session_epoch != SESSION_NEW && body->session_epoch != SESSION_NONE) {
-        response->error_code = KFK_FETCH_SESSION_ID_NOT_FOUND;
-    }
+    return count;
+}
+
+static void fetch_without_session(struct kfk_request *request)
+{
+    const struct kfk_fetch_response *response = request->response;
+    size_t count = count_partitions(request->body);
     if (count == 0 || response->error_code != KFK_NONE) {
         kfk_respond(request);
         return;
     }
-    size_t row_bytes = sizeof(struct row) + sizeof(struct kfk_fetch_response_partitions) +
-                       KFK_SEEN_BYTES + BROKER_ROW_BYTES;
-    if (!kfk_reserve(request, count * row_bytes, kfk_handle_fetch)) {
+    size_t row_bytes = ROW_BYTES + KFK_SEEN_BYTES + BROKER_ROW_BYTES;
+    if (!kfk_reserve(request, count * row_bytes, fetch_without_session)) {
         return;
     }
-    if (fetch_new(request, count)) {
+    if (fetch_new(request, NULL) && add_topics(request, count)) {
+        submit(request);
+    } else {
+        kfk_disconnect(request, "out of memory");
+    }
+}
+
+void kfk_handle_fetch(struct kfk_request *request)
+{
+    struct sti_watch *watch = kfk_fetch_session_apply(request, count_partitions(request->body));
+    if (watch == NULL) {
+        fetch_without_session(request);
+    } else if (fetch_new(request, watch)) {
         submit(request);
     } else {
         kfk_disconnect(request, "out of memory");

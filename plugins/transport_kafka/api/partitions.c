@@ -66,6 +66,20 @@ uint32_t kfk_seen_add(struct kfk_seen *seen, int32_t partition, uint32_t row)
     }
 }
 
+void kfk_fetch_row_fill(struct sti_fetch_row *row, const struct kfk_fetch_request_topics *topic,
+                        const char *name, const struct kfk_fetch_request_partitions *in)
+{
+    row->struct_size = sizeof *row;
+    row->topic = name;
+    memcpy(row->topic_id, topic->topic_id, sizeof row->topic_id);
+    row->partition = in->partition;
+    row->offset = in->fetch_offset;
+    row->max_bytes = (uint32_t)MAX(in->partition_max_bytes, 0);
+    row->leader_epoch = in->current_leader_epoch;
+    row->last_epoch = in->last_fetched_epoch;
+    row->slice_count = 0;
+}
+
 void kfk_leaders_add(struct kfk_request *request, struct kfk_leaders *leaders, int32_t node_id)
 {
     struct kfk_leader leader = {.node_id = node_id};

@@ -45,6 +45,10 @@ void kfk_seen_topic(struct kfk_seen *seen, const char *topic, const uint8_t *top
 /* Add a partition of the current topic. @return the `row` with which it was first added */
 uint32_t kfk_seen_add(struct kfk_seen *seen, int32_t partition, uint32_t row);
 
+/* Set the inputs of a row of Fetch. It is not zeroed, because most of its kilobyte is for results. */
+void kfk_fetch_row_fill(struct sti_fetch_row *row, const struct kfk_fetch_request_topics *topic,
+                        const char *name, const struct kfk_fetch_request_partitions *in);
+
 /* Add the address of a node, unless it is listed or unknown. */
 void kfk_leaders_add(struct kfk_request *request, struct kfk_leaders *leaders, int32_t node_id);
 

@@ -20,7 +20,6 @@ ACCEPTED = [
      "After an error `log_start_offset` is -1"),
     ("Produce", r"repeated: .*log_append_time_ms: Kafka 1000, StreamIt -1", "A repeated batch"),
     ("Produce", r"no partitions: .* StreamIt an item", "one item for each item"),
-    ("Fetch", r"new session: session_id", "Sessions are declined"),
     ("ListOffsets", r"(repeated partition|no partitions): .* StreamIt an item", "one item for each item"),
     ("InitProducerId", r"no rights.*error_code: Kafka 31, StreamIt 0", "Every authenticated client"),
 

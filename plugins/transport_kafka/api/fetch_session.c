@@ -1,0 +1,308 @@
+/* fetch_session.c -- keeps the partitions of a fetch session, and what was last reported of each. */
+#include "fetch_session.h"
+
+#include <stdlib.h>
+#include <string.h>
+
+#include "lib/base/siphash.h"
+
+enum {
+    /* session epochs of a request that names all its partitions */
+    EPOCH_NEW = 0,
+    EPOCH_NONE = -1,
+    BUCKETS_MIN = 4
+};
+
+struct entry {
+    struct sti_fetch_row row; /* first */
+    struct list_node node;
+    uint64_t hash;
+    int64_t high_watermark, last_stable, log_start; /* as last reported; -1 at first */
+    char topic[];                                   /* "" in a session by IDs */
+};
+
+struct fetch_session {
+    struct sti_binding broker;
+    struct sti_watch *watch;
+    int32_t id, epoch; /* the next request must have both */
+    bool by_id;
+    struct list *buckets; /* of struct entry */
+    uint32_t count, bucket_count;
+    struct ledger_account *account;
+    uint64_t bytes;   /* what the entries need now */
+    uint64_t charged; /* the maximum of `bytes`, because the tables never shrink */
+};
+
+/* A topic as a request names it. */
+struct topic_key {
+    const char *name;
+    const uint8_t *id;
+    uint64_t hash;
+};
+
+static bool is_full(const struct kfk_fetch_request *body)
+{
+    return body->session_epoch == EPOCH_NEW || body->session_epoch == EPOCH_NONE;
+}
+
+/* ---- the table of partitions ----------------------------------------------------------------- */
+
+static uint64_t entry_bytes(const char *topic)
+{
+    return sizeof(struct entry) + strlen(topic) + 1 + 2 * sizeof(struct list) + STI_WATCH_ROW_COST;
+}
+
+/* Make the charge cover `bytes` more. @return false if the client has no room for that */
+static bool cover(struct fetch_session *session, uint64_t bytes)
+{
+    uint64_t needed = session->bytes + bytes;
+    if (needed <= session->charged) {
+        return true;
+    }
+    if (ledger_take(session->account, needed - session->charged) != LEDGER_OK) {
+        return false;
+    }
+    session->charged = needed;
+    return true;
+}
+
+static struct topic_key topic_key(const struct fetch_session *session, const char *name,
+                                  const uint8_t *id)
+{
+    uint64_t hash =
+        session->by_id ? siphash_slot(0, id, KFK_UUID_LEN) : siphash_slot(0, name, strlen(name));
+    return (struct topic_key){name, id, hash};
+}
+
+static uint64_t hash_of(const struct topic_key *topic, int32_t partition)
+{
+    return siphash_slot(topic->hash, &partition, sizeof partition);
+}
+
+static struct list *bucket_of(const struct fetch_session *session, uint64_t hash)
+{
+    return &session->buckets[hash & (session->bucket_count - 1)];
+}
+
+static struct entry *entry_find(const struct fetch_session *session, const struct topic_key *topic,
+                                int32_t partition)
+{
+    LIST_FOR_EACH (entry, bucket_of(session, hash_of(topic, partition)), struct entry, node) {
+        if (entry->row.partition == partition && strcmp(entry->topic, topic->name) == 0 &&
+            memcmp(entry->row.topic_id, topic->id, KFK_UUID_LEN) == 0) {
+            return entry;
+        }
+    }
+    return NULL;
+}
+
+/* Double the number of buckets. @return false if memory has run out */
+static bool buckets_grow(struct fetch_session *session)
+{
+    struct list *old = session->buckets;
+    uint32_t old_count = session->bucket_count;
+    uint32_t count = old_count == 0 ? BUCKETS_MIN : 2 * old_count;
+    struct list *buckets = calloc(count, sizeof *buckets);
+    if (buckets == NULL) {
+        return false;
+    }
+    session->buckets = buckets;
+    session->bucket_count = count;
+    for (uint32_t i = 0; i < old_count; i++) {
+        LIST_FOR_EACH_SAFE (entry, &old[i], struct entry, node) {
+            list_remove(&entry->node);
+            list_push_back(bucket_of(session, entry->hash), &entry->node);
+        }
+    }
+    free(old);
+    return true;
+}
+
+/* @return NULL if there is no room, or if the name is too long for a topic */
+static struct entry *entry_add(struct fetch_session *session, const struct topic_key *topic,
+                               int32_t partition)
+{
+    size_t len = strlen(topic->name);
+    if (len > STI_TOPIC_NAME_MAX || !cover(session, entry_bytes(topic->name)) ||
+        (session->count == session->bucket_count && !buckets_grow(session))) {
+        return NULL;
+    }
+    struct entry *entry = calloc(1, sizeof *entry + len + 1);
+    if (entry == NULL) {
+        return NULL;
+    }
+    memcpy(entry->topic, topic->name, len);
+    entry->hash = hash_of(topic, partition);
+    entry->high_watermark = entry->last_stable = entry->log_start = -1;
+    list_push_back(bucket_of(session, entry->hash), &entry->node);
+    session->bytes += entry_bytes(entry->topic);
+    session->count++;
+    return entry;
+}
+
+static void entry_remove(struct fetch_session *session, struct entry *entry)
+{
+    sti_broker_of(&session->broker)
+        ->watch_remove(session->broker.self, session->watch, &entry->row);
+    list_remove(&entry->node);
+    session->bytes -= entry_bytes(entry->topic);
+    session->count--;
+    free(entry);
+}
+
+/* Add or update the partitions of a topic. @return false if the session cannot hold them */
+static bool update_topic(struct fetch_session *session, const struct kfk_fetch_request_topics *in)
+{
+    struct topic_key topic = topic_key(session, in->topic, in->topic_id);
+    for (uint32_t i = 0; i < in->partitions_count; i++) {
+        int32_t partition = in->partitions[i].partition;
+        struct entry *entry = entry_find(session, &topic, partition);
+        if (entry == NULL && (entry = entry_add(session, &topic, partition)) == NULL) {
+            return false;
+        }
+        kfk_fetch_row_fill(&entry->row, in, entry->topic, &in->partitions[i]);
+        if (sti_broker_of(&session->broker)
+                ->watch_update(session->broker.self, session->watch, &entry->row) != STI_OK) {
+            return false;
+        }
+    }
+    return true;
+}
+
+static void forget_topic(struct fetch_session *session,
+                         const struct kfk_fetch_request_forgotten_topics_data *in)
+{
+    struct topic_key topic = topic_key(session, in->topic, in->topic_id);
+    for (uint32_t i = 0; i < in->partitions_count; i++) {
+        struct entry *entry = entry_find(session, &topic, in->partitions[i]);
+        if (entry != NULL) {
+            entry_remove(session, entry);
+        }
+    }
+}
+
+/* ---- the session ----------------------------------------------------------------------------- */
+
+static void session_free(void *arg)
+{
+    struct fetch_session *session = arg;
+    if (session->watch != NULL) {
+        sti_broker_of(&session->broker)->watch_close(session->broker.self, session->watch);
+    }
+    for (uint32_t i = 0; i < session->bucket_count; i++) {
+        LIST_FOR_EACH_SAFE (entry, &session->buckets[i], struct entry, node) {
+            list_remove(&entry->node);
+            free(entry);
+        }
+    }
+    if (session->account != NULL) {
+        ledger_give(session->account, session->charged);
+        ledger_close(session->account);
+    }
+    free(session->buckets);
+    free(session);
+}
+
+static void session_end(struct kfk_request *request)
+{
+    if (request->session->fetch != NULL) {
+        session_free(request->session->fetch);
+        request->session->fetch = NULL;
+    }
+}
+
+/* Give the connection an empty session. @return NULL if there is no room for `count` partitions */
+static struct fetch_session *session_begin(struct kfk_request *request, size_t count)
+{
+    struct kfk_listener *listener = request->listener;
+    struct fetch_session *session = calloc(1, sizeof *session);
+    uint32_t random;
+    if (session == NULL) {
+        return NULL;
+    }
+    listener->host->random(listener->host->ctx, &random, sizeof random);
+    session->id = (int32_t)(random % INT32_MAX) + 1;
+    session->broker = listener->broker;
+    session->by_id = request->version >= KFK_FETCH_ID_VERSION;
+    session->account = ledger_open(&listener->fetch_sessions, request->session->account->owner);
+    if (session->account == NULL || !cover(session, count * entry_bytes("")) ||
+        !buckets_grow(session) ||
+        (session->watch = kfk_broker(request)->watch_open(kfk_broker_self(request))) == NULL) {
+        session_free(session);
+        return NULL;
+    }
+    request->session->fetch = session;
+    request->session->fetch_free = session_free;
+    return session;
+}
+
+/* Return the error of an incremental request. A login can have changed the client. */
+static int16_t session_check(const struct kfk_request *request, const struct fetch_session *session)
+{
+    const struct kfk_fetch_request *body = request->body;
+    if (session == NULL || session->id != body->session_id ||
+        strcmp(session->account->owner, request->session->account->owner) != 0) {
+        return KFK_FETCH_SESSION_ID_NOT_FOUND;
+    }
+    if (session->epoch != body->session_epoch) {
+        return KFK_INVALID_FETCH_SESSION_EPOCH;
+    }
+    bool by_id = request->version >= KFK_FETCH_ID_VERSION;
+    return session->by_id == by_id ? KFK_NONE : KFK_FETCH_SESSION_TOPIC_ID_ERROR;
+}
+
+struct sti_watch *kfk_fetch_session_apply(struct kfk_request *request, size_t count)
+{
+    const struct kfk_fetch_request *body = request->body;
+    struct kfk_fetch_response *response = request->response;
+    struct fetch_session *session = request->session->fetch;
+    if (is_full(body)) {
+        bool begins = body->session_epoch == EPOCH_NEW && count > 0;
+        if (begins || (session != NULL && session->id == body->session_id)) {
+            session_end(request);
+        }
+        session = begins ? session_begin(request, count) : NULL;
+    } else {
+        response->error_code = session_check(request, session);
+    }
+    if (session == NULL || response->error_code != KFK_NONE) {
+        return NULL;
+    }
+    for (uint32_t i = 0; i < body->topics_count; i++) {
+        if (!update_topic(session, &body->topics[i])) {
+            kfk_fetch_session_abandon(request);
+            return NULL;
+        }
+    }
+    for (uint32_t i = 0; !is_full(body) && i < body->forgotten_topics_data_count; i++) {
+        forget_topic(session, &body->forgotten_topics_data[i]);
+    }
+    if (session->count == 0) { /* session_id 0 tells the client that it has ended */
+        session_end(request);
+        return NULL;
+    }
+    session->epoch = session->epoch == INT32_MAX ? 1 : session->epoch + 1;
+    response->session_id = session->id;
+    return session->watch;
+}
+
+void kfk_fetch_session_abandon(struct kfk_request *request)
+{
+    struct kfk_fetch_response *response = request->response;
+    session_end(request);
+    response->session_id = 0;
+    response->error_code = is_full(request->body) ? KFK_NONE : KFK_FETCH_SESSION_ID_NOT_FOUND;
+}
+
+bool kfk_fetch_session_report(struct sti_fetch_row *row)
+{
+    struct entry *entry = STI_CONTAINER_OF(row, struct entry, row);
+    bool failed = row->status != STI_OK || row->high_watermark < 0;
+    bool report = failed || row->slice_count > 0 || row->diverging_offset >= 0 ||
+                  row->high_watermark != entry->high_watermark ||
+                  row->last_stable != entry->last_stable || row->log_start != entry->log_start;
+    entry->high_watermark = failed ? -1 : row->high_watermark;
+    entry->last_stable = row->last_stable;
+    entry->log_start = row->log_start;
+    return report;
+}
