@@ -6,6 +6,7 @@
  *
  * Every violation is damage, except for an unfinished tail, which recovery truncates. That is a
  * truncated batch or a run of zeros at the end of the last segment, past the synced offset.
+ * Padding at the end of the last segment is skipped.
  */
 #include <errno.h>
 #include <fcntl.h>
@@ -27,7 +28,8 @@ struct pass {
     struct dump_file file;
     struct dump_cursor *index, *time; /* NULL: the indexes are not checked */
     struct sti_batch_iter *iter;
-    bool resync; /* a batch had a wrong offset: skip index entries up to the next valid one */
+    bool resync;   /* a batch had a wrong offset: skip index entries up to the next valid one */
+    bool unpadded; /* the walk ends before any padding */
     int fd;
     struct sti_log_walk walk;
     uint8_t *window, *batch; /* `batch` has batch_capacity bytes, for --records */
@@ -314,6 +316,19 @@ static bool shrunk(struct pass *p)
     return true;
 }
 
+/* Limit the walk to what precedes the padding, and return true if it must read `pos` again. It must
+ * also if there is no padding: a running node may have overwritten it since the last read. */
+static bool skip_padding(struct pass *p, uint64_t pos)
+{
+    if (!p->seg->last || p->unpadded) {
+        return false;
+    }
+    p->unpadded = true;
+    uint64_t end = sti_log_walk_padding(&p->walk, pos);
+    sti_log_walk_init(&p->walk, dump_read, &p->fd, p->window, WINDOW, end);
+    return true;
+}
+
 /* Check all batches. Returns the position after the last valid one. */
 static uint64_t walk_log(struct pass *p)
 {
@@ -327,7 +342,7 @@ static uint64_t walk_log(struct pass *p)
             valid_batch(p, pos, &header);
             pos += header.total_len;
         } else if (rc == STI_E_DATA_LOSS) {
-            if (!shrunk(p) && !bad_batch(p, &pos, &why)) {
+            if (!shrunk(p) && !skip_padding(p, pos) && !bad_batch(p, &pos, &why)) {
                 break;
             }
         } else {

@@ -59,6 +59,13 @@ int sti_log_file_kind(const char *name, int64_t *base_offset)
             return STI_LOG_FILE_TEMPORARY;
         }
     }
+    for (size_t i = 0; i < sizeof suffixes / sizeof *suffixes; i++) {
+        char spare[STI_LOG_NAME_LEN];
+        (void)snprintf(spare, sizeof spare, STI_FILE_SPARE "%s.tmp", suffixes[i].text);
+        if (strcmp(name, spare) == 0) {
+            return STI_LOG_FILE_TEMPORARY;
+        }
+    }
     return STI_LOG_FILE_OTHER;
 }
 

@@ -116,3 +116,23 @@ int sti_log_walk_prove(struct sti_log_walk *walk, uint64_t pos, struct sti_batch
     }
     return STI_OK;
 }
+
+uint64_t sti_log_walk_padding(struct sti_log_walk *walk, uint64_t pos)
+{
+    enum { CERTAIN = 8 }; /* so many bytes of padding are no coincidence */
+    uint64_t at = walk->limit - pos > STI_LOG_PADDING_MAX ? walk->limit - STI_LOG_PADDING_MAX : pos;
+    uint64_t start = at;
+    while (at < walk->limit) {
+        const uint8_t *data = NULL;
+        size_t len = walk->limit - at < STI_BATCH_HEADER_LEN ? (size_t)(walk->limit - at)
+                                                             : STI_BATCH_HEADER_LEN;
+        if (sti_log_walk_bytes(walk, at, len, &data, NULL) != STI_OK) {
+            return walk->limit;
+        }
+        for (size_t i = 0; i < len; i++) {
+            start = data[i] == STI_LOG_PADDING ? start : at + i + 1;
+        }
+        at += len;
+    }
+    return start == pos || walk->limit - start >= CERTAIN ? start : walk->limit;
+}

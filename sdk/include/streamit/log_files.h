@@ -47,6 +47,7 @@ extern "C" {
 #define STI_FILE_LOG_START "log-start-offset"
 #define STI_FILE_EPOCHS    "leader-epoch-checkpoint"
 #define STI_FILE_DAMAGE    "damage"
+#define STI_FILE_SPARE     "next_segment" /* with ".log.tmp", ".index.tmp" or ".timeindex.tmp" */
 
 enum sti_log_file {
     STI_LOG_FILE_OTHER = 0, /* a foreign file, or a blob of the broker */
@@ -112,6 +113,14 @@ STI_API int sti_log_walk_prove(struct sti_log_walk *walk, uint64_t pos,
  * @return STI_OK with *found and *out; STI_E_NOT_FOUND; STI_E_WOULD_BLOCK; STI_E_IO */
 STI_API int sti_log_walk_find(struct sti_log_walk *walk, uint64_t pos, int64_t floor,
                               uint64_t *found, struct sti_batch_header *out, struct sti_err *err);
+
+#define STI_LOG_PADDING     0xfdu   /* fills the end of an active segment; begins no batch */
+#define STI_LOG_PADDING_MAX 262144u /* bytes */
+/* Find the padding at the end of the file. A few such bytes are padding only if they begin at
+ * `pos`; otherwise they can be the end of a batch.
+ * @param pos  the end of the last valid batch; at most the limit of the walk
+ * @return its position, at least `pos`; the limit if there is none, or after a read error */
+STI_API uint64_t sti_log_walk_padding(struct sti_log_walk *walk, uint64_t pos);
 
 /* ---- index entries */
 
