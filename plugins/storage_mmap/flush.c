@@ -503,11 +503,14 @@ static void abandon_job(struct sti_storage_partition *part, struct smm_job **job
 struct smm_waiter *smm_flush_detach(struct sti_storage_partition *part)
 {
     pthread_mutex_lock(&part->mu);
-    part->sync_paused = true;
+    part->sync_paused = part->closing = true;
     (void)smm_job_cancel(part->tick_job);
     abandon_job(part, &part->tick_job);
     abandon_job(part, &part->sync_job);
-    part->closing = true;
+    if (part->spare.job != NULL) {
+        (void)smm_job_cancel(part->spare.job);
+        abandon_job(part, &part->spare.job);
+    }
     if (part->verify_job != NULL) {
         abandon_job(part, &part->verify_job);
     }

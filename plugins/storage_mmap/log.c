@@ -91,14 +91,37 @@ static int write_batches(int fd, struct sti_append_batch *const *batches, uint32
 
 /* ---- rolling ------------------------------------------------------------------------------- */
 
+/* Remove the padding of the active segment, before the next one is created. A failed sync poisons
+ * the partition.
+ * @locks part->write_mu held */
+static int unpad_active(struct sti_storage_partition *part, struct sti_err *err)
+{
+    struct smm_segment *seg = smm_segment_active(part);
+    struct sti_err failure = {0};
+    if (!seg->padded) {
+        return STI_OK;
+    }
+    smm_flush_pause(part);
+    int rc = smm_segment_unpad(part, seg, &failure);
+    if (rc == STI_E_IO) {
+        smm_poison(part, &failure);
+    }
+    smm_flush_resume(part);
+    return rc == STI_OK ? STI_OK : sti_err_set(err, rc, "%s", failure.msg);
+}
+
 /* Create a pinned segment with its files. It is not in part->segs yet.
  * @locks part->write_mu held */
 static int make_segment(struct sti_storage_partition *part, int64_t base_offset, uint64_t first_len,
                         struct smm_segment **out, struct sti_err *err)
 {
     STI_ASSERT_LOCKED(&part->write_mu);
-    struct smm_segment *seg = smm_segment_new(part, base_offset);
     *out = NULL;
+    int rc = unpad_active(part, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+    struct smm_segment *seg = smm_segment_new(part, base_offset);
     if (seg == NULL) {
         sti_err_set(err, STI_E_NO_MEMORY, "%s: out of memory", part->name);
         return STI_E_NO_MEMORY;
@@ -107,7 +130,7 @@ static int make_segment(struct sti_storage_partition *part, int64_t base_offset,
     if (first_len > seg->size_max) {
         seg->size_max = (uint32_t)first_len;
     }
-    int rc = smm_segment_create(part, seg, err);
+    rc = smm_segment_create(part, seg, err);
     if (rc != STI_OK) {
         free(seg);
         return rc;
@@ -343,6 +366,11 @@ static int write_run(struct sti_storage_partition *part, const struct sti_storag
                            part->name, run->len, seg->base_offset, strerror(rc));
     }
     seg->write_size += (uint32_t)run->len;
+    if (part->settings.flush_policy == STI_FLUSH_COMMIT && run->count == op->batch_count &&
+        !run->fresh) {
+        smm_segment_pad(part, seg, run->file->log_fd, run->len);
+    }
+    smm_spare_count(part, run->len);
     return STI_OK;
 }
 

@@ -419,6 +419,9 @@ static int write_clean_state(struct sti_storage_partition *part, struct sti_err 
     struct smm_file *file = NULL;
     STI_CRASH_POINT("partition.close.before_sync");
     int rc = smm_flush_now(part, INT64_MAX, err);
+    if (rc == STI_OK && seg->padded) {
+        rc = smm_segment_unpad(part, seg, err);
+    }
     if (rc != STI_OK) {
         return rc;
     }
@@ -454,6 +457,7 @@ static int close_partition(struct sti_storage_partition *part, bool keep, struct
     smm_scrub_remove(part);
     pthread_mutex_lock(&part->write_mu);
     struct smm_waiter *waiters = smm_flush_detach(part);
+    smm_spare_end(part);
     bool untouched =
         part->written_end == 0 && part->recovered_bytes == 0 && !smm_segment_active(part)->exists;
     if (!keep) {

@@ -22,10 +22,10 @@ static const struct sti_option *const options[] = {
     OPTION_INT(CONF, "idle_close_ms", idle_close_ms, "30000", 10, 86400000, "ms",
                "A segment that was not used for this long is synced and closed, and its reserved "
                "disk space is released."),
-    OPTION_INT(
-        CONF, "reserve_bytes_max", reserve_bytes_max, "1M", 0, 1073741824, "bytes",
-        "Limit on the disk space that is reserved ahead of the writer of a segment. 0: none. Large "
-        "values slow down ext4, which writes to reserved space at a lower rate."),
+    OPTION_INT(CONF, "reserve_bytes_max", reserve_bytes_max, "1M", 0, 1073741824, "bytes",
+               "Limit on the disk space that is reserved ahead of the writer of a segment. 0: "
+               "none, and no padding. Up to 8 partitions that fill a segment within 10 seconds "
+               "reserve whole segments instead, each at most 1/128 of the free space."),
     OPTION_INT(CONF, "max_maps", max_maps, "4096", 8, 1000000, NULL,
                "Limit on memory-mapped segments, including closed ones that slow readers still "
                "use. Reads that need another one are refused."),

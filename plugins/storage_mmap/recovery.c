@@ -14,6 +14,8 @@
  * the policy `commit`, this applies only within flush_group_bytes_max of the end, because no more
  * is ever unsynced. Data that is known to have been synced is never truncated.
  *
+ * Padding at the end of the last segment is truncated by the same rules, but it is not a loss.
+ *
  * The CRC does not cover bytes 0 to 15 of a batch. The base offset is checked against the previous
  * batch, the length by the CRC over that many bytes, and the leader epoch against the neighbouring
  * batches and the leader epoch file.
@@ -113,6 +115,9 @@ static int load_segments(struct sti_storage_partition *part, int dir_fd, bool *s
         if (sti_log_name_parse(entry->d_name, ".log", &base_offset)) {
             rc = add_segment(part, dir_fd, entry->d_name, base_offset, err);
         }
+        if (strncmp(entry->d_name, STI_FILE_SPARE, strlen(STI_FILE_SPARE)) == 0) {
+            smm_spare_unlink(dir_fd);
+        }
         *swaps = *swaps || sti_log_name_parse(entry->d_name, ".log.swap", &base_offset);
         if (sti_log_name_parse(entry->d_name, SMM_START_SUFFIX, &base_offset) &&
             base_offset > part->start_marker) {
@@ -174,7 +179,7 @@ static int cut_tail(struct scan *s, uint32_t i, uint32_t pos, struct sti_err *er
 {
     struct sti_storage_partition *part = s->part;
     struct smm_segment *seg = part->segs[i];
-    uint64_t lost = seg->size - pos;
+    uint64_t lost = sti_log_walk_padding(&s->walk, pos) - pos;
     int rc = 0;
     for (uint32_t k = part->seg_count; k > i + 1 && rc == 0; k--) {
         STI_CRASH_POINT("recover.before_unlink");

@@ -10,7 +10,11 @@
 
 #include "storage_mmap.h"
 
-enum { RESERVE_MIN = 64 * 1024 };
+enum {
+    RESERVE_MIN = 64 * 1024,
+    PAD_APPENDS_MIN = 8, /* padding is written only if it holds this many appends */
+    PAD_WRITE = 16384    /* larger writes get large pages in the cache, which are slow to sync */
+};
 
 struct smm_segment *smm_segment_new(struct sti_storage_partition *part, int64_t base_offset)
 {
@@ -163,6 +167,7 @@ int smm_segment_create(struct sti_storage_partition *part, struct smm_segment *s
     int log_fd = -1, index_fd = -1, time_fd = -1;
     int dir_fd = smm_part_dir(part);
     int rc = dir_fd < 0 ? errno : STI_FAULT("segment.create");
+    uint32_t spare = rc == 0 ? smm_spare_take(part, dir_fd, seg->base_offset) : 0;
     if (rc == 0) {
         sti_log_name(name, seg->base_offset, ".log");
         log_fd = openat(dir_fd, name, O_RDWR | O_CREAT | O_CLOEXEC | O_NOFOLLOW, 0640);
@@ -186,12 +191,13 @@ int smm_segment_create(struct sti_storage_partition *part, struct smm_segment *s
     if (rc != 0) {
         smm_fd_close(log_fd);
         smm_fd_close(index_fd);
-        if (rc != EEXIST && log_fd >= 0) {
+        if (rc != EEXIST && (log_fd >= 0 || spare > 0)) {
             (void)smm_segment_unlink(part, seg->base_offset);
         }
         return sti_err_set(err, sti_errno_status(rc), "%s: create segment %020" PRId64 ": %s",
                            part->name, seg->base_offset, strerror(rc));
     }
+    seg->reserved_end = spare;
     pthread_mutex_lock(&part->mu);
     seg->exists = true;
     part->dir_dirty = true;
@@ -237,8 +243,11 @@ int smm_segment_reserve(struct sti_storage_partition *part, struct smm_segment *
     if (end <= seg->reserved_end || step_max == 0 || atomic_load(&part->store->no_fallocate)) {
         return 0;
     }
+    if (seg->reserved_end <= seg->write_size) { /* used up or freed, and the padding with it */
+        seg->padded_end = seg->busy_from = seg->write_size;
+    }
     uint64_t step = MAX(seg->write_size, (uint32_t)RESERVE_MIN);
-    step = smm_space_step(part->store, MIN(step, (uint64_t)step_max));
+    step = smm_space_step(part->store, MAX(MIN(step, (uint64_t)step_max), part->spare.step));
     uint64_t want = MAX(end, MIN(end + step, seg->size_max));
     int rc = STI_FAULT("segment.reserve");
     for (int attempt = 0; rc == 0 && attempt < 2; attempt++) {
@@ -258,11 +267,55 @@ int smm_segment_reserve(struct sti_storage_partition *part, struct smm_segment *
         if (attempt == 1 || (errno != ENOSPC && errno != EFBIG)) {
             rc = errno;
         }
+        if (part->spare.step > 0) { /* the failed call may have taken all free space */
+            smm_spare_drop(part);
+            seg->reserved_end =
+                smm_segment_shrink(fd, seg->write_size) ? seg->write_size : seg->reserved_end;
+        }
         want = end;
     }
     if (rc == ENOSPC || rc == EDQUOT || rc == EFBIG) {
         smm_segment_unreserve(seg, fd);
     }
+    return rc;
+}
+
+void smm_segment_pad(struct sti_storage_partition *part, struct smm_segment *seg, int fd,
+                     uint64_t len)
+{
+    STI_ASSERT_LOCKED(&part->write_mu);
+    /* Never pad more than was written since the last pause, so that a rare append pays nothing. */
+    uint32_t pos = seg->write_size, step = MIN(pos - seg->busy_from, STI_LOG_PADDING_MAX);
+    uint32_t end = MIN(pos + step, seg->reserved_end);
+    if (pos < seg->padded_end || end < pos + PAD_APPENDS_MIN * len) {
+        return;
+    }
+    uint8_t padding[PAD_WRITE];
+    memset(padding, STI_LOG_PADDING, sizeof padding);
+    seg->padded = true;
+    seg->padded_end = end;
+    for (ssize_t n = 1; pos < end && n > 0; pos += (uint32_t)MAX(n, 0)) {
+        n = pwrite(fd, padding, MIN(end - pos, PAD_WRITE - pos % PAD_WRITE), pos);
+    }
+}
+
+int smm_segment_unpad(struct sti_storage_partition *part, struct smm_segment *seg,
+                      struct sti_err *err)
+{
+    STI_ASSERT_LOCKED(&part->write_mu);
+    struct smm_file *file;
+    int rc = smm_file_acquire(part, seg->base_offset, seg->serial, &file, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+    if (smm_segment_shrink(file->log_fd, seg->write_size) && fdatasync(file->log_fd) == 0) {
+        seg->reserved_end = seg->write_size;
+        seg->padded = false;
+    } else {
+        rc = sti_err_set(err, STI_E_IO, "%s: remove the padding of segment %020" PRId64 ": %s",
+                         part->name, seg->base_offset, strerror(errno));
+    }
+    smm_file_unref(file);
     return rc;
 }
 

@@ -30,11 +30,14 @@ uint64_t smm_space_step(const struct smm_store *store, uint64_t step)
     return MIN(step, limit);
 }
 
-/* Open a segment's log by name, and free its reserved space. @locks part->write_mu held */
-static void unreserve_by_name(struct sti_storage_partition *part, struct smm_segment *seg)
+void smm_space_unreserve(struct sti_storage_partition *part)
 {
     STI_ASSERT_LOCKED(&part->write_mu);
+    struct smm_segment *seg = smm_segment_active(part); /* write_mu keeps it alive */
     char name[SMM_NAME_LEN];
+    if (!seg->exists || seg->reserved_end <= seg->write_size) {
+        return;
+    }
     int dir_fd = smm_part_dir(part);
     sti_log_name(name, seg->base_offset, ".log");
     int fd = dir_fd < 0 ? -1 : openat(dir_fd, name, O_RDWR | O_CLOEXEC | O_NOFOLLOW);
@@ -57,8 +60,9 @@ static void unreserve_if_idle(struct sti_storage_partition *part, uint64_t now_u
     bool busy =
         seg != NULL && seg->file != NULL && atomic_load(&seg->file->used_us) + IDLE_US > now_us;
     pthread_mutex_unlock(&part->mu);
-    if (seg != NULL && !busy && seg->exists && seg->reserved_end > seg->write_size) {
-        unreserve_by_name(part, seg); /* write_mu keeps the segment alive */
+    if (seg != NULL && !busy) {
+        smm_space_unreserve(part);
+        smm_spare_drop(part);
     }
     pthread_mutex_unlock(&part->write_mu);
 }

@@ -21,6 +21,7 @@ pb = grpc_client.pb
 RpcError = grpc_client.grpc.RpcError
 PREFIX = struct.Struct(">qi")  # base offset and length: what a batch begins with
 PATCHED = 16  # bytes of a batch that the broker writes
+PADDING = b"\xfd"  # at the end of an active segment (docs/FORMAT.md)
 
 
 def now():
@@ -374,7 +375,7 @@ class Checker:
 
     def check_loss_is_told(self, part, log_start, served):
         """Bytes that stood in the folder and are not served any more were cut, logged and counted."""
-        stood = sum(len(self.image["crash"][path]) for base, path in self.segments(self.image["crash"], part)
+        stood = sum(len(self.image["crash"][path].rstrip(PADDING)) for base, path in self.segments(self.image["crash"], part)
                     if base >= log_start)
         if stood > served:
             harness.until(f"{part.name()}: a log line about the {stood - served} bytes that were cut",

@@ -1,4 +1,5 @@
-/* test_space.c -- tests the report of free space, and the release of reserved space.
+/* test_space.c -- tests the report of free space, the release of reserved space, spare segments
+ * and padding.
  *
  * The linker wraps fstatvfs, so that a test can set its result.
  */
@@ -13,6 +14,7 @@
 #include <unistd.h>
 
 #include "../storage_mmap.h"
+#include "log_fixture.h"
 #include "streamit/fault.h"
 
 int __real_fstatvfs64(int fd, struct statvfs *st);
@@ -262,6 +264,150 @@ static void test_trims_when_nothing_can_be_written(void **state)
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
 }
 
+/* ---- spare segments ------------------------------------------------------------------------ */
+
+enum { BIG = 100000 }; /* the payload of a batch; 20 of them fill a segment of 2 MiB */
+
+static bool has_spare(const char *topic)
+{
+    char path[512];
+    fx_path(&fx, topic, STI_FILE_SPARE ".log.tmp", path, sizeof path);
+    return access(path, F_OK) == 0;
+}
+
+/* Wait until the spare job has run, and its timer is cancelled. */
+static void finish_spare_job(struct sti_storage_partition *part)
+{
+    pthread_mutex_lock(&part->mu);
+    struct smm_job *job = part->spare.job;
+    while (job != NULL && atomic_load(&job->state) != SMM_JOB_IDLE && !smm_job_cancel(job)) {
+        pthread_cond_wait(&part->changed, &part->mu);
+    }
+    pthread_mutex_unlock(&part->mu);
+}
+
+/* A partition that has written more than half a segment at once. */
+static struct sti_storage_partition *fast_partition(const char *topic)
+{
+    struct sti_storage_partition *part;
+    struct sti_storage_state state;
+    fx.settings.segment_bytes = 2 << 20;
+    assert_int_equal(fx_open(&fx, topic, STI_STORAGE_CREATE, &part, &state), STI_OK);
+    assert_int_equal(fx_append(&fx, part, 0, 1, BIG, 1000, 11), STI_OK);
+    finish_spare_job(part);
+    return part;
+}
+
+static int no_reservation(const char *point)
+{
+    return strcmp(point, "segment.reserve") == 0 ? EIO : 0;
+}
+
+static void test_a_roll_takes_the_spare(void **state)
+{
+    (void)state;
+    struct fx_read read;
+    struct sti_storage_state opened;
+    struct sti_storage_partition *part = fast_partition("t"), *copy;
+    assert_true(has_spare("t"));
+    fx_copy_folder(&fx, "t", "killed");
+    assert_int_equal(fx_open(&fx, "killed", 0, &copy, &opened), STI_OK);
+    assert_int_equal(opened.written_end, 11);
+    assert_false(has_spare("killed"));
+    assert_int_equal(fx.api->close(copy, NULL), STI_OK);
+    assert_int_equal(fx_append(&fx, part, 11, 1, BIG, 1000, 9), STI_OK);
+    sti_fault_set_hook(no_reservation);
+    int rc = fx_append(&fx, part, 20, 1, BIG, 1000, 20);
+    sti_fault_set_hook(NULL);
+    assert_int_equal(rc, STI_OK);
+    assert_int_equal(fx_read(&fx, part, 20, 40, 1 << 24, STI_READ_MEMORY, &read), STI_OK);
+    assert_int_equal(fx_read_check(&read, 20), 40);
+    fx_read_release(&read);
+    assert_int_equal(fx.api->close(part, NULL), STI_OK);
+    assert_false(has_spare("t"));
+}
+
+static void test_few_partitions_have_a_spare_and_only_while_fast(void **state)
+{
+    (void)state;
+    struct sti_storage_partition *parts[9];
+    for (int i = 0; i < 9; i++) {
+        const char topic[] = {(char)('a' + i), '\0'};
+        parts[i] = fast_partition(topic);
+        assert_int_equal(has_spare(topic), i < 8);
+    }
+    pthread_mutex_lock(&parts[0]->mu);
+    parts[0]->spare.until_us = 0; /* its time is over */
+    smm_job_post(parts[0]->spare.job);
+    pthread_mutex_unlock(&parts[0]->mu);
+    finish_spare_job(parts[0]);
+    assert_false(has_spare("a"));
+    assert_true(reserved("a") < 65536);
+    assert_int_equal(parts[0]->store->fast_count, 7);
+    for (int i = 0; i < 9; i++) {
+        assert_int_equal(fx.api->discard(parts[i], NULL), STI_OK);
+    }
+    told.on = true; /* a disk with little free space has no spares */
+    told.total = told.free = UINT64_C(100) << 20;
+    (void)space();
+    parts[0] = fast_partition("small");
+    assert_false(has_spare("small"));
+    assert_int_equal(parts[0]->store->fast_count, 0);
+    assert_int_equal(fx.api->discard(parts[0], NULL), STI_OK);
+}
+
+/* ---- padding ------------------------------------------------------------------------------- */
+
+/* Open a copy of the partition "t" as a kill leaves it, after `len` bytes at `pos` were set to
+ * `byte`. @return the status of the open */
+static int open_changed(const char *topic, size_t pos, size_t len, int byte,
+                        struct sti_storage_state *opened)
+{
+    char path[512];
+    size_t size;
+    struct sti_storage_partition *part;
+    fx_copy_folder(&fx, "t", topic);
+    fx_segment_path(&fx, topic, 0, ".log", path, sizeof path);
+    uint8_t *bytes = fx_slurp(path, &size);
+    assert_true(pos + len <= size);
+    memset(bytes + pos, byte, len);
+    fx_spill(path, bytes, size);
+    free(bytes);
+    int rc = fx_open(&fx, topic, 0, &part, opened);
+    assert_int_equal(fx.api->discard(part, NULL), STI_OK);
+    return rc;
+}
+
+static void test_padding_is_no_loss_and_hides_none(void **state)
+{
+    (void)state;
+    char path[512];
+    struct stat st;
+    struct sti_storage_state opened;
+    fx.settings.flush_policy = STI_FLUSH_COMMIT;
+    fx.settings.segment_bytes = 60000;
+    struct sti_storage_partition *part = partition_with("t", 10);
+    size_t len = fx_batch(NULL, 0, 1, 1000, 0, 1000), end = 11 * len;
+    assert_int_equal(fx_append(&fx, part, 10, 1, 1000, 1000, 1), STI_OK);
+    assert_int_equal(fx_sync(&fx, part, &opened.synced_end), STI_OK);
+    assert_int_equal(open_changed("whole", end, len, STI_LOG_PADDING, &opened), STI_OK);
+    assert_int_equal(opened.written_end, 11);
+    assert_int_equal(opened.truncated_bytes, 0);
+    assert_int_equal(open_changed("torn", end - len + 20, len - 20, STI_LOG_PADDING, &opened),
+                     STI_OK);
+    assert_int_equal(opened.written_end, 10);
+    assert_in_range(opened.truncated_bytes, 17, 20);
+    assert_int_equal(open_changed("zeros", end - len, len, 0, &opened), STI_OK);
+    assert_int_equal(opened.truncated_bytes, len);
+    assert_int_equal(open_changed("hole", len, len, STI_LOG_PADDING, &opened), STI_E_DATA_LOSS);
+    /* A closed segment has no padding. */
+    assert_int_equal(fx_append(&fx, part, 11, 1, 59000, 1000, 1), STI_OK);
+    fx_segment_path(&fx, "t", 0, ".log", path, sizeof path);
+    assert_int_equal(stat(path, &st), 0);
+    assert_int_equal(st.st_size, end);
+    assert_int_equal(fx.api->close(part, NULL), STI_OK);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -271,6 +417,10 @@ int main(void)
         cmocka_unit_test_setup_teardown(test_opens_when_nothing_can_be_written, setup, teardown),
         cmocka_unit_test_setup_teardown(test_trims_when_nothing_can_be_written, setup, teardown),
         cmocka_unit_test_setup_teardown(test_discard_syncs_nothing, setup, teardown),
+        cmocka_unit_test_setup_teardown(test_a_roll_takes_the_spare, setup, teardown),
+        cmocka_unit_test_setup_teardown(test_few_partitions_have_a_spare_and_only_while_fast, setup,
+                                        teardown),
+        cmocka_unit_test_setup_teardown(test_padding_is_no_loss_and_hides_none, setup, teardown),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
