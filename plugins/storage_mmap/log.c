@@ -485,6 +485,19 @@ static uint32_t crc_of(const struct sti_append_batch *batch)
     return load_be32(head + 1);
 }
 
+/* Tell readers that the bytes after the published end have just been written.
+ * @locks part->mu held */
+static void mark_fresh(struct sti_storage_partition *part, struct smm_segment *seg)
+{
+    enum { FRESH_US = 100000 };
+    STI_ASSERT_LOCKED(&part->mu);
+    uint64_t now_us = sti_now_us(part->store->host);
+    if (now_us >= seg->fresh_until_us) {
+        seg->fresh_from = seg->size;
+        seg->fresh_until_us = now_us + FRESH_US;
+    }
+}
+
 /* Publish a run: first its index entries, then the segment's size and the written end. */
 static void publish_run(struct sti_storage_partition *part, const struct sti_storage_append *op,
                         struct run *run)
@@ -523,6 +536,7 @@ static void publish_run(struct sti_storage_partition *part, const struct sti_sto
             if (seg->checked_to == seg->size) {
                 seg->checked_to = (uint32_t)pos;
             }
+            mark_fresh(part, seg);
             seg->size = (uint32_t)pos;
             part->written_end = last->last_offset + 1;
             part->last_epoch = last->leader_epoch;

@@ -3,7 +3,8 @@
  * A read takes a view of one segment (view.c) and then works without a lock. Its start position
  * comes from the cursor that the previous read left, or from the index. Its end is the published
  * end if everything fits, and otherwise comes from the index and a short walk over headers. A
- * reader that keeps up with the log finds its cursor and reads only one header.
+ * reader that keeps up with the log finds its cursor and reads only one header. If the batches have
+ * just been written, it makes no system call at all.
  */
 #include "view.h"
 
@@ -98,8 +99,9 @@ static int view_extent(struct sti_storage_partition *part, struct smm_view *view
     extent->last_epoch = EPOCH_UNKNOWN;
     smm_iter_init(&s, view, extent->from, clip);
     s.expected = extent->base_offset;
-    int rc = checked && !extent->checked ? extent_check(&s, extent) : STI_OK;
-    if (rc == STI_OK && all && checked && extent->checked) {
+    bool trusted = all && view->fresh;
+    int rc = checked && !extent->checked && !trusted ? extent_check(&s, extent) : STI_OK;
+    if (rc == STI_OK && all && checked && (extent->checked || trusted)) {
         extent->to = view->size;
         extent->next_offset = view->end_offset;
         extent->last_epoch = view->last_epoch;
@@ -190,7 +192,7 @@ static int view_slice(struct smm_view *view, const struct extent *extent, uint32
     }
     if ((flags & STI_READ_MEMORY) != 0) {
         rc = smm_file_memory(view->file, extent->from, len, view->nowait, &data, err);
-    } else if (view->nowait) {
+    } else if (view->nowait && !view->fresh) {
         rc = probe(view->file, extent->from, extent->to);
     }
     if (rc == STI_OK) {

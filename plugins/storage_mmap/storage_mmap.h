@@ -160,6 +160,9 @@ struct smm_segment {
     /* Between these positions the batches are known to have consecutive offsets. checked_to is
      * UINT32_MAX if this process wrote or scanned the whole segment. */
     uint32_t checked_from, checked_to;
+    /* Until this time, the bytes from this position on are taken to be in the page cache. */
+    uint32_t fresh_from;
+    uint64_t fresh_until_us;
     /* Not 0 if the file was truncated and has not been synced since. A power failure can then
      * restore the old tail, which recovery must not mistake for new data. So the next append either
      * has an epoch above `cut_epoch`, or syncs the file first. Each truncation has its own number,

@@ -89,6 +89,8 @@ static int take_view(struct sti_storage_partition *part, int64_t offset, bool no
             view->cursor_pos = part->cursors[c].pos;
         }
     }
+    view->fresh = view->cursor_hit && view->cursor_pos >= seg->fresh_from &&
+                  sti_now_us(part->store->host) < seg->fresh_until_us;
     return STI_OK;
 }
 

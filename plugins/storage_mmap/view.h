@@ -22,6 +22,7 @@ struct smm_view {
     uint32_t checked_from, checked_to;
     bool active, cursor_hit, nowait;
     bool unverified;
+    bool fresh;  /* cursor_hit, and all bytes from there on have just been written */
     bool at_end; /* the requested offset is the end of the log */
     bool copied; /* readers hold too many files: return copies */
 };

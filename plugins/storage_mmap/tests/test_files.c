@@ -218,6 +218,29 @@ static void test_slices_are_not_copied(void **state)
     }
 }
 
+/* Append a small batch, and read it. @return the bytes that the read has copied from the file */
+static uint64_t follow(int64_t offset, uint64_t fresh_until_us)
+{
+    struct fx_read read;
+    assert_int_equal(fx_append(&fx, part, offset, 1, 10, 1, 1), STI_OK);
+    pthread_mutex_lock(&part->mu);
+    smm_segment_active(part)->fresh_until_us = fresh_until_us;
+    pthread_mutex_unlock(&part->mu);
+    uint64_t before = smm_pread_total();
+    assert_int_equal(fx_read(&fx, part, offset, INT64_MAX, LEN, 0, &read), STI_OK);
+    assert_int_equal(fx_read_check(&read, offset), offset + 1);
+    fx_read_release(&read);
+    return smm_pread_total() - before;
+}
+
+static void test_fresh_batches_are_not_read_again(void **state)
+{
+    (void)state;
+    (void)follow(SEGMENTS, UINT64_MAX); /* leaves a cursor */
+    assert_int_equal(follow(SEGMENTS + 1, UINT64_MAX), 0);
+    assert_true(follow(SEGMENTS + 2, 0) > 0);
+}
+
 /* A segment that is evicted gives its reserved space back. */
 static void test_eviction_gives_space_back(void **state)
 {
@@ -374,6 +397,7 @@ int main(void)
         CASE(test_maps_held_by_readers),
         CASE(test_files_held_by_readers),
         CASE(test_slices_are_not_copied),
+        CASE(test_fresh_batches_are_not_read_again),
         CASE(test_eviction_gives_space_back),
         CASE(test_few_descriptors),
         CASE(test_a_replacement_without_descriptors),
