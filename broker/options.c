@@ -171,8 +171,9 @@ const struct sti_option *const brk_options[] = {
     OPTION_INT(
         CONF, "inline_append_bytes_max", partitions.inline_append_bytes_max, "16K", 0, 1 << 20,
         "bytes",
-        "Produce requests and replicated records up to this size may be appended on the thread of "
-        "their connection, if no other append is in progress and no sync is required; 0: never."),
+        "Produce requests for at most 8 partitions with up to this size for each on average, and "
+        "replicated records, may be appended on the thread of their connection, if no other append "
+        "is in progress and no sync is required; 0: never."),
     OPTION_INT(CONF, "leader_rebalance_interval_ms", cluster.leader_rebalance_interval_ms, "60000",
                0, 86400000, "ms",
                "How often the controller moves leadership back to the preferred leaders, which "

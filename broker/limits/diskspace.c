@@ -363,11 +363,11 @@ bool brk_disk_may_inline(const struct brk_disk *disk, uint64_t bytes)
            !(disk->enforced && check_due(disk, bytes));
 }
 
-void brk_disk_inline_done(struct brk_disk *disk, uint64_t took_us)
+void brk_disk_inline_done(struct brk_disk *disk, bool slow)
 {
     _Atomic uint64_t *until = &disk->slow_until_us;
     uint64_t previous = atomic_load_explicit(until, memory_order_relaxed);
-    if (took_us > BRK_INLINE_SLOW_US) {
+    if (slow) {
         atomic_store_explicit(until, sti_now_us(disk->broker->host) + BRK_INLINE_PAUSE_US,
                               memory_order_relaxed);
     } else if (previous != 0 && sti_now_us(disk->broker->host) >= previous) {

@@ -27,7 +27,7 @@
 struct broker;
 
 enum {
-    BRK_INLINE_SLOW_US = 2000,   /* an inline append that takes longer marks the disk as slow */
+    BRK_INLINE_SLOW_US = 2000,   /* an inline append that waits longer marks the disk as slow */
     BRK_INLINE_PAUSE_US = 200000 /* a slow disk gets no inline appends for this long */
 };
 
@@ -104,8 +104,8 @@ bool brk_disk_append_done(struct brk_disk *disk, uint64_t bytes, int status, str
 /* True if an append of `bytes` may run inline, on the thread of its request. It may not while the
  * disk is slow, or when a check is due. Any thread. */
 bool brk_disk_may_inline(const struct brk_disk *disk, uint64_t bytes);
-/* Record the duration of an inline append. */
-void brk_disk_inline_done(struct brk_disk *disk, uint64_t took_us);
+/* Record whether an inline append has waited for the disk for too long. */
+void brk_disk_inline_done(struct brk_disk *disk, bool slow);
 /* Check whether partitions may be created on a storage instance. @return STI_OK, STI_E_DISK_FULL */
 int brk_disk_check_create(struct broker *broker, const char *storage, const char *topic,
                           struct sti_err *err);

@@ -19,6 +19,7 @@
  */
 #include <stdlib.h>
 #include <string.h>
+#include <sys/resource.h>
 
 #include "broker/catalog/catalog.h"
 #include "broker/partition/internal.h"
@@ -387,6 +388,13 @@ static void append_finish(struct brk_partition *part, bool appended)
     }
 }
 
+/* How often the calling thread has waited in the kernel. Preemption does not count. */
+static long thread_waits(void)
+{
+    struct rusage usage;
+    return getrusage(RUSAGE_THREAD, &usage) == 0 ? usage.ru_nvcsw : 0;
+}
+
 /* The completion callback of storage. It runs on any thread, often inside the call of append. */
 static void append_done(struct sti_storage_append *op, int status, const struct sti_err *err)
 {
@@ -398,7 +406,9 @@ static void append_done(struct sti_storage_append *op, int status, const struct 
     sti_metric_add(m->appends, 1);
     if ((op->flags & STI_APPEND_NO_WAIT) != 0) {
         sti_metric_add(m->appends_inline, 1);
-        brk_disk_inline_done(part->disk, took_us);
+        /* A thread that has only lost its CPU says nothing about the disk. */
+        brk_disk_inline_done(part->disk,
+                             took_us > BRK_INLINE_SLOW_US && thread_waits() != part->append.waits);
     }
     struct sti_err reason;
     sti_err_clear(&reason);
@@ -481,6 +491,7 @@ void brk_inline_run(struct sti_task *task)
         return;
     }
     part->append.op.flags = STI_APPEND_NO_WAIT;
+    part->append.waits = thread_waits();
     int rc = check_disk(part, &err);
     if (rc == STI_OK) {
         rc = vt->append(part->store, &part->append.op);

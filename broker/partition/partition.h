@@ -330,6 +330,7 @@ struct brk_partition {
         struct sti_storage_append op;
         struct sti_append_batch *few[BRK_APPEND_FEW]; /* op.batches of a small append */
         uint64_t started_us, bytes;
+        long waits;          /* of the thread, before an inline append: see thread_waits */
         int64_t next_offset; /* the offset of the next record */
     } append;
 

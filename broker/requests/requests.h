@@ -8,7 +8,7 @@
 
 enum {
     BRK_QUICK_ROWS_MAX = 64,      /* a lookup of more offsets takes turns even without a search */
-    BRK_INLINE_ROWS = 4,          /* the most rows of a produce request that is appended inline */
+    BRK_INLINE_ROWS = 8,          /* the most rows of a produce request that is appended inline */
     BRK_PRODUCE_ROWS_FREE = 1024, /* the most rows of a produce request that takes no turns */
     BRK_FETCH_ROWS_FREE = 1024,   /* the partitions that a client's fetches hold without turns */
     BRK_FETCH_CHECKS_MAX = 128,   /* the most waiting rows that are checked under one lock */

@@ -18,7 +18,7 @@
 #include "fakes.h"
 #include "test_host.h"
 
-enum { FIX_PATIENCE_S = 20, FIX_ROWS = 8 };
+enum { FIX_PATIENCE_S = 20, FIX_ROWS = 9 };
 
 struct fixture {
     struct test_host *th;

@@ -119,10 +119,24 @@ static void test_left_to_the_strand(void **state)
     wait_idle(fix);
     fix->conf.partitions.inline_append_bytes_max = 0; /* not wanted */
     start(fix, &p, 10);
-    ends_at(&p, 8);
+    ends_at(&p, BRK_INLINE_ROWS + 4);
     assert_int_equal(fs_get(fix->fs, &fix->fs->appends_no_wait), 1);
     assert_int_equal(inlined(fix), 0);
-    assert_int_equal(fs_check_dense(fix->fs, "t", 0), 9);
+    assert_int_equal(fs_check_dense(fix->fs, "t", 0), BRK_INLINE_ROWS + 5);
+}
+
+/* Kafka's Java producer sends a batch of nearly 16 KB for each partition. */
+static void test_the_size_limit_is_for_each_row(void **state)
+{
+    struct fixture *fix = with_topic(state, NULL, NULL);
+    struct produce_call p;
+    produce_init(&p, STI_ACKS_LEADER);
+    for (int i = 0; i < 6; i++) {
+        produce_add(&p, "t", 0, 1, 15000, 0);
+    }
+    produce_send(fix, &p);
+    ends_at(&p, 1);
+    assert_true(inlined(fix) > 0);
 }
 
 /* What was stamped for an append that is then left to the strand is not stamped again. */
@@ -337,6 +351,7 @@ int main(void)
         TEST(answered_by_the_caller),
         TEST(left_to_the_strand),
         TEST(stamped_once),
+        TEST(the_size_limit_is_for_each_row),
         TEST(commit_is_not_inline),
         ALONE(storage_without_the_promise),
         TEST(slow_disk),
