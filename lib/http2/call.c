@@ -68,6 +68,11 @@ void h2_call_set_message_max(struct h2_call *call, uint64_t bytes)
     call->message_max = bytes;
 }
 
+void h2_call_count_request(struct h2_call *call)
+{
+    net_conn_count_request(&call->conn->base);
+}
+
 void h2_call_set_account(struct h2_call *call, struct ledger_account *account)
 {
     struct conn *conn = call->conn;

@@ -170,6 +170,9 @@ struct ledger_account *h2_call_last_account(const struct h2_call *call);
  * @thread the loop of the call, in `begin` or `received` */
 int32_t h2_call_node(const struct h2_call *call);
 
+/* Count the message for net_conn_count_request. @thread the loop of the call, in `received` */
+void h2_call_count_request(struct h2_call *call);
+
 /* Request one more message; `received` runs once for each request. @thread any */
 void h2_call_read(struct h2_call *call);
 /* Send the response headers now, not with the first message. @thread any */

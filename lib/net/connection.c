@@ -143,6 +143,7 @@ ssize_t net_read(struct net_conn *conn, const struct iovec *iov, int count)
     if (len > 0) {
         conn->refused_bytes += is_refused(conn) ? (uint32_t)len : 0;
         conn->read_us = conn->loop->now_us;
+        conn->gather.bytes += (uint64_t)len;
         return len;
     }
     if (len == 0) {
@@ -227,7 +228,8 @@ void net_conn_flush(struct net_conn *conn)
         net_conn_close_now(conn, NULL);
         return;
     }
-    bool reads = may_read(conn) && !list_is_linked(&conn->held_node);
+    bool reads =
+        may_read(conn) && !list_is_linked(&conn->held_node) && !list_is_linked(&conn->gather.node);
     uint32_t events = reads ? EPOLLIN : conn->close_on_eof ? EPOLLRDHUP : 0;
     events |= conn->blocked ? EPOLLOUT : 0;
     if (!conn->open || events == conn->events) {
@@ -300,6 +302,7 @@ void net_conn_close_now(struct net_conn *conn, const char *error)
     list_remove(&conn->idle_node);
     list_remove(&conn->flush_node);
     list_remove(&conn->held_node);
+    list_remove(&conn->gather.node);
     if (conn->held_task != NULL) {
         net_defer(conn, conn->held_task);
         conn->held_task = NULL;

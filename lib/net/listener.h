@@ -10,6 +10,12 @@ struct net_conf;
 
 enum { NET_OPTION_NAME_SIZE = 160 };
 
+/* The help text of the option gather_us. */
+#define NET_GATHER_HELP                                                                            \
+    "A connection that sends a steady stream of small produce requests without waiting for the "   \
+    "responses is read at this interval. That saves CPU time, and adds up to this much latency. "  \
+    "A client with one request in flight is never delayed. 0: always read at once."
+
 /* Initialize the ledger for the options memory_bytes_max and memory_bytes_per_client_max. A share
  * is at most half of the total.
  * @param names  receives the full names of these options, and must outlive the ledger */

@@ -11,11 +11,12 @@
  *
  * A readable connection whose client has used up its share of the loop (fairness.h) is held: epoll
  * ignores its input, and it reads later, in the order of arrival. A task waits in the same queue
- * with net_hold.
+ * with net_hold. epoll also ignores the input of a connection during a pause of gather.c.
  *
  * There are no timers. At `check_us` the loop checks the timeouts of all its connections, at most
  * every CHECK_MIN_US. A loop without a pending timeout sleeps until the next event.
  */
+#include <poll.h>
 #include <sys/epoll.h>
 #include <unistd.h>
 
@@ -288,7 +289,9 @@ static void serve(struct net_conn *conn, uint32_t events)
         net_conn_event(conn, events & EPOLLOUT);
         return;
     }
+    net_gather_turn_begin(conn);
     net_conn_event(conn, events);
+    net_gather_turn_end(conn);
     (void)turn_end(conn->loop, client, began_us);
     if (conn->client != client) { /* both pay, so new connections are no way around a debt */
         (void)turn_end(conn->loop, conn->client, began_us);
@@ -327,6 +330,22 @@ static void run_held(struct net_loop *loop)
     }
 }
 
+/* Let the connections read whose pause is over. */
+static void run_gathering(struct net_loop *loop)
+{
+    struct list due = {0};
+    struct list_node *node;
+    list_move_all(&due, &loop->gathering);
+    while ((node = list_pop_front(&due)) != NULL) {
+        struct net_conn *conn = STI_CONTAINER_OF(node, struct net_conn, gather.node);
+        if (!net_gather_is_over(conn)) {
+            list_push_back(&loop->gathering, node);
+        } else if (!conn->closing) {
+            serve(conn, EPOLLIN);
+        }
+    }
+}
+
 /* ---- a pass ---------------------------------------------------------------------------------- */
 
 static bool has_work(const struct net_loop *loop)
@@ -334,6 +353,22 @@ static bool has_work(const struct net_loop *loop)
     return !list_is_empty(&loop->flushes) || loop->deferred != NULL ||
            atomic_load(&loop->posted) != NULL || atomic_load(&loop->signals) != 0 ||
            atomic_load(&loop->stop_requested) != loop->stop_phase;
+}
+
+/* Wait for an event, but at most `ms`, and not beyond the end of a pause. The timeout of epoll_wait
+ * is too coarse for that. */
+static void wait_for_gathering(struct net_loop *loop, int ms)
+{
+    uint64_t now_us = sti_now_us(loop->net->host);
+    uint64_t until_us = ms < 0 ? UINT64_MAX : now_us + (uint64_t)ms * 1000;
+    LIST_FOR_EACH (conn, &loop->gathering, struct net_conn, gather.node) {
+        until_us = MIN(until_us, conn->gather.until_us);
+    }
+    if (until_us > now_us) {
+        struct timespec timeout = {.tv_sec = (time_t)((until_us - now_us) / 1000000),
+                                   .tv_nsec = (long)((until_us - now_us) % 1000000 * 1000)};
+        (void)ppoll(&(struct pollfd){.fd = loop->epoll_fd, .events = POLLIN}, 1, &timeout, NULL);
+    }
 }
 
 /* @return the number of events, or -1 after a signal */
@@ -344,6 +379,10 @@ static int wait_for_events(struct net_loop *loop, struct epoll_event *events)
         int timeout_ms = wait_ms(loop);
         atomic_store(&loop->sleeping, true);
         ms = has_work(loop) ? 0 : timeout_ms;
+    }
+    if (ms != 0 && !list_is_empty(&loop->gathering)) {
+        wait_for_gathering(loop, ms);
+        ms = 0;
     }
     int count = epoll_wait(loop->epoll_fd, events, EVENTS_MAX, ms);
     atomic_store(&loop->sleeping, false);
@@ -394,6 +433,7 @@ void net_loop_pass(struct net_loop *loop)
             dispatch(events[i].data.ptr, events[i].events);
         }
     }
+    run_gathering(loop);
     run_posted(loop);
     run_deferred(loop);
     run_posted(loop);

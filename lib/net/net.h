@@ -38,6 +38,19 @@ struct net_task {
     uint64_t client; /* private */
 };
 
+/* The private state of gather.c for a connection. */
+struct net_gather {
+    struct list_node node;  /* in loop->gathering during a pause */
+    uint64_t until_us;      /* the end of the pause */
+    uint64_t owed_until_us; /* when the debt for wasted pauses is paid */
+    uint64_t bytes;         /* read in this turn */
+    uint32_t requests;      /* counted in this turn */
+    uint32_t pauses;        /* in a row */
+    uint32_t probed_bytes;  /* unread when this pause was extended, or 0 */
+    bool probing;           /* this pause will be extended */
+    bool waited;            /* nothing arrived during the extension */
+};
+
 /* A connection. It is the first member of the protocol's own struct, which the loop allocates, sets
  * to zero and frees. The protocol writes none of these fields. */
 struct net_conn {
@@ -83,6 +96,7 @@ struct net_conn {
     struct net_output *out;                   /* NULL while nothing is queued */
     uint64_t queued_bytes, sent_bytes;        /* totals */
     struct net_mark *marks, **marks_end;      /* in the order of their positions */
+    struct net_gather gather;
     atomic_uint refs;
     atomic_uint_fast64_t held_bytes;     /* charged to the budget */
     atomic_uint_fast64_t funded_buffers; /* buffers that are charged in full */
@@ -159,6 +173,7 @@ struct net_conf {
      * does not send its first request within this time. */
     uint32_t stall_ms;
     uint32_t loop_share_percent; /* of a loop's time, for one client: see fairness.h */
+    uint32_t gather_us;          /* see net_conn_count_request */
     uint32_t handshake_ms;       /* timeout for the TLS handshake of an accepted connection */
     struct tls *tls; /* for accepted and dialed connections; NULL: plain connections only */
 };
@@ -251,6 +266,10 @@ ssize_t net_read(struct net_conn *conn, const struct iovec *iov, int count);
 
 /* True if TLS has buffered input. epoll does not report such input, so call net_read again. */
 bool net_read_pending(const struct net_conn *conn);
+
+/* Count a request, in `read`, of a kind that clients send without waiting for earlier responses.
+ * While a connection sends a steady stream of them, it is read only every net_conf.gather_us. */
+void net_conn_count_request(struct net_conn *conn);
 
 /* Stop calling `read`, so that TCP holds back the peer. Sending continues.
  * @param close_on_eof  true: close the connection as soon as the peer closes its side, even if

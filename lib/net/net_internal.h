@@ -106,6 +106,7 @@ struct net_loop {
     struct list waiters;      /* struct net_waiter, in order of arrival */
     struct list held;         /* connections that wait for their client's turn */
     uint64_t held_until_us;   /* the earliest time at which one of them may continue */
+    struct list gathering;    /* connections in a pause of gather.c */
 
     struct net_handshakes refused_handshakes; /* of connections that count for no address */
     uint64_t handshakes_us;                   /* the last time at which handshakes must wait */
@@ -169,6 +170,14 @@ void net_accept_pause(struct net_loop *loop, bool paused);
 bool net_evict_idle(struct net_loop *loop);
 /* Remove the connection from the count of its address. */
 void net_address_leave(struct net_conn *conn);
+
+/* ---- gather.c -------------------------------------------------------------------------------- */
+
+/* Call these around a turn of an open connection. The second one may start a pause. */
+void net_gather_turn_begin(struct net_conn *conn);
+void net_gather_turn_end(struct net_conn *conn);
+/* Check the pause of a connection, which may extend it. @return true if a turn is due */
+bool net_gather_is_over(struct net_conn *conn);
 
 /* ---- handshake.c ----------------------------------------------------------------------------- */
 

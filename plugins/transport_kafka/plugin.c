@@ -122,6 +122,7 @@ static int listen_for_clients(struct kfk_listener *listener, int *port, struct s
         .connection_bytes_max = (uint64_t)conf->memory_bytes_max / CONNECTION_PART,
         .idle_ms = (uint32_t)conf->connection_idle_ms,
         .stall_ms = (uint32_t)conf->stall_timeout_ms,
+        .gather_us = (uint32_t)conf->gather_us,
         .loop_share_percent = (uint32_t)conf->loop_share_percent,
         .handshake_ms = (uint32_t)conf->stall_timeout_ms,
         .tls = listener->tls};
@@ -204,6 +205,7 @@ static const struct sti_option *const options[] = {
     INT(loop_share_percent, "40", 1, 100, "%",
         "Share of the time of a network thread that one client (a principal, or else an address) "
         "may use while other clients send requests. 100: no limit."),
+    INT(gather_us, "500", 0, 10000, "us", NET_GATHER_HELP),
     INT(max_message_bytes, "100M", 65536, 1 << 30, "bytes",
         "Limit on the size of a request, like Kafka's socket.request.max.bytes. A larger request "
         "closes its connection. So does one of over 4M and over a quarter of memory_bytes_max."),

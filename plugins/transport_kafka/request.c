@@ -697,6 +697,9 @@ void kfk_request_begin(struct kfk_conn *conn, struct net_buffer *frame)
                             net_share_key(conn->session.principal, conn->base.address_hash));
     }
     (void)atomic_fetch_add_explicit(&conn->users, 1, memory_order_relaxed);
+    if (overlaps(request)) {
+        net_conn_count_request(&conn->base);
+    }
     conn->running++;
     conn->active++;
     list_push_back(&conn->queue, &request->node);

@@ -155,6 +155,7 @@ static bool on_read(struct net_conn *base)
             continue;
         }
         if (conn->in != NULL) {
+            net_conn_count_request(base);
             handle(conn, net_buffer_slice(conn->in));
             conn->in = NULL;
             continue;

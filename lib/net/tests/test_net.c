@@ -697,6 +697,66 @@ static void test_few_connections_of_an_address_get_a_full_send_queue(void **stat
     loop_end();
 }
 
+enum { GATHER_US = 400 };
+
+static struct net_conn *admit_client(void)
+{
+    int pair[2];
+    assert_int_equal(socketpair(AF_UNIX, SOCK_STREAM | SOCK_NONBLOCK, 0, pair), 0);
+    clients[client_count++] = (struct client){.fd = pair[1]};
+    return admit(pair[0], 1);
+}
+
+/* Send requests, advance the clock, and run one pass. @return the number of responses */
+static ssize_t exchange(struct net_conn *conn, int requests, uint64_t us)
+{
+    const struct client *client = &clients[conn->id - 1];
+    for (int i = 0; i < requests; i++) {
+        send_request(client, "a", 1);
+    }
+    virtual_us += us;
+    net_schedule_flush(conn); /* so that the pass does not wait */
+    net_loop_pass(conn->loop);
+    ssize_t got = recv(client->fd, response, sizeof response, 0);
+    return got < 0 ? 0 : got / 5;
+}
+
+static void test_a_stream_of_requests_is_read_at_intervals(void **state)
+{
+    (void)loop_begin((struct net_conf){.gather_us = GATHER_US});
+    struct net_conn *stream = admit_client(), *other = admit_client();
+    assert_int_equal(exchange(stream, 2, 0), 2);
+    assert_int_equal(exchange(stream, 1, GATHER_US), 0); /* the first pause is extended */
+    for (int i = 0; i < 3; i++) {
+        assert_int_equal(exchange(other, 1, 0), 1);
+    }
+    assert_int_equal(exchange(stream, 1, GATHER_US / 4), 2);
+    assert_int_equal(exchange(stream, 2, GATHER_US - 1), 0);
+    assert_int_equal(exchange(stream, 0, 1), 2);
+    assert_int_equal(exchange(stream, 0, GATHER_US), 0); /* the stream has ended */
+    assert_int_equal(exchange(stream, 1, 0), 1);
+    assert_int_equal(exchange(stream, 2, 0), 2); /* it is closed during a pause */
+    loop_end();
+    (void)stop(state);
+}
+
+static void test_a_client_that_waits_for_responses_is_rarely_paused(void **state)
+{
+    int pauses = 0;
+    (void)loop_begin((struct net_conf){.gather_us = GATHER_US});
+    struct net_conn *conn = admit_client();
+    for (int i = 0; i < 100; i++) {
+        if (exchange(conn, 2, 100) == 0) {
+            assert_int_equal(exchange(conn, 0, GATHER_US), 0);
+            assert_int_equal(exchange(conn, 0, GATHER_US), 2);
+            pauses++;
+        }
+    }
+    assert_int_equal(pauses, 3);
+    loop_end();
+    (void)stop(state);
+}
+
 /* ---- stop ------------------------------------------------------------------------------------ */
 
 static void *stop_on_thread(void *rc)
@@ -760,6 +820,8 @@ int main(void)
         cmocka_unit_test(test_tls_refuses_repeated_key_exchanges),
         cmocka_unit_test(test_handshakes_take_turns_and_have_a_share),
         cmocka_unit_test(test_few_connections_of_an_address_get_a_full_send_queue),
+        cmocka_unit_test(test_a_stream_of_requests_is_read_at_intervals),
+        cmocka_unit_test(test_a_client_that_waits_for_responses_is_rarely_paused),
         cmocka_unit_test_teardown(test_stop_lets_requests_finish, stop),
         cmocka_unit_test_teardown(test_request_outlives_the_loops, stop)};
     (void)signal(SIGPIPE, SIG_IGN);

@@ -235,6 +235,12 @@ static int payload_charge(struct gsv_rpc *rpc, struct sti_err *err)
     return rpc->method->payload ? net_arena_check(&rpc->arena, 0, err) : STI_OK;
 }
 
+bool gsv_is_produce(const struct gsv_rpc *rpc)
+{
+    return rpc->method->handle == gsv_produce_handle ||
+           rpc->method->handle == gsv_produce_stream_handle;
+}
+
 void gsv_received(struct gsv_rpc *rpc, const struct sti_slice *slices, size_t count)
 {
     const struct gsv_method *method = rpc->method;

@@ -169,6 +169,8 @@ void gsv_begin(struct gsv *gsv, struct gsv_rpc *rpc, const struct h2_request *re
 void gsv_received(struct gsv_rpc *rpc, const struct sti_slice *slices, size_t count);
 /* The message of wire->send has been sent. */
 void gsv_sent(struct gsv_rpc *rpc);
+/* True for a call of Produce or ProduceStream. */
+bool gsv_is_produce(const struct gsv_rpc *rpc);
 /* The transport will end the call, because it has no memory for its messages. */
 void gsv_throttled(struct gsv_rpc *rpc, const struct sti_err *err);
 /* The event that wire->later requested. */

@@ -11,7 +11,7 @@
 
 struct conf {
     struct gsv_conf gsv; /* must be first */
-    int64_t stall_timeout_ms, loop_share_percent;
+    int64_t stall_timeout_ms, loop_share_percent, gather_us;
 };
 
 enum close_reason { TOO_MANY, TOO_MANY_OF_ADDRESS, EVICTED, ABUSE, STALLED, CLOSE_REASONS };
@@ -144,7 +144,11 @@ static void on_begin(void *ctx, struct h2_call *h2, const struct h2_request *req
 
 static void on_received(struct h2_call *h2, struct sti_slice *message)
 {
-    gsv_received(h2_call_user(h2), message, message == NULL ? 0 : 1);
+    struct gsv_rpc *rpc = h2_call_user(h2);
+    if (message != NULL && gsv_is_produce(rpc)) {
+        h2_call_count_request(h2);
+    }
+    gsv_received(rpc, message, message == NULL ? 0 : 1);
 }
 
 static void on_sent(struct h2_call *h2)
@@ -263,6 +267,7 @@ static void conf_fill(struct h2_conf *out, const struct conf *conf)
         .keepalive_ms = clamp_u32(gsv->keepalive_ms),
         .keepalive_timeout_ms = clamp_u32(gsv->keepalive_timeout_ms),
         .keepalive_min_interval_ms = clamp_u32(gsv->keepalive_min_interval_ms),
+        .net.gather_us = clamp_u32(conf->gather_us),
         .net.loop_share_percent = clamp_u32(conf->loop_share_percent),
         .net.idle_ms = clamp_u32(gsv->connection_idle_ms),
         .net.stall_ms = clamp_u32(conf->stall_timeout_ms),
@@ -348,6 +353,7 @@ static int start(void *self, struct sti_err *err)
 
 static const struct sti_option *const options[] = {
     GSV_OPTION_ROWS(struct gsv_conf),
+    OPTION_INT(struct conf, "gather_us", gather_us, "500", 0, 10000, "us", NET_GATHER_HELP),
     OPTION_INT(struct conf, "loop_share_percent", loop_share_percent, "40", 1, 100, "%",
                "Share of the time of a network thread that one client (a principal, or else an "
                "address) may use while other clients send requests. 100: no limit."),
@@ -355,7 +361,8 @@ static const struct sti_option *const options[] = {
                "A call ends if its request is incomplete, or its response is not read by the "
                "client, and nothing moves for this long. A new connection without a call is closed "
                "after the same time. 0: never."),
-    TLS_CLIENT_OPTION_ROWS(struct gsv_conf), NULL};
+    TLS_CLIENT_OPTION_ROWS(struct gsv_conf),
+    NULL};
 
 static const struct sti_lifecycle life = {.struct_size = sizeof life,
                                           .create = create,
