@@ -24,7 +24,7 @@ LAYOUT_VALUE(STI_FLUSH_ONROLL, 0);
 LAYOUT_VALUE(STI_FLUSH_INTERVAL, 1);
 LAYOUT_VALUE(STI_FLUSH_COMMIT, 2);
 LAYOUT_VALUE(STI_STORAGE_MAJOR, 0);
-LAYOUT_VALUE(STI_STORAGE_MINOR, 8);
+LAYOUT_VALUE(STI_STORAGE_MINOR, 9);
 LAYOUT_VALUE(STI_STORAGE_DURABLE, 1);
 LAYOUT_VALUE(STI_STORAGE_FILES, 2);
 LAYOUT_VALUE(STI_STORAGE_BLOBS, 4);
@@ -216,7 +216,7 @@ LAYOUT_FIELD(sti_metadata, remove, 88, 8);
 /* ---- replication.h */
 
 LAYOUT_VALUE(STI_REPLICATION_MAJOR, 0);
-LAYOUT_VALUE(STI_REPLICATION_MINOR, 6);
+LAYOUT_VALUE(STI_REPLICATION_MINOR, 7);
 LAYOUT_VALUE(STI_REPLICATION_MANY, 1);
 
 LAYOUT_SIZE(sti_replication_role, 96);
@@ -306,7 +306,7 @@ LAYOUT_FIELD(sti_replication_ops, set_log_start, 40, 8);
 LAYOUT_FIELD(sti_replication_ops, change_isr, 48, 8);
 LAYOUT_FIELD(sti_replication_ops, digest, 56, 8);
 
-LAYOUT_SIZE(sti_replication_open, 56);
+LAYOUT_SIZE(sti_replication_open, 64);
 LAYOUT_FIELD(sti_replication_open, struct_size, 0, 4);
 LAYOUT_FIELD(sti_replication_open, partition, 4, 4);
 LAYOUT_FIELD(sti_replication_open, topic, 8, 8);
@@ -314,6 +314,7 @@ LAYOUT_FIELD(sti_replication_open, topic_id, 16, 16);
 LAYOUT_FIELD(sti_replication_open, ops, 32, 8);
 LAYOUT_FIELD(sti_replication_open, ctx, 40, 8);
 LAYOUT_FIELD(sti_replication_open, role, 48, 8);
+LAYOUT_FIELD(sti_replication_open, owner, 56, 8);
 
 LAYOUT_SIZE(sti_replication_node, 32);
 LAYOUT_FIELD(sti_replication_node, struct_size, 0, 4);

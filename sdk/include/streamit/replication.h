@@ -61,7 +61,7 @@ extern "C" {
 
 #define STI_REPLICATION_ID    "streamit.replication"
 #define STI_REPLICATION_MAJOR 0
-#define STI_REPLICATION_MINOR 6
+#define STI_REPLICATION_MINOR 7
 
 #define STI_REPLICATION_MANY 0x1u /* can keep more than one replica */
 
@@ -228,6 +228,9 @@ struct sti_replication_open {
     const struct sti_replication_ops *ops; /* valid until close */
     void *ctx;
     const struct sti_replication_role *role; /* the initial role */
+    /* Since 0.7. A hash that is the same for all topics of one client. Where partitions compete,
+     * their owners should take turns. */
+    uint64_t owner;
 };
 
 /* A node of the cluster. */

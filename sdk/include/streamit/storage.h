@@ -86,7 +86,7 @@ extern "C" {
 
 #define STI_STORAGE_ID    "streamit.storage"
 #define STI_STORAGE_MAJOR 0
-#define STI_STORAGE_MINOR 8
+#define STI_STORAGE_MINOR 9
 
 #define STI_STORAGE_DURABLE 0x1u /* data survives a restart; needs `sync` */
 #define STI_STORAGE_FILES   0x2u /* slices carry file descriptors */
@@ -205,6 +205,9 @@ struct sti_append_batch {
  * is open and has the space. If the append needs a new segment, a sync, more space, an open, or a
  * lock that is held during one of these, it returns STI_E_WOULD_BLOCK and changes nothing. */
 #define STI_APPEND_NO_WAIT 0x1u
+/* Since 0.9. A hint: this log has no regular readers now, because it is a follower's. The engine
+ * need not cache its records. The hint holds until an append comes without it. */
+#define STI_APPEND_NO_READERS 0x2u
 
 /* An append of one or more batches, all or nothing. Caller's memory until `done`. */
 struct sti_storage_append {
@@ -220,7 +223,7 @@ struct sti_storage_append {
     void (*done)(struct sti_storage_append *op, int status, const struct sti_err *err);
     int64_t written_end;   /* out */
     uint64_t bytes_needed; /* out, with STI_E_DISK_FULL */
-    /* since 0.3; used only by engines with STI_STORAGE_NO_WAIT */
+    /* since 0.3; STI_APPEND_NO_WAIT is used only by engines with STI_STORAGE_NO_WAIT */
     uint32_t flags; /* STI_APPEND_* */
     uint32_t reserved;
 };
