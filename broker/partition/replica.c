@@ -13,6 +13,7 @@
 #include "broker/catalog/catalog.h"
 #include "broker/partition/internal.h"
 #include "lib/base/cursor.h"
+#include "lib/base/strand.h"
 
 /* Replicated batches are appended inline up to this multiple of inline_append_bytes_max. One
  * message carries several produce requests, and receiving it has already taken a similar time. */
@@ -618,7 +619,8 @@ int brk_replication_open(struct brk_partition *part, struct sti_err *err)
                                         .topic = part->topic,
                                         .ops = &ops,
                                         .ctx = part,
-                                        .role = &role};
+                                        .role = &role,
+                                        .owner = strand_owner(&part->strand)};
     struct sti_replication_partition *repl = NULL;
     memcpy(args.topic_id, part->topic_id, sizeof args.topic_id);
     int rc = brk_replication(broker)->open(broker->partitions->replication.self, &args, &repl, err);

@@ -7,10 +7,6 @@
  *
  *     changed --send--> requested --response--> busy (append or truncate) --> changed
  *
- * Small appends run on the thread that has received them, before the next fetch is sent. If topics
- * compete, only the first PROMPT_JOBS of a response do. The leader alternates between topics, so
- * each gets a part of these. The executor starts the rest, the backlog, while fetches go on.
- *
  * A failed call starts a new session, in which all partitions send their positions again.
  */
 #include <stdlib.h>
@@ -20,8 +16,6 @@
 
 enum {
     STREAMING_BYTES = 16 << 10, /* a response of this size is likely to be followed by another */
-    PROMPT_JOBS = 64,           /* their appends take well under a millisecond */
-    ALONE_JOBS = 16 * ISR_ROWS_MAX, /* after this many in a row, a topic has no competitor */
     RETRY_MIN_US = 5000,
     RETRY_MAX_US = 500000,
     RETRY_RESET_US = 1000000 /* the backoff is reset after this time without a retry */
@@ -36,8 +30,6 @@ struct isr_job {
     struct isr_fetcher *fetcher;
     struct isr_partition *part; /* holds a reference */
     uint32_t generation;        /* the partition's generation at the start */
-    struct list_node link;      /* fetcher->mu: in `backlog` */
-    bool postponed;             /* it went through the backlog */
     struct isr_row row;
     uint8_t *joined; /* the batch, if it has arrived in pieces; the only slice borrows it */
     uint32_t slice_count;
@@ -446,9 +438,7 @@ static void job_end(struct isr_job *job, bool failed)
     }
     struct isr_fetcher *next = part->fetcher;
     pthread_mutex_unlock(&part->mu);
-    if (!job->postponed || !atomic_load(&fetcher->backlog_posted)) { /* else backlog_run sends */
-        isr_fetcher_send(fetcher);
-    }
+    isr_fetcher_send(fetcher);
     if (next != NULL && next != fetcher) { /* the leader or the lane has changed */
         isr_fetcher_send(next);
     }
@@ -566,47 +556,6 @@ static void job_begin(struct isr_job *job)
     }
 }
 
-/* Start the jobs of the backlog, and then send their positions together. */
-static void backlog_run(struct sti_task *task)
-{
-    struct isr_fetcher *fetcher = STI_CONTAINER_OF(task, struct isr_fetcher, backlog_task);
-    struct list jobs = {0};
-    struct isr_job *job;
-    pthread_mutex_lock(&fetcher->mu);
-    list_move_all(&jobs, &fetcher->backlog);
-    pthread_mutex_unlock(&fetcher->mu);
-    while ((job = LIST_OBJECT(list_pop_front(&jobs), struct isr_job, link)) != NULL) {
-        job_begin(job);
-    }
-    pthread_mutex_lock(&fetcher->mu);
-    bool more = !list_is_empty(&fetcher->backlog);
-    atomic_store(&fetcher->backlog_posted, more);
-    if (more) {
-        isr_post(fetcher->node->isr, task);
-    }
-    pthread_mutex_unlock(&fetcher->mu);
-    isr_fetcher_send(fetcher);
-    isr_task_ended(fetcher->node->isr);
-}
-
-/* Start a job of a fetch response, or add it to the backlog. */
-static void job_submit(struct isr_job *job)
-{
-    struct isr_fetcher *fetcher = job->fetcher;
-    uint32_t topic = job->part->topic_hash;
-    fetcher->same_topic = topic == fetcher->last_topic ? fetcher->same_topic + 1 : 0;
-    fetcher->last_topic = topic;
-    job->postponed = ++fetcher->jobs > PROMPT_JOBS && fetcher->same_topic < ALONE_JOBS;
-    if (!job->postponed) {
-        job_begin(job);
-        return;
-    }
-    job->link = (struct list_node){0};
-    pthread_mutex_lock(&fetcher->mu);
-    list_push_back(&fetcher->backlog, &job->link);
-    pthread_mutex_unlock(&fetcher->mu);
-}
-
 /* What a follower does with a row. ROW_OFFSETS only reports high watermark and log start. */
 enum action { ROW_IGNORE, ROW_OFFSETS, ROW_REFUSED, ROW_CHANGE_LOG };
 
@@ -714,7 +663,7 @@ static void process_row(struct isr_fetcher *fetcher, uint64_t session, const str
         job->slice_count =
             (uint32_t)cursor_get_slices(records, row->bytes, true, job->slices, slices);
     }
-    job_submit(job);
+    job_begin(job);
 }
 
 /* Process all rows of a response. @return false if it is malformed */
@@ -759,11 +708,7 @@ static void call_done(struct sti_peer_call *op, int status, const struct sti_err
     (void)isr_fetcher_throttle(fetcher, bytes);
     if (call == &fetcher->records) {
         fetcher->streaming = bytes >= STREAMING_BYTES;
-        fetcher->jobs = 0;
         list_move_all(&fetcher->changed, &fetcher->after_fetch);
-    }
-    if (!list_is_empty(&fetcher->backlog) && !atomic_exchange(&fetcher->backlog_posted, true)) {
-        isr_post(fetcher->node->isr, &fetcher->backlog_task);
     }
     if (status == STI_E_INVALID_ARGUMENT) {
         atomic_store(&fetcher->old_leader, true);
@@ -794,7 +739,6 @@ void isr_fetcher_init(struct isr_fetcher *fetcher, struct isr_node *node)
     pthread_mutex_init(&fetcher->mu, NULL);
     fetcher->retry_us = RETRY_MIN_US;
     fetcher->send_task.run = send_run;
-    fetcher->backlog_task.run = backlog_run;
     fetcher->throttle_timer.task.run = throttle_run;
     fetcher->retry_timer.task.run = retry_run;
 }

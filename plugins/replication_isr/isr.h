@@ -22,7 +22,7 @@
 
 enum {
     ISR_LAG_TICKS = 8, /* lag checks in replica_lag_max_ms */
-    ISR_QUEUES = 256,  /* queues of a responder; the hash of a topic's ID selects one */
+    ISR_QUEUES = 256,  /* queues of a responder; the owner of a topic selects one */
     /* The bytes of a response that are not available for records. */
     ISR_HEADROOM = 4096 + ISR_ROWS_MAX * sizeof(struct isr_row)
 };
@@ -89,7 +89,7 @@ struct isr_partition {
     struct isr_partition *chain; /* isr->mu: the next partition in the hash bucket */
     struct list_node watch;      /* isr->mu: in isr->watched */
     uint8_t topic_id[16];
-    uint32_t topic_hash;
+    uint64_t owner;
     int32_t index;
 
     pthread_mutex_t mu;
@@ -174,19 +174,13 @@ struct isr_fetcher {
     uint64_t session;
     struct list members, changed, retry, after_fetch;
     struct isr_call records, state;
-    struct list backlog;        /* jobs that backlog_task starts */
-    atomic_bool backlog_posted; /* backlog_task is posted or runs; changed under `mu` */
-    /* Only the thread that has set `processing` uses the next three. */
-    uint32_t jobs;       /* the jobs of the current response */
-    uint32_t last_topic; /* the topic_hash of the last job */
-    uint64_t same_topic; /* the jobs of that topic since the last one of another topic */
-    struct sti_task send_task, backlog_task;
+    struct sti_task send_task;
     struct sti_timer throttle_timer, retry_timer;
     bool throttle_armed, retry_armed;
     uint64_t retry_us, retried_us;
 };
 
-/* The replicas of one topic, or of a few, that have urgent updates for a follower. */
+/* The replicas of one owner, or of a few, that have urgent updates for a follower. */
 struct isr_queue {
     struct list replicas;
     struct list_node turn; /* in `updates` of the responder, unless `replicas` is empty */
@@ -203,6 +197,8 @@ struct isr_responder {
     struct list watermarks;            /* replicas whose updates are not urgent */
     struct sti_peer_incoming *waiting; /* the parked fetch, answered by deadline_us */
     uint64_t deadline_us;
+    _Atomic uint64_t sent_us; /* the time of the last response; 0: none yet */
+    uint64_t round_trip_us;   /* the session's shortest time from a response to the next fetch */
     bool responding, posted, armed;
     bool offloaded;                      /* `task` must continue the current response */
     struct isr_responder *deferred_next; /* the chain in struct isr_deferred */

@@ -2,8 +2,11 @@
  *
  * A fetch is parked until there are records for the follower, at most for fetch_wait_ms. Replicas
  * with pending updates are queued, so an idle partition costs nothing. An entry in `updates` causes
- * a response; an entry in `watermarks` is only added to the next one. Topics take turns in
- * `updates`, so a partition does not wait for the backlog of a topic with many partitions.
+ * a response; an entry in `watermarks` is only added to the next one.
+ *
+ * The owners of topics take turns in `updates`. A new record must still wait until the follower has
+ * appended the previous response. So while owners compete, a response has only as many rows as can
+ * be handled in one round trip. Fewer would leave both nodes waiting for the network.
  *
  * A responder builds one response at a time. It takes replicas from the queues, reads the log for
  * those that want records, and adds their rows until the response is full. A read may complete
@@ -20,16 +23,17 @@
 
 enum {
     INLINE_ROWS_MAX = 16,
-    /* A response with several topics ends when it has this many rows, and has taken this long. */
-    MIXED_ROWS = 64,
-    MIXED_US = 1000
+    ROW_US = 10,              /* about the time to read and append a small batch */
+    COMPETITION_US = 10000000 /* owners compete for this long after two of them had records */
 };
 
 struct isr_response {
     struct isr_responder *responder;
     bool is_inline; /* the current thread must not block */
-    bool is_mixed;  /* it has rows of several topics */
     uint64_t begun_us;
+    uint64_t turn_rows; /* the limit for rows while owners compete */
+    /* These two outlive a response: the owner of the last records, and the end of competition. */
+    uint64_t owner, compete_until_us;
     struct sti_peer_incoming *incoming;
     struct isr_replica *replica; /* the replica that is being read; holds its partition */
     struct sti_replica_read read;
@@ -53,7 +57,7 @@ static void response_send(struct isr_response *resp);
 
 static struct isr_queue *queue_of(struct isr_responder *responder, const struct isr_replica *r)
 {
-    return &responder->queues[r->part->topic_hash % ISR_QUEUES];
+    return &responder->queues[r->part->owner % ISR_QUEUES];
 }
 
 /* Remove a replica from its list, if it is in one. @locks responder->mu held */
@@ -150,18 +154,27 @@ static struct isr_row *row_add(struct isr_response *resp, const struct isr_parti
     STI_ASSERT(resp->head.count < ISR_ROWS_MAX);
     struct isr_row *row = &resp->rows[resp->head.count++];
     row_init(row, part->topic_id, part->index, part->leader_epoch, request_id, status);
-    resp->is_mixed =
-        resp->is_mixed || memcmp(row->topic_id, resp->rows[0].topic_id, sizeof row->topic_id) != 0;
     row->high_watermark = part->high_watermark;
     row->log_start = part->log_start;
     return row;
 }
 
-static bool is_full(const struct isr_response *resp)
+/* True if the read for `r` must wait for the next response. Validations do not take turns, because
+ * a failover waits for all of them. */
+static bool is_full(const struct isr_response *resp, const struct isr_replica *r)
 {
     return resp->bytes >= resp->fetch_bytes || resp->slice_count + 1 >= STI_PEER_SLICE_MAX ||
-           (resp->is_mixed && resp->head.count >= MIXED_ROWS &&
-            sti_now_us(resp->responder->node->isr->host) > resp->begun_us + MIXED_US);
+           (resp->begun_us < resp->compete_until_us && resp->head.count >= resp->turn_rows &&
+            !r->validate);
+}
+
+/* Note that the response has records of `owner`. */
+static void note_owner(struct isr_response *resp, uint64_t owner)
+{
+    if (resp->owner != 0 && resp->owner != owner) {
+        resp->compete_until_us = resp->begun_us + COMPETITION_US;
+    }
+    resp->owner = owner;
 }
 
 static void read_done(struct sti_replica_read *op, int status, const struct sti_err *err)
@@ -220,7 +233,7 @@ static bool response_next_read(struct isr_response *resp)
             part->leads && r->responder == resp->responder && r->session == resp->session;
         bool wants =
             current && r->wants_records && (r->validate || r->written_end < part->written_end);
-        bool full = wants && is_full(resp);
+        bool full = wants && is_full(resp, r);
         if (full) {
             isr_queue_update(r, ISR_FIRST, NULL);
         } else if (wants) {
@@ -302,7 +315,10 @@ static bool response_add_read(struct isr_response *resp, struct isr_replica *r,
     }
     row->log_start = MAX(row->log_start, resp->read.log_start);
     row->bytes = (uint32_t)bytes;
-    resp->slice_count += bytes > 0 ? read->slice_count : 0;
+    if (bytes > 0) {
+        resp->slice_count += read->slice_count;
+        note_owner(resp, r->part->owner);
+    }
     resp->bytes += bytes;
     return true;
 }
@@ -341,6 +357,7 @@ static void response_send(struct isr_response *resp)
     struct isr *isr = responder->node->isr;
     resp->slices[0] = sti_slice_borrow(&resp->head, sizeof resp->head +
                                                         resp->head.count * sizeof(struct isr_row));
+    atomic_store(&responder->sent_us, sti_now_us(isr->host));
     isr->peer->respond(resp->incoming, STI_OK, NULL, resp->slices, resp->slice_count + 1);
     for (uint32_t i = 1; i <= resp->slice_count; i++) {
         sti_slice_release(&resp->slices[i]);
@@ -423,7 +440,7 @@ static void response_begin(struct isr_responder *responder, bool due, bool is_in
         resp->bytes_max = atomic_load(&responder->node->response_bytes_max);
         resp->fetch_bytes = MIN((uint64_t)responder->node->isr->conf->fetch_bytes, resp->bytes_max);
         resp->is_inline = is_inline;
-        resp->is_mixed = false;
+        resp->turn_rows = MAX(responder->round_trip_us / ROW_US, INLINE_ROWS_MAX);
         resp->begun_us = sti_now_us(responder->node->isr->host);
         responder->waiting = NULL;
         responder->responding = true;
@@ -508,6 +525,7 @@ static int session_find(struct isr_responder *responder, const struct isr_head *
         *left = responder->waiting;
         responder->waiting = NULL;
         responder->number = head->session;
+        responder->round_trip_us = UINT64_MAX;
         responder->incarnation = head->incarnation;
         (void)atomic_fetch_add(&responder->session, 1);
     }
@@ -546,8 +564,12 @@ static void fetch_park(struct isr_responder *responder, uint64_t session,
     bool current = session == atomic_load(&responder->session) && responder->waiting == NULL &&
                    !atomic_load(&isr->stopping);
     if (current) {
+        uint64_t now_us = sti_now_us(isr->host), sent_us = atomic_load(&responder->sent_us);
+        if (sent_us != 0) {
+            responder->round_trip_us = MIN(responder->round_trip_us, now_us - sent_us);
+        }
         responder->waiting = incoming;
-        responder->deadline_us = sti_now_us(isr->host) + (uint64_t)isr->conf->fetch_wait_ms * 1000u;
+        responder->deadline_us = now_us + (uint64_t)isr->conf->fetch_wait_ms * 1000u;
         if (!responder->armed) {
             responder->armed = true;
             isr_arm(isr, &responder->timer, responder->deadline_us);
@@ -651,7 +673,7 @@ void isr_handle_request(void *ctx, struct sti_peer_incoming *incoming)
 
 bool isr_responder_init(struct isr_responder *responder, struct isr_node *node)
 {
-    responder->response = malloc(sizeof *responder->response);
+    responder->response = calloc(1, sizeof *responder->response);
     if (responder->response == NULL) {
         return false;
     }

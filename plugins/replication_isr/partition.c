@@ -9,7 +9,6 @@
 #include <string.h>
 
 #include "isr.h"
-#include "lib/base/hash.h"
 #include "lib/base/siphash.h"
 
 enum { TABLE_MIN = 64 };
@@ -147,7 +146,8 @@ int isr_open(void *self, const struct sti_replication_open *args,
         part->leader_epoch = part->partition_epoch = -1;
         part->generation = part->early_generation = args->role->generation - 1;
         memcpy(part->topic_id, args->topic_id, sizeof part->topic_id);
-        part->topic_hash = hash32_bytes(HASH32_INIT, part->topic_id, sizeof part->topic_id);
+        part->owner =
+            args->struct_size > offsetof(struct sti_replication_open, owner) ? args->owner : 0;
         memcpy(part->topic, args->topic, topic_len);
         atomic_init(&part->refs, 1);
         pthread_mutex_init(&part->mu, NULL);

@@ -94,7 +94,7 @@ static void produce_wide(struct world *w, int count)
     }
 }
 
-/* Reading or appending the records of one topic takes 100 ms. Another topic waits for few of them,
+/* Reading or appending the records of one owner takes 100 ms. Another owner waits for few of them,
  * both if its record is in the same response and if it comes later. */
 static void check_turns(long read_us, long append_us)
 {
@@ -102,19 +102,21 @@ static void check_turns(long read_us, long append_us)
     struct world *w = start_with((struct world_conf){
         .partitions = WIDE + 1, .second_topic = WIDE, .read_us = read_us, .append_us = append_us});
     world_run(w, SECOND);
+    assert_int_equal(world_produce(w, 0, WIDE, 1), 1); /* a competitor is remembered */
+    world_run(w, SECOND);
     produce_wide(w, WIDE);
-    for (int round = 1; round <= 3; round++) {
+    for (int round = 2; round <= 4; round++) {
         assert_int_equal(world_produce(w, 0, WIDE, 1), round);
         world_run(w, 20 * MS);
         assert_int_equal(committed(w, WIDE), round);
     }
     assert_int_equal(committed(w, WIDE - 3), 0);
-    world_run(w, 100 * MS); /* no position waits for the end of a parked fetch */
+    world_run(w, 400 * MS); /* no position waits for the end of a parked fetch */
     assert_int_equal(committed(w, WIDE - 3), 1);
     finish(w);
 }
 
-static void test_topics_take_turns(void **state)
+static void test_owners_take_turns(void **state)
 {
     (void)state;
     check_turns(100, 0);
@@ -122,20 +124,17 @@ static void test_topics_take_turns(void **state)
 }
 
 /* Without a competitor, a follower appends a whole response before it sends the next message. */
-static void test_one_topic_takes_no_turns(void **state)
+static void test_one_owner_takes_no_turns(void **state)
 {
     (void)state;
     enum { WIDE = 3000 };
     struct world *w = start_with((struct world_conf){.partitions = WIDE, .append_us = 100});
-    for (int round = 0; round < 18; round++) { /* until ALONE_JOBS is reached */
-        produce_wide(w, WIDE);
-        world_run(w, 200 * MS);
-    }
+    world_run(w, SECOND);
     produce_wide(w, WIDE);
     world_run(w, 20 * MS);
     uint64_t before = world_messages(w);
     world_run(w, 50 * MS);
-    assert_int_equal(committed(w, 3 * 32), 18);
+    assert_int_equal(committed(w, 3 * 32), 0);
     assert_true(world_messages(w) - before <= 8); /* the idle fetches of the other leaders */
     finish(w);
 }
@@ -577,8 +576,8 @@ int main(void)
         cmocka_unit_test(test_records_flow),
         cmocka_unit_test(test_durable_ends),
         cmocka_unit_test(test_small_answers),
-        cmocka_unit_test(test_topics_take_turns),
-        cmocka_unit_test(test_one_topic_takes_no_turns),
+        cmocka_unit_test(test_owners_take_turns),
+        cmocka_unit_test(test_one_owner_takes_no_turns),
         cmocka_unit_test(test_idle_costs_nothing),
         cmocka_unit_test(test_a_follower_lags),
         cmocka_unit_test(test_too_few_replicas),
