@@ -163,6 +163,7 @@ class Limits(unittest.TestCase):
         os.unlink(self.file)
         self.assertEqual(measure.raw("raw_write", self.folder, 3 * MIB)["bytes"], 3 * MIB)
         self.assertEqual(measure.raw("raw_write", self.folder, 5 * MIB, 2 * MIB)["bytes"], 5 * MIB)
+        self.assertEqual(measure.raw("raw_replicas", self.folder, 5 * MIB, "leader")["bytes"], 6 * MIB)
         sync = measure.raw("raw_disk", "sync", self.folder, 20, 1024)
         self.assertGreaterEqual(sync["write_sync_p50_us"], sync["sync_p50_us"])
         self.assertEqual(measure.raw("raw_paced", "commit", self.folder, 20000, 100)["ack_us"]["count"], 100)

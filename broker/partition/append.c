@@ -175,6 +175,13 @@ static void skip_batch(struct brk_partition *part, struct brk_batch *batch, int 
     }
 }
 
+/* Consumers read from the leader. On a follower, only compaction reads whole segments. */
+static uint32_t append_hints(const struct brk_partition *part)
+{
+    bool unread = part->append.batches->replicated && !atomic_load(&part->config.keyed);
+    return unread && sti_storage_of(&part->storage)->iface.minor >= 9 ? STI_APPEND_NO_READERS : 0;
+}
+
 /* Assign offsets to the batches of the append, and remove duplicates and refused batches.
  * @return STI_OK; STI_E_NO_MEMORY, STI_E_WOULD_BLOCK: nothing was assigned
  * @thread strand */
@@ -187,8 +194,10 @@ static int append_assign_offsets(struct brk_partition *part, struct sti_err *err
     struct brk_batch **at = &part->append.batches;
     part->append.bytes = 0;
     part->append.started_us = sti_now_us(part->broker->host);
-    part->append.op = (struct sti_storage_append){
-        .struct_size = sizeof part->append.op, .batches = entries, .done = append_done};
+    part->append.op = (struct sti_storage_append){.struct_size = sizeof part->append.op,
+                                                  .batches = entries,
+                                                  .done = append_done,
+                                                  .flags = append_hints(part)};
     if (part->append.count > BRK_APPEND_FEW) {
         entries = malloc(part->append.count * sizeof(*entries));
         if (entries == NULL) {
@@ -241,7 +250,7 @@ static void append_start(struct brk_partition *part)
     }
     int rc = part->append.assigned ? STI_OK : append_assign_offsets(part, &err);
     part->append.assigned = false;
-    part->append.op.flags = 0;
+    part->append.op.flags &= ~STI_APPEND_NO_WAIT;
     if (part->append.batches == NULL) {
         append_finish(part, false);
         return;
@@ -490,7 +499,7 @@ void brk_inline_run(struct sti_task *task)
         append_finish(part, false);
         return;
     }
-    part->append.op.flags = STI_APPEND_NO_WAIT;
+    part->append.op.flags |= STI_APPEND_NO_WAIT;
     part->append.waits = thread_waits();
     int rc = check_disk(part, &err);
     if (rc == STI_OK) {

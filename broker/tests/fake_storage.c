@@ -385,6 +385,7 @@ static int fake_append(struct sti_storage_partition *part, struct sti_storage_ap
         nanosleep(&wait, NULL);
         pthread_mutex_lock(&fs->mu);
     }
+    fs->append_flags = op->flags;
     if ((op->flags & STI_APPEND_NO_WAIT) != 0) {
         fs->appends_no_wait++;
         if (fs->would_block_appends || fs->hold_appends) {

@@ -78,6 +78,7 @@ struct fake_storage {
     /* what happened, @locks mu */
     unsigned appends, appends_no_wait, appends_held, batches_max, reads, reads_no_wait, reads_held,
         violations;
+    uint32_t append_flags; /* of the last append */
     unsigned opens_begun, opens_cancelled, configures_begun;
     char opened[32][16]; /* the first opens that began: topics */
     unsigned headers;    /* headers that were visited */

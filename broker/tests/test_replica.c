@@ -261,6 +261,24 @@ static void test_small_copies_are_appended_here(void **state)
     same(fix);
 }
 
+static bool appended_without_readers(struct fixture *fix)
+{
+    pthread_mutex_lock(&fix->fs->mu);
+    bool hint = (fix->fs->append_flags & STI_APPEND_NO_READERS) != 0;
+    pthread_mutex_unlock(&fix->fs->mu);
+    return hint;
+}
+
+static void test_only_a_follower_has_no_readers(void **state)
+{
+    struct fixture *fix = *state;
+    elect(fix, 0);
+    fix_produce(fix, "t", 0, 1);
+    assert_false(appended_without_readers(fix));
+    assert_int_equal(replicate(fix, 0), 0);
+    assert_true(appended_without_readers(fix));
+}
+
 /* The leader has compacted its log: one batch stands for what this log ends with and for what would
  * follow. */
 static void test_a_gap_across_the_end(void **state)
@@ -704,6 +722,7 @@ int main(void)
         TEST(a_follower_copies),
         TEST(appends_are_repeated),
         TEST(small_copies_are_appended_here),
+        TEST(only_a_follower_has_no_readers),
         TEST(a_gap_across_the_end),
         TEST(failed_appends),
         TEST(logs_part),

@@ -13,10 +13,15 @@
  * Syncing a whole segment at once would keep the disk and the journal so busy that appends to the
  * next segment would wait. Small logs are exempt.
  *
+ * A log without readers (STI_APPEND_NO_READERS) drops a closed segment from the page cache once it
+ * is synced, so that the next writes reuse its pages (decision 0085). The active segment stays
+ * cached, because recovery and a new leader read it.
+ *
  * A failed sync poisons the partition and is never retried, because Linux may have dropped the
  * pages and forgotten the error. The recovery point follows the synced end by whole segments.
  */
 #include <errno.h>
+#include <fcntl.h>
 #include <stdlib.h>
 #include <string.h>
 #include <unistd.h>
@@ -173,8 +178,13 @@ static int sync_segment(struct sti_storage_partition *part, const struct target 
     atomic_store(&file->dirty, false); /* a concurrent append sets it again */
     pthread_mutex_lock(&part->mu);
     uint64_t cut = part->segs[smm_segment_find(part, target->base_offset)]->cut;
+    bool drops = target->closed && atomic_load(&part->no_readers) &&
+                 part->settings.flush_policy != STI_FLUSH_COMMIT; /* writers wait for that sync */
     pthread_mutex_unlock(&part->mu);
     rc = sync_fd(part, file->log_fd);
+    if (rc == 0 && drops) {
+        (void)posix_fadvise(file->log_fd, 0, 0, POSIX_FADV_DONTNEED);
+    }
     smm_file_unref(file);
     if (rc != 0) {
         return sti_err_set(err, STI_E_IO, "%s: sync of segment %020lld failed: %s", part->name,

@@ -590,6 +590,7 @@ static int append_locked(struct sti_storage_partition *part, struct sti_storage_
         return rc;
     }
     record_boot(part);
+    atomic_store(&part->no_readers, (op->flags & STI_APPEND_NO_READERS) != 0);
     rc = write_runs(part, op, &first, &more, err);
     bool intact = true;
     if (rc == STI_OK) {

@@ -239,7 +239,8 @@ struct sti_storage_partition {
     struct smm_cursor cursors[SMM_CURSORS];
     uint32_t cursor_next;
     _Atomic bool poisoned, damaged;
-    _Atomic bool opened; /* smm_open has finished: other threads may use the segments */
+    _Atomic bool no_readers; /* the last append had STI_APPEND_NO_READERS */
+    _Atomic bool opened;     /* smm_open has finished: other threads may use the segments */
     bool dir_dirty;
     bool staged;          /* a staged log: closing it deletes its folder */
     int64_t start_marker; /* (w) the offset of the .start file; -1: none */

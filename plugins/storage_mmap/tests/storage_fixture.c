@@ -213,7 +213,8 @@ int fx_append_epoch(struct fixture *fx, struct sti_storage_partition *part, int6
     struct append_call call = {.op = {.struct_size = sizeof call.op,
                                       .batch_count = batches,
                                       .batches = ptrs,
-                                      .done = appended}};
+                                      .done = appended,
+                                      .flags = fx->append_flags}};
     assert_non_null(bytes);
     assert_non_null(rows);
     assert_non_null(ptrs);

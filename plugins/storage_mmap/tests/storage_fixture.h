@@ -30,6 +30,7 @@ struct fixture {
     char damage_msg[248]; /* message of the last event `damaged` */
     struct sti_storage_events events;
     struct sti_storage_settings settings;
+    uint32_t append_flags;
 };
 
 /* Prepare an instance in a new folder. fx_option may change its options before fx_start. */

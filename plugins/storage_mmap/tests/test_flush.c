@@ -554,6 +554,31 @@ static void test_background_syncs_leave_a_thread_free(void **state)
     }
 }
 
+static atomic_uint cache_drops;
+
+/* Replaces the function of libc: what is really cached depends on the machine. */
+int posix_fadvise(int fd, off_t offset, off_t len, int advise)
+{
+    (void)fd;
+    cache_drops += advise == POSIX_FADV_DONTNEED && offset == 0 && len == 0 ? 1u : 0u;
+    return 0;
+}
+
+static void test_only_closed_segments_without_readers_leave_the_cache(void **state)
+{
+    (void)state;
+    static const struct {
+        uint32_t flags, batches, drops;
+    } steps[] = {{STI_APPEND_NO_READERS, 1, 0}, {STI_APPEND_NO_READERS, 16, 1}, {0, 16, 0}};
+    for (size_t i = 0; i < sizeof steps / sizeof *steps; i++) {
+        cache_drops = 0;
+        fx.append_flags = steps[i].flags;
+        append(part->written_end, steps[i].batches); /* a segment holds 16 */
+        assert_int_equal(fx_sync(&fx, part, NULL), STI_OK);
+        assert_int_equal(cache_drops, steps[i].drops);
+    }
+}
+
 #define CASE(f, s) cmocka_unit_test_setup_teardown(f, s, teardown)
 int main(void)
 {
@@ -572,6 +597,7 @@ int main(void)
         CASE(test_no_job_beside_the_writers_sync, setup),
         CASE(test_what_cannot_be_removed_is_not_forgotten, setup),
         CASE(test_a_sync_changes_no_age, setup),
+        CASE(test_only_closed_segments_without_readers_leave_the_cache, setup),
         CASE(test_background_syncs_leave_a_thread_free, setup),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);

@@ -1,0 +1,226 @@
+/* raw_replicas.c -- measures the limit of replication: three processes each store every byte.
+ *
+ *     raw_replicas FOLDER BYTES keep|leader|drop|direct|discard
+ *
+ *     {"bytes":N,"seconds":S,"mb_per_s":N,"cpu_s_per_gb":N}
+ *
+ * The main process sends blocks of 1 MiB to three nodes in turn, over loopback TCP. A node writes a
+ * block to a file, and sends it to the other two nodes, which write it too. There are no headers,
+ * checksums, indexes or acknowledgements. The time ends with the last write. `cpu_s_per_gb` is the
+ * CPU time of the nodes for each GB and replica.
+ *
+ *     keep      a second thread syncs each file while it grows, as with flush.policy=onroll
+ *     leader    the same, but followers drop synced pages from the page cache, which reuses them
+ *     drop      leaders drop them too
+ *     direct    O_DIRECT writes, which need no page cache
+ *     discard   nothing is written
+ */
+#include <fcntl.h>
+#include <netinet/in.h>
+#include <pthread.h>
+#include <stdatomic.h>
+#include <sys/socket.h>
+#include <sys/wait.h>
+#include <unistd.h>
+
+#include "raw.h"
+
+enum { NODES = 3, BLOCK = 1 << 20, PAGE = 4096, SYNC_BYTES = 4 << 20, SYNC_POLL_US = 2000 };
+enum { TIMEOUT_S = 120 }; /* ends the processes that wait for a failed one */
+enum mode { KEEP, LEADER, DROP, DIRECT, DISCARD, MODES };
+
+static const char usage[] = "raw_replicas FOLDER BYTES keep|leader|drop|direct|discard";
+static const char *const mode_names[MODES] = {"keep", "leader", "drop", "direct", "discard"};
+
+/* The ends of a TCP connection. */
+struct connection {
+    int in, out;
+};
+
+/* One replica of the blocks of one leader. */
+struct replica {
+    enum mode mode;
+    int file, from;
+    int followers[NODES - 1], follower_count;
+    uint64_t bytes; /* the length of the file at the end */
+    _Atomic uint64_t written;
+};
+
+struct run {
+    const char *folder;
+    enum mode mode;
+    uint64_t leader_bytes;
+    struct connection to[NODES][NODES]; /* [node][leader]; from the producer if they are equal */
+    struct connection results; /* each node sends its CPU seconds when it has written all */
+};
+
+static struct connection connection_open(void)
+{
+    struct sockaddr_in address = {.sin_family = AF_INET, .sin_addr.s_addr = htonl(INADDR_LOOPBACK)};
+    struct sockaddr *any = (struct sockaddr *)&address;
+    socklen_t len = sizeof address;
+    int listener = socket(AF_INET, SOCK_STREAM, 0);
+    struct connection c = {.out = socket(AF_INET, SOCK_STREAM, 0)};
+    if (listener < 0 || c.out < 0 || bind(listener, any, len) != 0 || listen(listener, 1) != 0 ||
+        getsockname(listener, any, &len) != 0 || connect(c.out, any, len) != 0 ||
+        (c.in = accept(listener, NULL, NULL)) < 0) {
+        raw_die("connect");
+    }
+    (void)close(listener);
+    return c;
+}
+
+static void send_all(int fd, const void *data, size_t len)
+{
+    if (send(fd, data, len, 0) != (ssize_t)len) {
+        raw_die("send");
+    }
+}
+
+static void receive_all(int fd, void *data, size_t len)
+{
+    if (recv(fd, data, len, MSG_WAITALL) != (ssize_t)len) {
+        raw_die("recv");
+    }
+}
+
+static void *write_main(void *arg)
+{
+    struct replica *r = arg;
+    uint8_t *block = aligned_alloc(PAGE, BLOCK);
+    if (block == NULL) {
+        raw_die("memory");
+    }
+    for (uint64_t pos = 0; pos < r->bytes; pos += BLOCK) {
+        receive_all(r->from, block, BLOCK);
+        if (r->mode != DISCARD && pwrite(r->file, block, BLOCK, (off_t)pos) != BLOCK) {
+            raw_die("pwrite");
+        }
+        atomic_store(&r->written, pos + BLOCK);
+        for (int i = 0; i < r->follower_count; i++) {
+            send_all(r->followers[i], block, BLOCK);
+        }
+    }
+    free(block);
+    return NULL;
+}
+
+static void *sync_main(void *arg)
+{
+    struct replica *r = arg;
+    uint64_t synced = 0, written;
+    while ((written = atomic_load(&r->written)) < r->bytes) {
+        if (written - synced < SYNC_BYTES || r->mode > DROP) {
+            (void)usleep(SYNC_POLL_US);
+            continue;
+        }
+        if (fdatasync(r->file) != 0) {
+            raw_die("fdatasync");
+        }
+        if (r->mode == DROP || (r->mode == LEADER && r->follower_count == 0)) {
+            (void)posix_fadvise(r->file, 0, (off_t)written, POSIX_FADV_DONTNEED);
+        }
+        synced = written;
+    }
+    return NULL;
+}
+
+static pthread_t thread_start(void *(*run)(void *), void *arg)
+{
+    pthread_t thread;
+    errno = pthread_create(&thread, NULL, run, arg);
+    if (errno != 0) {
+        raw_die("thread");
+    }
+    return thread;
+}
+
+static void replica_open(struct replica *r, const struct run *run, int node, int leader)
+{
+    int flags = O_TMPFILE | O_WRONLY | (run->mode == DIRECT ? O_DIRECT : 0);
+    *r = (struct replica){.mode = run->mode,
+                          .file = open(run->folder, flags, 0600),
+                          .from = run->to[node][leader].in,
+                          .bytes = run->leader_bytes};
+    if (r->file < 0) {
+        raw_die(run->folder);
+    }
+    (void)fallocate(r->file, FALLOC_FL_KEEP_SIZE, 0, (off_t)r->bytes);
+    for (int other = 0; other < NODES && node == leader; other++) {
+        if (other != node) {
+            r->followers[r->follower_count++] = run->to[other][leader].out;
+        }
+    }
+}
+
+static _Noreturn void node_main(const struct run *run, int node)
+{
+    struct replica replicas[NODES];
+    pthread_t writers[NODES];
+    struct timespec cpu;
+    (void)alarm(TIMEOUT_S);
+    for (int leader = 0; leader < NODES; leader++) {
+        replica_open(&replicas[leader], run, node, leader);
+        writers[leader] = thread_start(write_main, &replicas[leader]);
+        (void)pthread_detach(thread_start(sync_main, &replicas[leader]));
+    }
+    for (int leader = 0; leader < NODES; leader++) {
+        (void)pthread_join(writers[leader], NULL);
+    }
+    (void)clock_gettime(CLOCK_PROCESS_CPUTIME_ID, &cpu);
+    double cpu_s = (double)cpu.tv_sec + (double)cpu.tv_nsec / 1e9;
+    send_all(run->results.out, &cpu_s, sizeof cpu_s);
+    _exit(EXIT_SUCCESS);
+}
+
+static void nodes_start(struct run *run)
+{
+    run->results = connection_open();
+    for (int i = 0; i < NODES * NODES; i++) {
+        run->to[i / NODES][i % NODES] = connection_open();
+    }
+    for (int node = 0; node < NODES; node++) {
+        pid_t pid = fork();
+        if (pid < 0) {
+            raw_die("fork");
+        }
+        if (pid == 0) {
+            node_main(run, node);
+        }
+    }
+}
+
+int main(int argc, char **argv)
+{
+    if (argc != 4) {
+        raw_usage(usage);
+    }
+    struct run run = {.folder = argv[1]};
+    while (run.mode < MODES && strcmp(argv[3], mode_names[run.mode]) != 0) {
+        run.mode++;
+    }
+    if (run.mode == MODES) {
+        raw_usage(usage);
+    }
+    uint64_t rounds = raw_number(argv[2], UINT64_C(1) << 40, usage) / BLOCK / NODES + 1;
+    run.leader_bytes = rounds * BLOCK;
+    nodes_start(&run);
+    (void)alarm(TIMEOUT_S);
+    uint8_t *block = raw_buffer(BLOCK);
+    double begin = raw_now_s(), cpu_s = 0;
+    for (uint64_t i = 0; i < rounds * NODES; i++) {
+        send_all(run.to[i % NODES][i % NODES].out, block, BLOCK);
+    }
+    for (int node = 0; node < NODES; node++) {
+        double node_s;
+        receive_all(run.results.in, &node_s, sizeof node_s);
+        cpu_s += node_s;
+    }
+    double seconds = raw_now_s() - begin, bytes = (double)(run.leader_bytes * NODES);
+    while (wait(NULL) > 0) {
+    }
+    free(block);
+    (void)printf("{\"bytes\":%.0f,\"seconds\":%.6f,\"mb_per_s\":%.1f,\"cpu_s_per_gb\":%.3f}\n",
+                 bytes, seconds, bytes / seconds / 1e6, cpu_s / (bytes * NODES / 1e9));
+    return EXIT_SUCCESS;
+}
