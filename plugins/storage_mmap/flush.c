@@ -35,15 +35,42 @@ enum {
     RETRY_US = 100000             /* delay after a lack of descriptors or memory */
 };
 
+/* Acknowledgements wait for the syncs of the policy `commit`, so these have their own queue.
+ * @locks part->mu held */
+static struct turns *sync_queue(const struct sti_storage_partition *part)
+{
+    return part->settings.flush_policy == STI_FLUSH_COMMIT ? &part->store->awaited
+                                                           : &part->store->turns;
+}
+
+/* After a change to `commit`, replace a job that waits in the background with an idle one.
+ * @locks part->mu held */
+static void leave_background(struct sti_storage_partition *part)
+{
+    struct smm_job *old = part->sync_job;
+    int expected = SMM_JOB_POSTED;
+    if (old == NULL || sync_queue(part) != &part->store->awaited ||
+        atomic_load(&old->state) != SMM_JOB_POSTED || old->queue == &part->store->awaited) {
+        return;
+    }
+    struct smm_job *job = smm_job_new(part->store, part, smm_flush_run);
+    if (job != NULL && atomic_compare_exchange_strong(&old->state, &expected, SMM_JOB_ABANDONED)) {
+        part->sync_job = job;
+    } else {
+        free(job);
+    }
+}
+
 /* Raise the sync target, and post the job if it has work. @locks part->mu held */
 static void request_locked(struct sti_storage_partition *part, int64_t until)
 {
     STI_ASSERT_LOCKED(&part->mu);
     STI_ASSERT(part->synced_end <= part->written_end);
     part->sync_target = MAX(part->sync_target, MIN(until, part->written_end));
+    leave_background(part);
     if ((part->sync_target > part->synced_end || part->waiters != NULL) && !part->sync_paused &&
         part->sync_job != NULL && atomic_load(&part->sync_job->state) == SMM_JOB_IDLE) {
-        smm_job_post(part->sync_job);
+        smm_job_post(part->sync_job, sync_queue(part));
     }
 }
 
@@ -442,7 +469,7 @@ static void run_rounds(struct sti_storage_partition *part, int rounds_max)
             break;
         }
         if (round == rounds_max) {
-            smm_job_post(job);
+            smm_job_post(job, sync_queue(part));
             break;
         }
         int64_t until = part->sync_target;

@@ -142,6 +142,7 @@ static int create(const struct sti_host *host, const void *conf, void **self, st
     pthread_mutex_init(&store->table_mu, NULL);
     pthread_mutex_init(&store->files_mu, NULL);
     turns_init(&store->turns, host, turns_max(), TURNS_MAX);
+    turns_init(&store->awaited, host, turns_max() / 2, TURNS_MAX);
     *self = store;
     return STI_OK;
 }
@@ -172,6 +173,7 @@ static void destroy(void *self)
     struct smm_store *store = self;
     sti_work_free(store->work);
     turns_fini(&store->turns);
+    turns_fini(&store->awaited);
     pthread_mutex_destroy(&store->files_mu);
     pthread_mutex_destroy(&store->table_mu);
     free(store);

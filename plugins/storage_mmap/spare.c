@@ -160,7 +160,7 @@ static void mark_fast(struct sti_storage_partition *part, uint32_t step, uint64_
         spare->until_us = now_us + MIN((uint64_t)FILL_US, idle_us);
         if (atomic_load(&spare->job->state) == SMM_JOB_IDLE ||
             (atomic_load(&spare->bytes) == 0 && smm_job_cancel(spare->job))) {
-            smm_job_post(spare->job);
+            smm_job_post(spare->job, &part->store->turns);
         }
     }
     pthread_mutex_unlock(&part->mu);

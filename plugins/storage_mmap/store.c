@@ -46,9 +46,10 @@ static void job_on_turn(struct sti_task *task)
 {
     struct smm_job *job = STI_CONTAINER_OF(task, struct smm_job, turn.task);
     struct smm_store *store = job->store;
+    struct turns *queue = job->queue;
     uint64_t owner = job->turn.owner;
     job_run(job);
-    turns_leave(&store->turns, owner);
+    turns_leave(queue, owner);
     sti_work_end(store->work);
 }
 
@@ -67,13 +68,14 @@ struct smm_job *smm_job_new(struct smm_store *store, struct sti_storage_partitio
     return job;
 }
 
-void smm_job_post(struct smm_job *job)
+void smm_job_post(struct smm_job *job, struct turns *queue)
 {
     STI_ASSERT(job->state == SMM_JOB_IDLE || job->state == SMM_JOB_RUNNING);
     sti_work_begin(job->store->work);
     atomic_store(&job->state, SMM_JOB_POSTED);
     job->turn.owner = hash64_bytes(HASH64_INIT, job->part->topic_id, sizeof job->part->topic_id);
-    turns_enter(&job->store->turns, &job->turn);
+    job->queue = queue;
+    turns_enter(queue, &job->turn);
 }
 
 void smm_job_arm(struct smm_job *job, uint64_t due_us)

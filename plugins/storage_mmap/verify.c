@@ -220,7 +220,7 @@ void smm_verify_schedule(struct sti_storage_partition *part, int64_t base_offset
         part->verify_serial = serial;
         part->verify_pos = pos;
         part->verify_us = now;
-        smm_job_post(part->verify_job);
+        smm_job_post(part->verify_job, &part->store->turns);
     }
     pthread_mutex_unlock(&part->mu);
 }

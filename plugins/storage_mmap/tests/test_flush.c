@@ -579,6 +579,25 @@ static void test_only_closed_segments_without_readers_leave_the_cache(void **sta
     }
 }
 
+static void test_a_commit_does_not_wait_for_background_syncs(void **state)
+{
+    (void)state;
+    struct turns *background = &part->store->turns;
+    pthread_mutex_lock(&background->mu);
+    background->owners[background->running++] = 0; /* takes the only place */
+    background->max = 1;
+    pthread_mutex_unlock(&background->mu);
+    append(0, 1);
+    smm_flush_request(part, 1);
+    pthread_mutex_lock(&part->mu);
+    part->settings.flush_policy = STI_FLUSH_COMMIT;
+    pthread_mutex_unlock(&part->mu);
+    append(1, 1);
+    assert_int_equal(fx_sync(&fx, part, NULL), STI_OK);
+    assert_int_equal(check_truth(), 2);
+    turns_leave(background, 0);
+}
+
 #define CASE(f, s) cmocka_unit_test_setup_teardown(f, s, teardown)
 int main(void)
 {
@@ -599,6 +618,7 @@ int main(void)
         CASE(test_a_sync_changes_no_age, setup),
         CASE(test_only_closed_segments_without_readers_leave_the_cache, setup),
         CASE(test_background_syncs_leave_a_thread_free, setup),
+        CASE(test_a_commit_does_not_wait_for_background_syncs, setup),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
