@@ -53,6 +53,15 @@ static inline void brk_stall_progress(struct brk_partition *part)
     }
 }
 
+/* Note that a sync has completed, so the disk of the partition does not hang. */
+static inline void brk_stall_synced(struct brk_partition *part)
+{
+    atomic_store(&part->broker->partitions->progressed, true);
+    if (part->disk != NULL) {
+        (void)atomic_fetch_add(&part->disk->syncs, 1);
+    }
+}
+
 /* Wake the fetches that are parked at a partition. @locks none */
 static inline void brk_wake_fetches(struct brk_partition *part, enum brk_wake reason)
 {

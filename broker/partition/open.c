@@ -103,6 +103,7 @@ static void on_synced(void *ctx, int64_t synced_end)
     struct brk_partition *part = ctx;
     bool moved = false;
     pthread_mutex_lock(&part->mu);
+    brk_stall_synced(part);
     uint32_t generation;
     do {
         struct sti_storage_state state = {.struct_size = sizeof state, .synced_end = synced_end};
@@ -314,6 +315,7 @@ static void load_offsets(struct brk_partition *part, struct sti_storage_partitio
         high = state->written_end;
     }
     part->store = store;
+    brk_stall_progress(part); /* appends may wait behind many opens */
     atomic_store(&part->offsets.log_start, state->log_start);
     atomic_store(&part->offsets.written_end, state->written_end);
     if (state->synced_end > atomic_load(&part->offsets.synced_end)) {

@@ -170,7 +170,7 @@ struct brk_partitions {
     struct brk_refusals refusals;
     struct ledger producer_bytes;         /* the memory of remembered producers: producer_state.h */
     _Atomic uint64_t checks_without_read; /* runs of stall.c since a follower last read */
-    _Atomic bool progressed; /* a strand has ended work on the disk since stall.c last ran */
+    _Atomic bool progressed;              /* some work on a disk has ended since stall.c last ran */
     _Atomic uint32_t offline;
     pthread_mutex_t offline_mu;
     struct list offline_list; /* starts with the earliest failure. @locks offline_mu */
@@ -406,6 +406,7 @@ struct brk_partition {
         uint8_t append, sync; /* an append has not ended, or a sync has not advanced */
         uint8_t alone;        /* this leader needs its followers, and none has fetched */
         int64_t synced_end;   /* at the last check */
+        uint32_t disk_syncs;  /* disk->syncs at the last check */
         uint64_t alone_index; /* the index of the cluster state when the ISR became too small */
     } stall;
 

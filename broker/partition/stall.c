@@ -2,7 +2,8 @@
  *
  * A hung disk. An append has not ended, or a sync that acknowledgements wait for has not advanced.
  * An append that waits for a thread does not count while other partitions make progress: its owner
- * has a backlog. This file only counts hung partitions; cluster/watchdog.c gets the node fenced.
+ * has a backlog. Nor does a sync count while its storage instance completes other syncs. This file
+ * only counts hung partitions; cluster/watchdog.c gets the node fenced.
  *
  * A leader without followers. The ISR is too small to acknowledge records. Enough other replicas
  * are up, but none of them fetches, so they probably cannot reach this node. The leader then hands
@@ -58,6 +59,11 @@ static bool is_hung(struct brk_partition *part, const struct check *check)
     bool syncs = awaited && atomic_load(&part->config.durable) &&
                  synced_end == part->stall.synced_end &&
                  synced_end < atomic_load(&part->offsets.written_end);
+    uint32_t disk_syncs = part->disk == NULL ? 0 : atomic_load(&part->disk->syncs);
+    if (disk_syncs != part->stall.disk_syncs) {
+        part->stall.sync = 0;
+    }
+    part->stall.disk_syncs = disk_syncs;
     part->stall.synced_end = synced_end;
     part->stall.append = count_if(online && appends, part->stall.append);
     part->stall.sync = count_if(online && syncs, part->stall.sync);

@@ -3,6 +3,7 @@
 #include <string.h>
 #include <time.h>
 
+#include "broker/partition/internal.h"
 #include "fixture.h"
 
 /* Two batches a segment, looked at every ten milliseconds. */
@@ -491,6 +492,29 @@ static void test_an_append_without_a_thread_hangs_only_if_all_do(void **state)
     brk_partition_unref(part);
 }
 
+static void test_a_sync_hangs_only_if_its_disk_completes_no_other(void **state)
+{
+    struct fixture *fix = *state;
+    struct brk_partition *part = filled_partition(fix);
+    uint32_t with_progress = 0, without = 0;
+    pthread_mutex_lock(&part->mu);
+    atomic_store(&part->config.durable, true);
+    atomic_store(&part->offsets.synced_end, 0);
+    part->stall.synced_end = 0;
+    part->stall.sync = 1; /* a request has waited for the sync */
+    pthread_mutex_unlock(&part->mu);
+    for (int i = 0; i < BACKLOG; i++) {
+        brk_stall_synced(part);
+        with_progress += brk_stall_check(fix->self, false).hung;
+    }
+    for (int i = 0; i < BACKLOG; i++) {
+        without += brk_stall_check(fix->self, false).hung;
+    }
+    assert_int_equal(with_progress, 0);
+    assert_true(without > 0);
+    brk_partition_unref(part);
+}
+
 #define TEST(name) cmocka_unit_test_setup_teardown(test_##name, setup_retention, fix_teardown)
 
 int main(void)
@@ -509,6 +533,7 @@ int main(void)
         TEST(delete_records),
         TEST(deletions_take_turns),
         TEST(an_append_behind_deletions_does_not_hang),
+        TEST(a_sync_hangs_only_if_its_disk_completes_no_other),
         TEST(an_append_without_a_thread_hangs_only_if_all_do),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
