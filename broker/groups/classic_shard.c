@@ -275,14 +275,14 @@ static struct grp_topic *read_topic(struct broker *broker, struct grp_group *gro
 
 /* Note the subscription and the partitions of a member. Both are in Kafka's consumer protocol, whose
  * versions all begin alike. Malformed bytes are no error: they only matter to the members.
- * @return the work, in steps */
-static uint64_t note_member(struct broker *broker, struct grp_group *group,
-                            struct grp_member *member, const struct cat_image *image)
+ * The member pays for its subscription, and the client that has sent the assignments for those. */
+static void note_member(struct broker *broker, struct grp_group *group, struct grp_member *member,
+                        const struct cat_image *image)
 {
     const struct sti_classic_entry *metadata =
         grp_classic_metadata(member, group->classic->protocol);
     struct sti_request request = grp_member_request(member);
-    uint64_t steps = member->classic->assignment_len;
+    uint64_t steps = 0;
     struct cursor in = metadata == NULL ? cursor_of_bytes(NULL, 0)
                                         : cursor_of_bytes(metadata->data, metadata->len);
     (void)cursor_get16(&in);
@@ -292,6 +292,8 @@ static uint64_t note_member(struct broker *broker, struct grp_group *group,
             topic->subscribed = true;
         }
     }
+    grp_charge_matching(broker, &member->charge, steps);
+    steps = member->classic->assignment_len;
     if (group->classic->leader != NULL) { /* it has written the assignment */
         request = grp_member_request(group->classic->leader);
     }
@@ -306,7 +308,7 @@ static uint64_t note_member(struct broker *broker, struct grp_group *group,
             }
         }
     }
-    return steps;
+    grp_charge_matching(broker, &group->classic->charge, steps);
 }
 
 bool grp_classic_refresh(struct grp_shard *shard, struct grp_group *group,
@@ -332,9 +334,7 @@ bool grp_classic_refresh(struct grp_shard *shard, struct grp_group *group,
         }
     }
     for (uint32_t i = 0; consumes && i < group->member_count; i++) {
-        struct grp_member *member = group->members[i];
-        grp_charge_matching(shard->broker, member,
-                            note_member(shard->broker, group, member, image));
+        note_member(shard->broker, group, group->members[i], image);
     }
     classic->parsed_index = image->index + 1;
     group->stale = false;

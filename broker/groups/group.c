@@ -512,6 +512,22 @@ static void release_revoked(struct grp_group *group, const struct grp_member *me
     }
 }
 
+/* True if the member still reports a partition that was revoked up to `epoch`. */
+static bool keeps_revoked(const struct grp_group *group, const struct grp_member *member,
+                          int32_t epoch)
+{
+    for (uint32_t t = 0; t < group->topic_count; t++) {
+        for (int32_t i = 0; i < group->topics[t]->count; i++) {
+            const struct grp_partition *p = &group->topics[t]->partitions[i];
+            if (p->assignee == member && p->revoke_epoch != 0 && p->revoke_epoch <= epoch &&
+                p->reported) {
+                return true;
+            }
+        }
+    }
+    return false;
+}
+
 /* Give a member a new id, and the client ID and host of the caller. */
 static int rename_member(struct grp_group *group, struct grp_member *member,
                          const struct sti_group_poll *call, const char *id, struct sti_err *err)
@@ -611,7 +627,9 @@ int grp_poll(struct grp_group *group, const struct sti_group_poll *call,
     }
     if (member->revoking > 0) {
         mark_reported(group, call, true);
-        release_revoked(group, member, call->member_epoch);
+        if (!member->in_debt || !keeps_revoked(group, member, call->member_epoch)) {
+            release_revoked(group, member, call->member_epoch);
+        }
         mark_reported(group, call, false);
     }
     read_statuses_update(group, member, call);

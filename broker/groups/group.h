@@ -70,7 +70,8 @@ struct grp_member {
     int32_t join_epoch;     /* the epoch that stores its ids, owner and subscription */
     int32_t release_epoch;  /* the epoch that stores its timeouts and released partitions */
     uint32_t revoking;      /* number of partitions that the member must release */
-    uint32_t unreadable;    /* number of its partitions with a `read_status` */
+    bool in_debt;        /* it may only release all revoked partitions at once: see grp_run_poll */
+    uint32_t unreadable; /* number of its partitions with a `read_status` */
     uint32_t session_ms, rebalance_ms;
     struct grp_subscription *subscription;
     struct grp_classic_member *classic; /* in a classic group, in the place of `subscription` */

@@ -245,8 +245,9 @@ static int view_run(struct beat *beat, struct grp_times times, const char *new_i
     if (releases) {
         mark_owned(beat, true);
     }
-    rc = grp_poll(beat->group, &beat->view, &times,
-                  call->member_id[0] == '\0' ? new_id : call->member_id, payer, &beat->member, err);
+    rc = grp_run_poll(beat->shard->broker, beat->group, &beat->view, &times,
+                      call->member_id[0] == '\0' ? new_id : call->member_id, payer, &beat->member,
+                      err);
     if (releases) {
         mark_owned(beat, false);
     }

@@ -175,7 +175,7 @@ static int poll_apply(struct grp_shard *shard, struct grp_group *group, struct s
     }
     int rc = grp_admit_poll(shard, group, call, false, payer, err);
     if (rc == STI_OK) {
-        rc = grp_poll(group, call, times, id, payer, &member, err);
+        rc = grp_run_poll(shard->broker, group, call, times, id, payer, &member, err);
     }
     if (rc == STI_OK) {
         poll_wait(shard, group, member, call, times->now_us);

@@ -18,6 +18,7 @@
 enum {
     LATE_US = 500000, /* a timer that is this late indicates a pause of the process */
     VISIT_US = 2,     /* the pause after a tick, for each group and member that it has visited */
+    REST_FACTOR = 3,  /* the pause is also at least this many times as long as the tick */
     DAY_MS = 86400000,
     /* The work of matching, in steps of a pattern: to visit a topic, and to find one by name. */
     VISIT_STEPS = 8,
@@ -183,7 +184,7 @@ static int find_regex_matches(struct grp_shard *shard, struct grp_group *group,
             rc = add_match(group, member, cat, err);
         }
     }
-    grp_charge_matching(shard->broker, member, steps + grp_regex_steps(regex));
+    grp_charge_matching(shard->broker, &member->charge, steps + grp_regex_steps(regex));
     grp_regex_free(regex);
     return rc;
 }
@@ -225,7 +226,7 @@ static int find_matches(struct grp_shard *shard, struct grp_group *group,
             rc = add_match(group, member, cat, err);
         }
     }
-    grp_charge_matching(shard->broker, member, steps + patterns.steps);
+    grp_charge_matching(shard->broker, &member->charge, steps + patterns.steps);
     return rc == STI_OK && has_regex ? find_regex_matches(shard, group, member, image, err) : rc;
 }
 
@@ -600,6 +601,7 @@ static void tick(struct grp_shard *shard)
     shard->image_index = image->index;
     cat_unref(image);
     bool expires = now >= shard->expire_us;
+    bool retries = now >= shard->moving_us;
     uint64_t visited = 0;
     GRP_FOR_EACH (group, &shard->groups) {
         visited += 1u + group->member_count;
@@ -610,18 +612,23 @@ static void tick(struct grp_shard *shard)
                                  ? grp_classic_tick(shard, group, now, grace, not_serving)
                                  : check_timeouts(shard, group, now, grace, not_serving);
         due = MIN(due, group_due);
-        if (changed || group->stale || group->moving > 0) {
+        if (changed || group->stale || (group->moving > 0 && retries)) {
             grp_refresh(shard, group);
             grp_mark_dirty(shard, group);
+        } else if (group->moving > 0) {
+            due = MIN(due, shard->moving_us);
         }
     }
+    shard->moving_us = retries ? now + GRP_RETRY_US : shard->moving_us;
     if (expires) {
         shard->expire_us = now + GRP_TICK_US / 2;
         expire(shard);
     }
-    shard->rest_us = now + MIN(visited * VISIT_US, (uint64_t)GRP_RETRY_US);
     grp_lag_refresh(shard, now);
     grp_flush(shard);
+    uint64_t end = sti_now_us(shard->broker->host);
+    shard->rest_us = end + MAX(MIN(visited * VISIT_US, (uint64_t)GRP_RETRY_US),
+                               MIN((end - now) * REST_FACTOR, (uint64_t)GRP_TICK_US / 2));
     if (shard->groups.count > 0) {
         grp_shard_schedule(shard, due);
     }
@@ -638,7 +645,9 @@ static void timer_run(struct sti_task *task)
     if (shard->state == GRP_LOADING && shard->load_end < 0) {
         grp_load(shard);
     }
-    if (shard->state == GRP_SERVING) {
+    if (shard->state == GRP_SERVING && sti_now_us(shard->broker->host) < shard->rest_us) {
+        grp_shard_schedule(shard, shard->rest_us); /* the timer was armed during the last tick */
+    } else if (shard->state == GRP_SERVING) {
         shard->on_executor = true;
         tick(shard);
         shard->on_executor = false;

@@ -100,6 +100,7 @@ struct grp_shard {
     uint64_t timer_us; /* due time of the timer until its task runs, else GRP_NEVER */
     uint64_t tick_due_us;
     uint64_t rest_us;   /* no tick begins before this time */
+    uint64_t moving_us; /* no tick refreshes a group before this time only because it is moving */
     uint64_t expire_us; /* time of the next search for expired groups and lost permissions */
     enum grp_shard_state state;
     bool draining, ending;
@@ -177,6 +178,11 @@ int grp_admit_group(struct grp_shard *shard, const char *name, struct ledger_acc
  * @return STI_OK, STI_E_RESOURCE_EXHAUSTED, STI_E_THROTTLED */
 int grp_admit_poll(struct grp_shard *shard, struct grp_group *group, struct sti_group_poll *call,
                    bool rewrites, struct ledger_account *payer, struct sti_err *err);
+/* grp_poll for an admitted poll. A member that releases only a part of its revoked partitions pays
+ * for the write. While it is far over its quota, it can only release all of them at once. */
+int grp_run_poll(struct broker *broker, struct grp_group *group, const struct sti_group_poll *call,
+                 const struct grp_times *times, const char *new_id, struct ledger_account *payer,
+                 struct grp_member **out, struct sti_err *err);
 /* Check the limits for the JOIN of a classic member, which is NULL if it is new.
  * @return STI_OK, STI_E_RESOURCE_EXHAUSTED, STI_E_THROTTLED */
 int grp_admit_join(struct broker *broker, struct grp_group *group, const struct grp_member *member,
@@ -190,8 +196,8 @@ int grp_admit_assignments(struct broker *broker, struct grp_group *group,
 /* True if the owner of a member has time left to match its subscription. Logs it if not. */
 bool grp_may_match(struct broker *broker, const struct grp_group *group,
                    const struct grp_member *member);
-/* Charge the work of matching to the owner of a member. */
-void grp_charge_matching(struct broker *broker, const struct grp_member *member, uint64_t steps);
+/* Charge the work of matching to the owner of `payer`. */
+void grp_charge_matching(struct broker *broker, const struct grp_charge *payer, uint64_t steps);
 /* True if the group is server-driven, and its assignment can take a millisecond or more. */
 bool grp_is_large(const struct grp_group *group);
 /* True if a server-driven group may get a new assignment now. A large one needs time, and one that

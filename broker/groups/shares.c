@@ -5,7 +5,8 @@
  * Writes count against the produce quota. A join or a changed subscription pays for its own record
  * at once, and for the records of the following rebalance as they are written. Heartbeats, leaving
  * and deleting are never refused, so a client over its quota can keep or free what it has.
- * But the assignment that follows a departure waits while nobody can pay for it.
+ * But the assignment that follows a departure waits while nobody can pay for it, and so does the
+ * release of a part of the revoked partitions.
  */
 #include "broker/groups/shard.h"
 
@@ -329,6 +330,23 @@ int grp_admit_poll(struct grp_shard *shard, struct grp_group *group, struct sti_
     return rc;
 }
 
+int grp_run_poll(struct broker *broker, struct grp_group *group, const struct sti_group_poll *call,
+                 const struct grp_times *times, const char *new_id, struct ledger_account *payer,
+                 struct grp_member **out, struct sti_err *err)
+{
+    struct grp_member *member = grp_find_caller(group, call);
+    uint32_t revoking = member == NULL ? 0 : member->revoking;
+    struct quota_refusal refusal;
+    if (revoking > 0) {
+        member->in_debt = is_in_debt(broker, call->request, &refusal);
+    }
+    int rc = grp_poll(group, call, times, new_id, payer, out, err);
+    if (rc == STI_OK && (*out)->revoking > 0 && (*out)->revoking < revoking) {
+        grp_set_cause(group, call->request);
+    }
+    return rc;
+}
+
 /* ---- classic groups ------------------------------------------------------------------------- */
 
 /* Check that the one record of a classic group can hold `len` more bytes besides its members. */
@@ -429,9 +447,9 @@ bool grp_may_match(struct broker *broker, const struct grp_group *group,
     return time_wait_ms(broker, group->name, grp_owner(&member->charge)) == 0;
 }
 
-void grp_charge_matching(struct broker *broker, const struct grp_member *member, uint64_t steps)
+void grp_charge_matching(struct broker *broker, const struct grp_charge *payer, uint64_t steps)
 {
-    charge_steps(broker, grp_owner(&member->charge), steps);
+    charge_steps(broker, grp_owner(payer), steps);
 }
 
 static uint64_t thread_cpu_us(void)

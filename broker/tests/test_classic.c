@@ -323,6 +323,30 @@ static void the_sync_after_a_departure_needs_quota(void **state)
     }
 }
 
+static void the_leader_pays_for_reading_the_assignments(void **state)
+{
+    enum { LEN = 100000 };
+    static const uint8_t large[LEN];
+    struct fixture *fix = *state;
+    struct member a, b;
+    fix->conf.groups.match_steps_per_client_per_s = LEN / 10;
+    fix_restart(fix);
+    member_init(&a, "");
+    member_init(&b, "");
+    b.request.principal = "User:b";
+    assert_int_equal(call(fix, &a, STI_CLASSIC_JOIN), STI_E_WOULD_BLOCK);
+    assert_int_equal(call(fix, &b, STI_CLASSIC_JOIN), STI_E_WOULD_BLOCK);
+    virtual_host_run(vh, SECOND_US / 2);
+    memcpy(a.sent_id, a.id, sizeof a.id);
+    a.entry = (struct sti_classic_entry){
+        .struct_size = sizeof a.entry, .len = LEN, .data = large, .name = b.id};
+    a.call.operation = STI_CLASSIC_SYNC;
+    assert_int_equal(fix->vt->group_classic(fix->self, &a.call, NULL), STI_OK);
+    virtual_host_run(vh, TICK_US);
+    assert_int_equal(call(fix, &b, STI_CLASSIC_JOIN), STI_OK);
+    assert_int_equal(call(fix, &a, STI_CLASSIC_JOIN), STI_E_THROTTLED);
+}
+
 static void count_warning(void *arg, int32_t node_id, const char *event)
 {
     (void)node_id;
@@ -367,6 +391,7 @@ int main(void)
         TEST(an_empty_group_changes_its_kind_and_keeps_its_offsets),
         TEST(members_and_unused_ids_count_against_the_share),
         TEST(the_sync_after_a_departure_needs_quota),
+        TEST(the_leader_pays_for_reading_the_assignments),
         TEST(members_of_another_protocol_type_keep_their_offsets),
         TEST_FIRST_LEVEL(a_zero_byte_in_metadata_needs_the_feature_level),
         TEST_FIRST_LEVEL(classic_groups_need_the_feature_level)};

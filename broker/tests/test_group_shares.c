@@ -262,6 +262,75 @@ static void the_assignment_after_a_departure_needs_quota(void **state)
     reader_await(fix, &r[1], 1);
 }
 
+/* Make the group "g", in which r[0] of eve must release 4 of its 8 partitions to r[1] of bob. */
+static void begin_revocation(struct fixture *fix, struct reader r[2])
+{
+    assert_int_equal(fix_create(fix, "t", 8, NULL, NULL), STI_OK);
+    assert_int_equal(join_as(fix, &r[0], &eve, "g", "t"), STI_OK);
+    reader_await(fix, &r[0], 8);
+    assert_int_equal(join_as(fix, &r[1], &bob, "g", "t"), STI_OK);
+    reader_await(fix, &r[0], 4);
+    assert_int_equal(group_g(fix)->moving, 4);
+}
+
+/* Poll as a member that still has `count` of its revoked partitions. @return the moving ones */
+static uint32_t poll_keeping(struct fixture *fix, struct reader *r, uint32_t count)
+{
+    const struct grp_topic *topic = group_g(fix)->topics[0];
+    r->call.owned_count = 0;
+    for (int32_t i = 0; i < topic->count && r->call.owned_count < count; i++) {
+        if (topic->partitions[i].revoke_epoch != 0) {
+            uint32_t at = r->call.owned_count++;
+            r->rows[at] = (struct sti_group_row){
+                .struct_size = sizeof r->rows[at], .topic = "t", .partition = i};
+            r->row_ptrs[at] = &r->rows[at];
+        }
+    }
+    assert_int_equal(reader_poll(fix, r), STI_OK);
+    return group_g(fix)->moving;
+}
+
+static void a_release_in_parts_needs_quota(void **state)
+{
+    static const struct quota_rule rule = {.principal = "User:eve", .rate = {1000}};
+    static const void *const rules[] = {&rule};
+    struct fixture *fix = *state;
+    struct reader r[2];
+    fix->conf.limits.quota.rules = (struct sti_option_rows){.rows = rules, .count = 1};
+    fix_restart(fix);
+    const struct broker *broker = fix->self;
+    begin_revocation(fix, r);
+    assert_int_equal(poll_keeping(fix, &r[0], 3), 3);
+    assert_string_equal(group_g(fix)->cause, eve.principal);
+    quota_charge(&broker->limits->quota, &eve, QUOTA_PRODUCE_BYTES, 30000,
+                 sti_now_us(broker->host));
+    assert_int_equal(poll_keeping(fix, &r[0], 2), 3);
+    assert_int_equal(poll_keeping(fix, &r[0], 0), 0);
+}
+
+static void frequent_ticks_do_not_refresh_a_waiting_group(void **state)
+{
+    enum { POLLS = 10 };
+    struct fixture *fix = *state;
+    struct reader r[2], other;
+    int refreshes = 0;
+    begin_revocation(fix, r);
+    assert_int_equal(join_as(fix, &other, &eve, "c", "t"), STI_OK);
+    reader_await(fix, &other, 8);
+    struct grp_topic *topic = group_g(fix)->topics[0];
+    struct sti_request hurried = eve;
+    other.call.request = &hurried;
+    for (int i = 0; i < POLLS; i++) {
+        hurried.deadline_us = sti_now_us(&fix->host) + 2 * (uint64_t)RETRY_US; /* causes a tick */
+        topic->ready = false; /* a refresh sets it */
+        assert_int_equal(reader_poll(fix, &other), STI_OK);
+        refreshes += topic->ready;
+    }
+    assert_true(refreshes < POLLS / 2);
+    virtual_host_run(vh, TICK_US);
+    assert_true(topic->ready);
+}
+
 static void the_assignment_of_a_large_group_needs_time(void **state)
 {
     enum { PARTITIONS = 70000 };
@@ -588,6 +657,8 @@ int main(void)
         TEST(one_client_cannot_use_up_the_groups_or_members),
         TEST(the_assignment_after_a_departure_needs_quota),
         TEST(the_assignment_of_a_large_group_needs_time),
+        TEST(a_release_in_parts_needs_quota),
+        TEST(frequent_ticks_do_not_refresh_a_waiting_group),
         TEST(a_join_writes_what_has_changed_and_counts_against_the_quota),
         TEST(a_join_without_room_for_its_topics_does_not_change_the_group),
         TEST(a_throttled_member_keeps_its_session),
