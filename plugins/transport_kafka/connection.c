@@ -50,6 +50,14 @@ void kfk_conn_fail(struct kfk_conn *conn, enum kfk_close why, const char *reason
     net_schedule_flush(&conn->base);
 }
 
+void kfk_conn_log_drop(const struct kfk_conn *conn, const char *reason)
+{
+    sti_log(conn->listener->host, STI_LOG_WARN, "produce_dropped",
+            "a Produce request was dropped at the end of its connection: with acks=0 its records "
+            "are lost",
+            STI_F_STR("peer", conn->base.peer), STI_F_STR("reason", reason));
+}
+
 /* ---- pauses ---------------------------------------------------------------------------------- */
 
 static bool has_complete_frame(const struct kfk_conn *conn)
@@ -396,6 +404,11 @@ static void on_closed(struct net_conn *base)
         return;
     }
     net_waiter_cancel(&conn->waiter);
+    bool produces = conn->holder != NULL && (conn->holder->api->flags & KFK_API_OVERLAPS) != 0;
+    if (has_complete_frame(conn) ? kfk_frame_overlaps(conn->frame)
+                                 : produces && conn->rest != NULL) {
+        kfk_conn_log_drop(conn, "it had not begun when the connection closed");
+    }
     if (conn->frame != NULL) {
         net_buffer_free(conn->frame);
     }

@@ -67,6 +67,8 @@ void kfk_request_begin(struct kfk_conn *conn, struct net_buffer *frame);
 bool kfk_request_is_waiting(const struct kfk_request *request);
 /* The connection drains or has closed: make the request end soon. */
 void kfk_request_cancel(struct kfk_request *request);
+/* Log that a Produce request of a connection that ends may not be stored. */
+void kfk_conn_log_drop(const struct kfk_conn *conn, const char *reason);
 /* Free a request that has ended and is not in the queue. */
 void kfk_request_free(struct kfk_request *request);
 

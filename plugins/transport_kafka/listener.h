@@ -59,6 +59,8 @@ struct kfk_metrics {
 };
 
 /* A handler may read the fields up to `advertised_port`. They are constant while the loops run. */
+enum { KFK_ORPHAN_SLOTS = 64 };
+
 struct kfk_listener {
     const struct sti_host *host;
     const struct kfk_conf *conf;
@@ -72,9 +74,10 @@ struct kfk_listener {
     uint64_t connection_base; /* keeps sti_request.connection apart from other listeners */
     struct tls *tls;
     struct net *net;
-    uint8_t *read_areas;   /* KFK_READ_BYTES for each loop */
-    struct sti_work *work; /* the connections that are open or have requests left */
-    struct turns turns;    /* for kfk_offload */
+    uint8_t *read_areas;                   /* KFK_READ_BYTES for each loop */
+    struct sti_work *work;                 /* the connections that are open or have requests left */
+    struct turns turns;                    /* for kfk_offload */
+    atomic_uint orphans[KFK_ORPHAN_SLOTS]; /* requests of closed connections, by client hash */
     struct net_shares shares;
     struct ledger memory;
     char memory_options[2][NET_OPTION_NAME_SIZE];

@@ -26,12 +26,14 @@ enum {
     PART_BYTES_MIN = 4 << 20,
     ARENA_BYTES_MAX = 256 << 20,
     UNUSED_BYTES_MAX = 16 << 10, /* of a reservation, that an unsent response may keep */
+    ORPHANS_MAX = 256,           /* of one client */
     RETRY_MS_MIN = 5,
     RETRY_MS_MAX = 500,
     THROTTLED_MS = 100 /* if the broker gives no time */
 };
 
 static const char no_memory[] = "out of memory";
+static const char closing[] = "the connection is closing";
 static const char too_large[] =
     "a request and its response need more than 256 MiB, or a quarter of memory_bytes_max";
 
@@ -61,6 +63,11 @@ static uint64_t arena_bytes_max(const struct kfk_request *request)
 
 /* ---- the end of a request -------------------------------------------------------------------- */
 
+static atomic_uint *orphans_of(const struct kfk_request *request)
+{
+    return &request->listener->orphans[ledger_owner_key(&request->context) % KFK_ORPHAN_SLOTS];
+}
+
 static void release_frame(struct kfk_request *request)
 {
     if (request->frame != NULL) {
@@ -76,6 +83,9 @@ static void destroy(struct kfk_request *request)
     struct kfk_conn *conn = request->conn;
     if (request->release != NULL) {
         request->release(request);
+    }
+    if (request->orphaned) {
+        (void)atomic_fetch_sub(orphans_of(request), 1);
     }
     if (request->share.client != NULL) {
         net_share_close(&request->share);
@@ -125,6 +135,10 @@ static void finish(struct kfk_request *request)
     conn->unsent_bytes += request->out_bytes;
     sti_metric_add(metrics_of(request)->sent_bytes, request->out_bytes);
     sti_histogram_record(metrics_of(request)->duration_us, now_us - request->context.received_us);
+    if (overlaps(request) && (conn->base.closed || conn->ending) &&
+        (request->step != NULL || request->close_reason != NULL)) {
+        kfk_conn_log_drop(conn, request->close_reason != NULL ? request->close_reason : closing);
+    }
     if (conn->base.closed) {
         kfk_request_free(request);
         return;
@@ -176,6 +190,9 @@ static void post(struct kfk_request *request)
     request->task.run = on_posted;
     net_conn_ref(base);
     if (!net_post(base, &request->task)) {
+        if (request->orphaned && request->step != NULL) {
+            kfk_conn_log_drop(request->conn, "the node is stopping");
+        }
         destroy(request);
     }
     net_conn_unref(base);
@@ -265,9 +282,10 @@ static bool run_step(struct kfk_request *request)
 static void advance(struct kfk_request *request)
 {
     struct kfk_conn *conn = request->conn;
-    for (unsigned steps = 0; request->step != NULL && !conn->base.closed; steps++) {
+    for (unsigned steps = 0; request->step != NULL && (!conn->base.closed || request->orphaned);
+         steps++) {
         conn->holder = conn->holder == NULL ? request : conn->holder;
-        if (steps == STEPS_PER_TURN || !net_conn_may_step(&conn->base)) {
+        if (steps == STEPS_PER_TURN || (!request->orphaned && !net_conn_may_step(&conn->base))) {
             yield(request);
         } else if (!defer(request) && run_step(request)) {
             continue;
@@ -286,6 +304,18 @@ bool kfk_request_is_waiting(const struct kfk_request *request)
     return !overlaps(request) && (request->cancel != NULL || request->delayed);
 }
 
+/* Let a Produce request that waits outlive its connection, because a client with acks=0 does not
+ * repeat it. It still waits for its quota. The limit on connections no longer bounds such requests,
+ * so they have their own. @return false if the client has too many */
+static bool orphan(struct kfk_request *request)
+{
+    request->orphaned = atomic_fetch_add(orphans_of(request), 1) < ORPHANS_MAX;
+    if (!request->orphaned) {
+        (void)atomic_fetch_sub(orphans_of(request), 1);
+    }
+    return request->orphaned;
+}
+
 void kfk_request_cancel(struct kfk_request *request)
 {
     struct kfk_conn *conn = request->conn;
@@ -293,8 +323,12 @@ void kfk_request_cancel(struct kfk_request *request)
     if (conn->base.closed && !overlaps(request)) { /* an append with acks=0 must complete */
         __atomic_store_n(&request->context.cancelled, 1, __ATOMIC_RELAXED);
     }
+    if (conn->base.closed && overlaps(request) && conn->holder == request && !conn->base.draining &&
+        orphan(request)) {
+        return;
+    }
     if (request->delayed && host->timer_cancel(host->ctx, &request->timer)) {
-        request->close_reason = "the connection is closing";
+        request->close_reason = closing;
         request->step = NULL;
         post(request);
         return;

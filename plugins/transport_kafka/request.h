@@ -59,6 +59,7 @@ struct kfk_request {
     bool step_ended; /* @thread loop: and it has already ended */
     bool delayed;    /* @thread loop: `timer` is armed, or has just fired */
     bool ended;      /* @thread loop: the handler has ended */
+    bool orphaned;   /* @thread loop: it continues although its connection has closed */
     bool pending;    /* a step has begun and not ended. @locks conn->cancel_mu, or in a step */
 
     void (*step)(struct kfk_request *request); /* the next one; NULL: the handler ends */

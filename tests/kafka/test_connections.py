@@ -194,6 +194,21 @@ class Limits(Case):
         for connection, call in zip(connections, calls):
             self.assertNotRegex(str(connection.receive()), "'error_code': [^0]", call)
 
+    def test_a_produce_without_acks_that_waits_for_a_quota_survives_a_reset(self):
+        with open(self.path("node.cfg"), "wb") as file:
+            file.write(harness.read(harness.CONFIG).replace(b"broker: {", b'broker: { quotas: ( { client_id = "test"; requests_per_s = 100; } );', 1))
+        self.start("broker.quota_window_ms=100", config=self.path("node.cfg"))
+        self.cli(self.host, "create-topic", "t", "--partitions", 1)
+        connections = [self.connect() for _ in range(160)]
+        for connection in connections:
+            connection.send("Produce", 9, **{**produce([b"x"]), "acks": 0})
+        harness.until("all requests have begun", lambda: self.host.metric('streamit_kafka_requests_total{api="Produce"}') == len(connections))
+        for connection in connections:
+            connection.socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+            connection.socket.close()
+        reader = self.connect()
+        harness.until("all records are stored", lambda: len(values_of(reader.call("Fetch", 12, **fetch(wait_ms=0)))) == len(connections))
+
     def test_the_node_limits_the_wait_of_a_fetch(self):
         self.start("broker.fetch_wait_max_ms=1")
         self.cli(self.host, "create-topic", "t", "--partitions", 1)

@@ -193,6 +193,10 @@ static void submit(struct kfk_request *request)
 {
     struct produce *produce = request->state;
     struct sti_err err;
+    if (request->orphaned && produce->call.acks != STI_ACKS_NONE) { /* the client repeats it */
+        kfk_respond_nothing(request);
+        return;
+    }
     int rc = kfk_broker(request)->produce(kfk_broker_self(request), &produce->call, &err);
     if (rc == STI_E_THROTTLED) {
         kfk_retry(request, &produce->pause_ms, submit);
