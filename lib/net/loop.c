@@ -317,8 +317,11 @@ static void run_held(struct net_loop *loop)
 {
     uint64_t now_us = loop->now_us;
     const struct list_node *last = list_last(&loop->held);
-    loop->held_until_us = UINT64_MAX;
     loop->fair.round++;
+    if (now_us + 1 < loop->held_until_us) { /* the next microsecond stands for the next pass */
+        return;
+    }
+    loop->held_until_us = UINT64_MAX;
     LIST_FOR_EACH_SAFE (conn, &loop->held, struct net_conn, held_node) {
         if (!must_wait(conn, now_us)) {
             release(conn);
