@@ -47,8 +47,8 @@ struct sti_request {
 /* Since broker 0.15, for protocols that delay a client instead of refusing its requests. A call
  * beyond a quota is served and charged; the transport must then not read from the client for
  * *delay_ms. A produce call waits if a row is throttled, and later calls of its connection wait
- * behind it. Produce and fetch return STI_E_THROTTLED if too many calls are in flight, or if the
- * client is over a quota of bytes by more than a second. */
+ * behind it. A call returns STI_E_THROTTLED if the client is over a quota of bytes or of requests by
+ * more than a second. Produce and fetch also return it if too many calls are in flight. */
 #define STI_REQUEST_DELAY 0x1u
 
 /* True if the request is large enough to have `field`, which a later version added. */
