@@ -195,7 +195,8 @@ int brk_authorize_action(struct broker *broker, const struct sti_request *reques
                                           [STI_RESOURCE_GROUP] = "group ",
                                           [STI_RESOURCE_TOPIC_PREFIX] = "every topic that matches ",
                                           [STI_RESOURCE_USER] = "users: only superusers may",
-                                          [STI_RESOURCE_ACL] = "ACL rules: only superusers may"};
+                                          [STI_RESOURCE_ACL] = "ACL rules: only superusers may",
+                                          [STI_RESOURCE_TRANSACTIONAL_ID] = "transactional id "};
     struct sti_err cause;
     request = request_to_check(broker, request);
     if (request == NULL) {
@@ -214,10 +215,11 @@ int brk_authorize_action(struct broker *broker, const struct sti_request *reques
     event.reason = cause.msg;
     (void)brk_audit(broker, event, NULL);
     sti_metric_add(broker->metrics.denied, 1);
+    bool named = resource != STI_RESOURCE_CLUSTER && resource != STI_RESOURCE_USER &&
+                 resource != STI_RESOURCE_ACL;
     return sti_err_set(err, STI_E_PERMISSION_DENIED, "%.60s may not %s %s%.120s%s",
                        request->principal, sti_operation_name(operation), objects[resource],
-                       resource > STI_RESOURCE_CLUSTER && resource < STI_RESOURCE_USER ? name : "",
-                       resource == STI_RESOURCE_TOPIC_PREFIX ? "*" : "");
+                       named ? name : "", resource == STI_RESOURCE_TOPIC_PREFIX ? "*" : "");
 }
 
 int brk_authorize(struct broker *broker, const struct sti_request *request, int operation,
@@ -255,7 +257,7 @@ int brk_authorize_row(struct broker *broker, const struct sti_request *request, 
 int brk_authorize_resource(void *self, const struct sti_request *request, int operation,
                            int resource, const char *name, struct sti_err *err)
 {
-    return resource < STI_RESOURCE_CLUSTER || resource > STI_RESOURCE_ACL
+    return resource < STI_RESOURCE_CLUSTER || resource > STI_RESOURCE_TRANSACTIONAL_ID
                ? sti_err_set(err, STI_E_PERMISSION_DENIED, "unknown resource %d", resource)
                : brk_authorize_action(self, request, operation, resource, name, NULL, err);
 }

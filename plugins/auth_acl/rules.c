@@ -71,10 +71,12 @@ int acl_rule_check(const struct sti_acl *rule, struct sti_err *err)
         [STI_RESOURCE_CLUSTER] =
             BIT(ALTER) | BIT(CREATE) | BIT(CLUSTER_ACTION) | BIT(IDEMPOTENT_WRITE),
         [STI_RESOURCE_TOPIC] = BIT(READ) | BIT(WRITE) | BIT(CREATE) | BIT(DELETE) | BIT(ALTER),
-        [STI_RESOURCE_GROUP] = BIT(READ) | BIT(DELETE)};
-    if (rule->resource < STI_RESOURCE_CLUSTER || rule->resource > STI_RESOURCE_GROUP) {
+        [STI_RESOURCE_GROUP] = BIT(READ) | BIT(DELETE),
+        [STI_RESOURCE_TRANSACTIONAL_ID] = BIT(WRITE) | BIT(DELETE)};
+    if ((uint32_t)rule->resource > STI_RESOURCE_TRANSACTIONAL_ID ||
+        operations[rule->resource] == 0) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
-                           "a rule needs a resource: topic, group or cluster");
+                           "a rule needs a resource: topic, group, transactional id or cluster");
     }
     if ((uint32_t)rule->operation > STI_OP_IDEMPOTENT_WRITE ||
         ((operations[rule->resource] | BIT(DESCRIBE) | CONFIGS | BIT(ALL)) >> rule->operation &
@@ -94,8 +96,8 @@ bool acl_rule_is_new(const struct sti_acl *rule)
     /* Older versions take every topic that begins with "__" for internal, and refuse such a prefix. */
     bool reserved_prefix = rule->resource == STI_RESOURCE_TOPIC && !rule->deny &&
                            strncmp(rule->name, "__", 2) == 0 && strchr(rule->name, '*') != NULL;
-    return reserved_prefix || rule->operation > STI_OP_ALL ||
-           rule->operation == STI_OP_CLUSTER_ACTION ||
+    return reserved_prefix || rule->resource == STI_RESOURCE_TRANSACTIONAL_ID ||
+           rule->operation > STI_OP_ALL || rule->operation == STI_OP_CLUSTER_ACTION ||
            (rule->operation == STI_OP_CREATE && rule->resource == STI_RESOURCE_CLUSTER);
 }
 
@@ -130,7 +132,7 @@ bool acl_rule_parse(char *const *fields, struct acl_state *state)
     rule->acl = (struct sti_acl){
         .struct_size = sizeof rule->acl,
         .principal = fields[0],
-        .resource = number_of(sti_resource_name, STI_RESOURCE_GROUP, fields[1]),
+        .resource = number_of(sti_resource_name, STI_RESOURCE_TRANSACTIONAL_ID, fields[1]),
         .name = fields[2],
         .operation = number_of(sti_operation_word, STI_OP_IDEMPOTENT_WRITE, fields[3]),
         .deny = strcmp(fields[4], "allow") != 0};
@@ -253,7 +255,8 @@ int acl_authorize(void *self, const struct sti_request *request, int operation, 
     if ((is_user || is_cert) && acl_is_superuser(conf, principal)) {
         return STI_OK;
     }
-    if (resource < STI_RESOURCE_CLUSTER || resource > STI_RESOURCE_TOPIC_PREFIX ||
+    if (resource < STI_RESOURCE_CLUSTER ||
+        (resource > STI_RESOURCE_TOPIC_PREFIX && resource != STI_RESOURCE_TRANSACTIONAL_ID) ||
         deciding(operation) == 0) {
         return sti_err_set(err, STI_E_PERMISSION_DENIED, "only superusers may do this");
     }

@@ -68,7 +68,7 @@ LAYOUT_FIELD(sti_init_producer, done, 288, 8);
 LAYOUT_FIELD(sti_init_producer, user, 296, 8);
 LAYOUT_FIELD(sti_init_producer, state, 304, 16);
 
-LAYOUT_SIZE(sti_produce, 56);
+LAYOUT_SIZE(sti_produce, 64);
 LAYOUT_FIELD(sti_produce, struct_size, 0, 4);
 LAYOUT_FIELD(sti_produce, acks, 4, 4);
 LAYOUT_FIELD(sti_produce, timeout_ms, 8, 4);
@@ -79,8 +79,9 @@ LAYOUT_FIELD(sti_produce, replicas_min, 32, 4);
 LAYOUT_FIELD(sti_produce, replicas_synced_min, 36, 4);
 LAYOUT_FIELD(sti_produce, done, 40, 8);
 LAYOUT_FIELD(sti_produce, user, 48, 8);
+LAYOUT_FIELD(sti_produce, transaction, 56, 8);
 
-LAYOUT_SIZE(sti_fetch_row, 1032);
+LAYOUT_SIZE(sti_fetch_row, 1072);
 LAYOUT_FIELD(sti_fetch_row, struct_size, 0, 4);
 LAYOUT_FIELD(sti_fetch_row, partition, 4, 4);
 LAYOUT_FIELD(sti_fetch_row, topic, 8, 8);
@@ -105,6 +106,7 @@ LAYOUT_FIELD(sti_fetch_row, diverging_epoch, 1008, 4);
 LAYOUT_FIELD(sti_fetch_row, next_last_epoch, 1012, 4);
 LAYOUT_FIELD(sti_fetch_row, next_offset, 1016, 8);
 LAYOUT_FIELD(sti_fetch_row, state, 1024, 8);
+LAYOUT_FIELD(sti_fetch_row, aborted, 1032, 40);
 
 LAYOUT_SIZE(sti_fetch, 88);
 LAYOUT_FIELD(sti_fetch, struct_size, 0, 4);
@@ -177,7 +179,7 @@ LAYOUT_FIELD(sti_topic_change, refused, 380, 4);
 LAYOUT_FIELD(sti_topic_change, operations, 384, 8);
 LAYOUT_FIELD(sti_topic_change, visit_config, 392, 8);
 
-LAYOUT_SIZE(sti_partition_info, 80);
+LAYOUT_SIZE(sti_partition_info, 88);
 LAYOUT_FIELD(sti_partition_info, struct_size, 0, 4);
 LAYOUT_FIELD(sti_partition_info, partition, 4, 4);
 LAYOUT_FIELD(sti_partition_info, leader, 8, 4);
@@ -192,6 +194,7 @@ LAYOUT_FIELD(sti_partition_info, log_end, 56, 8);
 LAYOUT_FIELD(sti_partition_info, bytes, 64, 8);
 LAYOUT_FIELD(sti_partition_info, status, 72, 4);
 LAYOUT_FIELD(sti_partition_info, target_count, 76, 4);
+LAYOUT_FIELD(sti_partition_info, last_stable, 80, 8);
 
 LAYOUT_SIZE(sti_topic_config, 64);
 LAYOUT_FIELD(sti_topic_config, struct_size, 0, 4);
@@ -456,7 +459,7 @@ LAYOUT_FIELD(sti_group_info, protocol_type, 56, 8);
 LAYOUT_FIELD(sti_group_info, protocol, 64, 8);
 LAYOUT_FIELD(sti_group_info, assignor, 72, 8);
 
-LAYOUT_SIZE(sti_group_call, 408);
+LAYOUT_SIZE(sti_group_call, 424);
 LAYOUT_FIELD(sti_group_call, struct_size, 0, 4);
 LAYOUT_FIELD(sti_group_call, operation, 4, 4);
 LAYOUT_FIELD(sti_group_call, request, 8, 8);
@@ -478,8 +481,10 @@ LAYOUT_FIELD(sti_group_call, done, 352, 8);
 LAYOUT_FIELD(sti_group_call, user, 360, 8);
 LAYOUT_FIELD(sti_group_call, state, 368, 32);
 LAYOUT_FIELD(sti_group_call, instance_id, 400, 8);
+LAYOUT_FIELD(sti_group_call, transaction, 408, 8);
+LAYOUT_FIELD(sti_group_call, transaction_refused, 416, 1);
 
-LAYOUT_SIZE(sti_broker, 304);
+LAYOUT_SIZE(sti_broker, 312);
 LAYOUT_FIELD(sti_broker, iface, 0, 24);
 LAYOUT_FIELD(sti_broker, produce, 24, 8);
 LAYOUT_FIELD(sti_broker, fetch, 32, 8);
@@ -516,6 +521,7 @@ LAYOUT_FIELD(sti_broker, watch_open, 272, 8);
 LAYOUT_FIELD(sti_broker, watch_update, 280, 8);
 LAYOUT_FIELD(sti_broker, watch_remove, 288, 8);
 LAYOUT_FIELD(sti_broker, watch_close, 296, 8);
+LAYOUT_FIELD(sti_broker, transaction, 304, 8);
 
 LAYOUT_SIZE(sti_login, 1112);
 LAYOUT_FIELD(sti_login, struct_size, 0, 4);
@@ -585,5 +591,70 @@ LAYOUT_FIELD(sti_group_classic, err, 168, 256);
 LAYOUT_FIELD(sti_group_classic, done, 424, 8);
 LAYOUT_FIELD(sti_group_classic, user, 432, 8);
 LAYOUT_FIELD(sti_group_classic, state, 440, 32);
+
+/* ---- broker_transactions.h */
+
+LAYOUT_SIZE(sti_aborted, 24);
+LAYOUT_FIELD(sti_aborted, producer_id, 0, 8);
+LAYOUT_FIELD(sti_aborted, first_offset, 8, 8);
+LAYOUT_FIELD(sti_aborted, last_offset, 16, 8);
+
+LAYOUT_SIZE(sti_transaction, 24);
+LAYOUT_FIELD(sti_transaction, id, 0, 8);
+LAYOUT_FIELD(sti_transaction, producer_id, 8, 8);
+LAYOUT_FIELD(sti_transaction, epoch, 16, 4);
+LAYOUT_FIELD(sti_transaction, flags, 20, 4);
+
+LAYOUT_SIZE(sti_transaction_row, 24);
+LAYOUT_FIELD(sti_transaction_row, struct_size, 0, 4);
+LAYOUT_FIELD(sti_transaction_row, partition, 4, 4);
+LAYOUT_FIELD(sti_transaction_row, topic, 8, 8);
+LAYOUT_FIELD(sti_transaction_row, status, 16, 4);
+LAYOUT_FIELD(sti_transaction_row, reserved, 20, 4);
+
+LAYOUT_SIZE(sti_transaction_info, 64);
+LAYOUT_FIELD(sti_transaction_info, struct_size, 0, 4);
+LAYOUT_FIELD(sti_transaction_info, state, 4, 4);
+LAYOUT_FIELD(sti_transaction_info, id, 8, 8);
+LAYOUT_FIELD(sti_transaction_info, producer_id, 16, 8);
+LAYOUT_FIELD(sti_transaction_info, epoch, 24, 4);
+LAYOUT_FIELD(sti_transaction_info, outcome, 28, 4);
+LAYOUT_FIELD(sti_transaction_info, started_ms, 32, 8);
+LAYOUT_FIELD(sti_transaction_info, age_ms, 40, 8);
+LAYOUT_FIELD(sti_transaction_info, timeout_ms, 48, 4);
+LAYOUT_FIELD(sti_transaction_info, row_count, 52, 4);
+LAYOUT_FIELD(sti_transaction_info, rows, 56, 8);
+
+LAYOUT_SIZE(sti_producer_info, 40);
+LAYOUT_FIELD(sti_producer_info, struct_size, 0, 4);
+LAYOUT_FIELD(sti_producer_info, epoch, 4, 4);
+LAYOUT_FIELD(sti_producer_info, producer_id, 8, 8);
+LAYOUT_FIELD(sti_producer_info, last_ms, 16, 8);
+LAYOUT_FIELD(sti_producer_info, first_offset, 24, 8);
+LAYOUT_FIELD(sti_producer_info, last_sequence, 32, 4);
+LAYOUT_FIELD(sti_producer_info, reserved, 36, 4);
+
+LAYOUT_SIZE(sti_transaction_call, 400);
+LAYOUT_FIELD(sti_transaction_call, struct_size, 0, 4);
+LAYOUT_FIELD(sti_transaction_call, operation, 4, 4);
+LAYOUT_FIELD(sti_transaction_call, request, 8, 8);
+LAYOUT_FIELD(sti_transaction_call, transaction, 16, 24);
+LAYOUT_FIELD(sti_transaction_call, rows, 40, 8);
+LAYOUT_FIELD(sti_transaction_call, row_count, 48, 4);
+LAYOUT_FIELD(sti_transaction_call, timeout_ms, 52, 4);
+LAYOUT_FIELD(sti_transaction_call, group, 56, 8);
+LAYOUT_FIELD(sti_transaction_call, age_min_ms, 64, 8);
+LAYOUT_FIELD(sti_transaction_call, commit, 72, 1);
+LAYOUT_FIELD(sti_transaction_call, visit, 80, 8);
+LAYOUT_FIELD(sti_transaction_call, visit_producer, 88, 8);
+LAYOUT_FIELD(sti_transaction_call, status, 96, 4);
+LAYOUT_FIELD(sti_transaction_call, refused, 100, 4);
+LAYOUT_FIELD(sti_transaction_call, producer_id, 104, 8);
+LAYOUT_FIELD(sti_transaction_call, epoch, 112, 4);
+LAYOUT_FIELD(sti_transaction_call, leader_hint, 116, 4);
+LAYOUT_FIELD(sti_transaction_call, retry_after_ms, 120, 4);
+LAYOUT_FIELD(sti_transaction_call, err, 124, 256);
+LAYOUT_FIELD(sti_transaction_call, done, 384, 8);
+LAYOUT_FIELD(sti_transaction_call, user, 392, 8);
 
 #endif /* STREAMIT_LAYOUT_BROKER_H */

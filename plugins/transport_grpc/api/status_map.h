@@ -34,7 +34,7 @@ enum gsv_grpc_code {
     GSV_GRPC_UNAUTHENTICATED
 };
 
-#define GSV_STATUS_NUMBER_MAX 44 /* the highest number of STI_STATUS_LIST; a test compares */
+#define GSV_STATUS_NUMBER_MAX 48 /* the highest number of STI_STATUS_LIST; a test compares */
 
 /* The gRPC status of a code (negative or positive). Codes whose outcome is unknown never become
  * UNAVAILABLE, which gRPC libraries retry automatically. Unknown codes become UNKNOWN. */

@@ -132,6 +132,39 @@ void sti_batch_number(uint8_t rest[STI_BATCH_HEADER_LEN - STI_BATCH_PATCH_LEN], 
     crc_correct(rest, total_len, before);
 }
 
+void sti_batch_set_transactional(uint8_t rest[STI_BATCH_HEADER_LEN - STI_BATCH_PATCH_LEN],
+                                 uint64_t total_len, bool transactional)
+{
+    uint8_t *at = rest + (BATCH_POS_ATTRIBUTES - STI_BATCH_PATCH_LEN);
+    uint32_t before = header_crc(rest), others = batch_load16(at) & ~STI_BATCH_TRANSACTIONAL;
+    batch_store16(at, (uint16_t)(others | (transactional ? STI_BATCH_TRANSACTIONAL : 0)));
+    crc_correct(rest, total_len, before);
+}
+
+void sti_batch_marker(uint8_t out[STI_MARKER_LEN], int64_t producer_id, int32_t epoch, bool commit,
+                      int32_t coordinator_epoch, int64_t timestamp_ms)
+{
+    /* One record of 16 bytes. Its key is a version and the type, its value a version and the epoch. */
+    static const uint8_t record[STI_MARKER_LEN - STI_BATCH_HEADER_LEN] = {32, 0, 0, 0, 8,
+                                                                          0,  0, 0, 0, 12};
+    enum { POS_TYPE = STI_BATCH_HEADER_LEN + 8, POS_COORDINATOR = STI_BATCH_HEADER_LEN + 12 };
+    memset(out, 0, STI_BATCH_HEADER_LEN);
+    memcpy(out + STI_BATCH_HEADER_LEN, record, sizeof record);
+    sti_batch_patch(out, 0, STI_MARKER_LEN, -1);
+    out[BATCH_POS_MAGIC] = STI_BATCH_MAGIC;
+    batch_store16(out + BATCH_POS_ATTRIBUTES, STI_BATCH_TRANSACTIONAL | STI_BATCH_CONTROL);
+    batch_store64(out + BATCH_POS_BASE_TIMESTAMP, (uint64_t)timestamp_ms);
+    batch_store64(out + BATCH_POS_MAX_TIMESTAMP, (uint64_t)timestamp_ms);
+    batch_store64(out + BATCH_POS_PRODUCER_ID, (uint64_t)producer_id);
+    batch_store16(out + BATCH_POS_PRODUCER_EPOCH, (uint16_t)epoch);
+    batch_store32(out + BATCH_POS_BASE_SEQUENCE, commit);
+    batch_store32(out + BATCH_POS_RECORD_COUNT, 1);
+    out[POS_TYPE] = commit;
+    batch_store32(out + POS_COORDINATOR, (uint32_t)coordinator_epoch);
+    batch_store32(out + BATCH_POS_CRC,
+                  sti_crc32c(0, out + BATCH_POS_ATTRIBUTES, STI_MARKER_LEN - BATCH_POS_ATTRIBUTES));
+}
+
 static const char *const codec_names[] = {"none", "gzip", "snappy", "lz4", "zstd"};
 
 #define CODEC_COUNT ((int)(sizeof codec_names / sizeof codec_names[0]))

@@ -21,6 +21,8 @@
  *   join a group, commit, reset     READ of the group, and of each topic or TOPIC_PREFIX
  *   describe a group, its offsets   DESCRIBE of the group; topics without DESCRIBE are left out
  *   list groups, delete a group     DESCRIBE of each group; DELETE of it
+ *   transactions, and their batches WRITE of the transactional id, besides the topics and groups
+ *   list, abort transactions        DESCRIBE of each transactional id; DELETE of it
  *   describe the cluster, metrics   DESCRIBE of the cluster
  *   change the cluster              ALTER of the cluster
  *   users and ACL rules             CREATE, ALTER, DELETE, DESCRIBE of the USER or the ACL
@@ -92,7 +94,9 @@ enum sti_resource {
     /* since 0.3 */
     STI_RESOURCE_TOPIC_PREFIX = 4, /* all topics that begin with the name, except internal ones */
     STI_RESOURCE_USER = 5,         /* name "": all users */
-    STI_RESOURCE_ACL = 6           /* the name is the rule as text; "": all rules */
+    STI_RESOURCE_ACL = 6,          /* the name is the rule as text; "": all rules */
+    /* since 0.4 */
+    STI_RESOURCE_TRANSACTIONAL_ID = 7
 };
 
 enum sti_operation {
@@ -156,7 +160,7 @@ struct sti_exchange {
  * the cluster allows it for all topics. A name with * allows nothing on internal topics (sti_topic_is_internal). */
 struct sti_acl {
     uint32_t struct_size;
-    int32_t resource;      /* STI_RESOURCE_CLUSTER, _TOPIC or _GROUP */
+    int32_t resource;      /* STI_RESOURCE_CLUSTER, _TOPIC, _GROUP or _TRANSACTIONAL_ID */
     const char *principal; /* "User:alice", "Cert:app", "User:*", "Cert:*" */
     const char *name;      /* "orders", the prefix "orders.*", or "*"; "" for the cluster */
     int32_t operation;     /* enum sti_operation */
@@ -352,10 +356,11 @@ static inline const char *sti_operation_name(int operation)
 /* The kind of resource as a noun for a message: "topic". */
 static inline const char *sti_resource_name(int resource)
 {
-    static const char *const names[] = {"?",    "cluster", "topic", "group", "topic prefix",
-                                        "user", "acl"};
-    return resource >= STI_RESOURCE_CLUSTER && resource <= STI_RESOURCE_ACL ? names[resource]
-                                                                            : names[0];
+    static const char *const names[] = {
+        "?", "cluster", "topic", "group", "topic prefix", "user", "acl", "transactional id"};
+    return resource >= STI_RESOURCE_CLUSTER && resource <= STI_RESOURCE_TRANSACTIONAL_ID
+               ? names[resource]
+               : names[0];
 }
 
 /* The vtable behind a binding. */

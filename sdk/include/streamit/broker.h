@@ -37,6 +37,11 @@
  * Visibility. Fetch never returns a record at or above the high watermark. With flush.policy=commit
  * it also returns no record that could be lost in a power failure.
  *
+ * Transactions. The last stable offset (LSO) is the first offset of the oldest transaction that has
+ * not ended below the high watermark; without one it is the high watermark. STI_READ_COMMITTED reads
+ * only below it. Markers and aborted batches are returned, and the reader skips them with
+ * sti_batch_is_visible. broker_transactions.h has the rest.
+ *
  * Other protocols. The requests of Kafka's protocol (Produce, Fetch, ListOffsets, Metadata,
  * CreateTopics ...) correspond to these calls; its transport maps the error codes.
  *
@@ -52,6 +57,7 @@
 #include "streamit/auth.h"
 #include "streamit/broker_groups.h"
 #include "streamit/broker_topology.h"
+#include "streamit/broker_transactions.h"
 #include "streamit/plugin.h"
 #include "streamit/request.h"
 #include "streamit/slice.h"
@@ -131,6 +137,11 @@ struct sti_produce {
     int32_t replicas_synced_min; /* fail unless this many have synced it; 0: no minimum */
     void (*done)(struct sti_produce *call);
     void *user; /* for the caller */
+    /* Since 0.16. NULL, or the transaction of all rows. Their batches must have the attribute
+     * STI_BATCH_TRANSACTIONAL and its producer id and epoch, and acks must be STI_ACKS_QUORUM. The
+     * client needs WRITE of the id; a refusal of that fails the call itself. More row statuses:
+     * NO_TRANSACTION (old protocol: the partition was not added), CONCURRENT_TRANSACTIONS. */
+    const struct sti_transaction *transaction;
 };
 
 /* Bytes that each row counts in addition to its records, until its call is complete. */
@@ -183,7 +194,7 @@ struct sti_fetch_row {
     int32_t leader_hint; /* with NOT_LEADER; else -1 */
     uint32_t slice_count;
     int64_t high_watermark; /* -1 if unknown, and after errors other than OFFSET_OUT_OF_RANGE */
-    int64_t last_stable;
+    int64_t last_stable;    /* the LSO; likewise -1 */
     int64_t log_start;
     uint64_t bytes;
     /* Whole batches, starting with the one that contains `offset`. Each slice holds a reference,
@@ -210,6 +221,10 @@ struct sti_fetch_row {
                                 slices it is `offset` */
     /* since 0.16 */
     void *state; /* for the broker, while the row is in a watch; NULL before it is added */
+    /* Result, with STI_READ_COMMITTED: the aborted transactions that overlap the slices, as an array
+     * of struct sti_aborted sorted by first_offset. It holds a reference like the slices, and has
+     * length 0 if there are none. */
+    struct sti_slice aborted;
 };
 
 /* Since 0.16. A set of rows that the broker keeps from one fetch to the next. A fetch with a watch
@@ -256,6 +271,24 @@ struct sti_fetch {
  * batch up to the high watermark, the last one is returned, with codec 0. */
 #define STI_FETCH_NO_EMPTY 0x2u
 
+/* The entries of row->aborted. @param count  out: their number */
+static inline const struct sti_aborted *sti_fetch_aborted(const struct sti_fetch_row *row,
+                                                          size_t *count)
+{
+    *count = row->aborted.len / sizeof(struct sti_aborted);
+    return (const struct sti_aborted *)(const void *)row->aborted.data;
+}
+
+/* Release row->aborted, if the row has that field. */
+static inline void sti_fetch_release_aborted(struct sti_fetch_row *row)
+{
+    if (row->struct_size >= offsetof(struct sti_fetch_row, aborted) + sizeof row->aborted &&
+        row->aborted.len > 0) {
+        sti_slice_release(&row->aborted);
+        row->aborted.len = 0;
+    }
+}
+
 /* Release every slice of an answered fetch that has not been handed on. */
 static inline void sti_fetch_release(struct sti_fetch *call)
 {
@@ -265,6 +298,7 @@ static inline void sti_fetch_release(struct sti_fetch *call)
             sti_slice_release(&call->rows[r]->slices[s]);
         }
         call->rows[r]->slice_count = 0;
+        sti_fetch_release_aborted(call->rows[r]);
     }
 }
 
@@ -280,6 +314,8 @@ static inline void sti_fetch_release(struct sti_fetch *call)
 
 /* Check known_epoch, and return the leader epoch of the batch at `offset`, not the current one. */
 #define STI_OFFSETS_EPOCHS 0x1u
+/* Since 0.16. STI_OFFSET_LATEST is the LSO, and a search ends there. */
+#define STI_OFFSETS_COMMITTED 0x2u
 
 struct sti_list_offsets_row {
     uint32_t struct_size;
@@ -399,6 +435,7 @@ struct sti_partition_info {
     /* Since minor 8. During a reassignment, the number of leading entries of `replicas` that will
      * stay; otherwise 0. */
     uint32_t target_count;
+    int64_t last_stable; /* since minor 16: the LSO; -1 where this node does not know */
 };
 
 enum sti_config_source {
@@ -818,6 +855,12 @@ struct sti_broker {
     /* Remove all rows, and free the watch. Allowed inside `done`; required before the transport's
      * `stop` returns. */
     void (*watch_close)(void *self, struct sti_watch *watch);
+
+    /* Since minor 16. Run one operation of enum sti_transaction_operation; the struct lists the
+     * statuses. Any thread; `done` runs on any thread, possibly before the call returns. A call
+     * waits for at most 5 seconds, and cannot be cancelled.
+     * @return STI_OK; STI_E_UNAVAILABLE (starting or stopping): done never runs */
+    int (*transaction)(void *self, struct sti_transaction_call *call, struct sti_err *err);
 };
 
 /* The vtable behind a binding. */

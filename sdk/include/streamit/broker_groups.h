@@ -4,6 +4,7 @@
 #ifndef STREAMIT_BROKER_GROUPS_H
 #define STREAMIT_BROKER_GROUPS_H
 
+#include "streamit/broker_transactions.h"
 #include "streamit/plugin.h"
 #include "streamit/request.h"
 
@@ -183,6 +184,11 @@ struct sti_group_info {
  * DELETE_OFFSETS: each row is a partition, and needs READ for its topic. Row statuses: IN_USE (a
  * member subscribes to the topic), NOT_FOUND (there was no offset). */
 #define STI_GROUP_KAFKA 0x100u
+/* Since 0.16, for OFFSETS. A partition is pending from a commit in a transaction until that ends.
+ * Without these flags, its row has the offset from before the transaction. */
+#define STI_GROUP_REQUIRE_STABLE 0x2u /* the row gets UNSTABLE_OFFSET */
+#define STI_GROUP_AWAIT_STABLE                                                                     \
+    0x4u /* the call waits first; UNSTABLE_OFFSET if that takes too long */
 
 /* All other operations on groups. Caller's memory until `done`. */
 struct sti_group_call {
@@ -211,6 +217,12 @@ struct sti_group_call {
     void *state[4]; /* for the broker; zero before the call */
     /* Since 0.15, for COMMIT with STI_GROUP_KAFKA: that of a static classic member, or NULL. */
     const char *instance_id;
+    /* Since 0.16, for COMMIT. NULL, or the transaction with which the offsets take effect. The client
+     * also needs WRITE of its id. If one row is refused, the others get CANCELLED. A commit without a
+     * member is accepted also while the group has members. More statuses: those of a batch in a
+     * transaction (struct sti_produce). */
+    const struct sti_transaction *transaction;
+    bool transaction_refused; /* result: FENCED or PERMISSION_DENIED is about the transaction */
 };
 
 #ifdef __cplusplus

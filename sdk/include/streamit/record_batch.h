@@ -179,6 +179,44 @@ STI_API void sti_batch_number(uint8_t rest[STI_BATCH_HEADER_LEN - STI_BATCH_PATC
                               uint64_t total_len, int64_t producer_id, int32_t epoch,
                               int32_t sequence);
 
+/* ---- transactions */
+
+#define STI_MARKER_LEN 78u /* bytes of a marker: the control batch that ends a transaction */
+
+/* Set or clear the attribute STI_BATCH_TRANSACTIONAL of a finished batch, and correct its checksum.
+ * Parameters as for sti_batch_stamp. */
+STI_API void sti_batch_set_transactional(uint8_t rest[STI_BATCH_HEADER_LEN - STI_BATCH_PATCH_LEN],
+                                         uint64_t total_len, bool transactional);
+
+/* Write a marker in Kafka's layout, with base offset 0. Its base sequence repeats its type (0 abort,
+ * 1 commit), so that the header alone has the outcome. */
+STI_API void sti_batch_marker(uint8_t out[STI_MARKER_LEN], int64_t producer_id, int32_t epoch,
+                              bool commit, int32_t coordinator_epoch, int64_t timestamp_ms);
+
+/* An aborted transaction in one partition. It never grows. */
+struct sti_aborted {
+    int64_t producer_id;
+    int64_t first_offset; /* none of its batches in the fetched range begins before this offset */
+    int64_t last_offset;  /* of its marker */
+};
+
+/* True if a reader of committed records delivers this batch: it is no marker, and belongs to none of
+ * the aborted transactions that came with it. With `count` 0, only markers are hidden. */
+static inline bool sti_batch_is_visible(const struct sti_batch_header *header,
+                                        const struct sti_aborted *aborted, size_t count)
+{
+    size_t i;
+    for (i = 0; (header->attributes & STI_BATCH_TRANSACTIONAL) != 0 && i < count &&
+                aborted[i].first_offset <= header->base_offset;
+         i++) {
+        if (aborted[i].producer_id == header->producer_id &&
+            header->base_offset <= aborted[i].last_offset) {
+            return false;
+        }
+    }
+    return (header->attributes & STI_BATCH_CONTROL) == 0;
+}
+
 /* ---- reading */
 
 /* One record; all pointers are borrowed, from the batch or from the iterator's buffers, until its

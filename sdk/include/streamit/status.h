@@ -60,7 +60,7 @@ extern "C" {
     X(OUT_OF_ORDER_SEQUENCE, 13, STI_TRAIT_FATAL, "the producer's sequence numbers have a gap") \
     X(FENCED,                14, STI_TRAIT_FATAL, "replaced by a newer instance") \
     X(UNKNOWN_PRODUCER,      15, STI_TRAIT_FATAL, "the producer id is unknown") \
-    X(COORDINATOR_MOVED,     16, STI_TRAIT_RETRIABLE | STI_TRAIT_REFRESH, "another node is the group's coordinator") \
+    X(COORDINATOR_MOVED,     16, STI_TRAIT_RETRIABLE | STI_TRAIT_REFRESH, "another node is the coordinator") \
     X(UNKNOWN_MEMBER,        17, STI_TRAIT_REFRESH, "the group has no such member") \
     X(REBALANCE_IN_PROGRESS, 18, STI_TRAIT_RETRIABLE | STI_TRAIT_REFRESH, "the group is rebalancing") \
     X(STALE_EPOCH,           19, STI_TRAIT_RETRIABLE | STI_TRAIT_REFRESH, "the epoch is older than the current one") \
@@ -88,7 +88,11 @@ extern "C" {
     X(WOULD_BLOCK,           41, STI_TRAIT_RETRIABLE, "the operation would block") \
     X(NO_MEMORY,             42, STI_TRAIT_RETRIABLE, "out of memory; nothing was done") \
     X(IN_USE,                43, 0, "in use by another process or owner") \
-    X(END,                   44, 0, "no more items")
+    X(END,                   44, 0, "no more items") \
+    X(MUST_ABORT,            45, 0, "the transaction cannot be committed; abort it") \
+    X(NO_TRANSACTION,        46, 0, "no such transaction is open") \
+    X(CONCURRENT_TRANSACTIONS, 47, STI_TRAIT_RETRIABLE, "the previous transaction has not ended yet") \
+    X(UNSTABLE_OFFSET,       48, STI_TRAIT_RETRIABLE, "an open transaction has committed an offset")
 /* clang-format on */
 
 enum {
