@@ -281,6 +281,36 @@ const struct sti_option *const brk_options[] = {
                NULL,
                "Limit on the topics that one client has created, unless it may alter the cluster; "
                "0: no limit."),
+    OPTION_INT(
+        CONF, "transaction_bytes_max", transactions.bytes_max, "512M", 0, INT64_MAX, "bytes",
+        "Limit on the memory of the transactional ids that this node coordinates. 0: no limit."),
+    OPTION_INT(
+        CONF, "transaction_bytes_per_client_max", transactions.bytes_per_client_max, "128M", 0,
+        INT64_MAX, "bytes",
+        "Share of transaction_bytes_max for one principal, or for one address without "
+        "authentication. An id takes about 500 bytes, and so does each partition of its open "
+        "transaction. 0: no limit."),
+    OPTION_INT(
+        CONF, "transaction_timeout_max_ms", transactions.timeout_max_ms, "3600000", 1, INT32_MAX,
+        "ms",
+        "Longest transaction timeout that a producer can request. An open transaction delays "
+        "consumers with read_committed for up to this time."),
+    OPTION_INT(CONF, "transactional_id_expiration_ms", transactions.expiration_ms, "604800000",
+               1000, INT64_MAX, "ms",
+               "A transactional id is forgotten when it has had no transaction for this long."),
+    OPTION_INT(CONF, "transactional_ids_per_partition_max", transactions.ids_max, "100000", 1,
+               100000000, NULL,
+               "Limit on the transactional ids in each partition of __transaction_state. A new one "
+               "replaces one that was idle for an hour, or is refused."),
+    OPTION_INT(CONF, "transactions_aborted_cached_max", partitions.transactions_aborted_max,
+               "10000", 2, 1000000, NULL,
+               "Aborted transactions that each partition keeps in memory. Beyond it, some fetches "
+               "with read_committed also read batch headers."),
+    OPTION_INT(
+        CONF, "transactions_per_partition_max", partitions.transactions_open_max, "1000", 1, 100000,
+        NULL,
+        "Limit on the open transactions in one partition; more get THROTTLED. The last eighth "
+        "is for clients that have few."),
 
     TOPIC_CONFIG_ROWS(DEFAULT_INT, DEFAULT_WORD, DEFAULT_NAME, TOPIC_CONFIG_ROW_NONE,
                       TOPIC_CONFIG_ROW_NONE, TOPIC_CONFIG_ROW_NONE) NULL};

@@ -5,6 +5,7 @@
 #include "broker/cluster/cluster.h"
 #include "broker/compaction/compaction.h"
 #include "broker/groups/groups.h"
+#include "broker/transactions/transactions.h"
 #include "streamit/assignment.h"
 
 struct brk_conf {
@@ -17,6 +18,7 @@ struct brk_conf {
     struct brk_topics_conf topics;
     struct brk_requests_conf requests;
     struct brk_groups_conf groups;
+    struct brk_transactions_conf transactions;
 };
 
 extern const struct sti_option *const brk_options[];

@@ -31,12 +31,14 @@ struct broker_block {
     struct brk_topics topics;
     struct brk_requests requests;
     struct brk_groups groups;
+    struct brk_transactions transactions;
 };
 
 static void on_role(struct brk_partition *part)
 {
     brk_stale_on_role(part);
     brk_groups_on_role(part);
+    brk_transactions_on_role(part);
 }
 
 static const struct brk_partitions_callbacks partition_callbacks = {
@@ -44,7 +46,9 @@ static const struct brk_partitions_callbacks partition_callbacks = {
     .settled = brk_topic_settled,
     .unusable = brk_topics_schedule_recheck,
     .role_changed = on_role,
-    .confirm_leadership = brk_confirm_leadership};
+    .confirm_leadership = brk_confirm_leadership,
+    .ask = brk_transactions_ask,
+    .transaction_ended = brk_groups_on_role};
 
 /* Start the background work and accept requests. The partitions may still be opening. */
 static void begin_serving(struct broker *broker)
@@ -67,13 +71,17 @@ static void on_joined(struct broker *broker)
 }
 
 static const struct brk_cluster_callbacks cluster_callbacks = {
-    .joined = on_joined, .log_offsets = brk_groups_serve_log_offsets};
+    .joined = on_joined,
+    .log_offsets = brk_groups_serve_log_offsets,
+    .question = brk_transactions_serve_question,
+    .markers = brk_transactions_serve_markers};
 
 /* ---- lifecycle ----------------------------------------------------------------------------- */
 
 static void broker_destroy(void *self)
 {
     struct broker *broker = self;
+    brk_transactions_fini(broker);
     brk_groups_fini(broker);
     brk_requests_fini(broker);
     brk_topics_fini(broker);
@@ -111,7 +119,8 @@ static int broker_create(const struct sti_host *host, const void *options, void 
                               .compaction = &block->compaction,
                               .topics = &block->topics,
                               .requests = &block->requests,
-                              .groups = &block->groups};
+                              .groups = &block->groups,
+                              .transactions = &block->transactions};
     brk_timeouts_init(&broker->timeouts, host);
     broker->pending = sti_work_new();
     pthread_mutex_init(&broker->admin_mu, NULL);
@@ -124,8 +133,10 @@ static int broker_create(const struct sti_host *host, const void *options, void 
     bool has_topics = brk_topics_init(broker, &conf->topics);
     brk_requests_init(broker, &conf->requests);
     bool has_groups = brk_groups_init(broker, &conf->groups);
+    bool has_transactions = brk_transactions_init(broker, &conf->transactions);
     block->limits.run_retention = brk_retention_check_now;
-    if (broker->pending == NULL || !has_cluster || !has_topics || !has_groups) {
+    if (broker->pending == NULL || !has_cluster || !has_topics || !has_groups ||
+        !has_transactions) {
         rc = sti_err_set(err, STI_E_NO_MEMORY, "broker: out of memory");
     }
     if (rc == STI_OK) {
@@ -177,6 +188,7 @@ static void quiesce(struct broker *broker)
     brk_reopen_stop(broker);
     brk_disk_stop(broker);
     brk_groups_drain(broker);
+    brk_transactions_drain(broker);
     brk_topics_drain(broker);
 }
 
@@ -198,8 +210,10 @@ static int broker_stop(void *self, uint32_t deadline_ms, struct sti_err *err)
     ledger_unpublish(&broker->partitions->producer_bytes);
     atomic_store(&broker->state, BRK_STOPPED);
     brk_groups_stop(broker);
+    brk_transactions_stop(broker);
     bool all = brk_topics_close_all(broker, deadline_ms);
     all = brk_groups_stopped(broker, deadline_ms) && all;
+    all = brk_transactions_stopped(broker, deadline_ms) && all;
     brk_timeouts_stop(&broker->timeouts);
     sti_metadata_of(&broker->metadata)->close(broker->metadata.self);
     if (!all) {
@@ -244,6 +258,7 @@ static int broker_start(void *self, struct sti_err *err)
     brk_topic_metrics_start(broker);
     ledger_publish(&broker->partitions->producer_bytes, broker->host);
     brk_groups_start(broker);
+    brk_transactions_start(broker);
     if (broker->clustered) {
         return STI_OK; /* on_joined continues the start */
     }
@@ -301,6 +316,7 @@ static const struct sti_broker vtable = {
     .watch_update = brk_watch_update,
     .watch_remove = brk_watch_remove,
     .watch_close = brk_watch_close,
+    .transaction = brk_transaction,
 };
 static const struct sti_iface *const provides[] = {&vtable.iface, NULL};
 

@@ -46,7 +46,8 @@ LAYERS = {
 # The order of the folders inside a layer. A folder may include itself and the folders before it. Files that lie
 # directly in the layer come last.
 FOLDER_ORDER = {
-    "broker": ["common", "catalog", "limits", "partition", "cluster", "users", "compaction", "topics", "requests", "groups"],
+    "broker": ["common", "catalog", "limits", "partition", "cluster", "users", "compaction", "topics", "requests", "journal", "groups",
+               "transactions"],
     "lib": ["base", "datadir", "tls", "net", "http2", "peer", "metadata_log", "console"],
 }
 
@@ -56,15 +57,18 @@ FILE_ORDER = {
     "broker/catalog": ["image", "command", "draft", "access", "elections", "nodes", "placement", "topic_config", "catalog"],
 
     "broker/partition": ["state", "table", "epochs", "cleaner_checkpoint", "watermark_checkpoint", "timestamp",
-                         "producer_id", "producer_state", "refusals", "idempotence", "open_queue", "acks", "replica_failure", "stall", "append", "role", "discarded", "retention", "isr", "replica_verify", "replica", "repair", "epoch_bump", "open", "reopen",
+                         "producer_id", "producer_state", "transaction_log", "stable", "refusals", "idempotence", "joins",
+                         "open_queue", "acks", "replica_failure", "stall", "append", "role", "discarded", "retention", "isr", "replica_verify", "replica", "repair", "epoch_bump", "open", "reopen",
                          "partition", "manager"],
 
     "broker/cluster": ["state", "impairment", "peer_service", "controller", "membership", "watchdog", "restart_election", "unclean_recovery",
                        "maintenance", "describe", "producer_ids", "cluster"],
 
     # "broker/groups"
-    "broker/groups": ["charge", "pattern", "regex", "index", "group", "assign", "classic", "classic_records", "records", "state", "shares", "reply", "offsets_topic",
-                      "shard load writer log_offsets offset_reset lag classic_shard", "offsets", "heartbeat", "describe", "requests", "classic_requests", "groups"],
+    "broker/groups": ["charge", "pattern", "regex", "index", "group", "assign", "classic", "classic_records", "records", "state", "shares", "reply",
+                      "shard writer log_offsets offset_reset lag classic_shard", "offsets", "heartbeat", "describe", "requests", "classic_requests", "groups"],
+
+    "broker/transactions": ["records", "ids", "rules", "markers shard", "questions", "requests", "transactions"],
 }
 
 # The host that the tests of every folder may use.

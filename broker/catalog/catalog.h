@@ -26,6 +26,7 @@ enum {
     CAT_LEVEL_PRODUCER_KEY = 3,    /* producer IDs have owners (decision 0071) */
     CAT_LEVEL_KAFKA_SETTINGS = 3,  /* the topic settings that only Kafka's tools need */
     CAT_LEVEL_KAFKA_ACCESS = 3,    /* SCRAM verifiers, more operations, quotas (decision 0079) */
+    CAT_LEVEL_TRANSACTIONS = 3,    /* markers, and the topic of their coordinators */
     CAT_LEVEL = 3                  /* the highest level that this release supports */
 };
 
@@ -224,7 +225,8 @@ bool cat_syncs_commits(const struct cat_topic *topic);
 bool cat_allows_unclean(const struct cat_topic *topic);
 
 /* The internal topic for the offsets of consumer groups. */
-#define CAT_OFFSETS_TOPIC "__consumer_offsets"
+#define CAT_OFFSETS_TOPIC      "__consumer_offsets"
+#define CAT_TRANSACTIONS_TOPIC "__transaction_state"
 
 enum { CAT_REPLICATION_DEFAULT = 3 };
 

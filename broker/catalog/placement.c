@@ -20,6 +20,7 @@
 #include <sys/param.h>
 
 #include "broker/catalog/catalog.h"
+#include "streamit/auth.h"
 
 /* What a count covers: the topic that is being placed, or all topics. */
 enum scope { TOPIC, TOTAL, SCOPES };
@@ -724,8 +725,8 @@ static bool plan_one(struct placer *placer, const struct cat_selection *selectio
     const struct cat_partition *now = p->now;
     if (selection->replicas == NULL && !selection->cancel) {
         int32_t wanted = selection->replication > 0 ? selection->replication : (int32_t)p->count;
-        /* The offsets topic follows the number of brokers, so it does not prevent a removal. */
-        if (selection->excluded_node >= 0 && strcmp(p->topic->name, CAT_OFFSETS_TOPIC) == 0) {
+        /* An internal topic follows the number of brokers, so it does not prevent a removal. */
+        if (selection->excluded_node >= 0 && sti_topic_is_internal(p->topic->name)) {
             const struct cat_node *node = cat_node(placer->image, selection->excluded_node);
             int32_t left = brokers(placer->image) - (node != NULL && is_broker(node));
             wanted = MIN(wanted, MAX(left, (int32_t)cat_min_insync(p->topic, p->count)));

@@ -32,6 +32,9 @@ struct brk_cluster_callbacks {
     /* Answer the peer call "positions", which looks up offsets. Runs on a thread of the peer
      * plugin. */
     void (*log_offsets)(struct broker *broker, struct sti_peer_incoming *incoming);
+    /* Likewise for "question" and "markers", the calls about transactions. */
+    void (*question)(struct broker *broker, struct sti_peer_incoming *incoming);
+    void (*markers)(struct broker *broker, struct sti_peer_incoming *incoming);
 };
 
 struct brk_id_range {
@@ -294,6 +297,10 @@ int brk_controller_call(struct broker *broker, int32_t node_id, struct sti_peer_
 /* The same for a call that may take long, or that clients cause. It uses a second connection, which
  * the first such call dials, so it cannot delay a ping. */
 int brk_query_call(struct broker *broker, int32_t node_id, struct sti_peer_call *call);
+/* brk_query_call with a message as its request. The caller sets method, timeout_ms and done.
+ * @return as brk_query_call, or STI_E_NO_MEMORY */
+int brk_query_send(struct broker *broker, int32_t node_id, struct sti_peer_call *call,
+                   const struct ProtobufCMessage *message);
 /* Ping the other nodes if the controller has not been in contact for half a session timeout. */
 void brk_probe_peers_if_no_controller(struct broker *broker, uint64_t now_us);
 /* True if none of these nodes can have taken over a partition that this node leads. This is a

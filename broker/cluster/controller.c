@@ -570,6 +570,21 @@ int brk_query_call(struct broker *broker, int32_t node_id, struct sti_peer_call 
     return rc;
 }
 
+int brk_query_send(struct broker *broker, int32_t node_id, struct sti_peer_call *call,
+                   const struct ProtobufCMessage *message)
+{
+    size_t len = 0;
+    uint8_t *data = cat_pack(message, &len);
+    struct sti_slice slice = sti_slice_borrow(data, len); /* copied by the call */
+    call->struct_size = sizeof *call;
+    call->service = BRK_CLUSTER_SERVICE;
+    call->request = &slice;
+    call->request_count = 1;
+    int rc = data == NULL ? STI_E_NO_MEMORY : brk_query_call(broker, node_id, call);
+    free(data);
+    return rc;
+}
+
 void brk_probe_peers_if_no_controller(struct broker *broker, uint64_t now_us)
 {
     if (controller_is_silent(broker, now_us)) {

@@ -1,7 +1,7 @@
 /* peer_service.c -- the peer service "cluster", which answers calls from other nodes.
  *
- * "ping" and "ends" are answered at once from memory, so they never wait for a disk. "positions" is
- * passed to a callback.
+ * "ping" and "ends" are answered at once from memory, so they never wait for a disk. The other calls
+ * are passed to callbacks.
  */
 #include <stdlib.h>
 #include <string.h>
@@ -131,6 +131,10 @@ static void handle(void *ctx, struct sti_peer_incoming *incoming)
         serve_ends(broker, peer, incoming);
     } else if (strcmp(incoming->method, "positions") == 0) {
         broker->cluster->callbacks->log_offsets(broker, incoming);
+    } else if (strcmp(incoming->method, "question") == 0) {
+        broker->cluster->callbacks->question(broker, incoming);
+    } else if (strcmp(incoming->method, "markers") == 0) {
+        broker->cluster->callbacks->markers(broker, incoming);
     } else {
         peer->respond(incoming, STI_E_UNSUPPORTED, NULL, NULL, 0);
     }

@@ -48,6 +48,7 @@ struct broker {
     struct brk_topics *topics;
     struct brk_requests *requests;
     struct brk_groups *groups;
+    struct brk_transactions *transactions;
 };
 
 /* Log the reason, and end the process at once with exit status 1. This is for a committed command

@@ -49,6 +49,8 @@ static const struct {
      "Idempotent producers that are remembered, summed over all partitions"},
     {M(producers_evicted), COUNTER, "streamit_producers_evicted_total", NULL,
      "Idempotent producers forgotten early because their owner had too many"},
+    {M(transactions_unknown), COUNTER, "streamit_transactions_unknown_total", NULL,
+     "Open transactions that a partition aborted because their coordinator did not know them"},
     {M(producer_replays), COUNTER, "streamit_producer_replays_total", NULL,
      "Batches that producers sent again although they had been appended; they are not appended "
      "twice"},

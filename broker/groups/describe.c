@@ -215,27 +215,6 @@ static int by_name(const void *a, const void *b)
     return strcmp(one->name, other->name);
 }
 
-/* Return the coordinator with the next higher node id, or else the lowest; -1 if it is not known.
- * Clients follow this ring to list all groups, so they need no permission to describe the
- * cluster. */
-static int32_t next_coordinator(struct broker *broker)
-{
-    const struct cat_image *image = cat_get(broker->catalog);
-    const struct cat_topic *topic = cat_find(image, BRK_OFFSETS_TOPIC);
-    int32_t self = broker->host->node->node_id, next = self;
-    uint32_t nearest = UINT32_MAX;
-    for (int32_t i = 0; topic != NULL && i < topic->partition_count; i++) {
-        int32_t leader = topic->partitions[i].leader;
-        uint32_t distance = (uint32_t)leader - (uint32_t)self - 1u; /* lower ids wrap around */
-        if (leader >= 0 && distance < nearest) {
-            nearest = distance;
-            next = leader;
-        }
-    }
-    cat_unref(image);
-    return next != self || brk_check_metadata_current(broker, NULL) == STI_OK ? next : -1;
-}
-
 static void list_end(struct listing *list)
 {
     struct sti_group_call *call = list->call;
@@ -251,7 +230,8 @@ static void list_end(struct listing *list)
     }
     call->groups = pointers;
     call->group_count = list->status == STI_OK ? list->count : 0;
-    int32_t next = list->status == STI_OK ? next_coordinator(list->broker) : -1;
+    int32_t next =
+        list->status == STI_OK ? brk_journal_next_node(&list->broker->groups->topic) : -1;
     grp_call_end(call, list->status, next, &list->err);
     for (uint32_t i = 0; i < list->count; i++) {
         free((void *)(uintptr_t)list->groups[i].name);

@@ -44,7 +44,8 @@ bool brk_groups_init(struct broker *broker, const struct brk_groups_conf *conf)
                                         .total = (uint64_t)conf->lookups_max,
                                         .share = (uint64_t)conf->lookups_per_client_max});
     pthread_mutex_init(&groups->mu, NULL);
-    brk_ticker_init(&groups->maintenance, broker->host, grp_maintain_topic, broker);
+    brk_journal_topic_init(&groups->topic, broker, BRK_OFFSETS_TOPIC, (int32_t)conf->partitions,
+                           "offsets_in_memory");
     groups->pending = sti_work_new();
     return matching_init(groups) && groups->pending != NULL;
 }
@@ -59,7 +60,7 @@ void brk_groups_fini(struct broker *broker)
     ledger_fini(&groups->queries);
     ledger_fini(&groups->lookups);
     quota_fini(&groups->matching);
-    brk_ticker_fini(&groups->maintenance);
+    brk_journal_topic_fini(&groups->topic);
     sti_work_free(groups->pending);
     pthread_mutex_destroy(&groups->mu);
 }
@@ -137,16 +138,12 @@ void brk_groups_start(struct broker *broker)
     ledger_publish(&broker->groups->state, broker->host);
     ledger_publish(&broker->groups->queries, broker->host);
     ledger_publish(&broker->groups->lookups, broker->host);
-    if (broker->clustered) {
-        brk_ticker_schedule(&broker->groups->maintenance, sti_now_us(broker->host));
-    } else {
-        (void)grp_maintain_topic(broker); /* only a restart changes the storage instances */
-    }
+    brk_journal_topic_start(&broker->groups->topic);
 }
 
 void brk_groups_drain(struct broker *broker)
 {
-    brk_ticker_stop(&broker->groups->maintenance);
+    brk_journal_topic_stop(&broker->groups->topic);
     post_all(broker, false);
 }
 

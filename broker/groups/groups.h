@@ -4,6 +4,7 @@
 
 #include "broker/catalog/catalog.h"
 #include "broker/groups/group.h"
+#include "broker/journal/journal.h"
 #include "broker/limits/quota.h"
 #include "broker/requests/requests.h"
 #include "lib/base/ledger.h"
@@ -40,17 +41,12 @@ struct brk_groups {
     struct quota matching; /* the rate at which each owner's subscriptions are matched */
     struct quota_rule matching_rule;
     const void *matching_rules[1];
-    /* Protects `shards`, the flags, `create_us`, and the `lags` and `waiting` of each shard. */
+    /* Protects `shards`, the flags, and the `lags` and `waiting` of each shard. */
     pthread_mutex_t mu;
     struct grp_shard *shards[BRK_OFFSETS_PARTITIONS_MAX]; /* created on first use */
     bool draining, stopping;
-    struct sti_work *pending;      /* running shards, listings and peer queries */
-    bool creating;                 /* the offsets topic is being created */
-    bool minimal_config;           /* the storage has refused the full topic configuration */
-    uint64_t create_us;            /* earliest time of the next attempt to create the topic */
-    struct brk_ticker maintenance; /* runs grp_maintain_topic */
-    struct brk_proposal proposal;  /* in use while `proposing` is set */
-    _Atomic bool proposing;
+    struct sti_work *pending; /* running shards, listings and peer queries */
+    struct brk_journal_topic topic;
     struct broker *broker;
     struct sti_collector collector; /* exports the lag */
     struct sti_metric *rebalances, *commits, *skipped;
@@ -64,7 +60,8 @@ void brk_groups_fini(struct broker *broker);
 /* Bind the assignment plugin. It is optional, unless the configuration names one.
  * @return STI_OK, STI_E_NOT_FOUND, STI_E_PRECONDITION (there are several), STI_E_ABI_MISMATCH */
 int brk_groups_bind(struct broker *broker, struct sti_err *err);
-/* The callback for a partition that was opened or has a new role. Ignores other topics. */
+/* The callback for a partition that was opened, has a new role, or has ended a transaction.
+ * Ignores other topics. */
 void brk_groups_on_role(struct brk_partition *part);
 /* Answer the offset query of another coordinator. */
 void brk_groups_serve_log_offsets(struct broker *broker, struct sti_peer_incoming *incoming);

@@ -355,22 +355,10 @@ static bool peer_request_send(struct peer_request *req, int32_t node)
         m.rows[i]->offset = req->rows[i]->from.offset;
         m.rows[i]->with_time = req->rows[i]->with_time;
     }
-    size_t len = m.rows == NULL ? 0 : streamit__internal__positions_request__get_packed_size(&m);
-    uint8_t *data = m.rows == NULL ? NULL : malloc(len + 1);
-    bool sent = false;
-    if (data != NULL) {
-        (void)streamit__internal__positions_request__pack(&m, data);
-        struct sti_slice slice = sti_slice_borrow(data, len); /* copied by the call */
-        req->call = (struct sti_peer_call){.struct_size = sizeof req->call,
-                                           .timeout_ms = TIMEOUT_MS,
-                                           .service = BRK_CLUSTER_SERVICE,
-                                           .method = "positions",
-                                           .request = &slice,
-                                           .request_count = 1,
-                                           .done = peer_request_done};
-        sent = brk_query_call(req->query->shard->broker, node, &req->call) == STI_OK;
-    }
-    free(data);
+    req->call = (struct sti_peer_call){
+        .timeout_ms = TIMEOUT_MS, .method = "positions", .done = peer_request_done};
+    bool sent = m.rows != NULL &&
+                brk_query_send(req->query->shard->broker, node, &req->call, &m.base) == STI_OK;
     free(m.rows);
     return sent;
 }

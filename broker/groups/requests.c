@@ -17,48 +17,13 @@ enum {
 
 /* ---- routing -------------------------------------------------------------------------------- */
 
-/* The partition of the offsets topic for a group. As in Kafka, it follows Java's
- * String.hashCode. */
-static int32_t partition_of(const char *group, int32_t count)
-{
-    uint32_t hash = 0;
-    for (; *group != '\0'; group++) {
-        hash = hash * 31 + (uint8_t)*group;
-    }
-    int32_t code = (int32_t)hash;
-    return (code == INT32_MIN ? 0 : code < 0 ? -code : code) % count;
-}
-
-/* Find the partition of the offsets topic for a group, and its leader.
- * @return STI_OK, STI_E_UNAVAILABLE */
-static int find_coordinator(struct broker *broker, const char *group, int32_t *index,
-                            int32_t *leader, struct sti_err *err)
-{
-    const struct cat_image *image = cat_get(broker->catalog);
-    const struct cat_topic *topic = cat_find(image, BRK_OFFSETS_TOPIC);
-    *index = topic == NULL ? 0 : partition_of(group, topic->partition_count);
-    *leader = topic == NULL ? -1 : topic->partitions[*index].leader;
-    bool exists = topic != NULL;
-    cat_unref(image);
-    if (!exists) {
-        grp_create_topic(broker);
-        return sti_err_set(err, STI_E_UNAVAILABLE,
-                           "the topic " BRK_OFFSETS_TOPIC " is being created; try again");
-    }
-    if (*leader < 0) {
-        return sti_err_set(err, STI_E_UNAVAILABLE, BRK_OFFSETS_TOPIC "-%d has no leader now",
-                           *index);
-    }
-    return STI_OK;
-}
-
 int grp_dispatch(struct broker *broker, const struct sti_request *request, const char *group,
                  struct sti_task *task, bool quick, struct grp_shard **shard_out, int32_t *leader,
                  struct sti_err *err)
 {
     const struct sti_host *host = broker->host;
     int32_t index;
-    int rc = find_coordinator(broker, group, &index, leader, err);
+    int rc = brk_journal_find(&broker->groups->topic, group, &index, leader, err);
     if (rc != STI_OK) {
         return rc;
     }
@@ -755,7 +720,7 @@ int brk_group_call(void *self, struct sti_group_call *call, struct sti_err *err)
     }
     if (rc == STI_OK && call->operation == STI_GROUP_FIND) {
         int32_t index;
-        rc = find_coordinator(broker, call->group, &index, &leader, &reason);
+        rc = brk_journal_find(&broker->groups->topic, call->group, &index, &leader, &reason);
         grp_call_end(call, rc, leader, &reason);
         return STI_OK;
     }

@@ -35,6 +35,7 @@ static void unload(struct grp_shard *shard)
     int32_t leader = -1;
     shard->state = GRP_UNLOADED;
     shard->generation++;
+    brk_journal_load_cancel(&shard->load);
     int rc = grp_check_serving(shard, &leader, &err);
     GRP_FOR_EACH (group, &shard->groups) {
         for (uint32_t k = 0; k < group->member_count; k++) {
@@ -53,19 +54,28 @@ static void unload(struct grp_shard *shard)
     shard->part = NULL;
 }
 
+/* Start to replay the log. If that must wait, the timer retries. */
+static void load(struct grp_shard *shard)
+{
+    if (shard->writer.busy || !brk_journal_load_start(&shard->load, shard->part)) {
+        grp_shard_schedule(shard, sti_now_us(shard->broker->host) + BRK_JOURNAL_WAIT_US);
+    }
+}
+
+static int replay(struct brk_journal_load *from, const struct sti_batch_header *header,
+                  const struct sti_record *record, struct sti_err *err)
+{
+    (void)header;
+    return grp_read_record(&STI_CONTAINER_OF(from, struct grp_shard, load)->groups, record, err);
+}
+
 /* Unload the shard if leadership was lost or its epoch has changed. Load it if this node leads. */
 static void check_role(struct grp_shard *shard)
 {
-    static const uint8_t any[16];
-    struct brk_partition *part = NULL;
-    struct sti_err err;
-    int32_t epoch = -1;
-    bool leads = false;
-    if (brk_lookup(shard->broker, BRK_OFFSETS_TOPIC, any, shard->index, &part, &err) == STI_OK) {
-        struct brk_partition_snapshot snapshot = brk_partition_snapshot(part);
-        leads = snapshot.leads && snapshot.state == BRK_PART_ONLINE;
-        epoch = snapshot.leader_epoch;
-    }
+    int32_t epoch;
+    struct brk_partition *part =
+        brk_journal_led(&shard->broker->groups->topic, shard->index, &epoch);
+    bool leads = part != NULL;
     if (shard->state != GRP_UNLOADED &&
         (!leads || part != shard->part || epoch != shard->leader_epoch)) {
         unload(shard);
@@ -75,14 +85,15 @@ static void check_role(struct grp_shard *shard)
         shard->part = part;
         shard->leader_epoch = epoch;
         part = NULL;
-        grp_load(shard);
+        load(shard);
     }
     if (part != NULL) {
         brk_partition_unref(part);
     }
 }
 
-void grp_shard_loaded(struct grp_shard *shard, int status, const struct sti_err *err)
+/* Start serving after the replay. If `status` is an error, unload and retry later. */
+static void loaded(struct grp_shard *shard, int status, const struct sti_err *err)
 {
     STI_ASSERT(shard->state == GRP_LOADING);
     uint64_t now = sti_now_us(shard->broker->host);
@@ -118,11 +129,20 @@ void grp_shard_loaded(struct grp_shard *shard, int status, const struct sti_err 
         sti_log(shard->broker->host, STI_LOG_INFO, "groups_loaded",
                 "this node is now the owner of these groups", STI_F_INT("partition", shard->index),
                 STI_F_UINT("groups", shard->groups.count),
-                STI_F_UINT("records", shard->load_records),
-                STI_F_UINT("skipped", shard->load_skipped),
-                STI_F_UINT("ms", (now - shard->load_us) / 1000));
+                STI_F_UINT("records", shard->load.records),
+                STI_F_UINT("skipped", shard->load.skipped),
+                STI_F_UINT("ms", (now - shard->load.started_us) / 1000));
         grp_shard_schedule(shard, now);
     }
+}
+
+static void load_ended(struct brk_journal_load *from, int status, const struct sti_err *err)
+{
+    struct grp_shard *shard = STI_CONTAINER_OF(from, struct grp_shard, load);
+    if (status != STI_E_CANCELLED) {
+        loaded(shard, status, err);
+    }
+    grp_shard_finish_stop(shard);
 }
 
 /* ---- topics -------------------------------------------------------------------------------- */
@@ -530,7 +550,7 @@ static void expire_topics(struct grp_shard *shard, struct grp_group *group)
 {
     const struct broker *broker = shard->broker;
     int64_t now_ms = sti_now_ms(broker->host), retention_ms = broker->groups->conf->retention_ms;
-    int64_t loaded_ms = (int64_t)((sti_now_us(broker->host) - shard->load_us) / 1000);
+    int64_t loaded_ms = (int64_t)((sti_now_us(broker->host) - shard->load.started_us) / 1000);
     bool may_expire = loaded_ms >= MIN(retention_ms, DAY_MS) && !group->stale &&
                       !atomic_load(&broker->clock_differs);
     /* The topics of classic members are known only if they use the consumer protocol. */
@@ -642,8 +662,8 @@ static void timer_run(struct sti_task *task)
     if (!shard->ending) {
         check_role(shard);
     }
-    if (shard->state == GRP_LOADING && shard->load_end < 0) {
-        grp_load(shard);
+    if (shard->state == GRP_LOADING && !shard->load.active) {
+        load(shard);
     }
     if (shard->state == GRP_SERVING && sti_now_us(shard->broker->host) < shard->rest_us) {
         grp_shard_schedule(shard, shard->rest_us); /* the timer was armed during the last tick */
@@ -728,8 +748,7 @@ static struct grp_shard *shard_new(struct broker *broker, int32_t index)
     STI_ASSERT_LOCKED(&broker->groups->mu);
     const struct sti_host *host = broker->host;
     struct grp_shard *shard = calloc(1, sizeof *shard);
-    if (shard == NULL ||
-        sti_batch_builder_new(&shard->builder, STI_CODEC_NONE, 0, NULL) != STI_OK) {
+    if (shard == NULL || !brk_journal_writer_init(&shard->writer, &shard->strand, grp_written)) {
         free(shard);
         return NULL;
     }
@@ -739,8 +758,8 @@ static struct grp_shard *shard_new(struct broker *broker, int32_t index)
     shard->check_task.run = check_run;
     shard->drain_task.run = drain_run;
     shard->end_task.run = end_run;
-    shard->read_task.run = grp_load_run;
-    shard->write_done_task.run = grp_write_done_run;
+    shard->load =
+        (struct brk_journal_load){.strand = &shard->strand, .replay = replay, .done = load_ended};
     shard->timer.task.run = timer_run;
     shard->timer.strand = &shard->strand;
     shard->timer_us = GRP_NEVER;
@@ -770,7 +789,7 @@ void grp_shard_free(struct grp_shard *shard)
     if (shard != NULL) {
         grp_clear(&shard->groups);
         ledger_fini(&shard->queued);
-        sti_batch_builder_free(shard->builder);
+        brk_journal_writer_fini(&shard->writer);
         free(shard->lags);
         free(shard);
     }

@@ -93,7 +93,7 @@ struct grp_shard {
     struct broker *broker;
     int32_t index; /* the partition of the offsets topic */
     struct sti_strand strand;
-    struct sti_task check_task, drain_task, end_task, read_task, write_done_task;
+    struct sti_task check_task, drain_task, end_task;
     _Atomic bool check_posted;
     struct grp_waiting waiting;
     struct sti_timer timer;
@@ -116,15 +116,7 @@ struct grp_shard {
     uint64_t lag_us;  /* time of the next lag query */
     bool lag_querying;
     struct grp_lags *lags; /* @locks groups->mu */
-    /* load.c */
-    int64_t load_offset, load_end;   /* load_end is -1 until the replay starts */
-    struct brk_partition *load_part; /* holds a reference during a read */
-    uint64_t load_us, load_records, load_skipped;
-    uint32_t load_generation;
-    struct sti_storage_read read;
-    struct sti_slice slices[STI_FETCH_SLICES_MAX];
-    int read_status;
-    struct sti_err read_err;
+    struct brk_journal_load load;
     /* writer.c */
     struct sti_group_call *commits, **commits_end; /* calls for the next batch */
     struct sti_group_call *sent;                   /* calls in the batch being written */
@@ -133,16 +125,9 @@ struct grp_shard {
     struct grp_group *left_groups; /* dirty groups that a full batch has left: see fill_batch */
     size_t left_commits;           /* how many of the first `commits` it has left */
     struct ledger queued;          /* the bytes that each client has in `commits` */
-    struct sti_batch_builder *builder;
-    struct brk_batch batch;
-    struct sti_slice batch_slices[2];
-    bool writing;
+    struct brk_journal_writer writer;
     uint32_t write_generation;
-    uint64_t retry_us; /* after a failed write, the time of the next attempt */
-    /* The appending thread and the completion both set this; the later one handles the result. */
-    _Atomic int write_handoff;
-    int write_status;
-    struct sti_err write_err;
+    uint64_t retry_us;      /* after a failed write, the time of the next attempt */
     struct sti_err failure; /* why the last finished write has failed; STI_OK if it has not */
 };
 
@@ -267,8 +252,6 @@ void grp_evict(struct grp_shard *shard, struct grp_group *group, struct grp_memb
                const char *reason);
 /* Remove the members whose owner was deleted, or may no longer read the group. */
 void grp_evict_denied(struct grp_shard *shard, struct grp_group *group);
-/* Start serving after the replay. If `status` is an error, unload and retry later. */
-void grp_shard_loaded(struct grp_shard *shard, int status, const struct sti_err *err);
 /* Update the topics of a group from the cluster metadata, and compute a new assignment if
  * needed. A member is removed if its owner has no room for its topics.
  * @return false if that must wait (grp_may_match, grp_may_assign); the assignment then stays */
@@ -301,13 +284,6 @@ void grp_classic_end_cancelled(struct grp_shard *shard, struct grp_group *group,
 bool grp_classic_refresh(struct grp_shard *shard, struct grp_group *group,
                          const struct cat_image *image, uint64_t created_index);
 
-/* ---- load.c ---- */
-
-/* Start to replay the log. If the high watermark is not at its end yet, the timer retries. */
-void grp_load(struct grp_shard *shard);
-/* The task that processes a completed read. */
-void grp_load_run(struct sti_task *task);
-
 /* ---- writer.c ---- */
 
 /* Queue a call for the next batch. Rows with status STI_OK are written; then `done` runs. */
@@ -329,8 +305,8 @@ struct sti_group_call *grp_tombstones(const struct grp_group *group, const struc
 void grp_delete(struct grp_shard *shard, struct grp_group *group, struct sti_group_call *call);
 /* Write the dirty groups and the queued commits, unless a write is in progress. */
 void grp_flush(struct grp_shard *shard);
-/* The task that processes a completed write. */
-void grp_write_done_run(struct sti_task *task);
+/* The callback for a completed write. */
+void grp_written(struct brk_journal_writer *writer);
 /* Fail the queued commits. Commits that are being written get the result of that write. */
 void grp_fail_commits(struct grp_shard *shard, int status, int32_t leader,
                       const struct sti_err *err);
@@ -480,13 +456,5 @@ int grp_dispatch(struct broker *broker, const struct sti_request *request, const
                  struct sti_err *err);
 /* Cancel a poll, or a call of a classic member. @thread any */
 void grp_cancel(struct broker *broker, struct grp_poll_state *state);
-
-/* ---- offsets_topic.c ---- */
-
-/* The ticker that raises the replication of the offsets topic, and checks its storage.
- * @return the time of its next run */
-uint64_t grp_maintain_topic(void *ctx);
-/* Start to create the offsets topic, unless that is in progress or has just failed. @thread any */
-void grp_create_topic(struct broker *broker);
 
 #endif /* STREAMIT_BROKER_GROUPS_SHARD_H */

@@ -176,15 +176,15 @@ void grp_delete(struct grp_shard *shard, struct grp_group *group, struct sti_gro
 static int write_group(struct grp_shard *shard, struct grp_group *group, int64_t now_ms,
                        struct sti_err *err)
 {
-    size_t paid = sti_batch_builder_len(shard->builder);
+    size_t paid = sti_batch_builder_len(shard->writer.builder);
     if (group->cause != NULL) {
         paid += grp_unstored_len(group); /* each poll has paid for its subscription */
     }
     if (!group->split && grp_may_split(shard->broker)) {
         grp_split(group);
     }
-    int rc = grp_write_group(shard->builder, group, now_ms, err);
-    size_t len = sti_batch_builder_len(shard->builder);
+    int rc = grp_write_group(shard->writer.builder, group, now_ms, err);
+    size_t len = sti_batch_builder_len(shard->writer.builder);
     if (group->sent_epoch != group->epoch && len > paid) { /* a repeated write is free */
         grp_charge_cause(shard->broker, group, len - paid);
     }
@@ -233,7 +233,7 @@ static int fill_groups(struct grp_shard *shard, int64_t now_ms, struct sti_err *
         group->sent_epoch = group->epoch;
         group->sent_next = shard->sent_groups;
         shard->sent_groups = group;
-        if (sti_batch_builder_len(shard->builder) > BATCH_BYTES) {
+        if (sti_batch_builder_len(shard->writer.builder) > BATCH_BYTES) {
             break;
         }
     }
@@ -246,7 +246,7 @@ static int fill_commits(struct grp_shard *shard, size_t max, int64_t now_ms, str
     struct sti_group_call **end = &shard->sent;
     int rc = STI_OK;
     while (shard->commits != NULL && rc == STI_OK && max-- > 0 &&
-           sti_batch_builder_len(shard->builder) <= BATCH_BYTES) {
+           sti_batch_builder_len(shard->writer.builder) <= BATCH_BYTES) {
         struct sti_group_call *call = shard->commits;
         shard->commits = grp_call_state(call)->next;
         if (shard->commits == NULL) {
@@ -256,12 +256,12 @@ static int fill_commits(struct grp_shard *shard, size_t max, int64_t now_ms, str
         enqueue(&end, call);
         const struct grp_group *group = grp_find(&shard->groups, call->group);
         if (call->operation == STI_GROUP_DELETE && group != NULL) {
-            rc = grp_write_tombstone(shard->builder, group, now_ms, err);
+            rc = grp_write_tombstone(shard->writer.builder, group, now_ms, err);
         }
         for (uint32_t i = 0; i < call->row_count && rc == STI_OK; i++) {
             if (call->rows[i]->status == STI_OK) {
-                rc = grp_write_offset(shard->builder, call->group, group, call->rows[i], now_ms,
-                                      err);
+                rc = grp_write_offset(shard->writer.builder, call->group, group, call->rows[i],
+                                      now_ms, err);
             }
         }
     }
@@ -283,7 +283,7 @@ static int fill_batch(struct grp_shard *shard, int64_t now_ms, struct sti_err *e
     int rc = fill_groups(shard, now_ms, err);
     shard->left_groups = shard->dirty;
     shard->dirty = later;
-    if (rc == STI_OK && sti_batch_builder_len(shard->builder) <= BATCH_BYTES) {
+    if (rc == STI_OK && sti_batch_builder_len(shard->writer.builder) <= BATCH_BYTES) {
         size_t max = resumes ? shard->left_commits : SIZE_MAX;
         shard->left_commits = 0;
         return fill_commits(shard, max, now_ms, err);
@@ -293,53 +293,6 @@ static int fill_batch(struct grp_shard *shard, int64_t now_ms, struct sti_err *e
         shard->left_commits++;
     }
     return rc;
-}
-
-static void append_done(struct brk_batch *batch, int status, const struct sti_err *err)
-{
-    struct grp_shard *shard = STI_CONTAINER_OF(batch, struct grp_shard, batch);
-    const struct sti_host *host = shard->broker->host;
-    shard->write_status = status;
-    if (status != STI_OK) {
-        shard->write_err = *err;
-    }
-    /* Run the task on this thread if possible, to save a thread switch. */
-    if (atomic_exchange(&shard->write_handoff, 1) == 1 &&
-        !host->strand_try_run(host->ctx, &shard->strand, &shard->write_done_task)) {
-        host->strand_post(host->ctx, &shard->strand, &shard->write_done_task);
-    }
-}
-
-/* Append the batch. @return true if the write has already finished; see write_status */
-static bool append_batch(struct grp_shard *shard)
-{
-    const uint8_t *data;
-    size_t len;
-    struct sti_slice slice;
-    struct brk_batch *batch = &shard->batch;
-    struct brk_partition *part = shard->part;
-    struct sti_err *err = &shard->write_err;
-    sti_err_clear(err);
-    *batch = (struct brk_batch){.part = part,
-                                .done = append_done,
-                                .acks = STI_ACKS_QUORUM,
-                                .started_us = sti_now_us(shard->broker->host),
-                                .slices = shard->batch_slices};
-    atomic_store(&shard->write_handoff, 0);
-    int rc = sti_batch_builder_finish(shard->builder, &data, &len, err);
-    if (rc == STI_OK) {
-        rc = sti_batch_header_decode(data, len, &batch->header, err);
-    }
-    if (rc == STI_OK) {
-        slice = sti_slice_borrow(data, len);
-        brk_batch_set_payload(batch, &slice, 1);
-        rc = brk_log_append(part, batch, BRK_APPEND_INLINE, err);
-    }
-    if (rc != STI_OK) {
-        shard->write_status = rc;
-        return true;
-    }
-    return atomic_exchange(&shard->write_handoff, 1) == 1;
 }
 
 /* ---- the outcome of a call ----------------------------------------------------------------- */
@@ -441,7 +394,7 @@ static struct sti_group_call *call_copy(struct sti_group_call *call)
 static bool is_stuck(const struct grp_shard *shard, struct sti_err *err)
 {
     struct brk_partition *part = shard->part;
-    if (!shard->writing || part == NULL || shard->write_generation != shard->generation) {
+    if (!shard->writer.busy || part == NULL || shard->write_generation != shard->generation) {
         return false;
     }
     struct brk_partition_snapshot snapshot = brk_partition_snapshot(part);
@@ -491,15 +444,12 @@ static void fail_stuck_calls(struct grp_shard *shard, const struct sti_err *err)
 
 static void write_done(struct grp_shard *shard)
 {
-    STI_ASSERT(shard->writing);
     struct sti_group_call *call = shard->sent, *next;
     struct grp_group *groups = shard->sent_groups, *next_group;
     bool current = shard->write_generation == shard->generation, stored;
-    struct sti_err err = shard->write_err;
+    struct sti_err err = shard->writer.err;
     int32_t leader = -1;
-    int rc = shard->write_status;
-    brk_partition_unref(shard->batch.part);
-    shard->writing = false;
+    int rc = shard->writer.status;
     shard->sent = NULL;
     shard->sent_groups = NULL;
     stored = rc == STI_OK;
@@ -514,7 +464,7 @@ static void write_done(struct grp_shard *shard)
         if (grp_check_serving(shard, &leader, &err) != STI_OK) {
             rc = err.code;
         } else if (rc == STI_E_NOT_ENOUGH_REPLICAS) {
-            err = shard->write_err;
+            err = shard->writer.err;
         } else {
             err = shard->failure;
             rc = err.code;
@@ -548,30 +498,27 @@ void grp_flush(struct grp_shard *shard)
     STI_ASSERT_ON_STRAND(&shard->strand);
     struct sti_err stuck;
     bool waits = shard->commits != NULL || shard->sent != NULL;
-    if (waits && sti_now_us(shard->broker->host) > shard->batch.started_us + GRP_RETRY_US &&
+    if (waits && sti_now_us(shard->broker->host) > shard->writer.batch.started_us + GRP_RETRY_US &&
         is_stuck(shard, &stuck)) {
         fail_stuck_calls(shard, &stuck);
     }
-    while (!shard->writing && shard->state == GRP_SERVING &&
+    while (!shard->writer.busy && shard->state == GRP_SERVING &&
            (shard->commits != NULL || shard->dirty != NULL || shard->left_groups != NULL) &&
            sti_now_us(shard->broker->host) >= shard->retry_us) {
         int64_t now_ms = sti_now_ms(shard->broker->host);
-        sti_batch_builder_reset(shard->builder);
-        int rc = fill_batch(shard, now_ms, &shard->write_err);
-        shard->writing = true;
+        sti_batch_builder_reset(shard->writer.builder);
+        int rc = fill_batch(shard, now_ms, &shard->writer.err);
         shard->write_generation = shard->generation;
-        shard->write_status = rc;
-        shard->batch.part = shard->part;
-        brk_partition_ref(shard->part);
-        if (rc != STI_OK || sti_batch_builder_count(shard->builder) == 0 || append_batch(shard)) {
+        shard->writer.status = rc;
+        if (rc != STI_OK || brk_journal_write(&shard->writer, shard->part, NULL, NULL)) {
             write_done(shard);
         }
     }
 }
 
-void grp_write_done_run(struct sti_task *task)
+void grp_written(struct brk_journal_writer *writer)
 {
-    struct grp_shard *shard = STI_CONTAINER_OF(task, struct grp_shard, write_done_task);
+    struct grp_shard *shard = STI_CONTAINER_OF(writer, struct grp_shard, writer);
     write_done(shard);
     grp_flush(shard);
     grp_shard_finish_stop(shard);

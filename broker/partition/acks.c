@@ -3,8 +3,86 @@
  * Written batches wait in one queue until they are as safe as their producers requested. With
  * flush.policy=commit an acknowledgement also waits for the local sync, and the replication plugin
  * computes the high watermark from synced offsets.
+ *
+ * While the ISR has one member, transactional batches and markers also wait for a sync, which this
+ * file starts. Otherwise a power failure could keep a transaction in one partition and lose it in
+ * another.
  */
+#include <stdlib.h>
+
 #include "broker/partition/internal.h"
+
+/* True if a batch of a transaction waits for a sync. @locks part->mu held */
+static bool awaits_sync(const struct brk_partition *part, const struct brk_batch *batch)
+{
+    return (batch->header.attributes & STI_BATCH_TRANSACTIONAL) != 0 && !batch->replicated &&
+           part->isr_count_min == 1 && (part->storage.vtable->caps & STI_STORAGE_DURABLE) != 0 &&
+           atomic_load(&part->offsets.synced_end) <= batch->entry.last_offset;
+}
+
+/* A sync in progress. It holds a reference and a read. */
+struct sync {
+    struct sti_task task;
+    struct sti_storage_sync op;
+    struct brk_partition *part;
+    struct sti_storage_partition *store;
+    uint32_t generation;
+};
+
+static void sync_done(struct sti_storage_sync *op, int status, const struct sti_err *err)
+{
+    struct sync *sync = STI_CONTAINER_OF(op, struct sync, op);
+    struct brk_partition *part = sync->part;
+    (void)err;
+    pthread_mutex_lock(&part->mu);
+    part->acks.syncing = false;
+    bool moved = status == STI_OK && sync->generation == part->offsets.generation &&
+                 op->synced_end > atomic_load(&part->offsets.synced_end);
+    if (moved) { /* the event `synced` has not come yet */
+        atomic_store(&part->offsets.synced_end, op->synced_end);
+    }
+    int64_t written = atomic_load(&part->offsets.written_end);
+    pthread_mutex_unlock(&part->mu);
+    if (status != STI_OK) {
+        brk_partition_fail_acks(part, STI_E_TIMED_OUT,
+                                "could not be synced; the records may be stored");
+    } else if (moved) {
+        brk_partition_progress(part, sync->generation, written, op->synced_end);
+    } else {
+        brk_acks_resolve(part);
+    }
+    free(sync);
+    brk_partition_read_end(part); /* the broker may be freed after this */
+    brk_partition_unref(part);
+}
+
+static void sync_run(struct sti_task *task)
+{
+    struct sync *sync = STI_CONTAINER_OF(task, struct sync, task);
+    int rc = sti_storage_of(&sync->part->storage)->sync(sync->store, &sync->op);
+    if (rc != STI_OK) {
+        sync_done(&sync->op, rc, NULL);
+    }
+}
+
+/* Start a sync, unless one is in progress or storage syncs by itself. If memory has run out, the
+ * next batch or retry starts it. @locks part->mu held */
+static void sync_start(struct brk_partition *part)
+{
+    bool needed = !part->acks.syncing && part->store != NULL && !atomic_load(&part->config.durable);
+    struct sync *sync = needed ? malloc(sizeof *sync) : NULL;
+    if (sync != NULL) {
+        *sync = (struct sync){.task.run = sync_run,
+                              .op = {.struct_size = sizeof sync->op, .done = sync_done},
+                              .part = part,
+                              .store = part->store,
+                              .generation = part->offsets.generation};
+        part->acks.syncing = true;
+        part->reads++;
+        brk_partition_ref(part);
+        part->broker->host->post(part->broker->host->ctx, &sync->task);
+    }
+}
 
 /* True if the batch has reached the acks level of its request. @locks part->mu held */
 static bool is_acknowledged(const struct brk_partition *part, const struct brk_batch *batch)
@@ -99,7 +177,11 @@ void brk_acks_resolve(struct brk_partition *part)
         struct brk_batch *batch = *at;
         stamp_synced(part, batch, &now);
         STI_ASSERT(batch->state == BRK_BATCH_WAITING);
-        bool acknowledged = is_acknowledged(part, batch);
+        bool unsynced = awaits_sync(part, batch);
+        bool acknowledged = !unsynced && is_acknowledged(part, batch);
+        if (unsynced) {
+            sync_start(part);
+        }
         if (acknowledged || batch->timed_out) {
             batch->timed_out = !acknowledged;
             batch->stamps.acked = brk_stamp(batch->started_us, cached_now_us(part, &now));

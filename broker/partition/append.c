@@ -29,30 +29,6 @@ enum {
     APPEND_BYTES_MAX = 8 << 20 /* the most bytes, unless a single batch is larger */
 };
 
-void brk_batch_set_payload(struct brk_batch *batch, const struct sti_slice *slices,
-                           uint32_t slice_count)
-{
-    struct sti_slice *out = batch->slices + 1; /* slice 0 is reserved for a new header */
-    uint64_t skip = STI_BATCH_PATCH_LEN;
-    uint32_t count = 0;
-    for (uint32_t i = 0; i < slice_count; i++) {
-        if (slices[i].len <= skip) {
-            skip -= slices[i].len;
-            continue;
-        }
-        out[count] = slices[i];
-        out[count].data += skip;
-        out[count].len -= skip;
-        skip = 0;
-        count++;
-    }
-    batch->entry.struct_size = sizeof batch->entry;
-    batch->entry.slices = out;
-    batch->entry.slice_count = count;
-    batch->entry.len = batch->header.total_len;
-    batch->entry.max_timestamp = batch->header.max_timestamp;
-}
-
 /* Remove from the queue as many batches as one append may contain. @locks part->mu held */
 static struct brk_batch *queue_take(struct brk_partition *part, uint32_t *count)
 {
@@ -112,7 +88,7 @@ void brk_gap_shorten(struct brk_batch *batch, int64_t from, int64_t last)
 }
 
 /* Assign offsets to a batch, starting at `offset`. A replicated batch must already start there.
- * @return STI_E_PRECONDITION if it does not, or the result of brk_sequence_check */
+ * @return STI_E_PRECONDITION if it does not, or the result of brk_join_check or brk_sequence_check */
 static int assign_offsets(struct brk_partition *part, struct brk_batch *batch, int64_t offset,
                           int32_t epoch, struct sti_err *err)
 {
@@ -134,6 +110,12 @@ static int assign_offsets(struct brk_partition *part, struct brk_batch *batch, i
                 (long long)offset, part->epochs.last);
         }
     } else {
+        int rc = (batch->header.attributes & STI_BATCH_TRANSACTIONAL) == 0
+                     ? STI_OK
+                     : brk_join_check(part, batch, err);
+        if (rc != STI_OK) {
+            return rc;
+        }
         entry->base_offset = offset;
         entry->last_offset = offset + batch->header.last_offset_delta;
         entry->leader_epoch = epoch;
@@ -157,11 +139,15 @@ static void duplicates_wait(struct brk_partition *part, struct brk_batch *batche
     }
 }
 
-/* Handle a batch that is left out of the append, because it is a duplicate or was refused. */
+/* Handle a batch that is left out of the append, because it is a duplicate, must wait or was refused. */
 static void skip_batch(struct brk_partition *part, struct brk_batch *batch, int status,
                        const struct sti_err *err)
 {
     batch->next = NULL;
+    if (status == BRK_MUST_PARK) {
+        brk_join_park(part, batch);
+        return;
+    }
     if (status != STI_E_IDEMPOTENT_REPLAY) {
         append_failed(part, batch, status, err);
         return;
@@ -621,7 +607,8 @@ bool brk_batch_cancel(struct brk_partition *part, struct brk_batch *batch)
     if (batch->state == BRK_BATCH_APPENDING) {
         batch->timed_out = true;
     } else if (batch->state == BRK_BATCH_QUEUED) {
-        out = queue_remove(&part->append.queue, batch);
+        out = queue_remove(&part->append.queue, batch) ||
+              queue_remove(&part->transactions.parked, batch);
     } else if (batch->state == BRK_BATCH_WAITING) {
         out = queue_remove(&part->acks.queue, batch);
         sti_metric_sub(part->broker->metrics.acks_waiting, out ? 1 : 0);

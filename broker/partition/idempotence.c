@@ -27,6 +27,7 @@ enum {
     SAVE_AT_CLOSE = SAVE_AFTER / 8, /* below this, a snapshot costs more than it saves */
     PRODUCER_COST = 128 << 10,      /* added to SAVE_AFTER for each producer */
     FULL_RETRY_AFTER_MS = 1000,     /* room for producers returns slowly */
+    RELOAD_US = 100000, /* from a failed append until a leader loads its transactions again */
     US_PER_S = 1000000
 };
 
@@ -37,6 +38,25 @@ static struct producers_limits limits_of(const struct brk_partition *part)
     return (struct producers_limits){.max = atomic_load(&part->config.producers_max),
                                      .idle_max_s = atomic_load(&part->config.producer_idle_max_s),
                                      .ledger = &part->broker->partitions->producer_bytes};
+}
+
+static struct txlog_limits txlog_limits_of(const struct brk_partition *part)
+{
+    struct brk_partitions *parts = part->broker->partitions;
+    return (struct txlog_limits){.spans_max = (uint32_t)parts->conf->transactions_aborted_max,
+                                 .ledger = &parts->producer_bytes,
+                                 .high_watermark = atomic_load(&part->offsets.high_watermark)};
+}
+
+/* Show readers these transactions, which are given. NULL: they are not known. */
+static void transactions_publish(struct brk_partition *part, const struct txlog *log)
+{
+    pthread_mutex_lock(&part->mu);
+    struct txlog old = part->transactions.log;
+    part->transactions.log = log != NULL ? *log : (struct txlog){.account = NULL};
+    part->transactions.known = log != NULL;
+    pthread_mutex_unlock(&part->mu);
+    txlog_clear(&old);
 }
 
 static uint32_t now_s(const struct brk_partition *part)
@@ -64,6 +84,7 @@ void brk_producers_invalidate(struct brk_partition *part)
     uint32_t before = part->producers.known.count;
     producers_clear(&part->producers.known);
     part->producers.complete = false;
+    transactions_publish(part, NULL);
     update_metrics(part, before);
 }
 
@@ -72,6 +93,9 @@ void brk_producers_opened(struct brk_partition *part, const struct sti_storage_s
     STI_ASSERT_ON_STRAND(&part->strand);
     brk_producers_invalidate(part);
     part->producers.complete = state->written_end == state->log_start;
+    if (part->producers.complete) {
+        transactions_publish(part, &(struct txlog){.account = NULL});
+    }
     part->producers.saved_end = -1;
     part->producers.behind = state->bytes; /* an upper bound, until a snapshot is loaded */
 }
@@ -96,6 +120,9 @@ void brk_producers_expire(struct brk_partition *part)
     const struct producers_limits limits = limits_of(part);
     bool forgot = part->producers.known.forgot != 0;
     producers_expire(&part->producers.known, &limits, now_s(part));
+    pthread_mutex_lock(&part->mu);
+    txlog_trim(&part->transactions.log, atomic_load(&part->offsets.log_start));
+    pthread_mutex_unlock(&part->mu);
     if (forgot && part->producers.known.forgot == 0) { /* the last snapshot still has the marks */
         part->producers.behind += SAVE_AFTER + (uint64_t)before * PRODUCER_COST;
     }
@@ -108,6 +135,8 @@ struct load {
     struct brk_partition *part;
     struct producers *producers;
     struct producers_limits limits;
+    struct txlog log;
+    struct txlog_limits log_limits;
     uint64_t cost;
     uint32_t now_s;
 };
@@ -116,6 +145,12 @@ static int replay_header(void *arg, const struct sti_batch_header *header)
 {
     struct load *load = arg;
     load->cost += header->total_len + BRK_BATCH_COST;
+    if ((header->attributes & STI_BATCH_TRANSACTIONAL) != 0) {
+        if (!txlog_reserve(&load->log, &load->log_limits)) {
+            return STI_E_NO_MEMORY;
+        }
+        txlog_note(&load->log, &load->log_limits, header, header->base_offset);
+    }
     return producers_note(load->producers, &load->limits, header, header->base_offset, load->now_s);
 }
 
@@ -127,11 +162,16 @@ static void load_snapshot(struct load *load, int file, int64_t *end)
     struct producers found = {.tables = NULL};
     struct producers_end to;
     struct sti_batch_header last;
+    struct txlog log = {.account = NULL};
     void *data = NULL;
-    size_t len = 0;
+    size_t len = 0, used = 0;
     int rc = sti_storage_of(&part->storage)->blob_get(part->store, files[file], &data, &len, NULL);
     if (rc == STI_OK) {
-        rc = producers_load(&found, &load->limits, data, len, load->now_s, &to);
+        rc = txlog_load(&log, &load->log_limits, data, len, &used);
+    }
+    if (rc == STI_OK) {
+        rc = producers_load(&found, &load->limits, (uint8_t *)data + used, len - used, load->now_s,
+                            &to);
     }
     free(data);
     if (rc == STI_OK && to.offset > *end && to.offset <= part->append.next_offset &&
@@ -139,17 +179,24 @@ static void load_snapshot(struct load *load, int file, int64_t *end)
         sti_batch_last_offset(&last) == to.offset - 1 && last.leader_epoch == to.leader_epoch &&
         last.crc == to.crc) {
         producers_move(load->producers, &found);
+        struct txlog older = load->log;
+        load->log = log;
+        log = older;
         *end = part->producers.saved_end = to.offset;
         part->producers.file = (uint8_t)file;
     }
     producers_clear(&found);
+    txlog_clear(&log);
 }
 
 static int load_state(struct brk_partition *part, struct sti_err *err)
 {
     struct producers *producers = &part->producers.known;
-    struct load load = {
-        .part = part, .producers = producers, .limits = limits_of(part), .now_s = now_s(part)};
+    struct load load = {.part = part,
+                        .producers = producers,
+                        .limits = limits_of(part),
+                        .log_limits = txlog_limits_of(part),
+                        .now_s = now_s(part)};
     int64_t end = atomic_load(&part->offsets.log_start);
     uint32_t before = producers->count;
     producers_clear(producers);
@@ -162,6 +209,7 @@ static int load_state(struct brk_partition *part, struct sti_err *err)
                  ->headers(part->store, end, part->append.next_offset, replay_header, &load, err);
     if (rc != STI_OK) {
         producers_clear(producers);
+        txlog_clear(&load.log);
         (void)sti_err_wrap(err, rc, "%.80s-%d: read the state of producers", part->topic,
                            part->index);
     }
@@ -169,7 +217,63 @@ static int load_state(struct brk_partition *part, struct sti_err *err)
     part->producers.complete = rc == STI_OK;
     part->producers.behind = load.cost;
     update_metrics(part, before);
+    transactions_publish(part, rc == STI_OK ? &load.log : NULL);
+    if (rc == STI_OK && part->leads && brk_has_transactions(part->broker)) {
+        brk_wake_fetches(part, BRK_WAKE_ALL);
+        part->broker->partitions->callbacks->transaction_ended(part);
+    }
     return rc;
+}
+
+int brk_producers_load(struct brk_partition *part, struct sti_err *err)
+{
+    return part->producers.complete ? STI_OK
+           : part->append.is_inline ? STI_E_WOULD_BLOCK
+                                    : load_state(part, err);
+}
+
+struct description {
+    struct brk_partition *part;
+    struct sti_transaction_call *call;
+};
+
+static void describe_producer(void *arg, const struct producer_view *producer)
+{
+    const struct description *to = arg;
+    const struct txlog_span *open = txlog_open(&to->part->transactions.log, producer->id);
+    int64_t idle_ms = (int64_t)(now_s(to->part) - producer->used_s) * 1000;
+    const struct sti_producer_info info = {
+        .struct_size = sizeof info,
+        .epoch = producer->epoch,
+        .producer_id = producer->id,
+        .last_ms = producer->last_sequence < 0 ? -1 : sti_now_ms(to->part->broker->host) - idle_ms,
+        .first_offset = open == NULL ? -1 : open->first,
+        .last_sequence = producer->last_sequence};
+    to->call->visit_producer(to->call, &info);
+}
+
+int brk_producers_describe(struct brk_partition *part, struct sti_transaction_call *call,
+                           struct sti_err *err)
+{
+    STI_ASSERT_ON_STRAND(&part->strand);
+    struct description to = {.part = part, .call = call};
+    int rc = part->store != NULL ? brk_producers_load(part, err)
+                                 : sti_err_set(err, STI_E_UNAVAILABLE, "%s-%d is not open",
+                                               part->topic, part->index);
+    if (rc != STI_OK) {
+        return rc;
+    }
+    producers_visit(&part->producers.known, describe_producer, &to);
+    for (uint32_t i = 0; i < part->transactions.log.open.count; i++) {
+        const struct txlog_span *open = &part->transactions.log.open.rows[i];
+        if (!producers_has(&part->producers.known,
+                           open->producer_id)) { /* it has committed offsets */
+            describe_producer(&to, &(struct producer_view){.id = open->producer_id,
+                                                           .epoch = (int32_t)open->epoch,
+                                                           .last_sequence = -1});
+        }
+    }
+    return STI_OK;
 }
 
 /* ---- snapshots ------------------------------------------------------------------------------- */
@@ -222,6 +326,7 @@ static bool make_snapshot(struct brk_partition *part, struct sti_storage_partiti
     end.crc = last.crc;
     *out = (struct snapshot_job){.task.run = snapshot_run, .part = part, .store = store};
     out->data = producers_save(&part->producers.known, &end, &out->len);
+    out->data = txlog_save(&part->transactions.log, out->data, &out->len);
     if (out->data == NULL) {
         return false;
     }
@@ -274,8 +379,9 @@ void brk_producers_close(struct brk_partition *part)
     STI_ASSERT_ON_STRAND(&part->strand);
     struct snapshot_job snapshot;
     if (part->close.store != NULL && !part->close.remove && part->producers.complete &&
-        part->producers.known.count > 0 && part->producers.behind >= SAVE_AT_CLOSE &&
-        brk_has_blobs(part) && make_snapshot(part, part->close.store, &snapshot)) {
+        (part->producers.known.count > 0 || brk_has_transactions(part->broker)) &&
+        part->producers.behind >= SAVE_AT_CLOSE && brk_has_blobs(part) &&
+        make_snapshot(part, part->close.store, &snapshot)) {
         write_snapshot(&snapshot);
     }
     brk_producers_invalidate(part);
@@ -369,26 +475,24 @@ static int reserve_producer(struct brk_partition *part, struct brk_batch *batch,
     return rc == STI_OK ? rc : sti_err_wrap(err, rc, "%.80s-%d", part->topic, part->index);
 }
 
-static int check_producer(struct brk_partition *part, struct brk_batch *batch, struct sti_err *err)
+/* Check the sequence of a client's batch, and charge the client for a new producer. */
+static int check_client(struct brk_partition *part, struct brk_batch *batch, struct sti_err *err)
 {
-    struct producers *producers = &part->producers.known;
+    const struct producers *producers = &part->producers.known;
     const struct sti_batch_header *header = &batch->header;
+    const struct sti_transaction *transaction = batch->transaction;
     int64_t first;
-    int rc = STI_OK;
-    if (!part->producers.complete) {
-        rc = part->append.is_inline ? STI_E_WOULD_BLOCK : load_state(part, err);
-    }
-    bool owned = !batch->replicated && producer_id_tag(header->producer_id) != 0;
-    if (rc == STI_OK && owned) {
-        rc = check_owner(part, batch, err);
-    }
+    int rc = producer_id_tag(header->producer_id) != 0 ? check_owner(part, batch, err) : STI_OK;
     if (rc != STI_OK) {
         return rc;
     }
-    if (!batch->replicated) {
-        rc = producers_check(producers, header, &first);
-    }
-    if (rc == STI_E_UNKNOWN_PRODUCER && brk_may_continue_unknown(part->broker, batch)) {
+    rc = producers_check(producers, header, &first);
+    if (rc == STI_E_UNKNOWN_PRODUCER && transaction != NULL) {
+        /* It has no open transaction here, so this is no retry. The coordinator has confirmed it. */
+        bool continues = (transaction->flags & STI_TRANSACTION_EXPLICIT) != 0 &&
+                         brk_may_continue_unknown(part->broker, batch);
+        rc = continues || header->base_sequence == 0 ? STI_OK : STI_E_OUT_OF_ORDER_SEQUENCE;
+    } else if (rc == STI_E_UNKNOWN_PRODUCER && brk_may_continue_unknown(part->broker, batch)) {
         rc = STI_OK;
     }
     if (rc == STI_E_IDEMPOTENT_REPLAY) {
@@ -397,15 +501,51 @@ static int check_producer(struct brk_partition *part, struct brk_batch *batch, s
     if (rc != STI_OK) {
         return sequence_error(part, batch, rc, err);
     }
-    if (!batch->replicated && !producers_has(producers, header->producer_id) &&
-        (rc = reserve_producer(part, batch, err)) != STI_OK) {
+    return producers_has(producers, header->producer_id) ? STI_OK
+                                                         : reserve_producer(part, batch, err);
+}
+
+static int note_producer(struct brk_partition *part, const struct brk_batch *batch)
+{
+    const struct producers_limits limits = limits_of(part);
+    uint32_t before = part->producers.known.count;
+    int rc =
+        producers_note(&part->producers.known, &limits, &batch->header, batch->entry.base_offset,
+                       (uint32_t)(part->append.started_us / US_PER_S));
+    update_metrics(part, before);
+    return rc;
+}
+
+/* Readers know of a transaction and of its abort before the batch or marker is written. */
+static int note_transactional(struct brk_partition *part, const struct brk_batch *batch)
+{
+    const struct txlog_limits limits = txlog_limits_of(part);
+    pthread_mutex_lock(&part->mu);
+    bool room = txlog_reserve(&part->transactions.log, &limits);
+    pthread_mutex_unlock(&part->mu);
+    int rc = room ? note_producer(part, batch) : STI_E_NO_MEMORY;
+    if (rc == STI_OK) {
+        pthread_mutex_lock(&part->mu);
+        txlog_note(&part->transactions.log, &limits, &batch->header, batch->entry.base_offset);
+        pthread_mutex_unlock(&part->mu);
+    }
+    return rc;
+}
+
+static int check_producer(struct brk_partition *part, struct brk_batch *batch, struct sti_err *err)
+{
+    const struct sti_batch_header *header = &batch->header;
+    int rc = brk_producers_load(part, err);
+    /* Markers and the batches of a coordinator have no sequence. */
+    if (rc == STI_OK && !batch->replicated && header->base_sequence >= 0 &&
+        (header->attributes & STI_BATCH_CONTROL) == 0) {
+        rc = check_client(part, batch, err);
+    }
+    if (rc != STI_OK) {
         return rc;
     }
-    const struct producers_limits limits = limits_of(part);
-    uint32_t before = producers->count; /* load_state has updated the metrics itself */
-    rc = producers_note(producers, &limits, header, batch->entry.base_offset,
-                        (uint32_t)(part->append.started_us / US_PER_S));
-    update_metrics(part, before);
+    rc = (header->attributes & STI_BATCH_TRANSACTIONAL) != 0 ? note_transactional(part, batch)
+                                                             : note_producer(part, batch);
     return rc == STI_OK ? rc
                         : sti_err_set(err, rc, "%.80s-%d: out of memory", part->topic, part->index);
 }
@@ -461,5 +601,8 @@ void brk_sequence_failed(struct brk_partition *part, const struct brk_batch *bat
     }
     if (has_producer) {
         brk_producers_invalidate(part);
+    }
+    if (has_producer && brk_has_transactions(part->broker)) {
+        brk_joins_schedule(part, sti_now_us(part->broker->host) + RELOAD_US);
     }
 }

@@ -146,6 +146,13 @@ uint64_t brk_checkpoint_run(void *ctx);
 /* Set the append time of a batch if the topic uses LogAppendTime, or correct its max timestamp. */
 void brk_timestamp_append(struct brk_partition *part, struct brk_batch *batch);
 
+/* ---- stable.c -------------------------------------------------------------------------------- */
+
+/* Post brk_joins_run, unless there are no transactions. @locks part->mu held */
+void brk_joins_post(struct brk_partition *part);
+/* Post it at `due_us` or earlier. @locks takes part->mu */
+void brk_joins_schedule(struct brk_partition *part, uint64_t due_us);
+
 /* ---- idempotence.c: called on the strand, or by the active append ---------------------------- */
 
 /* Check the sequence of a batch that has its offsets, and record it. Call it in log order.
@@ -160,6 +167,10 @@ void brk_sequence_failed(struct brk_partition *part, const struct brk_batch *bat
 bool brk_may_continue_unknown(struct broker *broker, const struct brk_batch *batch);
 /* Reset the producer state for a log that was opened or restarted. */
 void brk_producers_opened(struct brk_partition *part, const struct sti_storage_state *state);
+/* Load the producer state, unless it is loaded.
+ * @return STI_OK, STI_E_WOULD_BLOCK (in an inline append), STI_E_NO_MEMORY, or an error of storage's
+ * `headers` */
+int brk_producers_load(struct brk_partition *part, struct sti_err *err);
 /* Drop the producer state. The next batch of an idempotent producer loads it again. */
 void brk_producers_invalidate(struct brk_partition *part);
 /* True if enough was appended to justify a new snapshot. This is cheap. */
@@ -170,6 +181,22 @@ void brk_producers_save(struct brk_partition *part);
 void brk_producers_close(struct brk_partition *part);
 /* Remove the producers that were idle for too long. */
 void brk_producers_expire(struct brk_partition *part);
+
+/* ---- joins.c --------------------------------------------------------------------------------- */
+
+enum { BRK_MUST_PARK = 1 };
+
+/* Check a transactional batch or a marker of this leader, before brk_sequence_check.
+ * @return STI_OK; BRK_MUST_PARK (pass it to brk_join_park); STI_E_THROTTLED; STI_E_UNAVAILABLE (the
+ * marker must be sent again); an error of brk_producers_load */
+int brk_join_check(struct brk_partition *part, struct brk_batch *batch, struct sti_err *err);
+void brk_join_park(struct brk_partition *part, struct brk_batch *batch);
+/* The strand task that loads the producer state, and asks about open transactions. */
+void brk_joins_run(struct sti_task *task);
+/* Return all parked batches to the front of the append queue. @locks part->mu held */
+void brk_joins_unpark(struct brk_partition *part);
+/* Forget all joins, and cancel their questions. @thread strand, with the log held */
+void brk_joins_clear(struct brk_partition *part);
 
 /* ---- open_queue.c: takes only its own lock --------------------------------------------------- */
 

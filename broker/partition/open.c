@@ -430,6 +430,9 @@ static void open_finish(struct brk_partition *part, int state, const struct sti_
         if (part->health.records_lost) {
             brk_failure_report(part);
         }
+        if (part->leads) {
+            brk_joins_post(part);
+        }
     }
     pthread_mutex_unlock(&part->mu);
     if (poisoned) {
@@ -594,6 +597,7 @@ void brk_partition_fail_all(struct brk_partition *part, bool closed)
 {
     STI_ASSERT_ON_STRAND(&part->strand);
     pthread_mutex_lock(&part->mu);
+    brk_joins_unpark(part);
     struct brk_batch *queued = brk_batches_take(&part->append.queue);
     bool moved = part->close.moved, remove = part->close.remove && !moved;
     pthread_mutex_unlock(&part->mu);
@@ -647,6 +651,7 @@ void brk_close_run(struct sti_task *task)
     if (!stop_reads(part)) {
         return; /* the last read posts this task again */
     }
+    brk_joins_clear(part);
     brk_producers_close(part);
     if (part->close.store != NULL) {
         if (!part->close.remove) {

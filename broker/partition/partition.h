@@ -15,6 +15,8 @@
 #include "broker/common/propose.h"
 #include "broker/limits/limits.h"
 #include "broker/partition/producer_state.h"
+#include "broker/partition/transaction_log.h"
+#include "lib/base/buffer.h"
 #include "lib/base/strand.h"
 #include "lib/base/turns.h"
 #include "streamit/broker.h"
@@ -34,6 +36,7 @@ enum {
 
 struct brk_change;
 struct brk_partition;
+struct brk_question;
 struct brk_topic;
 
 struct brk_partitions_conf {
@@ -43,6 +46,7 @@ struct brk_partitions_conf {
     int64_t opening_parallel, opening_wait_max_ms;
     int64_t inline_append_bytes_max;
     int64_t producer_bytes_max, producer_bytes_per_client_max;
+    int64_t transactions_open_max, transactions_aborted_max; /* in one partition */
 };
 
 /* Traffic counters for the metrics of a topic. Any thread may read them. */
@@ -134,6 +138,10 @@ struct brk_partitions_callbacks {
     /* Called after contact with the controller is lost. Returns true if it is certain that none of
      * these nodes has taken over a partition from this node. @locks part->mu held */
     bool (*confirm_leadership)(struct broker *broker, const int32_t *nodes, uint32_t count);
+    /* Send a question to the coordinator of its producer. question->done runs once, within seconds. */
+    void (*ask)(struct broker *broker, struct brk_question *question);
+    /* A marker of this leader is below the high watermark, or the transactions were loaded. */
+    void (*transaction_ended)(struct brk_partition *part);
 };
 
 /* The bump of leader epochs at startup: epoch_bump.c. */
@@ -171,6 +179,7 @@ struct brk_partitions {
     struct ledger producer_bytes;         /* the memory of remembered producers: producer_state.h */
     _Atomic uint64_t checks_without_read; /* runs of stall.c since a follower last read */
     _Atomic bool progressed;              /* some work on a disk has ended since stall.c last ran */
+    _Atomic bool has_transactions;        /* see brk_has_transactions */
     _Atomic uint32_t offline;
     pthread_mutex_t offline_mu;
     struct list offline_list; /* starts with the earliest failure. @locks offline_mu */
@@ -211,9 +220,10 @@ enum brk_append_mode {
 /* A batch to append. The caller keeps its memory until `done` runs, which is without locks. */
 struct brk_batch {
     struct brk_batch *next;
-    struct brk_partition *part;        /* the caller holds a reference */
-    struct sti_produce_row *row;       /* receives the results; may be NULL */
-    const struct sti_request *request; /* the sender; NULL unless it is a client */
+    struct brk_partition *part;                /* the caller holds a reference */
+    struct sti_produce_row *row;               /* receives the results; may be NULL */
+    const struct sti_request *request;         /* the sender; NULL unless it is a client */
+    const struct sti_transaction *transaction; /* as its sender names it, or NULL */
     void (*done)(struct brk_batch *batch, int status, const struct sti_err *err);
     int acks;                                  /* enum sti_acks */
     int32_t replicas_min, replicas_synced_min; /* as in struct sti_produce */
@@ -233,6 +243,56 @@ struct brk_batch {
 
 struct brk_batch_queue {
     struct brk_batch *head, *tail;
+};
+
+/* How a transaction ends. */
+struct brk_decision {
+    int64_t producer_id;
+    int32_t epoch, coordinator_epoch; /* for the marker's bytes; they decide nothing */
+    uint64_t number;                  /* of the transaction; never 0, and never used again */
+    bool commit;
+};
+
+/* A marker to append. The caller sets `done`, which runs without locks. */
+struct brk_marker {
+    struct brk_batch batch;
+    uint64_t number;
+    void (*done)(struct brk_marker *marker, int status);
+    struct sti_slice slices[2];
+    uint8_t bytes[STI_MARKER_LEN];
+};
+
+/* A partition of a transaction, and its state when it joined. */
+struct brk_joined {
+    uint8_t topic_id[16];
+    int32_t partition, leader_epoch;
+    uint64_t added;   /* the index of the cluster state from which on the partition exists */
+    bool is_volatile; /* it has one replica, on storage that is not durable */
+};
+
+enum brk_question_kind {
+    BRK_ASK_JOIN = 1,  /* may batches of this transactional id, producer and epoch be appended? */
+    BRK_ASK_CHECK = 2, /* what has become of the transaction of this producer and epoch? */
+    BRK_ASK_ABORT = 3  /* from an operator: abort it */
+};
+
+/* A question to the coordinator of a producer: joins.c. */
+struct brk_question {
+    int kind; /* enum brk_question_kind */
+    int64_t producer_id;
+    int32_t epoch;
+    struct brk_joined joined;              /* the callback `ask` sets `added` */
+    bool must_be_added;                    /* JOIN in the old protocol */
+    char id[STI_TRANSACTIONAL_ID_MAX + 1]; /* JOIN */
+    /* The answer. With STI_OK, `number` is 0 if the transaction is unknown. Otherwise it has an
+     * outcome, or is open for left_ms more. */
+    int status, outcome;
+    uint64_t number;
+    uint32_t left_ms;
+    struct sti_err err;
+    void (*done)(struct brk_question *question); /* any thread, without locks */
+    struct brk_partition *part;                  /* for joins.c, like `task` */
+    struct sti_task task;
 };
 
 /* The leader and the replicas of a partition, copied from the cluster state. Immutable. */
@@ -337,6 +397,7 @@ struct brk_partition {
     struct {                               /* acks.c */
         struct brk_batch_queue queue;      /* written batches that wait for acknowledgement */
         int32_t replicas, replicas_synced; /* copies of the records below the high watermark */
+        bool syncing;                      /* a sync for transactional batches is in progress */
     } acks;
 
     struct {
@@ -365,6 +426,18 @@ struct brk_partition {
         bool complete;       /* `known` matches the log */
         _Atomic bool saving; /* a snapshot is being written */
     } producers;
+
+    struct {                           /* stable.c, joins.c */
+        struct txlog log;              /* a part of the producer state */
+        bool known;                    /* `log` matches the log */
+        struct brk_batch_queue parked; /* batches that wait for their coordinators */
+        struct sti_task task;          /* loads the state, and asks coordinators */
+        bool posted;
+        struct brk_timeout timeout; /* posts `task`; holds a reference while due_us is not 0 */
+        uint64_t due_us;
+        struct list joins; /* for the active append, or with the log held */
+        uint64_t retry_us; /* `task` loads nothing before this time. @thread strand */
+    } transactions;
 
     struct {
         struct brk_compacted progress;
@@ -436,6 +509,7 @@ struct brk_partition_snapshot {
     bool unchecked; /* see compaction.unchecked */
     int32_t leader, leader_epoch, partition_epoch, min_insync;
     int32_t last_epoch; /* the leader epoch of the last batch */
+    int32_t loss_epoch; /* see struct brk_role */
     uint32_t isr_count, isr_count_min, replica_count;
     int32_t replicas[CAT_REPLICATION_MAX];
     int64_t log_start, high_watermark, written_end;
@@ -690,6 +764,41 @@ void brk_retention_check_now(struct broker *broker, const struct brk_disk *disk)
 /* Read the wall clock. Returns false if it must not decide a deletion, because it has jumped
  * recently or differs from the clocks of other nodes. */
 bool brk_clock_read(struct broker *broker, int64_t *now_ms);
+
+/* ---- transactions ---------------------------------------------------------------------------- */
+
+/* True once __transaction_state exists. Until then no log has a transaction. */
+static inline bool brk_has_transactions(const struct broker *broker)
+{
+    return atomic_load_explicit(&broker->partitions->has_transactions, memory_order_relaxed);
+}
+/* Return the last stable offset, or -1 if the producer state is not loaded. @locks part->mu held */
+int64_t brk_stable_offset(const struct brk_partition *part);
+/* Likewise, but -1 also starts the load, on a follower too. When that has ended on a leader,
+ * fetches are woken and the callback transaction_ended runs. @locks takes part->mu */
+int64_t brk_stable_offset_load(struct brk_partition *part);
+/* Append a struct sti_aborted to `out` for each aborted transaction that overlaps the offsets from
+ * `from` to before `to`, sorted for sti_batch_is_visible. The result is final below the LSO. The
+ * caller frees out->data, also after an error.
+ * @param store  kept open by the caller; NULL if the thread must not block
+ * @return STI_OK, STI_E_WOULD_BLOCK (headers must be read), STI_E_UNAVAILABLE (the state is not
+ * loaded), STI_E_NO_MEMORY, or an error of storage's `headers` @locks takes part->mu */
+int brk_aborted_find(struct brk_partition *part, struct sti_storage_partition *store, int64_t from,
+                     int64_t to, struct buffer *out);
+/* Find the outcome of the transactional batch that begins at `offset`. It is STI_OUTCOME_NONE until
+ * the marker is below the high watermark. @return as brk_aborted_find */
+int brk_transaction_outcome(struct brk_partition *part, struct sti_storage_partition *store,
+                            int64_t producer_id, int64_t offset, enum sti_outcome *outcome);
+/* Check that the header of a batch fits batch->transaction and its acks.
+ * @return STI_OK, STI_E_INVALID_ARGUMENT */
+int brk_transaction_check(const struct brk_batch *batch, struct sti_err *err);
+/* Prepare marker->batch for brk_log_append. Its `done` drops the caller's reference to `part`. */
+void brk_marker_init(struct brk_marker *marker, struct brk_partition *part,
+                     const struct brk_decision *decision);
+/* Visit the remembered producers and the open transactions. May block to load them.
+ * @return STI_OK, STI_E_UNAVAILABLE, or an error of the load @thread strand, with the log held */
+int brk_producers_describe(struct brk_partition *part, struct sti_transaction_call *call,
+                           struct sti_err *err);
 
 /* ---- stalls ---------------------------------------------------------------------------------- */
 

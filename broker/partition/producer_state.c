@@ -24,7 +24,8 @@ struct producer {
     uint32_t used_s;
     int16_t epoch;
     uint8_t batches;       /* the number of remembered batches, at least 1 */
-    uint8_t last;          /* the index of the newest batch in the arrays */
+    uint8_t last : 3;      /* the index of the newest batch in the arrays */
+    bool pinned : 1;       /* it has an open transaction, and is neither evicted nor expired */
     int32_t next_sequence; /* the sequence that the next batch must have */
     int32_t records[PRODUCERS_BATCHES];
     int64_t offsets[PRODUCERS_BATCHES]; /* the base offset of each batch */
@@ -248,9 +249,15 @@ static struct producer *find(const struct producer_table *t, int64_t id)
     return p;
 }
 
+/* Return the oldest producer that may be removed, or NULL. */
 static struct producer *oldest(const struct producer_table *t)
 {
-    return LIST_OBJECT(list_first(&t->by_age), struct producer, age);
+    LIST_FOR_EACH (p, &t->by_age, struct producer, age) {
+        if (!p->pinned) {
+            return p;
+        }
+    }
+    return NULL;
 }
 
 static bool rehash(struct producer_table *t, uint32_t count)
@@ -383,7 +390,7 @@ static void expire_table(struct producers *producers, struct producer_table *t,
     if (expired > 0) {
         tombstones_remove(t, 0, expired);
     }
-    while (t->count > 0 && now_s - oldest(t)->used_s > idle_max_s) {
+    while (oldest(t) != NULL && now_s - oldest(t)->used_s > idle_max_s) {
         producers->evicted += now_s - oldest(t)->used_s <= limits->idle_max_s;
         evict_oldest(producers, t, limits->max, now_s);
     }
@@ -423,6 +430,20 @@ void producers_clear(struct producers *producers)
 bool producers_has(const struct producers *producers, int64_t producer_id)
 {
     return find(table_find(producers, producer_id), producer_id) != NULL;
+}
+
+void producers_visit(const struct producers *producers,
+                     void (*visit)(void *arg, const struct producer_view *producer), void *arg)
+{
+    for (uint32_t i = 0; i < producers->table_count; i++) {
+        LIST_FOR_EACH (p, &producers->tables[i]->by_age, struct producer, age) {
+            visit(arg,
+                  &(struct producer_view){.id = p->id,
+                                          .epoch = p->epoch,
+                                          .last_sequence = producers_sequence(p->next_sequence, -1),
+                                          .used_s = p->used_s});
+        }
+    }
 }
 
 bool producers_is_claimed(const struct producers *producers, int64_t producer_id, const char *owner)
@@ -559,7 +580,7 @@ static int note_new(struct producers *producers, const struct producers_limits *
             tombstones_remove(t, at, 1);
         }
         /* More than one producer is evicted if the limit was lowered. */
-        while (t->count > room) {
+        while (t->count > room && oldest(t) != *out) {
             producers->evicted += now_s - oldest(t)->used_s <= limits->idle_max_s;
             evict_oldest(producers, t, limits->max, now_s);
         }
@@ -576,6 +597,12 @@ int producers_note(struct producers *producers, const struct producers_limits *l
     }
     struct producer_table *t = table_find(producers, header->producer_id);
     struct producer *p = find(t, header->producer_id);
+    if ((header->attributes & STI_BATCH_CONTROL) != 0) { /* the coordinator fences old epochs */
+        if (p != NULL) {
+            p->pinned = false;
+        }
+        return STI_OK;
+    }
     if (p == NULL) {
         int rc = note_new(producers, limits, header->producer_id, now_s, &p);
         if (p == NULL) {
@@ -590,7 +617,8 @@ int producers_note(struct producers *producers, const struct producers_limits *l
     }
     p->used_s = now_s;
     p->epoch = (int16_t)header->producer_epoch;
-    p->last = (uint8_t)((p->last + 1u) % PRODUCERS_BATCHES);
+    p->pinned = (header->attributes & STI_BATCH_TRANSACTIONAL) != 0;
+    p->last = (p->last + 1u) % PRODUCERS_BATCHES & 7u;
     p->batches = (uint8_t)MIN(p->batches + 1, PRODUCERS_BATCHES);
     p->records[p->last] = header->last_offset_delta + 1;
     p->offsets[p->last] = offset;
@@ -607,7 +635,7 @@ enum { SNAP_VERSION = 1, SNAP_HEAD = 10, SNAP_CRC_FROM = 6, SNAP_ROW = 46, SNAP_
 enum { SNAP_FORGOT = -2 }; /* the last offset of the row that has producers->forgot as its ID */
 
 static void put_row(struct buffer *buf, int64_t id, int32_t epoch, int32_t last_sequence,
-                    int64_t last_offset, int32_t offset_delta)
+                    int64_t last_offset, int32_t offset_delta, bool pinned)
 {
     buffer_put64(buf, (uint64_t)id);
     buffer_put16(buf, (uint16_t)epoch);
@@ -616,7 +644,7 @@ static void put_row(struct buffer *buf, int64_t id, int32_t epoch, int32_t last_
     buffer_put32(buf, (uint32_t)offset_delta);
     buffer_put64(buf, UINT64_MAX);
     buffer_put32(buf, UINT32_MAX);
-    buffer_put64(buf, UINT64_MAX);
+    buffer_put64(buf, pinned ? 0 : UINT64_MAX);
 }
 
 static void put_batches(struct buffer *buf, const struct producer *p)
@@ -630,15 +658,15 @@ static void put_batches(struct buffer *buf, const struct producer *p)
         uint32_t from = (p->last + PRODUCERS_BATCHES - i) % PRODUCERS_BATCHES;
         int32_t delta = p->records[from] - 1;
         next = producers_sequence(next, p->records[from]);
-        put_row(buf, p->id, p->epoch, producers_sequence(next, -1), p->offsets[from] + delta,
-                delta);
+        put_row(buf, p->id, p->epoch, producers_sequence(next, -1), p->offsets[from] + delta, delta,
+                p->pinned);
     }
 }
 
 static void put_table(struct buffer *buf, const struct producer_table *t)
 {
     for (uint32_t i = 0; i < t->tombstone_count; i++) {
-        put_row(buf, t->tombstones[i].id, t->tombstones[i].epoch, -1, -1, 0);
+        put_row(buf, t->tombstones[i].id, t->tombstones[i].epoch, -1, -1, 0, false);
     }
     LIST_FOR_EACH (p, &t->by_age, struct producer, age) {
         put_batches(buf, p);
@@ -656,7 +684,7 @@ uint8_t *producers_save(const struct producers *producers, const struct producer
         put_table(&buf, producers->tables[i]);
     }
     if (producers->forgot != 0) {
-        put_row(&buf, (int64_t)producers->forgot, -1, -1, SNAP_FORGOT, 0);
+        put_row(&buf, (int64_t)producers->forgot, -1, -1, SNAP_FORGOT, 0, false);
     }
     buffer_put64(&buf, (uint64_t)end->offset);
     buffer_put32(&buf, (uint32_t)end->leader_epoch);
@@ -679,6 +707,8 @@ static int load_row(struct producers *producers, const struct producers_limits *
     int32_t last_sequence = (int32_t)cursor_get32(&cur);
     int64_t last_offset = (int64_t)cursor_get64(&cur);
     header.last_offset_delta = (int32_t)cursor_get32(&cur);
+    (void)cursor_copy(&cur, NULL, 12);
+    header.attributes = cursor_get64(&cur) == 0 ? STI_BATCH_TRANSACTIONAL : 0;
     if (last_offset == SNAP_FORGOT) {
         mark_forgotten(producers, (uint64_t)header.producer_id, now_s);
         return STI_OK;

@@ -12,6 +12,7 @@
  * table keeps at most `max` producers. The one whose last batch is the oldest is evicted first, so
  * all replicas evict the same ones. Idle producers expire. A tombstone keeps the ID and epoch of a
  * removed producer, so that a retry of its first batch is not taken for a new producer.
+ * A producer with an open transaction is never removed.
  *
  * Memory. A table is charged to an account of the node's ledger: to its principal after
  * producers_claim, and to its tag before that. The table of IDs without an owner is charged to the
@@ -88,6 +89,14 @@ int producers_reserve(struct producers *producers, const struct producers_limits
                       int64_t producer_id, const char *owner, struct sti_err *err);
 /* True if the producer is remembered. */
 bool producers_has(const struct producers *producers, int64_t producer_id);
+
+struct producer_view {
+    int64_t id;
+    int32_t epoch, last_sequence;
+    uint32_t used_s; /* the time of its last batch */
+};
+void producers_visit(const struct producers *producers,
+                     void (*visit)(void *arg, const struct producer_view *producer), void *arg);
 
 /* True if the batch at `offset` is one of the producer's remembered batches, or might be one
  * with more memory. Compaction must keep those, so that the state can be rebuilt. */

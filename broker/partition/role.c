@@ -106,6 +106,7 @@ void brk_role_run(struct sti_task *task)
     if (new_epoch) {
         part->offsets.generation++;
         part->offsets.leader_start = 0; /* the new leader will send its own */
+        brk_joins_unpark(part);
     }
     if (new_epoch && part->role->replica_count > 1) {
         atomic_store(&part->offsets.high_known, false);
@@ -116,6 +117,9 @@ void brk_role_run(struct sti_task *task)
     }
     pthread_mutex_unlock(&part->mu);
     free(old);
+    if (new_epoch) {
+        brk_joins_clear(part);
+    }
     brk_checkpoint_schedule(part->broker);
     sti_metric_sub(part->broker->metrics.acks_waiting, brk_batches_count(written));
     brk_replication_notify(part);
@@ -125,6 +129,9 @@ void brk_role_run(struct sti_task *task)
     pthread_mutex_lock(&part->mu);
     if (brk_failure_is_unreported(part)) {
         brk_failure_report(part);
+    }
+    if (new_epoch && part->leads) {
+        brk_joins_post(part);
     }
     pthread_mutex_unlock(&part->mu);
     brk_log_release(part);

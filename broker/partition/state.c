@@ -210,6 +210,7 @@ static void snapshot_fill(const struct brk_partition *part, struct brk_partition
         .partition_epoch = role->partition_epoch,
         .min_insync = role->min_insync,
         .last_epoch = part->epochs.last,
+        .loss_epoch = role->loss_epoch,
         .isr_count = role->isr_count,
         .isr_count_min = part->isr_count_min,
         .replica_count = role->replica_count,
@@ -302,6 +303,30 @@ struct brk_batch *brk_batches_take(struct brk_batch_queue *queue)
     }
     queue->head = queue->tail = NULL;
     return first;
+}
+
+void brk_batch_set_payload(struct brk_batch *batch, const struct sti_slice *slices,
+                           uint32_t slice_count)
+{
+    struct sti_slice *out = batch->slices + 1; /* slice 0 is reserved for a new header */
+    uint64_t skip = STI_BATCH_PATCH_LEN;
+    uint32_t count = 0;
+    for (uint32_t i = 0; i < slice_count; i++) {
+        if (slices[i].len <= skip) {
+            skip -= slices[i].len;
+            continue;
+        }
+        out[count] = slices[i];
+        out[count].data += skip;
+        out[count].len -= skip;
+        skip = 0;
+        count++;
+    }
+    batch->entry.struct_size = sizeof batch->entry;
+    batch->entry.slices = out;
+    batch->entry.slice_count = count;
+    batch->entry.len = batch->header.total_len;
+    batch->entry.max_timestamp = batch->header.max_timestamp;
 }
 
 uint32_t brk_batches_count(const struct brk_batch *batches)

@@ -442,6 +442,8 @@ static enum row_step row_prepare(struct brk_fetch_row *row, bool loaded)
     pthread_mutex_lock(&part->mu);
     int64_t empty_end = drops_empty(row) ? brk_compacted_empty_end(part) : 0;
     int state = part->state;
+    row->committed = row->fetch->call->isolation == STI_READ_COMMITTED;
+    int64_t stable = brk_stable_offset(part);
     int64_t start = atomic_load(&part->offsets.log_start), end = row_readable_end(row),
             high = atomic_load(&part->offsets.high_watermark);
     int64_t written = atomic_load(&part->offsets.written_end);
@@ -481,7 +483,11 @@ static enum row_step row_prepare(struct brk_fetch_row *row, bool loaded)
         row_fail(row, err.code, &err);
         return ROW_ANSWERED;
     }
-    out->high_watermark = out->last_stable = known ? high : -1;
+    out->high_watermark = known ? high : -1;
+    out->last_stable = known ? stable : -1;
+    if (row->committed && stable < 0) {
+        (void)brk_stable_offset_load(part); /* its end wakes the fetch */
+    }
     out->log_start = start;
     if (diverges && row_diverging(out, epoch_end, epoch)) {
         row->fetch->respond_now = true;
@@ -567,6 +573,9 @@ static void read_done(struct sti_storage_read *op, int status, const struct sti_
     struct brk_fetch *f = STI_CONTAINER_OF(op, struct brk_fetch, read);
     struct brk_fetch_row *row = f->rows[f->next_row];
     struct sti_err own;
+    if (status == STI_OK && row->committed && op->bytes > 0) {
+        status = brk_fetch_list_aborted(row, f->on_executor ? f->store : NULL, op);
+    }
     if (status == STI_E_OFFSET_OUT_OF_RANGE) {
         refresh_log_start(row->part, f->store);
     }
@@ -602,6 +611,9 @@ static void read_done(struct sti_storage_read *op, int status, const struct sti_
         brk_metrics_failed_and_log(row->part->broker, BRK_CALL_FETCH, row->part->topic,
                                    row->part->index, status, err);
         row_fail(row, status, err);
+    }
+    if (row->committed && row->row->slice_count == 0) {
+        sti_fetch_release_aborted(row->row);
     }
     f->would_block = status == STI_E_WOULD_BLOCK;
     f->next_row += f->would_block ? 0 : 1;

@@ -18,6 +18,7 @@ struct brk_fetch_row {
     struct brk_partition *part; /* holds a reference, or NULL */
     bool opening;               /* the partition was being opened at the last read */
     bool compacted;             /* the current read may return batches without records */
+    bool committed;             /* the last read was with STI_READ_COMMITTED. @locks part->mu */
     uint32_t changes;           /* part->fetch.changes at the last read. @locks part->mu */
     int64_t end;                /* row_readable_end at the last read */
     uint64_t owner;             /* the client that pays for checks. @locks part->mu */
@@ -51,11 +52,13 @@ struct brk_fetch {
     struct brk_fetch_row own[]; /* the rows of a fetch without a watch; `rows` follows them */
 };
 
-/* Return the offset at which reading stops. Reads and waits have no other upper bound.
+/* Return the offset at which reading stops. Reads and waits have no other upper bound. It is -1
+ * while the last stable offset is needed and not known.
  * @locks part->mu held */
 static inline int64_t row_readable_end(const struct brk_fetch_row *row)
 {
-    return atomic_load(&row->part->offsets.high_watermark);
+    return row->committed ? brk_stable_offset(row->part)
+                          : atomic_load(&row->part->offsets.high_watermark);
 }
 
 /* Try to become the owner of a parked fetch. Only one caller succeeds. */
@@ -95,6 +98,12 @@ void brk_watch_list_all(struct sti_watch *watch, struct sti_fetch *call);
  * no batch is left and no other read follows (`is_last`), the last one stays, with codec 0.
  * @return STI_OK; STI_E_NO_MEMORY, STI_E_DATA_LOSS: the slices were released */
 int brk_fetch_drop_empty(struct sti_storage_read *read, bool is_last);
+
+/* Set row->aborted for a completed read that has batches.
+ * @param store  NULL if this thread must not block
+ * @return as brk_aborted_find, or STI_E_UNSUPPORTED; after an error the slices were released */
+int brk_fetch_list_aborted(struct brk_fetch_row *row, struct sti_storage_partition *store,
+                           struct sti_storage_read *read);
 
 /* ---- fields that older transports lack */
 
@@ -139,12 +148,20 @@ static inline void row_next(struct sti_fetch_row *row, int64_t offset, int32_t l
     }
 }
 
+static inline bool row_has_aborted(const struct sti_fetch_row *row)
+{
+    return row->struct_size >= offsetof(struct sti_fetch_row, aborted) + sizeof row->aborted;
+}
+
 static inline void row_clear(struct sti_fetch_row *row)
 {
     row->status = STI_OK;
     row->current_leader_epoch = -1;
     row->leader_hint = -1;
     row->slice_count = 0;
+    if (row_has_aborted(row)) {
+        row->aborted = sti_slice_borrow(NULL, 0);
+    }
     row->high_watermark = -1;
     row->last_stable = -1;
     row->log_start = -1;

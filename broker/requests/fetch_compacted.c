@@ -1,4 +1,5 @@
-/* fetch_compacted.c -- removes the batches without records from the result of a read.
+/* fetch_compacted.c -- removes the batches without records from the result of a read, and lists
+ * its aborted transactions.
  *
  * Compaction leaves such batches, to cover offsets and to keep the state of producers. Several Kafka
  * clients stall or crash on them (STI_FETCH_NO_EMPTY). They may alternate with other batches, so
@@ -15,7 +16,7 @@ enum { CODEC_POS = 22 }; /* the low byte of the attributes in a batch header */
 struct copy {
     struct sti_slice_owner owner; /* must be first */
     _Atomic uint32_t refs;
-    uint8_t bytes[];
+    _Alignas(struct sti_aborted) uint8_t bytes[];
 };
 
 static void copy_ref(struct sti_slice_owner *owner)
@@ -29,6 +30,16 @@ static void copy_unref(struct sti_slice_owner *owner)
     if (atomic_fetch_sub_explicit(&copy->refs, 1, memory_order_acq_rel) == 1) {
         free(copy);
     }
+}
+
+/* Make the first `len` bytes of a copy a slice, which owns it. */
+static struct sti_slice copy_slice(struct copy *copy, size_t len)
+{
+    struct sti_slice slice = sti_slice_borrow(copy->bytes, len);
+    copy->owner = (struct sti_slice_owner){.ref = copy_ref, .unref = copy_unref};
+    atomic_init(&copy->refs, 1);
+    slice.owner = &copy->owner;
+    return slice;
 }
 
 /* Copy the slices of a read, and release them. Returns NULL if memory has run out. */
@@ -88,11 +99,29 @@ int brk_fetch_drop_empty(struct sti_storage_read *read, bool is_last)
     }
     struct copy *smaller = realloc(copy, sizeof *copy + kept);
     copy = smaller != NULL ? smaller : copy;
-    copy->owner = (struct sti_slice_owner){.ref = copy_ref, .unref = copy_unref};
-    atomic_init(&copy->refs, 1);
-    read->slices[0] = sti_slice_borrow(copy->bytes, kept);
-    read->slices[0].owner = &copy->owner;
+    read->slices[0] = copy_slice(copy, kept);
     read->slice_count = 1;
     read->bytes = kept;
     return STI_OK;
+}
+
+int brk_fetch_list_aborted(struct brk_fetch_row *row, struct sti_storage_partition *store,
+                           struct sti_storage_read *read)
+{
+    struct buffer found = {0};
+    int rc = brk_aborted_find(row->part, store, read->offset, read->next_offset, &found);
+    if (rc == STI_OK && found.len > 0) {
+        struct copy *copy = row_has_aborted(row->row) ? malloc(sizeof *copy + found.len) : NULL;
+        if (copy != NULL) {
+            memcpy(copy->bytes, found.data, found.len);
+            row->row->aborted = copy_slice(copy, found.len);
+        } else {
+            rc = row_has_aborted(row->row) ? STI_E_NO_MEMORY : STI_E_UNSUPPORTED;
+        }
+    }
+    free(found.data);
+    for (uint32_t i = 0; rc != STI_OK && i < read->slice_count; i++) {
+        sti_slice_release(&read->slices[i]);
+    }
+    return rc;
 }

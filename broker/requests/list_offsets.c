@@ -88,11 +88,16 @@ static void row_not_open(struct brk_partition *part, struct sti_list_offsets_row
     }
 }
 
-static bool has_epochs(const struct sti_list_offsets_row *row)
+static bool has_flag(const struct sti_list_offsets_row *row, uint32_t flag)
 {
     return row->struct_size >=
                offsetof(struct sti_list_offsets_row, ended_epoch) + sizeof(int32_t) &&
-           (row->flags & STI_OFFSETS_EPOCHS) != 0;
+           (row->flags & flag) != 0;
+}
+
+static bool has_epochs(const struct sti_list_offsets_row *row)
+{
+    return has_flag(row, STI_OFFSETS_EPOCHS);
 }
 
 /* True if the row asks for this STI_OFFSET_*, which needs STI_OFFSETS_EPOCHS. */
@@ -147,9 +152,9 @@ static void search_read_done(struct sti_storage_read *op, int status, const stru
 
 /* Start a search. If o->part is NULL afterwards, the row has its result. */
 static void search_begin(struct brk_list_offsets *o, struct brk_partition *part,
-                         struct sti_list_offsets_row *row)
+                         struct sti_list_offsets_row *row, int64_t end)
 {
-    int64_t offset = -1, found_ms, end = atomic_load(&part->offsets.high_watermark);
+    int64_t offset = -1, found_ms;
     struct sti_storage_partition *store = brk_partition_read_begin(part);
     if (store == NULL) {
         row_not_open(part, row);
@@ -354,6 +359,11 @@ static bool needs_watermark(const struct brk_list_offsets *o,
            (row->timestamp_ms != STI_OFFSET_EARLIEST && !asks_for(row, STI_OFFSET_EPOCH_END));
 }
 
+static bool needs_stable(const struct brk_list_offsets *o, const struct sti_list_offsets_row *row)
+{
+    return !o->deletes && has_flag(row, STI_OFFSETS_COMMITTED) && needs_watermark(o, row);
+}
+
 /* Find the end of an epoch, or else the epoch of the batch at the row's offset. Both read headers. */
 static void row_read_epoch(struct brk_partition *part, struct sti_list_offsets_row *row)
 {
@@ -384,7 +394,8 @@ static void row_answer(struct brk_list_offsets *o, struct brk_partition *part,
     if (row->status != STI_OK) {
         return;
     }
-    if (snapshot.readable && needs_watermark(o, row) && !snapshot.high_known) {
+    int64_t end = needs_stable(o, row) ? brk_stable_offset_load(part) : snapshot.high_watermark;
+    if (snapshot.readable && needs_watermark(o, row) && (!snapshot.high_known || end < 0)) {
         row->status =
             sti_err_set(&row->err, STI_E_UNAVAILABLE,
                         "%s-%d: the new leader does not know the high watermark yet; try again",
@@ -393,13 +404,13 @@ static void row_answer(struct brk_list_offsets *o, struct brk_partition *part,
         brk_partition_ref(part);
         o->part = part;
     } else if (is_search(row)) {
-        search_begin(o, part, row);
+        search_begin(o, part, row, end);
     } else if (asks_for(row, STI_OFFSET_EPOCH_END)) {
         row_read_epoch(part, row);
     } else if (row->timestamp_ms == STI_OFFSET_LATEST || row->timestamp_ms == STI_OFFSET_EARLIEST) {
         if (snapshot.readable) {
             bool latest = row->timestamp_ms == STI_OFFSET_LATEST;
-            row->offset = latest ? snapshot.high_watermark : snapshot.log_start;
+            row->offset = latest ? end : snapshot.log_start;
             if (!latest && has_epochs(row) && row->offset < snapshot.written_end) {
                 row_read_epoch(part, row);
             }
@@ -441,7 +452,12 @@ static bool row_begin(struct brk_list_offsets *o, struct sti_list_offsets_row *r
     struct turns *turns = o->turns;
     uint64_t owner = o->turn.owner;
     struct brk_partition *part = row_partition(o, row);
+    bool stable = needs_stable(o, row);
     bool waits = part != NULL && brk_await_partition(&o->await, part, needs_watermark(o, row));
+    if (part != NULL && !waits && stable && brk_partition_snapshot(part).readable &&
+        brk_stable_offset_load(part) < 0) {
+        waits = brk_await_pause(&o->await);
+    }
     if (part != NULL && !waits) {
         row_answer(o, part, row);
     }

@@ -80,7 +80,7 @@ static void row_done(struct brk_batch *batch, int status, const struct sti_err *
             sti_err_set(&out->err, status, "%.80s-%d: %s", out->topic, out->partition,
                         sti_status_text(status));
         }
-        if (status == STI_E_UNAVAILABLE) {
+        if (status == STI_E_UNAVAILABLE || status == STI_E_CONCURRENT_TRANSACTIONS) {
             out->retry_after_ms = BRK_RETRY_AFTER_MS;
         }
     }
@@ -165,9 +165,10 @@ static int batch_check(struct brk_produce *p, struct brk_batch *batch, struct st
     if (rc != STI_OK) {
         return sti_err_wrap(err, rc, "%s-%d", part->topic, part->index);
     }
-    if ((batch->header.attributes & STI_BATCH_TRANSACTIONAL) != 0) {
-        return sti_err_set(err, STI_E_UNSUPPORTED, "%s-%d: transactions are not supported",
-                           part->topic, part->index);
+    if ((batch->transaction != NULL || batch->header.producer_id >= 0 ||
+         (batch->header.attributes & STI_BATCH_TRANSACTIONAL) != 0) &&
+        (rc = brk_transaction_check(batch, err)) != STI_OK) {
+        return rc;
     }
     return brk_timestamp_check(part, p->call->request, &batch->header, err);
 }
@@ -324,6 +325,11 @@ static void on_turn(struct sti_task *task)
 
 /* ---- the call ------------------------------------------------------------------------------ */
 
+static const struct sti_transaction *transaction_of(const struct sti_produce *call)
+{
+    return call->struct_size > offsetof(struct sti_produce, transaction) ? call->transaction : NULL;
+}
+
 static struct brk_produce *produce_new(struct broker *broker, struct sti_produce *call,
                                        uint64_t now_us)
 {
@@ -350,6 +356,7 @@ static struct brk_produce *produce_new(struct broker *broker, struct sti_produce
         row->produce = p;
         row->batch = (struct brk_batch){.row = call->rows[i],
                                         .request = call->request,
+                                        .transaction = transaction_of(call),
                                         .done = row_done,
                                         .acks = call->acks,
                                         .replicas_min = call->replicas_min,
@@ -425,6 +432,10 @@ int brk_produce(void *self, struct sti_produce *call, struct sti_err *err)
     int rc = produce_check(call, err);
     if (rc == STI_OK) {
         rc = brk_request_enter(broker, call->request, now, &retry_after_ms, err);
+    }
+    if (rc == STI_OK && transaction_of(call) != NULL) {
+        rc = brk_authorize_action(broker, call->request, STI_OP_WRITE,
+                                  STI_RESOURCE_TRANSACTIONAL_ID, call->transaction->id, NULL, err);
     }
     if (rc == STI_E_THROTTLED && sti_request_delays(call->request)) {
         return rc;

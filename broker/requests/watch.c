@@ -85,6 +85,9 @@ static enum row_news row_news(struct brk_fetch_row *row, int64_t *grown)
         bool trimmed = atomic_load(&part->offsets.log_start) != row->row->log_start;
         return trimmed ? NEWS_LOG_START : NEWS_NONE;
     }
+    if (row->committed && row->end < row->row->high_watermark) {
+        return NEWS_STATE; /* records that were held back are readable; their bytes are not known */
+    }
     *grown = (int64_t)(part->fetch.readable_bytes - row->counted);
     row->counted = part->fetch.readable_bytes;
     return NEWS_RECORDS;

@@ -124,7 +124,8 @@ static void test_transactions(void **state)
     produce_init(&p, STI_ACKS_LEADER);
     produce_add(&p, "t", 0, 1, 10, 0);
     patch_producer(&p, 7, STI_BATCH_TRANSACTIONAL);
-    refused(fix, &p, STI_E_UNSUPPORTED, "t-0: transactions are not supported");
+    refused(fix, &p, STI_E_INVALID_ARGUMENT,
+            "t-0: a batch is transactional if and only if its request has a transactional id");
     assert_int_equal(fs_check_dense(fix->fs, "t", 0), 0);
 }
 

@@ -333,6 +333,9 @@ static void on_changed(void *ctx, const struct cat_topic *before, const struct c
 /* Act on the changes in an image, and publish it. */
 static void image_install(struct broker *broker, struct cat_image *image)
 {
+    if (cat_find(image, CAT_TRANSACTIONS_TOPIC) != NULL) {
+        atomic_store(&broker->partitions->has_transactions, true);
+    }
     brk_cluster_before_publish(broker, broker->catalog->image,
                                /* Replication must know new nodes before it gets roles that name
                                 * them. */

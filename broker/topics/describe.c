@@ -85,7 +85,7 @@ struct description {
 static void partition_describe(struct brk_partition *part, struct sti_partition_info *out)
 {
     struct sti_storage_state state = {.struct_size = sizeof state};
-    out->log_start = out->high_watermark = out->log_end = -1;
+    out->log_start = out->high_watermark = out->log_end = out->last_stable = -1;
     out->status = STI_E_UNAVAILABLE;
     if (part == NULL) {
         return;
@@ -102,6 +102,8 @@ static void partition_describe(struct brk_partition *part, struct sti_partition_
     struct brk_partition_snapshot snapshot = brk_partition_snapshot(part);
     if (snapshot.leads && !snapshot.high_known) {
         out->high_watermark = -1;
+    } else if (snapshot.leads && snapshot.readable) {
+        out->last_stable = brk_stable_offset_load(part);
     }
     if (snapshot.state == BRK_PART_ONLINE || snapshot.state == BRK_PART_OFFLINE) {
         out->status = snapshot.offline_code;

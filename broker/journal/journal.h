@@ -1,0 +1,134 @@
+/* journal.h -- an internal topic as the journal of a coordinator: its care, replay and writes. */
+#ifndef STREAMIT_BROKER_JOURNAL_JOURNAL_H
+#define STREAMIT_BROKER_JOURNAL_JOURNAL_H
+
+#include "broker/partition/partition.h"
+
+enum { BRK_JOURNAL_WAIT_US = 5000 /* the pause before a load is tried again */ };
+
+/* ---- topic.c: any thread --------------------------------------------------------------------- */
+
+struct brk_journal_topic {
+    struct broker *broker;
+    const char *name;
+    const char *condition; /* the health condition for a topic that is in memory */
+    int32_t partitions;    /* of a new topic */
+    /* The earliest time to create the topic. BRK_NEVER during an attempt, which owns the next field. */
+    _Atomic uint64_t create_us;
+    bool minimal_config; /* the storage has refused the full topic configuration */
+    struct brk_ticker maintenance;
+    struct brk_proposal proposal; /* in use while `proposing` is set */
+    _Atomic bool proposing;
+};
+
+/* The lifecycle of a zeroed struct; the strings are static. In a cluster, the topic gets more
+ * replicas between start and stop. */
+void brk_journal_topic_init(struct brk_journal_topic *journal, struct broker *broker,
+                            const char *name, int32_t partitions, const char *condition);
+void brk_journal_topic_start(struct brk_journal_topic *journal);
+void brk_journal_topic_stop(struct brk_journal_topic *journal);
+void brk_journal_topic_fini(struct brk_journal_topic *journal);
+/* Find the partition for a key, and its leader. If the topic is missing, start to create it.
+ * @return STI_OK, STI_E_UNAVAILABLE */
+int brk_journal_find(struct brk_journal_topic *journal, const char *key, int32_t *index,
+                     int32_t *leader, struct sti_err *err);
+/* Return the coordinator with the next higher node id, or else the lowest; -1 if it is not known.
+ * Clients follow this ring to list everything, so they need no permission to describe the cluster. */
+int32_t brk_journal_next_node(const struct brk_journal_topic *journal);
+
+/* ---- load.c: on the strand of the coordinator ------------------------------------------------ */
+
+/* The replay of one partition. The caller sets the first three fields, and zeroes the others. */
+struct brk_journal_load {
+    struct sti_strand *strand;
+    /* Apply a record, also one of a marker. After STI_E_UNSUPPORTED or STI_E_CORRUPT_BATCH it is
+     * logged and skipped; other errors end the load. */
+    int (*replay)(struct brk_journal_load *load, const struct sti_batch_header *header,
+                  const struct sti_record *record, struct sti_err *err);
+    /* Runs once for each start, possibly inside it. STI_E_CANCELLED: brk_journal_load_cancel. */
+    void (*done)(struct brk_journal_load *load, int status, const struct sti_err *err);
+    struct brk_partition *part; /* holds a reference from the start until `done`; else NULL */
+    bool active;                /* started, and neither done nor cancelled */
+    int64_t offset, end;
+    uint64_t started_us, records, skipped;
+    struct sti_task task;
+    struct sti_storage_read read;
+    struct sti_slice slices[STI_FETCH_SLICES_MAX];
+    int status;
+    struct sti_err err;
+};
+
+/* Return a partition with a reference if this node leads it and it is online, else NULL.
+ * @param epoch  out: its leader epoch */
+struct brk_partition *brk_journal_led(const struct brk_journal_topic *journal, int32_t index,
+                                      int32_t *epoch);
+/* Start to replay the log. No write of the coordinator may be in progress.
+ * @return false if that must wait: for the high watermark, or for the end of a cancelled load */
+bool brk_journal_load_start(struct brk_journal_load *load, struct brk_partition *part);
+/* Replay no more records. Has no effect without an active load. */
+void brk_journal_load_cancel(struct brk_journal_load *load);
+
+/* ---- writer.c: on the strand of the coordinator ---------------------------------------------- */
+
+/* Writes one batch at a time, with acks=quorum. The caller resets and fills `builder`. */
+struct brk_journal_writer {
+    struct sti_batch_builder *builder;
+    bool busy;  /* a write is in progress; `builder` must not change */
+    int status; /* the result of the last write. After an error the batch may still be stored */
+    struct sti_err err;
+    struct brk_batch batch; /* after STI_OK, batch.entry has the offsets */
+    struct sti_slice slices[2];
+    struct sti_strand *strand;
+    struct sti_task task;
+    void (*done)(struct brk_journal_writer *writer);
+    /* The appending thread and the completion both set this; the later one handles the result. */
+    _Atomic int handoff;
+};
+
+/* Initialize a zeroed writer. `done` runs on the strand. @return false if memory has run out */
+bool brk_journal_writer_init(struct brk_journal_writer *writer, struct sti_strand *strand,
+                             void (*done)(struct brk_journal_writer *writer));
+void brk_journal_writer_fini(struct brk_journal_writer *writer);
+/* Append the records of the builder.
+ * @param transaction, request  NULL, or the transaction of the batch and its client, borrowed until
+ *     the write ends. Such a batch may wait for seconds for the coordinator of the transaction, so it
+ *     needs a writer of its own. brk_transaction_outcome tells later what became of it.
+ * @return true if the write has already ended, or there are no records; `done` then does not run */
+bool brk_journal_write(struct brk_journal_writer *writer, struct brk_partition *part,
+                       const struct sti_transaction *transaction,
+                       const struct sti_request *request);
+
+/* ---- delayed calls: see STI_TRANSACTION_EXPLICIT --------------------------------------------- */
+
+/* The connection of a producer's last call. All zero: none is known. */
+struct brk_caller {
+    bool known;
+    uint64_t connection;
+    uint64_t refused_us; /* calls that were received until then may be delayed ones; 0: none */
+};
+
+/* Remember the connection of a call that is accepted on any. */
+static inline void brk_caller_set(struct brk_caller *caller, const struct sti_request *request)
+{
+    if (request != NULL && (!caller->known || caller->connection != request->connection)) {
+        *caller = (struct brk_caller){.known = true, .connection = request->connection};
+    }
+}
+
+/* True if a call may run. Otherwise its connection is remembered for the retry: a live client
+ * retries, and an abandoned connection does not. */
+static inline bool brk_caller_admit(struct brk_caller *caller, const struct sti_request *request,
+                                    uint64_t now_us)
+{
+    if (request == NULL) {
+        return true;
+    }
+    if (caller->known && caller->connection == request->connection) {
+        return caller->refused_us == 0 || request->received_us > caller->refused_us;
+    }
+    *caller =
+        (struct brk_caller){.known = true, .connection = request->connection, .refused_us = now_us};
+    return false;
+}
+
+#endif /* STREAMIT_BROKER_JOURNAL_JOURNAL_H */

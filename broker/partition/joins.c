@@ -1,0 +1,485 @@
+/* joins.c -- the leader's side of transactions: it asks their coordinators, and checks each batch
+ * and marker where it gets its offsets.
+ *
+ * A *join* is what this leader knows about the current transaction of one producer. It is not
+ * stored, and ends with the leader epoch or a marker. The leader asks the coordinator
+ *
+ *   - before the first batch of a transaction; the producer's batches are parked meanwhile;
+ *   - if a marker does not name the number of the open transaction;
+ *   - about each open transaction that it finds in the log, and again when its time is over.
+ *
+ * A join has at most one question. The answer to a cancelled question is ignored.
+ *
+ * Threads. Joins belong to the active append, or to a task that holds the log.
+ */
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "broker/partition/internal.h"
+#include "broker/partition/producer_id.h"
+
+enum {
+    RETRY_US = 100000, /* after a question that has failed */
+    LOAD_RETRY_US = 1000000,
+    GRACE_US = 500000 /* after its timeout, the coordinator normally ends a transaction itself */
+};
+
+#define NUMBER_LOCAL UINT64_MAX /* names a transaction that this leader ends itself */
+
+struct join {
+    struct list_node node;
+    int64_t producer_id;
+    uint64_t owner;                /* ledger_owner_key of the client that has caused it */
+    uint64_t number;               /* of the transaction; 0: not known */
+    uint64_t due_us;               /* when to ask again */
+    struct brk_question *question; /* in flight, or NULL */
+    bool confirmed; /* batches with this epoch and transactional id may be appended */
+    int32_t epoch;
+    char id[STI_TRANSACTIONAL_ID_MAX + 1];
+};
+
+static struct join *join_find(const struct brk_partition *part, int64_t producer_id)
+{
+    LIST_FOR_EACH (join, &part->transactions.joins, struct join, node) {
+        if (join->producer_id == producer_id) {
+            return join;
+        }
+    }
+    return NULL;
+}
+
+/* Find or add a join. Returns NULL if memory has run out. */
+static struct join *join_get(struct brk_partition *part, int64_t producer_id)
+{
+    struct join *join = join_find(part, producer_id);
+    if (join == NULL && (join = calloc(1, sizeof *join)) != NULL) {
+        join->producer_id = producer_id;
+        list_push_back(&part->transactions.joins, &join->node);
+    }
+    return join;
+}
+
+static void join_free(struct join *join)
+{
+    list_remove(&join->node);
+    free(join);
+}
+
+static void join_schedule(struct brk_partition *part, struct join *join, uint64_t delay_us)
+{
+    join->due_us = sti_now_us(part->broker->host) + delay_us;
+    brk_joins_schedule(part, join->due_us);
+}
+
+/* Only the active append and tasks that hold the log change the state, so they read it freely. */
+static const struct txlog_span *open_of(const struct brk_partition *part, int64_t producer_id)
+{
+    return txlog_open(&part->transactions.log, producer_id);
+}
+
+/* ---- parked batches -------------------------------------------------------------------------- */
+
+/* Return the first parked batch of a producer, or NULL. @locks part->mu held */
+static const struct brk_batch *parked_first(const struct brk_partition *part, int64_t producer_id)
+{
+    const struct brk_batch *batch = part->transactions.parked.head;
+    while (batch != NULL && batch->header.producer_id != producer_id) {
+        batch = batch->next;
+    }
+    return batch;
+}
+
+static void queue_push(struct brk_batch_queue *queue, struct brk_batch *batch)
+{
+    batch->next = NULL;
+    *(queue->tail != NULL ? &queue->tail->next : &queue->head) = batch;
+    queue->tail = batch;
+}
+
+/* Move the batches of `from` to the front of the append queue. @locks part->mu held */
+static void queue_prepend(struct brk_partition *part, struct brk_batch_queue *from)
+{
+    if (from->head != NULL) {
+        from->tail->next = part->append.queue.head;
+        part->append.queue.tail =
+            part->append.queue.head == NULL ? from->tail : part->append.queue.tail;
+        part->append.queue.head = from->head;
+        from->head = from->tail = NULL;
+    }
+}
+
+void brk_joins_unpark(struct brk_partition *part)
+{
+    STI_ASSERT_LOCKED(&part->mu);
+    queue_prepend(part, &part->transactions.parked);
+}
+
+/* End the wait of a producer's batches. Those that the coordinator has refused fail, and the others
+ * are checked again. The log is held. */
+static void parked_release(struct brk_partition *part, const struct brk_question *q)
+{
+    struct brk_batch_queue again = {NULL, NULL}, refused = {NULL, NULL};
+    pthread_mutex_lock(&part->mu);
+    struct brk_batch *batch = part->transactions.parked.head, *next;
+    part->transactions.parked = again;
+    for (; batch != NULL; batch = next) {
+        next = batch->next;
+        bool meant = q->kind == BRK_ASK_JOIN && batch->header.producer_epoch == q->epoch &&
+                     strcmp(batch->transaction->id, q->id) == 0;
+        queue_push(batch->header.producer_id != q->producer_id ? &part->transactions.parked
+                   : (meant && q->status != STI_OK) || part->state != BRK_PART_ONLINE ? &refused
+                                                                                      : &again,
+                   batch);
+    }
+    queue_prepend(part, &again);
+    batch = brk_batches_take(&refused);
+    pthread_mutex_unlock(&part->mu);
+    if (q->status != STI_OK) {
+        brk_batches_complete(batch, q->status, &q->err);
+    } else {
+        brk_batches_fail(part, batch, STI_E_UNAVAILABLE, "is not online");
+    }
+}
+
+/* ---- markers --------------------------------------------------------------------------------- */
+
+static void marker_done(struct brk_batch *batch, int status, const struct sti_err *err)
+{
+    struct brk_marker *marker = STI_CONTAINER_OF(batch, struct brk_marker, batch);
+    struct brk_partition *part = batch->part;
+    (void)err;
+    if (status == STI_OK) {
+        part->broker->partitions->callbacks->transaction_ended(part);
+    }
+    marker->done(marker, status);
+    brk_partition_unref(part);
+}
+
+void brk_marker_init(struct brk_marker *marker, struct brk_partition *part,
+                     const struct brk_decision *decision)
+{
+    const struct sti_host *host = part->broker->host;
+    struct sti_slice slice = sti_slice_borrow(marker->bytes, sizeof marker->bytes);
+    marker->number = decision->number;
+    marker->batch = (struct brk_batch){.part = part,
+                                       .done = marker_done,
+                                       .acks = STI_ACKS_QUORUM,
+                                       .started_us = sti_now_us(host),
+                                       .slices = marker->slices};
+    sti_batch_marker(marker->bytes, decision->producer_id, decision->epoch, decision->commit,
+                     decision->coordinator_epoch, sti_now_ms(host));
+    (void)sti_batch_header_decode(marker->bytes, sizeof marker->bytes, &marker->batch.header, NULL);
+    brk_batch_set_payload(&marker->batch, &slice, 1);
+}
+
+static void marker_free(struct brk_marker *marker, int status)
+{
+    (void)status; /* after a failure the transaction is still open, and the leader asks again */
+    free(marker);
+}
+
+/* End an open transaction with a marker, before all queued batches. The log is held. */
+static void end_locally(struct brk_partition *part, struct join *join, int32_t epoch, int outcome)
+{
+    struct brk_marker *marker = calloc(1, sizeof *marker);
+    struct brk_batch_queue queue = {NULL, NULL};
+    join->confirmed = false;
+    join->number = NUMBER_LOCAL;
+    join_schedule(part, join, RETRY_US);
+    if (marker == NULL) {
+        return;
+    }
+    if (outcome == STI_OUTCOME_NONE) {
+        sti_metric_add(part->broker->metrics.transactions_unknown, 1);
+        sti_log(part->broker->host, STI_LOG_WARN, "transaction_unknown",
+                "the coordinator does not know an open transaction, so it is aborted",
+                STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index),
+                STI_F_INT("producer_id", join->producer_id));
+    }
+    brk_partition_ref(part);
+    marker->done = marker_free;
+    brk_marker_init(marker, part,
+                    &(struct brk_decision){.producer_id = join->producer_id,
+                                           .epoch = epoch,
+                                           .commit = outcome == STI_OUTCOME_COMMIT,
+                                           .number = NUMBER_LOCAL});
+    marker->batch.state = BRK_BATCH_QUEUED;
+    queue_push(&queue, &marker->batch);
+    pthread_mutex_lock(&part->mu);
+    queue_prepend(part, &queue);
+    pthread_mutex_unlock(&part->mu);
+}
+
+/* ---- questions ------------------------------------------------------------------------------- */
+
+static void apply_answer(struct brk_partition *part, struct join *join,
+                         const struct brk_question *q)
+{
+    const struct txlog_span *open = open_of(part, q->producer_id);
+    bool is_open = q->status == STI_OK && q->outcome == STI_OUTCOME_NONE && q->number != 0;
+    /* A new transaction can follow an open one only after a loss of its marker. */
+    bool replaces = is_open && open != NULL &&
+                    (open->epoch != q->epoch || (join->number != 0 && join->number != q->number));
+    if (open != NULL && q->status == STI_OK && (!is_open || replaces)) {
+        end_locally(part, join, (int32_t)open->epoch, q->outcome);
+    } else if (is_open) {
+        join->number = q->number;
+        join_schedule(part, join, q->left_ms * UINT64_C(1000) + GRACE_US);
+        if (q->kind == BRK_ASK_JOIN) {
+            join->confirmed = true;
+            join->epoch = q->epoch;
+            memcpy(join->id, q->id, sizeof join->id);
+        }
+    } else if (open == NULL && (q->status == STI_OK || !join->confirmed)) {
+        join_free(join);
+    } else {
+        join_schedule(part, join, RETRY_US);
+    }
+}
+
+static void question_free(struct brk_question *q)
+{
+    brk_partition_unref(q->part);
+    free(q);
+}
+
+static void answer_run(struct sti_task *task)
+{
+    struct brk_question *q = STI_CONTAINER_OF(task, struct brk_question, task);
+    struct brk_partition *part = q->part;
+    struct join *join = join_find(part, q->producer_id);
+    if (join != NULL && join->question == q) {
+        join->question = NULL;
+        if (brk_partition_snapshot(part).state != BRK_PART_ONLINE ||
+            brk_producers_load(part, &q->err) != STI_OK) {
+            q->status = sti_err_set(&q->err, STI_E_UNAVAILABLE, "%s-%d is not online", part->topic,
+                                    part->index);
+        }
+        parked_release(part, q);
+        apply_answer(part, join, q);
+    }
+    brk_log_release(part);
+    question_free(q);
+}
+
+static void answered(struct brk_question *q)
+{
+    if (!brk_log_try_hold(q->part, &q->task)) {
+        question_free(q); /* the close fails the parked batches */
+    }
+}
+
+/* Ask for the first parked batch of the producer, or else about its transaction. */
+static void ask(struct brk_partition *part, struct join *join)
+{
+    const struct txlog_span *open = open_of(part, join->producer_id);
+    struct brk_question *q = join->question = calloc(1, sizeof *q);
+    if (q == NULL) {
+        join_schedule(part, join, RETRY_US);
+        return;
+    }
+    *q = (struct brk_question){
+        .kind = BRK_ASK_CHECK,
+        .producer_id = join->producer_id,
+        .epoch = open != NULL ? (int32_t)open->epoch : join->epoch,
+        .joined = {.partition = part->index,
+                   .leader_epoch = part->role->leader_epoch,
+                   .is_volatile = part->role->replica_count == 1 &&
+                                  (part->storage.vtable->caps & STI_STORAGE_DURABLE) == 0},
+        .done = answered,
+        .part = part,
+        .task.run = answer_run};
+    memcpy(q->joined.topic_id, part->topic_id, sizeof part->topic_id);
+    pthread_mutex_lock(&part->mu);
+    const struct brk_batch *batch = parked_first(part, join->producer_id);
+    if (batch != NULL) {
+        q->kind = BRK_ASK_JOIN;
+        q->epoch = batch->header.producer_epoch;
+        q->must_be_added = (batch->transaction->flags & STI_TRANSACTION_EXPLICIT) != 0;
+        (void)snprintf(q->id, sizeof q->id, "%s", batch->transaction->id);
+    }
+    pthread_mutex_unlock(&part->mu);
+    brk_partition_ref(part);
+    part->broker->partitions->callbacks->ask(part->broker, q);
+}
+
+/* Ask about the transactions that are new to this leader, or whose time is over. */
+static void ask_due(struct brk_partition *part)
+{
+    const struct txlog_spans *open = &part->transactions.log.open;
+    uint64_t now = sti_now_us(part->broker->host), due = BRK_NEVER;
+    for (uint32_t i = 0; i < open->count; i++) {
+        due = join_get(part, open->rows[i].producer_id) == NULL ? now + RETRY_US : due;
+    }
+    LIST_FOR_EACH (join, &part->transactions.joins, struct join, node) {
+        if (join->question == NULL && join->due_us <= now) {
+            ask(part, join);
+        }
+        due = join->question == NULL ? MIN(due, join->due_us) : due;
+    }
+    if (due != BRK_NEVER) {
+        brk_joins_schedule(part, due);
+    }
+}
+
+void brk_joins_run(struct sti_task *task)
+{
+    struct brk_partition *part = STI_CONTAINER_OF(task, struct brk_partition, transactions.task);
+    uint64_t now = sti_now_us(part->broker->host);
+    struct sti_err err;
+    sti_err_clear(&err);
+    pthread_mutex_lock(&part->mu);
+    part->transactions.posted = false;
+    bool readable = part->store != NULL && !part->close.requested;
+    bool serves = readable && part->leads && part->state == BRK_PART_ONLINE;
+    pthread_mutex_unlock(&part->mu);
+    if (readable && now >= part->transactions.retry_us &&
+        brk_producers_load(part, &err) != STI_OK) {
+        part->transactions.retry_us = now + LOAD_RETRY_US;
+        sti_log(part->broker->host, STI_LOG_WARN, "last_stable_unknown", err.msg,
+                STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index));
+    }
+    if (serves && part->producers.complete) {
+        ask_due(part);
+    } else if (serves) {
+        brk_joins_schedule(part, part->transactions.retry_us);
+    }
+    brk_log_release(part);
+}
+
+void brk_joins_clear(struct brk_partition *part)
+{
+    LIST_FOR_EACH_SAFE (join, &part->transactions.joins, struct join, node) {
+        join_free(join);
+    }
+    if (brk_timeout_cancel(&part->broker->timeouts, &part->transactions.timeout)) {
+        pthread_mutex_lock(&part->mu);
+        part->transactions.due_us = 0;
+        pthread_mutex_unlock(&part->mu);
+        brk_partition_unref(part);
+    }
+}
+
+/* ---- batches --------------------------------------------------------------------------------- */
+
+int brk_transaction_check(const struct brk_batch *batch, struct sti_err *err)
+{
+    const struct sti_transaction *t = batch->transaction;
+    const struct sti_batch_header *h = &batch->header;
+    bool marked = (h->attributes & STI_BATCH_TRANSACTIONAL) != 0;
+    const char *wrong =
+        marked != (t != NULL)
+            ? "a batch is transactional if and only if its request has a transactional id"
+        : marked != producer_id_is_transactional(h->producer_id)
+            ? "a batch is transactional if and only if its producer id was given to a "
+              "transactional id"
+        : !marked                                  ? NULL
+        : batch->acks != STI_ACKS_QUORUM           ? "a transaction needs acks=quorum"
+        : strlen(t->id) > STI_TRANSACTIONAL_ID_MAX ? "the transactional id is too long"
+        : t->producer_id != -1 &&
+                (t->producer_id != h->producer_id || t->epoch != h->producer_epoch)
+            ? "the batch has another producer id or epoch than its request"
+            : NULL;
+    return wrong == NULL ? STI_OK
+                         : sti_err_set(err, STI_E_INVALID_ARGUMENT, "%.80s-%d: %s",
+                                       batch->part->topic, batch->part->index, wrong);
+}
+
+static int check_marker(struct brk_partition *part, const struct brk_marker *marker,
+                        struct sti_err *err)
+{
+    int64_t producer_id = marker->batch.header.producer_id;
+    bool is_open = open_of(part, producer_id) != NULL;
+    struct join *join = is_open ? join_get(part, producer_id) : join_find(part, producer_id);
+    if (is_open && (join == NULL || join->number != marker->number)) {
+        if (join != NULL && join->question == NULL) {
+            ask(part, join);
+        }
+        return sti_err_set(err, STI_E_UNAVAILABLE, "the marker may belong to another transaction");
+    }
+    if (join == NULL) {
+        return STI_OK;
+    }
+    pthread_mutex_lock(&part->mu);
+    bool waits = parked_first(part, producer_id) != NULL;
+    pthread_mutex_unlock(&part->mu);
+    /* This cancels the question: its answer could open the transaction again. */
+    if (waits) {
+        join->confirmed = false;
+        join->number = 0;
+        ask(part, join);
+    } else {
+        join_free(join);
+    }
+    return STI_OK;
+}
+
+/* Check that a client may have one more join. The last eighth is for clients that have few. */
+static int check_room(const struct brk_partition *part, uint64_t owner, struct sti_err *err)
+{
+    int64_t max = part->broker->partitions->conf->transactions_open_max, count = 0, own = 0;
+    LIST_FOR_EACH (join, &part->transactions.joins, struct join, node) {
+        count++;
+        own += join->owner == owner;
+    }
+    if (count < max - max / LEDGER_RESERVE_PART ||
+        (count < max && own <= max / LEDGER_SMALL_PART)) {
+        return STI_OK;
+    }
+    return sti_err_set(err, STI_E_THROTTLED,
+                       "%.80s-%d has too many open transactions "
+                       "(broker.transactions_per_partition_max = %lld)",
+                       part->topic, part->index, (long long)max);
+}
+
+int brk_join_check(struct brk_partition *part, struct brk_batch *batch, struct sti_err *err)
+{
+    const struct sti_batch_header *header = &batch->header;
+    int rc = brk_producers_load(part, err);
+    if (rc != STI_OK || (header->attributes & STI_BATCH_CONTROL) != 0) {
+        return rc != STI_OK
+                   ? rc
+                   : check_marker(part, STI_CONTAINER_OF(batch, struct brk_marker, batch), err);
+    }
+    struct join *join = join_find(part, header->producer_id);
+    if (join == NULL) {
+        uint64_t owner = ledger_owner_key(batch->request);
+        if (open_of(part, header->producer_id) == NULL && check_room(part, owner, err) != STI_OK) {
+            if (batch->row != NULL) {
+                batch->row->retry_after_ms = RETRY_US / 1000;
+            }
+            return STI_E_THROTTLED;
+        }
+        if ((join = join_get(part, header->producer_id)) == NULL) {
+            return sti_err_set(err, STI_E_NO_MEMORY, "%.80s-%d: out of memory", part->topic,
+                               part->index);
+        }
+        join->owner = owner;
+    }
+    pthread_mutex_lock(&part->mu);
+    bool waits = parked_first(part, header->producer_id) != NULL;
+    pthread_mutex_unlock(&part->mu);
+    return !waits && join->confirmed && join->epoch == header->producer_epoch &&
+                   strcmp(join->id, batch->transaction->id) == 0
+               ? STI_OK
+               : BRK_MUST_PARK;
+}
+
+void brk_join_park(struct brk_partition *part, struct brk_batch *batch)
+{
+    struct join *join = join_find(part, batch->header.producer_id);
+    pthread_mutex_lock(&part->mu);
+    bool late = batch->timed_out;
+    batch->state = late ? BRK_BATCH_DONE : BRK_BATCH_QUEUED;
+    if (!late) {
+        queue_push(&part->transactions.parked, batch);
+    }
+    pthread_mutex_unlock(&part->mu);
+    if (late) {
+        brk_batches_fail(part, batch, STI_E_TIMED_OUT, "has not joined the transaction in time");
+    }
+    if (join->question == NULL) {
+        ask(part, join);
+    }
+}

@@ -1,0 +1,185 @@
+/* stable.c -- what readers need to know about transactions: the last stable offset (LSO), and which
+ * transactions were aborted. It also schedules the task of joins.c.
+ */
+#include <stdlib.h>
+
+#include "broker/partition/internal.h"
+
+int64_t brk_stable_offset(const struct brk_partition *part)
+{
+    STI_ASSERT_LOCKED(&part->mu);
+    int64_t high = atomic_load(&part->offsets.high_watermark);
+    if (!brk_has_transactions(part->broker)) {
+        return high;
+    }
+    if (!part->transactions.known) {
+        return -1;
+    }
+    int64_t stable = txlog_stable(&part->transactions.log, high);
+    int64_t start = atomic_load(&part->offsets.log_start);
+    return MAX(stable, MIN(start, high));
+}
+
+int64_t brk_stable_offset_load(struct brk_partition *part)
+{
+    pthread_mutex_lock(&part->mu);
+    int64_t stable = brk_stable_offset(part);
+    if (stable < 0) {
+        brk_joins_post(part);
+    }
+    pthread_mutex_unlock(&part->mu);
+    return stable;
+}
+
+/* ---- the task of joins.c --------------------------------------------------------------------- */
+
+void brk_joins_post(struct brk_partition *part)
+{
+    STI_ASSERT_LOCKED(&part->mu);
+    if (brk_has_transactions(part->broker) && !part->transactions.posted &&
+        !part->close.requested && part->state != BRK_PART_OPENING) {
+        part->transactions.posted = true;
+        brk_log_hold(part, &part->transactions.task);
+    }
+}
+
+static void on_timeout(struct brk_timeout *timeout)
+{
+    struct brk_partition *part =
+        STI_CONTAINER_OF(timeout, struct brk_partition, transactions.timeout);
+    pthread_mutex_lock(&part->mu);
+    part->transactions.due_us = 0;
+    brk_joins_post(part);
+    pthread_mutex_unlock(&part->mu);
+    brk_partition_unref(part);
+}
+
+void brk_joins_schedule(struct brk_partition *part, uint64_t due_us)
+{
+    struct brk_timeouts *timeouts = &part->broker->timeouts;
+    struct brk_timeout *timeout = &part->transactions.timeout;
+    pthread_mutex_lock(&part->mu);
+    bool armed = part->transactions.due_us != 0;
+    /* If the timeout has just expired, the task runs anyway, and schedules its next run. */
+    if (!part->close.requested &&
+        (!armed || (due_us < part->transactions.due_us && brk_timeout_cancel(timeouts, timeout)))) {
+        if (!armed) {
+            brk_partition_ref(part);
+        }
+        part->transactions.due_us = due_us;
+        timeout->expire = on_timeout;
+        brk_timeout_start(timeouts, timeout, due_us);
+    }
+    pthread_mutex_unlock(&part->mu);
+}
+
+/* ---- aborted transactions -------------------------------------------------------------------- */
+
+/* Append the spans that overlap the offsets from `from` to before `to`.
+ * @return -1; if one of them is merged, the offset below which all their markers are */
+static int64_t collect(const struct txlog_spans *spans, int64_t from, int64_t to,
+                       struct buffer *out)
+{
+    bool merged = false;
+    int64_t end = -1;
+    for (uint32_t i = txlog_search(spans, from); i < spans->count && spans->rows[i].stable < to;
+         i++) {
+        const struct txlog_span *span = &spans->rows[i];
+        if (span->first < to) {
+            const struct sti_aborted aborted = {span->producer_id, span->first, span->last};
+            buffer_put(out, &aborted, sizeof aborted);
+            merged = merged || span->producer_id == TXLOG_MERGED;
+            end = span->last + 1;
+        }
+    }
+    return merged ? end : -1;
+}
+
+struct scan {
+    struct txlog log;
+    int64_t to;
+};
+
+/* Follow the transactions that have a batch before scan->to, until all have ended. */
+static int scan_header(void *arg, const struct sti_batch_header *header)
+{
+    static const struct txlog_limits limits = {.spans_max = UINT32_MAX,
+                                               .high_watermark = INT64_MAX};
+    struct scan *scan = arg;
+    bool inside = header->base_offset < scan->to;
+    if (!inside && scan->log.open.count == 0) {
+        return STI_E_END;
+    }
+    if ((header->attributes & (inside ? STI_BATCH_TRANSACTIONAL : STI_BATCH_CONTROL)) != 0) {
+        if (!txlog_reserve(&scan->log, &limits)) {
+            return STI_E_NO_MEMORY;
+        }
+        txlog_note(&scan->log, &limits, header, header->base_offset);
+    }
+    return STI_OK;
+}
+
+static int by_first_offset(const void *a, const void *b)
+{
+    const struct sti_aborted *one = a, *other = b;
+    return (one->first_offset > other->first_offset) - (one->first_offset < other->first_offset);
+}
+
+int brk_aborted_find(struct brk_partition *part, struct sti_storage_partition *store, int64_t from,
+                     int64_t to, struct buffer *out)
+{
+    size_t before = out->len;
+    pthread_mutex_lock(&part->mu);
+    int rc = brk_stable_offset(part) >= 0 ? STI_OK : STI_E_UNAVAILABLE;
+    int64_t end = collect(&part->transactions.log.aborted, from, to, out);
+    pthread_mutex_unlock(&part->mu);
+    if (rc == STI_OK && end >= 0) {
+        struct scan scan = {.to = to};
+        struct sti_err err;
+        out->len = before;
+        rc = store == NULL ? STI_E_WOULD_BLOCK
+                           : sti_storage_of(&part->storage)
+                                 ->headers(store, from, end, scan_header, &scan, &err);
+        rc = rc == STI_E_END ? STI_OK : rc;
+        (void)collect(&scan.log.aborted, from, to, out);
+        txlog_clear(&scan.log);
+    }
+    if (rc == STI_OK && out->failed) {
+        rc = STI_E_NO_MEMORY;
+    }
+    if (rc == STI_OK && out->len > before) {
+        qsort(out->data + before, (out->len - before) / sizeof(struct sti_aborted),
+              sizeof(struct sti_aborted), by_first_offset);
+    }
+    return rc;
+}
+
+int brk_transaction_outcome(struct brk_partition *part, struct sti_storage_partition *store,
+                            int64_t producer_id, int64_t offset, enum sti_outcome *outcome)
+{
+    const struct sti_batch_header header = {
+        .base_offset = offset, .attributes = STI_BATCH_TRANSACTIONAL, .producer_id = producer_id};
+    struct buffer found = {0};
+    *outcome = STI_OUTCOME_NONE;
+    pthread_mutex_lock(&part->mu);
+    int64_t high = atomic_load(&part->offsets.high_watermark);
+    bool known = brk_stable_offset(part) >= 0;
+    bool pending =
+        offset >= high || txlog_is_pending(&part->transactions.log, producer_id, offset, high);
+    if (!known) {
+        brk_joins_post(part);
+    }
+    pthread_mutex_unlock(&part->mu);
+    if (!known || pending) {
+        return known ? STI_OK : STI_E_UNAVAILABLE;
+    }
+    int rc = brk_aborted_find(part, store, offset, offset + 1, &found);
+    if (rc == STI_OK) {
+        *outcome = sti_batch_is_visible(&header, (const struct sti_aborted *)(void *)found.data,
+                                        found.len / sizeof(struct sti_aborted))
+                       ? STI_OUTCOME_COMMIT
+                       : STI_OUTCOME_ABORT;
+    }
+    free(found.data);
+    return rc;
+}

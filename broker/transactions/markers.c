@@ -1,0 +1,270 @@
+/* markers.c -- brings the markers of a decided transaction to the leaders of its partitions.
+ *
+ * Each leader gets one request, and answers when its markers are acknowledged. What fails is sent
+ * again, for as long as this node coordinates.
+ */
+#include <stdlib.h>
+#include <string.h>
+
+#include "broker/cluster/cluster.h"
+#include "broker/transactions/shard.h"
+#include "streamit/internal/control.pb-c.h"
+
+enum {
+    TIMEOUT_MS = 2000,
+    RETRY_US = 20000,
+    /* The completion is stored only if no transaction follows. Without it, markers are repeated. */
+    STORE_AFTER_US = 1000000
+};
+
+/* ---- on the leader --------------------------------------------------------------------------- */
+
+/* The markers of one request. */
+struct appends {
+    struct broker *broker;
+    void (*done)(struct appends *appends); /* runs on any thread; `appends` is freed afterwards */
+    void *user;
+    _Atomic uint32_t pending;
+    protobuf_c_boolean *written;
+    size_t count;
+    struct append {
+        struct brk_marker marker;
+        struct appends *of;
+    } rows[];
+};
+
+static void appends_put(struct appends *appends)
+{
+    if (atomic_fetch_sub(&appends->pending, 1) == 1) {
+        appends->done(appends);
+        free(appends);
+    }
+}
+
+static void append_done(struct brk_marker *marker, int status)
+{
+    struct append *row = STI_CONTAINER_OF(marker, struct append, marker);
+    row->of->written[row - row->of->rows] = status == STI_OK;
+    appends_put(row->of);
+}
+
+/* Append the markers of a request. @return false if memory has run out; `done` then never runs */
+static bool append_all(struct broker *broker, const Streamit__Internal__MarkersRequest *m,
+                       void (*done)(struct appends *appends), void *user)
+{
+    const struct brk_decision decision = {.producer_id = m->producer_id,
+                                          .epoch = m->epoch,
+                                          .coordinator_epoch = m->coordinator_epoch,
+                                          .number = m->number,
+                                          .commit = m->commit != 0};
+    struct appends *appends =
+        calloc(1, sizeof *appends + m->n_rows * (sizeof *appends->rows + sizeof *appends->written));
+    if (appends == NULL) {
+        return false;
+    }
+    *appends =
+        (struct appends){.broker = broker,
+                         .done = done,
+                         .user = user,
+                         .pending = 1,
+                         .written = (protobuf_c_boolean *)(void *)(appends->rows + m->n_rows),
+                         .count = m->n_rows};
+    const struct cat_image *image = cat_get(broker->catalog);
+    for (size_t i = 0; i < m->n_rows; i++) {
+        const Streamit__Internal__ReplicaOf *of = m->rows[i];
+        const struct cat_topic *topic =
+            of->topic_id.len == 16 ? cat_find_id(image, of->topic_id.data) : NULL;
+        struct append *row = &appends->rows[i];
+        struct brk_partition *part;
+        struct sti_err err;
+        if (topic == NULL ||
+            brk_lookup(broker, topic->name, topic->id, of->partition, &part, &err) != STI_OK) {
+            continue;
+        }
+        row->of = appends;
+        row->marker.done = append_done;
+        brk_marker_init(&row->marker, part, &decision);
+        atomic_fetch_add(&appends->pending, 1);
+        if (brk_log_append(part, &row->marker.batch, BRK_APPEND_NEW, &err) != STI_OK) {
+            brk_partition_unref(part);
+            atomic_fetch_sub(&appends->pending, 1); /* this function still holds a count */
+        }
+    }
+    cat_unref(image);
+    appends_put(appends);
+    return true;
+}
+
+static void served(struct appends *appends)
+{
+    Streamit__Internal__MarkersAnswer m = STREAMIT__INTERNAL__MARKERS_ANSWER__INIT;
+    m.n_written = appends->count;
+    m.written = appends->written;
+    brk_peer_reply(appends->broker, appends->user, &m.base);
+}
+
+void brk_transactions_serve_markers(struct broker *broker, struct sti_peer_incoming *incoming)
+{
+    Streamit__Internal__MarkersRequest *m =
+        brk_peer_unpack(&streamit__internal__markers_request__descriptor, incoming->request,
+                        incoming->request_count);
+    if (m == NULL || m->number == 0 || !producer_id_is_transactional(m->producer_id) ||
+        brk_check_serving(broker, NULL) != STI_OK || !append_all(broker, m, served, incoming)) {
+        sti_peer_of(&broker->cluster->peer)->respond(incoming, STI_E_UNAVAILABLE, NULL, NULL, 0);
+    }
+    streamit__internal__markers_request__free_unpacked(m, NULL);
+}
+
+/* ---- on the coordinator ---------------------------------------------------------------------- */
+
+/* The markers of a transaction for one node. */
+struct delivery {
+    struct sti_task task;
+    struct sti_peer_call call;
+    struct txn_shard *shard;
+    uint32_t generation;
+    struct txn
+        *txn; /* valid within the generation: it does not change until its markers are written */
+    uint32_t count;
+    struct {
+        uint32_t index; /* in txn->rows */
+        bool written;
+    } rows[];
+};
+
+/* End the transaction if all markers are written. Otherwise try again if one has failed. */
+static void advance(struct txn_shard *shard, struct txn *txn)
+{
+    uint64_t now = sti_now_us(shard->broker->host);
+    uint32_t written = 0, due = 0;
+    for (uint32_t i = 0; i < txn->row_count; i++) {
+        written += txn->rows[i].marker == TXN_MARKER_WRITTEN;
+        due += txn->rows[i].marker == TXN_MARKER_DUE;
+    }
+    bool complete = written == txn->row_count;
+    txn->due_us = complete ? now + STORE_AFTER_US : due > 0 ? now + RETRY_US : BRK_NEVER;
+    txn_schedule(shard, txn->due_us);
+    if (complete) {
+        txn->state = STI_TRANSACTION_IDLE;
+        (void)txn_resize(txn, 0, NULL);
+        txn_resume(shard, &txn->blocked);
+    }
+}
+
+static void delivered_run(struct sti_task *task)
+{
+    struct delivery *delivery = STI_CONTAINER_OF(task, struct delivery, task);
+    struct txn_shard *shard = delivery->shard;
+    shard->deliveries--;
+    if (delivery->generation == shard->generation) {
+        for (uint32_t i = 0; i < delivery->count; i++) {
+            delivery->txn->rows[delivery->rows[i].index].marker =
+                delivery->rows[i].written ? TXN_MARKER_WRITTEN : TXN_MARKER_DUE;
+        }
+        advance(shard, delivery->txn);
+    }
+    free(delivery);
+    txn_task_end(shard);
+}
+
+/* @thread any */
+static void delivered(struct delivery *delivery, const protobuf_c_boolean *written, size_t count)
+{
+    const struct sti_host *host = delivery->shard->broker->host;
+    for (size_t i = 0; count == delivery->count && i < count; i++) {
+        delivery->rows[i].written = written[i] != 0;
+    }
+    host->strand_post(host->ctx, &delivery->shard->strand, &delivery->task);
+}
+
+static void delivered_here(struct appends *appends)
+{
+    delivered(appends->user, appends->written, appends->count);
+}
+
+static void delivered_there(struct sti_peer_call *call, int status, const struct sti_err *err)
+{
+    Streamit__Internal__MarkersAnswer *m =
+        status != STI_OK ? NULL
+                         : brk_peer_unpack(&streamit__internal__markers_answer__descriptor,
+                                           call->response, call->response_count);
+    (void)err;
+    delivered(STI_CONTAINER_OF(call, struct delivery, call), m == NULL ? NULL : m->written,
+              m == NULL ? 0 : m->n_written);
+    streamit__internal__markers_answer__free_unpacked(m, NULL);
+}
+
+/* Send the markers of all rows that a node leads, and set their entries in `leaders` to -1. */
+static void deliver(struct txn_shard *shard, struct txn *txn, int32_t *leaders, int32_t node)
+{
+    Streamit__Internal__MarkersRequest m = STREAMIT__INTERNAL__MARKERS_REQUEST__INIT;
+    struct delivery *delivery =
+        calloc(1, sizeof *delivery + txn->row_count * sizeof *delivery->rows);
+    m.rows = cat_alloc_rows(txn->row_count, sizeof **m.rows);
+    if (delivery == NULL || m.rows == NULL) {
+        free(delivery);
+        free((void *)m.rows);
+        return;
+    }
+    m.producer_id = txn->writer.id;
+    /* As in Kafka, the marker has the raised epoch. */
+    m.epoch = txn->writer.epoch +
+              (txn->current.id != txn->writer.id || txn->current.epoch != txn->writer.epoch);
+    m.coordinator_epoch = shard->leader_epoch;
+    m.number = txn->number;
+    m.commit = txn->state == STI_TRANSACTION_COMMITTING;
+    for (uint32_t i = 0; i < txn->row_count; i++) {
+        if (leaders[i] == node) {
+            struct brk_joined *row = &txn->rows[i].joined;
+            leaders[i] = -1;
+            txn->rows[i].marker = TXN_MARKER_SENT;
+            delivery->rows[m.n_rows].index = i;
+            streamit__internal__replica_of__init(m.rows[m.n_rows]);
+            m.rows[m.n_rows]->topic_id =
+                (ProtobufCBinaryData){.len = sizeof row->topic_id, .data = row->topic_id};
+            m.rows[m.n_rows++]->partition = row->partition;
+        }
+    }
+    *delivery = (struct delivery){
+        .task.run = delivered_run,
+        .call = {.timeout_ms = TIMEOUT_MS, .method = "markers", .done = delivered_there},
+        .shard = shard,
+        .generation = shard->generation,
+        .txn = txn,
+        .count = (uint32_t)m.n_rows};
+    shard->deliveries++;
+    if (node == shard->broker->host->node->node_id
+            ? !append_all(shard->broker, &m, delivered_here, delivery)
+            : brk_query_send(shard->broker, node, &delivery->call, &m.base) != STI_OK) {
+        delivered(delivery, NULL, 0);
+    }
+    free((void *)m.rows);
+}
+
+void txn_send_markers(struct txn_shard *shard, struct txn *txn)
+{
+    if (!txn_is_ending(txn) || list_is_linked(&txn->unstored)) {
+        return;
+    }
+    int32_t *leaders = calloc(txn->row_count + 1u, sizeof *leaders);
+    const struct cat_image *image = cat_get(shard->broker->catalog);
+    for (uint32_t i = 0; leaders != NULL && i < txn->row_count; i++) {
+        struct txn_row *row = &txn->rows[i];
+        const struct cat_topic *topic = cat_find_id(image, row->joined.topic_id);
+        bool due = row->marker == TXN_MARKER_DUE;
+        if (due && topic == NULL && image->index >= row->joined.added) {
+            row->marker = TXN_MARKER_WRITTEN; /* the topic was deleted, and is not just too new */
+        }
+        leaders[i] = due && topic != NULL && row->joined.partition < topic->partition_count
+                         ? topic->partitions[row->joined.partition].leader
+                         : -1;
+    }
+    cat_unref(image);
+    for (uint32_t i = 0; leaders != NULL && i < txn->row_count; i++) {
+        if (leaders[i] >= 0) {
+            deliver(shard, txn, leaders, leaders[i]);
+        }
+    }
+    free(leaders);
+    advance(shard, txn);
+}

@@ -1,0 +1,137 @@
+/* records.c -- the records of __transaction_state. One holds the whole state of an id;
+ * docs/FORMAT.md has the layout. */
+#include <stdlib.h>
+#include <string.h>
+
+#include "broker/groups/fields.h"
+#include "broker/transactions/shard.h"
+
+enum { KEY_VERSION = 1000 /* not one of Kafka's */, VALUE_VERSION = 0, ROW_LEN = 33 };
+
+struct txn *txn_new(const char *id)
+{
+    size_t size = strlen(id) + 1;
+    struct txn *txn = calloc(1, sizeof *txn + size);
+    if (txn != NULL) {
+        txn->current.id = txn->previous.id = txn->writer.id = -1;
+        memcpy(txn->id, id, size);
+    }
+    return txn;
+}
+
+static void put_producer(struct buffer *out, struct txn_producer producer)
+{
+    buffer_put64(out, (uint64_t)producer.id);
+    buffer_put16(out, (uint16_t)producer.epoch);
+}
+
+static struct txn_producer get_producer(struct cursor *in)
+{
+    int64_t id = (int64_t)cursor_get64(in);
+    return (struct txn_producer){.id = id, .epoch = (int16_t)cursor_get16(in)};
+}
+
+static void put_value(struct buffer *out, const struct txn *txn)
+{
+    buffer_put16(out, VALUE_VERSION);
+    put_producer(out, txn->current);
+    put_producer(out, txn->previous);
+    put_producer(out, txn->writer);
+    buffer_put8(out, (uint8_t)txn->previous_outcome);
+    buffer_put8(out, (uint8_t)txn->state);
+    buffer_put8(out, (uint8_t)txn->outcome);
+    buffer_put64(out, txn->number);
+    buffer_put32(out, txn->timeout_ms);
+    buffer_put32(out, (uint32_t)txn->loss_epoch);
+    buffer_put64(out, (uint64_t)txn->started_ms);
+    buffer_put64(out, (uint64_t)txn->used_ms);
+    put_text(out, txn->account->owner);
+    buffer_put32(out, txn->row_count);
+    for (uint32_t i = 0; i < txn->row_count; i++) {
+        const struct brk_joined *row = &txn->rows[i].joined;
+        buffer_put(out, row->topic_id, sizeof row->topic_id);
+        buffer_put32(out, (uint32_t)row->partition);
+        buffer_put32(out, (uint32_t)row->leader_epoch);
+        buffer_put64(out, row->added);
+        buffer_put8(out, row->is_volatile);
+    }
+}
+
+int txn_record_write(struct sti_batch_builder *builder, const struct txn *txn, int64_t now_ms,
+                     struct sti_err *err)
+{
+    struct buffer out = {0};
+    bool has_value = txn != NULL && !txn->dropped;
+    buffer_put16(&out, KEY_VERSION);
+    put_text(&out, txn == NULL ? "" : txn->id);
+    size_t key_len = out.len;
+    if (has_value) {
+        put_value(&out, txn);
+    }
+    int rc = out.failed ? sti_err_set(err, STI_E_NO_MEMORY, "out of memory")
+                        : sti_batch_builder_append(builder, now_ms, out.data, key_len,
+                                                   has_value ? out.data + key_len : NULL,
+                                                   out.len - key_len, NULL, 0, err);
+    free(out.data);
+    return rc;
+}
+
+static int get_value(struct cursor *in, struct txn *txn, char owner[LEDGER_OWNER_SIZE])
+{
+    if (cursor_get16(in) != VALUE_VERSION) {
+        return STI_E_UNSUPPORTED;
+    }
+    txn->current = get_producer(in);
+    txn->previous = get_producer(in);
+    txn->writer = get_producer(in);
+    txn->previous_outcome = (enum sti_outcome)cursor_get8(in);
+    txn->state = (enum sti_transaction_state)cursor_get8(in);
+    txn->outcome = (enum sti_outcome)cursor_get8(in);
+    txn->number = cursor_get64(in);
+    txn->timeout_ms = cursor_get32(in);
+    txn->loss_epoch = (int32_t)cursor_get32(in);
+    txn->started_ms = (int64_t)cursor_get64(in);
+    txn->used_ms = (int64_t)cursor_get64(in);
+    get_text(in, (int16_t)cursor_get16(in), owner, LEDGER_OWNER_SIZE);
+    uint32_t count = cursor_get32(in);
+    if (in->failed || count > in->left / ROW_LEN || txn->state > STI_TRANSACTION_ABORTING ||
+        txn->started_ms < 0 || txn->used_ms < 0) {
+        return STI_E_CORRUPT_BATCH;
+    }
+    if (count > 0 && (txn->rows = calloc(count, sizeof *txn->rows)) == NULL) {
+        return STI_E_NO_MEMORY;
+    }
+    for (; txn->row_count < count; txn->row_count++) {
+        struct brk_joined *row = &txn->rows[txn->row_count].joined;
+        (void)cursor_copy(in, row->topic_id, sizeof row->topic_id);
+        row->partition = (int32_t)(cursor_get32(in) & INT32_MAX);
+        row->leader_epoch = (int32_t)cursor_get32(in);
+        row->added = cursor_get64(in);
+        row->is_volatile = cursor_get8(in) != 0;
+    }
+    return STI_OK;
+}
+
+int txn_record_read(const struct sti_record *record, struct txn **out,
+                    char owner[LEDGER_OWNER_SIZE], struct sti_err *err)
+{
+    struct cursor key = cursor_of_bytes(record->key, record->key_len);
+    struct cursor value = cursor_of_bytes(record->value, record->value_len);
+    char id[STI_TRANSACTIONAL_ID_MAX + 1];
+    bool known = cursor_get16(&key) == KEY_VERSION;
+    get_text(&key, (int16_t)cursor_get16(&key), id, sizeof id);
+    struct txn *txn = *out = txn_new(id);
+    int rc = txn == NULL             ? STI_E_NO_MEMORY
+             : !known                ? STI_E_UNSUPPORTED
+             : key.failed            ? STI_E_CORRUPT_BATCH
+             : record->value == NULL ? STI_OK
+                                     : get_value(&value, txn, owner);
+    if (rc != STI_OK) {
+        free(txn); /* it has no rows */
+        *out = NULL;
+        return sti_err_set(err, rc, "the record of a transactional id cannot be read: %s",
+                           sti_status_name(rc));
+    }
+    txn->dropped = record->value == NULL;
+    return STI_OK;
+}

@@ -1,0 +1,336 @@
+/* requests.c -- validates, authorizes and routes the calls of clients, on their threads. */
+#include <stdlib.h>
+#include <string.h>
+
+#include "broker/groups/shard.h"
+#include "broker/transactions/shard.h"
+
+enum { TIMEOUT_DEFAULT_MS = 60000, STARTED = 1 /* the call completes later */ };
+
+/* Complete a call whose error, if any, is in call->err. */
+static void call_end(struct sti_transaction_call *call)
+{
+    call->status = call->err.code;
+    if (call->status != STI_OK) {
+        call->producer_id = call->epoch = -1;
+    }
+    if (call->status == STI_E_UNAVAILABLE || call->status == STI_E_CONCURRENT_TRANSACTIONS) {
+        call->retry_after_ms = BRK_RETRY_AFTER_MS;
+    }
+    call->done(call);
+}
+
+static void request_end(struct txn_request *request)
+{
+    struct sti_transaction_call *call = request->call;
+    call->err = request->err;
+    call->leader_hint = request->leader;
+    free(request);
+    call_end(call);
+}
+
+static int no_memory(struct sti_transaction_call *call)
+{
+    return sti_err_set(&call->err, STI_E_NO_MEMORY, "out of memory");
+}
+
+/* Return NULL if memory has run out. */
+static struct txn_request *request_new(struct broker *broker, struct sti_transaction_call *call,
+                                       uint32_t rows)
+{
+    struct txn_request *request = calloc(1, sizeof *request + rows * sizeof *request->rows);
+    if (request != NULL) {
+        *request = (struct txn_request){.broker = broker, .call = call, .done = request_end};
+    }
+    return request;
+}
+
+/* ---- calls without an id --------------------------------------------------------------------- */
+
+/* Continue a listing with the next shard that this node leads. */
+static void listing_next(struct txn_request *request)
+{
+    struct broker *broker = request->broker;
+    const struct cat_image *image = cat_get(broker->catalog);
+    const struct cat_topic *topic = cat_find(image, CAT_TRANSACTIONS_TOPIC);
+    int32_t index = request->shard == NULL ? 0 : request->shard->index + 1;
+    int32_t count = topic == NULL || request->err.code != STI_OK ? 0 : topic->partition_count;
+    while (index < count && topic->partitions[index].leader != broker->host->node->node_id) {
+        index++;
+    }
+    cat_unref(image);
+    if (index < count) {
+        txn_submit(request, index);
+        return;
+    }
+    if (request->err.code == STI_OK) {
+        request->leader = brk_journal_next_node(&broker->transactions->topic);
+    }
+    request_end(request);
+}
+
+static int list(struct broker *broker, struct sti_transaction_call *call)
+{
+    int rc = brk_audit_unrestricted(broker, call->request, "list transactions",
+                                    STI_RESOURCE_TRANSACTIONAL_ID, &call->err);
+    struct txn_request *request = rc == STI_OK ? request_new(broker, call, 0) : NULL;
+    if (request == NULL) {
+        return rc != STI_OK ? rc : no_memory(call);
+    }
+    request->done = listing_next;
+    listing_next(request);
+    return STARTED;
+}
+
+/* A call that runs as a question, or as a task of a partition. */
+struct errand {
+    struct brk_question question;
+    struct sti_transaction_call *call;
+};
+
+static void errand_end(struct brk_question *question)
+{
+    struct errand *errand = STI_CONTAINER_OF(question, struct errand, question);
+    struct sti_transaction_call *call = errand->call;
+    call->err = question->err;
+    free(errand);
+    call_end(call);
+}
+
+static int abort_producer(struct broker *broker, struct sti_transaction_call *call)
+{
+    int rc = brk_authorize_action(broker, call->request, STI_OP_ALTER, STI_RESOURCE_CLUSTER, "",
+                                  "abort transaction", &call->err);
+    if (rc == STI_OK && (!brk_has_transactions(broker) ||
+                         !producer_id_is_transactional(call->transaction.producer_id))) {
+        rc = sti_err_set(&call->err, STI_E_NO_TRANSACTION, "no such transaction is open");
+    }
+    struct errand *errand = rc == STI_OK ? malloc(sizeof *errand) : NULL;
+    if (errand == NULL) {
+        return rc != STI_OK ? rc : no_memory(call);
+    }
+    *errand = (struct errand){.question = {.kind = BRK_ASK_ABORT,
+                                           .producer_id = call->transaction.producer_id,
+                                           .epoch = call->transaction.epoch,
+                                           .done = errand_end},
+                              .call = call};
+    brk_transactions_ask(broker, &errand->question);
+    return STARTED;
+}
+
+static void producers_run(struct sti_task *task)
+{
+    struct errand *errand = STI_CONTAINER_OF(task, struct errand, question.task);
+    struct brk_partition *part = errand->question.part;
+    (void)brk_producers_describe(part, errand->call, &errand->question.err);
+    brk_log_release(part);
+    brk_partition_unref(part);
+    errand_end(&errand->question);
+}
+
+static int producers(struct broker *broker, struct sti_transaction_call *call)
+{
+    static const uint8_t any[16];
+    struct brk_partition *part = NULL;
+    int32_t epoch;
+    if (call->row_count != 1 || call->rows[0]->topic[0] == '\0') {
+        return sti_err_set(&call->err, STI_E_INVALID_ARGUMENT, "name exactly one partition");
+    }
+    const struct sti_transaction_row *row = call->rows[0];
+    int rc = brk_authorize(broker, call->request, STI_OP_READ, row->topic, &call->err);
+    if (rc == STI_OK &&
+        (rc = brk_lookup(broker, row->topic, any, row->partition, &part, &call->err)) == STI_OK) {
+        rc = brk_partition_check_serving(part, -1, NULL, &call->err);
+    }
+    if (rc == STI_E_NOT_LEADER) {
+        (void)brk_not_leader_error(broker, row->topic, row->partition, &call->leader_hint, &epoch,
+                                   &call->err);
+    }
+    struct errand *errand = rc == STI_OK ? malloc(sizeof *errand) : NULL;
+    if (errand != NULL) {
+        *errand =
+            (struct errand){.question = {.part = part, .task.run = producers_run}, .call = call};
+        if (brk_log_try_hold(part, &errand->question.task)) {
+            return STARTED;
+        }
+    }
+    free(errand);
+    if (part != NULL) {
+        brk_partition_unref(part);
+    }
+    return rc != STI_OK ? rc
+                        : sti_err_set(&call->err, STI_E_UNAVAILABLE, "%.80s-%d is not open",
+                                      row->topic, row->partition);
+}
+
+/* ---- calls about an id ----------------------------------------------------------------------- */
+
+/* Resolve the rows of an ADD. @return false if one is refused; all then have their statuses */
+static bool resolve_rows(struct broker *broker, const struct cat_image *image,
+                         struct txn_request *request)
+{
+    struct sti_transaction_call *call = request->call;
+    uint32_t count = 0;
+    for (uint32_t i = 0; i < call->row_count; i++) {
+        struct sti_transaction_row *row = call->rows[i];
+        const struct cat_topic *topic = cat_find(image, row->topic);
+        int rc = brk_authorize_action(broker, call->request, STI_OP_WRITE, STI_RESOURCE_TOPIC,
+                                      row->topic, NULL, NULL);
+        row->status = rc != STI_OK                        ? rc
+                      : sti_topic_is_internal(row->topic) ? STI_E_INVALID_ARGUMENT
+                      : topic == NULL                     ? STI_E_UNKNOWN_TOPIC
+                      : row->partition < 0 || row->partition >= topic->partition_count
+                          ? STI_E_UNKNOWN_PARTITION
+                          : STI_OK;
+        if (row->status == STI_OK) {
+            request->rows[count++] = txn_joined_of(topic, row->partition);
+        }
+    }
+    for (uint32_t i = 0; count < call->row_count && i < call->row_count; i++) {
+        call->rows[i]->status =
+            call->rows[i]->status == STI_OK ? STI_E_CANCELLED : call->rows[i]->status;
+    }
+    qsort(request->rows, count, sizeof *request->rows, txn_joined_compare);
+    for (uint32_t i = 0; i < count; i++) {
+        if (i == 0 ||
+            txn_joined_compare(&request->rows[request->row_count - 1], &request->rows[i]) != 0) {
+            request->rows[request->row_count++] = request->rows[i];
+        }
+    }
+    return count == call->row_count;
+}
+
+/* Resolve the group of an ADD_GROUP to its partition of the offsets topic. */
+static int resolve_group(struct broker *broker, const struct cat_image *image,
+                         struct txn_request *request)
+{
+    struct sti_transaction_call *call = request->call;
+    const struct cat_topic *topic = cat_find(image, BRK_OFFSETS_TOPIC);
+    int32_t index, leader;
+    int rc = grp_name_check(call->group, &call->err);
+    if (rc == STI_OK) {
+        rc = brk_authorize_action(broker, call->request, STI_OP_READ, STI_RESOURCE_GROUP,
+                                  call->group, NULL, &call->err);
+    }
+    if (rc != STI_OK) {
+        call->refused = STI_TRANSACTION_PART_GROUP;
+        return rc;
+    }
+    (void)brk_journal_find(&broker->groups->topic, call->group, &index, &leader, NULL);
+    if (topic == NULL) {
+        call->leader_hint = broker->host->node->node_id;
+        return sti_err_set(&call->err, STI_E_UNAVAILABLE,
+                           "the topic " BRK_OFFSETS_TOPIC " is being created; try again");
+    }
+    request->rows[request->row_count++] = txn_joined_of(topic, index);
+    return STI_OK;
+}
+
+static int check_call(struct broker *broker, const struct cat_image *image,
+                      struct sti_transaction_call *call)
+{
+    const char *id = call->transaction.id;
+    int operation = call->operation;
+    int64_t max_ms = broker->transactions->conf->timeout_max_ms;
+    bool describes = operation == STI_TRANSACTION_FIND || operation == STI_TRANSACTION_DESCRIBE;
+    if (id == NULL || id[0] == '\0' || !grp_is_text(id, STI_TRANSACTIONAL_ID_MAX)) {
+        return sti_err_set(&call->err, STI_E_INVALID_ARGUMENT,
+                           "a transactional id has 1 to %u bytes, and no control characters",
+                           STI_TRANSACTIONAL_ID_MAX);
+    }
+    int rc = brk_authorize_action(broker, call->request,
+                                  describes                            ? STI_OP_DESCRIBE
+                                  : operation == STI_TRANSACTION_ABORT ? STI_OP_DELETE
+                                                                       : STI_OP_WRITE,
+                                  STI_RESOURCE_TRANSACTIONAL_ID, id, NULL, &call->err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+    if (!brk_has_transactions(broker) &&
+        (operation == STI_TRANSACTION_DESCRIBE || operation == STI_TRANSACTION_ABORT)) {
+        return sti_err_set(&call->err, STI_E_NOT_FOUND, "transactional id %.120s does not exist",
+                           id);
+    }
+    if (!cat_level_finalized(image, CAT_LEVEL_TRANSACTIONS)) {
+        return sti_err_set(&call->err, STI_E_UNSUPPORTED,
+                           "transactions need feature level %d: upgrade all nodes, then run "
+                           "`streamit cluster finalize-upgrade`",
+                           CAT_LEVEL_TRANSACTIONS);
+    }
+    if (operation == STI_TRANSACTION_INIT && call->timeout_ms == 0) {
+        call->timeout_ms = (uint32_t)MIN(TIMEOUT_DEFAULT_MS, max_ms);
+    }
+    if (operation == STI_TRANSACTION_INIT && call->timeout_ms > max_ms) {
+        call->refused = STI_TRANSACTION_PART_TIMEOUT;
+        return sti_err_set(&call->err, STI_E_INVALID_ARGUMENT,
+                           "a timeout of %u ms exceeds broker.transaction_timeout_max_ms = %lld",
+                           call->timeout_ms, (long long)max_ms);
+    }
+    if (operation == STI_TRANSACTION_ADD && call->row_count > STI_TRANSACTION_PARTITIONS_MAX) {
+        return sti_err_set(&call->err, STI_E_RESOURCE_EXHAUSTED,
+                           "a transaction has at most %u partitions",
+                           STI_TRANSACTION_PARTITIONS_MAX);
+    }
+    return STI_OK;
+}
+
+static int route(struct broker *broker, const struct cat_image *image,
+                 struct sti_transaction_call *call)
+{
+    bool adds = call->operation == STI_TRANSACTION_ADD;
+    int32_t index = 0;
+    int rc = check_call(broker, image, call);
+    if (rc == STI_OK) {
+        rc = brk_journal_find(&broker->transactions->topic, call->transaction.id, &index,
+                              &call->leader_hint, &call->err);
+    }
+    if (rc != STI_OK || call->operation == STI_TRANSACTION_FIND) {
+        return rc;
+    }
+    if (call->leader_hint != broker->host->node->node_id) {
+        return sti_err_set(&call->err, STI_E_COORDINATOR_MOVED,
+                           "node %d coordinates transactional id %.120s", call->leader_hint,
+                           call->transaction.id);
+    }
+    call->leader_hint = -1;
+    struct txn_request *request = request_new(broker, call, adds ? call->row_count : 1);
+    if (request == NULL) {
+        return no_memory(call);
+    }
+    if ((adds && !resolve_rows(broker, image, request)) ||
+        (call->operation == STI_TRANSACTION_ADD_GROUP &&
+         (rc = resolve_group(broker, image, request)) != STI_OK)) {
+        free(request);
+        return rc;
+    }
+    txn_submit(request, index);
+    return STARTED;
+}
+
+int brk_transaction(void *self, struct sti_transaction_call *call, struct sti_err *err)
+{
+    struct broker *broker = self;
+    int operation = call->operation;
+    call->refused = STI_TRANSACTION_PART_ID;
+    call->producer_id = call->epoch = call->leader_hint = -1;
+    sti_err_clear(&call->err);
+    int rc = brk_request_enter(broker, call->request, sti_now_us(broker->host),
+                               &call->retry_after_ms, &call->err);
+    if (rc == STI_E_UNAVAILABLE) {
+        return sti_err_set(err, rc, "%s", call->err.msg);
+    }
+    if (rc == STI_OK) {
+        const struct cat_image *image = cat_get(broker->catalog);
+        rc = operation == STI_TRANSACTION_LIST             ? list(broker, call)
+             : operation == STI_TRANSACTION_ABORT_PRODUCER ? abort_producer(broker, call)
+             : operation == STI_TRANSACTION_PRODUCERS      ? producers(broker, call)
+             : operation >= STI_TRANSACTION_FIND && operation <= STI_TRANSACTION_ABORT
+                 ? route(broker, image, call)
+                 : sti_err_set(&call->err, STI_E_UNSUPPORTED, "unknown operation %d", operation);
+        cat_unref(image);
+    }
+    if (rc != STARTED) {
+        call_end(call);
+    }
+    return STI_OK;
+}

@@ -1,0 +1,465 @@
+/* rules.c -- the state machine of a transactional id.
+ *
+ *     IDLE --first partition--> OPEN --decision--> COMMITTING or ABORTING --all markers--> IDLE
+ */
+#include <stdlib.h>
+#include <string.h>
+
+#include "broker/transactions/shard.h"
+
+enum { COUNTER_BITS = 40 };
+
+static bool is_same(struct txn_producer a, struct txn_producer b)
+{
+    return a.id >= 0 && a.id == b.id && a.epoch == b.epoch;
+}
+
+static bool is_current(const struct txn *txn, struct txn_producer producer)
+{
+    return txn != NULL && is_same(txn->current, producer) && producer.epoch != TXN_EPOCH_SPENT;
+}
+
+/* Return the error for a producer that is not the current one of its id. */
+static int refuse(const struct txn *txn, struct txn_producer producer, struct sti_err *err)
+{
+    if (txn == NULL || (producer.id != txn->current.id && producer.id != txn->previous.id)) {
+        return sti_err_set(
+            err, STI_E_UNKNOWN_PRODUCER,
+            "producer id %lld does not belong to this transactional id, or the id has "
+            "expired: initialize the producer again",
+            (long long)producer.id);
+    }
+    return sti_err_set(err, STI_E_FENCED, "transactional id %.80s: epoch %d is over: %s", txn->id,
+                       producer.epoch,
+                       !is_same(txn->previous, producer) ? "another producer has taken the id"
+                       : txn->previous_outcome != STI_OUTCOME_NONE
+                           ? "its transaction has ended"
+                           : "its transaction was aborted, for example after its timeout");
+}
+
+static int block(struct list *list, struct txn_request *request)
+{
+    list_push_back(list, &request->node);
+    return TXN_BLOCKED;
+}
+
+/* ---- transitions ----------------------------------------------------------------------------- */
+
+static void decide(struct txn_shard *shard, struct txn *txn, bool commit)
+{
+    STI_ASSERT(txn->state == STI_TRANSACTION_OPEN);
+    txn->state = commit ? STI_TRANSACTION_COMMITTING : STI_TRANSACTION_ABORTING;
+    txn->outcome = commit ? STI_OUTCOME_COMMIT : STI_OUTCOME_ABORT;
+    txn->due_us = 0;
+    txn_changed(shard, txn);
+}
+
+static bool needs_id(const struct txn *txn)
+{
+    return txn == NULL || txn->current.id < 0 || txn->current.epoch >= TXN_EPOCH_LAST;
+}
+
+/* Fence the current producer. If that needs a producer ID and none is ready, the next init takes one. */
+static void raise_epoch(struct txn_shard *shard, struct txn *txn, enum sti_outcome outcome)
+{
+    txn->previous = txn->current;
+    txn->previous_outcome = outcome;
+    if (!needs_id(txn)) {
+        txn->current.epoch++;
+    } else if (txn_has_id(shard)) {
+        txn->current = txn_take_id(shard);
+    } else {
+        txn->current.epoch = TXN_EPOCH_SPENT;
+    }
+    txn_changed(shard, txn);
+}
+
+static void log_abort(struct txn_shard *shard, const struct txn *txn, const char *reason)
+{
+    sti_log(shard->broker->host, STI_LOG_WARN, "transaction_aborted", reason,
+            STI_F_STR("transactional_id", txn->id), STI_F_INT("producer_id", txn->writer.id),
+            STI_F_UINT("partitions", txn->row_count));
+}
+
+void txn_abort(struct txn_shard *shard, struct txn *txn, const char *reason)
+{
+    log_abort(shard, txn, reason);
+    decide(shard, txn, false);
+    raise_epoch(shard, txn, STI_OUTCOME_NONE);
+}
+
+void txn_adopt(struct txn_shard *shard, struct txn *txn)
+{
+    if (txn->state == STI_TRANSACTION_OPEN) {
+        txn->due_us = sti_now_us(shard->broker->host) + txn->timeout_ms * UINT64_C(1000);
+    }
+    if (txn->loss_epoch >= shard->loss_epoch) {
+        return;
+    }
+    /* Lost records may have given out later epochs of this producer ID, and added partitions. */
+    if (txn->state == STI_TRANSACTION_OPEN) {
+        log_abort(shard, txn, "the coordinator may have lost a part of the transaction");
+        decide(shard, txn, false);
+    }
+    if (txn->current.epoch != TXN_EPOCH_SPENT) {
+        txn->previous = txn->current;
+    }
+    txn->previous_outcome = STI_OUTCOME_NONE;
+    txn->current.epoch = TXN_EPOCH_SPENT;
+    txn_changed(shard, txn);
+}
+
+/* ---- partitions ------------------------------------------------------------------------------ */
+
+int txn_joined_compare(const void *a, const void *b)
+{
+    const struct brk_joined *one = a, *other = b;
+    int order = memcmp(one->topic_id, other->topic_id, sizeof one->topic_id);
+    return order != 0 ? order
+                      : (one->partition > other->partition) - (one->partition < other->partition);
+}
+
+struct brk_joined txn_joined_of(const struct cat_topic *topic, int32_t partition)
+{
+    struct brk_joined joined = {.partition = partition,
+                                .leader_epoch = topic->partitions[partition].leader_epoch,
+                                .added = topic->partitions[partition].added};
+    memcpy(joined.topic_id, topic->id, sizeof joined.topic_id);
+    return joined;
+}
+
+static struct txn_row *row_find(const struct txn *txn, const struct brk_joined *joined)
+{
+    return txn->row_count == 0
+               ? NULL
+               : bsearch(joined, txn->rows, txn->row_count, sizeof *txn->rows, txn_joined_compare);
+}
+
+/* Add distinct partitions to the transaction. A new one begins only after all markers of the last. */
+static int add(struct txn_shard *shard, struct txn_request *request, struct txn *txn,
+               const struct brk_joined *rows, uint32_t count)
+{
+    uint32_t total = txn->row_count;
+    if (txn_is_ending(txn)) {
+        return block(&txn->blocked, request);
+    }
+    for (uint32_t i = 0; i < count; i++) {
+        total += row_find(txn, &rows[i]) == NULL;
+    }
+    if (total == txn->row_count) {
+        return STI_OK;
+    }
+    int rc = txn_resize(txn, total, &request->err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+    for (uint32_t i = 0, at = txn->row_count; i < count; i++) {
+        if (row_find(txn, &rows[i]) == NULL) {
+            txn->rows[at++] = (struct txn_row){.joined = rows[i]};
+        }
+    }
+    txn->row_count = total;
+    qsort(txn->rows, total, sizeof *txn->rows, txn_joined_compare);
+    if (txn->state == STI_TRANSACTION_IDLE) {
+        txn->state = STI_TRANSACTION_OPEN;
+        txn->writer = txn->current;
+        txn->number = (uint64_t)shard->leader_epoch << COUNTER_BITS | ++shard->counter;
+        txn->started_ms = sti_now_ms(shard->broker->host);
+        txn->due_us = sti_now_us(shard->broker->host) + txn->timeout_ms * UINT64_C(1000);
+        txn_schedule(shard, txn->due_us);
+    }
+    txn_changed(shard, txn);
+    return STI_OK;
+}
+
+/* True if a partition may have lost records since it joined. */
+static bool has_loss(struct txn_shard *shard, const struct txn *txn)
+{
+    const struct cat_image *image = cat_get(shard->broker->catalog);
+    bool loss = false;
+    for (uint32_t i = 0; i < txn->row_count && !loss; i++) {
+        const struct brk_joined *row = &txn->rows[i].joined;
+        const struct cat_topic *topic = cat_find_id(image, row->topic_id);
+        if (topic != NULL && row->partition < topic->partition_count) {
+            const struct cat_partition *p = &topic->partitions[row->partition];
+            loss = (p->replica_count > 1 && p->loss_epoch > row->leader_epoch) ||
+                   (row->is_volatile && p->leader_epoch > row->leader_epoch);
+        }
+    }
+    cat_unref(image);
+    return loss;
+}
+
+/* ---- calls of producers ---------------------------------------------------------------------- */
+
+static struct txn_producer producer_of(const struct sti_transaction_call *call)
+{
+    return (struct txn_producer){.id = call->transaction.producer_id,
+                                 .epoch = call->transaction.epoch};
+}
+
+static int give_current(struct sti_transaction_call *call, const struct txn *txn)
+{
+    call->producer_id = txn->current.id;
+    call->epoch = txn->current.epoch;
+    return STI_OK;
+}
+
+static int init(struct txn_shard *shard, struct txn_request *request, struct txn **subject)
+{
+    struct sti_transaction_call *call = request->call;
+    struct txn_producer producer = producer_of(call);
+    struct txn *txn = *subject;
+    /* The epoch of this producer was already raised, by a timeout or by an earlier attempt. */
+    bool resumes = txn != NULL && is_same(txn->previous, producer);
+    if (!request->applied && txn != NULL && producer.id >= 0 && !resumes &&
+        !is_current(txn, producer)) {
+        return sti_err_set(&request->err, STI_E_FENCED,
+                           "another producer has taken transactional id %.120s", txn->id);
+    }
+    if (txn != NULL && txn_is_ending(txn)) {
+        return block(&txn->blocked, request);
+    }
+    if (request->applied) {
+        return STI_OK;
+    }
+    if ((resumes ? txn->current.epoch == TXN_EPOCH_SPENT : needs_id(txn)) && !txn_has_id(shard)) {
+        return block(&shard->needy, request);
+    }
+    int rc = txn_admit(shard, call->transaction.id, call->request, subject, &request->err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+    txn = *subject;
+    if (!resumes) {
+        if (txn->state == STI_TRANSACTION_OPEN) {
+            decide(shard, txn, false);
+        }
+        raise_epoch(shard, txn, STI_OUTCOME_NONE);
+        txn->previous = producer; /* only the caller can repeat this */
+    } else if (txn->current.epoch == TXN_EPOCH_SPENT) {
+        txn->current = txn_take_id(shard);
+    }
+    txn->timeout_ms = call->timeout_ms;
+    txn_changed(shard, txn);
+    brk_caller_set(&txn->caller, call->request);
+    (void)give_current(call, txn);
+    request->applied = true;
+    return txn_is_ending(txn) ? block(&txn->blocked, request) : STI_OK;
+}
+
+/* Answer an END for a transaction that is decided. */
+static int ended(struct txn_request *request, const struct txn *txn, enum sti_outcome outcome)
+{
+    if (request->call->commit == (outcome == STI_OUTCOME_COMMIT)) {
+        return give_current(request->call, txn);
+    }
+    return request->call->commit
+               ? sti_err_set(&request->err, STI_E_MUST_ABORT,
+                             "the transaction of %.80s was aborted, by its producer or because a "
+                             "partition may have lost its records",
+                             txn->id)
+               : sti_err_set(&request->err, STI_E_NO_TRANSACTION,
+                             "the transaction of %.120s is already committed", txn->id);
+}
+
+static int end(struct txn_shard *shard, struct txn_request *request, struct txn *txn)
+{
+    struct sti_transaction_call *call = request->call;
+    struct txn_producer producer = producer_of(call);
+    bool keeps_epoch = (call->transaction.flags & STI_TRANSACTION_EXPLICIT) != 0;
+    if (txn != NULL && is_same(txn->previous, producer) &&
+        txn->previous_outcome != STI_OUTCOME_NONE) {
+        return ended(request, txn, txn->previous_outcome);
+    }
+    if (!is_current(txn, producer)) {
+        return refuse(txn, producer, &request->err);
+    }
+    bool open = txn->state == STI_TRANSACTION_OPEN;
+    if (!open && is_same(txn->writer, producer) && (keeps_epoch || call->commit)) {
+        return ended(request, txn, txn->outcome);
+    }
+    if (!open && (keeps_epoch || call->commit)) {
+        return !call->commit
+                   ? give_current(call, txn)
+                   : sti_err_set(&request->err, STI_E_NO_TRANSACTION,
+                                 "transactional id %.120s has no open transaction", txn->id);
+    }
+    if (keeps_epoch &&
+        !brk_caller_admit(&txn->caller, call->request, sti_now_us(shard->broker->host))) {
+        request->leader = shard->broker->host->node->node_id;
+        return sti_err_set(
+            &request->err, STI_E_UNAVAILABLE,
+            "the call came on another connection, and may be a delayed one; try again");
+    }
+    if (!keeps_epoch && needs_id(txn) && !txn_has_id(shard)) {
+        return block(&shard->needy, request);
+    }
+    bool commit = call->commit && !has_loss(shard, txn);
+    if (commit != call->commit) {
+        log_abort(shard, txn, "a partition may have lost records of the transaction");
+    }
+    if (open) {
+        decide(shard, txn, commit);
+    }
+    enum sti_outcome outcome = commit ? STI_OUTCOME_COMMIT : STI_OUTCOME_ABORT;
+    if (!keeps_epoch) { /* also without a transaction, to fence the batches that are still on their way */
+        raise_epoch(shard, txn, outcome);
+    }
+    return ended(request, txn, outcome);
+}
+
+/* ---- operators ------------------------------------------------------------------------------- */
+
+static int abort_open(struct txn_shard *shard, struct txn *txn, struct sti_err *err)
+{
+    if (txn == NULL || txn->state != STI_TRANSACTION_OPEN) {
+        return sti_err_set(err, STI_E_NO_TRANSACTION, "no such transaction is open");
+    }
+    txn_abort(shard, txn, "an operator has aborted the transaction");
+    return STI_OK;
+}
+
+/* Show an id to a client. @return STI_OK, STI_E_NO_MEMORY */
+static int show(struct txn_shard *shard, struct sti_transaction_call *call, const struct txn *txn,
+                struct sti_err *err)
+{
+    struct broker *broker = shard->broker;
+    bool idle = txn->state == STI_TRANSACTION_IDLE;
+    struct sti_transaction_row **rows = cat_alloc_rows(txn->row_count, sizeof **rows);
+    struct sti_transaction_info info = {
+        .struct_size = sizeof info,
+        .state = (int32_t)txn->state,
+        .id = txn->id,
+        .producer_id = txn->current.id,
+        .epoch = txn->current.epoch,
+        .outcome = (int32_t)txn->outcome,
+        .started_ms = idle ? -1 : txn->started_ms,
+        .age_ms = idle ? -1 : MAX(sti_now_ms(broker->host) - txn->started_ms, 0),
+        .timeout_ms = txn->timeout_ms,
+        .rows = (const struct sti_transaction_row *const *)rows};
+    if (rows == NULL) {
+        return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
+    }
+    const struct cat_image *image = cat_get(broker->catalog);
+    for (uint32_t i = 0; i < txn->row_count; i++) {
+        const struct cat_topic *topic = cat_find_id(image, txn->rows[i].joined.topic_id);
+        if (topic != NULL && brk_is_authorized(broker, call->request, STI_OP_DESCRIBE,
+                                               STI_RESOURCE_TOPIC, topic->name)) {
+            *rows[info.row_count++] =
+                (struct sti_transaction_row){.struct_size = sizeof **rows,
+                                             .partition = txn->rows[i].joined.partition,
+                                             .topic = topic->name};
+        }
+    }
+    if (call->operation != STI_TRANSACTION_LIST || info.age_ms >= call->age_min_ms) {
+        call->visit(call, &info);
+    }
+    cat_unref(image);
+    free((void *)rows);
+    return STI_OK;
+}
+
+static int show_all(struct txn_shard *shard, struct txn_request *request, const struct list *ids)
+{
+    int rc = STI_OK;
+    LIST_FOR_EACH (txn, ids, struct txn, node) {
+        if (rc == STI_OK &&
+            brk_is_authorized(shard->broker, request->call->request, STI_OP_DESCRIBE,
+                              STI_RESOURCE_TRANSACTIONAL_ID, txn->id)) {
+            rc = show(shard, request->call, txn, &request->err);
+        }
+    }
+    return rc;
+}
+
+static int apply_call(struct txn_shard *shard, struct txn_request *request, struct txn **subject)
+{
+    struct sti_transaction_call *call = request->call;
+    if (call->operation == STI_TRANSACTION_LIST) {
+        int rc = show_all(shard, request, &shard->active);
+        return rc == STI_OK && call->age_min_ms < 0 ? show_all(shard, request, &shard->idle) : rc;
+    }
+    struct txn *txn = *subject = txn_find(shard, call->transaction.id);
+    switch (call->operation) {
+    case STI_TRANSACTION_INIT:
+        return init(shard, request, subject);
+    case STI_TRANSACTION_END:
+        return end(shard, request, txn);
+    case STI_TRANSACTION_ADD:
+    case STI_TRANSACTION_ADD_GROUP:
+        if (!is_current(txn, producer_of(call))) {
+            return refuse(txn, producer_of(call), &request->err);
+        }
+        brk_caller_set(&txn->caller, call->request);
+        return add(shard, request, txn, request->rows, request->row_count);
+    default:
+        return txn == NULL
+                   ? sti_err_set(&request->err, STI_E_NOT_FOUND,
+                                 "transactional id %.120s does not exist", call->transaction.id)
+               : call->operation == STI_TRANSACTION_ABORT ? abort_open(shard, txn, &request->err)
+                                                          : show(shard, call, txn, &request->err);
+    }
+}
+
+/* ---- questions of leaders -------------------------------------------------------------------- */
+
+static int join(struct txn_shard *shard, struct txn_request *request, struct txn *txn)
+{
+    const struct brk_question *q = request->question;
+    const struct txn_producer producer = {.id = q->producer_id, .epoch = q->epoch};
+    if (!is_current(txn, producer)) {
+        return refuse(txn, producer, &request->err);
+    }
+    struct txn_row *row = txn->state == STI_TRANSACTION_OPEN ? row_find(txn, &q->joined) : NULL;
+    if (row == NULL) {
+        return q->must_be_added
+                   ? sti_err_set(&request->err, STI_E_NO_TRANSACTION,
+                                 "the partition was not added to an open transaction of %.120s",
+                                 txn->id)
+                   : add(shard, request, txn, &q->joined, 1);
+    }
+    if (q->joined.is_volatile && !row->joined.is_volatile) { /* only the leader knows its storage */
+        row->joined = q->joined;
+        txn_changed(shard, txn);
+    }
+    return STI_OK;
+}
+
+/* Return the id whose unfinished transaction has the batches of this producer, or NULL. */
+static struct txn *find_writer(const struct txn_shard *shard, struct txn_producer producer)
+{
+    LIST_FOR_EACH (txn, &shard->active, struct txn, node) {
+        if (txn->state != STI_TRANSACTION_IDLE && is_same(txn->writer, producer)) {
+            return txn;
+        }
+    }
+    return NULL;
+}
+
+static int apply_question(struct txn_shard *shard, struct txn_request *request,
+                          struct txn **subject)
+{
+    struct brk_question *q = request->question;
+    uint64_t now = sti_now_us(shard->broker->host);
+    struct txn *txn = *subject =
+        q->kind == BRK_ASK_JOIN
+            ? txn_find(shard, q->id)
+            : find_writer(shard, (struct txn_producer){q->producer_id, q->epoch});
+    int rc = q->kind == BRK_ASK_JOIN    ? join(shard, request, txn)
+             : q->kind == BRK_ASK_ABORT ? abort_open(shard, txn, &request->err)
+                                        : STI_OK;
+    if (rc == STI_OK && txn != NULL && row_find(txn, &q->joined) != NULL) {
+        q->number = txn->number;
+        q->outcome = txn_is_ending(txn) ? (int)txn->outcome : STI_OUTCOME_NONE;
+        q->left_ms = txn->due_us > now ? (uint32_t)((txn->due_us - now) / 1000) : 0;
+    }
+    return rc;
+}
+
+int txn_apply(struct txn_shard *shard, struct txn_request *request, struct txn **subject)
+{
+    *subject = NULL;
+    return request->call != NULL ? apply_call(shard, request, subject)
+                                 : apply_question(shard, request, subject);
+}

@@ -1,0 +1,202 @@
+/* shard.h -- a shard coordinates the transactional ids of one partition of __transaction_state.
+ *
+ * A request changes the state in memory at once. Its answer, and the markers of a decision, wait
+ * until that state is stored. If a write fails, the shard drops its state and loads the log again.
+ *
+ * Fields and functions belong to the strand of the shard, unless a comment says otherwise.
+ */
+#ifndef STREAMIT_BROKER_TRANSACTIONS_SHARD_H
+#define STREAMIT_BROKER_TRANSACTIONS_SHARD_H
+
+#include "broker/catalog/catalog.h"
+#include "broker/transactions/transactions.h"
+
+enum {
+    TXN_EPOCH_LAST = 32766,
+    TXN_EPOCH_SPENT = 32767, /* no producer has this epoch; the next init takes a new producer ID */
+    TXN_TICK_US = 1000000,   /* the longest period of the timer */
+    TXN_RETRY_US = 100000,   /* the delay after a failure */
+    TXN_BLOCKED_US = 1000000, /* how long a request waits for the previous transaction */
+    TXN_ANSWER_US = 3000000,  /* how long a request waits in all */
+    TXN_BLOCKED = 1           /* a result of txn_apply */
+};
+
+struct txn_producer {
+    int64_t id; /* -1: none */
+    int32_t epoch;
+};
+
+enum txn_marker { TXN_MARKER_DUE = 0, TXN_MARKER_SENT = 1, TXN_MARKER_WRITTEN = 2 };
+
+struct txn_row {
+    struct brk_joined joined; /* must be first */
+    enum txn_marker marker;
+};
+
+/* A transactional id. */
+struct txn {
+    /* The fields from here to `rows` are stored: records.c. */
+    struct txn_producer current;
+    /* The producer before the last new epoch, if it may continue. With an outcome, its own END has
+     * raised the epoch. */
+    struct txn_producer previous;
+    enum sti_outcome previous_outcome;
+    struct txn_producer writer; /* whose batches the latest transaction has */
+    enum sti_transaction_state state;
+    enum sti_outcome outcome; /* of the last decision */
+    uint64_t number;          /* of the latest transaction */
+    uint32_t timeout_ms;
+    int32_t loss_epoch; /* of the shard's partition, when the record was written */
+    int64_t started_ms, used_ms;
+    struct ledger_account *account; /* of the client that has called init */
+    uint32_t row_count;
+    struct txn_row *rows; /* sorted by txn_joined_compare */
+
+    uint64_t charged;
+    uint64_t
+        due_us; /* the timeout, the next attempt of markers, or when to store their completion */
+    struct brk_caller caller;
+    struct list blocked;       /* requests that wait for the markers */
+    struct list_node node;     /* in `active` or `idle` */
+    struct list_node unstored; /* in `dirty` or `writing` */
+    uint64_t change;           /* its place in `dirty`; 0 if it is not there */
+    bool dropped;              /* only its tombstone remains to be written */
+    struct txn *next;          /* in its bucket */
+    char id[];
+};
+
+/* The call of a client, or the question of a leader. */
+struct txn_request {
+    struct sti_task task;
+    struct list_node node;
+    struct broker *broker;
+    struct txn_shard *shard;
+    struct sti_transaction_call *call; /* one of these two is NULL */
+    struct brk_question *question;
+    uint64_t arrived_us;
+    uint64_t change;    /* the answer waits for the changes up to this one */
+    bool applied;       /* an INIT has raised the epoch, and waits for the markers */
+    int32_t leader;     /* result: the hint of a refusal, or -1 */
+    struct sti_err err; /* result */
+    void (*done)(struct txn_request *request); /* any thread */
+    uint32_t row_count;
+    struct brk_joined rows[]; /* to add; sorted and distinct */
+};
+
+enum txn_shard_state { TXN_UNLOADED = 0, TXN_LOADING = 1, TXN_SERVING = 2 };
+
+struct txn_shard {
+    struct broker *broker;
+    int32_t index;
+    struct sti_strand strand;
+    struct sti_task check_task, end_task;
+    bool check_posted; /* @locks transactions->mu */
+    struct sti_timer timer;
+    uint64_t timer_us; /* due time of the timer until its task runs, else BRK_NEVER */
+    uint64_t load_us;  /* no load begins before this time */
+    enum txn_shard_state state;
+    bool draining, ending;
+    uint32_t generation;        /* grows with each unload; detects stale completions */
+    struct brk_partition *part; /* holds a reference; NULL while UNLOADED */
+    int32_t leader_epoch, loss_epoch;
+    uint64_t counter;          /* the low bits of the last number */
+    _Atomic int64_t oldest_ms; /* the start of the oldest transaction, or 0. @thread any */
+    /* ids.c */
+    struct txn **buckets;
+    uint32_t bucket_count, count;
+    uint64_t secret[2];
+    struct list active; /* ids with a transaction, or with a completion that is not stored */
+    struct list idle;   /* the others, the longest unused first */
+    /* The producer ID for the next init. @locks transactions->mu */
+    int64_t spare_id; /* 0: none */
+    bool id_requested;
+    struct sti_init_producer id_call;
+    struct list needy; /* requests that wait for a producer ID */
+    /* the journal */
+    struct brk_journal_load load;
+    struct brk_journal_writer writer;
+    uint32_t write_generation;
+    uint64_t changes;           /* counts the entries of `dirty` */
+    struct list dirty, writing; /* ids for the next writes, and in the current one */
+    struct list waiting, sent;  /* answers that wait for them */
+    uint32_t deliveries;        /* of markers, in flight */
+};
+
+static inline bool txn_is_ending(const struct txn *txn)
+{
+    return txn->state == STI_TRANSACTION_COMMITTING || txn->state == STI_TRANSACTION_ABORTING;
+}
+
+/* ---- records.c ---- */
+
+/* Add the record of an id to a batch. With NULL, add a record that has no effect. */
+int txn_record_write(struct sti_batch_builder *builder, const struct txn *txn, int64_t now_ms,
+                     struct sti_err *err);
+/* Decode a record into a new id without an account; a tombstone sets `dropped`.
+ * @return STI_OK, STI_E_UNSUPPORTED, STI_E_CORRUPT_BATCH, STI_E_NO_MEMORY */
+int txn_record_read(const struct sti_record *record, struct txn **out,
+                    char owner[LEDGER_OWNER_SIZE], struct sti_err *err);
+/* Allocate an id without a producer. Returns NULL if memory has run out. */
+struct txn *txn_new(const char *id);
+
+/* ---- ids.c ---- */
+
+/* Make the timer fire at `due_us` or earlier. */
+void txn_schedule(struct txn_shard *shard, uint64_t due_us);
+/* Post the task that checks the leadership. @thread any @locks transactions->mu held */
+void txn_post_check(struct txn_shard *shard);
+struct txn *txn_find(const struct txn_shard *shard, const char *id);
+/* Apply a record of the log. @return as txn_record_read */
+int txn_replay(struct txn_shard *shard, const struct sti_record *record, struct sti_err *err);
+/* Find or add an id for an init, and charge it to the client.
+ * @return STI_OK, STI_E_RESOURCE_EXHAUSTED, STI_E_NO_MEMORY */
+int txn_admit(struct txn_shard *shard, const char *id, const struct sti_request *request,
+              struct txn **out, struct sti_err *err);
+/* Make room for `count` rows, and charge them. 0 frees the rows.
+ * @return STI_OK, STI_E_RESOURCE_EXHAUSTED, STI_E_NO_MEMORY */
+int txn_resize(struct txn *txn, uint32_t count, struct sti_err *err);
+/* Queue an id for the next write. */
+void txn_changed(struct txn_shard *shard, struct txn *txn);
+/* Drop the ids that were idle for too long. */
+void txn_expire(struct txn_shard *shard);
+/* Unlink an id that is not in the table from its lists, and free it. */
+void txn_free(struct txn *txn);
+/* Free all ids. No request may be blocked. */
+void txn_clear(struct txn_shard *shard);
+/* True if txn_take_id will succeed. Otherwise an ID is requested, and the check task runs then. */
+bool txn_has_id(struct txn_shard *shard);
+struct txn_producer txn_take_id(struct txn_shard *shard);
+
+/* ---- rules.c ---- */
+
+int txn_joined_compare(const void *a, const void *b);
+/* Describe a partition for a transaction, as the image has it. */
+struct brk_joined txn_joined_of(const struct cat_topic *topic, int32_t partition);
+/* Apply a request to the state, and fill in its results.
+ * @param subject  out: the id that the answer is about, or NULL
+ * @return the status of the answer; TXN_BLOCKED: the request is in a list, and runs again later */
+int txn_apply(struct txn_shard *shard, struct txn_request *request, struct txn **subject);
+/* Abort an open transaction without its producer, and raise the epoch. */
+void txn_abort(struct txn_shard *shard, struct txn *txn, const char *reason);
+/* Prepare an id that was just loaded. */
+void txn_adopt(struct txn_shard *shard, struct txn *txn);
+
+/* ---- markers.c ---- */
+
+/* Send the markers that are due, if the decision is stored. */
+void txn_send_markers(struct txn_shard *shard, struct txn *txn);
+
+/* ---- shard.c ---- */
+
+/* Find or create a shard. @return NULL if the node is stopping or memory has run out
+ * @thread any @locks transactions->mu held */
+struct txn_shard *txn_shard_get(struct broker *broker, int32_t index);
+void txn_shard_free(struct txn_shard *shard);
+/* Run a request on a shard of this node. Its `done` always runs. @thread any */
+void txn_submit(struct txn_request *request, int32_t index);
+/* Run the requests of a list again. */
+void txn_resume(struct txn_shard *shard, struct list *blocked);
+/* End a task of the strand: start the next write, or finish the stop. The shard may be freed then. */
+void txn_task_end(struct txn_shard *shard);
+
+#endif /* STREAMIT_BROKER_TRANSACTIONS_SHARD_H */

@@ -1,0 +1,101 @@
+/* transactions.c -- starts and stops the transaction coordinator, and passes on role changes. */
+#include <string.h>
+
+#include "broker/transactions/shard.h"
+
+bool brk_transactions_init(struct broker *broker, const struct brk_transactions_conf *conf)
+{
+    struct brk_transactions *all = broker->transactions;
+    all->conf = conf;
+    ledger_init(&all->state,
+                &(struct ledger_limits){.resource = "transaction_bytes",
+                                        .what = "bytes of transactional ids",
+                                        .total_option = "broker.transaction_bytes_max",
+                                        .share_option = "broker.transaction_bytes_per_client_max",
+                                        .total = (uint64_t)conf->bytes_max,
+                                        .share = (uint64_t)conf->bytes_per_client_max});
+    pthread_mutex_init(&all->mu, NULL);
+    brk_journal_topic_init(&all->topic, broker, CAT_TRANSACTIONS_TOPIC, PRODUCER_ID_COORDINATORS,
+                           "transactions_in_memory");
+    all->pending = sti_work_new();
+    return all->pending != NULL;
+}
+
+void brk_transactions_fini(struct broker *broker)
+{
+    struct brk_transactions *all = broker->transactions;
+    for (int i = 0; i < PRODUCER_ID_COORDINATORS; i++) {
+        txn_shard_free(all->shards[i]);
+    }
+    ledger_fini(&all->state);
+    brk_journal_topic_fini(&all->topic);
+    sti_work_free(all->pending);
+    pthread_mutex_destroy(&all->mu);
+}
+
+void brk_transactions_start(struct broker *broker)
+{
+    ledger_publish(&broker->transactions->state, broker->host);
+    brk_journal_topic_start(&broker->transactions->topic);
+}
+
+void brk_transactions_drain(struct broker *broker)
+{
+    struct brk_transactions *all = broker->transactions;
+    brk_journal_topic_stop(&all->topic);
+    pthread_mutex_lock(&all->mu);
+    all->draining = true;
+    for (int i = 0; i < PRODUCER_ID_COORDINATORS; i++) {
+        if (all->shards[i] != NULL) {
+            txn_post_check(all->shards[i]);
+        }
+    }
+    pthread_mutex_unlock(&all->mu);
+}
+
+void brk_transactions_stop(struct broker *broker)
+{
+    struct brk_transactions *all = broker->transactions;
+    const struct sti_host *host = broker->host;
+    ledger_unpublish(&all->state);
+    pthread_mutex_lock(&all->mu);
+    for (int i = 0; i < PRODUCER_ID_COORDINATORS && !all->stopping; i++) {
+        if (all->shards[i] != NULL) {
+            host->strand_post(host->ctx, &all->shards[i]->strand, &all->shards[i]->end_task);
+        }
+    }
+    all->draining = all->stopping = true;
+    pthread_mutex_unlock(&all->mu);
+}
+
+bool brk_transactions_stopped(struct broker *broker, uint32_t deadline_ms)
+{
+    return sti_work_wait(broker->transactions->pending, deadline_ms, NULL) == STI_OK;
+}
+
+void brk_transactions_on_role(struct brk_partition *part)
+{
+    struct brk_transactions *all = part->broker->transactions;
+    if (strcmp(part->topic, CAT_TRANSACTIONS_TOPIC) != 0) {
+        return;
+    }
+    pthread_mutex_lock(&all->mu);
+    struct txn_shard *shard = txn_shard_get(part->broker, part->index);
+    if (shard != NULL) {
+        txn_post_check(shard);
+    }
+    pthread_mutex_unlock(&all->mu);
+}
+
+int64_t brk_transactions_oldest_ms(struct broker *broker)
+{
+    struct brk_transactions *all = broker->transactions;
+    int64_t now_ms = sti_now_ms(broker->host), age_ms = 0;
+    pthread_mutex_lock(&all->mu);
+    for (int i = 0; i < PRODUCER_ID_COORDINATORS; i++) {
+        int64_t started_ms = all->shards[i] == NULL ? 0 : atomic_load(&all->shards[i]->oldest_ms);
+        age_ms = started_ms == 0 ? age_ms : MAX(age_ms, now_ms - started_ms);
+    }
+    pthread_mutex_unlock(&all->mu);
+    return age_ms;
+}

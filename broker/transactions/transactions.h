@@ -1,0 +1,54 @@
+/* transactions.h -- the transaction coordinator: its node-wide state, lifecycle and entry points. */
+#ifndef STREAMIT_BROKER_TRANSACTIONS_TRANSACTIONS_H
+#define STREAMIT_BROKER_TRANSACTIONS_TRANSACTIONS_H
+
+#include "broker/journal/journal.h"
+#include "broker/partition/producer_id.h"
+#include "streamit/peer.h"
+
+struct txn_shard;
+
+struct brk_transactions_conf {
+    int64_t timeout_max_ms, expiration_ms;
+    int64_t ids_max; /* per partition of the topic */
+    int64_t bytes_max, bytes_per_client_max;
+    int32_t first_epoch; /* of a new producer ID. It is no option: only tests set it */
+};
+
+struct brk_transactions {
+    const struct brk_transactions_conf *conf;
+    struct brk_journal_topic topic;
+    struct ledger state; /* the bytes of all ids */
+    /* Protects the fields below, and what is posted to a shard from outside. */
+    pthread_mutex_t mu;
+    struct txn_shard *shards[PRODUCER_ID_COORDINATORS]; /* created on first use */
+    bool draining, stopping;
+    struct sti_work *pending; /* running shards */
+};
+
+/* Initialize and free broker->transactions. `conf` is borrowed until brk_transactions_fini. Returns
+ * false if memory has run out; call brk_transactions_fini then too. */
+bool brk_transactions_init(struct broker *broker, const struct brk_transactions_conf *conf);
+void brk_transactions_fini(struct broker *broker);
+void brk_transactions_start(struct broker *broker);
+/* Unload all shards. Waiting and later calls fail with STI_E_UNAVAILABLE. */
+void brk_transactions_drain(struct broker *broker);
+/* Start to stop all shards. Call it before the partitions are closed. */
+void brk_transactions_stop(struct broker *broker);
+/* Wait for the shards, after the partitions are closed. @return false on timeout */
+bool brk_transactions_stopped(struct broker *broker, uint32_t deadline_ms);
+/* The callback for a partition that was opened or has a new role. Ignores other topics. */
+void brk_transactions_on_role(struct brk_partition *part);
+/* The age of the oldest transaction that this node coordinates and that has not ended everywhere, or
+ * 0. It may be a second out of date. Any thread. */
+int64_t brk_transactions_oldest_ms(struct broker *broker);
+
+/* The callback `ask` of broker/partition. */
+void brk_transactions_ask(struct broker *broker, struct brk_question *question);
+/* Answer the calls of other nodes. */
+void brk_transactions_serve_question(struct broker *broker, struct sti_peer_incoming *incoming);
+void brk_transactions_serve_markers(struct broker *broker, struct sti_peer_incoming *incoming);
+/* Implements sti_broker.transaction. */
+int brk_transaction(void *self, struct sti_transaction_call *call, struct sti_err *err);
+
+#endif /* STREAMIT_BROKER_TRANSACTIONS_TRANSACTIONS_H */
