@@ -1,0 +1,434 @@
+/* test_transactions.c -- transactions on one node, on the virtual clock. "t" has two partitions. */
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "broker/transactions/shard.h"
+#include "group_fixture.h"
+
+enum { MOMENT_US = 50000, TIMEOUT_MS = 10000, TEXT_MAX = 200 };
+
+struct producer {
+    struct sti_transaction t;
+    struct sti_request request;
+    int32_t sequences[2];
+    int32_t state, leader_hint;
+    unsigned visits, rows;
+    struct flag done;
+};
+
+static void called(struct sti_transaction_call *call)
+{
+    flag_raise(&((struct producer *)call->user)->done);
+}
+
+static void visited(struct sti_transaction_call *call, const struct sti_transaction_info *info)
+{
+    struct producer *p = call->user;
+    p->visits++;
+    p->state = info->state;
+    p->rows = info->row_count;
+}
+
+static void visited_producer(struct sti_transaction_call *call,
+                             const struct sti_producer_info *info)
+{
+    ((struct producer *)call->user)->visits += info->first_offset >= 0;
+}
+
+/* Make a call once. @param value  the partition, or for END whether to commit */
+static int call_once(struct fixture *fix, struct producer *p, int operation, int32_t value)
+{
+    struct sti_transaction_row row = {.struct_size = sizeof row, .topic = "t", .partition = value};
+    struct sti_transaction_row *rows[] = {&row};
+    struct sti_transaction_call call = {.struct_size = sizeof call,
+                                        .operation = operation,
+                                        .request = &p->request,
+                                        .transaction = p->t,
+                                        .rows = rows,
+                                        .row_count = 1,
+                                        .group = "g",
+                                        .timeout_ms = TIMEOUT_MS,
+                                        .commit = value != 0,
+                                        .visit = visited,
+                                        .visit_producer = visited_producer,
+                                        .done = called,
+                                        .user = p};
+    p->done.raised = p->visits = 0;
+    p->request.received_us = virtual_host_now_us(vh);
+    assert_int_equal(fix->vt->transaction(fix->self, &call, NULL), STI_OK);
+    flag_wait(&p->done, 1);
+    p->leader_hint = call.leader_hint;
+    if (call.producer_id >= 0 &&
+        (call.producer_id != p->t.producer_id || call.epoch != p->t.epoch)) {
+        p->t.producer_id = call.producer_id;
+        p->t.epoch = call.epoch;
+        p->sequences[0] = p->sequences[1] = 0;
+    }
+    return call.status;
+}
+
+static int call(struct fixture *fix, struct producer *p, int operation, int32_t value)
+{
+    int rc = call_once(fix, p, operation, value);
+    for (int i = 0; rc == STI_E_UNAVAILABLE && i < 100; i++) {
+        virtual_host_run(vh, MOMENT_US);
+        rc = call_once(fix, p, operation, value);
+    }
+    return rc;
+}
+
+static int end(struct fixture *fix, struct producer *p, bool commit)
+{
+    return call(fix, p, STI_TRANSACTION_END, commit);
+}
+
+static struct producer start(struct fixture *fix, const char *id, uint32_t flags)
+{
+    struct producer p = {.t = {.id = id, .producer_id = -1, .flags = flags},
+                         .request = brk_internal_request};
+    (void)fix_create(fix, "t", 2, NULL, NULL);
+    assert_int_equal(call(fix, &p, STI_TRANSACTION_INIT, 0), STI_OK);
+    return p;
+}
+
+static void send_begin(struct fixture *fix, struct producer *p, int32_t partition,
+                       struct produce_call *c)
+{
+    produce_init(c, STI_ACKS_QUORUM);
+    produce_add(c, "t", partition, 1, 10, 1000);
+    uint8_t *rest = c->bytes[0] + STI_BATCH_PATCH_LEN;
+    sti_batch_number(rest, c->slices[0].len, p->t.producer_id, p->t.epoch,
+                     p->sequences[partition]++);
+    sti_batch_set_transactional(rest, c->slices[0].len, true);
+    c->call.transaction = &p->t;
+    produce_send(fix, c);
+}
+
+static int send_one(struct fixture *fix, struct producer *p, int32_t partition)
+{
+    struct produce_call c;
+    send_begin(fix, p, partition, &c);
+    produce_fini(&c);
+    p->sequences[partition] -= c.rows[0].status != STI_OK;
+    return c.rows[0].status;
+}
+
+#define SEND(p, partition) assert_int_equal(send_one(fix, p, partition), STI_OK)
+
+/* Append the offsets of the visible batches of a fetch to `text`. */
+static void print_visible(const struct sti_fetch_row *row, char *text)
+{
+    size_t count;
+    const struct sti_aborted *aborted = sti_fetch_aborted(row, &count);
+    for (uint32_t i = 0; i < row->slice_count;
+         i++) { /* the fake storage has a slice for each batch */
+        struct sti_batch_header header;
+        assert_int_equal(sti_batch_check(&row->slices[i], 1, STI_CHECK_CRC | STI_CHECK_RECORDS,
+                                         UINT32_MAX, &header, NULL),
+                         STI_OK);
+        if (sti_batch_is_visible(&header, aborted, count)) {
+            snprintf(text + strlen(text), TEXT_MAX - strlen(text), "%d ", (int)header.base_offset);
+        }
+    }
+}
+
+/* Return the offsets that a reader of committed records gets, and the LSO. It reads batch by batch. */
+static const char *visible(struct fixture *fix, int32_t partition)
+{
+    static char text[TEXT_MAX];
+    int64_t offset = 0, stable = 1;
+    text[0] = '\0';
+    virtual_host_run(vh, MOMENT_US);
+    while (offset < stable) {
+        struct fetch_call f;
+        fetch_init(&f, 0);
+        fetch_add(&f, "t", partition, offset);
+        f.call.isolation = STI_READ_COMMITTED;
+        f.rows[0].max_bytes = 1;
+        fetch_send(fix, &f);
+        fetch_wait(&f);
+        assert_int_equal(f.rows[0].status, STI_OK);
+        print_visible(&f.rows[0], text);
+        offset = f.rows[0].next_offset;
+        stable = f.rows[0].last_stable;
+        fetch_fini(&f);
+    }
+    snprintf(text + strlen(text), TEXT_MAX - strlen(text), "<%d", (int)stable);
+    return text;
+}
+
+static struct brk_partition *partition_of(struct fixture *fix, int32_t partition)
+{
+    static const uint8_t any[16];
+    struct brk_partition *part;
+    assert_int_equal(brk_lookup(fix->self, "t", any, partition, &part, NULL), STI_OK);
+    return part;
+}
+
+static void test_commit_and_abort(void **state)
+{
+    struct fixture *fix = *state;
+    struct producer p = start(fix, "a", 0);
+    SEND(&p, 0);
+    SEND(&p, 1);
+    fix_produce(fix, "t", 0, 1);
+    assert_string_equal(visible(fix, 0), "<0");
+    assert_int_equal(call(fix, &p, STI_TRANSACTION_LIST, 0), STI_OK);
+    assert_true(p.visits == 1 && p.state == STI_TRANSACTION_OPEN && p.rows == 2);
+    assert_int_equal(call(fix, &p, STI_TRANSACTION_PRODUCERS, 0), STI_OK);
+    assert_int_equal(p.visits, 1);
+    struct producer before = p;
+    assert_int_equal(end(fix, &p, true), STI_OK);
+    SEND(&p, 0); /* at once: it waits for the markers */
+    SEND(&p, 1);
+    assert_int_equal(send_one(fix, &before, 0), STI_E_FENCED);
+    assert_int_equal(end(fix, &before, false), STI_E_NO_TRANSACTION);
+    assert_int_equal(end(fix, &before, true), STI_OK); /* a repeated commit */
+    assert_int_equal(before.t.epoch, p.t.epoch);
+    assert_string_equal(visible(fix, 0), "0 1 <3");
+    assert_int_equal(end(fix, &p, false), STI_OK);
+    assert_int_equal(end(fix, &p, true), STI_E_NO_TRANSACTION);
+    assert_string_equal(visible(fix, 0), "0 1 <5");
+    assert_string_equal(visible(fix, 1), "0 <4");
+}
+
+static void test_a_commit_wakes_a_reader_and_batches_keep_their_order(void **state)
+{
+    struct fixture *fix = *state;
+    struct producer p = start(fix, "a", 0);
+    struct produce_call c[4];
+    struct fetch_call f;
+    for (int i = 0; i < 4; i++) {
+        send_begin(fix, &p, 0, &c[i]);
+    }
+    for (int i = 0; i < 4; i++) {
+        produce_fini(&c[i]);
+        assert_int_equal(c[i].rows[0].base_offset, i);
+    }
+    fetch_init(&f, 5000);
+    fetch_add(&f, "t", 0, 0);
+    f.call.isolation = STI_READ_COMMITTED;
+    f.call.min_bytes = 200;
+    fetch_send(fix, &f);
+    virtual_host_run(vh, MOMENT_US);
+    assert_int_equal(flag_get(&f.done), 0);
+    assert_int_equal(end(fix, &p, true), STI_OK);
+    virtual_host_run(vh, MOMENT_US);
+    assert_int_equal(flag_get(&f.done), 1);
+    assert_int_equal(f.rows[0].next_offset, 5);
+    fetch_fini(&f);
+}
+
+static void test_fencing_timeout_and_operators(void **state)
+{
+    struct fixture *fix = *state;
+    struct producer zombie = start(fix, "a", 0);
+    SEND(&zombie, 0);
+    struct producer p = start(fix, "a", 0), thief = p;
+    assert_string_equal(visible(fix, 0), "<2");
+    assert_int_equal(send_one(fix, &zombie, 0), STI_E_FENCED);
+    assert_int_equal(end(fix, &zombie, true), STI_E_FENCED);
+    assert_int_equal(call(fix, &zombie, STI_TRANSACTION_INIT, 0), STI_E_FENCED);
+    SEND(&p, 0);
+    thief.t.id = "b";
+    assert_int_equal(send_one(fix, &thief, 0), STI_E_UNKNOWN_PRODUCER);
+    virtual_host_run(vh, TIMEOUT_MS * 1000);
+    assert_string_equal(visible(fix, 0), "<4");
+    for (int operation = STI_TRANSACTION_ABORT; operation <= STI_TRANSACTION_ABORT_PRODUCER;
+         operation++) {
+        assert_int_equal(end(fix, &p, true), STI_E_FENCED);
+        assert_int_equal(call(fix, &p, STI_TRANSACTION_INIT, 0), STI_OK);
+        assert_int_equal(call(fix, &p, operation, 0), STI_E_NO_TRANSACTION);
+        SEND(&p, 0);
+        assert_int_equal(call(fix, &p, operation, 0), STI_OK);
+    }
+    assert_string_equal(visible(fix, 0), "<8");
+}
+
+static void test_restart(void **state)
+{
+    struct fixture *fix = *state;
+    struct producer p = start(fix, "a", 0);
+    SEND(&p, 0);
+    assert_int_equal(end(fix, &p, false), STI_OK);
+    SEND(&p, 0);
+    fix_restart(fix);
+    assert_string_equal(visible(fix, 0), "<2");
+    SEND(&p, 0);
+    SEND(&p, 1);
+    struct producer before = p;
+    assert_int_equal(end(fix, &p, true), STI_OK);
+    fix_restart(fix);
+    assert_int_equal(end(fix, &before, true), STI_OK);
+    assert_memory_equal(visible(fix, 0), "2 3 <", 5); /* markers may be repeated */
+    assert_memory_equal(visible(fix, 1), "0 <", 3);
+}
+
+static void test_old_protocol_and_a_delayed_commit(void **state)
+{
+    struct fixture *fix = *state;
+    struct producer p = start(fix, "a", STI_TRANSACTION_EXPLICIT), delayed = p;
+    assert_int_equal(send_one(fix, &p, 0), STI_E_NO_TRANSACTION);
+    assert_int_equal(call(fix, &p, STI_TRANSACTION_ADD, 0), STI_OK);
+    assert_int_equal(call(fix, &p, STI_TRANSACTION_ADD_GROUP, 0), STI_OK);
+    SEND(&p, 0);
+    p.request.connection = 2;
+    assert_int_equal(end(fix, &p, true), STI_OK);
+    assert_int_equal(p.t.epoch, delayed.t.epoch);
+    assert_int_equal(call(fix, &p, STI_TRANSACTION_ADD, 0), STI_OK);
+    SEND(&p, 0);
+    assert_int_equal(call_once(fix, &delayed, STI_TRANSACTION_END, true), STI_E_UNAVAILABLE);
+    assert_int_equal(delayed.leader_hint, 1);
+    assert_int_equal(end(fix, &p, false), STI_OK);
+    assert_string_equal(visible(fix, 0), "0 <4");
+    assert_int_equal(send_one(fix, &p, 0), STI_E_NO_TRANSACTION);
+}
+
+static void marked(struct brk_marker *marker, int status)
+{
+    marker->number = (uint64_t)-status;
+}
+
+static void test_a_marker_of_another_transaction(void **state)
+{
+    struct fixture *fix = *state;
+    struct producer p = start(fix, "a", 0);
+    struct brk_marker marker = {.done = marked};
+    SEND(&p, 0);
+    struct brk_partition *part = partition_of(fix, 0);
+    brk_marker_init(
+        &marker, part,
+        &(struct brk_decision){.producer_id = p.t.producer_id, .number = 12345, .commit = true});
+    assert_int_equal(brk_log_append(part, &marker.batch, BRK_APPEND_NEW, NULL), STI_OK);
+    assert_string_equal(visible(fix, 0), "<0");
+    assert_int_equal(marker.number, -STI_E_UNAVAILABLE);
+}
+
+static void test_a_transaction_that_the_coordinator_has_lost(void **state)
+{
+    struct fixture *fix = *state;
+    struct producer p = start(fix, "a", 0);
+    SEND(&p, 0);
+    fix_stop(fix);
+    fs_cut(fix->fs, CAT_TRANSACTIONS_TOPIC, (int32_t)(p.t.producer_id % PRODUCER_ID_COORDINATORS),
+           0);
+    fix_start(fix);
+    virtual_host_run(vh, TICK_US);
+    assert_string_equal(visible(fix, 0), "<2");
+}
+
+static void test_the_lso_waits_for_the_watermark(void **state)
+{
+    (void)state;
+    struct txlog log = {.account = NULL};
+    const struct txlog_limits limits = {.spans_max = 4, .high_watermark = 1};
+    struct sti_batch_header header = {.producer_id = 7, .attributes = STI_BATCH_TRANSACTIONAL};
+    for (int64_t offset = 0; offset < 2; offset++) {
+        assert_true(txlog_reserve(&log, &limits));
+        txlog_note(&log, &limits, &header, offset);
+        header.attributes |= STI_BATCH_CONTROL;
+    }
+    size_t len = 1, used;
+    uint8_t *data = txlog_save(&log, calloc(1, 1), &len);
+    txlog_clear(&log);
+    assert_int_equal(txlog_load(&log, &limits, data, len, &used), STI_OK);
+    assert_true(used == len - 1 && log.aborted.count == 1);
+    assert_true(txlog_stable(&log, 1) == 0 && txlog_is_pending(&log, 7, 0, 1));
+    assert_true(txlog_stable(&log, 2) == 2 && !txlog_is_pending(&log, 7, 0, 2));
+    txlog_clear(&log);
+    free(data);
+}
+
+static void test_a_single_replica_is_synced(void **state)
+{
+    struct fixture *fix = *state;
+    struct producer p = start(fix, "a", 0);
+    SEND(&p, 0);
+    FAKE_SET(fix->fs, auto_sync, false);
+    SEND(&p, 0);
+    struct brk_partition *part = partition_of(fix, 0);
+    assert_int_equal(atomic_load(&part->offsets.synced_end), 2);
+    brk_partition_unref(part);
+}
+
+static void test_limits_and_the_last_epoch(void **state)
+{
+    struct fixture *fix = *state;
+    fix->conf.partitions.transactions_aborted_max = fix->conf.partitions.transactions_open_max = 2;
+    fix->conf.transactions.first_epoch = TXN_EPOCH_LAST - 2;
+    assert_int_equal(fix_create(fix, "t", 2, "producers.per.partition.max", "1"), STI_OK);
+    struct producer p = start(fix, "a", 0), q = start(fix, "b", 0), r = start(fix, "c", 0);
+    int64_t first_id = p.t.producer_id;
+    SEND(&q, 0);
+    for (int i = 0; i < 7; i++) {
+        SEND(&p, 0);
+        assert_int_equal(send_one(fix, &r, 0), STI_E_THROTTLED);
+        assert_int_equal(end(fix, &p, i % 3 == 1), STI_OK);
+    }
+    assert_true(p.t.producer_id != first_id);
+    assert_string_equal(visible(fix, 0), "<0");
+    SEND(&q, 0); /* it was not evicted */
+    assert_int_equal(end(fix, &q, true), STI_OK);
+    assert_string_equal(visible(fix, 0), "0 3 9 15 <17");
+}
+
+static void test_a_failed_write_and_a_deleted_topic(void **state)
+{
+    struct fixture *fix = *state;
+    struct producer p = start(fix, "a", 0);
+    SEND(&p, 0);
+    FAKE_SET(fix->fs, append_status, STI_E_RESOURCE_EXHAUSTED);
+    assert_int_equal(call_once(fix, &p, STI_TRANSACTION_END, true), STI_E_UNAVAILABLE);
+    FAKE_SET(fix->fs, append_status, STI_OK);
+    virtual_host_run(vh, TICK_US);
+    assert_string_equal(visible(fix, 0), "<0");
+    assert_int_equal(fix_delete(fix, "t"), STI_OK);
+    assert_int_equal(end(fix, &p, true), STI_OK);
+    virtual_host_run(vh, MOMENT_US);
+    assert_int_equal(call(fix, &p, STI_TRANSACTION_DESCRIBE, 0), STI_OK);
+    assert_int_equal(p.state, STI_TRANSACTION_IDLE);
+    fix->conf.transactions.expiration_ms = 1000;
+    virtual_host_run(vh, 3 * TICK_US);
+    fix_restart(fix);
+    assert_int_equal(call(fix, &p, STI_TRANSACTION_DESCRIBE, 0), STI_E_NOT_FOUND);
+}
+
+static void test_a_volatile_replica_restarts(void **state)
+{
+    struct fixture *fix = *state;
+    struct producer p = start(fix, "a", 0);
+    fix->fs->vtable.iface.caps &= ~(uint64_t)STI_STORAGE_DURABLE;
+    SEND(&p, 0);
+    fix_restart(fix);
+    assert_int_equal(end(fix, &p, true), STI_E_MUST_ABORT);
+    assert_int_equal(end(fix, &p, false), STI_OK);
+    assert_in_range(strtol(strchr(visible(fix, 0), '<') + 1, NULL, 10), 2, 3);
+    assert_int_equal(visible(fix, 0)[0], '<');
+}
+
+static void test_feature_level(void **state)
+{
+    struct producer p = {.t = {.id = "a", .producer_id = -1}, .request = brk_internal_request};
+    assert_int_equal(call(*state, &p, STI_TRANSACTION_INIT, 0), STI_E_UNSUPPORTED);
+}
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        TEST(test_commit_and_abort),
+        TEST(test_a_commit_wakes_a_reader_and_batches_keep_their_order),
+        TEST(test_fencing_timeout_and_operators),
+        TEST(test_restart),
+        TEST(test_old_protocol_and_a_delayed_commit),
+        TEST(test_a_marker_of_another_transaction),
+        TEST(test_a_transaction_that_the_coordinator_has_lost),
+        TEST(test_the_lso_waits_for_the_watermark),
+        TEST(test_a_single_replica_is_synced),
+        TEST(test_limits_and_the_last_epoch),
+        TEST(test_a_failed_write_and_a_deleted_topic),
+        TEST(test_a_volatile_replica_restarts),
+        TEST_FIRST_LEVEL(test_feature_level),
+    };
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}
