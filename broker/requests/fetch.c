@@ -951,6 +951,7 @@ int brk_fetch(void *self, struct sti_fetch *call, struct sti_err *err)
     if (rc != STI_OK) {
         if (f->watch != NULL) {
             brk_watch_return(f);
+            call->row_count = 0; /* the caller may close the watch before it releases the call */
         }
         brk_budget_leave(&broker->limits->fetch_budget, &claim);
         fetch_unref(f);

@@ -170,6 +170,16 @@ static void test_cancel(void **state)
     expect_now(w, "0*");
 }
 
+static void test_a_refused_fetch_has_no_rows(void **state)
+{
+    struct follower *w = *state;
+    fetch_add(&w->f, "t", 0, 0); /* a second row of partition 0 */
+    assert_int_equal(w->fix->vt->watch_update(w->fix->self, w->watch, &w->f.rows[ROWS]), STI_OK);
+    update(w, 0, 0);
+    assert_int_equal(w->fix->vt->fetch(w->fix->self, &w->f.call, NULL), STI_E_INVALID_ARGUMENT);
+    assert_int_equal(w->f.call.row_count, 0);
+}
+
 #define TEST(name) cmocka_unit_test_setup_teardown(test_##name, setup, teardown)
 
 int main(void)
@@ -181,6 +191,7 @@ int main(void)
         TEST(a_new_leader_is_news),
         TEST(a_deleted_topic_is_news),
         TEST(cancel),
+        TEST(a_refused_fetch_has_no_rows),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
