@@ -459,8 +459,8 @@ struct smm_segment *smm_segment_active(const struct sti_storage_partition *part)
  * and otherwise the modification time of the log file. */
 int64_t smm_segment_newest(const struct sti_storage_partition *part, int64_t base_offset,
                            int64_t max_timestamp);
-/* Create and open the files of a segment, or use the spare files. An empty log file that a crash left is reused; one with
- * data is an error. A failure leaves no files behind.
+/* Create and open the files of a segment, or use the spare files. An empty log file that a crash
+ * left is reused; one with data is an error. A failure leaves no files behind.
  * @return STI_OK, STI_E_DISK_FULL, STI_E_RESOURCE_EXHAUSTED, STI_E_NO_MEMORY, STI_E_IO
  * @locks part->write_mu held */
 int smm_segment_create(struct sti_storage_partition *part, struct smm_segment *seg,

@@ -58,9 +58,9 @@ struct kfk_metrics {
     _Atomic uint64_t unread_refusals;
 };
 
-/* A handler may read the fields up to `advertised_port`. They are constant while the loops run. */
 enum { KFK_ORPHAN_SLOTS = 64 };
 
+/* A handler may read the fields up to `advertised_port`. They are constant while the loops run. */
 struct kfk_listener {
     const struct sti_host *host;
     const struct kfk_conf *conf;
