@@ -206,6 +206,13 @@ static void deliver(struct txn_shard *shard, struct txn *txn, int32_t *leaders, 
         free((void *)m.rows);
         return;
     }
+    /* Before the rows: the padding of the struct overlaps the first one. */
+    *delivery = (struct delivery){
+        .task.run = delivered_run,
+        .call = {.timeout_ms = TIMEOUT_MS, .method = "markers", .done = delivered_there},
+        .shard = shard,
+        .generation = shard->generation,
+        .txn = txn};
     m.producer_id = txn->writer.id;
     /* As in Kafka, the marker has the raised epoch. */
     m.epoch = txn->writer.epoch +
@@ -225,13 +232,7 @@ static void deliver(struct txn_shard *shard, struct txn *txn, int32_t *leaders, 
             m.rows[m.n_rows++]->partition = row->partition;
         }
     }
-    *delivery = (struct delivery){
-        .task.run = delivered_run,
-        .call = {.timeout_ms = TIMEOUT_MS, .method = "markers", .done = delivered_there},
-        .shard = shard,
-        .generation = shard->generation,
-        .txn = txn,
-        .count = (uint32_t)m.n_rows};
+    delivery->count = (uint32_t)m.n_rows;
     shard->deliveries++;
     if (node == shard->broker->host->node->node_id
             ? !append_all(shard->broker, &m, delivered_here, delivery)
