@@ -8,6 +8,8 @@
  *   4. Save the checkpoint.
  *
  * Older segments are replaced first, so a tombstone never disappears before the records it deletes.
+ * The records of a transaction change in one run, which then drops it from the list of aborted ones.
+ * Only a later run removes its marker.
  *
  * A run is a chain of short tasks on the executor, one at a time, throttled by
  * compaction_bytes_per_s. It keeps the storage of the partition open. It ends early when the
@@ -163,6 +165,19 @@ static void read_next(struct run *run, int64_t end, void (*step)(struct run *run
     }
 }
 
+/* Tell the filter the aborted transactions of the last read, from a batch on. */
+static int list_aborted(struct run *run, const struct sti_batch_header *header)
+{
+    int64_t from = MAX(header->base_offset, run->read.offset);
+    int64_t to = MIN(run->read.next_offset, run->filter.end);
+    /* A follower can get such batches before the cluster state that has transactions. */
+    if (!brk_has_transactions(run->broker) || brk_stable_offset_load(run->part) < to) {
+        return STI_E_CANCELLED;
+    }
+    int rc = brk_aborted_find(run->part, run->store, from, to, &run->filter.aborted);
+    return rc == STI_E_UNAVAILABLE ? STI_E_CANCELLED : rc;
+}
+
 /* Check each batch of the last read and pass it to `visit`, until one fails or the task has
  * decompressed enough. The next read then repeats the rest. Releases the slice. */
 static int each_batch(struct run *run, int (*visit)(struct run *run, const uint8_t *data,
@@ -173,6 +188,8 @@ static int each_batch(struct run *run, int (*visit)(struct run *run, const uint8
         return rc;
     }
     uint64_t pos = 0, inflated_end = run->filter.inflated + TASK_INFLATED;
+    bool listed = false;
+    run->filter.aborted.len = 0;
     while (rc == STI_OK && pos < run->slice.len && run->filter.inflated < inflated_end) {
         struct sti_batch_header header;
         const uint8_t *data = run->slice.data + pos;
@@ -186,6 +203,11 @@ static int each_batch(struct run *run, int (*visit)(struct run *run, const uint8
         if (rc != STI_OK) {
             (void)sti_err_wrap(&run->err, rc, "the batch behind offset %lld",
                                (long long)run->offset);
+        }
+        if (rc == STI_OK && !listed && (header.attributes & STI_BATCH_TRANSACTIONAL) != 0 &&
+            header.base_offset < run->filter.end) {
+            listed = true;
+            rc = list_aborted(run, &header);
         }
         if (rc == STI_OK) {
             rc = visit(run, data, &header);
@@ -313,7 +335,11 @@ static int save_checkpoint(struct run *run)
     STI_ASSERT_ON_STRAND(&run->part->strand);
     run->checkpoint.end = MAX(run->checkpoint.end, run->filter.end);
     run->checkpoint.horizon_ms = run->filter.horizon_ms;
-    return brk_compacted_save(run->part, &run->checkpoint, &run->err);
+    int rc = brk_compacted_save(run->part, &run->checkpoint, &run->err);
+    if (rc == STI_OK) {
+        brk_aborted_forget(run->part, run->checkpoint.end);
+    }
+    return rc;
 }
 
 /* ---- 3. the segments ----------------------------------------------------------------------- */
@@ -336,7 +362,9 @@ static int swap_segments(struct run *run)
         rc = brk_compacted_save(run->part, &run->checkpoint, &run->err);
     }
     if (rc == STI_OK) {
+        atomic_fetch_add(&run->part->transactions.version, 1);
         rc = run->vt->replace(run->store, run->staged, &run->err);
+        atomic_fetch_add(&run->part->transactions.version, 1);
         run->staged = NULL;
     }
     if (rc == STI_OK) {
@@ -512,7 +540,7 @@ static int map_batch(struct run *run, const uint8_t *data, const struct sti_batc
 {
     int rc = track_producer(run, header);
     if (rc == STI_OK) {
-        rc = filter_map_batch(&run->filter, data, (size_t)header->total_len, &run->err);
+        rc = filter_map_batch(&run->filter, header, data, &run->err);
     }
     if (rc == STI_E_RESOURCE_EXHAUSTED) {
         if (header->base_offset <= run->segment) {
@@ -575,6 +603,7 @@ static void on_horizon(struct brk_horizon *horizon)
 {
     struct run *run = STI_CONTAINER_OF(horizon, struct run, horizon);
     run->filter.safe_end = atomic_load(&horizon->end);
+    run->filter.markers_end = MIN(run->filter.safe_end, run->checkpoint.end);
     run->purged_end = MIN(run->filter.safe_end, run->filter.end);
     resume(run);
 }

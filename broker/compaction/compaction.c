@@ -10,8 +10,8 @@
  * The dirty part of a log is the part that was never compacted. A partition is due when
  *   - its dirty ratio is at least min.cleanable.dirty.ratio, or
  *   - its first dirty batch is older than max.compaction.lag.ms, or
- *   - a tombstone may be removed.
- * A segment counts only if it is closed, synced and below the high watermark, and has no record
+ *   - a tombstone or a marker may be removed.
+ * A segment counts only if it is closed, synced and below the last stable offset, and has no record
  * younger than min.compaction.lag.ms. The retention task closes the active segment of an idle log.
  */
 #include "broker/compaction/compaction.h"
@@ -31,16 +31,16 @@ struct usage {
     struct brk_compacted compacted;
 };
 
-static void measure(struct brk_partition *part, struct sti_storage_partition *store,
+static void measure(struct brk_partition *part, struct sti_storage_partition *store, int64_t stable,
                     const struct topic_config *values, int64_t now_ms, struct usage *out)
 {
     const struct sti_storage *vt = sti_storage_of(&part->storage);
     struct sti_storage_state state = {.struct_size = sizeof state};
-    int64_t high = atomic_load(&part->offsets.high_watermark), end, newest_ms;
+    int64_t end, newest_ms;
     int64_t start = atomic_load(&part->offsets.log_start);
     uint64_t bytes;
     vt->state(store, &state);
-    int64_t limit = MIN(high, state.synced_end);
+    int64_t limit = MIN(stable, state.synced_end);
     brk_compacted_load(part, store);
     *out = (struct usage){.end = start, .compacted = brk_partition_snapshot(part).compacted};
     out->dirty_start = MAX(out->compacted.end, start);
@@ -137,8 +137,11 @@ static void consider(struct candidate *candidate, struct brk_partition *part,
     bool possible = snapshot.state == BRK_PART_ONLINE && !snapshot.closing &&
                     !atomic_load(&part->compaction.running);
     uint64_t ready_us = atomic_load(&part->compaction.retry_us);
-    if (possible && ready_us <= now_us && STI_IFACE_HAS(sti_storage_of(&part->storage), replace)) {
-        measure(part, plan.store, values, candidate->now_ms, &usage);
+    possible =
+        possible && ready_us <= now_us && STI_IFACE_HAS(sti_storage_of(&part->storage), replace);
+    int64_t stable = possible ? brk_stable_offset_load(part) : -1;
+    if (stable >= 0) {
+        measure(part, plan.store, stable, values, candidate->now_ms, &usage);
         candidate->all_dirty += usage.dirty;
         plan.end = usage.end;
         due = is_due(part, plan.store, values, candidate->now_ms, &usage);

@@ -1,6 +1,7 @@
 /* filter.c -- filters the records of batches. filter.h lists what is kept. */
 #include "broker/compaction/filter.h"
 
+#include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
 
@@ -10,6 +11,7 @@ void filter_fini(struct filter *filter)
 {
     offset_map_fini(&filter->map);
     producers_clear(&filter->producers);
+    free(filter->aborted.data);
     sti_batch_iter_fini(&filter->iter);
     sti_batch_builder_free(filter->builder);
 }
@@ -25,13 +27,26 @@ static int open_batch(struct filter *filter, const uint8_t *data, size_t len, st
     return rc;
 }
 
-int filter_map_batch(struct filter *filter, const uint8_t *data, size_t len, struct sti_err *err)
+static bool is_marker(const struct sti_batch_header *header)
+{
+    return (header->attributes & STI_BATCH_CONTROL) != 0;
+}
+
+/* True unless the batch is a marker or was aborted. */
+static bool is_visible(const struct filter *filter, const struct sti_batch_header *header)
+{
+    return sti_batch_is_visible(header, (const struct sti_aborted *)(void *)filter->aborted.data,
+                                filter->aborted.len / sizeof(struct sti_aborted));
+}
+
+int filter_map_batch(struct filter *filter, const struct sti_batch_header *header,
+                     const uint8_t *data, struct sti_err *err)
 {
     struct sti_record record;
-    int rc = open_batch(filter, data, len, err);
-    if ((filter->iter.header.attributes & STI_BATCH_CONTROL) != 0) {
-        return rc;
+    if (!is_visible(filter, header)) {
+        return STI_OK;
     }
+    int rc = open_batch(filter, data, (size_t)header->total_len, err);
     while (rc == STI_OK && (rc = sti_batch_iter_next(&filter->iter, &record, err)) == STI_OK) {
         if (record.key != NULL &&
             !offset_map_put(&filter->map, record.key, record.key_len, record.offset)) {
@@ -50,55 +65,62 @@ static int64_t horizon_of(const struct filter *filter, const struct sti_batch_he
     return filter->now_ms + filter->delete_retention_ms;
 }
 
-static bool is_kept(const struct filter *filter, const struct sti_record *record,
-                    int64_t horizon_ms)
+static bool is_kept(const struct filter *filter, const struct sti_batch_header *header,
+                    const struct sti_record *record)
 {
+    bool young = horizon_of(filter, header) > filter->now_ms;
+    if (is_marker(header)) {
+        return young || record->offset >= filter->markers_end;
+    }
     if (record->key == NULL ||
         offset_map_get(&filter->map, record->key, record->key_len) > record->offset) {
         return false;
     }
-    return record->value != NULL || horizon_ms > filter->now_ms ||
-           record->offset >= filter->safe_end;
+    return record->value != NULL || young || record->offset >= filter->safe_end;
 }
 
-/* Count the records that stay, and the tombstones among them. */
+/* Count the records that stay, and the tombstones and markers among them. */
 static int count(struct filter *filter, const struct sti_batch_header *header, const uint8_t *data,
                  int32_t *kept, int32_t *tombstones, struct sti_err *err)
 {
-    int64_t horizon_ms = horizon_of(filter, header);
     struct sti_record record;
-    int rc = open_batch(filter, data, (size_t)header->total_len, err);
     *kept = *tombstones = 0;
+    if (!is_marker(header) && !is_visible(filter, header)) {
+        return STI_OK;
+    }
+    int rc = open_batch(filter, data, (size_t)header->total_len, err);
     while (rc == STI_OK && (rc = sti_batch_iter_next(&filter->iter, &record, err)) == STI_OK) {
-        bool keep = is_kept(filter, &record, horizon_ms);
+        bool keep = is_kept(filter, header, &record);
         *kept += keep;
-        *tombstones += keep && record.value == NULL;
+        *tombstones += keep && (record.value == NULL || is_marker(header));
     }
     return rc == STI_E_END ? STI_OK : rc;
 }
 
 /* Write the batch again, with the records that stay. */
 static int rewrite(struct filter *filter, const struct sti_batch_header *header,
-                   const uint8_t *data, bool tombstones, const uint8_t **out, size_t *out_len,
-                   struct sti_err *err)
+                   const uint8_t *data, int32_t kept, bool tombstones, const uint8_t **out,
+                   size_t *out_len, struct sti_err *err)
 {
-    int64_t horizon_ms = horizon_of(filter, header);
     struct sti_batch_header now = *header;
     struct sti_record record;
     int rc = STI_OK;
     if (tombstones) {
         now.attributes |= STI_BATCH_DELETE_HORIZON;
-        now.base_timestamp = horizon_ms;
+        now.base_timestamp = horizon_of(filter, header);
+    }
+    if (!is_marker(header)) {
+        now.attributes &= ~STI_BATCH_TRANSACTIONAL;
     }
     if (filter->builder == NULL) {
         rc = sti_batch_builder_new(&filter->builder, STI_CODEC_NONE, 0, err);
     }
     if (rc == STI_OK) {
         sti_batch_builder_rewrite(filter->builder, &now);
-        rc = open_batch(filter, data, (size_t)header->total_len, err);
+        rc = kept == 0 ? STI_E_END : open_batch(filter, data, (size_t)header->total_len, err);
     }
     while (rc == STI_OK && (rc = sti_batch_iter_next(&filter->iter, &record, err)) == STI_OK) {
-        if (is_kept(filter, &record, horizon_ms)) {
+        if (is_kept(filter, header, &record)) {
             rc = sti_batch_builder_keep(filter->builder, &record, err);
         }
     }
@@ -109,10 +131,10 @@ int filter_batch(struct filter *filter, const struct sti_batch_header *header, c
                  const uint8_t **out, size_t *out_len, struct sti_err *err)
 {
     int32_t kept, tombstones;
-    if (header->base_offset >= filter->end || (header->attributes & STI_BATCH_CONTROL) != 0) {
+    if (header->base_offset >= filter->end) {
         return FILTER_KEEP;
     }
-    bool needed = header->producer_id >= 0 &&
+    bool needed = header->producer_id >= 0 && !is_marker(header) &&
                   producers_needs(&filter->producers, header->producer_id, header->base_offset);
     if (header->record_count == 0) {
         return needed ? FILTER_KEEP : FILTER_DROP;
@@ -122,13 +144,14 @@ int filter_batch(struct filter *filter, const struct sti_batch_header *header, c
         return rc;
     }
     bool fresh = tombstones > 0 && (header->attributes & STI_BATCH_DELETE_HORIZON) == 0;
-    if (kept == header->record_count && !fresh) {
+    bool transactional = (header->attributes & STI_BATCH_TRANSACTIONAL) != 0 && !is_marker(header);
+    if (kept == header->record_count && !fresh && !transactional) {
         rc = FILTER_KEEP;
     } else if (kept == 0 && !needed) {
         rc = FILTER_DROP;
     } else {
-        rc =
-            out == NULL ? STI_OK : rewrite(filter, header, data, tombstones > 0, out, out_len, err);
+        rc = out == NULL ? STI_OK
+                         : rewrite(filter, header, data, kept, tombstones > 0, out, out_len, err);
         if (rc == STI_OK) {
             rc = FILTER_REWRITE;
         }
@@ -140,6 +163,7 @@ int filter_batch(struct filter *filter, const struct sti_batch_header *header, c
     if (tombstones > 0 && (filter->horizon_ms == 0 || horizon_ms < filter->horizon_ms)) {
         filter->horizon_ms = horizon_ms;
     }
-    filter->removed += out == NULL ? 0 : (uint64_t)(header->record_count - kept);
+    filter->removed +=
+        out == NULL || is_marker(header) ? 0 : (uint64_t)(header->record_count - kept);
     return rc;
 }

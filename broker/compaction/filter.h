@@ -4,6 +4,10 @@
  *   - A tombstone, for delete.retention.ms, so that consumers see it. As in Kafka, its batch gets
  *     STI_BATCH_DELETE_HORIZON, and the time of removal as its base timestamp.
  *   - The headers of the last batches of each producer, so that retries are still recognized.
+ *   - A marker, like a tombstone.
+ *
+ * Aborted records are removed, and replace no other record. The batches that stay lose
+ * STI_BATCH_TRANSACTIONAL, so that they no longer need their marker.
  *
  * A rewritten batch keeps its offsets and the rest of its header. The filter uses no I/O, clock or
  * lock; the caller serializes all calls.
@@ -13,6 +17,7 @@
 
 #include "broker/compaction/offset_map.h"
 #include "broker/partition/producer_state.h"
+#include "lib/base/buffer.h"
 #include "streamit/record_batch.h"
 
 enum { FILTER_INFLATED_MAX = STI_BATCH_INFLATED_MAX };
@@ -22,6 +27,8 @@ struct filter {
     struct producers producers;          /* the producer state at `end` */
     int64_t end;                         /* batches from this offset on are kept unchanged */
     int64_t safe_end;                    /* tombstones below this offset may be removed */
+    int64_t markers_end;                 /* likewise for markers; at most `safe_end` */
+    struct buffer aborted;               /* struct sti_aborted, for the next batches below `end` */
     int64_t now_ms, delete_retention_ms; /* their sum does not overflow */
     int64_t horizon_ms; /* out: earliest time to remove a kept tombstone; 0: none */
     uint64_t removed;   /* out: number of records removed */
@@ -35,7 +42,8 @@ void filter_fini(struct filter *filter);
 /* Add the keys of the next batch to the offset map.
  * @return STI_OK, STI_E_RESOURCE_EXHAUSTED (the map is full), STI_E_CORRUPT_BATCH, or another error
  * of sti_batch_iter_init */
-int filter_map_batch(struct filter *filter, const uint8_t *data, size_t len, struct sti_err *err);
+int filter_map_batch(struct filter *filter, const struct sti_batch_header *header,
+                     const uint8_t *data, struct sti_err *err);
 
 enum filter_verdict {
     FILTER_KEEP = 0,    /* the batch stays unchanged */

@@ -95,7 +95,7 @@ int brk_disk_admit(struct brk_disk *disk, uint64_t bytes, uint32_t *retry_after_
  * since the last check, and may block then.
  * @return STI_OK, STI_E_DISK_FULL */
 int brk_disk_check_append(struct brk_disk *disk, uint64_t bytes, struct sti_err *err);
-/* True if the offsets of consumer groups may use `bytes` of the space below the read-only
+/* True if internal topics and markers may use `bytes` of the space below the read-only
  * threshold. They leave a quarter of that space free, but at most 4 MiB. Any thread. */
 bool brk_disk_has_reserve(const struct brk_disk *disk, uint64_t bytes);
 /* Record that an append of `bytes` has ended with `status`. Measures the disk if it was full.

@@ -212,13 +212,30 @@ static int append_assign_offsets(struct brk_partition *part, struct sti_err *err
     return STI_OK;
 }
 
-/* Check that the disk has space for the active append. Consumers must be able to commit while
- * producers are refused. */
+/* True if the active append may use the space below the read-only threshold. Consumers must be able
+ * to commit, and transactions to end: retention waits for that. A follower needs the batches before
+ * a marker too, and may use half of the space for them. */
+static bool may_use_reserve(const struct brk_partition *part)
+{
+    uint32_t all = UINT32_MAX, any = 0;
+    for (const struct brk_batch *batch = part->append.batches; batch != NULL; batch = batch->next) {
+        all &= batch->header.attributes;
+        any |= batch->header.attributes;
+    }
+    if ((all & STI_BATCH_CONTROL) != 0 || strcmp(part->topic, CAT_OFFSETS_TOPIC) == 0 ||
+        strcmp(part->topic, CAT_TRANSACTIONS_TOPIC) == 0) {
+        return brk_disk_has_reserve(part->disk, part->append.bytes);
+    }
+    return (any & STI_BATCH_TRANSACTIONAL) != 0 && part->append.batches->replicated &&
+           brk_disk_has_reserve(part->disk,
+                                part->append.bytes + atomic_load(&part->disk->refuse_below) / 2);
+}
+
+/* Check that the disk has space for the active append. */
 static int check_disk(struct brk_partition *part, struct sti_err *err)
 {
     int rc = brk_disk_check_append(part->disk, part->append.bytes, err);
-    if (rc == STI_E_DISK_FULL && strcmp(part->topic, CAT_OFFSETS_TOPIC) == 0 &&
-        brk_disk_has_reserve(part->disk, part->append.bytes)) {
+    if (rc == STI_E_DISK_FULL && may_use_reserve(part)) {
         sti_err_clear(err);
         return STI_OK;
     }

@@ -49,12 +49,14 @@ static struct txlog_limits txlog_limits_of(const struct brk_partition *part)
 }
 
 /* Show readers these transactions, which are given. NULL: they are not known. */
-static void transactions_publish(struct brk_partition *part, const struct txlog *log)
+static void transactions_publish(struct brk_partition *part, const struct txlog *log, bool damaged)
 {
     pthread_mutex_lock(&part->mu);
     struct txlog old = part->transactions.log;
     part->transactions.log = log != NULL ? *log : (struct txlog){.account = NULL};
     part->transactions.known = log != NULL;
+    part->transactions.damaged = damaged;
+    atomic_fetch_add(&part->transactions.version, 2);
     pthread_mutex_unlock(&part->mu);
     txlog_clear(&old);
 }
@@ -84,7 +86,7 @@ void brk_producers_invalidate(struct brk_partition *part)
     uint32_t before = part->producers.known.count;
     producers_clear(&part->producers.known);
     part->producers.complete = false;
-    transactions_publish(part, NULL);
+    transactions_publish(part, NULL, false);
     update_metrics(part, before);
 }
 
@@ -94,7 +96,7 @@ void brk_producers_opened(struct brk_partition *part, const struct sti_storage_s
     brk_producers_invalidate(part);
     part->producers.complete = state->written_end == state->log_start;
     if (part->producers.complete) {
-        transactions_publish(part, &(struct txlog){.account = NULL});
+        transactions_publish(part, &(struct txlog){.account = NULL}, false);
     }
     part->producers.saved_end = -1;
     part->producers.behind = state->bytes; /* an upper bound, until a snapshot is loaded */
@@ -113,6 +115,25 @@ void brk_producers_compacted(struct brk_partition *part, int64_t end)
     part->producers.behind = state.bytes;
 }
 
+int brk_committed_change(struct brk_partition *part, int64_t offset, struct sti_err *err)
+{
+    STI_ASSERT_ON_STRAND(&part->strand);
+    int rc = STI_OK;
+    /* The other replica may have aborted batches that compaction had removed here. A snapshot would
+     * still match the log, but not list them. */
+    if (brk_has_transactions(part->broker)) {
+        brk_producers_invalidate(part);
+        if (atomic_load(&part->producers.saving)) {
+            return sti_err_set(err, STI_E_UNAVAILABLE, "%s-%d: a snapshot is being written",
+                               part->topic, part->index);
+        }
+        for (int i = 0; i < 2 && rc == STI_OK && brk_has_blobs(part); i++) {
+            rc = sti_storage_of(&part->storage)->blob_put(part->store, files[i], "", 0, err);
+        }
+    }
+    return rc == STI_OK ? brk_compacted_truncate(part, offset, err) : rc;
+}
+
 void brk_producers_expire(struct brk_partition *part)
 {
     STI_ASSERT_ON_STRAND(&part->strand);
@@ -120,9 +141,7 @@ void brk_producers_expire(struct brk_partition *part)
     const struct producers_limits limits = limits_of(part);
     bool forgot = part->producers.known.forgot != 0;
     producers_expire(&part->producers.known, &limits, now_s(part));
-    pthread_mutex_lock(&part->mu);
-    txlog_trim(&part->transactions.log, atomic_load(&part->offsets.log_start));
-    pthread_mutex_unlock(&part->mu);
+    brk_aborted_forget(part, atomic_load(&part->offsets.log_start));
     if (forgot && part->producers.known.forgot == 0) { /* the last snapshot still has the marks */
         part->producers.behind += SAVE_AFTER + (uint64_t)before * PRODUCER_COST;
     }
@@ -154,6 +173,16 @@ static int replay_header(void *arg, const struct sti_batch_header *header)
     return producers_note(load->producers, &load->limits, header, header->base_offset, load->now_s);
 }
 
+/* Drop what compaction has removed since a snapshot that ends at `end`.
+ * @return false if it may have changed a transaction that is open in the snapshot */
+static bool follow_compaction(struct brk_partition *part, struct txlog *log, int64_t end)
+{
+    brk_compacted_load(part, part->store);
+    struct brk_compacted compacted = brk_partition_snapshot(part).compacted;
+    txlog_trim(log, compacted.end);
+    return compacted.known && (log->open.count == 0 || end >= compacted.end);
+}
+
 /* Load a snapshot if it matches the log and ends after *end, and advance *end. Errors are ignored,
  * because the state can also be rebuilt from the log. */
 static void load_snapshot(struct load *load, int file, int64_t *end)
@@ -177,7 +206,7 @@ static void load_snapshot(struct load *load, int file, int64_t *end)
     if (rc == STI_OK && to.offset > *end && to.offset <= part->append.next_offset &&
         brk_read_header(part, part->store, to.offset - 1, &last, NULL) == STI_OK &&
         sti_batch_last_offset(&last) == to.offset - 1 && last.leader_epoch == to.leader_epoch &&
-        last.crc == to.crc) {
+        last.crc == to.crc && (used == 0 || follow_compaction(part, &log, to.offset))) {
         producers_move(load->producers, &found);
         struct txlog older = load->log;
         load->log = log;
@@ -217,8 +246,10 @@ static int load_state(struct brk_partition *part, struct sti_err *err)
     part->producers.complete = rc == STI_OK;
     part->producers.behind = load.cost;
     update_metrics(part, before);
-    transactions_publish(part, rc == STI_OK ? &load.log : NULL);
-    if (rc == STI_OK && part->leads && brk_has_transactions(part->broker)) {
+    transactions_publish(part, rc == STI_OK ? &load.log : NULL, rc == STI_E_DATA_LOSS);
+    if (rc == STI_E_DATA_LOSS && brk_has_transactions(part->broker)) {
+        brk_wake_fetches(part, BRK_WAKE_ALL);
+    } else if (rc == STI_OK && part->leads && brk_has_transactions(part->broker)) {
         brk_wake_fetches(part, BRK_WAKE_ALL);
         part->broker->partitions->callbacks->transaction_ended(part);
     }

@@ -173,6 +173,12 @@ void brk_producers_opened(struct brk_partition *part, const struct sti_storage_s
 int brk_producers_load(struct brk_partition *part, struct sti_err *err);
 /* Drop the producer state. The next batch of an idempotent producer loads it again. */
 void brk_producers_invalidate(struct brk_partition *part);
+/* Call this before committed batches from `offset` on are removed, or replaced by those of another
+ * replica. It lowers the compaction checkpoint. With transactions it also drops the producer state
+ * and its snapshots.
+ * @return STI_OK; STI_E_UNAVAILABLE or an error of storage's `blob_put`: the log must not be changed
+ * @thread strand, with the log held */
+int brk_committed_change(struct brk_partition *part, int64_t offset, struct sti_err *err);
 /* True if enough was appended to justify a new snapshot. This is cheap. */
 bool brk_producers_snapshot_is_due(const struct brk_partition *part);
 /* Write a snapshot in the background. May block to load the state first. */

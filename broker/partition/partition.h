@@ -427,9 +427,13 @@ struct brk_partition {
         _Atomic bool saving; /* a snapshot is being written */
     } producers;
 
-    struct {                           /* stable.c, joins.c */
-        struct txlog log;              /* a part of the producer state */
-        bool known;                    /* `log` matches the log */
+    struct {              /* stable.c, joins.c */
+        struct txlog log; /* a part of the producer state */
+        bool known;       /* `log` matches the log */
+        bool damaged;     /* `log` could not be loaded, because of corruption */
+        /* Changes when `log` may lose an aborted transaction of batches that were read before. It is
+         * odd while compaction replaces segments. */
+        _Atomic uint32_t version;
         struct brk_batch_queue parked; /* batches that wait for their coordinators */
         struct sti_task task;          /* loads the state, and asks coordinators */
         bool posted;
@@ -777,16 +781,28 @@ int64_t brk_stable_offset(const struct brk_partition *part);
 /* Likewise, but -1 also starts the load, on a follower too. When that has ended on a leader,
  * fetches are woken and the callback transaction_ended runs. @locks takes part->mu */
 int64_t brk_stable_offset_load(struct brk_partition *part);
+/* Check that corruption does not keep the last stable offset unknown.
+ * @return STI_OK, STI_E_DATA_LOSS @locks takes part->mu */
+int brk_stable_check(struct brk_partition *part, struct sti_err *err);
+/* Return the offset below which records may be deleted: as brk_stable_offset_load, but the high
+ * watermark if the log is corrupted, because no transaction ends there. @locks takes part->mu */
+int64_t brk_deletable_end(struct brk_partition *part);
+/* Drop the aborted transactions whose markers are below `offset`. Their records are gone.
+ * @thread strand, while no append is active @locks takes part->mu */
+void brk_aborted_forget(struct brk_partition *part, int64_t offset);
 /* Append a struct sti_aborted to `out` for each aborted transaction that overlaps the offsets from
- * `from` to before `to`, sorted for sti_batch_is_visible. The result is final below the LSO. The
+ * `from` to before `to`, sorted for sti_batch_is_visible. The result is final below the LSO. It
+ * fits batches that were read before only if transactions.version has not changed since. The
  * caller frees out->data, also after an error.
  * @param store  kept open by the caller; NULL if the thread must not block
  * @return STI_OK, STI_E_WOULD_BLOCK (headers must be read), STI_E_UNAVAILABLE (the state is not
- * loaded), STI_E_NO_MEMORY, or an error of storage's `headers` @locks takes part->mu */
+ * loaded, or the headers are being replaced), STI_E_NO_MEMORY, or an error of storage's `headers`
+ * @locks takes part->mu */
 int brk_aborted_find(struct brk_partition *part, struct sti_storage_partition *store, int64_t from,
                      int64_t to, struct buffer *out);
 /* Find the outcome of the transactional batch that begins at `offset`. It is STI_OUTCOME_NONE until
- * the marker is below the high watermark. @return as brk_aborted_find */
+ * the marker is below the high watermark. A batch that compaction has emptied counts as aborted.
+ * @return as brk_aborted_find */
 int brk_transaction_outcome(struct brk_partition *part, struct sti_storage_partition *store,
                             int64_t producer_id, int64_t offset, enum sti_outcome *outcome);
 /* Check that the header of a batch fits batch->transaction and its acks.

@@ -158,7 +158,7 @@ static void replace_run(struct sti_task *task)
     struct sti_err err = {.code = STI_OK};
     int rc = STI_E_CANCELLED;
     if (is_still_allowed(job) &&
-        (rc = brk_compacted_truncate(job->part, job->from, &err)) == STI_OK) {
+        (rc = brk_committed_change(job->part, job->from, &err)) == STI_OK) {
         rc = storage_of(job)->replace(job->store, job->staged, &err);
         job->staged = NULL;
     }
@@ -185,7 +185,7 @@ static void truncate_run(struct sti_task *task)
     bool enough =
         repair_is_allowed(part) && (int64_t)part->role->isr_count >= part->role->min_insync;
     pthread_mutex_unlock(&part->mu);
-    int rc = enough ? brk_compacted_truncate(part, job->damage, &err) : STI_E_UNAVAILABLE;
+    int rc = enough ? brk_committed_change(part, job->damage, &err) : STI_E_UNAVAILABLE;
     if (rc == STI_OK) {
         rc = storage_of(job)->truncate(job->store, job->damage, &err);
     }
@@ -235,6 +235,7 @@ static void append_done(struct sti_storage_append *op, int status, const struct 
  * @return STI_OK; STI_E_PRECONDITION if the leader's batches do not fit the staged range */
 static int collect_batches(struct repair *job)
 {
+    int64_t purged_end = brk_partition_snapshot(job->part).compacted.purged_end;
     uint32_t count = 0;
     for (uint32_t i = 0; i < job->set->count; i++) {
         struct brk_batch *batch = &job->set->rows[i].batch;
@@ -246,7 +247,12 @@ static int collect_batches(struct repair *job)
             int64_t last = MIN(entry->last_offset, job->to - 1);
             brk_gap_shorten(batch, job->next, last);
         }
-        if (entry->base_offset != job->next || entry->last_offset >= job->to) {
+        /* A leader from a backup can have a transactional batch whose marker is gone here. */
+        bool needs_marker =
+            (batch->header.attributes & (STI_BATCH_TRANSACTIONAL | STI_BATCH_CONTROL)) ==
+            STI_BATCH_TRANSACTIONAL;
+        if (entry->base_offset != job->next || entry->last_offset >= job->to ||
+            (needs_marker && entry->base_offset < purged_end)) {
             return STI_E_PRECONDITION;
         }
         sti_batch_patch(entry->head, entry->base_offset, entry->len, entry->leader_epoch);
@@ -354,6 +360,7 @@ static void range_next(struct sti_task *task)
     }
     job->from = job->damage;
     job->bytes = 0;
+    brk_compacted_load(job->part, job->store);
     int rc = storage_of(job)->stage(job->store, &job->from, &job->to, &job->staged, &err);
     if (rc == STI_OK && range_is_committed(job)) {
         job->next = job->from;

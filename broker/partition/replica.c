@@ -370,6 +370,14 @@ static void reload_offsets(struct brk_partition *part)
     brk_replication_notify(part);
 }
 
+/* True if a record is known to be committed. After a restart the watermark can be below what was
+ * compacted. */
+static bool is_committed(struct brk_partition *part, int64_t offset)
+{
+    struct brk_partition_snapshot snapshot = brk_partition_snapshot(part);
+    return offset < MAX(snapshot.high_watermark, snapshot.compacted.end);
+}
+
 /* Prepare a truncation below the high watermark. Compaction may have merged batches there, so *end
  * is rounded down to the start of a batch. @thread strand, with the log held */
 static int truncate_committed(struct brk_partition *part, int64_t *end, struct sti_err *err)
@@ -378,7 +386,7 @@ static int truncate_committed(struct brk_partition *part, int64_t *end, struct s
     struct sti_batch_header header = {.base_offset = *end};
     int rc = brk_read_header(part, part->store, *end, &header, err);
     *end = MIN(header.base_offset, *end);
-    return rc == STI_OK || rc == STI_E_DATA_LOSS ? brk_compacted_truncate(part, *end, err) : rc;
+    return rc == STI_OK || rc == STI_E_DATA_LOSS ? brk_committed_change(part, *end, err) : rc;
 }
 
 /* True if a truncation at `end` keeps no record that both logs still have. `end` may then lie
@@ -396,9 +404,7 @@ static int restart_log(struct brk_partition *part, int64_t start, struct sti_err
 {
     STI_ASSERT_ON_STRAND(&part->strand);
     int64_t end = atomic_load(&part->offsets.written_end);
-    int rc = start < atomic_load(&part->offsets.high_watermark)
-                 ? brk_compacted_truncate(part, start, err)
-                 : STI_OK;
+    int rc = is_committed(part, start) ? brk_committed_change(part, start, err) : STI_OK;
     if (rc == STI_OK) {
         rc = sti_storage_of(&part->storage)->reset(part->store, start, err);
     }
@@ -427,7 +433,7 @@ static void truncate_run(struct sti_task *task)
     bool restarts = rc == STI_OK && keeps_nothing(part, op, end);
     if (restarts) {
         rc = restart_log(part, leader_start_of(op), &err);
-    } else if (rc == STI_OK && end < atomic_load(&part->offsets.high_watermark)) {
+    } else if (rc == STI_OK && is_committed(part, end)) {
         rc = truncate_committed(part, &end, &err);
     }
     if (rc == STI_OK && !restarts) {
@@ -508,7 +514,9 @@ void brk_replica_check_purged(struct brk_partition *part, int64_t purged_end)
     if (!usable) {
         return;
     }
-    int rc = behind ? brk_compacted_truncate(part, stale ? 0 : INT64_MAX, &err) : STI_OK;
+    int rc = stale    ? brk_committed_change(part, 0, &err)
+             : behind ? brk_compacted_truncate(part, INT64_MAX, &err)
+                      : STI_OK;
     if (rc == STI_OK && stale) {
         rc = stale_log_reset(part, purged_end, &err);
     }

@@ -6,9 +6,9 @@
  * (limits/diskspace.c).
  *
  * Only the leader applies the retention settings; a follower adopts the leader's log start offset.
- * Records at or above the high watermark are never deleted. The active segment is deleted only by
- * age, so that records expire even if the topic is idle. For the same reason, every replica of a
- * compacted topic closes an active segment that is too old.
+ * Records at or above the last stable offset are not deleted (brk_deletable_end). The active segment
+ * is deleted only by age, so that records expire even if the topic is idle. For the same reason,
+ * every replica of a compacted topic closes an active segment that is too old.
  *
  * Retention by time depends on the wall clock, and a deletion cannot be undone. If the wall clock
  * jumps relative to the monotonic clock, retention by time pauses for retention_clock_settle_ms. A
@@ -90,8 +90,7 @@ static bool oldest_is_expired(struct brk_partition *part, struct sti_storage_par
         *end = state->written_end;
         newest_ms = state->max_timestamp;
     }
-    if (state->bytes == 0 || *end > atomic_load(&part->offsets.high_watermark) ||
-        !topic_config_deletes(values)) {
+    if (state->bytes == 0 || !topic_config_deletes(values) || *end > brk_deletable_end(part)) {
         return false;
     }
     if (!is_active && values->retention_bytes >= 0 &&
@@ -225,10 +224,15 @@ static bool start_is_replicated(struct brk_partition *part, int64_t start)
 static int records_delete(struct brk_partition *part, int64_t *offset, struct sti_err *err)
 {
     STI_ASSERT_ON_STRAND(&part->strand);
+    int64_t stable = brk_deletable_end(part),
+            before = *offset == STI_OFFSET_LATEST ? stable : *offset;
     int64_t high = atomic_load(&part->offsets.high_watermark),
             start = atomic_load(&part->offsets.log_start);
-    int64_t before = *offset == STI_OFFSET_LATEST ? high : *offset;
     int rc = brk_role_check_leader(part, -1, err);
+    if (rc == STI_OK && stable < 0) {
+        rc = sti_err_set(err, STI_E_UNAVAILABLE, "%s-%d is loading its transactions; try again",
+                         part->topic, part->index);
+    }
     if (rc == STI_OK && !topic_config_deletes(&part->config.values)) {
         rc =
             sti_err_set(err, STI_E_PRECONDITION,
@@ -240,6 +244,12 @@ static int records_delete(struct brk_partition *part, int64_t *offset, struct st
         rc = sti_err_set(err, STI_E_OFFSET_OUT_OF_RANGE,
                          "%s-%d: offset %lld is outside the log, which ends at %lld", part->topic,
                          part->index, (long long)before, (long long)high);
+    }
+    if (rc == STI_OK && before > stable) {
+        rc = sti_err_set(err, STI_E_OFFSET_OUT_OF_RANGE,
+                         "%.80s-%d: a transaction is open from offset %lld on: delete only the "
+                         "records before it, or wait for its end",
+                         part->topic, part->index, (long long)stable);
     }
     if (rc == STI_OK && before > start) {
         rc = move_start(part, part->store, before, err);

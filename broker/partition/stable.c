@@ -31,6 +31,28 @@ int64_t brk_stable_offset_load(struct brk_partition *part)
     return stable;
 }
 
+int brk_stable_check(struct brk_partition *part, struct sti_err *err)
+{
+    pthread_mutex_lock(&part->mu);
+    bool damaged = part->transactions.damaged;
+    pthread_mutex_unlock(&part->mu);
+    return !damaged
+               ? STI_OK
+               : sti_err_set(err, STI_E_DATA_LOSS,
+                             "%.80s-%d is corrupted, so the outcomes of its transactions are not "
+                             "known: read it with the isolation level uncommitted",
+                             part->topic, part->index);
+}
+
+int64_t brk_deletable_end(struct brk_partition *part)
+{
+    pthread_mutex_lock(&part->mu);
+    bool damaged = part->transactions.damaged || (part->state == BRK_PART_OFFLINE &&
+                                                  part->health.offline_code == STI_E_DATA_LOSS);
+    pthread_mutex_unlock(&part->mu);
+    return damaged ? atomic_load(&part->offsets.high_watermark) : brk_stable_offset_load(part);
+}
+
 /* ---- the task of joins.c --------------------------------------------------------------------- */
 
 void brk_joins_post(struct brk_partition *part)
@@ -74,6 +96,16 @@ void brk_joins_schedule(struct brk_partition *part, uint64_t due_us)
 }
 
 /* ---- aborted transactions -------------------------------------------------------------------- */
+
+void brk_aborted_forget(struct brk_partition *part, int64_t offset)
+{
+    pthread_mutex_lock(&part->mu);
+    if (txlog_search(&part->transactions.log.aborted, offset) > 0) {
+        atomic_fetch_add(&part->transactions.version, 2);
+        txlog_trim(&part->transactions.log, offset);
+    }
+    pthread_mutex_unlock(&part->mu);
+}
 
 /* Append the spans that overlap the offsets from `from` to before `to`.
  * @return -1; if one of them is merged, the offset below which all their markers are */
@@ -141,6 +173,9 @@ int brk_aborted_find(struct brk_partition *part, struct sti_storage_partition *s
                            : sti_storage_of(&part->storage)
                                  ->headers(store, from, end, scan_header, &scan, &err);
         rc = rc == STI_E_END ? STI_OK : rc;
+        if (rc == STI_OK && atomic_load(&part->transactions.version) % 2 != 0) {
+            rc = STI_E_UNAVAILABLE;
+        }
         (void)collect(&scan.log.aborted, from, to, out);
         txlog_clear(&scan.log);
     }
@@ -181,5 +216,14 @@ int brk_transaction_outcome(struct brk_partition *part, struct sti_storage_parti
                        : STI_OUTCOME_ABORT;
     }
     free(found.data);
+    /* The caller may have read the batch before compaction removed it, and its entry in the list. */
+    if (*outcome == STI_OUTCOME_COMMIT &&
+        offset < brk_partition_snapshot(part).compacted.changed_end) {
+        struct sti_batch_header now = {.record_count = 0};
+        rc = store == NULL ? STI_E_WOULD_BLOCK : brk_read_header(part, store, offset, &now, NULL);
+        *outcome = rc != STI_OK           ? STI_OUTCOME_NONE
+                   : now.record_count > 0 ? STI_OUTCOME_COMMIT
+                                          : STI_OUTCOME_ABORT;
+    }
     return rc;
 }

@@ -429,6 +429,31 @@ static bool drops_empty(const struct brk_fetch_row *row)
     return (row->fetch->call->flags & STI_FETCH_NO_EMPTY) != 0;
 }
 
+/* Return the status for a read of corrupted data. If another replica is in sync, it is about to
+ * become the leader, so the error is retriable. */
+static int corruption_status(struct brk_partition *part, int64_t offset, struct sti_err *err)
+{
+    struct brk_partition_snapshot snapshot = brk_partition_snapshot(part);
+    if (snapshot.leads && snapshot.isr_count > 1) {
+        return sti_err_set(
+            err, STI_E_UNAVAILABLE,
+            "%s-%d is corrupted at offset %lld on this node: another replica takes over",
+            part->topic, part->index, (long long)offset);
+    }
+    return STI_E_DATA_LOSS;
+}
+
+/* Start to load the last stable offset; its end wakes the fetch. Returns false if the row has failed. */
+static bool row_await_stable(struct brk_fetch_row *row)
+{
+    struct sti_err err;
+    if (brk_stable_offset_load(row->part) >= 0 || brk_stable_check(row->part, &err) == STI_OK) {
+        return true;
+    }
+    row_fail(row, corruption_status(row->part, row->row->offset, &err), &err);
+    return false;
+}
+
 /* Fill the row with the state of its partition, and decide what to do with it.
  * @param loaded  row_load has just run */
 static enum row_step row_prepare(struct brk_fetch_row *row, bool loaded)
@@ -451,6 +476,7 @@ static enum row_step row_prepare(struct brk_fetch_row *row, bool loaded)
     bool known = atomic_load(&part->offsets.high_known);
     row->counted = part->fetch.readable_bytes;
     row->changes = part->fetch.changes;
+    row->version = atomic_load_explicit(&part->transactions.version, memory_order_relaxed);
     row->opening = state == BRK_PART_OPENING; /* the offsets are not known yet */
     out->current_leader_epoch = part->role->leader_epoch;
     int rc = brk_role_check_serving(part, out->leader_epoch, &err);
@@ -485,8 +511,8 @@ static enum row_step row_prepare(struct brk_fetch_row *row, bool loaded)
     }
     out->high_watermark = known ? high : -1;
     out->last_stable = known ? stable : -1;
-    if (row->committed && stable < 0) {
-        (void)brk_stable_offset_load(part); /* its end wakes the fetch */
+    if (row->committed && stable < 0 && !row_await_stable(row)) {
+        return ROW_ANSWERED;
     }
     out->log_start = start;
     if (diverges && row_diverging(out, epoch_end, epoch)) {
@@ -532,20 +558,6 @@ static void refresh_log_start(struct brk_partition *part, struct sti_storage_par
         atomic_store(&part->offsets.log_start, state.log_start);
     }
     pthread_mutex_unlock(&part->mu);
-}
-
-/* Return the status for a read of corrupted data. If another replica is in sync, it is about to
- * become the leader, so the error is retriable. */
-static int corruption_status(struct brk_partition *part, int64_t offset, struct sti_err *err)
-{
-    struct brk_partition_snapshot snapshot = brk_partition_snapshot(part);
-    if (snapshot.leads && snapshot.isr_count > 1) {
-        return sti_err_set(
-            err, STI_E_UNAVAILABLE,
-            "%s-%d is corrupted at offset %lld on this node: another replica takes over",
-            part->topic, part->index, (long long)offset);
-    }
-    return STI_E_DATA_LOSS;
 }
 
 /* Remove the empty batches from the read that has just ended. Skipping them counts towards

@@ -20,6 +20,7 @@ struct brk_fetch_row {
     bool compacted;             /* the current read may return batches without records */
     bool committed;             /* the last read was with STI_READ_COMMITTED. @locks part->mu */
     uint32_t changes;           /* part->fetch.changes at the last read. @locks part->mu */
+    uint32_t version;           /* part->transactions.version before the current read */
     int64_t end;                /* row_readable_end at the last read */
     uint64_t owner;             /* the client that pays for checks. @locks part->mu */
     int64_t from;               /* the offset to read at; above row->offset after empty batches */
@@ -101,7 +102,8 @@ int brk_fetch_drop_empty(struct sti_storage_read *read, bool is_last);
 
 /* Set row->aborted for a completed read that has batches.
  * @param store  NULL if this thread must not block
- * @return as brk_aborted_find, or STI_E_UNSUPPORTED; after an error the slices were released */
+ * @return as brk_aborted_find, or STI_E_UNSUPPORTED; after an error the slices were released.
+ * STI_E_WOULD_BLOCK also means that the log has changed, and must be read again */
 int brk_fetch_list_aborted(struct brk_fetch_row *row, struct sti_storage_partition *store,
                            struct sti_storage_read *read);
 

@@ -110,6 +110,9 @@ int brk_fetch_list_aborted(struct brk_fetch_row *row, struct sti_storage_partiti
 {
     struct buffer found = {0};
     int rc = brk_aborted_find(row->part, store, read->offset, read->next_offset, &found);
+    if (row->version != atomic_load(&row->part->transactions.version)) {
+        rc = STI_E_WOULD_BLOCK;
+    }
     if (rc == STI_OK && found.len > 0) {
         struct copy *copy = row_has_aborted(row->row) ? malloc(sizeof *copy + found.len) : NULL;
         if (copy != NULL) {

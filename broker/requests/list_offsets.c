@@ -6,7 +6,8 @@
  * Storage finds the first batch whose max timestamp is high enough. That batch is decoded, and its
  * first record with such a timestamp is the answer. There may be none, because that record lies
  * before the start of the log, or because an older version stored a wrong max timestamp in the
- * header. Then the following batches are decoded one by one.
+ * header, or because the batch is a marker. Then the following batches are decoded one by one. As in
+ * Kafka, the answer may be an aborted record, and the largest timestamp may be that of a marker.
  *
  * Fairness. A request with a search or with many rows takes turns with those of other clients
  * (lib/base/turns.h). So they use at most BRK_SEARCHES_MAX threads of the executor, one client uses
@@ -219,15 +220,15 @@ static bool search_read(struct brk_list_offsets *o)
 
 /* Find the first record in the batch with that timestamp or a later one.
  * @return STI_OK, STI_E_END (there is none), STI_E_DATA_LOSS, STI_E_NO_MEMORY */
-static int batch_find(const struct sti_storage_read *read, int64_t timestamp_ms,
+static int batch_find(const struct sti_storage_read *read, int64_t timestamp_ms, bool markers,
                       struct sti_record *record, int64_t *next_offset, struct sti_err *err)
 {
     struct sti_batch_iter iter = {.pos = NULL};
     struct sti_batch_header header;
     int rc = sti_batch_check(read->slices, read->slice_count, 0, read->bytes, &header, err);
     *next_offset = sti_batch_last_offset(&header) + 1;
-    if (rc == STI_OK &&
-        (header.max_timestamp < timestamp_ms || (header.attributes & STI_BATCH_CONTROL) != 0)) {
+    if (rc == STI_OK && (header.max_timestamp < timestamp_ms ||
+                         (!markers && (header.attributes & STI_BATCH_CONTROL) != 0))) {
         return STI_E_END;
     }
     if (rc == STI_OK) {
@@ -279,7 +280,8 @@ static void search_batch(struct brk_list_offsets *o)
         return;
     }
     int rc = o->read.bytes == 0 ? STI_E_END
-                                : batch_find(&o->read, o->timestamp_ms, &record, &next, &cause);
+                                : batch_find(&o->read, o->timestamp_ms, row->timestamp_ms < 0,
+                                             &record, &next, &cause);
     for (uint32_t i = 0; i < o->read.slice_count; i++) {
         sti_slice_release(&o->slices[i]);
     }
@@ -359,9 +361,14 @@ static bool needs_watermark(const struct brk_list_offsets *o,
            (row->timestamp_ms != STI_OFFSET_EARLIEST && !asks_for(row, STI_OFFSET_EPOCH_END));
 }
 
-static bool needs_stable(const struct brk_list_offsets *o, const struct sti_list_offsets_row *row)
+/* Return the offset at which the log ends for a row; -1 while its transactions are not loaded. */
+static int64_t row_end(const struct brk_list_offsets *o, struct brk_partition *part,
+                       const struct sti_list_offsets_row *row)
 {
-    return !o->deletes && has_flag(row, STI_OFFSETS_COMMITTED) && needs_watermark(o, row);
+    return o->deletes ? brk_deletable_end(part)
+           : has_flag(row, STI_OFFSETS_COMMITTED) && needs_watermark(o, row)
+               ? brk_stable_offset_load(part)
+               : atomic_load(&part->offsets.high_watermark);
 }
 
 /* Find the end of an epoch, or else the epoch of the batch at the row's offset. Both read headers. */
@@ -394,7 +401,11 @@ static void row_answer(struct brk_list_offsets *o, struct brk_partition *part,
     if (row->status != STI_OK) {
         return;
     }
-    int64_t end = needs_stable(o, row) ? brk_stable_offset_load(part) : snapshot.high_watermark;
+    int64_t end = row_end(o, part, row);
+    if (end < 0 && snapshot.isr_count <= 1 &&
+        (row->status = brk_stable_check(part, &row->err)) != STI_OK) {
+        return;
+    }
     if (snapshot.readable && needs_watermark(o, row) && (!snapshot.high_known || end < 0)) {
         row->status =
             sti_err_set(&row->err, STI_E_UNAVAILABLE,
@@ -452,10 +463,9 @@ static bool row_begin(struct brk_list_offsets *o, struct sti_list_offsets_row *r
     struct turns *turns = o->turns;
     uint64_t owner = o->turn.owner;
     struct brk_partition *part = row_partition(o, row);
-    bool stable = needs_stable(o, row);
     bool waits = part != NULL && brk_await_partition(&o->await, part, needs_watermark(o, row));
-    if (part != NULL && !waits && stable && brk_partition_snapshot(part).readable &&
-        brk_stable_offset_load(part) < 0) {
+    if (part != NULL && !waits && row_end(o, part, row) < 0 &&
+        brk_partition_snapshot(part).readable && brk_stable_check(part, NULL) == STI_OK) {
         waits = brk_await_pause(&o->await);
     }
     if (part != NULL && !waits) {

@@ -314,8 +314,9 @@ void produce_add(struct produce_call *p, const char *topic, int32_t partition, i
     assert_non_null(value);
     assert_int_equal(sti_batch_builder_new(&builder, STI_CODEC_NONE, 0, NULL), STI_OK);
     for (int r = 0; r < records; r++) {
-        assert_int_equal(sti_batch_builder_append(builder, timestamp_ms, NULL, 0, value, value_len,
-                                                  NULL, 0, NULL),
+        assert_int_equal(sti_batch_builder_append(builder, timestamp_ms, p->key,
+                                                  p->key == NULL ? 0 : strlen(p->key), value,
+                                                  value_len, NULL, 0, NULL),
                          STI_OK);
     }
     assert_int_equal(sti_batch_builder_finish(builder, &data, &len, NULL), STI_OK);

@@ -95,6 +95,7 @@ struct produce_call {
     struct sti_produce_row *row_ptrs[FIX_ROWS];
     struct sti_slice slices[FIX_ROWS];
     uint8_t *bytes[FIX_ROWS];
+    const char *key; /* for produce_add; NULL: records have none */
     struct sti_err err;
     struct flag done;
 };

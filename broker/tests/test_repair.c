@@ -7,6 +7,7 @@
 #include <string.h>
 #include <time.h>
 
+#include "broker/partition/partition.h"
 #include "cluster_fixture.h"
 
 enum {
@@ -354,6 +355,42 @@ static void test_closed_segment(void **state)
                      test.copy[2].len + test.copy[3].len);
 }
 
+static void use_transactions(struct fixture *fix)
+{
+    atomic_store(&((struct broker *)fix->self)->partitions->has_transactions, true);
+}
+
+/* The leader may have aborted batches that a snapshot does not list. */
+static void test_snapshots_are_dropped(void **state)
+{
+    struct fixture *fix = *state;
+    use_transactions(fix);
+    fs_blob_set(fix->fs, "t", 0, "producers-1.snapshot", "old");
+    test_closed_segment(state);
+    char *snapshot = fs_blob(fix->fs, "t", 0, "producers-1.snapshot");
+    assert_string_equal(snapshot, "");
+    free(snapshot);
+}
+
+/* The leader has a transactional batch whose marker this replica has removed. */
+static void test_a_batch_without_its_marker(void **state)
+{
+    struct fixture *fix = *state;
+    static const uint8_t any[16];
+    struct brk_partition *part;
+    uint8_t *batch = (uint8_t *)(uintptr_t)test.copy[3].data;
+    use_transactions(fix);
+    assert_int_equal(brk_lookup(fix->self, "t", any, 0, &part, NULL), STI_OK);
+    pthread_mutex_lock(&part->mu);
+    part->compaction.progress.purged_end = END;
+    pthread_mutex_unlock(&part->mu);
+    brk_partition_unref(part);
+    sti_batch_set_transactional(batch + STI_BATCH_PATCH_LEN, test.copy[3].len, true);
+    damage(BEHIND, BEHIND + RECORDS);
+    expect_repaired(fix, BEHIND);
+    assert_int_equal(get(&test.replaced), 0);
+}
+
 /* The newest segment cannot be replaced. Everything before the damage stays. */
 static void test_newest_segment(void **state)
 {
@@ -425,9 +462,10 @@ static void test_different(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        TEST(closed_segment, setup),    TEST(newest_segment, setup),
-        TEST(leader_fails, setup),      TEST(other_batches, setup),
-        TEST(compared, setup_compared), TEST(different, setup_compared),
+        TEST(closed_segment, setup),        TEST(newest_segment, setup),
+        TEST(snapshots_are_dropped, setup), TEST(a_batch_without_its_marker, setup),
+        TEST(leader_fails, setup),          TEST(other_batches, setup),
+        TEST(compared, setup_compared),     TEST(different, setup_compared),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -1,0 +1,549 @@
+/* test_transaction_cleanup.c -- transactions with retention, a full disk, snapshots, corruption and
+ * compaction, on the virtual clock. Compaction runs on storage_memory, which outlives a restart of
+ * the broker.
+ */
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "broker/transactions/shard.h"
+#include "transaction_fixture.h"
+
+extern const struct sti_plugin sti_plugin; /* storage_memory */
+
+enum { CHECK_MS = 100, SECOND_US = 1000000, PURGE_US = 25 * SECOND_US, MIB = 1 << 20 };
+
+/* ---- helpers --------------------------------------------------------------------------------- */
+
+static int64_t put(struct fixture *fix, const char *key)
+{
+    struct produce_call c;
+    produce_init(&c, STI_ACKS_QUORUM);
+    c.key = key;
+    produce_add(&c, "t", 0, 1, 10, 1000);
+    produce_send(fix, &c);
+    produce_fini(&c);
+    return c.rows[0].status == STI_OK ? c.rows[0].base_offset : c.rows[0].status;
+}
+
+/* Write a transaction with one record. */
+static void transact(struct fixture *fix, struct producer *p, const char *key, bool commit)
+{
+    p->key = key;
+    SEND(p, 0);
+    assert_int_equal(end(fix, p, commit), STI_OK);
+    virtual_host_run(vh, MOMENT_US);
+}
+
+static void restart_with_snapshot(struct fixture *fix)
+{
+    struct brk_partition *part = partition_of(fix, 0);
+    virtual_host_run(vh, 2 * TICK_US); /* no marker is repeated after that */
+    part->producers.behind = 100 * MIB;
+    brk_partition_unref(part);
+    fix_restart(fix);
+}
+
+static void fetch_from(struct fixture *fix, struct fetch_call *f, int64_t offset, int isolation)
+{
+    fetch_init(f, TIMEOUT_MS);
+    fetch_add(f, "t", 0, offset);
+    f->call.isolation = isolation;
+    fetch_send(fix, f);
+}
+
+/* Return the header of the batch that contains an offset. */
+static struct sti_batch_header header_at(struct fixture *fix, int64_t offset)
+{
+    struct fetch_call f;
+    struct sti_batch_header header;
+    fetch_from(fix, &f, offset, STI_READ_UNCOMMITTED);
+    fetch_wait(&f);
+    assert_int_equal(
+        sti_batch_header_decode(f.rows[0].slices[0].data, STI_BATCH_HEADER_LEN, &header, NULL),
+        STI_OK);
+    fetch_fini(&f);
+    return header;
+}
+
+/* Return one letter for each offset: r a record, t a transactional one, a and c markers, . none. */
+static const char *shape(struct fixture *fix)
+{
+    static char text[TEXT_MAX];
+    int64_t high = fix_partition(fix, "t", 0).high_watermark;
+    for (int64_t offset = 0; offset < high; offset++) {
+        struct sti_batch_header h = header_at(fix, offset);
+        text[offset] = ".acrt"[h.record_count == 0 ? 0
+                               : (h.attributes & STI_BATCH_CONTROL) != 0
+                                   ? 1 + h.base_sequence
+                                   : 3 + ((h.attributes & STI_BATCH_TRANSACTIONAL) != 0)];
+    }
+    text[high] = '\0';
+    return text;
+}
+
+static void listed(struct sti_list_offsets *call)
+{
+    flag_raise(call->user);
+}
+
+/* Call list_offsets with a timestamp, or delete_records with an offset. @return the offset or error */
+static int64_t ask(struct fixture *fix, bool deletes, int64_t value)
+{
+    struct flag done = {0};
+    struct sti_list_offsets_row row = {.struct_size = sizeof row,
+                                       .topic = "t",
+                                       .offset = value,
+                                       .timestamp_ms = value,
+                                       .flags = STI_OFFSETS_COMMITTED | STI_OFFSETS_EPOCHS,
+                                       .known_epoch = -1};
+    struct sti_list_offsets_row *rows[] = {&row};
+    struct sti_list_offsets call = {.struct_size = sizeof call,
+                                    .request = &brk_internal_request,
+                                    .rows = rows,
+                                    .row_count = 1,
+                                    .done = listed,
+                                    .user = &done};
+    assert_int_equal(
+        (deletes ? fix->vt->delete_records : fix->vt->list_offsets)(fix->self, &call, NULL),
+        STI_OK);
+    flag_wait(&done, 1);
+    return row.status == STI_OK ? row.offset : row.status;
+}
+
+/* ---- on the fake storage --------------------------------------------------------------------- */
+
+static void test_deletion_stops_at_the_lso(void **state)
+{
+    struct fixture *fix = *state;
+    FAKE_SET(fix->fs, segment_batches, 1);
+    fix->conf.partitions.retention_check_interval_ms = CHECK_MS;
+    struct producer p = start(fix, "a", 0);
+    put(fix, NULL);
+    put(fix, NULL);
+    SEND(&p, 0);
+    put(fix, NULL);
+    fix_restart(fix);
+    assert_int_equal(ask(fix, true, 3), STI_E_OFFSET_OUT_OF_RANGE);
+    assert_int_equal(ask(fix, true, 1), 1);
+    assert_int_equal(fix_alter(fix, "t", -1, "retention.bytes", "0"), STI_OK);
+    virtual_host_run(vh, SECOND_US);
+    assert_int_equal(ask(fix, false, STI_OFFSET_EARLIEST), 2);
+    assert_int_equal(ask(fix, true, STI_OFFSET_LATEST), 2);
+    assert_int_equal(end(fix, &p, true), STI_OK);
+    virtual_host_run(vh, SECOND_US);
+    assert_int_equal(ask(fix, false, STI_OFFSET_EARLIEST), 4);
+}
+
+static void fill_disk(struct fixture *fix, uint64_t free_bytes)
+{
+    FAKE_SET(fix->fs, space_total, 1000 * MIB);
+    FAKE_SET(fix->fs, space_free, free_bytes);
+    virtual_host_run(vh, 2 * SECOND_US);
+}
+
+static void test_transactions_end_on_a_full_disk(void **state)
+{
+    struct fixture *fix = *state;
+    struct producer p = start(fix, "a", 0), dead = start(fix, "b", 0);
+    SEND(&p, 0);
+    SEND(&dead, 0);
+    fill_disk(fix, 5 * MIB);
+    assert_int_equal(send_one(fix, &p, 0), STI_E_DISK_FULL);
+    assert_int_equal(end(fix, &p, true), STI_OK);
+    virtual_host_run(vh, TIMEOUT_MS * 1000);
+    assert_string_equal(visible(fix, 0), "0 <4");
+}
+
+static void replicated(struct sti_replica_append *op, int status, const struct sti_err *err)
+{
+    (void)err;
+    *(int *)op->user = status;
+}
+
+static int replicate(struct fixture *fix, int64_t offset, bool transactional)
+{
+    struct fr_partition part = fr_partition(fix->fr, "t", 0);
+    struct produce_call c;
+    int status = 1;
+    produce_init(&c, STI_ACKS_NONE);
+    produce_add(&c, "t", 0, 1, 10, 1000);
+    sti_batch_patch(c.bytes[0], offset, c.slices[0].len, part.role.leader_epoch);
+    sti_batch_set_transactional(c.bytes[0] + STI_BATCH_PATCH_LEN, c.slices[0].len, transactional);
+    struct sti_replica_append op = {.struct_size = sizeof op,
+                                    .leader_epoch = part.role.leader_epoch,
+                                    .slices = c.slices,
+                                    .slice_count = 1,
+                                    .done = replicated,
+                                    .user = &status};
+    assert_int_equal(part.ops->append(part.ctx, &op), STI_OK);
+    virtual_host_run(vh, MOMENT_US);
+    free(c.bytes[0]);
+    return status;
+}
+
+static void test_a_full_follower_reaches_the_marker(void **state)
+{
+    struct fixture *fix = *state;
+    (void)start(fix, "a", 0);
+    (void)fix_role_begin(fix, "t", 0, 2, 2);
+    fill_disk(fix, 5 * MIB);
+    uint64_t reserve = brk_disk_find(fix->self, "storage_mmap")->refuse_below;
+    assert_int_equal(replicate(fix, 0, true), STI_E_DISK_FULL);
+    fill_disk(fix, reserve - MIB);
+    assert_int_equal(replicate(fix, 0, false), STI_E_DISK_FULL);
+    assert_int_equal(replicate(fix, 0, true), STI_OK);
+}
+
+static void test_a_search_by_timestamp(void **state)
+{
+    struct fixture *fix = *state;
+    struct producer p = start(fix, "a", 0);
+    transact(fix, &p, NULL, true);
+    assert_int_equal(ask(fix, false, 1000), 0);
+    assert_int_equal(ask(fix, false, 1001), -1);
+    assert_int_equal(ask(fix, false, STI_OFFSET_MAX_TIMESTAMP), 1);
+}
+
+/* Restart with aborted, merged and open transactions. @return where the loaded snapshot ends, or -1 */
+static int64_t restart_and_check(struct fixture *fix)
+{
+    fix->conf.partitions.transactions_aborted_max = 2;
+    struct producer p = start(fix, "a", 0), q = start(fix, "b", 0);
+    for (int i = 0; i < 20; i++) {
+        transact(fix, &p, NULL, i % 7 == 1);
+    }
+    SEND(&q, 0);
+    transact(fix, &p, NULL, false);
+    restart_with_snapshot(fix);
+    assert_int_equal(ask(fix, false, STI_OFFSET_LATEST), 40);
+    struct brk_partition *part = partition_of(fix, 0);
+    int64_t saved_end = part->producers.saved_end;
+    brk_partition_unref(part);
+    q.sequences[0]--;
+    assert_int_equal(send_one(fix, &q, 0), STI_E_IDEMPOTENT_REPLAY);
+    assert_int_equal(end(fix, &q, true), STI_OK);
+    assert_string_equal(visible(fix, 0), "2 16 30 40 <44");
+    return saved_end;
+}
+
+static void test_a_snapshot_through_a_restart(void **state)
+{
+    struct fixture *fix = *state;
+    assert_int_equal(restart_and_check(fix), 43);
+    virtual_host_run(vh, 2 * TICK_US);
+    fix_stop(fix);
+    fs_blob_set(fix->fs, "t", 0, "producers-0.snapshot", "this is not a snapshot");
+    fix_start(fix);
+    assert_string_equal(visible(fix, 0), "2 16 30 40 <44");
+}
+
+static void test_storage_without_blobs(void **state)
+{
+    struct fixture *fix = *state;
+    fix_stop(fix);
+    fix->fs->vtable.iface.caps &= ~(uint64_t)STI_STORAGE_BLOBS;
+    fix->fs->vtable.blob_put = NULL;
+    fix->fs->vtable.blob_get = NULL;
+    fix_start(fix);
+    assert_int_equal(restart_and_check(fix), -1);
+}
+
+static int damaged_headers(struct sti_storage_partition *part, int64_t offset, int64_t end_offset,
+                           int (*visit)(void *arg, const struct sti_batch_header *header),
+                           void *arg, struct sti_err *err)
+{
+    (void)part, (void)offset, (void)end_offset, (void)visit, (void)arg;
+    return sti_err_set(err, STI_E_DATA_LOSS, "corrupted");
+}
+
+static void test_a_corrupted_log_fails_and_can_be_deleted(void **state)
+{
+    struct fixture *fix = *state;
+    struct producer p = start(fix, "a", 0);
+    struct fetch_call f;
+    transact(fix, &p, NULL, true);
+    fix->fs->vtable.headers = damaged_headers;
+    restart_with_snapshot(fix);
+    fetch_from(fix, &f, 0, STI_READ_COMMITTED);
+    fetch_wait(&f);
+    assert_int_equal(f.rows[0].status, STI_E_DATA_LOSS);
+    fetch_fini(&f);
+    assert_int_equal(ask(fix, false, STI_OFFSET_LATEST), STI_E_DATA_LOSS);
+    assert_string_equal(shape(fix), "tc");
+    assert_int_equal(ask(fix, true, STI_OFFSET_LATEST), 2);
+}
+
+/* ---- compaction ------------------------------------------------------------------------------ */
+
+/* storage_memory, with a read whose result a test can hold back. */
+static struct {
+    struct sti_storage vtable;
+    void *conf, *self;
+    bool holds;
+    struct sti_storage_read *held;
+    void (*done)(struct sti_storage_read *op, int status, const struct sti_err *err);
+} engine;
+
+static void hold(struct sti_storage_read *op, int status, const struct sti_err *err)
+{
+    (void)err;
+    assert_int_equal(status, STI_OK);
+    engine.held = op;
+}
+
+static int engine_read(struct sti_storage_partition *store, struct sti_storage_read *op)
+{
+    if (engine.holds) {
+        engine.holds = false;
+        engine.done = op->done;
+        op->done = hold;
+    }
+    return ((const struct sti_storage *)(const void *)sti_plugin.provides[0])->read(store, op);
+}
+
+static int setup_compacted(void **state)
+{
+    const struct sti_node facts = {.node_id = 1,
+                                   .last_end = STI_END_UNCLEAN,
+                                   .data_dir = "/nonexistent",
+                                   .disk_id = "00000000000000000000000000000001"};
+    vh = virtual_host_new(1);
+    struct virtual_node *node = virtual_node_new(vh, &facts, facts.disk_id);
+    struct fixture *fix = *state = fix_new_on(virtual_node_host(node, "broker"));
+    engine.conf = calloc(1, sti_plugin.conf_size);
+    *(int64_t *)engine.conf = 100 * MIB; /* bytes_max */
+    assert_int_equal(sti_plugin.life->create(virtual_node_host(node, "storage_mmap"), engine.conf,
+                                             &engine.self, NULL),
+                     STI_OK);
+    assert_int_equal(sti_plugin.life->start(engine.self, NULL), STI_OK);
+    engine.vtable = *(const struct sti_storage *)(const void *)sti_plugin.provides[0];
+    engine.vtable.read = engine_read;
+    virtual_node_provide(node, "storage_mmap", &engine.vtable.iface, engine.self);
+    virtual_node_provide(node, "metadata", &fix->fm->vtable.iface, fix->fm);
+    virtual_node_provide(node, "replication", &fix->fr->vtable.iface, fix->fr);
+    virtual_node_provide(node, "assignment", &fake_assignment.iface, NULL);
+    fix->conf.groups.partitions = 1;
+    fix->conf.compaction.interval_ms = fix->conf.partitions.retention_check_interval_ms =
+        2 * CHECK_MS;
+    fix->conf.compaction.memory_bytes = 10000;
+    fix->conf.defaults.cleanup_policy = TOPIC_COMPACT;
+    fix->conf.defaults.delete_retention_ms = 0;
+    fix->conf.defaults.segment_ms = 60;
+    fix_start(fix);
+    fix->node.last_end = STI_END_ORDERLY;
+    assert_int_equal(fix_create(fix, "t", 1, "min.cleanable.dirty.ratio", "0"), STI_OK);
+    return 0;
+}
+
+static int teardown_compacted(void **state)
+{
+    fix_free(*state);
+    assert_int_equal(sti_plugin.life->stop(engine.self, 1000, NULL), STI_OK);
+    sti_plugin.life->destroy(engine.self);
+    free(engine.conf);
+    virtual_host_free(vh);
+    return 0;
+}
+
+static void test_aborted_records_go_first_and_markers_later(void **state)
+{
+    struct fixture *fix = *state;
+    struct producer p = start(fix, "a", 0), q = start(fix, "b", 0);
+    assert_int_equal(fix_alter(fix, "t", -1, "delete.retention.ms", "3000"), STI_OK);
+    put(fix, "x");
+    transact(fix, &p, "x", true);
+    transact(fix, &p, "x", false);
+    virtual_host_run(vh, SECOND_US);
+    q.key = "x";
+    SEND(&q, 0);
+    transact(fix, &p, "y", true);
+    virtual_host_run(vh, SECOND_US);
+    assert_string_equal(shape(fix), ".rc.attc");
+    virtual_host_run(vh, 2 * SECOND_US);
+    assert_string_equal(shape(fix), ".r...ttc");
+    assert_int_equal(end(fix, &q, false), STI_OK);
+    virtual_host_run(vh, 5 * SECOND_US);
+    assert_string_equal(shape(fix), ".r....r..");
+}
+
+static void test_a_fetch_overlaps_a_compaction(void **state)
+{
+    struct fixture *fix = *state;
+    struct producer p = start(fix, "a", 0);
+    struct fetch_call f;
+    struct sti_batch_header header;
+    enum sti_outcome outcome;
+    assert_int_equal(fix_alter(fix, "t", -1, "segment.ms", "1000"), STI_OK);
+    int64_t producer_id = p.t.producer_id;
+    transact(fix, &p, "x", false);
+    assert_string_equal(shape(fix), "ta");
+    engine.holds = true;
+    fetch_from(fix, &f, 0, STI_READ_COMMITTED);
+    virtual_host_run(vh, 3 * SECOND_US);
+    assert_string_equal(shape(fix), ".a");
+    engine.done(engine.held, STI_OK, NULL);
+    fetch_wait(&f);
+    assert_int_equal(
+        sti_batch_header_decode(f.rows[0].slices[0].data, STI_BATCH_HEADER_LEN, &header, NULL),
+        STI_OK);
+    assert_int_equal(header.record_count, 0);
+    fetch_fini(&f);
+    struct brk_partition *part = partition_of(fix, 0);
+    assert_int_equal(brk_transaction_outcome(part, part->store, producer_id, 0, &outcome), STI_OK);
+    assert_int_equal(outcome, STI_OUTCOME_ABORT);
+    brk_partition_unref(part);
+}
+
+/* The last batch stays, so the snapshot still matches the log. */
+static const char *snapshot_before_compaction(struct fixture *fix, bool open)
+{
+    struct producer p = start(fix, "a", 0);
+    assert_int_equal(fix_alter(fix, "t", -1, "cleanup.policy", "delete"), STI_OK);
+    transact(fix, &p, "x", false);
+    if (open) {
+        SEND(&p, 0);
+    }
+    put(fix, "y");
+    restart_with_snapshot(fix);
+    assert_int_equal(fix_alter(fix, "t", -1, "cleanup.policy", "compact"), STI_OK);
+    virtual_host_run(vh, TIMEOUT_MS * 1000 + PURGE_US);
+    fix_restart(fix);
+    virtual_host_run(vh, MOMENT_US);
+    struct brk_partition *part = partition_of(fix, 0);
+    assert_int_equal(part->transactions.log.aborted.count + part->transactions.log.open.count, 0);
+    brk_partition_unref(part);
+    return shape(fix);
+}
+
+static void test_an_old_snapshot_has_an_aborted_transaction(void **state)
+{
+    assert_string_equal(snapshot_before_compaction(*state, false), "..r");
+}
+
+static void test_an_old_snapshot_has_an_open_transaction(void **state)
+{
+    assert_string_equal(snapshot_before_compaction(*state, true), "...r.");
+}
+
+enum { WRITERS = 3, KEYS = 8, STEPS = 400 };
+
+/* What was written at each offset. */
+struct model {
+    struct {
+        int key, writer; /* writers count from 1; 0 once the transaction has ended */
+        bool committed;
+    } at[3 * STEPS];
+    int64_t end;
+};
+
+/* A reader gets only committed records, and the last one of each key. Each aborted transaction that
+ * it is told still has its marker. */
+static void model_check(struct fixture *fix, const struct model *m)
+{
+    int64_t seen[KEYS] = {0}, wanted[KEYS] = {0}, stable = ask(fix, false, STI_OFFSET_LATEST);
+    for (int64_t offset = 0; offset < stable;) {
+        struct fetch_call f;
+        struct sti_batch_header h;
+        size_t count;
+        fetch_from(fix, &f, offset, STI_READ_COMMITTED);
+        fetch_wait(&f);
+        assert_int_equal(f.rows[0].status, STI_OK);
+        const struct sti_aborted *aborted = sti_fetch_aborted(&f.rows[0], &count);
+        assert_int_equal(
+            sti_batch_header_decode(f.rows[0].slices[0].data, STI_BATCH_HEADER_LEN, &h, NULL),
+            STI_OK);
+        if (h.record_count > 0 && sti_batch_is_visible(&h, aborted, count)) {
+            assert_true(m->at[offset].committed);
+            seen[m->at[offset].key] = offset + 1;
+        }
+        if (count > 0) {
+            assert_true((header_at(fix, aborted[0].last_offset).attributes & STI_BATCH_CONTROL) !=
+                        0);
+        }
+        offset = sti_batch_last_offset(&h) + 1;
+        fetch_fini(&f);
+    }
+    for (int64_t offset = 0; offset < stable; offset++) {
+        wanted[m->at[offset].key] =
+            m->at[offset].committed ? offset + 1 : wanted[m->at[offset].key];
+    }
+    assert_memory_equal(seen, wanted, sizeof seen);
+}
+
+static void model_end(struct fixture *fix, struct model *m, struct producer *p, int writer,
+                      bool commit)
+{
+    int rc = end(fix, p, commit);
+    if (rc != STI_OK) { /* after a restart, or without a transaction */
+        assert_true(rc == STI_E_MUST_ABORT || rc == STI_E_NO_TRANSACTION);
+        assert_int_equal(end(fix, p, false), STI_OK);
+    }
+    for (int64_t offset = 0; offset < m->end; offset++) {
+        if (m->at[offset].writer == writer + 1) {
+            m->at[offset].writer = 0;
+            m->at[offset].committed = commit && rc == STI_OK;
+        }
+    }
+}
+
+static void test_random_transactions(void **state)
+{
+    static const char *const keys[KEYS] = {"0", "1", "2", "3", "4", "5", "6", "7"};
+    struct fixture *fix = *state;
+    struct model m = {.end = 0};
+    struct producer writers[WRITERS] = {start(fix, "a", 0), start(fix, "b", 0), start(fix, "c", 0)};
+    fix->conf.partitions.transactions_aborted_max = 2;
+    for (int step = 1; step <= STEPS; step++) {
+        int writer = (int)(virtual_host_random(vh) % WRITERS),
+            key = (int)(virtual_host_random(vh) % KEYS);
+        struct produce_call c;
+        if (virtual_host_random(vh) % 2 == 0) {
+            model_end(fix, &m, &writers[writer], writer, key % 2 == 0);
+        } else {
+            writers[writer].key = keys[key];
+            send_begin(fix, &writers[writer], 0, &c);
+            produce_fini(&c);
+            assert_int_equal(c.rows[0].status, STI_OK);
+            m.end = c.rows[0].base_offset + 1;
+            m.at[m.end - 1].key = key;
+            m.at[m.end - 1].writer = writer + 1;
+        }
+        virtual_host_run(vh, MOMENT_US);
+        if (step % 10 == 0) {
+            model_check(fix, &m);
+        }
+        if (step % 70 == 0) {
+            restart_with_snapshot(fix);
+        }
+    }
+    for (int writer = 0; writer < WRITERS; writer++) {
+        model_end(fix, &m, &writers[writer], writer, true);
+    }
+    virtual_host_run(vh, PURGE_US);
+    model_check(fix, &m);
+    for (int64_t offset = 0; offset < m.end; offset++) {
+        assert_int_equal(header_at(fix, offset).attributes & STI_BATCH_TRANSACTIONAL, 0);
+    }
+}
+
+#define COMPACTED(name) cmocka_unit_test_setup_teardown(name, setup_compacted, teardown_compacted)
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        TEST(test_deletion_stops_at_the_lso),
+        TEST(test_transactions_end_on_a_full_disk),
+        TEST(test_a_full_follower_reaches_the_marker),
+        TEST(test_a_search_by_timestamp),
+        TEST(test_a_snapshot_through_a_restart),
+        TEST(test_storage_without_blobs),
+        TEST(test_a_corrupted_log_fails_and_can_be_deleted),
+        COMPACTED(test_aborted_records_go_first_and_markers_later),
+        COMPACTED(test_a_fetch_overlaps_a_compaction),
+        COMPACTED(test_an_old_snapshot_has_an_aborted_transaction),
+        COMPACTED(test_an_old_snapshot_has_an_open_transaction),
+        COMPACTED(test_random_transactions),
+    };
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}
