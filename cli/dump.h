@@ -29,6 +29,8 @@ struct dump_file {
     bool damaged;
 };
 
+enum { DUMP_OPEN_MAX = 1024 };
+
 /* The folder of a partition, and the state against which its files are checked. */
 struct dump_partition {
     const char *dir; /* as the user named it */
@@ -42,6 +44,8 @@ struct dump_partition {
     size_t epoch_count;
     struct sti_log_segment *listed; /* the segments that the recovery point file lists */
     size_t listed_count;
+    struct sti_aborted open[DUMP_OPEN_MAX]; /* the transactions without a marker so far */
+    size_t open_count;
 };
 
 /* A segment, and the state that is carried over from the previous one. */
@@ -85,6 +89,8 @@ int dump_read_small(int dir_fd, const char *name, size_t max, char **data, size_
 /* Print a .log file, and with --verify check its two indexes against it. */
 void dump_log(struct dump *dump, struct dump_partition *part, const char *name,
               struct dump_segment *seg);
+/* Print the transactions that have no marker in the segments that were printed. */
+void dump_open_transactions(struct dump *dump, const struct dump_partition *part);
 /* Check one index of a segment against its log, without reporting on the log. */
 void dump_verify_index(struct dump *dump, const struct dump_partition *part, int64_t base_offset,
                        bool by_time);

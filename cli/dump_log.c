@@ -82,6 +82,60 @@ static void print_batch(const struct pass *p, uint64_t pos, const struct sti_bat
            valid ? "ok" : "BAD");
 }
 
+/* ---- transactions -------------------------------------------------------------------------- */
+
+static json_t *offset_or_null(int64_t offset)
+{
+    return offset < 0 ? json_null() : json_integer(offset);
+}
+
+static void print_transaction(struct dump *dump, const struct dump_file *file,
+                              const struct sti_aborted *span, const char *outcome)
+{
+    if (!dump->quiet) {
+        dump_line(dump, file, "transaction",
+                  json_pack("{s:s,s:I,s:o,s:o}", "outcome", outcome, "producer_id",
+                            (json_int_t)span->producer_id, "first_offset",
+                            offset_or_null(span->first_offset), "marker_offset",
+                            offset_or_null(span->last_offset)));
+    }
+}
+
+/* Remember where a transaction begins, and print it at its marker. */
+static void follow_transaction(struct pass *p, const struct sti_batch_header *h)
+{
+    struct dump_partition *part = p->part;
+    struct sti_aborted span = {h->producer_id, h->base_offset, -1};
+    size_t at = 0;
+    while (at < part->open_count && part->open[at].producer_id != h->producer_id) {
+        at++;
+    }
+    if ((h->attributes & STI_BATCH_CONTROL) == 0) {
+        if (at == part->open_count && at < DUMP_OPEN_MAX) {
+            part->open[part->open_count++] = span;
+        }
+        return;
+    }
+    span = (struct sti_aborted){h->producer_id, -1, h->base_offset};
+    if (at < part->open_count) {
+        span.first_offset = part->open[at].first_offset;
+        part->open[at] = part->open[--part->open_count];
+    }
+    print_transaction(p->dump, &p->file, &span,
+                      h->base_sequence == 0   ? "aborted"
+                      : h->base_sequence == 1 ? "committed"
+                                              : "unknown");
+}
+
+void dump_open_transactions(struct dump *dump, const struct dump_partition *part)
+{
+    struct dump_file file;
+    dump_file_begin(dump, &file, part->dir, "", NULL, -1);
+    for (size_t i = 0; i < part->open_count && !cli_interrupted; i++) {
+        print_transaction(dump, &file, &part->open[i], "open");
+    }
+}
+
 /* ---- records ------------------------------------------------------------------------------- */
 
 static void print_record(const struct pass *p, const struct sti_record *record)
@@ -123,7 +177,7 @@ static void dump_records(struct pass *p, uint64_t pos, const struct sti_batch_he
     rc = sti_batch_iter_init(p->iter, p->batch, got, STI_BATCH_INFLATED_MAX, &err);
     while (rc == STI_OK && !cli_interrupted) {
         rc = sti_batch_iter_next(p->iter, &record, &err);
-        if (rc == STI_OK) {
+        if (rc == STI_OK && (header->attributes & STI_BATCH_CONTROL) == 0) {
             print_record(p, &record);
         }
     }
@@ -187,6 +241,9 @@ static void valid_batch(struct pass *p, uint64_t pos, const struct sti_batch_hea
     p->dump->batches++;
     p->dump->record_count += (uint64_t)header->record_count;
     print_batch(p, pos, header, true);
+    if ((header->attributes & STI_BATCH_TRANSACTIONAL) != 0) {
+        follow_transaction(p, header);
+    }
     check_listed(p, pos, header);
     if (seg->expected >= 0 && header->base_offset != seg->expected) {
         dump_damage(p->dump, &p->file, pos,

@@ -371,6 +371,7 @@ static void segments(struct dump *dump, struct dump_partition *part, char *const
         }
     }
     struct dump_file file;
+    dump_open_transactions(dump, part);
     check_missing(dump, part);
     dump_file_begin(dump, &file, part->dir, STI_FILE_LOG_START, NULL, -1);
     if (end >= 0 && part->log_start > end) {
@@ -407,7 +408,7 @@ void dump_partition_folder(struct dump *dump, int dir_fd, const char *dir, char 
             bool producers =
                 strncmp(names[i], "producers-", 10) == 0 && dump_ends_with(names[i], ".snapshot");
             dump_file_begin(dump, &file, dir, names[i],
-                            producers ? "the last batches of idempotent producers"
+                            producers ? "the state of producers and transactions"
                                       : "not a file of the log, skipped",
                             -1);
         }
