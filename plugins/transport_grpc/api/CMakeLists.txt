@@ -10,8 +10,8 @@ add_custom_command(OUTPUT "${descriptor_set}"
 add_custom_target(grpc_services_descriptors DEPENDS "${descriptor_set}")
 
 add_library(grpc_services STATIC access.c batches.c calls.c clients.c cluster.c context.c descriptors.c fetch.c fetch_encode.c fetch_stream.c groups.c
-  health.c init_producer.c connection_order.c leader.c metrics.c stream_order.c park.c produce.c produce_decode.c produce_stream.c records.c reflection.c rpc.c services.c
-  status_map.c topics.c wire.c)
+  health.c connection_order.c leader.c metrics.c stream_order.c park.c produce.c produce_decode.c produce_stream.c records.c reflection.c rpc.c services.c
+  status_map.c topics.c transactions.c wire.c)
 set_source_files_properties(descriptors.c PROPERTIES OBJECT_DEPENDS "${descriptor_set}"
   COMPILE_DEFINITIONS "GSV_DESCRIPTOR_SET=\"${descriptor_set}\"")
 add_dependencies(grpc_services grpc_services_descriptors)

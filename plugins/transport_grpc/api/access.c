@@ -63,57 +63,27 @@ struct access {
     struct sti_access call; /* first */
     struct sti_access_command command;
     struct gsv_rpc *rpc;
-    void **rows; /* the rows of a list */
-    size_t count, capacity;
-    bool no_memory;
+    struct gsv_list list;
 };
-
-/* Add a zeroed row to the list. @return NULL if memory has run out */
-static void *row_new(struct access *access, size_t size)
-{
-    struct net_arena *arena = &access->rpc->arena;
-    void **rows = access->rows;
-    if (access->count == access->capacity &&
-        (rows = (void **)net_arena_alloc(arena, access->capacity * 2 + 16, sizeof *rows)) != NULL) {
-        for (size_t i = 0; i < access->count; i++) {
-            rows[i] = access->rows[i];
-        }
-        access->rows = rows;
-        access->capacity = access->capacity * 2 + 16;
-    }
-    void *row = rows == NULL ? NULL : net_arena_alloc(arena, 1, size);
-    if (row != NULL) {
-        rows[access->count++] = row;
-    }
-    access->no_memory |= row == NULL;
-    return row;
-}
-
-static char *keep(struct access *access, const char *text)
-{
-    char *copy = net_arena_strndup(&access->rpc->arena, text, strlen(text));
-    access->no_memory |= copy == NULL;
-    return copy;
-}
 
 static void on_user(void *arg, const char *name, bool superuser)
 {
-    Streamit__V1__User *row = row_new(arg, sizeof *row);
+    Streamit__V1__User *row = gsv_list_add(arg, sizeof *row);
     if (row != NULL) {
         streamit__v1__user__init(row);
-        row->name = keep(arg, name);
+        row->name = gsv_list_text(arg, name);
         row->superuser = superuser;
     }
 }
 
 static void on_acl(void *arg, const struct sti_acl *acl)
 {
-    Streamit__V1__Acl *row = row_new(arg, sizeof *row);
+    Streamit__V1__Acl *row = gsv_list_add(arg, sizeof *row);
     if (row != NULL) {
         streamit__v1__acl__init(row);
-        row->principal = keep(arg, acl->principal);
+        row->principal = gsv_list_text(arg, acl->principal);
         row->resource = (Streamit__V1__AclResource)acl->resource;
-        row->name = keep(arg, acl->name);
+        row->name = gsv_list_text(arg, acl->name);
         row->operation = (Streamit__V1__AclOperation)acl->operation;
         row->deny = acl->deny;
     }
@@ -123,16 +93,16 @@ static void on_done(struct sti_access *call)
 {
     struct access *access = (struct access *)(void *)call;
     Streamit__V1__AccessResponse response = STREAMIT__V1__ACCESS_RESPONSE__INIT;
-    if (call->status != STI_OK || access->no_memory) {
-        refuse(access->rpc, access->no_memory ? STI_E_NO_MEMORY : call->status, &call->err);
+    if (call->status != STI_OK || access->list.no_memory) {
+        refuse(access->rpc, access->list.no_memory ? STI_E_NO_MEMORY : call->status, &call->err);
         return;
     }
     if (access->command.operation == STI_ACCESS_LIST_USERS) {
-        response.users = (Streamit__V1__User **)access->rows;
-        response.n_users = access->count;
+        response.users = (Streamit__V1__User **)access->list.rows;
+        response.n_users = access->list.count;
     } else {
-        response.acls = (Streamit__V1__Acl **)access->rows;
-        response.n_acls = access->count;
+        response.acls = (Streamit__V1__Acl **)access->list.rows;
+        response.n_acls = access->list.count;
     }
     gsv_rpc_reply(access->rpc, &response.base);
     gsv_rpc_unref(access->rpc);
@@ -169,7 +139,7 @@ static bool command_read(struct access *access, int operation, const void *reque
                                            .password = "",
                                            .visit_user = on_user,
                                            .visit_acl = on_acl,
-                                           .arg = access};
+                                           .arg = &access->list};
     if (operation == STI_ACCESS_CREATE_USER) {
         const Streamit__V1__CreateUserRequest *create = request;
         command->operation = create->replace ? STI_ACCESS_REPLACE_USER : operation;
@@ -202,6 +172,7 @@ void gsv_access_handle(struct gsv_rpc *rpc)
     int rc = STI_E_NO_MEMORY;
     if (access != NULL) {
         access->rpc = rpc;
+        access->list.arena = &rpc->arena;
         access->call = (struct sti_access){.struct_size = sizeof access->call,
                                            .request = &rpc->request,
                                            .command = &access->command,

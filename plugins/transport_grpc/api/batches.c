@@ -239,8 +239,13 @@ static int next_batch(struct gsv_decoding *d, struct writer *w, struct sti_batch
         rc = sti_err_set(err, STI_E_DATA_LOSS, "the batch at offset %lld has a wrong checksum",
                          (long long)base);
     }
-    if (rc == STI_OK && (header.attributes & STI_BATCH_CONTROL) == 0) {
+    for (; d->aborted_count > 0 && d->aborted->last_offset < base; d->aborted_count--) {
+        d->aborted++;
+    }
+    if (rc == STI_OK && sti_batch_is_visible(&header, d->aborted, d->aborted_count)) {
         rc = decode_batch(d, w, iter, data, (size_t)header.total_len, err);
+    } else if (rc == STI_OK) { /* with an older epoch, the next fetch would seem to diverge */
+        d->last_epoch = header.leader_epoch;
     }
     free(owned);
     /* After a checksum error, use the header only if its fields are consistent. */

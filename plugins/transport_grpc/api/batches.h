@@ -16,23 +16,25 @@ bool gsv_batches_compressed(const struct sti_slice *slices, size_t count);
 struct gsv_decoding {
     const struct sti_slice *slices;
     size_t slice_count;
-    int64_t offset;       /* records before it are left out */
-    uint64_t bytes_max;   /* limit on the encoded FetchResult.records */
-    bool allow_oversized; /* return the first record even if it is larger */
+    int64_t offset;                    /* records before it are left out */
+    uint64_t bytes_max;                /* limit on the encoded FetchResult.records */
+    bool allow_oversized;              /* return the first record even if it is larger */
+    const struct sti_aborted *aborted; /* their batches are left out; decoding moves it on */
+    size_t aborted_count;
     /* out */
     /* Field 14 of a FetchResult, which the caller releases; empty on failure. */
     struct sti_slice records;
     /* The offset after the records. After a failure: the offset after the bad batch, if its header
      * is plausible. */
     int64_t next_offset;
-    int32_t last_epoch; /* epoch of the last record's batch; -1: none */
+    int32_t last_epoch; /* epoch of the batch before next_offset; -1: none */
     uint64_t copied;    /* payload bytes that were copied */
     uint64_t inflated;  /* bytes that were decompressed */
 };
 
 /* Check the CRC of each batch, and encode its records as FetchedRecord messages. Control batches
- * are skipped. Decoding stops at a corrupted batch: the records before it are returned, and the
- * next call reports the error.
+ * and aborted ones are skipped. Decoding stops at a corrupted batch: the records before it are
+ * returned, and the next call reports the error.
  * @return STI_OK; STI_E_DATA_LOSS (checksum or header); STI_E_CORRUPT_BATCH (the checksum is right,
  * but the records are malformed); STI_E_MESSAGE_TOO_LARGE (it decompresses to more than
  * STI_BATCH_INFLATED_MAX); STI_E_UNSUPPORTED; STI_E_NO_MEMORY */

@@ -75,6 +75,15 @@ const struct gsv_method gsv_methods[GSV_METHODS] = {
           .changes = true),
     UNARY(API "DeleteOffsets", "DeleteOffsets", gsv_delete_offsets_handle, .broker = true,
           .changes = true),
+    UNARY(API "EndTransaction", "EndTransaction", gsv_end_transaction_handle, .broker = true,
+          .changes = true),
+    UNARY(API "ListTransactions", "ListTransactions", gsv_list_transactions_handle, .broker = true),
+    UNARY(API "DescribeTransaction", "DescribeTransaction", gsv_describe_transaction_handle,
+          .broker = true),
+    UNARY(API "AbortTransaction", "AbortTransaction", gsv_abort_transaction_handle, .broker = true,
+          .changes = true),
+    UNARY(API "DescribeProducers", "DescribeProducers", gsv_describe_producers_handle,
+          .broker = true),
     UNARY(API "Login", "Login", gsv_login_handle, .broker = true, .changes = true),
     ACCESS("CreateUser", STI_ACCESS_CREATE_USER, true),
     ACCESS("DeleteUser", STI_ACCESS_DELETE_USER, true),
@@ -235,10 +244,11 @@ static int payload_charge(struct gsv_rpc *rpc, struct sti_err *err)
     return rpc->method->payload ? net_arena_check(&rpc->arena, 0, err) : STI_OK;
 }
 
-bool gsv_is_produce(const struct gsv_rpc *rpc)
+bool gsv_may_gather(const struct gsv_rpc *rpc)
 {
     return rpc->method->handle == gsv_produce_handle ||
-           rpc->method->handle == gsv_produce_stream_handle;
+           (rpc->method->handle == gsv_produce_stream_handle &&
+            !atomic_load_explicit(&rpc->transactional, memory_order_relaxed));
 }
 
 void gsv_received(struct gsv_rpc *rpc, const struct sti_slice *slices, size_t count)

@@ -215,7 +215,7 @@ int gsv_fetch_charge(struct gsv_fetch *fetch, struct net_arena *arena, struct st
     bool compressed = false;
     for (uint32_t r = 0; r < call->row_count; r++) {
         const struct sti_fetch_row *row = call->rows[r];
-        bytes += sti_slices_len(row->slices, row->slice_count);
+        bytes += sti_slices_len(row->slices, row->slice_count) + row->aborted.len;
         files += net_share_files(row->slices, row->slice_count);
         compressed = compressed || (fetch->decode && is_compressed(row));
     }
@@ -238,6 +238,7 @@ static void row_release(struct sti_fetch_row *row)
         sti_slice_release(&row->slices[s]);
     }
     row->slice_count = 0;
+    sti_fetch_release_aborted(row);
 }
 
 /* Fail a row whose slices the transport cannot send. */
@@ -270,6 +271,7 @@ static void row_decode(struct gsv_fetch *fetch, struct sti_fetch_row *row, uint6
                              .offset = row->offset,
                              .bytes_max = row->max_bytes < left ? row->max_bytes : left,
                              .allow_oversized = first};
+    d.aborted = sti_fetch_aborted(row, &d.aborted_count);
     int rc = gsv_batches_decode(&d, &row->err);
     if (rc != STI_OK) {
         row->status =

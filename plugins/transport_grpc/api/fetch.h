@@ -33,7 +33,7 @@ struct gsv_fetch {
 
 /* One row of a message. */
 struct gsv_fetch_out {
-    Streamit__V1__FetchResult result; /* without batches and records */
+    Streamit__V1__FetchResult result; /* without batches, records and aborted transactions */
     struct sti_fetch_row *row;        /* its slices are the batches */
     bool decoded;
     struct sti_slice records; /* when decoded: field 14 as encoded */

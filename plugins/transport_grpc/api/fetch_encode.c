@@ -1,7 +1,8 @@
 /* fetch_encode.c -- encodes a FetchResponse without copying the batches.
  *
  *     FetchResponse: { 7a | length of what follows | FetchResult }...      field 15, bytes
- *     FetchResult:   fields 1..9 | 7a | length | batches                   field 15, bytes
+ *     FetchResult:   fields 1..9 | { 52 | length | AbortedTransaction }...  field 10, repeated
+ *                                | 7a | length | batches                   field 15, bytes
  *              or    fields 1..9 | { 72 | length | FetchedRecord }...      field 14, repeated
  *
  * The payload has the highest field number of its message, so all other fields come before it. The
@@ -13,6 +14,7 @@
 #include "fetch.h"
 #include "wire.h"
 
+#define KEY_FIELD_10 0x52u
 #define KEY_FIELD_15 0x7au
 
 static uint64_t batches_len(const struct gsv_fetch_out *out)
@@ -26,12 +28,32 @@ static uint64_t payload_len(const struct gsv_fetch_out *out)
     return out->decoded ? out->records.len : batches_len(out);
 }
 
-/* Bytes of fields 1..9 and the head of `batches`. */
+/* Encode the aborted transactions of a row. If `bytes` is NULL, only count. @return the length */
+static size_t aborted_put(uint8_t *bytes, const struct sti_fetch_row *row)
+{
+    size_t count, n = 0;
+    const struct sti_aborted *aborted = sti_fetch_aborted(row, &count);
+    for (size_t i = 0; i < count; i++) {
+        Streamit__V1__AbortedTransaction m = STREAMIT__V1__ABORTED_TRANSACTION__INIT;
+        m.producer_id = aborted[i].producer_id;
+        m.first_offset = aborted[i].first_offset;
+        m.last_offset = aborted[i].last_offset;
+        size_t len = streamit__v1__aborted_transaction__get_packed_size(&m); /* below 128 */
+        if (bytes != NULL) {
+            bytes[n] = KEY_FIELD_10;
+            bytes[n + 1] = (uint8_t)streamit__v1__aborted_transaction__pack(&m, bytes + n + 2);
+        }
+        n += 2 + len;
+    }
+    return n;
+}
+
+/* Bytes of fields 1..10 and the head of `batches`. */
 static uint64_t body_len(const struct gsv_fetch_out *out)
 {
     uint64_t len = streamit__v1__fetch_result__get_packed_size(&out->result);
     uint64_t batches = batches_len(out);
-    return batches == 0 ? len : len + 1 + uvarint_len(batches);
+    return batches == 0 ? len : len + aborted_put(NULL, out->row) + 1 + uvarint_len(batches);
 }
 
 static size_t header_put(uint8_t *bytes, const struct gsv_fetch_out *out)
@@ -42,6 +64,7 @@ static size_t header_put(uint8_t *bytes, const struct gsv_fetch_out *out)
     n += store_uvarint(bytes + n, body_len(out) + payload_len(out));
     n += streamit__v1__fetch_result__pack(&out->result, bytes + n);
     if (batches > 0) {
+        n += aborted_put(bytes + n, out->row);
         bytes[n++] = KEY_FIELD_15;
         n += store_uvarint(bytes + n, batches);
     }

@@ -642,36 +642,40 @@ static void call_begin(struct gsv_rpc *rpc, const struct sti_group_call *given, 
     }
 }
 
-/* Begin a handler: define `request`, or end the call. */
-#define REQUEST(Type, type)                                                                        \
-    Streamit__V1__##Type *request = gsv_rpc_unpack(rpc, &streamit__v1__##type##__descriptor);      \
-    if (request == NULL) {                                                                         \
-        gsv_rpc_unref(rpc);                                                                        \
-        return;                                                                                    \
-    }
-
 void gsv_commit_offsets_handle(struct gsv_rpc *rpc)
 {
-    REQUEST(CommitOffsetsRequest, commit_offsets_request)
+    GSV_REQUEST(CommitOffsetsRequest, commit_offsets_request)
+    struct sti_transaction *transaction = NULL;
+    if (request->transaction != NULL) {
+        if ((transaction = net_arena_alloc(&rpc->arena, 1, sizeof *transaction)) == NULL) {
+            gsv_rpc_no_memory(rpc);
+            gsv_rpc_unref(rpc);
+            return;
+        }
+        *transaction = gsv_transaction_of(request->transaction);
+    }
     call_begin(rpc,
                &(struct sti_group_call){.operation = STI_GROUP_COMMIT,
                                         .group = request->group,
                                         .member_id = request->member_id,
-                                        .member_epoch = request->member_epoch},
+                                        .member_epoch = request->member_epoch,
+                                        .transaction = transaction},
                request->n_partitions, request->partitions);
 }
 
 void gsv_fetch_offsets_handle(struct gsv_rpc *rpc)
 {
-    REQUEST(FetchOffsetsRequest, fetch_offsets_request)
+    GSV_REQUEST(FetchOffsetsRequest, fetch_offsets_request)
     call_begin(rpc,
-               &(struct sti_group_call){.operation = STI_GROUP_OFFSETS, .group = request->group},
+               &(struct sti_group_call){.operation = STI_GROUP_OFFSETS,
+                                        .flags = STI_GROUP_AWAIT_STABLE,
+                                        .group = request->group},
                request->n_partitions, request->partitions);
 }
 
 void gsv_leave_group_handle(struct gsv_rpc *rpc)
 {
-    REQUEST(LeaveGroupRequest, leave_group_request)
+    GSV_REQUEST(LeaveGroupRequest, leave_group_request)
     member_returns(rpc, request->group, request->member_id);
     call_begin(rpc,
                &(struct sti_group_call){.operation = STI_GROUP_LEAVE,
@@ -682,13 +686,13 @@ void gsv_leave_group_handle(struct gsv_rpc *rpc)
 
 void gsv_list_groups_handle(struct gsv_rpc *rpc)
 {
-    REQUEST(ListGroupsRequest, list_groups_request)
+    GSV_REQUEST(ListGroupsRequest, list_groups_request)
     call_begin(rpc, &(struct sti_group_call){.operation = STI_GROUP_LIST}, 0, NULL);
 }
 
 void gsv_describe_group_handle(struct gsv_rpc *rpc)
 {
-    REQUEST(DescribeGroupRequest, describe_group_request)
+    GSV_REQUEST(DescribeGroupRequest, describe_group_request)
     call_begin(rpc,
                &(struct sti_group_call){.operation = STI_GROUP_DESCRIBE, .group = request->group},
                0, NULL);
@@ -696,7 +700,7 @@ void gsv_describe_group_handle(struct gsv_rpc *rpc)
 
 void gsv_reset_offsets_handle(struct gsv_rpc *rpc)
 {
-    REQUEST(ResetOffsetsRequest, reset_offsets_request)
+    GSV_REQUEST(ResetOffsetsRequest, reset_offsets_request)
     Streamit__V1__GroupPartition part = STREAMIT__V1__GROUP_PARTITION__INIT;
     Streamit__V1__GroupPartition *parts[] = {&part};
     part.topic = request->topic;
@@ -713,7 +717,7 @@ void gsv_reset_offsets_handle(struct gsv_rpc *rpc)
 
 void gsv_delete_offsets_handle(struct gsv_rpc *rpc)
 {
-    REQUEST(DeleteOffsetsRequest, delete_offsets_request)
+    GSV_REQUEST(DeleteOffsetsRequest, delete_offsets_request)
     Streamit__V1__GroupPartition part = STREAMIT__V1__GROUP_PARTITION__INIT;
     Streamit__V1__GroupPartition *parts[] = {&part};
     part.topic = request->topic;
@@ -725,7 +729,7 @@ void gsv_delete_offsets_handle(struct gsv_rpc *rpc)
 
 void gsv_delete_group_handle(struct gsv_rpc *rpc)
 {
-    REQUEST(DeleteGroupRequest, delete_group_request)
+    GSV_REQUEST(DeleteGroupRequest, delete_group_request)
     call_begin(rpc,
                &(struct sti_group_call){.operation = STI_GROUP_DELETE, .group = request->group}, 0,
                NULL);

@@ -16,8 +16,12 @@ enum {
     PARTITION_NUMBER = 2,
     PARTITION_TOPIC_ID = 3,
     PARTITION_COMPRESSION = 4,
+    PARTITION_SEQUENCE = 5,
     PARTITION_RECORDS = 14,
-    PARTITION_BATCH = 15
+    PARTITION_BATCH = 15,
+    TRANSACTION_ID = 1,
+    TRANSACTION_PRODUCER_ID = 2,
+    TRANSACTION_EPOCH = 3
 };
 
 /* The scalars of the two messages. */
@@ -26,11 +30,12 @@ enum scalar { ID, ACKS, TIMEOUT_MS, REPLICAS_MIN, REPLICAS_SYNCED_MIN, ANSWERED,
 struct layout {
     const char *name;
     uint8_t numbers[SCALARS]; /* their field numbers; 0: the message has no such field */
+    uint8_t transaction;
 };
 
 static const struct layout layouts[] = {
-    [GSV_PRODUCE_UNARY] = {"ProduceRequest", {0, 1, 2, 3, 4, 0}},
-    [GSV_PRODUCE_STREAMED] = {"ProduceStreamRequest", {1, 2, 3, 4, 5, 6}}};
+    [GSV_PRODUCE_UNARY] = {"ProduceRequest", {0, 1, 2, 3, 4, 0}, 5},
+    [GSV_PRODUCE_STREAMED] = {"ProduceStreamRequest", {1, 2, 3, 4, 5, 6}, 7}};
 
 static const char *const scalar_names[SCALARS] = {
     "id", "acks", "timeout_ms", "replicas_min", "replicas_synced_min", "answered"};
@@ -78,28 +83,29 @@ static int acks_of(const struct layout *layout, uint64_t value, int32_t *out, st
     }
 }
 
+/* Copy a string of at most `max` bytes, and append a zero. */
+static int read_text(struct cursor *value, const char *field, char *to, unsigned max,
+                     struct sti_err *err)
+{
+    uint64_t len = value->left;
+    if (len > max) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT, "%s: %llu bytes, at most %u", field,
+                           (unsigned long long)len, max);
+    }
+    (void)cursor_copy(value, to, len);
+    to[len] = '\0';
+    if (!gsv_text_valid((const uint8_t *)to, (size_t)len)) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT, "%s: it is not UTF-8 or holds a zero byte",
+                           field);
+    }
+    return STI_OK;
+}
+
 /* ---- a partition ---- */
 
 static int cut(struct sti_err *err, const char *field)
 {
     return malformed(err, "ProducePartition", field);
-}
-
-static int read_name(struct cursor *value, struct gsv_produce_row *row, struct sti_err *err)
-{
-    uint64_t len = value->left;
-    if (len > STI_TOPIC_NAME_MAX) {
-        return sti_err_set(err, STI_E_INVALID_ARGUMENT,
-                           "ProducePartition.topic: %llu bytes, at most %u",
-                           (unsigned long long)len, STI_TOPIC_NAME_MAX);
-    }
-    (void)cursor_copy(value, row->topic, len);
-    row->topic[len] = '\0';
-    if (!gsv_text_valid((const uint8_t *)row->topic, (size_t)len)) {
-        return sti_err_set(err, STI_E_INVALID_ARGUMENT,
-                           "ProducePartition.topic: it is not UTF-8 or holds a zero byte");
-    }
-    return STI_OK;
 }
 
 static int read_topic_id(struct cursor *value, struct gsv_produce_row *row, struct sti_err *err)
@@ -114,16 +120,16 @@ static int read_topic_id(struct cursor *value, struct gsv_produce_row *row, stru
     return STI_OK;
 }
 
-static int read_number(struct cursor *cur, uint32_t number, struct gsv_produce_row *row,
-                       struct sti_err *err)
+static int read_number(struct cursor *cur, uint32_t number, const char *name,
+                       struct gsv_produce_row *row, struct sti_err *err)
 {
     uint64_t value = 0;
-    bool compression = number == PARTITION_COMPRESSION;
     if (!gsv_read_varint(cur, &value)) {
-        return cut(err, compression ? "compression" : "partition");
+        return cut(err, name);
     }
-    if (!compression) {
-        row->row.partition = (int32_t)(uint32_t)value;
+    if (number != PARTITION_COMPRESSION) {
+        *(number == PARTITION_NUMBER ? &row->row.partition : &row->sequence) =
+            (int32_t)(uint32_t)value;
         return STI_OK;
     }
     if (value > STI_CODEC_ZSTD) {
@@ -141,7 +147,8 @@ static const char *field_name(uint32_t number)
     static const char *const names[] = {
         [PARTITION_TOPIC] = "topic",       [PARTITION_NUMBER] = "partition",
         [PARTITION_TOPIC_ID] = "topic_id", [PARTITION_COMPRESSION] = "compression",
-        [PARTITION_RECORDS] = "records",   [PARTITION_BATCH] = "batch"};
+        [PARTITION_SEQUENCE] = "sequence", [PARTITION_RECORDS] = "records",
+        [PARTITION_BATCH] = "batch"};
     return number < sizeof names / sizeof names[0] ? names[number] : NULL;
 }
 
@@ -160,17 +167,18 @@ static int read_row(struct cursor *cur, struct gsv_produce_row *row, struct sti_
             return cut(err, NULL);
         }
         const char *name = field_name(number);
-        bool scalar = number == PARTITION_NUMBER || number == PARTITION_COMPRESSION;
+        bool scalar = number == PARTITION_NUMBER || number == PARTITION_COMPRESSION ||
+                      number == PARTITION_SEQUENCE;
         if (name == NULL) {
             rc = gsv_skip_field(cur, type) ? STI_OK : cut(err, NULL);
         } else if (type != (scalar ? GSV_WIRE_VARINT : GSV_WIRE_BYTES)) {
             rc = cut(err, name);
         } else if (scalar) {
-            rc = read_number(cur, number, row, err);
+            rc = read_number(cur, number, name, row, err);
         } else if (!gsv_read_nested(cur, &value)) {
             rc = cut(err, name);
         } else if (number == PARTITION_TOPIC) {
-            rc = read_name(&value, row, err);
+            rc = read_text(&value, "ProducePartition.topic", row->topic, STI_TOPIC_NAME_MAX, err);
         } else if (number == PARTITION_TOPIC_ID) {
             rc = read_topic_id(&value, row, err);
         } else if (number == PARTITION_RECORDS) {
@@ -227,6 +235,47 @@ static int read_scalar(const struct layout *layout, struct cursor *cur, uint32_t
     }
 }
 
+static int read_transaction_field(struct cursor *cur, struct gsv_transaction *to,
+                                  struct sti_err *err)
+{
+    uint32_t number, type;
+    uint64_t value = 0;
+    struct cursor text;
+    bool good = gsv_read_key(cur, &number, &type);
+    if (good && number == TRANSACTION_ID) {
+        return type == GSV_WIRE_BYTES && gsv_read_nested(cur, &text)
+                   ? read_text(&text, "Transaction.id", to->id, STI_TRANSACTIONAL_ID_MAX, err)
+                   : malformed(err, "Transaction", "id");
+    }
+    if (!good || number > TRANSACTION_EPOCH) {
+        good = good && gsv_skip_field(cur, type);
+    } else if (type != GSV_WIRE_VARINT || !gsv_read_varint(cur, &value)) {
+        good = false;
+    } else if (number == TRANSACTION_PRODUCER_ID) {
+        to->transaction.producer_id = (int64_t)value;
+    } else {
+        to->transaction.epoch = (int32_t)(uint32_t)value;
+    }
+    return good ? STI_OK : malformed(err, "Transaction", NULL);
+}
+
+/* If the field is repeated, its values are merged. */
+static int read_transaction(struct net_arena *arena, struct cursor *cur,
+                            struct gsv_produce *produce, struct sti_err *err)
+{
+    struct gsv_transaction *to = produce->transaction;
+    int rc = STI_OK;
+    if (to == NULL && (to = produce->transaction = net_arena_alloc(arena, 1, sizeof *to)) == NULL) {
+        return sti_err_set(err, STI_E_NO_MEMORY, "no memory for a request");
+    }
+    to->transaction.id = to->id;
+    produce->call.transaction = &to->transaction;
+    while (rc == STI_OK && cur->left > 0) {
+        rc = read_transaction_field(cur, to, err);
+    }
+    return rc;
+}
+
 static struct gsv_produce *produce_new(struct net_arena *arena, size_t row_count)
 {
     struct gsv_produce *produce = net_arena_alloc(arena, 1, sizeof *produce);
@@ -255,7 +304,7 @@ static struct gsv_produce *produce_new(struct net_arena *arena, size_t row_count
     return produce;
 }
 
-static int read_request(const struct layout *layout, struct cursor *cur,
+static int read_request(struct net_arena *arena, const struct layout *layout, struct cursor *cur,
                         struct gsv_produce *produce, struct sti_slice *slices, size_t slices_max,
                         struct sti_err *err)
 {
@@ -267,12 +316,17 @@ static int read_request(const struct layout *layout, struct cursor *cur,
         if (!gsv_read_key(cur, &number, &type)) {
             return malformed(err, layout->name, NULL);
         }
-        if (number != REQUEST_PARTITIONS) {
+        if (number != REQUEST_PARTITIONS && number != layout->transaction) {
             rc = read_scalar(layout, cur, number, type, produce, err);
             continue;
         }
         if (type != GSV_WIRE_BYTES || !gsv_read_nested(cur, &body)) {
-            return malformed(err, layout->name, "partitions");
+            return malformed(err, layout->name,
+                             number == REQUEST_PARTITIONS ? "partitions" : "transaction");
+        }
+        if (number == layout->transaction) {
+            rc = read_transaction(arena, &body, produce, err);
+            continue;
         }
         struct gsv_produce_row *row = &produce->rows[i++];
         rc = read_row(&body, row, slices, slices_max, err);
@@ -316,7 +370,7 @@ int gsv_produce_decode(struct net_arena *arena, enum gsv_produce_kind kind,
                            row_count);
     }
     struct cursor cur = cursor_of_slices(spans, count);
-    rc = read_request(layout, &cur, produce, slices, count + row_count, err);
+    rc = read_request(arena, layout, &cur, produce, slices, count + row_count, err);
     if (rc == STI_OK) {
         *out = produce;
     }

@@ -15,6 +15,12 @@ struct gsv_produce_row {
     struct cursor body;
     uint32_t record_count; /* 0: the row carries a batch */
     int32_t codec;         /* enum sti_codec, for the records */
+    int32_t sequence;      /* of the first record, in a transaction */
+};
+
+struct gsv_transaction {
+    struct sti_transaction transaction;
+    char id[STI_TRANSACTIONAL_ID_MAX + 1];
 };
 
 /* The call to the broker and everything that it points to, except the bytes of the batches. */
@@ -22,12 +28,13 @@ struct gsv_produce {
     struct sti_produce call;
     struct sti_produce_row **row_pointers;
     struct gsv_produce_row *rows;
-    uint64_t id, answered; /* of a ProduceStreamRequest */
-    uint64_t record_bytes; /* bytes of all partitions that have plain records */
-    bool slow;             /* encoding the plain records is too much work for a network thread */
+    struct gsv_transaction *transaction; /* NULL: none */
+    uint64_t id, answered;               /* of a ProduceStreamRequest */
+    uint64_t record_bytes;               /* bytes of all partitions that have plain records */
+    bool slow; /* encoding the plain records is too much work for a network thread */
 };
 
-/* The type of the message. The two differ only in their scalar fields. */
+/* The type of the message. The two differ only in the fields before the partitions. */
 enum gsv_produce_kind { GSV_PRODUCE_UNARY, GSV_PRODUCE_STREAMED };
 
 /* Decode a message that is scattered over `spans`. The rows point into the spans, which must stay

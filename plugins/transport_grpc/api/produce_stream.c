@@ -389,6 +389,9 @@ static int decode(struct stream *stream, struct item *item, struct sti_err *err)
     if (rc != STI_OK) {
         return rc;
     }
+    if (item->produce->call.transaction != NULL) {
+        atomic_store_explicit(&rpc->transactional, true, memory_order_relaxed);
+    }
     item->produce->call.request = &item->request;
     item->produce->call.done = on_produced;
     item->produce->call.user = item;

@@ -35,6 +35,7 @@ struct encoder {
     uint64_t bytes_max, copied;
     uint64_t bytes; /* of the finished batches, before compression */
     int64_t now_ms;
+    const struct sti_transaction *transaction; /* NULL: none */
 };
 
 struct record {
@@ -207,6 +208,7 @@ static int encode_record(struct encoder *enc, struct cursor *cur, struct sti_err
 static int encode_row(struct encoder *enc, struct gsv_produce_row *row, struct sti_slice *out,
                       struct sti_err *err)
 {
+    const struct sti_transaction *t = enc->transaction;
     struct cursor cur = row->body;
     const uint8_t *data;
     size_t len;
@@ -220,8 +222,14 @@ static int encode_row(struct encoder *enc, struct gsv_produce_row *row, struct s
             return cut(err, "ProducePartition");
         }
     }
+    if (t != NULL) {
+        sti_batch_builder_producer(enc->builder, t->producer_id, t->epoch, row->sequence);
+    }
     if (rc == STI_OK) {
         rc = sti_batch_builder_finish(enc->builder, &data, &len, err);
+    }
+    if (rc == STI_OK && t != NULL) { /* the builder is ours, and is not used again */
+        sti_batch_set_transactional((uint8_t *)(uintptr_t)data + STI_BATCH_PATCH_LEN, len, true);
     }
     if (rc == STI_OK) {
         *out = sti_slice_borrow(data, len);
@@ -261,7 +269,8 @@ int gsv_records_encode(struct net_arena *arena, struct gsv_produce *produce, uin
                        int64_t now_ms, struct gsv_batches *batches, uint64_t *copied,
                        struct sti_err *err)
 {
-    struct encoder enc = {.bytes_max = bytes_max, .now_ms = now_ms};
+    struct encoder enc = {
+        .bytes_max = bytes_max, .now_ms = now_ms, .transaction = produce->call.transaction};
     uint32_t rows = produce->call.row_count;
     *batches = (struct gsv_batches){.builders = NULL};
     *copied = 0;

@@ -13,6 +13,7 @@ enum {
      * many times. So a reply gets a part of memory_bytes_max, but at least REPLY_BYTES_MIN. */
     REPLY_PART = 16,
     REPLY_BYTES_MIN = 4 << 20,
+    REPLY_COPIES = 2, /* a reply is packed, and then copied by the transport */
     REQUEST_FIELDS_MAX = 65536,
     FIELD_BYTES = 128, /* about what protobuf-c allocates for a field that is a message */
     SMALL_REPLY_BYTES = 64 << 10, /* smaller responses do not count as unread bytes */
@@ -214,19 +215,24 @@ void gsv_rpc_answer(struct gsv_rpc *rpc, struct sti_slice *slices, size_t count)
     finish(rpc, slices, count, STI_OK, NULL);
 }
 
-int gsv_rpc_charge(struct gsv_rpc *rpc, const ProtobufCMessage *message, struct sti_err *err)
+int gsv_rpc_check_reply(struct gsv_rpc *rpc, size_t len, struct sti_err *err)
 {
-    size_t len = protobuf_c_message_get_packed_size(message);
     uint64_t total = rpc->gsv->memory.limits.total;
     if (len > REPLY_BYTES_MIN && total != 0 && len > total / REPLY_PART) {
         return sti_err_set(err, STI_E_RESOURCE_EXHAUSTED,
                            "%s: a response of %zu bytes exceeds a 16th of memory_bytes_max",
                            rpc->method->label, len);
     }
-    uint64_t bytes = 2 * (uint64_t)len; /* it is packed, and then copied by the transport */
-    int rc = len <= TINY_REPLY_BYTES ? STI_OK : net_arena_check(&rpc->arena, bytes, err);
-    return rc != STI_OK || len <= SMALL_REPLY_BYTES ? rc
-                                                    : gsv_client_charge(rpc, bytes, false, err);
+    return len <= TINY_REPLY_BYTES ? STI_OK : net_arena_check(&rpc->arena, REPLY_COPIES * len, err);
+}
+
+int gsv_rpc_charge(struct gsv_rpc *rpc, const ProtobufCMessage *message, struct sti_err *err)
+{
+    size_t len = protobuf_c_message_get_packed_size(message);
+    int rc = gsv_rpc_check_reply(rpc, len, err);
+    return rc != STI_OK || len <= SMALL_REPLY_BYTES
+               ? rc
+               : gsv_client_charge(rpc, REPLY_COPIES * len, false, err);
 }
 
 void gsv_rpc_reply(struct gsv_rpc *rpc, const ProtobufCMessage *message)
@@ -287,6 +293,37 @@ bool gsv_pack(struct net_arena *arena, const ProtobufCMessage *message, struct s
     }
     *out = sti_slice_borrow(bytes, protobuf_c_message_pack(message, bytes));
     return true;
+}
+
+void *gsv_list_add(struct gsv_list *list, size_t size)
+{
+    void **rows = list->rows;
+    if (list->count == list->capacity &&
+        (rows = (void **)net_arena_alloc(list->arena, list->capacity * 2 + 4, sizeof *rows)) !=
+            NULL) {
+        for (size_t i = 0; i < list->count; i++) {
+            rows[i] = list->rows[i];
+        }
+        list->rows = rows;
+        list->capacity = list->capacity * 2 + 4;
+    }
+    void *row = rows == NULL ? NULL : net_arena_alloc(list->arena, 1, size);
+    if (row != NULL) {
+        rows[list->count++] = row;
+    }
+    list->no_memory |= row == NULL;
+    return row;
+}
+
+char *gsv_list_text(struct gsv_list *list, const char *text)
+{
+    size_t len = strlen(text);
+    char *copy = net_arena_strndup(list->arena, text, len);
+    if (copy != NULL) {
+        gsv_text_repair((uint8_t *)copy, len);
+    }
+    list->no_memory |= copy == NULL;
+    return copy;
 }
 
 /* ---- requests ---- */

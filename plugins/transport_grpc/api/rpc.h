@@ -16,9 +16,10 @@
 #include "services.h"
 #include "streamit/broker.h"
 #include "streamit/engine.h"
+#include "streamit/v1/streamit.pb-c.h"
 
 #define GSV_SHARDS        16u
-#define GSV_CODES         45u /* STI_STATUS_LIST and OK */
+#define GSV_CODES         49u /* STI_STATUS_LIST and OK */
 #define GSV_CLIENT_ID_MAX 255u
 #define GSV_HOST_SIZE     256u /* bytes for a host name, with the terminating zero */
 #define GSV_TRACE_ID_MAX  127u
@@ -60,7 +61,7 @@ struct gsv_method {
     void (*drain)(struct gsv_rpc *rpc); /* called for a parked call */
 };
 
-enum { GSV_METHODS = 36 };
+enum { GSV_METHODS = 41 };
 extern const struct gsv_method gsv_methods[GSV_METHODS];
 
 /* The metrics of one method. A counter of `requests` is registered when its code first occurs. */
@@ -148,6 +149,9 @@ void gsv_rpc_no_memory(struct gsv_rpc *rpc);
  * slices. */
 void gsv_rpc_answer(struct gsv_rpc *rpc, struct sti_slice *slices, size_t count);
 void gsv_rpc_reply(struct gsv_rpc *rpc, const ProtobufCMessage *message);
+/* Check that a response of `len` bytes is allowed, and that the client has memory for it.
+ * @return STI_OK, STI_E_THROTTLED, STI_E_RESOURCE_EXHAUSTED */
+int gsv_rpc_check_reply(struct gsv_rpc *rpc, size_t len, struct sti_err *err);
 /* Check that the client has memory for a response, and charge a long one to its unread bytes until
  * it has been sent. @return STI_OK, STI_E_THROTTLED, STI_E_RESOURCE_EXHAUSTED */
 int gsv_rpc_charge(struct gsv_rpc *rpc, const ProtobufCMessage *message, struct sti_err *err);
@@ -166,6 +170,13 @@ void *gsv_unpack(struct gsv_rpc *rpc, struct net_arena *arena,
                  const ProtobufCMessageDescriptor *type, struct sti_err *err);
 /* Decode the request of a call. @return NULL as gsv_unpack; the call has then been finished */
 void *gsv_rpc_unpack(struct gsv_rpc *rpc, const ProtobufCMessageDescriptor *type);
+/* Begin a handler: define `request`, or end the call. */
+#define GSV_REQUEST(Type, type)                                                                    \
+    Streamit__V1__##Type *request = gsv_rpc_unpack(rpc, &streamit__v1__##type##__descriptor);      \
+    if (request == NULL) {                                                                         \
+        gsv_rpc_unref(rpc);                                                                        \
+        return;                                                                                    \
+    }
 /* The bytes of a message. */
 static inline const struct sti_slice *gsv_payload_slices(const struct gsv_payload *payload)
 {
@@ -178,6 +189,18 @@ static inline uint64_t gsv_payload_len(const struct gsv_payload *payload)
 void gsv_payload_release(struct gsv_payload *payload);
 /* Give back the charge for the messages that the transport has sent. */
 void gsv_answer_release(struct gsv_rpc *rpc);
+
+/* The rows of a repeated field whose length is not known in advance. Set `arena` first. */
+struct gsv_list {
+    struct net_arena *arena;
+    void **rows;
+    size_t count, capacity;
+    bool no_memory; /* one of the next two functions has returned NULL */
+};
+/* Add a zeroed row. @return NULL if memory has run out */
+void *gsv_list_add(struct gsv_list *list, size_t size);
+/* Copy a text for a row, as valid UTF-8. @return NULL if memory has run out */
+char *gsv_list_text(struct gsv_list *list, const char *text);
 
 /* ---- context.c: the client of a call */
 /* Fill rpc->request and rpc->credentials. @return false if memory has run out */
@@ -251,7 +274,6 @@ void gsv_delete_topic_handle(struct gsv_rpc *rpc);
 void gsv_list_topics_handle(struct gsv_rpc *rpc);
 void gsv_describe_topic_handle(struct gsv_rpc *rpc);
 void gsv_find_leader_handle(struct gsv_rpc *rpc);
-void gsv_init_producer_handle(struct gsv_rpc *rpc);
 void gsv_describe_cluster_handle(struct gsv_rpc *rpc);
 void gsv_change_cluster_handle(struct gsv_rpc *rpc);
 void gsv_commit_offsets_handle(struct gsv_rpc *rpc);
@@ -265,6 +287,15 @@ void gsv_delete_offsets_handle(struct gsv_rpc *rpc);
 void gsv_login_handle(struct gsv_rpc *rpc);
 void gsv_access_handle(struct gsv_rpc *rpc);
 void gsv_health_check_handle(struct gsv_rpc *rpc);
+
+void gsv_init_producer_handle(struct gsv_rpc *rpc);
+void gsv_end_transaction_handle(struct gsv_rpc *rpc);
+void gsv_list_transactions_handle(struct gsv_rpc *rpc);
+void gsv_describe_transaction_handle(struct gsv_rpc *rpc);
+void gsv_abort_transaction_handle(struct gsv_rpc *rpc);
+void gsv_describe_producers_handle(struct gsv_rpc *rpc);
+/* Convert the transaction of a request, whose id it borrows. NULL becomes one without a producer. */
+struct sti_transaction gsv_transaction_of(const Streamit__V1__Transaction *from);
 
 void gsv_poll_assignment_handle(struct gsv_rpc *rpc);
 /* Cancel a member's waiting poll. Also used when the call is closed. */

@@ -130,6 +130,7 @@ struct gsv_rpc {
     struct sti_request request;         /* strings are in the arena */
     struct sti_credentials credentials; /* strings are in the arena */
     atomic_bool revoked;                /* the credentials have expired or were revoked */
+    atomic_bool transactional;          /* a ProduceStream has carried a transaction */
     const char *authority;              /* host and port that the client dialed, or "" */
     bool other_cluster;      /* `x-cluster-id` names a cluster that this node does not belong to */
     uint32_t retry_after_ms; /* for the call's error; the broker sets it through `request` */
@@ -169,8 +170,8 @@ void gsv_begin(struct gsv *gsv, struct gsv_rpc *rpc, const struct h2_request *re
 void gsv_received(struct gsv_rpc *rpc, const struct sti_slice *slices, size_t count);
 /* The message of wire->send has been sent. */
 void gsv_sent(struct gsv_rpc *rpc);
-/* True for a call of Produce or ProduceStream. */
-bool gsv_is_produce(const struct gsv_rpc *rpc);
+/* True for a call of Produce, or of a ProduceStream without transactions: a commit must not wait. */
+bool gsv_may_gather(const struct gsv_rpc *rpc);
 /* The transport will end the call, because it has no memory for its messages. */
 void gsv_throttled(struct gsv_rpc *rpc, const struct sti_err *err);
 /* The event that wire->later requested. */

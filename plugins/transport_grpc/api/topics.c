@@ -126,6 +126,7 @@ void gsv_list_offsets_handle(struct gsv_rpc *rpc)
         const Streamit__V1__ListOffsetsPartition *from = request->partitions[i];
         rc = row_set(rpc, call->rows[i], from->topic, from->partition, &from->topic_id, &err);
         call->rows[i]->timestamp_ms = from->timestamp_ms;
+        call->rows[i]->flags = request->read_committed ? STI_OFFSETS_COMMITTED : 0;
     }
     if (rc == STI_OK) {
         rc = gsv_broker(rpc->gsv)->list_offsets(rpc->gsv->broker.self, call, &err);
@@ -507,6 +508,12 @@ static Streamit__V1__PartitionDescription *describe_partition(struct gather *g, 
     out->high_watermark = info->high_watermark;
     out->log_end = info->log_end;
     out->bytes = info->bytes;
+    if (info->struct_size > offsetof(struct sti_partition_info, last_stable) &&
+        info->last_stable >= 0) {
+        out->known_last_stable_case =
+            STREAMIT__V1__PARTITION_DESCRIPTION__KNOWN_LAST_STABLE_LAST_STABLE;
+        out->last_stable = info->last_stable;
+    }
     if (info->status != STI_OK) {
         struct sti_err err;
         (void)sti_err_set(&err, info->status, "topic %s, partition %d: %s", topic,

@@ -145,7 +145,7 @@ static void on_begin(void *ctx, struct h2_call *h2, const struct h2_request *req
 static void on_received(struct h2_call *h2, struct sti_slice *message)
 {
     struct gsv_rpc *rpc = h2_call_user(h2);
-    if (message != NULL && gsv_is_produce(rpc)) {
+    if (message != NULL && gsv_may_gather(rpc)) {
         h2_call_count_request(h2);
     }
     gsv_received(rpc, message, message == NULL ? 0 : 1);

@@ -1,0 +1,312 @@
+/* transactions.c -- InitProducer, and the calls that end, list and describe transactions. */
+#include <string.h>
+
+#include "rpc.h"
+
+/* Finish a call that has failed, and drop the handler's reference. */
+static void fail(struct gsv_rpc *rpc, int status, const struct sti_err *err)
+{
+    gsv_rpc_finish(rpc, status, err);
+    gsv_rpc_unref(rpc);
+}
+
+/* EndTransactionResponse has the same fields as InitProducerResponse. */
+static void reply_producer(struct gsv_rpc *rpc, int64_t producer_id, int32_t epoch)
+{
+    Streamit__V1__InitProducerResponse response = STREAMIT__V1__INIT_PRODUCER_RESPONSE__INIT;
+    response.producer_id = producer_id;
+    response.producer_epoch = epoch;
+    gsv_rpc_reply(rpc, &response.base);
+}
+
+/* ---- idempotent producers ---- */
+
+static void on_id(struct sti_init_producer *call)
+{
+    struct gsv_rpc *rpc = call->user;
+    if (call->status != STI_OK) {
+        rpc->retry_after_ms = call->retry_after_ms;
+        fail(rpc, call->status, &call->err);
+        return;
+    }
+    reply_producer(rpc, call->producer_id, call->producer_epoch);
+    gsv_rpc_unref(rpc);
+}
+
+static void init_idempotent(struct gsv_rpc *rpc)
+{
+    const struct sti_broker *broker = gsv_broker(rpc->gsv);
+    struct sti_err err;
+    sti_err_clear(&err);
+    struct sti_init_producer *call = net_arena_alloc(&rpc->arena, 1, sizeof *call);
+    int rc = STI_E_NO_MEMORY;
+    if (broker->init_producer == NULL) {
+        rc = sti_err_set(&err, STI_E_UNSUPPORTED, "this node does not support producer ids");
+    } else if (call != NULL) {
+        *call = (struct sti_init_producer){.struct_size = sizeof *call,
+                                           .request = &rpc->request,
+                                           .producer_id = -1,
+                                           .done = on_id,
+                                           .user = rpc};
+        rc = broker->init_producer(rpc->gsv->broker.self, call, &err);
+    }
+    if (rc != STI_OK) {
+        fail(rpc, rc, &err);
+    }
+}
+
+/* ---- what the broker visits ---- */
+
+struct operation {
+    struct sti_transaction_call call; /* first */
+    struct gsv_rpc *rpc;
+    const char *topic; /* list only transactions with this topic; NULL: all */
+    struct sti_transaction_row row, *rows[1];
+    struct gsv_list found;
+    size_t found_len;   /* of the rows, when they are packed */
+    struct sti_err err; /* why `found` is incomplete */
+};
+
+/* Count a new row. A short request can ask for a million ids, so stop as soon as the response is too
+ * long, or the client has no memory left. */
+static void count_row(struct operation *op, const ProtobufCMessage *row)
+{
+    if (op->found.no_memory) {
+        (void)sti_err_set(&op->err, STI_E_NO_MEMORY, "no memory for a response");
+        return;
+    }
+    op->found_len += protobuf_c_message_get_packed_size(row);
+    (void)gsv_rpc_check_reply(op->rpc, op->found_len, &op->err);
+}
+
+static bool has_topic(const struct sti_transaction_info *info, const char *topic)
+{
+    uint32_t i = 0;
+    while (i < info->row_count && strcmp(info->rows[i]->topic, topic) != 0) {
+        i++;
+    }
+    return i < info->row_count;
+}
+
+static void partitions_out(struct operation *op, const struct sti_transaction_info *info,
+                           Streamit__V1__TransactionDescription *out)
+{
+    struct gsv_list list = {.arena = op->found.arena};
+    char *topic = NULL;
+    for (uint32_t i = 0; i < info->row_count && !list.no_memory; i++) {
+        Streamit__V1__TransactionPartition *row = gsv_list_add(&list, sizeof *row);
+        if (topic == NULL || strcmp(topic, info->rows[i]->topic) != 0) {
+            topic = gsv_list_text(&list, info->rows[i]->topic);
+        }
+        if (row != NULL) {
+            streamit__v1__transaction_partition__init(row);
+            row->topic = topic;
+            row->partition = info->rows[i]->partition;
+        }
+    }
+    out->partitions = (Streamit__V1__TransactionPartition **)list.rows;
+    out->n_partitions = list.count;
+    op->found.no_memory |= list.no_memory;
+}
+
+static void visit_transaction(struct sti_transaction_call *call,
+                              const struct sti_transaction_info *info)
+{
+    struct operation *op = call->user;
+    if (op->err.code != STI_OK || (op->topic != NULL && !has_topic(info, op->topic))) {
+        return;
+    }
+    struct {
+        Streamit__V1__TransactionDescription description; /* first */
+        Streamit__V1__Transaction name;
+    } *row = gsv_list_add(&op->found, sizeof *row);
+    if (row != NULL) {
+        streamit__v1__transaction__init(&row->name);
+        row->name.id = gsv_list_text(&op->found, info->id);
+        row->name.producer_id = info->producer_id;
+        row->name.epoch = info->epoch;
+        streamit__v1__transaction_description__init(&row->description);
+        row->description.transaction = &row->name;
+        row->description.state = (Streamit__V1__TransactionState)info->state;
+        row->description.age_ms = info->age_ms;
+        row->description.timeout_ms = info->timeout_ms;
+        partitions_out(op, info, &row->description);
+    }
+    count_row(op, (const ProtobufCMessage *)row);
+}
+
+static void visit_producer(struct sti_transaction_call *call, const struct sti_producer_info *info)
+{
+    struct operation *op = call->user;
+    if (op->err.code != STI_OK) {
+        return;
+    }
+    Streamit__V1__ProducerDescription *row = gsv_list_add(&op->found, sizeof *row);
+    if (row != NULL) {
+        streamit__v1__producer_description__init(row);
+        row->producer_id = info->producer_id;
+        row->epoch = info->epoch;
+        row->last_sequence = info->last_sequence;
+        row->first_offset = info->first_offset;
+    }
+    count_row(op, (const ProtobufCMessage *)row);
+}
+
+/* ---- responses ---- */
+
+static void reply_list(struct operation *op)
+{
+    struct gsv_rpc *rpc = op->rpc;
+    Streamit__V1__ListTransactionsResponse response =
+        STREAMIT__V1__LIST_TRANSACTIONS_RESPONSE__INIT;
+    response.transactions = (Streamit__V1__TransactionDescription **)op->found.rows;
+    response.n_transactions = op->found.count;
+    response.next_node = gsv_leader_hint(rpc, &rpc->arena, op->call.leader_hint);
+    if (response.next_node != NULL) {
+        gsv_rpc_reply(rpc, &response.base);
+        return;
+    }
+    (void)sti_err_set(&op->err, STI_E_UNAVAILABLE,
+                      "this node does not know the coordinators: connect to another node");
+    gsv_rpc_finish(rpc, op->err.code, &op->err);
+}
+
+static void reply(struct operation *op)
+{
+    Streamit__V1__DescribeTransactionResponse one =
+        STREAMIT__V1__DESCRIBE_TRANSACTION_RESPONSE__INIT;
+    Streamit__V1__DescribeProducersResponse producers =
+        STREAMIT__V1__DESCRIBE_PRODUCERS_RESPONSE__INIT;
+    switch (op->call.operation) {
+    case STI_TRANSACTION_INIT:
+    case STI_TRANSACTION_END:
+        reply_producer(op->rpc, op->call.producer_id, op->call.epoch);
+        break;
+    case STI_TRANSACTION_LIST:
+        reply_list(op);
+        break;
+    case STI_TRANSACTION_PRODUCERS:
+        producers.producers = (Streamit__V1__ProducerDescription **)op->found.rows;
+        producers.n_producers = op->found.count;
+        gsv_rpc_reply(op->rpc, &producers.base);
+        break;
+    default: /* an abort finds nothing, and its response has no fields */
+        one.transaction = op->found.count > 0 ? op->found.rows[0] : NULL;
+        gsv_rpc_reply(op->rpc, &one.base);
+    }
+}
+
+static void on_called(struct sti_transaction_call *call)
+{
+    struct operation *op = call->user;
+    struct gsv_rpc *rpc = op->rpc;
+    if (call->status == STI_E_COORDINATOR_MOVED || call->status == STI_E_NOT_LEADER) {
+        rpc->leader_hint = gsv_leader_hint(rpc, &rpc->arena, call->leader_hint);
+    }
+    if (call->status != STI_OK) {
+        rpc->retry_after_ms = call->retry_after_ms;
+        gsv_rpc_finish(rpc, call->status, &call->err);
+    } else if (op->err.code != STI_OK) {
+        gsv_rpc_finish(rpc, op->err.code, &op->err);
+    } else {
+        reply(op);
+    }
+    gsv_rpc_unref(rpc);
+}
+
+/* ---- requests ---- */
+
+struct sti_transaction gsv_transaction_of(const Streamit__V1__Transaction *from)
+{
+    return from == NULL ? (struct sti_transaction){.id = "", .producer_id = -1, .epoch = -1}
+                        : (struct sti_transaction){.id = from->id,
+                                                   .producer_id = from->producer_id,
+                                                   .epoch = from->epoch};
+}
+
+/* Start an operation like `given`. It has a row if that has a topic. */
+static void begin(struct gsv_rpc *rpc, const struct operation *given)
+{
+    const struct sti_broker *broker = gsv_broker(rpc->gsv);
+    struct operation *op = net_arena_alloc(&rpc->arena, 1, sizeof *op);
+    struct sti_err err;
+    sti_err_clear(&err);
+    int rc = STI_E_NO_MEMORY;
+    if (!STI_IFACE_HAS(broker, transaction)) {
+        rc = sti_err_set(&err, STI_E_UNSUPPORTED, "this node does not support transactions");
+    } else if (op != NULL) {
+        *op = *given;
+        op->rpc = rpc;
+        op->found.arena = &rpc->arena;
+        op->row.struct_size = sizeof op->row;
+        op->rows[0] = &op->row;
+        op->call.struct_size = sizeof op->call;
+        op->call.request = &rpc->request;
+        op->call.rows = op->rows;
+        op->call.row_count = op->row.topic != NULL;
+        op->call.visit = visit_transaction;
+        op->call.visit_producer = visit_producer;
+        op->call.done = on_called;
+        op->call.user = op;
+        rc = broker->transaction(rpc->gsv->broker.self, &op->call, &err);
+    }
+    if (rc != STI_OK) {
+        fail(rpc, rc, &err);
+    }
+}
+
+void gsv_init_producer_handle(struct gsv_rpc *rpc)
+{
+    GSV_REQUEST(InitProducerRequest, init_producer_request)
+    struct operation op = {.call = {.operation = STI_TRANSACTION_INIT,
+                                    .transaction = gsv_transaction_of(request->previous),
+                                    .timeout_ms = request->timeout_ms}};
+    op.call.transaction.id = request->transactional_id;
+    if (request->transactional_id[0] == '\0' && request->previous == NULL) {
+        init_idempotent(rpc);
+    } else {
+        begin(rpc, &op);
+    }
+}
+
+void gsv_end_transaction_handle(struct gsv_rpc *rpc)
+{
+    GSV_REQUEST(EndTransactionRequest, end_transaction_request)
+    begin(rpc, &(struct operation){.call = {.operation = STI_TRANSACTION_END,
+                                            .transaction = gsv_transaction_of(request->transaction),
+                                            .commit = request->commit != 0}});
+}
+
+void gsv_list_transactions_handle(struct gsv_rpc *rpc)
+{
+    GSV_REQUEST(ListTransactionsRequest, list_transactions_request)
+    int64_t age_ms = (int64_t)MIN(request->older_than_ms, (uint64_t)INT64_MAX);
+    begin(rpc,
+          &(struct operation){.call = {.operation = STI_TRANSACTION_LIST,
+                                       .transaction = gsv_transaction_of(NULL),
+                                       .age_min_ms = request->all && age_ms == 0 ? -1 : age_ms},
+                              .topic = request->topic[0] == '\0' ? NULL : request->topic});
+}
+
+void gsv_describe_transaction_handle(struct gsv_rpc *rpc)
+{
+    GSV_REQUEST(DescribeTransactionRequest, describe_transaction_request)
+    begin(rpc, &(struct operation){
+                   .call = {.operation = STI_TRANSACTION_DESCRIBE, .transaction.id = request->id}});
+}
+
+void gsv_abort_transaction_handle(struct gsv_rpc *rpc)
+{
+    GSV_REQUEST(AbortTransactionRequest, abort_transaction_request)
+    begin(rpc, &(struct operation){
+                   .call = {.operation = STI_TRANSACTION_ABORT, .transaction.id = request->id}});
+}
+
+void gsv_describe_producers_handle(struct gsv_rpc *rpc)
+{
+    GSV_REQUEST(DescribeProducersRequest, describe_producers_request)
+    begin(rpc,
+          &(struct operation){.call = {.operation = STI_TRANSACTION_PRODUCERS,
+                                       .transaction = gsv_transaction_of(NULL)},
+                              .row = {.topic = request->topic, .partition = request->partition}});
+}
