@@ -1,5 +1,6 @@
 /* admin.c -- administrative calls for topics and offsets. */
 #include "internal.h"
+#include "streamit/transactions.h"
 
 #include <stdlib.h>
 #include <string.h>
@@ -223,6 +224,8 @@ static void partition_fill(struct sti_admin_partition *out,
                                         .high_watermark = p->high_watermark,
                                         .log_end = p->log_end,
                                         .bytes = p->bytes,
+                                        .last_stable =
+                                            p->known_last_stable_case == 0 ? -1 : p->last_stable,
                                         .target_count = (uint32_t)p->n_target,
                                         .target = p->target,
                                         .status = failed ? -(int)p->error->code : STI_OK,
@@ -497,8 +500,8 @@ static int offset_request_run(struct sti_client *client, enum cl_method method,
     return rc;
 }
 
-int sti_admin_list_offset(struct sti_client *client, const char *topic, int32_t partition,
-                          int64_t timestamp_ms, int64_t *offset, struct sti_err *err)
+int cl_list_offset(struct sti_client *client, const char *topic, int32_t partition,
+                   int64_t timestamp_ms, bool stable, int64_t *offset, struct sti_err *err)
 {
     Streamit__V1__ListOffsetsRequest request = STREAMIT__V1__LIST_OFFSETS_REQUEST__INIT;
     Streamit__V1__ListOffsetsPartition row = STREAMIT__V1__LIST_OFFSETS_PARTITION__INIT;
@@ -506,10 +509,23 @@ int sti_admin_list_offset(struct sti_client *client, const char *topic, int32_t 
     row.topic = (char *)(uintptr_t)topic;
     row.partition = partition;
     row.timestamp_ms = timestamp_ms;
+    request.read_committed = stable;
     request.n_partitions = 1;
     request.partitions = rows;
     return offset_request_run(client, CL_LIST_OFFSETS, &request.base, topic, partition, offset,
                               err);
+}
+
+int sti_admin_list_offset(struct sti_client *client, const char *topic, int32_t partition,
+                          int64_t timestamp_ms, int64_t *offset, struct sti_err *err)
+{
+    return cl_list_offset(client, topic, partition, timestamp_ms, false, offset, err);
+}
+
+int sti_admin_list_stable_offset(struct sti_client *client, const char *topic, int32_t partition,
+                                 int64_t timestamp_ms, int64_t *offset, struct sti_err *err)
+{
+    return cl_list_offset(client, topic, partition, timestamp_ms, true, offset, err);
 }
 
 /* Resolve the first offset to keep. Doing so before the deletion means that a retry does not delete
@@ -523,11 +539,12 @@ static int deletion_end(struct sti_client *client, const struct sti_assigned *be
     if (!time && before->offset >= 0) {
         return STI_OK;
     }
-    int rc =
-        sti_admin_list_offset(client, before->topic, before->partition, STI_START_END, offset, err);
+    int rc = sti_admin_list_stable_offset(client, before->topic, before->partition, STI_START_END,
+                                          offset, err);
     if (rc == STI_OK && (time || before->offset != STI_START_END)) {
-        rc = sti_admin_list_offset(client, before->topic, before->partition,
-                                   time ? before->timestamp_ms : before->offset, &found, err);
+        rc =
+            sti_admin_list_stable_offset(client, before->topic, before->partition,
+                                         time ? before->timestamp_ms : before->offset, &found, err);
     }
     if (found >= 0) {
         *offset = found;

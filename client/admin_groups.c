@@ -6,8 +6,6 @@
 #include <stdlib.h>
 #include <string.h>
 
-enum { NODE_WAIT_MS = 5000 /* timeout for one node; then the listing starts again */ };
-
 static const char *state_word(Streamit__V1__GroupState state)
 {
     static const char *const words[] = {"empty", "stable", "rebalancing", "stalled"};
@@ -22,96 +20,12 @@ static int malformed(struct cl_failure *failure, const char *what, bool parsed)
 
 /* ---- list ---------------------------------------------------------------------------------- */
 
-/* The response of one node. The result's strings point into it. */
-struct list_message {
-    struct list_message *next;
-    Streamit__V1__ListGroupsResponse *message;
-};
-
+/* The result, and the messages that its strings point into. */
 struct groups_block {
     struct sti_admin_groups groups;
-    struct list_message *messages;
+    struct cl_reply *replies;
     struct sti_admin_group rows[];
 };
-
-struct list_request {
-    struct cl_request req;
-    struct list_message *messages;
-};
-
-static void messages_free(struct list_message *messages)
-{
-    while (messages != NULL) {
-        struct list_message *next = messages->next;
-        streamit__v1__list_groups_response__free_unpacked(messages->message, NULL);
-        free(messages);
-        messages = next;
-    }
-}
-
-static int list_parse(struct cl_request *req, const uint8_t *data, size_t len,
-                      struct cl_failure *failure)
-{
-    struct list_request *list = STI_CONTAINER_OF(req, struct list_request, req);
-    Streamit__V1__ListGroupsResponse *m =
-        streamit__v1__list_groups_response__unpack(NULL, len, data);
-    struct list_message *message = m == NULL ? NULL : malloc(sizeof *message);
-    if (message == NULL) {
-        if (m != NULL) {
-            streamit__v1__list_groups_response__free_unpacked(m, NULL);
-        }
-        return malformed(failure, "ListGroups", m != NULL);
-    }
-    *message = (struct list_message){.next = list->messages, .message = m};
-    list->messages = message;
-    return STI_OK;
-}
-
-/* Return true if the newest response names a next node that an earlier one has named. */
-static bool ring_closed(const struct list_message *newest)
-{
-    for (const struct list_message *m = newest->next; m != NULL; m = m->next) {
-        if (strcmp(m->message->next_node, newest->message->next_node) == 0) {
-            return true;
-        }
-    }
-    return false;
-}
-
-/* Collect the groups of all nodes. Each response names the next node, so the nodes form a ring. */
-static int list_from_nodes(struct sti_client *client, uint64_t due_us, struct list_message **out,
-                           struct sti_err *err)
-{
-    Streamit__V1__ListGroupsRequest request = STREAMIT__V1__LIST_GROUPS_REQUEST__INIT;
-    const struct cl_request any = {.method = CL_LIST_GROUPS,
-                                   .message = &request.base,
-                                   .idempotent = true,
-                                   .due_us = due_us,
-                                   .parse = list_parse};
-    struct list_request list = {.req = any};
-    int rc = cl_request_run(client, &list.req, err);
-    while (rc == STI_OK && !ring_closed(list.messages)) {
-        const char *address = list.messages->message->next_node;
-        uint64_t due = cl_due_us(NODE_WAIT_MS);
-        if (address[0] == '\0') {
-            rc = sti_err_set(err, STI_E_UNSUPPORTED,
-                             "a server is too old to list groups: upgrade servers before clients");
-            break;
-        }
-        list.req = any;
-        list.req.due_us = due < due_us ? due : due_us;
-        list.req.conn = cl_conn_get(client, address);
-        list.req.fixed = true;
-        rc = list.req.conn == NULL ? sti_err_set(err, STI_E_NO_MEMORY, "client: out of memory")
-                                   : cl_request_run(client, &list.req, err);
-    }
-    if (rc != STI_OK) {
-        messages_free(list.messages);
-        list.messages = NULL;
-    }
-    *out = list.messages;
-    return rc;
-}
 
 static int by_name(const void *a, const void *b)
 {
@@ -121,20 +35,21 @@ static int by_name(const void *a, const void *b)
 
 /* Merge the responses into one sorted list. A group that has moved meanwhile appears once. Returns
  * NULL if memory runs out. */
-static struct groups_block *groups_gather(struct list_message *messages)
+static struct groups_block *groups_gather(struct cl_reply *replies)
 {
     size_t count = 0, kept = 0;
-    for (const struct list_message *m = messages; m != NULL; m = m->next) {
-        count += m->message->n_groups;
+    for (const struct cl_reply *reply = replies; reply != NULL; reply = reply->next) {
+        count += ((const Streamit__V1__ListGroupsResponse *)reply->message)->n_groups;
     }
     struct groups_block *block = calloc(1, sizeof *block + (count + 1) * sizeof block->rows[0]);
     if (block == NULL) {
         return NULL;
     }
     count = 0;
-    for (const struct list_message *m = messages; m != NULL; m = m->next) {
-        for (size_t i = 0; i < m->message->n_groups; i++) {
-            const Streamit__V1__GroupSummary *g = m->message->groups[i];
+    for (const struct cl_reply *reply = replies; reply != NULL; reply = reply->next) {
+        const Streamit__V1__ListGroupsResponse *m = (const void *)reply->message;
+        for (size_t i = 0; i < m->n_groups; i++) {
+            const Streamit__V1__GroupSummary *g = m->groups[i];
             block->rows[count++] = (struct sti_admin_group){
                 .name = g->group, .state = state_word(g->state), .members = g->members};
         }
@@ -145,7 +60,7 @@ static struct groups_block *groups_gather(struct list_message *messages)
             block->rows[kept++] = block->rows[i];
         }
     }
-    block->messages = messages;
+    block->replies = replies;
     block->groups = (struct sti_admin_groups){.count = kept, .groups = block->rows};
     return block;
 }
@@ -153,23 +68,14 @@ static struct groups_block *groups_gather(struct list_message *messages)
 int sti_admin_list_groups(struct sti_client *client, struct sti_admin_groups **out,
                           struct sti_err *err)
 {
-    uint64_t due = cl_due_us(client->config.timeout_ms);
-    struct list_message *messages = NULL;
-    struct sti_err own;
-    int rc;
-    *out = NULL;
-    do { /* the next attempt skips a node that has failed */
-        sti_err_clear(&own);
-        rc = list_from_nodes(client, due, &messages, &own);
-    } while (rc != STI_OK && cl_may_retry(own.traits, true) && cl_now_us() < due &&
-             atomic_load(&client->connected));
-    struct groups_block *block = rc == STI_OK ? groups_gather(messages) : NULL;
+    Streamit__V1__ListGroupsRequest request = STREAMIT__V1__LIST_GROUPS_REQUEST__INIT;
+    struct cl_reply *replies;
+    int rc = cl_request_all_nodes(client, CL_LIST_GROUPS, &request.base,
+                                  &streamit__v1__list_groups_response__descriptor, &replies, err);
+    struct groups_block *block = rc == STI_OK ? groups_gather(replies) : NULL;
     if (rc == STI_OK && block == NULL) {
-        messages_free(messages);
-        rc = sti_err_set(&own, STI_E_NO_MEMORY, "client: out of memory");
-    }
-    if (rc != STI_OK && err != NULL) {
-        *err = own;
+        cl_replies_free(replies);
+        rc = sti_err_set(err, STI_E_NO_MEMORY, "client: out of memory");
     }
     *out = block == NULL ? NULL : &block->groups;
     return rc;
@@ -179,7 +85,7 @@ void sti_admin_groups_free(struct sti_admin_groups *groups)
 {
     if (groups != NULL) {
         struct groups_block *block = STI_CONTAINER_OF(groups, struct groups_block, groups);
-        messages_free(block->messages);
+        cl_replies_free(block->replies);
         free(block);
     }
 }

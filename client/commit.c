@@ -19,6 +19,7 @@ struct commit {
     struct cl_request req;
     char member_id[MEMBER_ID_SIZE];
     int32_t member_epoch;
+    struct commit_transaction *transaction; /* of the thread that waits; NULL: none */
     bool automatic;
     bool waited, ended; /* `waited`: a thread waits for `ended`, and frees the commit */
     void (*done)(void *arg, const struct sti_err *err);
@@ -53,6 +54,7 @@ static void row_add(struct commit *commit, struct reader *r, int64_t offset, int
     memcpy(row->topic_id, r->topic_id, sizeof row->topic_id);
     r->committed = offset;
     r->recommit = false;
+    r->uncommitted = r->uncommitted && offset < r->next_offset;
 }
 
 /* After a failed commit, make the next commit include every partition. */
@@ -138,7 +140,8 @@ static int commit_parse(struct cl_request *req, const uint8_t *data, size_t len,
             uint32_t traits = failure->err.traits;
             sti_err_wrap(&failure->err, failure->err.code, "group %s: %s-%d",
                          commit->member->config.group, row->topic, row->partition);
-            if (commit->row_err.code == STI_OK) {
+            /* In a transaction, one refused row cancels the others. */
+            if (commit->row_err.code == STI_OK || commit->row_err.code == STI_E_CANCELLED) {
                 commit->row_err = failure->err;
             }
             rc = (traits & STI_TRAIT_RETRIABLE) != 0 ? failure->err.code : STI_OK;
@@ -150,52 +153,58 @@ static int commit_parse(struct cl_request *req, const uint8_t *data, size_t len,
 
 static void commit_done(struct cl_request *req, const struct sti_err *err);
 
-static void commit_send(struct commit *commit)
+/* Convert rows to messages, in one block that the caller frees. Returns NULL if memory runs out. */
+static Streamit__V1__GroupPartition **rows_pack(struct commit_row *from, size_t count)
 {
     static const uint8_t no_id[16];
-    struct sti_client *client = commit->member->consumer->client;
+    Streamit__V1__GroupPartition **rows = calloc(count, sizeof(void *) + sizeof **rows);
+    for (size_t i = 0; rows != NULL && i < count; i++, from++) {
+        Streamit__V1__GroupPartition *row = (Streamit__V1__GroupPartition *)(rows + count) + i;
+        streamit__v1__group_partition__init(row);
+        row->topic = (char *)(uintptr_t)from->topic;
+        row->partition = from->partition;
+        if (memcmp(from->topic_id, no_id, sizeof no_id) != 0) {
+            row->topic_id = (ProtobufCBinaryData){sizeof from->topic_id, from->topic_id};
+        }
+        if (from->offset >= 0) {
+            row->known_offset_case = STREAMIT__V1__GROUP_PARTITION__KNOWN_OFFSET_OFFSET;
+            row->offset = from->offset;
+        }
+        if (from->epoch >= 0) {
+            row->known_last_epoch_case = STREAMIT__V1__GROUP_PARTITION__KNOWN_LAST_EPOCH_LAST_EPOCH;
+            row->last_epoch = from->epoch;
+        }
+        rows[i] = row;
+    }
+    return rows;
+}
+
+static void commit_send(struct commit *commit)
+{
+    struct sti_consumer *c = commit->member->consumer;
     Streamit__V1__CommitOffsetsRequest request = STREAMIT__V1__COMMIT_OFFSETS_REQUEST__INIT;
-    size_t first = commit->sent, count = MIN(commit->count - first, CALL_ROWS_MAX);
-    commit->sent += count;
-    Streamit__V1__GroupPartition *rows = calloc(count, sizeof *rows);
-    request.partitions = calloc(count, sizeof(void *));
-    if (rows == NULL || request.partitions == NULL) {
+    request.n_partitions = MIN(commit->count - commit->sent, CALL_ROWS_MAX);
+    request.partitions = rows_pack(commit->rows + commit->sent, request.n_partitions);
+    commit->sent += request.n_partitions;
+    if (request.partitions == NULL) {
         struct sti_err err;
         sti_err_set(&err, STI_E_NO_MEMORY, "group %s: out of memory", commit->member->config.group);
         commit_done(&commit->req, &err);
-    } else {
-        for (size_t i = 0; i < count; i++) {
-            struct commit_row *from = &commit->rows[first + i];
-            streamit__v1__group_partition__init(&rows[i]);
-            rows[i].topic = (char *)(uintptr_t)from->topic;
-            rows[i].partition = from->partition;
-            if (memcmp(from->topic_id, no_id, sizeof no_id) != 0) {
-                rows[i].topic_id = (ProtobufCBinaryData){sizeof from->topic_id, from->topic_id};
-            }
-            rows[i].known_offset_case = STREAMIT__V1__GROUP_PARTITION__KNOWN_OFFSET_OFFSET;
-            rows[i].offset = from->offset;
-            if (from->epoch >= 0) {
-                rows[i].known_last_epoch_case =
-                    STREAMIT__V1__GROUP_PARTITION__KNOWN_LAST_EPOCH_LAST_EPOCH;
-                rows[i].last_epoch = from->epoch;
-            }
-            request.partitions[i] = &rows[i];
-        }
-        request.group = (char *)(uintptr_t)commit->member->config.group;
-        request.member_id = commit->member_id;
-        request.member_epoch = commit->member_epoch;
-        request.n_partitions = count;
-        commit->req.method = CL_COMMIT_OFFSETS;
-        commit->req.message = &request.base;
-        commit->req.idempotent = true;
-        commit->req.due_us = cl_due_us(commit->member->consumer->config.timeout_ms);
-        commit->req.coordinator = &commit->member->coordinator;
-        commit->req.parse = commit_parse;
-        commit->req.done = commit_done;
-        cl_request_start(client, &commit->req);
+        return;
     }
+    request.group = (char *)(uintptr_t)commit->member->config.group;
+    request.member_id = commit->member_id;
+    request.member_epoch = commit->member_epoch;
+    request.transaction = commit->transaction == NULL ? NULL : &commit->transaction->name;
+    commit->req.method = CL_COMMIT_OFFSETS;
+    commit->req.message = &request.base;
+    commit->req.idempotent = true;
+    commit->req.due_us = cl_due_us(c->config.timeout_ms);
+    commit->req.coordinator = &commit->member->coordinator;
+    commit->req.parse = commit_parse;
+    commit->req.done = commit_done;
+    cl_request_start(c->client, &commit->req);
     free(request.partitions);
-    free(rows);
 }
 
 /* Return true if the poll must report this error of an automatic commit. The loss of a partition is
@@ -338,6 +347,7 @@ static int commit_begin(struct sti_consumer *c, const struct sti_assigned *offse
     }
     if (*out != NULL) {
         (*out)->waited = given->waited;
+        (*out)->transaction = given->transaction;
         (*out)->done = given->done;
         (*out)->arg = given->arg;
         *first = commit_push(*out);
@@ -346,10 +356,11 @@ static int commit_begin(struct sti_consumer *c, const struct sti_assigned *offse
     return rc;
 }
 
-int sti_consumer_commit(struct sti_consumer *c, const struct sti_assigned *offsets, size_t count,
-                        struct sti_err *err)
+/* Commit and wait. `transaction` may be NULL. */
+static int commit_run(struct sti_consumer *c, struct commit_transaction *transaction,
+                      const struct sti_assigned *offsets, size_t count, struct sti_err *err)
 {
-    static const struct commit given = {.waited = true};
+    const struct commit given = {.waited = true, .transaction = transaction};
     struct commit *commit = NULL;
     bool first = false;
     int rc = member_require(c, err);
@@ -374,8 +385,31 @@ int sti_consumer_commit(struct sti_consumer *c, const struct sti_assigned *offse
     if (rc != STI_OK && err != NULL) {
         *err = commit->err;
     }
+    if (transaction != NULL) {
+        transaction->sent = true;
+        transaction->in_doubt = commit->req.in_doubt;
+    }
     free(commit);
     return rc;
+}
+
+int sti_consumer_commit(struct sti_consumer *c, const struct sti_assigned *offsets, size_t count,
+                        struct sti_err *err)
+{
+    return commit_run(c, NULL, offsets, count, err);
+}
+
+int commit_in_transaction(struct sti_consumer *c, struct commit_transaction *transaction,
+                          const struct sti_assigned *offsets, size_t count, struct sti_err *err)
+{
+    if (c->abandoned) {
+        return sti_err_set(err, STI_E_MUST_ABORT,
+                           "group %.120s: a partition was taken away after its records were read",
+                           c->member->config.group);
+    }
+    /* A member that has not joined yet has nothing to commit. */
+    return offsets == NULL && c->count == 0 ? STI_OK
+                                            : commit_run(c, transaction, offsets, count, err);
 }
 
 int sti_consumer_commit_start(struct sti_consumer *c, const struct sti_assigned *offsets,
@@ -397,59 +431,104 @@ int sti_consumer_commit_start(struct sti_consumer *c, const struct sti_assigned 
     return rc;
 }
 
+/* ---- committed offsets ----------------------------------------------------------------------- */
+
 struct committed_request {
     struct cl_request req;
-    int64_t offset;
+    struct commit_row *rows; /* they get their offsets and epochs */
+    size_t count;
+    bool lenient; /* a deleted partition is no error, and has no offset */
 };
 
 static int committed_parse(struct cl_request *req, const uint8_t *data, size_t len,
                            struct cl_failure *failure)
 {
-    struct committed_request *committed = STI_CONTAINER_OF(req, struct committed_request, req);
+    struct committed_request *op = STI_CONTAINER_OF(req, struct committed_request, req);
     Streamit__V1__FetchOffsetsResponse *m =
         streamit__v1__fetch_offsets_response__unpack(NULL, len, data);
-    int rc = STI_OK;
-    if (m == NULL || m->n_partitions != 1) {
-        rc = sti_err_set(&failure->err, STI_E_INTERNAL, "FetchOffsets: malformed response");
-    } else if (m->partitions[0]->error != NULL &&
-               m->partitions[0]->error->code != STREAMIT__V1__ERROR_CODE__OK) {
-        cl_failure_from_error(failure, m->partitions[0]->error);
-        rc = failure->err.code;
-    } else {
-        committed->offset =
-            m->partitions[0]->known_offset_case == 0 ? -1 : m->partitions[0]->offset;
-    }
-    if (m != NULL) {
+    if (m == NULL || m->n_partitions != op->count) {
         streamit__v1__fetch_offsets_response__free_unpacked(m, NULL);
+        return sti_err_set(&failure->err, STI_E_INTERNAL, "FetchOffsets: malformed response");
     }
+    int rc = STI_OK;
+    for (size_t i = 0; rc == STI_OK && i < op->count; i++) {
+        const Streamit__V1__GroupPartition *row = m->partitions[i];
+        rc = row->error == NULL ? STI_OK : -(int)row->error->code;
+        op->rows[i].offset = rc != STI_OK || row->known_offset_case == 0 ? -1 : row->offset;
+        op->rows[i].epoch = row->known_last_epoch_case == 0 ? -1 : row->last_epoch;
+        if (op->lenient && (rc == STI_E_UNKNOWN_TOPIC || rc == STI_E_UNKNOWN_PARTITION)) {
+            rc = STI_OK;
+        } else if (rc != STI_OK) {
+            cl_failure_from_error(failure, row->error);
+        }
+    }
+    streamit__v1__fetch_offsets_response__free_unpacked(m, NULL);
     return rc;
 }
 
-int sti_consumer_committed(struct sti_consumer *c, const char *topic, int32_t partition,
-                           int64_t *offset, struct sti_err *err)
+/* Fetch the committed offsets of 1 to CALL_ROWS_MAX partitions. */
+static int committed_fetch(struct sti_consumer *c, struct commit_row *rows, size_t count,
+                           bool lenient, struct sti_err *err)
 {
     Streamit__V1__FetchOffsetsRequest request = STREAMIT__V1__FETCH_OFFSETS_REQUEST__INIT;
-    Streamit__V1__GroupPartition row = STREAMIT__V1__GROUP_PARTITION__INIT;
-    Streamit__V1__GroupPartition *rows[] = {&row};
-    *offset = -1;
-    int rc = member_require(c, err);
-    if (rc != STI_OK) {
-        return rc;
-    }
     struct committed_request op = {.req = {.method = CL_FETCH_OFFSETS,
                                            .message = &request.base,
                                            .idempotent = true,
                                            .due_us = cl_due_us(c->config.timeout_ms),
                                            .coordinator = &c->member->coordinator,
                                            .parse = committed_parse},
-                                   .offset = -1};
-    row.topic = (char *)(uintptr_t)topic;
-    row.partition = partition;
+                                   .rows = rows,
+                                   .count = count,
+                                   .lenient = lenient};
     request.group = (char *)(uintptr_t)c->member->config.group;
-    request.partitions = rows;
-    request.n_partitions = 1;
-    rc = cl_request_run(c->client, &op.req, err);
-    *offset = op.offset;
+    request.partitions = rows_pack(rows, count);
+    request.n_partitions = count;
+    int rc = request.partitions == NULL
+                 ? sti_err_set(err, STI_E_NO_MEMORY, "group %s: out of memory", request.group)
+                 : cl_request_run(c->client, &op.req, err);
+    free(request.partitions);
+    return rc;
+}
+
+int sti_consumer_committed(struct sti_consumer *c, const char *topic, int32_t partition,
+                           int64_t *offset, struct sti_err *err)
+{
+    struct commit_row row = {.topic = topic, .partition = partition, .epoch = -1, .offset = -1};
+    int rc = member_require(c, err);
+    if (rc == STI_OK) {
+        rc = committed_fetch(c, &row, 1, false, err);
+    }
+    *offset = row.offset;
+    return rc;
+}
+
+int commit_rewind(struct sti_consumer *c, struct sti_err *err)
+{
+    size_t count = c->count; /* only this thread adds and removes partitions */
+    struct commit_row *rows = calloc(count + 1, sizeof *rows);
+    int rc = STI_OK;
+    if (rows == NULL) {
+        return sti_err_set(err, STI_E_NO_MEMORY, "consumer: out of memory");
+    }
+    for (size_t i = 0; i < count; i++) {
+        const struct reader *r = c->readers[i];
+        rows[i] = (struct commit_row){
+            .topic = r->topic->name, .partition = r->partition, .epoch = -1, .offset = -1};
+    }
+    for (size_t i = 0; rc == STI_OK && i < count; i += CALL_ROWS_MAX) {
+        rc = committed_fetch(c, rows + i, MIN(count - i, CALL_ROWS_MAX), true, err);
+    }
+    if (rc == STI_OK) {
+        pthread_mutex_lock(&c->mu);
+        for (size_t i = 0; i < count; i++) {
+            consumer_rewind(c->readers[i], rows[i].offset, rows[i].epoch);
+        }
+        c->abandoned = false;
+        consumer_receive(c);
+        consumer_route(c);
+        pthread_mutex_unlock(&c->mu);
+    }
+    free(rows);
     return rc;
 }
 

@@ -275,7 +275,18 @@ static bool pieces_reserve(struct sti_consumer *c, size_t count)
     return true;
 }
 
-/* Check the next batch of a row and begin to decode it. */
+/* Return false for the marker of a transaction, and for a batch that was aborted. */
+static bool is_visible(struct ready *ready, const struct sti_batch_header *header)
+{
+    while (ready->aborted_past < ready->aborted_count &&
+           ready->aborted[ready->aborted_past].last_offset < header->base_offset) {
+        ready->aborted_past++;
+    }
+    return sti_batch_is_visible(header, ready->aborted + ready->aborted_past,
+                                ready->aborted_count - ready->aborted_past);
+}
+
+/* Check the next batch of a row, and begin to decode it or skip it. */
 static int batch_open(struct sti_consumer *c, struct ready *ready, struct sti_err *err)
 {
     struct reader *r = ready->reader;
@@ -296,7 +307,8 @@ static int batch_open(struct sti_consumer *c, struct ready *ready, struct sti_er
         rc = sti_err_set(&cause, STI_E_CORRUPT_BATCH, "it says that it holds %lld to %lld",
                          (long long)header.base_offset, (long long)sti_batch_last_offset(&header));
     }
-    if (rc == STI_OK) {
+    bool visible = rc == STI_OK && is_visible(ready, &header);
+    if (visible) {
         rc = sti_batch_iter_init_slices(&c->iter, c->pieces, count,
                                         (size_t)c->config.batch_bytes_max, &cause);
     }
@@ -305,7 +317,11 @@ static int batch_open(struct sti_consumer *c, struct ready *ready, struct sti_er
     }
     ready->batches = behind;
     ready->opened = true;
-    c->decoding = true;
+    c->decoding = visible;
+    if (!visible) {
+        r->next_offset = sti_batch_last_offset(&header) + 1;
+        r->read_epoch = header.leader_epoch;
+    }
     return STI_OK;
 }
 
@@ -316,13 +332,12 @@ static int batch_decode(struct sti_consumer *c, struct ready *ready, size_t *cou
 {
     struct reader *r = ready->reader;
     const struct sti_batch_header *header = &c->iter.header;
-    bool skipped = (header->attributes & STI_BATCH_CONTROL) != 0;
     struct sti_err cause;
     size_t n = 0;
     int rc = STI_OK;
     while (n < RECORDS_MAX &&
            (rc = sti_batch_iter_next(&c->iter, &c->records[n], &cause)) == STI_OK) {
-        n += c->records[n].offset >= r->next_offset && !skipped ? 1u : 0u;
+        n += c->records[n].offset >= r->next_offset ? 1u : 0u;
     }
     *count = n;
     if (rc != STI_OK && rc != STI_E_END && n == 0) {
@@ -454,6 +469,7 @@ static int records_poll(struct sti_consumer *c, uint64_t due, struct sti_records
             out->lost_end = r->lost_end;
             out->flags = r->lost_from >= 0 && r->skipped ? STI_RECORDS_SKIPPED : 0;
             r->lost_from = r->lost_end = -1;
+            r->uncommitted = true;
             c->last = r;
             return STI_OK;
         }
@@ -528,18 +544,19 @@ static int start_offset(struct sti_consumer *c, const struct sti_assigned *from,
                          "topic %s has %d partitions; there is no partition %d", from->topic, count,
                          from->partition);
     }
+    bool stable = !c->config.read_uncommitted;
     *offset = from->offset;
     if (rc == STI_OK && from->timestamp_ms >= 0) {
-        rc = sti_admin_list_offset(c->client, from->topic, from->partition, from->timestamp_ms,
-                                   offset, err);
+        rc = cl_list_offset(c->client, from->topic, from->partition, from->timestamp_ms, stable,
+                            offset, err);
         if (rc == STI_OK && *offset < 0) {
             *offset = STI_START_END;
         }
     }
     if (rc == STI_OK && *offset < 0) {
-        rc = sti_admin_list_offset(
-            c->client, from->topic, from->partition,
-            *offset == STI_START_BEGINNING ? STI_START_BEGINNING : STI_START_END, offset, err);
+        rc = cl_list_offset(c->client, from->topic, from->partition,
+                            *offset == STI_START_BEGINNING ? STI_START_BEGINNING : STI_START_END,
+                            stable, offset, err);
     }
     return rc;
 }
@@ -614,15 +631,29 @@ struct reader *consumer_add(struct sti_consumer *c, const char *topic, int32_t p
     if (r != NULL) {
         reader_place(r, &from, offset, false);
         memcpy(r->topic_id, topic_id, sizeof r->topic_id);
-        r->committed = offset;
+        r->committed = r->start_offset = offset;
         r->first_offset = 0; /* the group has read the earlier records */
     }
     return r;
 }
 
+void consumer_rewind(struct reader *r, int64_t offset, int32_t epoch)
+{
+    struct sti_assigned to = {.epoch = offset < 0 ? 0 : (uint32_t)epoch + 1u,
+                              .offset = offset < 0 ? r->start_offset : offset,
+                              .timestamp_ms = -1};
+    if (to.offset != r->next_offset) {
+        reader_place(r, &to, to.offset, false);
+        r->first_offset = 0;
+    }
+    r->committed = to.offset;
+    r->uncommitted = false;
+}
+
 void consumer_remove(struct reader *r)
 {
     struct sti_consumer *c = r->consumer;
+    c->abandoned = c->abandoned || (c->member != NULL && r->uncommitted);
     reader_begin(r, 0, -1);
     r->removed = true;
     if (c->last == r) {
@@ -793,7 +824,9 @@ int sti_consumer_new(struct sti_consumer **out, struct sti_client *client,
     struct sti_consumer_config own;
     *out = NULL;
     sti_consumer_config_init(&own);
-    int rc = cl_config_copy(&own, sizeof own, config, sizeof own, "consumer", err);
+    int rc =
+        cl_config_copy(&own, sizeof own, config,
+                       offsetof(struct sti_consumer_config, read_uncommitted), "consumer", err);
     if (rc != STI_OK) {
         return rc;
     }

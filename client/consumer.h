@@ -44,6 +44,8 @@ struct ready {
     bool notice;    /* `err` does not stop the partition */
     uint32_t flags; /* STI_RECORDS_*, for a notice */
     struct sti_err err;
+    size_t aborted_count, aborted_past; /* the first `aborted_past` end before the next batch */
+    struct sti_aborted aborted[];
 };
 
 /* A run of failures of a partition; all zero if there is none. */
@@ -75,6 +77,8 @@ struct reader {
     int64_t committed;      /* the offset in the last commit; caller only */
     int32_t done_epoch;     /* epoch of the record before `done`; -1: not known */
     bool recommit;          /* a commit has failed, so `committed` may not be stored */
+    bool uncommitted;       /* a poll has returned records since the last commit; caller only */
+    int64_t start_offset;   /* where the group has assigned it */
     uint8_t topic_id[16];   /* id of the topic when it was assigned */
     struct outage fetching; /* since a server last served the partition, at whichever servers */
     struct outage decoding; /* of the batch at `next_offset`; only the caller changes it */
@@ -138,6 +142,7 @@ struct sti_consumer {
     /* Caller only: */
     struct ready *current; /* the row whose records are being returned */
     struct reader *last;   /* the partition whose records the last poll returned */
+    bool abandoned;        /* a partition was removed with `uncommitted` records */
     bool decoding;         /* `iter` is inside a batch of `current` */
     struct sti_batch_iter iter;
     struct sti_record *records;
@@ -151,6 +156,10 @@ struct sti_consumer {
  * @param epoch  of the record before `offset`; -1: not known */
 struct reader *consumer_add(struct sti_consumer *c, const char *topic, int32_t partition,
                             const uint8_t topic_id[16], int64_t offset, int32_t epoch);
+/* Move a partition of a group to its committed offset. Call consumer_receive and consumer_route
+ * afterwards.
+ * @param offset  -1: none is committed */
+void consumer_rewind(struct reader *r, int64_t offset, int32_t epoch);
 /* Return an assigned partition, or NULL. */
 struct reader *consumer_find(const struct sti_consumer *c, const char *topic, int32_t partition);
 /* Remove a partition. Call consumer_receive and consumer_route afterwards. */

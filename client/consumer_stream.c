@@ -331,7 +331,8 @@ static void row_take(void *arg, struct cl_fetch_row *row)
         r->fetched_epoch = r->first_epoch = row->leader_epoch;
     }
     bool kept = !row->diverging || consumer_diverge(r, row->next_offset, row->diverging_epoch);
-    struct ready *ready = row->batches.left == 0 ? NULL : calloc(1, sizeof *ready);
+    size_t aborted_bytes = row->aborted_count * sizeof(struct sti_aborted);
+    struct ready *ready = row->batches.left == 0 ? NULL : calloc(1, sizeof *ready + aborted_bytes);
     if (!kept || (ready == NULL && row->batches.left > 0)) {
         struct cl_failure failure = {.retry_after_ms = 0};
         sti_err_set(&failure.err, STI_E_NO_MEMORY, "%s-%d: no memory for what came", row->topic,
@@ -353,7 +354,9 @@ static void row_take(void *arg, struct cl_fetch_row *row)
     ready->message->refs++;
     ready->batches = row->batches;
     ready->high_watermark = row->high_watermark;
-    ready->buffered_bytes = row->batches.left;
+    ready->buffered_bytes = row->batches.left + aborted_bytes;
+    ready->aborted_count = row->aborted_count;
+    cl_decode_aborted(row, ready->aborted);
     consumer_ready_push(r, ready);
 }
 
@@ -633,6 +636,7 @@ static grpc_byte_buffer *request_make(struct fstream *s)
     if (s->call_reader_count > 0) {
         request.max_wait_ms = c->config.max_wait_ms;
         request.min_bytes = 1;
+        request.read_committed = !c->config.read_uncommitted;
         request.max_bytes = c->config.fetch_bytes;
         request.n_partitions = s->call_reader_count;
         request.partitions = pointers;

@@ -121,6 +121,11 @@ enum cl_method {
     CL_RESET_OFFSETS,
     CL_DELETE_GROUP,
     CL_DELETE_OFFSETS,
+    CL_END_TRANSACTION,
+    CL_LIST_TRANSACTIONS,
+    CL_DESCRIBE_TRANSACTION,
+    CL_ABORT_TRANSACTION,
+    CL_DESCRIBE_PRODUCERS,
     CL_LOGIN,
     CL_CREATE_USER,
     CL_DELETE_USER,
@@ -299,7 +304,7 @@ grpc_byte_buffer *cl_pack(const ProtobufCMessage *message);
 /* Copy a message into one block, which the caller frees. Returns NULL if memory runs out. */
 uint8_t *cl_gather(grpc_byte_buffer *buffer, size_t *len);
 
-/* The last known coordinator of a consumer group; all zero if it is not known.
+/* The last known coordinator of a group or a transactional id; all zero if it is not known.
  * @locks client->mu */
 struct cl_coordinator {
     struct cl_conn *conn; /* NULL: not known; any server can name it */
@@ -317,7 +322,7 @@ struct cl_conn *cl_coordinator_conn(struct sti_client *client, struct cl_coordin
 bool cl_coordinator_update(struct sti_client *client, struct cl_coordinator *coordinator,
                            struct cl_conn *from, const struct cl_failure *failure);
 
-/* A request to any server, to a partition's leader or to a group's coordinator. It is retried until
+/* A request to any server, to a partition's leader or to a coordinator. It is retried until
  * it succeeds, fails permanently or times out. */
 struct cl_request {
     enum cl_method method;
@@ -327,7 +332,7 @@ struct cl_request {
     struct cl_conn *conn;   /* server of the latest attempt; NULL: none */
     struct cl_topic *topic; /* send to the leader of `partition`; NULL: to any server */
     int32_t partition;
-    struct cl_coordinator *coordinator; /* send to this group's coordinator; NULL: no group */
+    struct cl_coordinator *coordinator; /* send to this coordinator; NULL: none */
     bool fixed;                         /* send only to `conn` */
     bool once;                          /* never retry */
     bool lookup;                        /* it looks up a topic whose id is known */
@@ -348,6 +353,7 @@ struct cl_request {
     grpc_slice packed;
     uint64_t began_us;
     uint32_t failures;
+    bool in_doubt; /* an attempt has had an unknown outcome */
     bool cancelled;
 };
 /* A `parse` callback for responses without content. Returns STI_OK. */
@@ -364,16 +370,44 @@ void cl_request_cancel(struct sti_client *client, struct cl_request *req);
  * @param stop  also refuse new requests, and wait until all have ended */
 void cl_requests_cancel(struct sti_client *client, bool stop);
 
+/* An unpacked response, in a list. */
+struct cl_reply {
+    struct cl_reply *next;
+    ProtobufCMessage *message;
+};
+/* A request with cl_parse_reply, which puts the response in front of `replies`. */
+struct cl_query {
+    struct cl_request req;
+    const ProtobufCMessageDescriptor *type; /* of the response */
+    struct cl_reply *replies;
+};
+int cl_parse_reply(struct cl_request *req, const uint8_t *data, size_t len,
+                   struct cl_failure *failure);
+void cl_replies_free(struct cl_reply *replies);
+/* Send a request to all nodes that can be coordinators. A node may respond twice.
+ * @param type  of the response, which has a field `next_node`
+ * @return STI_OK, or a request error (client.h) */
+int cl_request_all_nodes(struct sti_client *client, enum cl_method method,
+                         const ProtobufCMessage *message, const ProtobufCMessageDescriptor *type,
+                         struct cl_reply **out, struct sti_err *err);
+
+/* ---- offsets (admin.c) ---- */
+
+/* sti_admin_list_stable_offset if `stable` is set, else sti_admin_list_offset. */
+int cl_list_offset(struct sti_client *client, const char *topic, int32_t partition,
+                   int64_t timestamp_ms, bool stable, int64_t *offset, struct sti_err *err);
+
 /* ---- wire (wire.c) ---- */
 
 /* Size limits for the encoders below. */
-#define CL_PRODUCE_HEAD_MAX 64u
+#define CL_PRODUCE_HEAD_MAX 352u
 #define CL_PRODUCE_ROW_MAX  320u
 struct cl_produce_head {
     uint64_t id, answered;
     int acks;
     uint32_t timeout_ms;
     int32_t replicas_min, replicas_synced_min;
+    const Streamit__V1__Transaction *transaction; /* NULL: none */
 };
 /* Encode the fields of a ProduceStreamRequest that precede its rows. Returns the length. */
 size_t cl_encode_produce_head(uint8_t to[CL_PRODUCE_HEAD_MAX], const struct cl_produce_head *head);
@@ -407,7 +441,11 @@ struct cl_fetch_row {
     bool diverging; /* the server has lost the records from next_offset on */
     int32_t diverging_epoch, leader_epoch;
     struct cl_cursor batches; /* empty if `left` is 0 */
+    size_t aborted_count;
+    struct cl_cursor fields; /* the whole row */
 };
+/* Decode the row's aborted transactions into an array of `aborted_count` elements. */
+void cl_decode_aborted(const struct cl_fetch_row *row, struct sti_aborted *to);
 /* Decode a FetchResponse, and call `row` for each row. Returns false if the message is malformed;
  * earlier rows have then been delivered. */
 bool cl_decode_fetch(struct cl_cursor message, void (*row)(void *arg, struct cl_fetch_row *row),

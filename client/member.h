@@ -78,6 +78,19 @@ void member_free(struct member *m);
 void commit_timer_fire(struct cl_timer *timer, bool cancelled);
 /* Make the automatic commit, if it is enabled, and wait until no commit is in progress. */
 void commit_finish(struct member *m);
+/* The transaction of a commit. */
+struct commit_transaction {
+    Streamit__V1__Transaction name;
+    bool sent;     /* out: a request was sent */
+    bool in_doubt; /* out: an attempt had no response, and may still arrive */
+};
+/* Like sti_consumer_commit, as a part of a transaction.
+ * @return also STI_E_MUST_ABORT (a partition was given up with records that were not committed) */
+int commit_in_transaction(struct sti_consumer *c, struct commit_transaction *transaction,
+                          const struct sti_assigned *offsets, size_t count, struct sti_err *err);
+/* Move all partitions of a member to their committed offsets.
+ * @return STI_OK, STI_E_UNSTABLE_OFFSET, or a request error (client.h) */
+int commit_rewind(struct sti_consumer *c, struct sti_err *err);
 /* Close the producer of dead letters, if there is one. */
 void dead_letters_close(struct member *m);
 

@@ -171,12 +171,14 @@ static void batch_account(struct batch *b)
 static bool stop_on_failure(struct sti_producer *producer, const struct sti_err *err)
 {
     if (err == NULL || producer->stopped || producer->closing ||
-        ((producer->config.flags & STI_PRODUCER_STOP_AT_FAILURE) == 0 &&
+        (!producer_is_transactional(producer) &&
+         (producer->config.flags & STI_PRODUCER_STOP_AT_FAILURE) == 0 &&
          err->code != STI_E_FENCED)) {
         return false;
     }
     producer->stopped = true;
-    producer->stop_err = *err;
+    producer->stop_err =
+        producer_is_transactional(producer) ? producer_transaction_failure(err) : *err;
     return true;
 }
 
@@ -512,19 +514,23 @@ static int record_append(struct partition *part, const struct sti_producer_recor
     return STI_OK;
 }
 
-/* Return an error if the producer is stopped or closing. */
+/* Return an error if the producer is stopped or closing, or needs a transaction. */
 static int check_accepting(const struct sti_producer_topic *topic, struct sti_err *err)
 {
     const struct sti_producer *producer = topic->producer;
+    enum transaction_state state = producer->transaction.state;
     int rc = STI_OK;
     if (producer->stopped) {
         rc = sti_err_set(err, producer->stop_err.code, "%s", producer->stop_err.msg);
     } else if (producer->closing) {
         rc = sti_err_set(err, STI_E_CANCELLED, "topic %s: the producer is being closed",
                          topic->topic->name);
+    } else if (state != TRANSACTION_NONE && state != TRANSACTION_OPEN) {
+        rc = sti_err_set(err, STI_E_NO_TRANSACTION, "topic %s: no transaction is open",
+                         topic->topic->name);
     }
-    if (rc != STI_OK && err != NULL) {
-        err->traits = 0; /* the record was not accepted */
+    if (rc != STI_OK && err != NULL) { /* the record was not accepted */
+        err->traits = state == TRANSACTION_BROKEN ? STI_TRAIT_FATAL : 0;
     }
     return rc;
 }
@@ -568,8 +574,6 @@ static int send_slow(struct sti_producer_topic *topic, const struct sti_producer
     return rc;
 }
 
-static void topic_update(struct sti_producer_topic *topic);
-
 int sti_producer_send(struct sti_producer_topic *topic, const struct sti_producer_record *record,
                       struct sti_err *err)
 {
@@ -583,7 +587,7 @@ int sti_producer_send(struct sti_producer_topic *topic, const struct sti_produce
     }
     pthread_mutex_lock(&producer->mu);
     if (topic->version != atomic_load(&topic->topic->version)) {
-        topic_update(topic);
+        producer_topic_update(topic);
     }
     uint64_t limit = atomic_load(&topic->message_bytes_max);
     limit = MIN(limit, producer->config.batch_bytes);
@@ -655,6 +659,14 @@ static int config_check(const struct sti_producer_config *config, struct sti_err
                            "producer: max_in_flight %u: at most %d with idempotence",
                            config->max_in_flight, REMEMBERED_BATCHES);
     }
+    const char *id = config->transactional_id;
+    if (id != NULL &&
+        (!is_idempotent(config) || id[0] == '\0' || strlen(id) > TRANSACTIONAL_ID_MAX)) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                           "producer: a transactional_id has 1 to %d bytes, and needs acks quorum "
+                           "and idempotence",
+                           TRANSACTIONAL_ID_MAX);
+    }
     if ((config->flags & ~STI_PRODUCER_STOP_AT_FAILURE) != 0) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "producer: flags %#x are not known",
                            config->flags & ~STI_PRODUCER_STOP_AT_FAILURE);
@@ -684,6 +696,11 @@ int sti_producer_new(struct sti_producer **out, struct sti_client *client,
     producer->config = own;
     producer->idempotent = is_idempotent(&own);
     producer->id = -1;
+    if (own.transactional_id != NULL) {
+        producer->transaction.state = TRANSACTION_IDLE;
+        producer->config.transactional_id =
+            memcpy(producer->transaction.id, own.transactional_id, strlen(own.transactional_id));
+    }
     producer->expiry.fire = producer_expiry_fire;
     producer->linger.fire = linger_fire;
     producer->ended_timer.fire = ended_fire;
@@ -691,140 +708,6 @@ int sti_producer_new(struct sti_producer **out, struct sti_client *client,
     cl_cond_init(&producer->changed);
     *out = producer;
     return STI_OK;
-}
-
-/* Add partitions until there are `count`. Returns false if memory runs out. */
-static bool topic_grow(struct sti_producer_topic *topic, int32_t count)
-{
-    struct partition **grown = realloc(topic->parts, (size_t)count * sizeof(void *));
-    if (grown == NULL) {
-        return false;
-    }
-    topic->parts = grown;
-    while (topic->count < count) {
-        struct partition *part = calloc(1, sizeof *part);
-        if (part == NULL) {
-            return false;
-        }
-        part->topic = topic;
-        part->index = topic->count;
-        producer_partition_init(part);
-        topic->parts[topic->count++] = part;
-    }
-    return true;
-}
-
-/* Start to use a topic with `count` partitions: the first one, or a new one with the same name. */
-static void topic_begin(struct sti_producer_topic *topic, const uint8_t id[16], int32_t count)
-{
-    memcpy(topic->id, id, sizeof topic->id);
-    topic->usable = count;
-    topic->sticky = (int32_t)(cl_now_us() % (uint64_t)count);
-    for (int32_t i = 0; i < topic->count; i++) {
-        topic->parts[i]->acked_end = 0; /* offsets start again, and that is no loss */
-        topic->parts[i]->lost = false;
-    }
-}
-
-/* Apply the latest metadata of the topic. If memory runs out, the next send tries again.
- * @locks producer->mu held */
-static void topic_update(struct sti_producer_topic *topic)
-{
-    struct cl_topic *known = topic->topic;
-    pthread_mutex_lock(&known->mu);
-    int32_t count = atomic_load(&known->count);
-    atomic_store(&topic->message_bytes_max, known->message_bytes_max);
-    if (count > 0 && (count <= topic->count || topic_grow(topic, count))) {
-        if (topic->usable == 0 || memcmp(topic->id, known->id, sizeof topic->id) != 0) {
-            topic_begin(topic, known->id, count);
-        }
-        topic->usable = MAX(topic->usable, count); /* a server may not know new partitions yet */
-        topic->any_offline = false;
-        for (int32_t i = 0; i < count; i++) {
-            topic->parts[i]->offline = known->leaders[i].conn == NULL;
-            topic->any_offline = topic->any_offline || topic->parts[i]->offline;
-        }
-        if (topic->parts[topic->sticky]->offline) {
-            producer_sticky_move(topic);
-        }
-        topic->version = atomic_load(&known->version);
-    }
-    pthread_mutex_unlock(&known->mu);
-}
-
-static void topic_free(struct sti_producer_topic *topic)
-{
-    if (topic == NULL) {
-        return;
-    }
-    for (int32_t i = 0; i < topic->count; i++) {
-        free(topic->parts[i]);
-    }
-    free(topic->parts);
-    free(topic);
-}
-
-static struct sti_producer_topic *topic_find(struct sti_producer *producer, const char *name)
-{
-    struct sti_producer_topic *topic = producer->topics;
-    while (topic != NULL && strcmp(topic->topic->name, name) != 0) {
-        topic = topic->next;
-    }
-    return topic;
-}
-
-int sti_producer_topic_open(struct sti_producer_topic **out, struct sti_producer *producer,
-                            const char *name, struct sti_err *err)
-{
-    uint64_t due = cl_due_us(producer->config.delivery_timeout_ms);
-    pthread_mutex_lock(&producer->mu);
-    *out = topic_find(producer, name);
-    pthread_mutex_unlock(&producer->mu);
-    if (*out != NULL) {
-        return STI_OK;
-    }
-    struct cl_topic *known = cl_topic_get(producer->client, name);
-    if (known == NULL) {
-        return sti_err_set(err, STI_E_NO_MEMORY, "producer: out of memory");
-    }
-    int rc = cl_topic_refresh(known, due, err);
-    if (rc == STI_E_UNKNOWN_TOPIC && cl_topic_auto_create(known, due, err) == STI_OK) {
-        rc = cl_topic_refresh(known, due, err);
-    }
-    if (rc != STI_OK) {
-        return rc;
-    }
-    struct sti_producer_topic *topic = calloc(1, sizeof *topic);
-    if (topic != NULL) {
-        topic->producer = producer;
-        topic->topic = known;
-        topic_update(topic);
-    }
-    if (topic == NULL || topic->usable == 0) {
-        topic_free(topic);
-        return sti_err_set(err, STI_E_NO_MEMORY, "producer: out of memory");
-    }
-    pthread_mutex_lock(&producer->mu);
-    *out = topic_find(producer, name); /* another thread may have been faster */
-    if (*out == NULL) {
-        *out = topic;
-        topic->next = producer->topics;
-        producer->topics = topic;
-        topic = NULL;
-    }
-    pthread_mutex_unlock(&producer->mu);
-    topic_free(topic);
-    return STI_OK;
-}
-
-int32_t sti_producer_topic_partitions(struct sti_producer_topic *topic)
-{
-    return atomic_load(&topic->topic->count);
-}
-
-uint64_t sti_producer_topic_message_bytes_max(struct sti_producer_topic *topic)
-{
-    return atomic_load(&topic->message_bytes_max);
 }
 
 /* Call a function for every partition.
@@ -849,23 +732,28 @@ void producer_kick_all(struct sti_producer *producer)
     producer_pump(producer);
 }
 
+void producer_flush(struct sti_producer *producer, uint64_t due_us)
+{
+    bool in_time = true;
+    producer->flushing++;
+    producer_kick_all(producer);
+    while (producer->outstanding > 0 && in_time) {
+        producer->waiting++;
+        in_time = cl_cond_wait_until(&producer->changed, &producer->mu, due_us);
+        producer->waiting--;
+    }
+    producer->flushing--;
+}
+
 int sti_producer_flush(struct sti_producer *producer, uint32_t timeout_ms, struct sti_err *err)
 {
     uint64_t due = cl_due_us(timeout_ms);
-    bool in_time = true;
     if (cl_on_poll_thread(producer->client)) {
         return sti_err_set(err, STI_E_WOULD_BLOCK, "flush: not from a callback");
     }
     pthread_mutex_lock(&producer->mu);
     producer->busy++;
-    producer->flushing++;
-    producer_kick_all(producer);
-    while (producer->outstanding > 0 && in_time) {
-        producer->waiting++;
-        in_time = cl_cond_wait_until(&producer->changed, &producer->mu, due);
-        producer->waiting--;
-    }
-    producer->flushing--;
+    producer_flush(producer, due);
     uint64_t left = producer->outstanding;
     producer_busy_end(producer);
     if (left == 0) {
@@ -943,7 +831,11 @@ void sti_producer_close(struct sti_producer *producer, uint32_t timeout_ms)
     if (producer == NULL) {
         return;
     }
-    (void)sti_producer_flush(producer, timeout_ms, NULL);
+    if (producer_is_transactional(producer)) {
+        producer_transaction_close(producer, timeout_ms);
+    } else {
+        (void)sti_producer_flush(producer, timeout_ms, NULL);
+    }
     pthread_mutex_lock(&producer->mu);
     producer->closing = true;
     pthread_cond_broadcast(&producer->changed); /* waiting sends return */
@@ -984,7 +876,7 @@ void sti_producer_close(struct sti_producer *producer, uint32_t timeout_ms)
     while (producer->topics != NULL) {
         struct sti_producer_topic *topic = producer->topics;
         producer->topics = topic->next;
-        topic_free(topic);
+        producer_topic_free(topic);
     }
     producer_streams_free(producer);
     pthread_cond_destroy(&producer->changed);

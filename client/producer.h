@@ -166,6 +166,29 @@ struct pstream {
     struct sti_err last; /* why the stream last closed */
 };
 
+enum { TRANSACTIONAL_ID_MAX = 255 };
+
+/* See producer_transaction.c. */
+enum transaction_state {
+    TRANSACTION_NONE, /* the producer has no transactional id */
+    TRANSACTION_IDLE,
+    TRANSACTION_OPEN,
+    TRANSACTION_FLUSHING,
+    TRANSACTION_DECIDING, /* the commit was sent */
+    TRANSACTION_ABORTING,
+    TRANSACTION_BROKEN
+};
+
+struct transaction {
+    char id[TRANSACTIONAL_ID_MAX + 1];
+    struct cl_coordinator coordinator;
+    enum transaction_state state;
+    bool calling;          /* a thread is in one of the four functions */
+    bool used;             /* the servers may have a batch or an offset of the current epoch */
+    bool in_doubt;         /* an attempt to commit may be stored */
+    bool offsets_in_doubt; /* see commit_transaction.in_doubt */
+};
+
 struct sti_producer {
     struct sti_client *client;
     struct sti_producer_config config;
@@ -203,7 +226,13 @@ struct sti_producer {
     struct cl_request id_request;
     struct cl_timer id_timer;
     bool moved; /* a partition has moved to another stream, which must be pumped */
+    struct transaction transaction; /* with one, `id` and `id_epoch` are those of all partitions */
 };
+
+static inline bool producer_is_transactional(const struct sti_producer *producer)
+{
+    return producer->config.transactional_id != NULL;
+}
 
 /* Append a batch to a list. */
 void batch_list_push(struct batch_list *list, struct batch *b);
@@ -234,6 +263,8 @@ struct batch *producer_open_take(struct partition *part);
 struct batch *producer_take(struct partition *part);
 /* Like producer_kick for all partitions. Those of one server share a message. */
 void producer_kick_all(struct sti_producer *producer);
+/* Send all batches now, and wait until each has its report. Releases the lock meanwhile. */
+void producer_flush(struct sti_producer *producer, uint64_t due_us);
 /* Fail all batches that are not in flight, with `err`, or STI_E_CANCELLED if it is NULL. */
 void producer_fail_queued(struct sti_producer *producer, const struct sti_err *err);
 /* Return true if the partition has a batch that is due to be sent. */
@@ -242,6 +273,22 @@ bool producer_has_sendable(struct partition *part);
 void producer_timer_start(struct sti_producer *producer, struct cl_timer *timer, uint64_t due_us);
 /* Decrement `busy` and release the lock. A close may then free the producer. */
 void producer_busy_end(struct sti_producer *producer);
+
+/* ---- producer_topic.c ------------------------------------------------------------------------ */
+
+/* Apply the latest metadata of the topic. If memory runs out, the next send tries again.
+ * @locks producer->mu held */
+void producer_topic_update(struct sti_producer_topic *topic);
+/* Free a handle and its partitions. NULL is allowed. */
+void producer_topic_free(struct sti_producer_topic *topic);
+
+/* ---- producer_transaction.c ------------------------------------------------------------------ */
+
+/* Convert the failure of a record or of offsets to the error of their transaction. */
+struct sti_err producer_transaction_failure(const struct sti_err *cause);
+/* Stop the producer, and try to abort its transaction.
+ * @locks none */
+void producer_transaction_close(struct sti_producer *producer, uint32_t timeout_ms);
 
 /* ---- partitioner.c; producer->mu is held ----------------------------------------------------- */
 
@@ -279,6 +326,10 @@ void producer_streams_free(struct sti_producer *producer);
 
 /* ---- producer_retry.c; producer->mu is held, and released for reports ------------------------ */
 
+/* The `parse` of producer->id_request: it sets the producer's id and epoch.
+ * @locks none */
+int producer_id_parse(struct cl_request *req, const uint8_t *data, size_t len,
+                      struct cl_failure *failure);
 /* Initialize the sequence state of a new partition. */
 void producer_partition_init(struct partition *part);
 /* Return true if an earlier attempt of the batch may have been stored. */

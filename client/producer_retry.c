@@ -20,6 +20,8 @@
  * Refused ids. An id belongs to the principal that got it. If the first batch of an epoch gets
  * UNKNOWN_PRODUCER, the id is no longer accepted, and the partition continues with a new one.
  *
+ * Transactions. There the coordinator chooses the epoch, so a gap fails the transaction instead.
+ *
  * Timeout. The delivery timeout of a batch starts with its first record or its first attempt. A
  * batch may wait long for its turn on a slow network or under a quota. So the timeout restarts
  * whenever a batch is stored on the same stream, and for a batch in flight when all earlier
@@ -40,8 +42,9 @@ enum { IMMEDIATE_RETRIES_MAX = 3, EPOCH_MAX = INT16_MAX, FINISH_WAIT_US = 10000 
 
 /* ---- producer ids -------------------------------------------------------------------------- */
 
-static int id_parse(struct cl_request *req, const uint8_t *data, size_t len,
-                    struct cl_failure *failure)
+/* EndTransactionResponse has the same fields as InitProducerResponse. */
+int producer_id_parse(struct cl_request *req, const uint8_t *data, size_t len,
+                      struct cl_failure *failure)
 {
     struct sti_producer *producer = STI_CONTAINER_OF(req, struct sti_producer, id_request);
     Streamit__V1__InitProducerResponse *m =
@@ -94,7 +97,7 @@ static void id_schedule(struct sti_producer *producer)
         producer->id_request = (struct cl_request){.method = CL_INIT_PRODUCER,
                                                    /* An unused id does no harm. */
                                                    .idempotent = true,
-                                                   .parse = id_parse,
+                                                   .parse = producer_id_parse,
                                                    .done = id_done};
         producer_timer_start(producer, &producer->id_timer, cl_now_us());
     }
@@ -121,6 +124,15 @@ bool producer_can_assign_sequence(struct partition *part)
     const struct batch *next = part->queue.head, *oldest = part->sent.head;
     if (!producer->idempotent || (next != NULL && producer_in_doubt(next))) {
         return true;
+    }
+    if (producer_is_transactional(producer)) {
+        if (part->id != producer->id || part->epoch != producer->id_epoch) {
+            part->id = producer->id;
+            part->epoch = producer->id_epoch;
+            part->sequence = 0;
+        }
+        part->gap = false; /* a failure of this transaction would have stopped the producer */
+        producer->transaction.used = true;
     }
     if (!part->gap) {
         return oldest == NULL || oldest->epoch != part->epoch ||
@@ -194,7 +206,8 @@ static bool gap_found(struct batch *b, int code)
     if (b != part->sent.head) {
         return true; /* the missing batch is retried before this one */
     }
-    if (b->in_doubt && (part->gap || code == STI_E_UNKNOWN_PRODUCER)) {
+    if (producer_is_transactional(part->topic->producer) ||
+        (b->in_doubt && (part->gap || code == STI_E_UNKNOWN_PRODUCER))) {
         return false;
     }
     part->lost = part->lost || (code == STI_E_OUT_OF_ORDER_SEQUENCE && !part->gap);

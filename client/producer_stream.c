@@ -358,6 +358,9 @@ static size_t put_header(uint8_t to[STI_BATCH_HEADER_LEN], const struct batch *b
     if (b->epoch >= 0) {
         sti_batch_number(to + STI_BATCH_PATCH_LEN, b->len, b->part->id, b->epoch, b->sequence);
     }
+    if (producer_is_transactional(b->part->topic->producer)) {
+        sti_batch_set_transactional(to + STI_BATCH_PATCH_LEN, b->len, true);
+    }
     return STI_BATCH_HEADER_LEN;
 }
 
@@ -390,6 +393,13 @@ static grpc_byte_buffer *request_encode(const struct pstream *s, const struct re
                                    .timeout_ms = timeout_ms,
                                    .replicas_min = config->replicas_min,
                                    .replicas_synced_min = config->replicas_synced_min};
+    Streamit__V1__Transaction transaction = STREAMIT__V1__TRANSACTION__INIT;
+    if (producer_is_transactional(s->producer)) {
+        transaction.id = s->producer->transaction.id;
+        transaction.producer_id = req->rows[0]->part->id;
+        transaction.epoch = req->rows[0]->epoch;
+        head.transaction = &transaction;
+    }
     len = cl_encode_produce_head(text, &head);
     for (size_t i = 0; i < req->count; i++) {
         struct batch *b = req->rows[i];

@@ -1,5 +1,5 @@
-/* request.c -- sends a request to any server, to a partition's leader or to a group's coordinator,
- * with retries.
+/* request.c -- sends a request to any server, to a partition's leader or to a coordinator, with
+ * retries.
  *
  *     start -> attempt -> done, or: retriable failure -> timer -> attempt ...
  *
@@ -18,6 +18,7 @@
 
 #define ATTEMPT_MIN_US 500000u
 #define SILENT_US      2000000u
+#define NODE_WAIT_MS   5000u /* timeout for one of all nodes; then the round starts again */
 
 static void attempt(struct cl_request *req);
 
@@ -42,7 +43,7 @@ static void request_unlink(struct cl_request *req)
     pthread_mutex_unlock(&req->client->mu);
 }
 
-/* ---- the coordinator of a group -------------------------------------------------------------- */
+/* ---- coordinators ---------------------------------------------------------------------------- */
 
 struct cl_conn *cl_coordinator_conn(struct sti_client *client, struct cl_coordinator *coordinator,
                                     const struct cl_conn *after)
@@ -110,6 +111,7 @@ static bool may_repeat(struct cl_request *req, uint64_t *wait_us)
 static void request_failed(struct cl_request *req)
 {
     uint64_t wait;
+    req->in_doubt = req->in_doubt || (req->failure.err.traits & STI_TRAIT_INDEFINITE) != 0;
     bool useful = may_repeat(req, &wait);
     if (useful) {
         req->failure.err = cl_refusal_update(&req->refusal, req->conn, &req->failure);
@@ -312,4 +314,103 @@ int cl_request_run(struct sti_client *client, struct cl_request *req, struct sti
     pthread_mutex_destroy(&w.mu);
     pthread_cond_destroy(&w.cond);
     return w.rc;
+}
+
+/* ---- responses that are kept ----------------------------------------------------------------- */
+
+int cl_parse_reply(struct cl_request *req, const uint8_t *data, size_t len,
+                   struct cl_failure *failure)
+{
+    struct cl_query *query = STI_CONTAINER_OF(req, struct cl_query, req);
+    struct cl_reply *reply = malloc(sizeof *reply);
+    if (reply == NULL) {
+        return sti_err_set(&failure->err, STI_E_NO_MEMORY, "client: out of memory");
+    }
+    reply->message = protobuf_c_message_unpack(query->type, NULL, len, data);
+    if (reply->message == NULL) {
+        free(reply);
+        return sti_err_set(&failure->err, STI_E_INTERNAL, "%s: malformed response",
+                           query->type->short_name);
+    }
+    reply->next = query->replies;
+    query->replies = reply;
+    return STI_OK;
+}
+
+void cl_replies_free(struct cl_reply *replies)
+{
+    while (replies != NULL) {
+        struct cl_reply *next = replies->next;
+        protobuf_c_message_free_unpacked(replies->message, NULL);
+        free(replies);
+        replies = next;
+    }
+}
+
+static const char *next_node(const struct cl_reply *reply)
+{
+    const ProtobufCFieldDescriptor *field =
+        protobuf_c_message_descriptor_get_field_by_name(reply->message->descriptor, "next_node");
+    return *(char *const *)(const void *)((const char *)reply->message + field->offset);
+}
+
+/* Return true if the newest response names a next node that an earlier one has named. */
+static bool ring_closed(const struct cl_reply *newest)
+{
+    for (const struct cl_reply *reply = newest->next; reply != NULL; reply = reply->next) {
+        if (strcmp(next_node(reply), next_node(newest)) == 0) {
+            return true;
+        }
+    }
+    return false;
+}
+
+/* Collect the responses of all nodes. Each names the next node, so the nodes form a ring. */
+static int ring_run(struct sti_client *client, const struct cl_query *any, struct cl_reply **out,
+                    struct sti_err *err)
+{
+    struct cl_query query = *any;
+    int rc = cl_request_run(client, &query.req, err);
+    while (rc == STI_OK && !ring_closed(query.replies)) {
+        const char *address = next_node(query.replies);
+        if (address[0] == '\0') {
+            rc = sti_err_set(err, STI_E_UNSUPPORTED,
+                             "a server is too old to list groups: upgrade servers before clients");
+            break;
+        }
+        query.req = any->req;
+        query.req.due_us = MIN(cl_due_us(NODE_WAIT_MS), any->req.due_us);
+        query.req.conn = cl_conn_get(client, address);
+        query.req.fixed = true;
+        rc = query.req.conn == NULL ? sti_err_set(err, STI_E_NO_MEMORY, "client: out of memory")
+                                    : cl_request_run(client, &query.req, err);
+    }
+    if (rc != STI_OK) {
+        cl_replies_free(query.replies);
+    }
+    *out = rc == STI_OK ? query.replies : NULL;
+    return rc;
+}
+
+int cl_request_all_nodes(struct sti_client *client, enum cl_method method,
+                         const ProtobufCMessage *message, const ProtobufCMessageDescriptor *type,
+                         struct cl_reply **out, struct sti_err *err)
+{
+    const struct cl_query any = {.req = {.method = method,
+                                         .message = message,
+                                         .idempotent = true,
+                                         .due_us = cl_due_us(client->config.timeout_ms),
+                                         .parse = cl_parse_reply},
+                                 .type = type};
+    struct sti_err own;
+    int rc;
+    do { /* the next attempt skips a node that has failed */
+        sti_err_clear(&own);
+        rc = ring_run(client, &any, out, &own);
+    } while (rc != STI_OK && rc != STI_E_WOULD_BLOCK && cl_may_retry(own.traits, true) &&
+             cl_now_us() < any.req.due_us && atomic_load(&client->connected));
+    if (rc != STI_OK && err != NULL) {
+        *err = own;
+    }
+    return rc;
 }

@@ -32,7 +32,13 @@ size_t cl_encode_produce_head(uint8_t to[CL_PRODUCE_HEAD_MAX], const struct cl_p
     n += put_number(to + n, 3, head->timeout_ms);
     n += put_number(to + n, 4, of_int32(head->replicas_min));
     n += put_number(to + n, 5, of_int32(head->replicas_synced_min));
-    return n + put_number(to + n, 6, head->answered);
+    n += put_number(to + n, 6, head->answered);
+    if (head->transaction != NULL) {
+        to[n++] = 7 << 3 | 2;
+        n += store_uvarint(to + n, streamit__v1__transaction__get_packed_size(head->transaction));
+        n += streamit__v1__transaction__pack(head->transaction, to + n);
+    }
+    return n;
 }
 
 size_t cl_encode_produce_row(uint8_t to[CL_PRODUCE_ROW_MAX], const char *topic, int32_t partition,
@@ -186,10 +192,45 @@ static bool row_error(struct cl_cursor at, struct cl_fetch_row *row)
     return true;
 }
 
+static bool is_aborted(const struct field *f)
+{
+    return f->number == 10 && f->type == 2;
+}
+
+/* Decode an AbortedTransaction. Returns false if it is malformed. */
+static bool decode_aborted(struct cl_cursor at, struct sti_aborted *out)
+{
+    int64_t *const values[] = {NULL, &out->producer_id, &out->first_offset, &out->last_offset};
+    struct field f;
+    *out = (struct sti_aborted){.producer_id = 0};
+    while (at.left > 0) {
+        if (!get_field(&at, &f)) {
+            return false;
+        }
+        if (f.number >= 1 && f.number <= 3 && f.type == 0) {
+            *values[f.number] = (int64_t)f.value;
+        }
+    }
+    return true;
+}
+
+void cl_decode_aborted(const struct cl_fetch_row *row, struct sti_aborted *to)
+{
+    struct cl_cursor at = row->fields;
+    struct field f;
+    for (size_t i = 0; i < row->aborted_count && get_field(&at, &f);) {
+        if (is_aborted(&f)) {
+            (void)decode_aborted(f.data, &to[i++]);
+        }
+    }
+}
+
 static bool decode_row(struct cl_cursor at, struct cl_fetch_row *row)
 {
     struct field f;
+    struct sti_aborted aborted;
     memset(row, 0, sizeof *row);
+    row->fields = at;
     while (at.left > 0) {
         if (!get_field(&at, &f)) {
             return false;
@@ -217,6 +258,11 @@ static bool decode_row(struct cl_cursor at, struct cl_fetch_row *row)
         } else if (f.number == 9 && f.type == 0) {
             row->diverging = true;
             row->diverging_epoch = (int32_t)f.value;
+        } else if (is_aborted(&f)) {
+            if (!decode_aborted(f.data, &aborted)) {
+                return false;
+            }
+            row->aborted_count++;
         } else if (f.number == 15 && f.type == 2) {
             row->batches = f.data;
         }

@@ -239,6 +239,10 @@ struct sti_producer_config {
     int32_t (*partition)(void *arg, const char *topic, const struct sti_producer_record *record,
                          int32_t count);
     int idempotence; /* enum sti_producer_idempotence (default: auto) */
+    /* A name that stays the same when the application restarts. With it, the producer sends only
+     * within transactions: see streamit/transactions.h (default: NULL, no transactions). */
+    const char *transactional_id;
+    uint32_t transaction_timeout_ms; /* the servers abort a longer one (default: 0, for 60 s) */
 };
 
 struct sti_producer_record {
@@ -261,7 +265,8 @@ STI_CLIENT_API void sti_producer_config_init(struct sti_producer_config *config)
 /* Create a producer. Nothing is sent yet.
  * @return STI_OK; STI_E_INVALID_ARGUMENT (struct_size; unknown acks, idempotence or flags;
  * max_in_flight, window_records or delivery_timeout_ms is 0; idempotence without acks quorum or
- * with max_in_flight above 5); STI_E_UNSUPPORTED (unknown codec); STI_E_NO_MEMORY */
+ * with max_in_flight above 5; a transactional_id without idempotence, or not of 1 to 255 bytes);
+ * STI_E_UNSUPPORTED (unknown codec); STI_E_NO_MEMORY */
 STI_CLIENT_API int sti_producer_new(struct sti_producer **out, struct sti_client *client,
                                     const struct sti_producer_config *config, struct sti_err *err);
 
@@ -298,7 +303,8 @@ STI_CLIENT_API uint64_t sti_producer_topic_message_bytes_max(struct sti_producer
  * @return STI_OK; STI_E_WOULD_BLOCK (the window is full, with STI_SEND_NO_WAIT or in a callback);
  * STI_E_UNKNOWN_PARTITION; STI_E_MESSAGE_TOO_LARGE (more than 2^31 bytes); STI_E_NO_MEMORY;
  * STI_E_CANCELLED (the producer is closing); the failure that stopped the producer: STI_E_FENCED
- * (another producer uses its id), or with STI_PRODUCER_STOP_AT_FAILURE any status of a report */
+ * (another producer uses its id), or with STI_PRODUCER_STOP_AT_FAILURE any status of a report;
+ * with a transactional_id: STI_E_NO_TRANSACTION, or an error of sti_producer_commit */
 STI_CLIENT_API int sti_producer_send(struct sti_producer_topic *topic,
                                      const struct sti_producer_record *record, struct sti_err *err);
 
@@ -318,8 +324,8 @@ STI_CLIENT_API void sti_producer_purge(struct sti_producer *producer, uint32_t w
 
 /* Flush for at most `timeout_ms`, fail the remaining records with STI_E_CANCELLED, and free the
  * producer and its topic handles. All reports are made before it returns. Sends and flushes that
- * wait on other threads return first; start no new ones. A callback must not call this function.
- * NULL is allowed. */
+ * wait on other threads return first; start no new ones. An open transaction is not flushed but
+ * aborted, or else left to its timeout. A callback must not call this function. NULL is allowed. */
 STI_CLIENT_API void sti_producer_close(struct sti_producer *producer, uint32_t timeout_ms);
 
 /* Return the murmur2 hash of a key (seed 0x9747b28c), as Kafka's Java client computes it. */
@@ -331,7 +337,7 @@ STI_CLIENT_API int32_t sti_partition_of_key(const void *key, size_t len, int32_t
 
 /* ---- consuming ------------------------------------------------------------------------------- */
 
-#define STI_START_END       (-1) /* the high watermark at the time of the call */
+#define STI_START_END       (-1) /* the end of what can be read at the time of the call */
 #define STI_START_BEGINNING (-2) /* the first offset that is still in the log */
 
 /* A partition and a position in it. */
@@ -359,6 +365,8 @@ struct sti_consumer_config {
      * another second, the consumer checks whether the leader has changed. */
     uint32_t max_wait_ms;
     uint32_t timeout_ms; /* of a commit or lookup; see also sti_consumer_poll (default: 30000) */
+    /* Also return the records of open and aborted transactions (default: false). */
+    bool read_uncommitted;
 };
 
 /* Up to 1024 records of one batch, in the order of their offsets. Keys and values are not copied:
@@ -466,25 +474,14 @@ STI_CLIENT_API void sti_consumer_wakeup(struct sti_consumer *consumer);
 /* ---- consumer groups ----------------------------------------------------------------------------
  *
  * Consumers with the same group name share the partitions of their topics, and the servers store
- * the group's offsets. Members may join and leave at any time. Without error handling:
+ * the group's offsets. Members may join and leave at any time. docs/guides/applications.md has a
+ * whole program. A member makes these calls:
  *
- *     struct sti_subscription subscription;
- *     const char *topics[] = {"orders"};
- *     sti_subscription_init(&subscription);
- *     subscription.group = "billing";
- *     subscription.topics = topics;
- *     subscription.topic_count = 1;
- *     sti_consumer_new(&consumer, client, &config, NULL, 0, &err);
- *     sti_consumer_subscribe(consumer, &subscription, &err);
- *     while (running) {
- *         if (sti_consumer_poll(consumer, 1000, &records, &err) == STI_OK) {
- *             process(&records);
- *         }
- *     }
- *     sti_consumer_commit(consumer, NULL, 0, &err);
- *     sti_consumer_close(consumer);
+ *     sti_consumer_new, without partitions -> sti_consumer_subscribe -> sti_consumer_poll ...
+ *                                          -> sti_consumer_commit -> sti_consumer_close
  *
  * Every record is processed at least once: after a crash, the group continues at its last commit.
+ * For exactly once, see streamit/transactions.h.
  */
 
 enum sti_rebalance {
@@ -571,8 +568,8 @@ STI_CLIENT_API int sti_consumer_commit_start(struct sti_consumer *consumer,
                                              void *arg, struct sti_err *err);
 
 /* Fetch the offset that the group has committed for a partition; *offset is -1 if there is none.
- * @return STI_OK; STI_E_PRECONDITION (no subscription); STI_E_UNKNOWN_TOPIC;
- * STI_E_UNKNOWN_PARTITION; a request error */
+ * @return STI_OK; STI_E_PRECONDITION (no subscription); STI_E_UNKNOWN_TOPIC; STI_E_UNKNOWN_PARTITION;
+ * STI_E_UNSTABLE_OFFSET (a transaction with an offset stays open); a request error */
 STI_CLIENT_API int sti_consumer_committed(struct sti_consumer *consumer, const char *topic,
                                           int32_t partition, int64_t *offset, struct sti_err *err);
 
@@ -676,6 +673,7 @@ struct sti_admin_partition {
     uint32_t target_count;
     const char *status_message; /* NULL: none */
     const int32_t *target;      /* the replicas after the current move; target_count 0: no move */
+    int64_t last_stable; /* the oldest open transaction, else high_watermark; -1: not known */
 };
 
 struct sti_admin_config {
@@ -725,8 +723,8 @@ STI_CLIENT_API int sti_admin_find_leader(struct sti_client *client, const char *
                                          struct sti_err *err);
 
 /* Find an offset of a partition.
- * @param timestamp_ms  STI_START_END, STI_START_BEGINNING, or a time: the first record at or after
- * that time. *offset is -1 if there is no such record
+ * @param timestamp_ms  STI_START_END (the high watermark), STI_START_BEGINNING, or a time: the first
+ * record at or after that time. *offset is -1 if there is no such record
  * @return STI_OK; STI_E_UNKNOWN_TOPIC; STI_E_UNKNOWN_PARTITION; a request error */
 STI_CLIENT_API int sti_admin_list_offset(struct sti_client *client, const char *topic,
                                          int32_t partition, int64_t timestamp_ms, int64_t *offset,
@@ -936,7 +934,8 @@ STI_CLIENT_API int sti_admin_delete_user(struct sti_client *client, const char *
 enum sti_admin_acl_resource {
     STI_ADMIN_ACL_CLUSTER = 1, /* has ALTER and DESCRIBE; CREATE allows creating every topic */
     STI_ADMIN_ACL_TOPIC = 2,   /* has all operations */
-    STI_ADMIN_ACL_GROUP = 3    /* has READ, DELETE and DESCRIBE */
+    STI_ADMIN_ACL_GROUP = 3,   /* has READ, DELETE and DESCRIBE */
+    STI_ADMIN_ACL_TRANSACTIONAL_ID = 7 /* has WRITE, DELETE and DESCRIBE */
 };
 
 enum sti_admin_acl_operation {
@@ -956,7 +955,7 @@ enum sti_admin_acl_operation {
 /* A rule. An operation is allowed if a rule allows it and no rule denies it. */
 struct sti_admin_acl {
     const char *principal; /* "User:NAME", "Cert:NAME", "User:*" or "Cert:*" */
-    const char *name;      /* of the topic or group, "PREFIX*" or "*"; "" for the cluster */
+    const char *name;      /* of the resource, "PREFIX*" or "*"; "" for the cluster */
     int resource;          /* enum sti_admin_acl_resource */
     int operation;         /* enum sti_admin_acl_operation */
     bool deny;

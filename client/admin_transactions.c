@@ -1,0 +1,218 @@
+/* admin_transactions.c -- administrative calls for transactions. A call about one id goes to its
+ * coordinator; the list is collected from all nodes.
+ */
+#include "internal.h"
+#include "streamit/transactions.h"
+
+#include <stdlib.h>
+#include <string.h>
+
+static int no_memory(struct sti_err *err)
+{
+    return sti_err_set(err, STI_E_NO_MEMORY, "client: out of memory");
+}
+
+/* ---- list, describe, abort ------------------------------------------------------------------- */
+
+/* The result, and the messages that its strings point into. The partitions follow the rows. */
+struct transactions_block {
+    struct sti_admin_transactions result;
+    struct cl_reply *replies;
+    struct sti_admin_transaction rows[];
+};
+
+/* Return the transactions of a response to ListTransactions or DescribeTransaction. */
+static Streamit__V1__TransactionDescription *const *described(const struct cl_reply *reply,
+                                                              size_t *count)
+{
+    const Streamit__V1__ListTransactionsResponse *list = (const void *)reply->message;
+    const Streamit__V1__DescribeTransactionResponse *one = (const void *)reply->message;
+    if (reply->message->descriptor == &streamit__v1__list_transactions_response__descriptor) {
+        *count = list->n_transactions;
+        return list->transactions;
+    }
+    *count = one->transaction != NULL;
+    return &one->transaction;
+}
+
+static struct sti_admin_transaction row_of(const Streamit__V1__TransactionDescription *from,
+                                           struct sti_admin_transaction_partition *partitions)
+{
+    static const char *const states[] = {"idle", "open", "committing", "aborting"};
+    for (size_t i = 0; i < from->n_partitions; i++) {
+        partitions[i].topic = from->partitions[i]->topic;
+        partitions[i].partition = from->partitions[i]->partition;
+    }
+    return (struct sti_admin_transaction){.id = from->transaction->id,
+                                          .state = (unsigned)from->state > 3 ? "unknown"
+                                                                             : states[from->state],
+                                          .producer_id = from->transaction->producer_id,
+                                          .epoch = from->transaction->epoch,
+                                          .timeout_ms = from->timeout_ms,
+                                          .age_ms = from->age_ms,
+                                          .partition_count = from->n_partitions,
+                                          .partitions = partitions};
+}
+
+static int by_id(const void *a, const void *b)
+{
+    return strcmp(((const struct sti_admin_transaction *)a)->id,
+                  ((const struct sti_admin_transaction *)b)->id);
+}
+
+/* Merge responses into one sorted list, which takes them over. Each id appears once. */
+static int transactions_gather(struct cl_reply *replies, struct sti_admin_transactions **out,
+                               struct sti_err *err)
+{
+    size_t rows = 0, partitions = 0, count, kept = 0;
+    for (const struct cl_reply *reply = replies; reply != NULL; reply = reply->next) {
+        Streamit__V1__TransactionDescription *const *from = described(reply, &count);
+        for (size_t i = 0; i < count; i++, rows++) {
+            partitions += from[i]->n_partitions;
+        }
+    }
+    struct sti_admin_transaction_partition *next;
+    struct transactions_block *block =
+        calloc(1, sizeof *block + rows * sizeof *block->rows + partitions * sizeof *next);
+    if (block == NULL) {
+        cl_replies_free(replies);
+        return no_memory(err);
+    }
+    next = (void *)(block->rows + rows);
+    rows = 0;
+    for (const struct cl_reply *reply = replies; reply != NULL; reply = reply->next) {
+        Streamit__V1__TransactionDescription *const *from = described(reply, &count);
+        for (size_t i = 0; i < count; i++) {
+            if (from[i]->transaction != NULL) {
+                block->rows[rows++] = row_of(from[i], next);
+                next += from[i]->n_partitions;
+            }
+        }
+    }
+    qsort(block->rows, rows, sizeof *block->rows, by_id);
+    for (size_t i = 0; i < rows; i++) {
+        if (kept == 0 || by_id(&block->rows[kept - 1], &block->rows[i]) != 0) {
+            block->rows[kept++] = block->rows[i];
+        }
+    }
+    block->replies = replies;
+    block->result = (struct sti_admin_transactions){.count = kept, .transactions = block->rows};
+    *out = &block->result;
+    return STI_OK;
+}
+
+int sti_admin_list_transactions(struct sti_client *client, const char *topic,
+                                uint64_t older_than_ms, bool all,
+                                struct sti_admin_transactions **out, struct sti_err *err)
+{
+    Streamit__V1__ListTransactionsRequest request = STREAMIT__V1__LIST_TRANSACTIONS_REQUEST__INIT;
+    struct cl_reply *replies;
+    *out = NULL;
+    if (topic != NULL) {
+        request.topic = (char *)(uintptr_t)topic;
+    }
+    request.older_than_ms = older_than_ms;
+    request.all = all;
+    int rc =
+        cl_request_all_nodes(client, CL_LIST_TRANSACTIONS, &request.base,
+                             &streamit__v1__list_transactions_response__descriptor, &replies, err);
+    return rc == STI_OK ? transactions_gather(replies, out, err) : rc;
+}
+
+int sti_admin_describe_transaction(struct sti_client *client, const char *id,
+                                   struct sti_admin_transactions **out, struct sti_err *err)
+{
+    Streamit__V1__DescribeTransactionRequest request =
+        STREAMIT__V1__DESCRIBE_TRANSACTION_REQUEST__INIT;
+    struct cl_coordinator coordinator = {.conn = NULL};
+    struct cl_query query = {.req = {.method = CL_DESCRIBE_TRANSACTION,
+                                     .message = &request.base,
+                                     .idempotent = true,
+                                     .due_us = cl_due_us(client->config.timeout_ms),
+                                     .coordinator = &coordinator,
+                                     .parse = cl_parse_reply},
+                             .type = &streamit__v1__describe_transaction_response__descriptor};
+    *out = NULL;
+    request.id = (char *)(uintptr_t)id;
+    int rc = cl_request_run(client, &query.req, err);
+    if (rc == STI_OK) {
+        rc = transactions_gather(query.replies, out, err);
+    }
+    if (*out != NULL && (*out)->count != 1) {
+        sti_admin_transactions_free(*out);
+        *out = NULL;
+        rc = sti_err_set(err, STI_E_INTERNAL, "DescribeTransaction: malformed response");
+    }
+    return rc;
+}
+
+void sti_admin_transactions_free(struct sti_admin_transactions *transactions)
+{
+    if (transactions != NULL) {
+        struct transactions_block *block =
+            STI_CONTAINER_OF(transactions, struct transactions_block, result);
+        cl_replies_free(block->replies);
+        free(block);
+    }
+}
+
+int sti_admin_abort_transaction(struct sti_client *client, const char *id, struct sti_err *err)
+{
+    Streamit__V1__AbortTransactionRequest request = STREAMIT__V1__ABORT_TRANSACTION_REQUEST__INIT;
+    struct cl_coordinator coordinator = {.conn = NULL};
+    struct cl_request req = {.method = CL_ABORT_TRANSACTION,
+                             .message = &request.base,
+                             .due_us = cl_due_us(client->config.timeout_ms),
+                             .coordinator = &coordinator,
+                             .parse = cl_parse_nothing};
+    request.id = (char *)(uintptr_t)id;
+    return cl_request_run(client, &req, err);
+}
+
+/* ---- producers ------------------------------------------------------------------------------- */
+
+struct producers_block {
+    struct sti_admin_producers result; /* first */
+    struct sti_admin_producer rows[];
+};
+
+int sti_admin_describe_producers(struct sti_client *client, const char *topic, int32_t partition,
+                                 struct sti_admin_producers **out, struct sti_err *err)
+{
+    Streamit__V1__DescribeProducersRequest request = STREAMIT__V1__DESCRIBE_PRODUCERS_REQUEST__INIT;
+    struct cl_query query = {.req = {.method = CL_DESCRIBE_PRODUCERS,
+                                     .message = &request.base,
+                                     .idempotent = true,
+                                     .due_us = cl_due_us(client->config.timeout_ms),
+                                     .topic = cl_topic_get(client, topic),
+                                     .partition = partition,
+                                     .parse = cl_parse_reply},
+                             .type = &streamit__v1__describe_producers_response__descriptor};
+    *out = NULL;
+    request.topic = (char *)(uintptr_t)topic;
+    request.partition = partition;
+    int rc = cl_request_run(client, &query.req, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+    const Streamit__V1__DescribeProducersResponse *m = (const void *)query.replies->message;
+    struct producers_block *block = malloc(sizeof *block + m->n_producers * sizeof *block->rows);
+    if (block != NULL) {
+        for (size_t i = 0; i < m->n_producers; i++) {
+            const Streamit__V1__ProducerDescription *from = m->producers[i];
+            block->rows[i] = (struct sti_admin_producer){.producer_id = from->producer_id,
+                                                         .epoch = from->epoch,
+                                                         .last_sequence = from->last_sequence,
+                                                         .first_offset = from->first_offset};
+        }
+        block->result = (struct sti_admin_producers){m->n_producers, block->rows};
+        *out = &block->result;
+    }
+    cl_replies_free(query.replies);
+    return block != NULL ? STI_OK : no_memory(err);
+}
+
+void sti_admin_producers_free(struct sti_admin_producers *producers)
+{
+    free(producers);
+}
