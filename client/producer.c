@@ -89,6 +89,7 @@ static struct batch *batch_get(struct partition *part, struct sti_err *err)
             return NULL;
         }
     }
+    b->next = NULL;
     b->part = part;
     memcpy(b->topic_id, part->topic->id, sizeof b->topic_id);
     b->count = 0;

@@ -371,7 +371,7 @@ static int ring_run(struct sti_client *client, const struct cl_query *any, struc
 {
     struct cl_query query = *any;
     int rc = cl_request_run(client, &query.req, err);
-    while (rc == STI_OK && !ring_closed(query.replies)) {
+    while (rc == STI_OK && query.replies != NULL && !ring_closed(query.replies)) {
         const char *address = next_node(query.replies);
         if (address[0] == '\0') {
             rc = sti_err_set(err, STI_E_UNSUPPORTED,
