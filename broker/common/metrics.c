@@ -22,6 +22,9 @@ struct sti_metric *brk_metric(const struct broker *broker, int type, const char 
 #define GAUGE     STI_METRIC_GAUGE
 #define REFUSED(limit)                                                                             \
     "streamit_limit_refusals_total", "limit=\"" limit "\"", "Requests refused by a limit, by limit"
+#define DECIDED(outcome)                                                                           \
+    "streamit_transactions_total", "outcome=\"" outcome "\"",                                      \
+        "Transactions that this node has decided as their coordinator, by outcome"
 
 /* The metrics whose labels are constant. */
 static const struct {
@@ -49,6 +52,8 @@ static const struct {
      "Idempotent producers that are remembered, summed over all partitions"},
     {M(producers_evicted), COUNTER, "streamit_producers_evicted_total", NULL,
      "Idempotent producers forgotten early because their owner had too many"},
+    {M(transactions_committed), COUNTER, DECIDED("commit")},
+    {M(transactions_aborted), COUNTER, DECIDED("abort")},
     {M(transactions_unknown), COUNTER, "streamit_transactions_unknown_total", NULL,
      "Open transactions that a partition aborted because their coordinator did not know them"},
     {M(producer_replays), COUNTER, "streamit_producer_replays_total", NULL,

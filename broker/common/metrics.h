@@ -75,7 +75,7 @@ struct brk_metrics {
     struct sti_metric *topics, *partitions, *partitions_offline, *trimmed_segments, *reopened;
     struct sti_metric *repaired_bytes, *compared_bytes, *replica_differences;
     struct sti_metric *producers, *producers_evicted, *producer_replays;
-    struct sti_metric *transactions_unknown;
+    struct sti_metric *transactions_committed, *transactions_aborted, *transactions_unknown;
     struct sti_metric *compactions_failed, *compaction_read, *compaction_removed,
         *compaction_records;
     struct sti_metric *compaction_dirty;

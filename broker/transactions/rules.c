@@ -47,11 +47,13 @@ static int block(struct list *list, struct txn_request *request)
 
 static void decide(struct txn_shard *shard, struct txn *txn, bool commit)
 {
+    const struct brk_metrics *metrics = &shard->broker->metrics;
     STI_ASSERT(txn->state == STI_TRANSACTION_OPEN);
     txn->state = commit ? STI_TRANSACTION_COMMITTING : STI_TRANSACTION_ABORTING;
     txn->outcome = commit ? STI_OUTCOME_COMMIT : STI_OUTCOME_ABORT;
     txn->due_us = 0;
     txn_changed(shard, txn);
+    sti_metric_add(commit ? metrics->transactions_committed : metrics->transactions_aborted, 1);
 }
 
 static bool needs_id(const struct txn *txn)

@@ -308,6 +308,7 @@ static void tick(struct txn_shard *shard)
     struct sti_err err, concurrent;
     struct list active = {0};
     int64_t oldest_ms = 0;
+    uint32_t open_count = 0;
     int32_t leader;
     bool writes = check_serving(shard, true, &leader, &err) == STI_OK;
     sti_err_set(&concurrent, STI_E_CONCURRENT_TRANSACTIONS,
@@ -316,7 +317,8 @@ static void tick(struct txn_shard *shard)
     for (struct list_node *node; (node = list_pop_front(&active)) != NULL;) {
         struct txn *txn = STI_CONTAINER_OF(node, struct txn, node);
         list_push_back(&shard->active, node);
-        if (txn->state != STI_TRANSACTION_IDLE && (oldest_ms == 0 || txn->started_ms < oldest_ms)) {
+        if (txn->state != STI_TRANSACTION_IDLE &&
+            (open_count++ == 0 || txn->started_ms < oldest_ms)) {
             oldest_ms = txn->started_ms;
         }
         next = fail_old(shard, &txn->blocked, TXN_BLOCKED_US, &concurrent);
@@ -325,6 +327,7 @@ static void tick(struct txn_shard *shard)
         due = MIN(due, next);
     }
     atomic_store(&shard->oldest_ms, oldest_ms);
+    atomic_store(&shard->open_count, open_count);
     sti_err_set(&err, STI_E_UNAVAILABLE,
                 "the cluster has not given out a producer id yet; try again");
     (void)fail_old(shard, &shard->needy, TXN_BLOCKED_US, &err);

@@ -99,8 +99,9 @@ struct txn_shard {
     uint32_t generation;        /* grows with each unload; detects stale completions */
     struct brk_partition *part; /* holds a reference; NULL while UNLOADED */
     int32_t leader_epoch, loss_epoch;
-    uint64_t counter;          /* the low bits of the last number */
-    _Atomic int64_t oldest_ms; /* the start of the oldest transaction, or 0. @thread any */
+    uint64_t counter;            /* the low bits of the last number */
+    _Atomic int64_t oldest_ms;   /* the start of the oldest transaction, or 0. @thread any */
+    _Atomic uint32_t open_count; /* transactions at the last tick. @thread any */
     /* ids.c */
     struct txn **buckets;
     uint32_t bucket_count, count;

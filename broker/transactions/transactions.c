@@ -1,4 +1,4 @@
-/* transactions.c -- starts and stops the transaction coordinator, and passes on role changes. */
+/* transactions.c -- starts and stops the coordinator, reports its gauges, and passes on role changes. */
 #include <string.h>
 
 #include "broker/transactions/shard.h"
@@ -7,6 +7,7 @@ bool brk_transactions_init(struct broker *broker, const struct brk_transactions_
 {
     struct brk_transactions *all = broker->transactions;
     all->conf = conf;
+    all->broker = broker;
     ledger_init(&all->state,
                 &(struct ledger_limits){.resource = "transaction_bytes",
                                         .what = "bytes of transactional ids",
@@ -33,10 +34,43 @@ void brk_transactions_fini(struct broker *broker)
     pthread_mutex_destroy(&all->mu);
 }
 
+/* Report what the shards have counted at their last tick. */
+static void collect(struct sti_collector *collector, const struct sti_metrics_visitor *visitor,
+                    void *arg)
+{
+    struct brk_transactions *all = STI_CONTAINER_OF(collector, struct brk_transactions, collector);
+    int64_t now_ms = sti_now_ms(all->broker->host), age_ms = 0, count = 0;
+    if (visitor->value == NULL) {
+        return;
+    }
+    pthread_mutex_lock(&all->mu);
+    for (int i = 0; i < PRODUCER_ID_COORDINATORS; i++) {
+        int64_t started_ms = all->shards[i] == NULL ? 0 : atomic_load(&all->shards[i]->oldest_ms);
+        if (started_ms != 0) {
+            age_ms = MAX(age_ms, now_ms - started_ms);
+            count += atomic_load(&all->shards[i]->open_count);
+        }
+    }
+    pthread_mutex_unlock(&all->mu);
+    visitor->value(arg, STI_METRIC_GAUGE, "streamit_transactions_open", NULL,
+                   "Transactions that this node coordinates and that have not ended in all of "
+                   "their partitions",
+                   (double)count);
+    visitor->value(arg, STI_METRIC_GAUGE, "streamit_transactions_oldest_seconds", NULL,
+                   "Age of the oldest open transaction that this node coordinates; 0 without one",
+                   (double)age_ms / 1000);
+}
+
 void brk_transactions_start(struct broker *broker)
 {
-    ledger_publish(&broker->transactions->state, broker->host);
-    brk_journal_topic_start(&broker->transactions->topic);
+    const struct sti_host *host = broker->host;
+    struct brk_transactions *all = broker->transactions;
+    ledger_publish(&all->state, host);
+    all->collector.collect = collect;
+    if (STI_HAS(host, collector_add)) {
+        host->collector_add(host->ctx, &all->collector);
+    }
+    brk_journal_topic_start(&all->topic);
 }
 
 void brk_transactions_drain(struct broker *broker)
@@ -58,6 +92,9 @@ void brk_transactions_stop(struct broker *broker)
     struct brk_transactions *all = broker->transactions;
     const struct sti_host *host = broker->host;
     ledger_unpublish(&all->state);
+    if (STI_HAS(host, collector_remove)) {
+        host->collector_remove(host->ctx, &all->collector);
+    }
     pthread_mutex_lock(&all->mu);
     for (int i = 0; i < PRODUCER_ID_COORDINATORS && !all->stopping; i++) {
         if (all->shards[i] != NULL) {
@@ -85,17 +122,4 @@ void brk_transactions_on_role(struct brk_partition *part)
         txn_post_check(shard);
     }
     pthread_mutex_unlock(&all->mu);
-}
-
-int64_t brk_transactions_oldest_ms(struct broker *broker)
-{
-    struct brk_transactions *all = broker->transactions;
-    int64_t now_ms = sti_now_ms(broker->host), age_ms = 0;
-    pthread_mutex_lock(&all->mu);
-    for (int i = 0; i < PRODUCER_ID_COORDINATORS; i++) {
-        int64_t started_ms = all->shards[i] == NULL ? 0 : atomic_load(&all->shards[i]->oldest_ms);
-        age_ms = started_ms == 0 ? age_ms : MAX(age_ms, now_ms - started_ms);
-    }
-    pthread_mutex_unlock(&all->mu);
-    return age_ms;
 }

@@ -19,6 +19,8 @@ struct brk_transactions {
     const struct brk_transactions_conf *conf;
     struct brk_journal_topic topic;
     struct ledger state; /* the bytes of all ids */
+    struct sti_collector collector;
+    struct broker *broker; /* for the collector */
     /* Protects the fields below, and what is posted to a shard from outside. */
     pthread_mutex_t mu;
     struct txn_shard *shards[PRODUCER_ID_COORDINATORS]; /* created on first use */
@@ -39,9 +41,6 @@ void brk_transactions_stop(struct broker *broker);
 bool brk_transactions_stopped(struct broker *broker, uint32_t deadline_ms);
 /* The callback for a partition that was opened or has a new role. Ignores other topics. */
 void brk_transactions_on_role(struct brk_partition *part);
-/* The age of the oldest transaction that this node coordinates and that has not ended everywhere, or
- * 0. It may be a second out of date. Any thread. */
-int64_t brk_transactions_oldest_ms(struct broker *broker);
 
 /* The callback `ask` of broker/partition. */
 void brk_transactions_ask(struct broker *broker, struct brk_question *question);

@@ -76,6 +76,14 @@ groups:
           summary: "Group {{ $labels.group }} is {{ $value | humanizeDuration }} behind in topic {{ $labels.topic }}, and falls further behind"
           runbook_url: docs/OPERATIONS.md#streamitlaggrowing
 
+      - alert: StreamItTransactionOpenTooLong
+        expr: max by (cluster) (streamit_transactions_oldest_seconds) > 300
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "A transaction has been open for {{ $value | humanizeDuration }}, and consumers with read_committed wait for it"
+          runbook_url: docs/OPERATIONS.md#streamittransactionopentoolong
+
       # The second part: damage that was found before the first scrape.
       - alert: StreamItDamageFound
         expr: >

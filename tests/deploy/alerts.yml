@@ -29,6 +29,9 @@ tests:
       # The group's coordinator moves from a to b, and back. Its members wait for leaders.
       - { series: 'streamit_group_lag_seconds{group="g",topic="t",instance="a"}', values: "1x39 stale _x15 20+15x7 1x7 20+15x7 1x118" }
       - { series: 'streamit_group_lag_seconds{group="g",topic="t",instance="b"}', values: "_x40 20+15x7 1x7 stale" }
+      # A transaction waits for the restart of node a, and its coordinator moves to b.
+      - { series: 'streamit_transactions_oldest_seconds{instance="a"}', values: "1x39 stale _x7 0x150" }
+      - { series: 'streamit_transactions_oldest_seconds{instance="b"}', values: "0x40 15+15x11 0x145" }
       # Ten days are left at this speed. After the restart the node copies what it has missed.
       - { series: 'streamit_disk_free_bytes{storage="storage_mmap",instance="a"}', values: "100000-1.7x39 stale _x7 99920-4x3 99900-1.7x146" }
       - { series: 'streamit_disk_level{storage="storage_mmap",instance="a"}', values: "0x39 stale _x7 0x150" }
@@ -173,6 +176,23 @@ tests:
             exp_annotations:
               summary: Group g is 15m 0s behind in topic t, and falls further behind
               runbook_url: docs/OPERATIONS.md#streamitlaggrowing
+
+  # A transaction begins at minute 0, moves from node a to node b after minute 4, and ends after minute 10.
+  - name: StreamItTransactionOpenTooLong
+    interval: 1m
+    input_series:
+      - { series: 'streamit_transactions_oldest_seconds{instance="a"}', values: "0+60x4 0x10" }
+      - { series: 'streamit_transactions_oldest_seconds{instance="b"}', values: "0x4 300+60x5 0x4" }
+    alert_rule_test:
+      - { alertname: StreamItTransactionOpenTooLong, eval_time: 5m, exp_alerts: [] }
+      - alertname: StreamItTransactionOpenTooLong
+        eval_time: 8m
+        exp_alerts:
+          - exp_labels: { severity: warning }
+            exp_annotations:
+              summary: A transaction has been open for 8m 0s, and consumers with read_committed wait for it
+              runbook_url: docs/OPERATIONS.md#streamittransactionopentoolong
+      - { alertname: StreamItTransactionOpenTooLong, eval_time: 12m, exp_alerts: [] }
 
   # Node a finds it while it runs, node b when it starts for the first time. Node c found some long ago.
   - name: StreamItDamageFound
