@@ -1,4 +1,4 @@
-/* records.c -- the query for the newest records of a partition.
+/* records.c -- the query for the newest committed records of a partition.
  *
  * The partition's leader fetches the last RECORDS_MAX offsets. If they exceed the size of one
  * fetch, it retries with fewer, so that the newest records are always included.
@@ -126,6 +126,8 @@ static void finish(struct records *work, int rc)
 static int batches_show(struct records *work, const uint8_t *data, size_t len)
 {
     struct sti_batch_header header;
+    size_t count;
+    const struct sti_aborted *aborted = sti_fetch_aborted(&work->row, &count);
     for (size_t pos = 0; pos < len; pos += (size_t)header.total_len) {
         int rc = con_is_gone(work->query)
                      ? STI_E_CANCELLED
@@ -136,6 +138,9 @@ static int batches_show(struct records *work, const uint8_t *data, size_t len)
         if (header.total_len > len - pos) {
             return sti_err_set(&work->err, STI_E_CORRUPT_BATCH,
                                "a batch is longer than what was read");
+        }
+        if (!sti_batch_is_visible(&header, aborted, count)) {
+            continue;
         }
         /* Input takes time even if it gives no output, so the limit applies to both. */
         if (header.total_len > INFLATED_BYTES &&
@@ -169,8 +174,8 @@ static void fetched(struct sti_task *task)
     } else {
         size_t len;
         uint8_t *data = slices_join(work->row.slices, work->row.slice_count, &len);
-        sti_fetch_release(&work->fetch);
         rc = data == NULL ? STI_E_NO_MEMORY : batches_show(work, data, len);
+        sti_fetch_release(&work->fetch);
         free(data);
     }
     finish(work, rc);
@@ -200,6 +205,7 @@ static void fetch(struct sti_task *task)
                                        .last_epoch = -1};
     work->fetch = (struct sti_fetch){.struct_size = sizeof work->fetch,
                                      .flags = STI_FETCH_MEMORY,
+                                     .isolation = STI_READ_COMMITTED,
                                      .request = &q->request,
                                      .rows = work->rows,
                                      .row_count = 1,
@@ -229,7 +235,7 @@ static void on_topic(void *arg, const struct sti_topic_info *topic)
         const struct sti_partition_info *p = topic->partitions[ends->partition];
         ends->leader = p->leader;
         ends->start = p->log_start;
-        ends->end = p->high_watermark;
+        ends->end = p->last_stable;
     }
 }
 
@@ -259,7 +265,7 @@ static int find_ends(struct con_query *q, struct ends *ends, struct sti_err *err
                            ends->count);
     }
     if (ends->leader < 0 || (ends->leader == self && ends->end < 0)) {
-        return sti_err_set(err, STI_E_UNAVAILABLE, "the partition has no leader now");
+        return sti_err_set(err, STI_E_UNAVAILABLE, "the partition has no leader that is ready");
     }
     return ends->leader == self
                ? STI_OK
