@@ -17,6 +17,7 @@
 
 #include "histogram.h"
 #include "streamit/client.h"
+#include "streamit/transactions.h"
 
 enum { CLI_OK = 0, CLI_FAILED = 1, CLI_USAGE = 2, CLI_INTERRUPTED = 130 };
 
@@ -109,7 +110,8 @@ extern const struct cli_command cli_create_topic, cli_alter_topic, cli_describe_
     cli_cluster_recover, cli_cluster_finalize, cli_drain, cli_undrain, cli_remove_broker,
     cli_elect_leaders, cli_reassign, cli_list_groups, cli_describe_group, cli_reset_offsets,
     cli_delete_group, cli_doctor, cli_login, cli_user_create, cli_user_delete, cli_user_list,
-    cli_acl_add, cli_acl_remove, cli_acl_list;
+    cli_acl_add, cli_acl_remove, cli_acl_list, cli_copy, cli_list_transactions,
+    cli_describe_transaction, cli_abort_transaction;
 
 /* Set by SIGINT and SIGTERM after cli_enable_graceful_stop. A second signal ends the process. */
 extern volatile sig_atomic_t cli_interrupted;
@@ -226,6 +228,8 @@ void cli_print_json(json_t *document);
 void cli_uuid(const uint8_t id[16], char out[37]);
 /* Return the bytes as a JSON string, or NULL if they are not UTF-8. */
 json_t *cli_json_text(const uint8_t *data, size_t len);
+/* Return a name as a JSON string. If it is not UTF-8, it is escaped. */
+json_t *cli_json_name(const char *name);
 /* Return a JSON array of integers. */
 json_t *cli_json_ints(const int32_t *values, uint32_t count);
 /* Encode bytes as Base64 (RFC 4648, with padding). The caller frees the result; NULL if memory runs
@@ -247,7 +251,7 @@ struct cli_column {
  * @param specs  the columns, up to one whose heading is NULL */
 void cli_print_table(const json_t *rows, const struct cli_column *specs);
 
-/* The final summary of produce and consume. */
+/* The final summary of produce, consume and copy. */
 struct cli_summary {
     const char *verb; /* "sent", "read" */
     bool interrupted; /* format it as after an interrupt */
@@ -280,6 +284,39 @@ struct cli_progress *cli_progress_start(const char *verb, const uint64_t *record
                                         const uint64_t *bytes);
 /* Erase the progress line and free it. NULL is allowed. */
 void cli_progress_stop(struct cli_progress *progress);
+
+/* ---- cmd_transactions.c ---- */
+
+/* Wait until all partitions have the outcome of the id's last transaction, so that the next command
+ * sees it. An error, an interrupt or the timeout ends the wait; the outcome stands anyway. */
+void cli_await_markers(const struct cli *cli, const char *id);
+
+/* ---- reading.c ---- */
+
+/* The topic that a command reads. */
+struct cli_source {
+    const char *topic, *group;
+    bool until_end, uncommitted;
+    int32_t partition_count;
+    int64_t *ends; /* with until_end: by partition. The command frees it */
+};
+
+/* Like sti_admin_list_offset, with the isolation of the source. */
+int cli_list_offset(const struct cli *cli, const struct cli_source *source, int32_t partition,
+                    int64_t at, int64_t *offset, struct sti_err *err);
+/* Fill partition_count and ends. @param partition  the only one to read; -1: all */
+int cli_source_look_up(const struct cli *cli, struct cli_source *source, int64_t partition,
+                       struct sti_err *err);
+/* Return the number of records, without those that --until-end excludes. */
+size_t cli_source_before_end(const struct cli_source *source, const struct sti_records *records);
+/* Find out whether the group has committed all end offsets. */
+int cli_source_caught_up(const struct cli *cli, const struct cli_source *source, bool *caught_up,
+                         struct sti_err *err);
+/* Pause a partition and seek back to the record after `count`, so that it is not committed. */
+int cli_rewind(struct sti_consumer *consumer, const struct sti_records *records, size_t count,
+               struct sti_err *err);
+/* Warn that records were lost after they were read, or deleted before. */
+void cli_warn_lost(const struct sti_records *records);
 
 /* ---- format.c: how consume prints a record ---- */
 

@@ -166,6 +166,7 @@ static int run_user_list(struct cli *cli, int argc, char **argv)
 #define ON_CLUSTER (1u << STI_ADMIN_ACL_CLUSTER)
 #define ON_TOPIC   (1u << STI_ADMIN_ACL_TOPIC)
 #define ON_GROUP   (1u << STI_ADMIN_ACL_GROUP)
+#define ON_ID      (1u << STI_ADMIN_ACL_TRANSACTIONAL_ID)
 
 static const char *const operation_words[] = {
     "read",           "write", "create",           "delete",        "alter",
@@ -175,12 +176,12 @@ static const struct {
     int number;
     unsigned resources;
 } operations[] = {{STI_ADMIN_ACL_READ, ON_TOPIC | ON_GROUP},
-                  {STI_ADMIN_ACL_WRITE, ON_TOPIC},
+                  {STI_ADMIN_ACL_WRITE, ON_TOPIC | ON_ID},
                   {STI_ADMIN_ACL_CREATE, ON_TOPIC},
-                  {STI_ADMIN_ACL_DELETE, ON_TOPIC | ON_GROUP},
+                  {STI_ADMIN_ACL_DELETE, ON_TOPIC | ON_GROUP | ON_ID},
                   {STI_ADMIN_ACL_ALTER, ON_TOPIC | ON_CLUSTER},
-                  {STI_ADMIN_ACL_DESCRIBE, ON_TOPIC | ON_GROUP | ON_CLUSTER},
-                  {STI_ADMIN_ACL_ALL, ON_TOPIC | ON_GROUP | ON_CLUSTER},
+                  {STI_ADMIN_ACL_DESCRIBE, ON_TOPIC | ON_GROUP | ON_ID | ON_CLUSTER},
+                  {STI_ADMIN_ACL_ALL, ON_TOPIC | ON_GROUP | ON_ID | ON_CLUSTER},
                   {STI_ADMIN_ACL_DESCRIBE_CONFIGS, ON_TOPIC | ON_GROUP | ON_CLUSTER},
                   {STI_ADMIN_ACL_ALTER_CONFIGS, ON_TOPIC | ON_GROUP | ON_CLUSTER},
                   {STI_ADMIN_ACL_IDEMPOTENT_WRITE, ON_CLUSTER},
@@ -188,12 +189,16 @@ static const struct {
 enum { OPERATION_COUNT = sizeof operations / sizeof *operations };
 
 #define OPERATIONS_TEXT                                                                            \
-    "Topics have all operations; groups have read, delete and describe; the cluster has alter "    \
+    "Topics have all operations; groups have read, delete and describe; transactional ids have "   \
+    "write, delete and describe; the cluster has alter "                                           \
     "and describe. --allow create with --cluster alone allows creating every topic."
 
 static const char *resource_word(int resource)
 {
     static const char *const words[] = {"unknown", "cluster", "topic", "group"};
+    if (resource == STI_ADMIN_ACL_TRANSACTIONAL_ID) {
+        return "transactional-id";
+    }
     return words[resource < 0 || resource > STI_ADMIN_ACL_GROUP ? 0 : resource];
 }
 
@@ -327,6 +332,8 @@ static int parse_rules(struct cli *cli, int argc, char **argv, struct rules *r)
         {"deny", required_argument, NULL, OPT_DENY},
         {"topic", required_argument, NULL, OPT_RESOURCE + STI_ADMIN_ACL_TOPIC},
         {"group", required_argument, NULL, OPT_RESOURCE + STI_ADMIN_ACL_GROUP},
+        {"transactional-id", required_argument, NULL,
+         OPT_RESOURCE + STI_ADMIN_ACL_TRANSACTIONAL_ID},
         {"cluster", no_argument, NULL, OPT_RESOURCE + STI_ADMIN_ACL_CLUSTER},
         {NULL, 0, NULL, 0}};
     int status = -1, option;
@@ -352,8 +359,9 @@ static int parse_rules(struct cli *cli, int argc, char **argv, struct rules *r)
     if ((r->allowed == 0) == (r->denied == 0)) {
         return cli_usage(cli, "expected either --allow or --deny");
     }
-    return r->resource_count == 0 ? cli_usage(cli, "--topic, --group or --cluster is missing")
-                                  : rules_make(cli, r);
+    return r->resource_count == 0
+               ? cli_usage(cli, "--topic, --group, --transactional-id or --cluster is missing")
+               : rules_make(cli, r);
 }
 
 static int run_acl_change(struct cli *cli, int argc, char **argv)
@@ -416,6 +424,8 @@ static int run_acl_list(struct cli *cli, int argc, char **argv)
     "  --deny OPS            the same for rules that deny; they override those that allow\n"       \
     "  --topic T             a topic, 'PREFIX*' or '*'; repeatable\n"                              \
     "  --group G             a consumer group, 'PREFIX*' or '*'; repeatable\n"                     \
+    "  --transactional-id ID\n"                                                                    \
+    "                        a transactional id, 'PREFIX*' or '*'; repeatable\n"                   \
     "  --cluster             the cluster itself\n\n"                                               \
     "Each resource gets a rule for each of the operations that it has. " OPERATIONS_TEXT "\n\n"
 
@@ -449,12 +459,13 @@ const struct cli_command cli_user_list = {"user list", ACCESS, "list the users",
                                           run_user_list};
 const struct cli_command cli_acl_add = {
     "acl add", ACCESS, "allow or deny operations to a principal",
-    RULES_HELP
-    "A producer needs write on its topic. A consumer needs read on its topic and its "
-    "group. A rule that allows any operation also allows describe. A rule with * does not allow "
-    "anything on internal topics (__consumer_offsets). " SUPERUSERS_HELP "Example:\n"
-    "  streamit acl add --principal alice --allow write --topic 'orders.*'\n"
-    "  streamit acl add --principal alice --allow read --topic orders --group billing\n",
+    RULES_HELP "A producer needs write on its topic. A consumer needs read on its topic and its "
+               "group. Transactions also need write on their transactional id. A rule that allows "
+               "any operation also allows describe. A rule with * does not allow "
+               "anything on internal topics (__consumer_offsets). " SUPERUSERS_HELP "Example:\n"
+               "  streamit acl add --principal alice --allow write --topic 'orders.*'\n"
+               "  streamit acl add --principal alice --allow read --topic orders --group billing\n"
+               "  streamit acl add --principal alice --allow write --transactional-id 'pay*'\n",
     run_acl_change};
 const struct cli_command cli_acl_remove = {
     "acl remove", ACCESS, "remove rules",

@@ -33,6 +33,7 @@ enum {
     OPT_DELIMITER,
     OPT_QUIET,
     OPT_GROUP,
+    OPT_ISOLATION,
     FLUSH_BYTES = 1 << 18,
     POLL_MS = 200,
     REFRESH_MS = 2000,
@@ -42,14 +43,12 @@ enum {
 
 struct consume {
     struct cli *cli;
-    const char *topic, *group;
+    struct cli_source source;
     int64_t partition, parallel, count;
     int64_t last; /* start this many records before the end; -1: use `from` */
     struct sti_assigned from;
-    bool until_end, quiet;
+    bool quiet;
     struct cli_format *format;
-    int32_t partition_count;
-    int64_t *ends;      /* with until_end: by partition */
     pthread_mutex_t mu; /* protects standard output and the fields below */
     uint64_t taken;     /* records counted against --count */
     uint64_t records, bytes;
@@ -142,29 +141,31 @@ static void tally(struct consume *c, const struct sti_records *records, size_t c
     pthread_mutex_unlock(&c->mu);
 }
 
-/* Mark a partition as finished if `next` has reached its end offset. */
-static void reached(struct reader *r, int32_t partition, int64_t next)
+/* Finish the partition r->assigned[i] if its position has moved to its end offset. */
+static void check_end(struct reader *r, size_t i)
 {
-    for (size_t i = 0; i < r->count; i++) {
-        if (r->assigned[i].partition == partition && !r->finished[i] &&
-            next >= r->all->ends[partition]) {
-            r->finished[i] = true;
-            r->left--;
-        }
+    const struct sti_assigned *a = &r->assigned[i];
+    int64_t next;
+    if (!r->finished[i] &&
+        sti_consumer_position(r->consumer, a->topic, a->partition, &next, NULL) == STI_OK &&
+        next != a->offset && next >= r->all->source.ends[a->partition]) {
+        r->finished[i] = true;
+        r->left--;
+        (void)sti_consumer_pause(r->consumer, a->topic, a->partition, NULL);
     }
 }
 
-/* Warn that records were lost after they were printed, or deleted before they were read. */
-static void warn_lost(struct reader *r, const struct sti_records *records)
+/* Check --until-end outside a group, for one partition or with -1 for all. Markers and aborted
+ * records move a position without a result of the poll. Returns true if all partitions are finished. */
+static bool reached(struct reader *r, int32_t partition)
 {
-    bool skipped = (records->flags & STI_RECORDS_SKIPPED) != 0;
-    output(r); /* print the earlier records first */
-    fprintf(stderr, "%swarning: %s-%d: %s %lld to %lld%s\n",
-            isatty(STDERR_FILENO) ? "\r\033[K" : "", records->topic, records->partition,
-            skipped ? "the group has not read records" : "the server has lost records",
-            (long long)records->lost_from, (long long)records->lost_end - 1,
-            skipped ? ", which were deleted meanwhile"
-                    : " after they were read; new records with these offsets follow");
+    bool ends = r->all->source.until_end && r->all->source.group == NULL;
+    for (size_t i = 0; ends && i < r->count; i++) {
+        if (partition < 0 || r->assigned[i].partition == partition) {
+            check_end(r, i);
+        }
+    }
+    return ends && r->left == 0;
 }
 
 /* ---- as a member of a group ---------------------------------------------------------------- */
@@ -200,29 +201,11 @@ static void warn_or_fail(struct reader *r, const char *topic, int32_t partition,
                          const struct sti_err *err)
 {
     struct consume *c = r->all;
-    if (!c->until_end && c->count < 0 && r->connected && !r->ending &&
+    if (!c->source.until_end && c->count < 0 && r->connected && !r->ending &&
         (err->traits & STI_TRAIT_RETRIABLE) != 0) {
         warn_waiting(r, topic, partition, err);
     } else {
         failed(c, err->code, err);
-    }
-}
-
-/* Pause the partition and seek back to its first unprinted record, so that it is not committed. */
-static void rewind_unread(struct reader *r, const struct sti_records *records, size_t count)
-{
-    struct sti_err err;
-    struct sti_assigned to = {.topic = records->topic,
-                              .partition = records->partition,
-                              .epoch = records->epoch,
-                              .offset = records->records[count].offset,
-                              .timestamp_ms = -1};
-    int rc = sti_consumer_pause(r->consumer, to.topic, to.partition, &err);
-    if (rc == STI_OK) {
-        rc = sti_consumer_seek(r->consumer, &to, &err);
-    }
-    if (rc != STI_OK) {
-        failed(r->all, rc, &err);
     }
 }
 
@@ -260,8 +243,8 @@ static int subscribe(struct reader *r, struct sti_err *err)
     const struct consume *c = r->all;
     struct sti_subscription subscription;
     sti_subscription_init(&subscription);
-    subscription.group = c->group;
-    subscription.topics = &c->topic;
+    subscription.group = c->source.group;
+    subscription.topics = &c->source.topic;
     subscription.topic_count = 1;
     subscription.start_offset = c->from.offset;
     subscription.start_timestamp_ms = c->from.timestamp_ms;
@@ -271,37 +254,18 @@ static int subscribe(struct reader *r, struct sti_err *err)
     return sti_consumer_subscribe(r->consumer, &subscription, err);
 }
 
-/* Return true if the group has committed all end offsets. */
-static bool caught_up(struct consume *c)
-{
-    struct sti_admin_group_description *group;
-    struct sti_err err;
-    int32_t left = 0;
-    int rc = sti_admin_describe_group(c->cli->client, c->group, &group, &err);
-    if (rc != STI_OK) {
-        if (rc != STI_E_NOT_FOUND) { /* NOT_FOUND: no member has joined yet */
-            failed(c, rc, &err);
-        }
-        return false;
-    }
-    for (int32_t p = 0; p < c->partition_count; p++) {
-        left += c->ends[p] > 0;
-    }
-    for (size_t i = 0; i < group->offset_count; i++) {
-        const struct sti_admin_group_offset *row = &group->offsets[i];
-        left -= strcmp(row->topic, c->topic) == 0 && row->partition < c->partition_count &&
-                c->ends[row->partition] > 0 && row->committed >= c->ends[row->partition];
-    }
-    sti_admin_group_description_free(group);
-    return left == 0;
-}
-
 /* Commit after an empty poll, and check whether --until-end is reached. */
 static void group_idle(struct reader *r)
 {
     struct consume *c = r->all;
+    struct sti_err err;
+    bool caught_up = false;
     commit(r);
-    if (c->until_end && caught_up(c)) {
+    if (c->source.until_end &&
+        cli_source_caught_up(c->cli, &c->source, &caught_up, &err) != STI_OK) {
+        failed(c, err.code, &err);
+    }
+    if (caught_up) {
         pthread_mutex_lock(&c->mu);
         c->caught_up = true;
         pthread_mutex_unlock(&c->mu);
@@ -313,29 +277,22 @@ static void group_idle(struct reader *r)
 static void handle(struct reader *r, const struct sti_records *records)
 {
     struct consume *c = r->all;
-    size_t count = records->count;
-    int64_t next = records->records[count - 1].offset + 1;
+    struct sti_err err;
     if (records->lost_from >= 0) {
-        warn_lost(r, records);
+        output(r); /* print the earlier records first */
+        cli_warn_lost(records);
     }
-    if (c->until_end) {
-        /* Ignore records and partitions that were added after the command started. */
-        int64_t end = records->partition < c->partition_count ? c->ends[records->partition] : 0;
-        while (count > 0 && records->records[count - 1].offset >= end) {
-            count--;
-        }
-    }
-    count = take(c, count);
+    size_t count = take(c, cli_source_before_end(&c->source, records));
     for (size_t i = 0; !c->quiet && i < count; i++) {
         cli_format_record(c->format, &r->out, records->topic, records->partition,
                           &records->records[i]);
     }
     tally(c, records, count);
-    if (c->group != NULL && count < records->count) {
-        rewind_unread(r, records, count);
-    } else if (c->until_end && c->group == NULL) {
-        reached(r, records->partition, next);
+    if (c->source.group != NULL && count < records->count &&
+        cli_rewind(r->consumer, records, count, &err) != STI_OK) {
+        failed(c, err.code, &err);
     }
+    (void)reached(r, records->partition);
     if (r->out.len >= FLUSH_BYTES) {
         output(r);
     }
@@ -344,16 +301,16 @@ static void handle(struct reader *r, const struct sti_records *records)
 /* Return true if the command itself must look for new partitions. */
 static bool follows_topic(const struct consume *c)
 {
-    return c->group == NULL && c->partition < 0 && !c->until_end;
+    return c->source.group == NULL && c->partition < 0 && !c->source.until_end;
 }
 
 /* Start to read this reader's share of the partitions that were added, from their beginning. */
 static void assign_added(struct reader *r)
 {
     struct sti_err err;
-    int32_t count = sti_consumer_topic_partitions(r->consumer, r->all->topic);
+    int32_t count = sti_consumer_topic_partitions(r->consumer, r->all->source.topic);
     for (; r->next_partition < count && !stopping(r->all); r->next_partition += r->step) {
-        struct sti_assigned added = {.topic = r->all->topic,
+        struct sti_assigned added = {.topic = r->all->source.topic,
                                      .partition = r->next_partition,
                                      .offset = STI_START_BEGINNING,
                                      .timestamp_ms = -1};
@@ -372,15 +329,18 @@ static void *reader_main(void *arg)
     struct consume *c = r->all;
     struct sti_records records;
     struct sti_err err;
-    while (!stopping(c) && (!c->until_end || c->group != NULL || r->left > 0)) {
+    while (!stopping(c) && (!c->source.until_end || c->source.group != NULL || r->left > 0)) {
         int rc = sti_consumer_poll(r->consumer, 0, &records, &err);
         if (rc == STI_E_WOULD_BLOCK) {
             output(r);
+            if (reached(r, -1)) {
+                break;
+            }
             rc = sti_consumer_poll(r->consumer, POLL_MS, &records, &err);
             if (rc == STI_E_WOULD_BLOCK && !c->quiet && cli_reader_gone()) {
                 break; /* without records, no write would detect the closed pipe */
             }
-            if (rc == STI_E_WOULD_BLOCK && c->group != NULL) {
+            if (rc == STI_E_WOULD_BLOCK && c->source.group != NULL) {
                 group_idle(r);
             }
         }
@@ -392,7 +352,7 @@ static void *reader_main(void *arg)
             output(r);
             warn_or_fail(r, records.topic, records.partition, &err);
         }
-        if (c->group != NULL && cli_now_us() - r->committed_us > COMMIT_US) {
+        if (c->source.group != NULL && cli_now_us() - r->committed_us > COMMIT_US) {
             commit(r);
         }
         if (follows_topic(c)) {
@@ -401,7 +361,7 @@ static void *reader_main(void *arg)
     }
     output(r);
     r->ending = true;
-    if (c->group != NULL) {
+    if (c->source.group != NULL) {
         commit(r);
     }
     return NULL;
@@ -409,44 +369,13 @@ static void *reader_main(void *arg)
 
 /* ---- starting and stopping ------------------------------------------------------------------- */
 
-static int describe_topic(struct consume *c, struct sti_err *err)
-{
-    struct sti_admin_description *d = NULL;
-    if (strpbrk(c->topic, "*?") != NULL) {
-        return STI_OK; /* a pattern, which the group resolves */
-    }
-    int rc = sti_admin_describe_topic(c->cli->client, c->topic, &d, err);
-    if (rc != STI_OK) {
-        return rc;
-    }
-    c->partition_count = (int32_t)d->partition_count;
-    sti_admin_description_free(d);
-    if (c->partition >= c->partition_count) {
-        return sti_err_set(err, STI_E_UNKNOWN_PARTITION,
-                           "topic %s has %d partitions; there is no partition %d", c->topic,
-                           c->partition_count, (int)c->partition);
-    }
-    c->ends = calloc((size_t)c->partition_count, sizeof *c->ends);
-    if (c->ends == NULL) {
-        return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
-    }
-    for (int32_t i = 0; c->until_end && rc == STI_OK && i < c->partition_count; i++) {
-        if (c->partition < 0 || c->partition == i) {
-            rc =
-                sti_admin_list_offset(c->cli->client, c->topic, i, STI_START_END, &c->ends[i], err);
-        }
-    }
-    return rc;
-}
-
 /* Get the offset --last records before the end, but not before the start of the log. */
 static int last_offset(struct consume *c, int32_t partition, int64_t *offset, struct sti_err *err)
 {
-    int64_t begin = 0, end = c->ends[partition];
-    int rc = sti_admin_list_offset(c->cli->client, c->topic, partition, STI_START_BEGINNING, &begin,
-                                   err);
-    if (rc == STI_OK && !c->until_end) {
-        rc = sti_admin_list_offset(c->cli->client, c->topic, partition, STI_START_END, &end, err);
+    int64_t begin = 0, end = c->source.ends[partition];
+    int rc = cli_list_offset(c->cli, &c->source, partition, STI_START_BEGINNING, &begin, err);
+    if (rc == STI_OK && !c->source.until_end) {
+        rc = cli_list_offset(c->cli, &c->source, partition, STI_START_END, &end, err);
     }
     *offset = end - begin > c->last ? end - c->last : begin;
     return rc;
@@ -463,10 +392,17 @@ static int start_offset(struct consume *c, int32_t partition, int64_t *offset, s
     int rc = STI_OK;
     *offset = c->from.offset;
     if (c->from.timestamp_ms >= 0 || c->from.offset < 0) {
-        rc = sti_admin_list_offset(c->cli->client, c->topic, partition, at, offset, err);
+        rc = cli_list_offset(c->cli, &c->source, partition, at, offset, err);
     }
     if (rc == STI_OK && *offset < 0) {
-        rc = sti_admin_list_offset(c->cli->client, c->topic, partition, STI_START_END, offset, err);
+        rc = cli_list_offset(c->cli, &c->source, partition, STI_START_END, offset, err);
+    }
+    if (rc == STI_OK && c->source.until_end && *offset > c->source.ends[partition]) {
+        int64_t high =
+            -1; /* an offset within an open transaction exists, but has nothing to read */
+        rc = sti_admin_list_offset(c->cli->client, c->source.topic, partition, STI_START_END, &high,
+                                   err);
+        *offset = *offset <= high ? c->source.ends[partition] : *offset;
     }
     return rc;
 }
@@ -477,23 +413,23 @@ static int reader_open(struct consume *c, struct reader *r, int32_t index, int32
     struct sti_consumer_config config;
     int rc = STI_OK;
     r->all = c;
-    r->connected = c->partition_count > 0; /* a pattern is not looked up */
-    r->assigned = calloc((size_t)c->partition_count, sizeof *r->assigned);
-    r->finished = calloc((size_t)c->partition_count, sizeof *r->finished);
+    r->connected = c->source.partition_count > 0; /* a pattern is not looked up */
+    r->assigned = calloc((size_t)c->source.partition_count, sizeof *r->assigned);
+    r->finished = calloc((size_t)c->source.partition_count, sizeof *r->finished);
     if (r->assigned == NULL || r->finished == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
-    for (int32_t p = index; c->group == NULL && rc == STI_OK && p < c->partition_count;
-         p += readers) {
+    for (int32_t p = index;
+         c->source.group == NULL && rc == STI_OK && p < c->source.partition_count; p += readers) {
         int64_t offset = 0;
         if (c->partition >= 0 && c->partition != p) {
             continue;
         }
         rc = start_offset(c, p, &offset, err);
         /* An offset past the end is passed on, so that the server reports the error. */
-        if (rc == STI_OK && !(c->until_end && offset == c->ends[p])) {
+        if (rc == STI_OK && !(c->source.until_end && offset == c->source.ends[p])) {
             r->assigned[r->count++] = (struct sti_assigned){
-                .topic = c->topic, .partition = p, .offset = offset, .timestamp_ms = -1};
+                .topic = c->source.topic, .partition = p, .offset = offset, .timestamp_ms = -1};
         }
     }
     r->left = r->count;
@@ -501,16 +437,17 @@ static int reader_open(struct consume *c, struct reader *r, int32_t index, int32
     r->next_partition = index + (int32_t)r->count * readers;
     sti_consumer_config_init(&config);
     config.timeout_ms = c->cli->timeout_ms;
-    if (rc == STI_OK && (r->count > 0 || c->group != NULL)) {
+    config.read_uncommitted = c->source.uncommitted;
+    if (rc == STI_OK && (r->count > 0 || c->source.group != NULL)) {
         rc = sti_consumer_new(&r->consumer, c->cli->client, &config, r->assigned, r->count, err);
     }
-    return rc == STI_OK && c->group != NULL ? subscribe(r, err) : rc;
+    return rc == STI_OK && c->source.group != NULL ? subscribe(r, err) : rc;
 }
 
 /* Explain on a terminal that the command waits for new records. */
 static void print_hint(const struct consume *c)
 {
-    if (isatty(STDERR_FILENO) && !c->cli->json && !c->until_end && c->group == NULL &&
+    if (isatty(STDERR_FILENO) && !c->cli->json && !c->source.until_end && c->source.group == NULL &&
         c->last < 0 && c->from.timestamp_ms < 0 && c->from.offset == STI_START_END) {
         fputs("Waiting for new records. --from beginning reads the existing ones too.\n", stderr);
     }
@@ -521,8 +458,12 @@ static int consume_run(struct consume *c)
     struct sti_err err;
     int32_t started = 0;
     cli_set_exit_summary(c->cli, "read");
-    int rc = describe_topic(c, &err);
-    int64_t most = c->group != NULL ? c->parallel : c->partition >= 0 ? 1 : c->partition_count;
+    int rc = strpbrk(c->source.topic, "*?") != NULL
+                 ? STI_OK /* a pattern, which the group resolves */
+                 : cli_source_look_up(c->cli, &c->source, c->partition, &err);
+    int64_t most = c->source.group != NULL ? c->parallel
+                   : c->partition >= 0     ? 1
+                                           : c->source.partition_count;
     /* After a failed lookup, start no readers but still print the summary. */
     int32_t count = rc != STI_OK ? 0 : (int32_t)(c->parallel < most ? c->parallel : most);
     struct reader *readers = calloc((size_t)count + 1u, sizeof *readers);
@@ -589,7 +530,13 @@ struct texts {
 
 static bool take_option(struct consume *c, struct texts *texts, int option, const char *value)
 {
+    static const char *const isolations[] = {"committed", "uncommitted", NULL};
+    int isolation;
     switch (option) {
+    case OPT_ISOLATION:
+        isolation = cli_word(c->cli, "isolation", value, isolations);
+        c->source.uncommitted = isolation == 1;
+        return isolation >= 0;
     case OPT_PARTITION:
         return cli_number(c->cli, "partition", value, 0, INT32_MAX, &c->partition);
     case OPT_PARALLEL:
@@ -599,12 +546,12 @@ static bool take_option(struct consume *c, struct texts *texts, int option, cons
     case OPT_LAST:
         return cli_number(c->cli, "last", value, 0, INT64_MAX, &c->last);
     case OPT_GROUP:
-        c->group = value;
+        c->source.group = value;
         return true;
     case OPT_COUNT:
         return cli_number(c->cli, "count", value, 0, INT64_MAX, &c->count);
     case OPT_UNTIL_END:
-        c->until_end = true;
+        c->source.until_end = true;
         return true;
     case OPT_FORMAT:
         texts->format = value;
@@ -621,14 +568,14 @@ static bool take_option(struct consume *c, struct texts *texts, int option, cons
 /* Return true if the options are consistent; otherwise print a usage error. */
 static bool check(const struct consume *c, bool from)
 {
-    bool pattern = c->topic != NULL && strpbrk(c->topic, "*?") != NULL;
+    bool pattern = c->source.topic != NULL && strpbrk(c->source.topic, "*?") != NULL;
     const char *wrong =
-        c->group != NULL && c->partition >= 0
+        c->source.group != NULL && c->partition >= 0
             ? "--partition does not go with --group, which assigns partitions"
-        : c->group != NULL && c->last >= 0
+        : c->source.group != NULL && c->last >= 0
             ? "--last does not go with --group, which continues at its committed offsets"
         : from && c->last >= 0 ? "give --from or --last, not both"
-        : pattern && (c->group == NULL || c->until_end)
+        : pattern && (c->source.group == NULL || c->source.until_end)
             ? "a pattern as topic needs --group, and does not go with --until-end"
             : NULL;
     if (wrong != NULL) {
@@ -651,6 +598,7 @@ static int run(struct cli *cli, int argc, char **argv)
                                             {"delimiter", required_argument, NULL, OPT_DELIMITER},
                                             {"quiet", no_argument, NULL, OPT_QUIET},
                                             {"group", required_argument, NULL, OPT_GROUP},
+                                            {"isolation", required_argument, NULL, OPT_ISOLATION},
                                             {NULL, 0, NULL, 0}};
     struct consume *c = calloc(1, sizeof *c);
     struct texts texts = {NULL, NULL};
@@ -672,7 +620,7 @@ static int run(struct cli *cli, int argc, char **argv)
             break;
         }
     }
-    c->topic = cli->topic;
+    c->source.topic = cli->topic;
     if (option != -2) {
         status = CLI_USAGE;
         if (check(c, from)) {
@@ -687,7 +635,7 @@ static int run(struct cli *cli, int argc, char **argv)
         cli_format_free(c->format);
     }
     pthread_mutex_destroy(&c->mu);
-    free(c->ends);
+    free(c->source.ends);
     free(c);
     return status;
 }
@@ -698,12 +646,15 @@ const struct cli_command cli_consume = {
     "  --partition P         this partition only\n"
     "  --from W              " CLI_START_HELP "\n"
     "                        (default end: new records only)\n"
-    "  --last N              start N records before the end of each partition\n"
+    "  --last N              start N records before the end of each partition; aborted records\n"
+    "                        and the markers of transactions count too\n"
     "  --count N             stop after N records\n"
     "  --until-end           stop at what was the end when the command started\n"
     "  --group G             read as a member of this consumer group, which stores how far it has\n"
     "                        read. --from applies to topics that are new to the group. The topic\n"
     "                        may be a pattern with * and ?\n"
+    "  --isolation I         committed: skip aborted records, and end at the oldest open\n"
+    "                        transaction; uncommitted: read all records (default committed)\n"
     "  --parallel N          number of parallel readers, or members of the group (default 1)\n"
     "  --format F            value (default), json, or a pattern: %t topic, %p partition, %o\n"
     "                        offset, %k key, %v value, %T timestamp, %% a percent sign\n"

@@ -28,7 +28,8 @@ enum {
     CLOCK_CALLS = 5,
     CLOCK_MS = 1000, /* time synchronisation keeps clocks within some milliseconds */
     NAMES_SHOWN = 5,
-    FREE_PERCENT = 5
+    FREE_PERCENT = 5,
+    OLD_TRANSACTION_MS = 60000
 };
 
 struct advice {
@@ -112,6 +113,11 @@ static const struct advice advice[] = {
      "`streamit doctor --json` shows the name of the finding. Search for it in "
      "docs/OPERATIONS.md."},
 
+    {"old_transaction", false,
+     "In its partitions, consumers of committed records wait, and so do retention and compaction.",
+     "`streamit describe-transaction` shows its partitions. If its producer will not return, end "
+     "it with `streamit abort-transaction`. See StreamItTransactionOpenTooLong in "
+     "docs/OPERATIONS.md."},
     {"limit_nearly_used", false, "Beyond the limit, clients wait or are refused.",
      "Find out whether this client needs so much. Raise the option if the node has room, or lower "
      "the share of each client. SECURITY.md lists the limits."},
@@ -135,6 +141,10 @@ static const struct advice advice[] = {
     {"offsets_in_memory", false, "Groups lose their offsets when all its replicas restart.",
      "The storage of this topic cannot be changed. Note the offsets before a restart and set them "
      "with `streamit reset-offsets`, or copy the topics to a new cluster."},
+    {"transactions_in_memory", false,
+     "Transactions can lose their outcome when all replicas of __transaction_state restart.",
+     "The storage of this topic cannot be changed. Stop the producers of transactions before a "
+     "restart, or copy the topics to a new cluster."},
     {"data_in_container", false, "All records are lost when the container is removed.",
      "Mount a volume at node.data_dir."},
     {"data_on_network", false, "The node waits for the network at each write, and may hang.",
@@ -179,6 +189,7 @@ struct doctor {
     json_t *found[ADVICE_COUNT]; /* findings by their row; NULL: none */
     json_t *clocks;
     json_t *holders; /* the client that holds most of each resource, for each node */
+    json_t *oldest;  /* the oldest open transaction; NULL: none */
     int32_t node;    /* the node that new findings concern; -1: the cluster */
     size_t problems, warnings, nodes, topics;
     double clocks_ms; /* upper bound of the clock differences */
@@ -497,9 +508,10 @@ static void check_topic(const struct sti_admin_cluster *c, const struct sti_admi
         t->replication == 1 && !alone,
         t->replication > 2 && setting_is(t, "min.insync.replicas", "1"),
         t->replication > 1 && setting_is(t, "min.insync.replicas", all),
-        /* The node chooses the policy of the offsets topic, and nobody can alter it. */
+        /* The node chooses the policy of its internal topics, and nobody can alter it. */
         alone && !setting_is(t, "flush.policy", "commit") &&
-            strcmp(t->name, "__consumer_offsets") != 0};
+            strcmp(t->name, "__consumer_offsets") != 0 &&
+            strcmp(t->name, "__transaction_state") != 0};
     for (size_t i = 0; i < TOPIC_RISKS; i++) {
         if (risks[i]) {
             json_array_append_new(lists[i], json_string(t->name));
@@ -574,6 +586,48 @@ static int check_topics(struct doctor *d, const struct sti_admin_cluster *c)
     return rc == STI_OK ? CLI_OK : cli_error(rc, &err);
 }
 
+/* ---- transactions ---- */
+
+static void note_oldest(struct doctor *d, const struct sti_admin_transactions *all)
+{
+    const struct sti_admin_transaction *oldest = NULL;
+    size_t old = 0;
+    for (size_t i = 0; i < all->count; i++) {
+        const struct sti_admin_transaction *t = &all->transactions[i];
+        old += t->age_ms >= OLD_TRANSACTION_MS;
+        oldest = oldest == NULL || t->age_ms > oldest->age_ms ? t : oldest;
+    }
+    if (oldest != NULL) {
+        d->oldest = json_pack("{s:o,s:s,s:f}", "id", cli_json_name(oldest->id), "state",
+                              oldest->state, "age_s", (double)oldest->age_ms / 1000);
+    }
+    if (old > 0) {
+        (void)add(
+            d, "old_transaction",
+            "the transaction of %s began %lld s ago and is %s; %zu in all began over a minute ago",
+            oldest->id, (long long)(oldest->age_ms / 1000), oldest->state, old);
+    }
+}
+
+static void check_transactions(struct doctor *d)
+{
+    struct cli cli = *d->cli;
+    struct sti_admin_transactions *all;
+    struct sti_err err;
+    cli.timeout_ms = MIN(cli.timeout_ms, NODE_WAIT_MS); /* a coordinator may be offline */
+    if (cli_client_new(&cli, &cli.client) != CLI_OK) {
+        return;
+    }
+    int rc = sti_admin_list_transactions(cli.client, NULL, 0, false, &all, &err);
+    if (rc == STI_OK) {
+        note_oldest(d, all);
+        sti_admin_transactions_free(all);
+    } else if (rc != STI_E_UNSUPPORTED) {
+        cli_line(stderr, "warning: transactions are not checked: %s", err.msg);
+    }
+    sti_client_free(cli.client);
+}
+
 /* ---- the command ---- */
 
 static int check_cluster(struct doctor *d)
@@ -595,6 +649,9 @@ static int check_cluster(struct doctor *d)
         fprintf(stderr, "warning: topics are not checked while nodes do not answer\n");
     }
     int status = answers ? check_topics(d, cluster) : CLI_OK;
+    if (answers && status == CLI_OK) {
+        check_transactions(d);
+    }
     check_partitions(d, cluster);
     sti_admin_cluster_free(cluster);
     return status;
@@ -678,11 +735,17 @@ static void print_all(const struct doctor *d)
         }
     }
     if (d->cli->json) {
-        cli_print_json(json_pack("{s:I,s:I,s:O,s:O,s:O}", "problems", (json_int_t)d->problems,
+        cli_print_json(json_pack("{s:I,s:I,s:O,s:O,s:O,s:O?}", "problems", (json_int_t)d->problems,
                                  "warnings", (json_int_t)d->warnings, "findings", all, "clocks",
-                                 d->clocks, "holders", d->holders));
+                                 d->clocks, "holders", d->holders, "oldest_transaction",
+                                 d->oldest));
     } else {
         print_holders(d->holders);
+        if (d->oldest != NULL) {
+            cli_line(stdout, "oldest open transaction: %s, %.1f s",
+                     json_string_value(json_object_get(d->oldest, "id")),
+                     json_real_value(json_object_get(d->oldest, "age_s")));
+        }
         if (json_array_size(d->clocks) > 0) {
             printf("checked: nodes %zu, topics %zu; clocks differ by at most %.1f ms\n", d->nodes,
                    d->topics, d->clocks_ms);
@@ -717,6 +780,7 @@ static int run_doctor(struct cli *cli, int argc, char **argv)
     }
     json_decref(d.clocks);
     json_decref(d.holders);
+    json_decref(d.oldest);
     return status;
 }
 
@@ -724,7 +788,8 @@ const struct cli_command cli_doctor = {
     "doctor", "Cluster", "find problems, risky settings, low limits and wrong clocks",
     "  --config FILE         check the machine for a node that does not run: limits of this\n"
     "                        shell, memory, and the disk of the data folder\n\n"
-    "Checks all nodes and topics. Findings are listed with the worst first: what is wrong, why it "
+    "Checks all nodes, topics and open transactions. Findings are listed with the worst first: "
+    "what is wrong, why it "
     "matters, and what to do. A problem fails now or will fail under load. A warning is a risk "
     "that you may accept. The exit status is 1 if there are problems, and 0 if there are only "
     "warnings. The lines after \"largest\" name the client that holds most of each resource.\n\n"

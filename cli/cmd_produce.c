@@ -6,7 +6,7 @@
  * A record's `opaque` carries its due time and its size.
  *
  * The first failed record or an interrupt stops the sending. The command then waits for the records
- * that were already sent.
+ * that were already sent. With --transactional-id it aborts instead.
  */
 #include <stdatomic.h>
 #include <stdlib.h>
@@ -34,7 +34,10 @@ enum {
     OPT_FORMAT,
     OPT_HEADER,
     OPT_WHOLE_FILE,
-    OPT_KEEP_PARTITIONS
+    OPT_KEEP_PARTITIONS,
+    OPT_TRANSACTIONAL_ID,
+    OPT_TRANSACTION_TIMEOUT,
+    FLUSH_MS = 100
 };
 
 struct produce {
@@ -231,20 +234,56 @@ static void produce_input(struct produce *p)
 static int producer_open(struct produce *p, struct sti_err *err)
 {
     p->config.delivery_timeout_ms = p->cli->timeout_ms;
-    p->config.flags = STI_PRODUCER_STOP_AT_FAILURE; /* store only a prefix of the input */
+    if (p->config.transactional_id == NULL) {
+        p->config.flags = STI_PRODUCER_STOP_AT_FAILURE; /* store only a prefix of the input */
+    }
     p->config.on_delivery = on_delivery;
     p->config.arg = p;
     int rc = sti_producer_new(&p->producer, p->cli->client, &p->config, err);
     if (rc == STI_OK) {
         rc = sti_producer_topic_open(&p->handle, p->producer, p->topic, err);
     }
-    return rc == STI_OK ? partition_check(p, p->partition, err) : rc;
+    if (rc == STI_OK) {
+        rc = partition_check(p, p->partition, err);
+    }
+    return rc == STI_OK && p->config.transactional_id != NULL ? sti_producer_begin(p->producer, err)
+                                                              : rc;
+}
+
+/* Commit if all input was sent and stored, and otherwise abort. Returns true after a commit. */
+static bool end_transaction(struct produce *p)
+{
+    const char *id = p->config.transactional_id;
+    struct sti_err err;
+    while (p->status == STI_OK && !cli_interrupted &&
+           sti_producer_flush(p->producer, FLUSH_MS, NULL) == STI_E_TIMED_OUT) {
+        /* check the stop conditions, then wait again */
+    }
+    bool commits = p->status == STI_OK && !cli_interrupted;
+    if (commits && sti_producer_commit(p->producer, &err) == STI_OK) {
+        cli_await_markers(p->cli, id);
+        return true;
+    }
+    if (!commits) {
+        sti_err_set(&err, STI_E_CANCELLED, "interrupted; the transaction is aborted");
+    }
+    failed(p, err.code, &err, commits ? 1 : 0);
+    if (commits && (sti_transaction_remedy(&err) == STI_REMEDY_RETRY ||
+                    (err.traits & STI_TRAIT_INDEFINITE) != 0)) {
+        fputs("warning: the transaction may be committed or not; check the topic before you send "
+              "the records again\n",
+              stderr);
+    } else if (sti_producer_abort(p->producer, NULL, NULL) == STI_OK) {
+        cli_await_markers(p->cli, id);
+    }
+    return false;
 }
 
 static int produce_run(struct produce *p)
 {
     struct cli *cli = p->cli;
     struct sti_err err;
+    bool committed = false;
     cli_set_exit_summary(cli, "sent");
     int rc = producer_open(p, &err);
     cli_enable_graceful_stop();
@@ -261,8 +300,12 @@ static int produce_run(struct produce *p)
         } else {
             produce_input(p);
         }
-        /* The delivery timeout ends this wait, and reports the reason for each record. */
-        (void)sti_producer_flush(p->producer, UINT32_MAX, NULL);
+        if (p->config.transactional_id != NULL) {
+            committed = end_transaction(p);
+        } else {
+            /* The delivery timeout ends this wait, and reports the reason for each record. */
+            (void)sti_producer_flush(p->producer, UINT32_MAX, NULL);
+        }
         sti_producer_close(p->producer, 0);
         cli_progress_stop(progress);
     } else {
@@ -270,6 +313,10 @@ static int produce_run(struct produce *p)
         failed(p, rc, &err, 1);
     }
     rc = p->status;
+    if (p->config.transactional_id != NULL && !committed) {
+        p->failed += p->acked;
+        p->acked = p->acked_bytes = 0;
+    }
     struct cli_summary summary = {.verb = "sent",
                                   .records = p->acked,
                                   .bytes = p->acked_bytes,
@@ -282,7 +329,7 @@ static int produce_run(struct produce *p)
         (void)cli_error(rc, &p->err);
     }
     cli_print_summary(cli, &summary);
-    return cli_interrupted ? CLI_INTERRUPTED : rc == STI_OK ? CLI_OK : CLI_FAILED;
+    return cli_interrupted && !committed ? CLI_INTERRUPTED : rc == STI_OK ? CLI_OK : CLI_FAILED;
 }
 
 /* Parse --header NAME=VALUE. Returns false after printing a usage error. */
@@ -383,6 +430,13 @@ static bool take_option(struct produce *p, int option, char *value)
         ok = cli_number(cli, "batch-bytes", value, 1, 1 << 30, &number);
         p->config.batch_bytes = (uint32_t)number;
         break;
+    case OPT_TRANSACTIONAL_ID:
+        p->config.transactional_id = value;
+        break;
+    case OPT_TRANSACTION_TIMEOUT:
+        ok = cli_quantity(cli, "transaction-timeout", "ms", value, 1, INT32_MAX, &number);
+        p->config.transaction_timeout_ms = (uint32_t)number;
+        break;
     case OPT_NO_IDEMPOTENCE:
         p->config.idempotence = STI_IDEMPOTENCE_OFF;
         break;
@@ -409,6 +463,15 @@ static const char *conflict_of(const struct produce *p)
     if (in->keep_partitions && (!json || p->partition >= 0)) {
         return "--keep-partitions needs --format json, and no --partition";
     }
+    if (p->config.transactional_id == NULL) {
+        return p->config.transaction_timeout_ms != 0
+                   ? "--transaction-timeout needs --transactional-id"
+                   : NULL;
+    }
+    if (p->config.acks != STI_PRODUCER_ACKS_QUORUM ||
+        p->config.idempotence == STI_IDEMPOTENCE_OFF) {
+        return "--transactional-id needs --acks quorum, and cannot be used with --no-idempotence";
+    }
     return NULL;
 }
 
@@ -434,6 +497,8 @@ static int run(struct cli *cli, int argc, char **argv)
         {"header", required_argument, NULL, OPT_HEADER},
         {"whole-file", no_argument, NULL, OPT_WHOLE_FILE},
         {"keep-partitions", no_argument, NULL, OPT_KEEP_PARTITIONS},
+        {"transactional-id", required_argument, NULL, OPT_TRANSACTIONAL_ID},
+        {"transaction-timeout", required_argument, NULL, OPT_TRANSACTION_TIMEOUT},
         {NULL, 0, NULL, 0}};
     struct produce *p = calloc(1, sizeof *p);
     int status = CLI_FAILED, option;
@@ -495,10 +560,15 @@ const struct cli_command cli_produce = {
     "  --linger-ms N         wait N ms for more records, for larger batches (default 0)\n"
     "  --batch-bytes B       close a batch at B bytes (default 1048576)\n"
     "  --no-idempotence      do not retry when a record may already be stored. By default, with\n"
-    "                        acks quorum, a retry does not store a record twice\n\n"
-    "`streamit consume --format json ... | streamit produce --format json ...` copies records "
-    "with\n"
-    "keys, headers, null values and timestamps.\n"
+    "                        acks quorum, a retry does not store a record twice\n"
+    "  --transactional-id ID\n"
+    "                        send all input as one transaction; an error or an\n"
+    "                        interrupt aborts it. A running producer with the same\n"
+    "                        ID is fenced\n"
+    "  --transaction-timeout D\n"
+    "                        the servers abort a longer transaction (default 60s)\n\n"
+    "--format json keeps keys, headers, null values and timestamps. To copy a topic, use\n"
+    "`streamit copy`.\n"
     "The bytes of a line are not changed: the \\r of a DOS file belongs to the record.\n"
     "The command stops at the first record that fails, or when records wait for --timeout-ms and\n"
     "none is acknowledged.\n"

@@ -229,9 +229,10 @@ static int run_list(struct cli *cli, int argc, char **argv)
 static json_t *partition_json(const struct sti_admin_partition *p)
 {
     json_t *row = json_pack(
-        "{s:i,s:i,s:i,s:o,s:o,s:I,s:I,s:I,s:I,s:s}", "partition", p->partition, "leader", p->leader,
-        "leader_epoch", p->leader_epoch, "replicas", cli_json_ints(p->replicas, p->replica_count),
-        "isr", cli_json_ints(p->isr, p->isr_count), "log_start", (json_int_t)p->log_start,
+        "{s:i,s:i,s:i,s:o,s:o,s:I,s:I,s:I,s:I,s:I,s:s}", "partition", p->partition, "leader",
+        p->leader, "leader_epoch", p->leader_epoch, "replicas",
+        cli_json_ints(p->replicas, p->replica_count), "isr", cli_json_ints(p->isr, p->isr_count),
+        "log_start", (json_int_t)p->log_start, "last_stable", (json_int_t)p->last_stable,
         "high_watermark", (json_int_t)p->high_watermark, "log_end", (json_int_t)p->log_end, "bytes",
         (json_int_t)p->bytes, "status", sti_status_name(p->status));
     if (p->status_message != NULL) {
@@ -282,6 +283,7 @@ static void print_partitions(const struct sti_admin_description *d, const char *
                                                 {"START", "log_start", 0},
                                                 {"HIGH-WATERMARK", "high_watermark", 0},
                                                 {"END", "log_end", CLI_COLUMN_OPTIONAL},
+                                                {"LSO", "last_stable", 0},
                                                 {"BYTES", "bytes", 0},
                                                 {"STATUS", "status", 0},
                                                 {NULL, NULL, 0}};
@@ -485,11 +487,13 @@ const struct cli_command cli_alter_topic = {
     run_alter};
 const struct cli_command cli_describe_topic = {
     "describe-topic", TOPICS, "partitions, offsets and settings of a topic",
-    CLI_TOPIC_HELP "  --defaults            instead of a topic: the defaults of all topics\n\n"
-                   "START is the first offset, HIGH-WATERMARK the offset after the last record\n"
-                   "that consumers can read.\n\n"
-                   "Example:\n"
-                   "  streamit describe-topic orders\n",
+    CLI_TOPIC_HELP
+    "  --defaults            instead of a topic: the defaults of all topics\n\n"
+    "START is the first offset, HIGH-WATERMARK the offset after the last record\n"
+    "that consumers can read. LSO, the last stable offset, is where the oldest open\n"
+    "transaction begins: consumers of committed records wait there.\n\n"
+    "Example:\n"
+    "  streamit describe-topic orders\n",
     run_describe};
 const struct cli_command cli_list_topics = {"list-topics", TOPICS, "list the topics",
                                             "Example:\n"

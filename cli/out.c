@@ -108,6 +108,17 @@ json_t *cli_json_text(const uint8_t *data, size_t len)
     return json_stringn((const char *)data, len);
 }
 
+json_t *cli_json_name(const char *name)
+{
+    json_t *text = json_string(name);
+    char *escaped = text == NULL ? escape_copy(name) : NULL;
+    if (escaped != NULL) {
+        text = json_string(escaped);
+    }
+    free(escaped);
+    return text;
+}
+
 json_t *cli_json_ints(const int32_t *values, uint32_t count)
 {
     json_t *array = json_array();

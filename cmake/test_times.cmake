@@ -29,6 +29,7 @@ set(STREAMIT_TEST_TIMES
   "integration_client_waits      17 1"
   "integration_leaders           17 1"
   "integration_cli_groups        16 1"
+  "chaos_copy                    15 2"
   "chaos_cluster                 15 1"
   "integration_hostile           15 1"
   "integration_console           15 2"

@@ -330,7 +330,17 @@ class Manual(Edge):
                     continue
                 if name == "describe-group":  # the group of the examples
                     self.cli(node, "consume", "--topic", "orders", "--group", "billing", "--from", "beginning", "--until-end")
-                if name in ("delete-topic", "delete-group"):
+                if name == "copy":
+                    self.cli(node, "create-topic", "archive")
+                if name == "describe-transaction":  # it stays open until the example of abort-transaction
+                    payer = harness.spawn([harness.CLI, "--server", node.server, "produce", "archive", "--transactional-id", "payments-1",
+                                           "--transaction-timeout", "1h", "--size", "1", "--rate", "1"], stderr=subprocess.DEVNULL)
+                    harness.until("it is open", lambda: "payments-1" in self.cli(node, "list-transactions").out)
+                if name == "abort-transaction":
+                    self.shell(line, node.server)
+                    payer.kill()
+                    payer.wait()
+                elif name in ("delete-topic", "delete-group"):
                     last[name] = line
                 else:
                     self.shell(line, node.server)
@@ -369,6 +379,7 @@ printf '%s\\n' "${{COMPREPLY[@]}}"
     def test_completion_of_values(self):
         self.assertEqual(self.complete("streamit produce --acks "), ["none", "leader", "quorum"])
         self.assertEqual(self.complete("streamit produce --compression z"), ["zstd"])
+        self.assertEqual(self.complete("streamit consume --isolation u"), ["uncommitted"])
         self.assertEqual(self.complete("streamit consume --from b"), ["beginning"])
         self.assertEqual(self.complete("streamit consume --topic "), [], "nobody to ask: silently nothing")
         self.assertEqual(self.complete("streamit consume --count "), [])

@@ -161,11 +161,12 @@ class Commands(Case):
 
     def test_each_resource_gets_the_operations_that_it_has(self):
         node = self.start()
-        rule = "--principal Cert:app --deny read,write,alter --topic a* --topic a* --group g --cluster".split()
+        rule = "--principal Cert:app --deny read,write,alter --topic a* --topic a* --group g --transactional-id p* --cluster".split()
         self.cli(node, "acl", "add", "--principal", "*", "--allow", "all", "--topic", "public")
         added = self.cli(node, "acl", "add", *rule, "--json").json["acls"]
         self.assertCountEqual([f"{a['permission']} {a['operation']} {a['resource']} {a['name']}" for a in added],
-                              ["deny read topic a*", "deny write topic a*", "deny alter topic a*", "deny read group g", "deny alter cluster "])
+                              ["deny read topic a*", "deny write topic a*", "deny alter topic a*", "deny read group g", "deny alter cluster ",
+                               "deny write transactional-id p*"])
         self.assertCountEqual(self.cli(node, "acl", "list", "--principal", "Cert:app", "--json").json["acls"], added)
         self.cli(node, "acl", "remove", *rule)
         self.refused("NOT_FOUND", node, "acl", "remove", *rule)

@@ -1,0 +1,123 @@
+#!/usr/bin/python3
+"""Transactions on the command line: produce, consume, copy, and what an operator sees."""
+
+import glob
+import json
+import os
+import signal
+import subprocess
+import sys
+
+sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
+
+import harness  # noqa: E402
+
+COPY = ["copy", "--topic", "t", "--to-topic", "u", "--group", "g", "--until-end"]
+
+
+class Transactions(harness.TestCase):
+    def start(self, node, partitions=1):
+        self.server = node.start()
+        self.cli(node, "create-topic", "t", "--partitions", partitions)
+
+    def ask(self, *args):
+        return self.cli(self.server, *args, options=["--json"]).json
+
+    def read(self, *args, topic="t"):
+        return self.cli(self.server, "consume", topic, "--from", "beginning", "--until-end", *args).out.splitlines()
+
+    def begin(self, line):
+        """A producer whose transaction stays open, with one record in partition 0."""
+        def end():
+            return self.ask("describe-topic", "t")["partitions"][0]["high_watermark"]
+
+        before = end()
+        producer = harness.spawn([harness.CLI, "--server", self.server.server, "produce", "t", "--partition", "0", "--transactional-id", "pay",
+                                  "--transaction-timeout", "1h"], stdin=subprocess.PIPE, stderr=subprocess.PIPE, bufsize=0)
+        producer.stdin.write(line)
+        harness.until("the record is stored", lambda: end() > before)
+        return producer
+
+    def test_an_operator_finds_and_aborts_a_transaction(self):
+        clock, node = self.path("clock"), self.node()
+
+        def jump(to):
+            with open(clock + ".new", "w", encoding="ascii") as file:
+                file.write(to)
+            os.rename(clock + ".new", clock)
+
+        jump("+0")
+        if not harness.SANITIZED:
+            node.prefix = ["env", f"LD_PRELOAD={glob.glob('/usr/lib/*/faketime/libfaketimeMT.so.1')[0]}", f"FAKETIME_TIMESTAMP_FILE={clock}",
+                           "FAKETIME_NO_CACHE=1", "FAKETIME_DONT_FAKE_MONOTONIC=1"]
+        self.start(node)
+        self.assertEqual(self.cli(node, "produce", "t", "--transactional-id", "pay", data=b"a\nb\n").summary()["records"], 2)
+        producer = self.begin(b"open\n")
+        self.cli(node, "produce", "t", data=b"later\n")
+        self.assertEqual((self.read(), self.read("--isolation", "uncommitted")), (["a", "b"], ["a", "b", "open", "later"]))
+        self.assertEqual((self.ask("describe-topic", "t")["partitions"][0]["last_stable"], self.read("--from", 4)), (3, []))
+        found = self.ask("describe-transaction", "--id", "pay")
+        self.assertEqual(list(found), ["id", "state", "producer_id", "epoch", "age_s", "timeout_s", "partitions"])
+        self.assertEqual((found["state"], found["timeout_s"], found["partitions"]),
+                         ("open", 3600, [{"topic": "t", "partition": 0, "first_offset": 3}]))
+        self.assertRegex(self.cli(node, "list-transactions", "--topic", "t").out, r"\npay +open ")
+        self.assertEqual(self.ask("list-transactions", "--older-than", "1h"), {"transactions": []})
+        self.assertEqual([row[0] for row in json.loads(node.get("/console/records?topic=t")[1])["records"]], [0, 1])
+
+        jump("+10m")
+        node.wait_metric("streamit_transactions_open", 1)
+        report = self.cli(node, "doctor", options=["--json"], status=None).json
+        self.assertEqual(report["oldest_transaction"]["id"], "pay")
+        if not harness.SANITIZED:
+            self.assertGreaterEqual(node.metric("streamit_transactions_oldest_seconds"), 600)
+            self.assertIn("transaction of pay", {f["name"]: f["what"] for f in report["findings"]}["old_transaction"])
+
+        self.cli(node, "abort-transaction", "--id", "pay")
+        self.assertEqual(self.read(), ["a", "b", "later"])
+        self.assertEqual([row[0] for row in json.loads(node.get("/console/records?topic=t")[1])["records"]], [0, 1, 4])
+        self.assertIn(b"error: MUST_ABORT", producer.communicate(timeout=harness.WAIT_S)[1])
+        self.assertEqual(producer.returncode, 1)
+        self.assertEqual([(t["state"], t["age_s"]) for t in self.ask("list-transactions", "--all")["transactions"]], [("idle", None)])
+        self.error(self.cli(node, "abort-transaction", "pay", status=1), "NO_TRANSACTION")
+        self.error(self.cli(node, "describe-transaction", "nobody", status=1), "NOT_FOUND")
+        self.assertEqual([node.metric(f'streamit_transactions_total{{outcome="{word}"}}') for word in ("commit", "abort")], [1, 1])
+
+    def test_a_copy_has_exactly_the_committed_records(self):
+        self.start(self.node(), partitions=2)
+        records = [{"partition": 0, "timestamp": 1700000000000, "key": "k", "value": "two\nlines"},
+                   {"partition": 0, "key": "k", "value": None},
+                   {"partition": 1, "value_base64": "/wA=", "headers": [{"name": "h", "value": "1"}, {"name": "n", "value": None}]}]
+        lines = "".join(json.dumps(record) + "\n" for record in records).encode()
+        send = ["produce", "t", "--format", "json", "--keep-partitions", "--transactional-id", "pay"]
+        self.cli(self.server, *send, data=lines)
+        self.assertEqual(self.cli(self.server, *send, data=lines + b"malformed\n", status=1).summary()["records"], 0)
+        producer = self.begin(b"interrupted\n")
+        producer.send_signal(signal.SIGINT)
+        self.assertEqual(producer.wait(harness.WAIT_S), 130)
+        producer.communicate()
+
+        def content(topic):
+            rows = [json.loads(line) for line in self.read("--format", "json", topic=topic)]
+            return [{**row, "topic": 0, "offset": 0} for row in sorted(rows, key=lambda row: row["partition"])]
+
+        self.cli(self.server, "create-topic", "u")
+        self.error(self.cli(self.server, *COPY, "--keep-partitions", status=1), "UNKNOWN_PARTITION")
+        self.cli(self.server, "alter-topic", "u", "--partitions", 2)
+        self.assertEqual([self.ask(*COPY, "--keep-partitions")["records"] for _ in range(2)], [3, 0])
+        self.assertEqual(content("u"), content("t"))
+
+        self.cli(self.server, "alter-topic", "u", "--config", "max.message.bytes=1k")
+        self.cli(self.server, "produce", "t", "--partition", 0, data=b"small\n" + b"x" * 2000)
+        self.error(self.cli(self.server, *COPY, "--commit-interval", "5s", status=1), "MESSAGE_TOO_LARGE")
+        self.assertEqual(self.ask("list-transactions", "--topic", "t"), {"transactions": []})
+
+    def test_wrong_usage(self):
+        for args, text in (("copy t --group g", "--to-topic is missing"), ("copy t --to-topic t --group g", "must differ"),
+                           ("produce t --transaction-timeout 1s", "needs --transactional-id"),
+                           ("produce t --transactional-id a --acks leader", "needs --acks quorum"),
+                           ("acl add --principal a --allow read --transactional-id a", "applies to --transactional-id")):
+            self.assertIn(text, self.cli(None, *args.split(), status=2).err)
+
+
+if __name__ == "__main__":
+    harness.main()
