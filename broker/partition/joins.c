@@ -193,7 +193,7 @@ static void end_locally(struct brk_partition *part, struct join *join, int32_t e
     if (outcome == STI_OUTCOME_NONE) {
         sti_metric_add(part->broker->metrics.transactions_unknown, 1);
         sti_log(part->broker->host, STI_LOG_WARN, "transaction_unknown",
-                "the coordinator does not know an open transaction, so it is aborted",
+                "the outcome of an open transaction is not known, so it is aborted",
                 STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index),
                 STI_F_INT("producer_id", join->producer_id));
     }
@@ -213,16 +213,33 @@ static void end_locally(struct brk_partition *part, struct join *join, int32_t e
 
 /* ---- questions ------------------------------------------------------------------------------- */
 
+/* Find out if the open transaction of a producer began before the last loss of records. Its marker
+ * may then be lost, and in the old protocol an answer can be about a later one of the same epoch.
+ * @return STI_OK, or an error of storage's `headers` */
+static int check_loss(struct brk_partition *part, int64_t producer_id, bool *lost)
+{
+    const struct txlog_span *open = open_of(part, producer_id);
+    struct sti_batch_header first = {.leader_epoch = -1};
+    struct sti_err err;
+    *lost = false;
+    if (open == NULL || part->role->loss_epoch < 0 || part->role->replica_count == 1) {
+        return STI_OK;
+    }
+    int rc = brk_read_header(part, part->store, open->first, &first, &err);
+    *lost = first.leader_epoch < part->role->loss_epoch;
+    return rc == STI_E_OFFSET_OUT_OF_RANGE ? STI_OK : rc;
+}
+
 static void apply_answer(struct brk_partition *part, struct join *join,
-                         const struct brk_question *q)
+                         const struct brk_question *q, bool lost)
 {
     const struct txlog_span *open = open_of(part, q->producer_id);
     bool is_open = q->status == STI_OK && q->outcome == STI_OUTCOME_NONE && q->number != 0;
     /* A new transaction can follow an open one only after a loss of its marker. */
     bool replaces = is_open && open != NULL &&
                     (open->epoch != q->epoch || (join->number != 0 && join->number != q->number));
-    if (open != NULL && q->status == STI_OK && (!is_open || replaces)) {
-        end_locally(part, join, (int32_t)open->epoch, q->outcome);
+    if (open != NULL && q->status == STI_OK && (!is_open || replaces || lost)) {
+        end_locally(part, join, (int32_t)open->epoch, lost ? STI_OUTCOME_NONE : q->outcome);
     } else if (is_open) {
         join->number = q->number;
         join_schedule(part, join, q->left_ms * UINT64_C(1000) + GRACE_US);
@@ -250,14 +267,16 @@ static void answer_run(struct sti_task *task)
     struct brk_partition *part = q->part;
     struct join *join = join_find(part, q->producer_id);
     if (join != NULL && join->question == q) {
+        bool lost = false;
         join->question = NULL;
         if (brk_partition_snapshot(part).state != BRK_PART_ONLINE ||
-            brk_producers_load(part, &q->err) != STI_OK) {
+            brk_producers_load(part, &q->err) != STI_OK ||
+            check_loss(part, q->producer_id, &lost) != STI_OK) {
             q->status = sti_err_set(&q->err, STI_E_UNAVAILABLE, "%s-%d is not online", part->topic,
                                     part->index);
         }
         parked_release(part, q);
-        apply_answer(part, join, q);
+        apply_answer(part, join, q, lost);
     }
     brk_log_release(part);
     question_free(q);
