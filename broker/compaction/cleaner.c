@@ -57,8 +57,9 @@ struct run {
     int64_t segment, segment_end; /* offsets of the current segment */
     uint64_t segment_bytes;
     uint32_t headers;
-    bool heavy; /* counted in compaction->heavy */
-    int status; /* result of the last step */
+    bool needs_markers; /* it has read batches whose markers may not be synced */
+    bool heavy;         /* counted in compaction->heavy */
+    int status;         /* result of the last step */
     struct sti_err err;
     struct sti_storage_read read;
     struct sti_slice slice;
@@ -174,6 +175,7 @@ static int list_aborted(struct run *run, const struct sti_batch_header *header)
     if (!brk_has_transactions(run->broker) || brk_stable_offset_load(run->part) < to) {
         return STI_E_CANCELLED;
     }
+    run->needs_markers = true;
     int rc = brk_aborted_find(run->part, run->store, from, to, &run->filter.aborted);
     return rc == STI_E_UNAVAILABLE ? STI_E_CANCELLED : rc;
 }
@@ -388,11 +390,15 @@ static void sync_done(struct sti_storage_sync *sync, int status, const struct st
     io_done(STI_CONTAINER_OF(sync, struct run, sync), status, err);
 }
 
+/* Sync the staged log. Before that, sync the markers of its batches: if a power failure lost one,
+ * this replica would not write it again, and the transaction would stay open on the others. */
 static void sync_staged(struct run *run)
 {
-    run->step = replace;
+    struct sti_storage_partition *log = run->needs_markers ? run->store : run->staged;
+    run->step = run->needs_markers ? sync_staged : replace;
+    run->needs_markers = false;
     run->sync = (struct sti_storage_sync){.struct_size = sizeof run->sync, .done = sync_done};
-    int rc = run->vt->sync(run->staged, &run->sync);
+    int rc = run->vt->sync(log, &run->sync);
     if (rc != STI_OK) {
         io_done(run, rc, NULL);
     }
