@@ -66,7 +66,7 @@ FILE_ORDER = {
 
     # "broker/groups"
     "broker/groups": ["charge", "pattern", "regex", "index", "group", "assign", "classic", "classic_records", "records", "state", "shares", "reply",
-                      "shard writer log_offsets offset_reset lag classic_shard", "offsets", "heartbeat", "describe", "requests", "classic_requests", "groups"],
+                      "shard writer staged log_offsets offset_reset lag classic_shard", "offsets", "heartbeat", "describe", "requests", "classic_requests", "groups"],
 
     "broker/transactions": ["records", "ids", "rules", "markers shard", "questions", "requests", "transactions"],
 }

@@ -1,4 +1,4 @@
-/* assign.c -- calls the assignment plugin for a group. */
+/* assign.c -- calls the assignment plugin for a group, and moves partitions to their targets. */
 #include "broker/groups/group.h"
 
 #include <stdlib.h>
@@ -146,4 +146,64 @@ int grp_assign(struct grp_group *group, const struct sti_binding *assignment, st
     group->stale = group->stale && rc != STI_OK;
     input_free(&in);
     return rc;
+}
+
+/* ---- moving partitions --------------------------------------------------------------------- */
+
+/* Revoke a partition whose target is another member, or cancel a revocation that was not sent.
+ * @return true if the assignment of the assignee has changed */
+static bool reconcile_assignee(const struct grp_group *group, struct grp_partition *p,
+                               int32_t epoch, uint64_t now_us)
+{
+    struct grp_member *assignee = p->assignee;
+    bool stays = p->target == assignee;
+    if (stays == (p->revoke_epoch == 0) || (stays && p->revoke_epoch <= assignee->notified_epoch)) {
+        return false; /* no change, or the revocation was sent and must complete first */
+    }
+    assignee->epoch = epoch;
+    if (stays) { /* the revocation was not sent yet */
+        p->revoke_epoch = 0;
+        assignee->revoking--;
+    } else if (p->assign_epoch > assignee->notified_epoch || assignee->paused) { /* not read */
+        grp_release(group, p);
+    } else {
+        p->revoke_epoch = epoch;
+        assignee->revoking++;
+        if (assignee->revoke_due_us == GRP_NEVER) {
+            assignee->revoke_due_us = now_us + assignee->rebalance_ms * UINT64_C(1000);
+        }
+    }
+    return true;
+}
+
+void grp_reconcile(struct grp_group *group, uint64_t now_us)
+{
+    int32_t epoch = group->epoch + 1;
+    bool changed = false;
+    group->moving = 0;
+    for (uint32_t t = 0; t < group->topic_count; t++) {
+        struct grp_topic *topic = group->topics[t];
+        for (int32_t i = 0; i < topic->count; i++) {
+            struct grp_partition *p = &topic->partitions[i];
+            if (p->assignee != NULL) {
+                changed = reconcile_assignee(group, p, epoch, now_us) || changed;
+            }
+            if (p->assignee == NULL && p->target != NULL &&
+                p->commits_pending == (p->target->kafka ? p->staged : 0) &&
+                (p->target->kafka ||
+                 (topic->ready && (p->offset >= 0 || i >= topic->start_count)))) {
+                p->assignee = p->target;
+                p->assign_epoch = p->assignee->epoch = epoch;
+                changed = true;
+            }
+            group->moving += p->assignee != p->target || p->revoke_epoch != 0;
+        }
+    }
+    group->epoch += changed ? 1 : 0;
+}
+
+bool grp_is_assignee(const struct grp_partition *partition, const struct grp_member *member,
+                     int32_t epoch)
+{
+    return partition->assignee == member && epoch >= partition->assign_epoch;
 }

@@ -8,6 +8,8 @@
  * | a past subscription | the owner of its last member |
  * | a topic of a group, with its offsets | the client that has added it, or its last partitions |
  * | the metadata of an offset | the client that has committed it |
+ * | a commit in a transaction, until that ends | its client; after a load, the owner of an offset |
+ * | the connections of transactional producers | the client that has added the last one |
  *
  * A call checks with grp_check_room before it adds state. The state itself is charged without a
  * check, so that a new coordinator loads all of it. A NULL account pays nothing and has no limit.
@@ -29,7 +31,8 @@ enum {
     GRP_NAME_BYTES = 8,           /* for each name or pattern of a subscription */
     GRP_MATCH_BYTES = 16,         /* for each member and each topic that it subscribes to */
     GRP_TOPIC_BYTES = 256,        /* plus the name */
-    GRP_PARTITION_BYTES = 192
+    GRP_PARTITION_BYTES = 192,
+    GRP_STAGED_BYTES = 2048 /* for a commit in a transaction, plus its rows */
 };
 
 /* What one piece of state is charged. It holds a reference to the account. */

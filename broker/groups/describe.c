@@ -94,7 +94,9 @@ static uint32_t rows_fill(const struct grp_offset_query *query, const struct grp
             .member_id = p->assignee == NULL ? NULL : p->assignee->id,
             .end = from->status == STI_OK ? from->end : -1,
             .lag_ms = grp_lag_ms(from, now_ms),
-            .start = from->status == STI_OK ? from->start : 0,
+            .start = from->status != STI_OK             ? 0
+                     : from->offset > from->from.offset ? from->offset
+                                                        : from->start,
             .read_status = p->read_status,
             .member_index = p->assignee == NULL ? -1 : (int32_t)p->assignee->index,
             .target_index = p->target == NULL ? -1 : (int32_t)p->target->index};

@@ -107,12 +107,16 @@ static void subscription_free(struct grp_subscription *subscription)
     free(subscription);
 }
 
-void grp_set_metadata(struct grp_partition *partition, const void *metadata, size_t len)
+void grp_set_offset(struct grp_partition *partition, const struct sti_group_row *row, int64_t at)
 {
+    size_t len = grp_metadata_len(row);
     char *copy = len == 0 ? NULL : calloc(1, len + 1);
     free(partition->metadata);
-    partition->metadata = copy == NULL ? NULL : memcpy(copy, metadata, len);
+    partition->metadata = copy == NULL ? NULL : memcpy(copy, row->metadata, len);
     partition->metadata_len = copy == NULL ? 0 : (uint32_t)len;
+    partition->offset = row->offset;
+    partition->last_epoch = row->last_epoch;
+    partition->stored_at = at;
 }
 
 size_t grp_metadata_len(const struct sti_group_row *row)
@@ -171,6 +175,14 @@ void grp_classic_end(struct grp_group *group)
     group->classic = NULL;
 }
 
+void grp_forget_callers(struct grp_group *group)
+{
+    free(group->callers);
+    group->callers = NULL;
+    group->caller_count = 0;
+    grp_charge_end(&group->callers_charge);
+}
+
 void grp_drop(struct grp_table *table, struct grp_group *group)
 {
     struct grp_group **at = slot_of(table, group->name);
@@ -193,6 +205,9 @@ void grp_drop(struct grp_table *table, struct grp_group *group)
     }
     grp_classic_end(group);
     grp_set_stored(group, INT32_MAX);
+    grp_forget_callers(group);
+    while (list_pop_front(&group->staged) != NULL) { /* the shard frees them */
+    }
     grp_charge_end(&group->charge);
     free(group->cause);
     free(group->slots);
@@ -498,14 +513,16 @@ static void mark_reported(struct grp_group *group, const struct sti_group_poll *
     }
 }
 
-/* Release the member's partitions that were revoked up to `epoch` and are not `reported`. */
-static void release_revoked(struct grp_group *group, const struct grp_member *member, int32_t epoch)
+/* Release the member's partitions that were revoked up to `epoch` and are not `reported`.
+ * @param staged  also those with a commit in an open transaction */
+static void release_revoked(struct grp_group *group, const struct grp_member *member, int32_t epoch,
+                            bool staged)
 {
     for (uint32_t t = 0; t < group->topic_count; t++) {
         for (int32_t i = 0; i < group->topics[t]->count; i++) {
             struct grp_partition *p = &group->topics[t]->partitions[i];
-            if (p->assignee == member && p->revoke_epoch != 0 && p->revoke_epoch <= epoch &&
-                !p->reported) {
+            bool revoked = p->revoke_epoch != 0 && p->revoke_epoch <= epoch && !p->reported;
+            if (p->assignee == member && (revoked || (staged && p->staged > 0))) {
                 grp_release(group, p);
             }
         }
@@ -539,7 +556,8 @@ static int rename_member(struct grp_group *group, struct grp_member *member,
                : sti_err_set(err, STI_E_NO_MEMORY, "group %s: out of memory", group->name);
 }
 
-/* Give a restarted static member a new id. Its revoked partitions are released at once. */
+/* Give a restarted static member a new id. Its revoked partitions are released at once. It gets
+ * those with a commit in an open transaction again when their offsets are known. */
 static int replace_static_member(struct grp_group *group, struct grp_member *member,
                                  const struct sti_group_poll *call, const char *new_id,
                                  struct sti_err *err)
@@ -550,7 +568,7 @@ static int replace_static_member(struct grp_group *group, struct grp_member *mem
     }
     member->epoch = member->join_epoch = ++group->epoch;
     member->paused = false;
-    release_revoked(group, member, INT32_MAX);
+    release_revoked(group, member, INT32_MAX, !grp_is_heartbeat(call));
     return STI_OK;
 }
 
@@ -628,7 +646,7 @@ int grp_poll(struct grp_group *group, const struct sti_group_poll *call,
     if (member->revoking > 0) {
         mark_reported(group, call, true);
         if (!member->in_debt || !keeps_revoked(group, member, call->member_epoch)) {
-            release_revoked(group, member, call->member_epoch);
+            release_revoked(group, member, call->member_epoch, false);
         }
         mark_reported(group, call, false);
     }
@@ -891,7 +909,7 @@ bool grp_is_read(const struct grp_topic *topic)
 
 bool grp_needs_start(const struct grp_partition *p)
 {
-    return p->offset < 0 && (p->target == NULL || !p->target->kafka);
+    return p->offset < 0 && p->staged == 0 && (p->target == NULL || !p->target->kafka);
 }
 
 bool grp_has_offsets(const struct grp_topic *topic)
@@ -899,6 +917,15 @@ bool grp_has_offsets(const struct grp_topic *topic)
     bool any = false;
     for (int32_t i = 0; !any && i < topic->count; i++) {
         any = topic->partitions[i].offset >= 0;
+    }
+    return any;
+}
+
+bool grp_has_pending_commits(const struct grp_topic *topic)
+{
+    bool any = false;
+    for (int32_t i = 0; !any && i < topic->count; i++) {
+        any = topic->partitions[i].commits_pending > 0;
     }
     return any;
 }
@@ -920,63 +947,4 @@ bool grp_mark_subscribed(struct grp_group *group)
         topic->subscribed = topic->matched;
     }
     return changed;
-}
-
-/* ---- moving partitions --------------------------------------------------------------------- */
-
-/* Revoke a partition whose target is another member, or cancel a revocation that was not sent.
- * @return true if the assignment of the assignee has changed */
-static bool reconcile_assignee(const struct grp_group *group, struct grp_partition *p,
-                               int32_t epoch, uint64_t now_us)
-{
-    struct grp_member *assignee = p->assignee;
-    bool stays = p->target == assignee;
-    if (stays == (p->revoke_epoch == 0) || (stays && p->revoke_epoch <= assignee->notified_epoch)) {
-        return false; /* no change, or the revocation was sent and must complete first */
-    }
-    assignee->epoch = epoch;
-    if (stays) { /* the revocation was not sent yet */
-        p->revoke_epoch = 0;
-        assignee->revoking--;
-    } else if (p->assign_epoch > assignee->notified_epoch || assignee->paused) { /* not read */
-        grp_release(group, p);
-    } else {
-        p->revoke_epoch = epoch;
-        assignee->revoking++;
-        if (assignee->revoke_due_us == GRP_NEVER) {
-            assignee->revoke_due_us = now_us + assignee->rebalance_ms * UINT64_C(1000);
-        }
-    }
-    return true;
-}
-
-void grp_reconcile(struct grp_group *group, uint64_t now_us)
-{
-    int32_t epoch = group->epoch + 1;
-    bool changed = false;
-    group->moving = 0;
-    for (uint32_t t = 0; t < group->topic_count; t++) {
-        struct grp_topic *topic = group->topics[t];
-        for (int32_t i = 0; i < topic->count; i++) {
-            struct grp_partition *p = &topic->partitions[i];
-            if (p->assignee != NULL) {
-                changed = reconcile_assignee(group, p, epoch, now_us) || changed;
-            }
-            if (p->assignee == NULL && p->target != NULL && p->commits_pending == 0 &&
-                (p->target->kafka ||
-                 (topic->ready && (p->offset >= 0 || i >= topic->start_count)))) {
-                p->assignee = p->target;
-                p->assign_epoch = p->assignee->epoch = epoch;
-                changed = true;
-            }
-            group->moving += p->assignee != p->target || p->revoke_epoch != 0;
-        }
-    }
-    group->epoch += changed ? 1 : 0;
-}
-
-bool grp_is_assignee(const struct grp_partition *partition, const struct grp_member *member,
-                     int32_t epoch)
-{
-    return partition->assignee == member && epoch >= partition->assign_epoch;
 }

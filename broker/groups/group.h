@@ -7,7 +7,8 @@
  * A partition moves in three steps. The assignment plugin chooses a new `target`. From
  * `revoke_epoch` on, responses to the `assignee` omit the partition. The target becomes the
  * assignee when the old one has polled with that epoch and without the partition, and no commit is
- * pending. A partition that was never sent to its assignee moves without revocation.
+ * pending. A partition that was never sent to its assignee moves without revocation. A Kafka member
+ * does not wait for commits in transactions here, but when it reads the offset.
  *
  * The caller stores the group after each change (records.h), and never sends an unstored epoch.
  * Each part of the group notes the group epoch of its last change, and is written while that is
@@ -37,6 +38,7 @@ enum {
 
 struct grp_slot;
 struct grp_topic;
+struct grp_caller;
 struct grp_classic;
 struct grp_classic_member;
 
@@ -103,9 +105,11 @@ struct grp_partition {
     struct grp_member *target;   /* the member that the plugin has chosen, or NULL */
     int32_t assign_epoch;        /* the epoch in which the assignee got it */
     int32_t revoke_epoch;        /* the epoch in which it was revoked; 0: not revoked */
-    uint32_t commits_pending;    /* commits that are queued or being written */
+    uint32_t commits_pending;    /* commits that are queued, being written or staged */
+    uint32_t staged;             /* those of them that belong to a transaction: staged.c */
     int32_t last_epoch;          /* leader epoch of the record before `offset`; -1: not known */
     int64_t offset;              /* the committed offset; -1: none */
+    int64_t stored_at;           /* where the record of `offset` is in the offsets topic */
     char *metadata;              /* the metadata of the commit, or NULL */
     uint32_t metadata_len;
     struct grp_charge charge; /* for `metadata`, and for that of pending commits */
@@ -161,6 +165,11 @@ struct grp_group {
     int32_t sent_epoch; /* the epoch that is being written */
     uint64_t rebalance_start_us; /* 0: no rebalance is in progress */
     bool deleting;               /* the tombstone of the group is queued or being written */
+    /* staged.c */
+    struct list staged;         /* commits in transactions that have not ended, the oldest first */
+    struct grp_caller *callers; /* the connections of producers, the longest unused first */
+    uint32_t caller_count;
+    struct grp_charge callers_charge;
 };
 
 /* A hash table of groups, by name. */
@@ -201,6 +210,8 @@ struct grp_group *grp_get(struct grp_table *table, const char *name, struct ledg
 void grp_set_stored(struct grp_group *group, int32_t epoch);
 /* Remove a group from the table and free it. It must have no waiting polls. */
 void grp_drop(struct grp_table *table, struct grp_group *group);
+/* Free the `callers` of a group. */
+void grp_forget_callers(struct grp_group *group);
 /* Make a group server-driven, if it is classic. It must have no members then. */
 void grp_classic_end(struct grp_group *group);
 /* Free all groups, and leave the table empty. */
@@ -297,10 +308,13 @@ bool grp_is_matched(const struct grp_subscription *subscription, const struct gr
 bool grp_subscribed_before(const struct grp_group *group, const char *topic, uint64_t added);
 /* True if a member subscribes to the topic, or has not released one of its partitions yet. */
 bool grp_is_read(const struct grp_topic *topic);
-/* True if the partition lacks a start offset. Kafka members choose theirs themselves. */
+/* True if the partition lacks a start offset. Kafka members choose theirs themselves, and an open
+ * transaction may bring one. */
 bool grp_needs_start(const struct grp_partition *p);
 /* True if a partition of the topic has a committed offset. */
 bool grp_has_offsets(const struct grp_topic *topic);
+/* True if a partition of the topic has a pending commit. */
+bool grp_has_pending_commits(const struct grp_topic *topic);
 /* Update `subscribed` in all topics. @return true if any of them has changed */
 bool grp_mark_subscribed(struct grp_group *group);
 
@@ -311,8 +325,8 @@ enum grp_assignor grp_assignor_of(const struct grp_group *group);
 int grp_assign(struct grp_group *group, const struct sti_binding *assignment, struct sti_err *err);
 /* Move partitions towards their targets: revoke them, and assign those that are free. */
 void grp_reconcile(struct grp_group *group, uint64_t now_us);
-/* Store a copy of the commit metadata of a partition. A `len` of 0 removes it. */
-void grp_set_metadata(struct grp_partition *partition, const void *metadata, size_t len);
+/* Copy the offset, epoch and metadata of a row, whose record is at offset `at` of the log. */
+void grp_set_offset(struct grp_partition *partition, const struct sti_group_row *row, int64_t at);
 /* The bytes of the metadata of a row. */
 size_t grp_metadata_len(const struct sti_group_row *row);
 /* Charge exactly the metadata that the partition has, to `payer`. */

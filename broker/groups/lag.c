@@ -31,8 +31,8 @@ void grp_lags_set(struct grp_shard *shard, struct grp_lags *lags)
 
 int64_t grp_lag_records(const struct grp_log_offset *row)
 {
-    int64_t lag = row->end - MAX(row->from.offset, row->start); /* deleted records are no lag */
-    return row->status != STI_OK || row->from.offset < 0 ? -1 : lag < 0 ? 0 : lag;
+    /* What was deleted or aborted at the committed offset is no lag. */
+    return row->status != STI_OK || row->from.offset < 0 ? -1 : row->end - row->offset;
 }
 
 int64_t grp_lag_ms(const struct grp_log_offset *row, int64_t now_ms)

@@ -20,7 +20,8 @@
 
 enum {
     TIMEOUT_MS = 2000,
-    ROW_BYTES = 384 /* memory for one row of a client's query, with its lookup and its answer */
+    HIDDEN_MAX = 64, /* markers and aborted batches that the lag of one partition skips */
+    ROW_BYTES = 384  /* memory for one row of a client's query, with its lookup and its answer */
 };
 
 /* ---- lookups on the leader ------------------------------------------------------------------ */
@@ -59,6 +60,56 @@ static bool header_at(struct brk_partition *part, int64_t offset, struct sti_bat
     return found;
 }
 
+/* The first batches from an offset on, up to the first one that every reader gets. */
+struct leading {
+    uint32_t count;
+    struct sti_batch_header headers[HIDDEN_MAX + 1];
+};
+
+static int on_leading(void *arg, const struct sti_batch_header *header)
+{
+    struct leading *leading = arg;
+    leading->headers[leading->count++] = *header;
+    return leading->count > HIDDEN_MAX ||
+           ((header->attributes & STI_BATCH_TRANSACTIONAL) == 0 && header->record_count > 0);
+}
+
+/* True if a reader of committed records will never get a record of this batch. */
+static bool is_hidden(struct brk_partition *part, const struct sti_batch_header *header)
+{
+    enum sti_outcome outcome;
+    return (header->attributes & STI_BATCH_CONTROL) != 0 || header->record_count == 0 ||
+           ((header->attributes & STI_BATCH_TRANSACTIONAL) != 0 &&
+            brk_transaction_outcome(part, NULL, header->producer_id, header->base_offset,
+                                    &outcome) == STI_OK &&
+            outcome == STI_OUTCOME_ABORT);
+}
+
+/* Move the offset of a row to the first batch that a reader gets, and find its time. Otherwise the
+ * last marker would be the lag of an idle group forever. */
+static void find_unread(struct brk_partition *part, struct grp_log_offset *row)
+{
+    struct sti_storage_partition *store = brk_partition_read_begin(part);
+    struct leading leading;
+    struct sti_err err;
+    leading.count = 0;
+    if (store != NULL) { /* after an error, the time is not known */
+        (void)sti_storage_of(&part->storage)
+            ->headers(store, row->offset, row->end, on_leading, &leading, &err);
+        brk_partition_read_end(part);
+    }
+    for (uint32_t i = 0; i < leading.count; i++) {
+        const struct sti_batch_header *header = &leading.headers[i];
+        if (i == HIDDEN_MAX || !is_hidden(part, header)) {
+            row->time_ms = (header->attributes & STI_BATCH_LOG_APPEND_TIME) != 0
+                               ? header->max_timestamp
+                               : header->base_timestamp;
+            return;
+        }
+        row->offset = MIN(sti_batch_last_offset(header) + 1, row->end);
+    }
+}
+
 /* Fill in the answer of a row. @param found  the result of its timestamp search, or NULL */
 static void resolve_row(const struct lookup *lookup, struct grp_log_offset *row,
                         const struct sti_list_offsets_row *found)
@@ -86,16 +137,18 @@ static void resolve_row(const struct lookup *lookup, struct grp_log_offset *row,
     row->end = snapshot.high_watermark;
     int32_t end_epoch = row->end == snapshot.written_end ? snapshot.last_epoch : -1;
     bool to_end = found != NULL ? found->offset < 0 : row->from.timestamp_ms == STI_OFFSET_LATEST;
+    /* A group that starts at the end gets the transactions that are open now. */
     row->offset = row->from.offset >= 0 ? row->from.offset
-                  : to_end              ? row->end
+                  : to_end              ? brk_stable_offset_load(part)
                   : found != NULL       ? found->offset
                                         : row->start;
+    if (row->status == STI_OK && row->offset < 0) {
+        row->status = STI_E_UNAVAILABLE;
+    }
     row->offset = MAX(row->offset, row->start);
     row->offset = MIN(row->offset, row->end);
-    if (row->status == STI_OK && row->with_time && row->offset < row->end &&
-        header_at(part, row->offset, &header)) {
-        row->time_ms = (header.attributes & STI_BATCH_LOG_APPEND_TIME) != 0 ? header.max_timestamp
-                                                                            : header.base_timestamp;
+    if (row->status == STI_OK && row->with_time && row->offset < row->end) {
+        find_unread(part, row);
     }
     if (row->offset == row->end && end_epoch >= 0) {
         row->last_epoch = end_epoch;

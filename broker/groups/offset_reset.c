@@ -190,7 +190,7 @@ static void reset_stored(struct sti_group_call *call)
     free(call);
 }
 
-/* Check that the group, if it exists, has no members and is not being deleted. */
+/* Check that the group, if it exists, has no members or pending offsets, and is not being deleted. */
 static int reset_check(const struct grp_shard *shard, const char *name, struct grp_group **group,
                        struct sti_err *err)
 {
@@ -202,7 +202,7 @@ static int reset_check(const struct grp_shard *shard, const char *name, struct g
         return sti_err_set(err, STI_E_PRECONDITION, "group %.80s has %u members: stop them first",
                            name, (*group)->member_count);
     }
-    return STI_OK;
+    return grp_check_stable(*group, err);
 }
 
 /* Create the group and the partitions of a reset, and charge them and the write to the caller. */

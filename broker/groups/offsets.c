@@ -46,10 +46,17 @@ bool grp_row_check(const struct grp_group *group, const struct cat_image *image,
     return true;
 }
 
-static void row_fill(struct sti_group_row *row, const struct grp_topic *topic)
+/* @param strict  a pending partition is an error */
+static void row_fill(struct sti_group_row *row, const struct grp_topic *topic, bool strict)
 {
     const struct grp_partition *p = &topic->partitions[row->partition];
     memcpy(row->topic_id, topic->id, sizeof topic->id);
+    if (strict && p->staged > 0) {
+        grp_row_clear(row);
+        grp_row_fail(row, STI_E_UNSTABLE_OFFSET,
+                     "an open transaction has committed an offset; try again");
+        return;
+    }
     row->offset = p->offset;
     row->last_epoch = p->last_epoch;
     row->metadata = p->metadata;
@@ -80,17 +87,22 @@ int grp_kafka_committer_check(const struct grp_group *group, const struct sti_gr
                               struct sti_err *err)
 {
     const struct grp_member *member;
+    const char *instance_id = call->instance_id == NULL ? "" : call->instance_id;
+    bool staged = grp_transaction_of(call) != NULL;
     *limited = NULL;
-    if (call->member_epoch < 0 && (group == NULL || group->member_count == 0)) {
+    if (call->member_epoch < 0 &&
+        (group == NULL || group->member_count == 0 ||
+         (staged && call->member_id[0] == '\0' && instance_id[0] == '\0'))) {
         return STI_OK;
     }
     if (group == NULL) {
         return sti_err_set(err, STI_E_NOT_FOUND, "there is no group %.80s", call->group);
     }
     if (group->classic != NULL) {
-        return grp_classic_check_commit(group, call->member_id,
-                                        call->instance_id == NULL ? "" : call->instance_id,
-                                        call->member_epoch, now_us, err);
+        int rc = grp_classic_check_commit(group, call->member_id, instance_id, call->member_epoch,
+                                          now_us, err);
+        /* As in Kafka, the generation is enough in a transaction: that error ends a producer. */
+        return staged && rc == STI_E_REBALANCE_IN_PROGRESS ? STI_OK : rc;
     }
     int rc = member_find(group, call, &member, err);
     if (member == NULL) {
@@ -129,7 +141,7 @@ static bool is_current(const struct cat_image *image, const struct grp_topic *to
 }
 
 static void rows_find(const struct grp_group *group, const struct cat_image *image,
-                      struct sti_group_call *call)
+                      struct sti_group_call *call, bool strict)
 {
     for (uint32_t i = 0; i < call->row_count; i++) {
         struct sti_group_row *row = call->rows[i];
@@ -140,14 +152,15 @@ static void rows_find(const struct grp_group *group, const struct cat_image *ima
             (brk_id_is_zero(row->topic_id)
                  ? is_current(image, topic)
                  : memcmp(row->topic_id, topic->id, sizeof topic->id) == 0)) {
-            row_fill(row, topic);
+            row_fill(row, topic, strict);
         }
     }
 }
 
 /* Complete the call with all offsets that the caller may see. @return STI_OK, STI_E_UNAVAILABLE */
 static int send_all(struct broker *broker, const struct grp_group *group,
-                    const struct cat_image *image, struct sti_group_call *call, struct sti_err *err)
+                    const struct cat_image *image, struct sti_group_call *call, bool strict,
+                    struct sti_err *err)
 {
     size_t max = 1;
     for (uint32_t t = 0; group != NULL && t < group->topic_count; t++) {
@@ -166,11 +179,11 @@ static int send_all(struct broker *broker, const struct grp_group *group,
             is_current(image, topic) && brk_is_authorized(broker, call->request, STI_OP_DESCRIBE,
                                                           STI_RESOURCE_TOPIC, topic->name);
         for (int32_t i = 0; shown && i < topic->count; i++) {
-            if (topic->partitions[i].offset >= 0) {
+            if (topic->partitions[i].offset >= 0 || (strict && topic->partitions[i].staged > 0)) {
                 struct sti_group_row *row = &rows[info.row_count];
                 *row = (struct sti_group_row){
                     .struct_size = sizeof *row, .partition = i, .topic = topic->name};
-                row_fill(row, topic);
+                row_fill(row, topic, strict);
                 pointers[info.row_count++] = row;
             }
         }
@@ -183,16 +196,19 @@ static int send_all(struct broker *broker, const struct grp_group *group,
     return STI_OK;
 }
 
-int grp_fetch_offsets(struct grp_shard *shard, struct sti_group_call *call, struct sti_err *err)
+int grp_fetch_offsets(struct grp_shard *shard, struct sti_group_call *call, bool stable,
+                      struct sti_err *err)
 {
     const struct grp_group *group = grp_find(&shard->groups, call->group);
     const struct cat_image *image = cat_get(shard->broker->catalog);
     bool kafka = (call->flags & STI_GROUP_KAFKA) != 0;
+    bool strict =
+        !stable && (call->flags & (STI_GROUP_REQUIRE_STABLE | STI_GROUP_AWAIT_STABLE)) != 0;
     int rc = kafka ? reader_check(group, call, err) : STI_OK;
     if (rc == STI_OK && kafka && call->rows == NULL) {
-        rc = send_all(shard->broker, group, image, call, err);
+        rc = send_all(shard->broker, group, image, call, strict, err);
     } else if (rc == STI_OK) {
-        rows_find(group, image, call);
+        rows_find(group, image, call, strict);
         grp_call_end(call, STI_OK, -1, NULL);
     }
     cat_unref(image);

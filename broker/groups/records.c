@@ -421,8 +421,11 @@ static struct grp_topic *offset_topic(struct grp_table *table, const char *name,
     return topic;
 }
 
+/* @param at  the offset of the record in the log
+ * @param staged  out, for a record that takes effect later; else NULL */
 static int read_offset(struct grp_table *table, const char *name, struct cursor *key,
-                       struct cursor *value, struct sti_err *err)
+                       struct cursor *value, int64_t at, struct grp_staged_row *staged,
+                       struct sti_err *err)
 {
     char topic_name[GRP_NAME_MAX + 1];
     struct offset_tags tags = {.id = {0}};
@@ -458,11 +461,28 @@ static int read_offset(struct grp_table *table, const char *name, struct cursor 
     struct grp_partition *p = &topic->partitions[i];
     struct ledger_account *other =
         tags.metadata_owner[0] == '\0' ? NULL : account_of(table, tags.metadata_owner);
-    grp_set_metadata(p, metadata, metadata == NULL ? 0 : (size_t)len);
-    grp_charge_metadata(p, other == NULL ? topic->charge.account : other);
+    struct ledger_account *payer = other == NULL ? topic->charge.account : other;
+    struct sti_group_row row = {.partition = i,
+                                .topic = topic->name,
+                                .offset = offset,
+                                .last_epoch = last_epoch,
+                                .metadata = (const char *)metadata,
+                                .metadata_len = metadata == NULL ? 0 : (uint32_t)len};
+    if (staged == NULL) {
+        grp_set_offset(p, &row, at);
+        grp_charge_metadata(p, payer);
+    } else {
+        if (metadata != NULL) { /* until no commit is pending */
+            size_t cost = grp_metadata_cost(row.metadata_len);
+            grp_charge_set(&p->charge, payer, MAX(cost, p->charge.bytes));
+        }
+        memcpy(row.topic_id, topic->id, sizeof row.topic_id);
+        *staged = (struct grp_staged_row){.group = group,
+                                          .payer = metadata != NULL ? p->charge.account
+                                                                    : topic->charge.account,
+                                          .row = row};
+    }
     ledger_close(other);
-    p->offset = offset;
-    p->last_epoch = last_epoch;
     topic->used_ms = MAX(topic->used_ms, commit_ms);
     group->active_ms = MAX(group->active_ms, commit_ms);
     return STI_OK;
@@ -855,7 +875,9 @@ static int read_part(struct grp_table *table, const char *name, int64_t kind, st
     return rc;
 }
 
-int grp_read_record(struct grp_table *table, const struct sti_record *record, struct sti_err *err)
+/* @param staged  as with read_offset */
+static int read_any(struct grp_table *table, const struct sti_record *record,
+                    struct grp_staged_row *staged, struct sti_err *err)
 {
     char name[GRP_NAME_MAX + 1];
     struct cursor key = cursor_of_bytes(record->key, record->key_len);
@@ -866,7 +888,8 @@ int grp_read_record(struct grp_table *table, const struct sti_record *record, st
     int64_t version = (int16_t)cursor_get16(&key);
     get_name(&key, name);
     bool is_part = version >= KEY_MEMBER && version <= KEY_PAST;
-    if (!is_part && (version < 0 || version > KEY_GROUP)) {
+    if ((!is_part && (version < 0 || version > KEY_GROUP)) ||
+        (staged != NULL && version > KEY_OFFSET)) {
         return sti_err_set(err, STI_E_UNSUPPORTED, "a record with a key of version %lld",
                            (long long)version);
     }
@@ -876,6 +899,19 @@ int grp_read_record(struct grp_table *table, const struct sti_record *record, st
     if (is_part) {
         return read_part(table, name, version, &key, &value, err);
     }
-    return version == KEY_GROUP ? read_group(table, name, &value, err)
-                                : read_offset(table, name, &key, &value, err);
+    return version == KEY_GROUP
+               ? read_group(table, name, &value, err)
+               : read_offset(table, name, &key, &value, record->offset, staged, err);
+}
+
+int grp_read_record(struct grp_table *table, const struct sti_record *record, struct sti_err *err)
+{
+    return read_any(table, record, NULL, err);
+}
+
+int grp_read_staged(struct grp_table *table, const struct sti_record *record,
+                    struct grp_staged_row *out, struct sti_err *err)
+{
+    out->group = NULL;
+    return read_any(table, record, out, err);
 }

@@ -42,6 +42,8 @@
  *                     after Kafka's fields: int32 epoch, int8 rebalancing, str owner, str owner of
  *                     the assignments, and for each member str owner
  *
+ * A commit in a transaction is a transactional batch with only its offsets.
+ *
  * A record without a value is a tombstone. The reader accepts offset values of versions 0 to 4,
  * and skips records of other kinds. Older records have no owners, and are not split.
  */
@@ -72,6 +74,17 @@ int grp_write_tombstone(struct sti_batch_builder *builder, const struct grp_grou
  * @return STI_OK; STI_E_UNSUPPORTED (unknown kind or version; nothing changes); STI_E_CORRUPT_BATCH
  * (an offset keeps its value, a group loses its members); STI_E_NO_MEMORY */
 int grp_read_record(struct grp_table *table, const struct sti_record *record, struct sti_err *err);
+
+/* The record of an offset in a transaction. The pointers are borrowed from the table or the record. */
+struct grp_staged_row {
+    struct grp_group *group; /* NULL: it deletes an offset that does not exist */
+    struct ledger_account *payer;
+    struct sti_group_row row;
+};
+/* Decode such a record, and create its partition. The offset of the partition stays.
+ * @return as grp_read_record */
+int grp_read_staged(struct grp_table *table, const struct sti_record *record,
+                    struct grp_staged_row *out, struct sti_err *err);
 
 /* ---- classic_records.c ---- */
 

@@ -9,7 +9,9 @@ enum { INTERVAL_MS = 1000, INTERVAL_MOVING_MS = 100 /* between the heartbeats of
 /* The wait before a retry. A call that is throttled already has its own. */
 static uint32_t retry_after(int status, uint32_t own_ms)
 {
-    return status == STI_E_UNAVAILABLE ? BRK_RETRY_AFTER_MS
+    return status == STI_E_UNAVAILABLE || status == STI_E_CONCURRENT_TRANSACTIONS ||
+                   status == STI_E_UNSTABLE_OFFSET
+               ? BRK_RETRY_AFTER_MS
            : status == STI_E_THROTTLED ? own_ms
                                        : 0;
 }
@@ -151,6 +153,14 @@ void grp_notify(struct grp_shard *shard, struct grp_group *group)
             grp_notify_member(shard, group, group->members[i]);
         }
     }
+}
+
+uint64_t grp_answer_due(const struct sti_request *request, uint64_t now_us, uint64_t wait_us)
+{
+    uint64_t deadline = brk_deadline_us(request);
+    return now_us + wait_us <= deadline ? now_us + wait_us
+           : deadline > now_us          ? deadline - (deadline - now_us) / 8
+                                        : now_us;
 }
 
 void grp_call_end(struct sti_group_call *call, int status, int32_t leader,

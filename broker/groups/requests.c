@@ -9,6 +9,8 @@
 #include <string.h>
 #include <sys/param.h>
 
+#include "broker/partition/producer_id.h"
+
 enum {
     FINISHING_MS = 100,    /* longest wait of a poll while its member has revoked partitions */
     QUICK_TOPICS_MAX = 32, /* with more topics, a poll does not run on the caller's thread */
@@ -93,12 +95,8 @@ static void poll_wait(struct grp_shard *shard, struct grp_group *group, struct g
     if (member->revoking > 0 && wait_ms > FINISHING_MS) {
         wait_ms = FINISHING_MS;
     }
-    uint64_t due = now + wait_ms * UINT64_C(1000), deadline = brk_deadline_us(call->request);
-    if (due > deadline) { /* leave time to send the response */
-        due = deadline > now ? deadline - (deadline - now) / 8 : now;
-    }
     member->poll = call;
-    member->poll_due_us = due;
+    member->poll_due_us = grp_answer_due(call->request, now, wait_ms * UINT64_C(1000));
     grp_shard_schedule(shard, member->poll_due_us);
     grp_mark_dirty(shard, group);
     if (atomic_load(&grp_poll_state(call)->cancelled)) {
@@ -320,6 +318,7 @@ void grp_cancel(struct broker *broker, struct grp_poll_state *state)
     struct grp_shard *shard = state->shard;
     atomic_store(&state->cancelled, true);
     if (shard != NULL && !broker->groups->stopping) {
+        atomic_store(&shard->cancels, true);
         grp_shard_post_check(shard);
     }
     pthread_mutex_unlock(&broker->groups->mu);
@@ -410,19 +409,55 @@ static int committer_check(const struct grp_group *group, const struct sti_group
         return sti_err_set(err, STI_E_UNKNOWN_MEMBER, "group %.80s has no member %.80s",
                            call->group, call->member_id);
     }
-    if (group != NULL && !of_member && group->member_count > 0) {
+    if (group != NULL && !of_member && group->member_count > 0 &&
+        grp_transaction_of(call) == NULL) {
         return sti_err_set(err, STI_E_PRECONDITION,
                            "group %.80s has members: only they commit offsets", call->group);
     }
     return STI_OK;
 }
 
-/* Validate a commit and queue it. After STI_OK the call completes when the batch is written. */
-static int commit_begin(struct grp_shard *shard, struct sti_group_call *call, struct sti_err *err)
+/* Queue all rows of a commit in a transaction, or none. @param len  of the valid rows */
+static int stage(struct grp_shard *shard, struct grp_group *group, struct sti_group_call *call,
+                 size_t len, struct ledger_account *payer, struct sti_err *err)
+{
+    bool valid = true;
+    for (uint32_t i = 0; i < call->row_count; i++) {
+        valid = valid && call->rows[i]->status == STI_OK;
+    }
+    int rc = valid ? grp_stage(shard, group, call, len, payer, err) : STI_OK;
+    if (valid && rc == STI_OK) {
+        return STI_OK;
+    }
+    for (uint32_t i = 0; i < call->row_count; i++) {
+        struct sti_group_row *row = call->rows[i];
+        if (row->status != STI_OK) {
+            continue;
+        }
+        struct grp_partition *p =
+            grp_find_partition(group, row->topic, row->topic_id, row->partition);
+        if (p->commits_pending == 0) {
+            grp_charge_metadata(p, p->charge.account);
+        }
+        if (!valid) {
+            grp_row_fail(row, STI_E_CANCELLED, "another partition of the commit was refused");
+        }
+    }
+    if (!valid) {
+        grp_call_end(call, STI_OK, -1, NULL);
+    }
+    return rc;
+}
+
+/* Validate a commit and queue it. After STI_OK the call completes when the batch is written.
+ * @param leader  out: the hint of a refusal, if it has one */
+static int commit_begin(struct grp_shard *shard, struct sti_group_call *call, int32_t *leader,
+                        struct sti_err *err)
 {
     struct grp_group *group = grp_find(&shard->groups, call->group);
     struct ledger_account *payer = NULL;
     const struct grp_member *member = NULL;
+    const struct sti_transaction *transaction = grp_transaction_of(call);
     int rc =
         is_kafka(call)
             ? grp_kafka_committer_check(group, call, sti_now_us(shard->broker->host), &member, err)
@@ -442,9 +477,18 @@ static int commit_begin(struct grp_shard *shard, struct sti_group_call *call, st
     if (rc == STI_OK) {
         rc = grp_admit_group(shard, call->group, payer, &group, err);
     }
+    if (rc == STI_OK && transaction != NULL &&
+        (transaction->flags & STI_TRANSACTION_SAME_CONNECTION) != 0) {
+        rc = grp_admit_caller(shard, group, call, payer, leader, err);
+    }
     if (rc == STI_OK && group != NULL && payer != NULL) {
+        size_t len = rows_admit(shard, group, member, call, payer);
         group->active_ms = sti_now_ms(shard->broker->host);
-        grp_commit_rows(shard, call, rows_admit(shard, group, member, call, payer));
+        if (transaction != NULL) {
+            rc = stage(shard, group, call, len, payer, err);
+        } else {
+            grp_commit_rows(shard, call, len);
+        }
     }
     ledger_close(payer);
     return rc;
@@ -489,15 +533,6 @@ static void charge_tombstones(struct grp_shard *shard, const struct sti_group_ca
                      count * grp_offset_len(call->group, topic->name));
 }
 
-static bool has_pending_commits(const struct grp_topic *topic)
-{
-    bool any = false;
-    for (int32_t i = 0; !any && i < topic->count; i++) {
-        any = topic->partitions[i].commits_pending > 0;
-    }
-    return any;
-}
-
 static int delete_begin(struct grp_shard *shard, struct sti_group_call *call, struct sti_err *err)
 {
     struct grp_group *group = grp_find(&shard->groups, call->group);
@@ -507,6 +542,9 @@ static int delete_begin(struct grp_shard *shard, struct sti_group_call *call, st
     if (group->member_count > 0) {
         return sti_err_set(err, STI_E_PRECONDITION, "group %.80s has %u members: stop them first",
                            call->group, group->member_count);
+    }
+    if (grp_check_stable(group, err) != STI_OK) {
+        return err->code;
     }
     sti_log(shard->broker->host, STI_LOG_INFO | STI_LOG_EVERY, "group_deleted",
             "a client deletes a consumer group", STI_F_STR("group", call->group),
@@ -551,7 +589,7 @@ static int delete_offsets_begin(struct grp_shard *shard, struct sti_group_call *
                            "group %.80s has no offsets in topic %.80s, or they have expired",
                            call->group, name);
     }
-    if (has_pending_commits(topic)) { /* or each repeated call would queue all tombstones again */
+    if (grp_has_pending_commits(topic)) { /* or each repeated call would queue all tombstones */
         return sti_err_set(err, STI_E_UNAVAILABLE, "the offsets are being written; try again");
     }
     struct sti_group_call *tombstones = grp_tombstones(group, topic, offsets_deleted);
@@ -570,10 +608,8 @@ static int delete_offsets_begin(struct grp_shard *shard, struct sti_group_call *
     return STI_OK;
 }
 
-static void call_run(struct sti_task *task)
+static void call_execute(struct grp_shard *shard, struct sti_group_call *call, bool stable)
 {
-    struct sti_group_call *call = STI_CONTAINER_OF(task, struct sti_group_call, state);
-    struct grp_shard *shard = grp_call_state(call)->shard;
     struct sti_err err;
     int32_t leader;
     int rc = grp_check_serving(shard, &leader, &err);
@@ -589,7 +625,7 @@ static void call_run(struct sti_task *task)
         grp_evict_denied(shard, group); /* do not wait for the next tick */
     }
     if (operation == STI_GROUP_COMMIT) {
-        rc = commit_begin(shard, call, &err);
+        rc = commit_begin(shard, call, &leader, &err);
     } else if (operation == STI_GROUP_DELETE) {
         rc = delete_begin(shard, call, &err);
     } else if (operation == STI_GROUP_DELETE_OFFSETS) {
@@ -600,7 +636,7 @@ static void call_run(struct sti_task *task)
     } else if (operation == STI_GROUP_RESET) {
         grp_reset(shard, call);
     } else if (operation == STI_GROUP_OFFSETS) {
-        rc = grp_fetch_offsets(shard, call, &err);
+        rc = grp_fetch_offsets(shard, call, stable, &err);
     } else if (operation == STI_GROUP_LEAVE) {
         rc = leave(shard, call, &err);
         ends = true;
@@ -610,6 +646,21 @@ static void call_run(struct sti_task *task)
     }
     if (ends || rc != STI_OK) {
         grp_call_end(call, rc, leader, &err);
+    }
+}
+
+static void call_run(struct sti_task *task)
+{
+    struct sti_group_call *call = STI_CONTAINER_OF(task, struct sti_group_call, state);
+    struct grp_shard *shard = grp_call_state(call)->shard;
+    int operation = call->operation;
+    bool awaits = operation == STI_GROUP_RESET || operation == STI_GROUP_DELETE ||
+                  (operation == STI_GROUP_DELETE_OFFSETS && !is_kafka(call)) ||
+                  (operation == STI_GROUP_OFFSETS && (call->flags & STI_GROUP_AWAIT_STABLE) != 0);
+    if (awaits && shard->state == GRP_SERVING) {
+        grp_await_stable(shard, call, call_execute);
+    } else {
+        call_execute(shard, call, false);
     }
     grp_flush(shard);
 }
@@ -640,6 +691,34 @@ static void value_check(struct broker *broker, const struct sti_group_call *call
     }
 }
 
+int grp_transactional_id_check(const char *id, struct sti_err *err)
+{
+    return is_set(id) && grp_is_text(id, STI_TRANSACTIONAL_ID_MAX)
+               ? STI_OK
+               : sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                             "a transactional id has 1 to %u bytes, and no control characters",
+                             STI_TRANSACTIONAL_ID_MAX);
+}
+
+/* The coordinator of the transaction checks later that the producer belongs to the id. */
+static int transaction_check(struct broker *broker, struct sti_group_call *call,
+                             struct sti_err *err)
+{
+    const struct sti_transaction *t = call->transaction;
+    int rc = grp_transactional_id_check(t->id, err);
+    if (rc == STI_OK) {
+        rc = brk_authorize_action(broker, call->request, STI_OP_WRITE,
+                                  STI_RESOURCE_TRANSACTIONAL_ID, t->id, NULL, err);
+    }
+    if (rc == STI_OK && !producer_id_is_transactional(t->producer_id)) {
+        rc = sti_err_set(err, STI_E_UNKNOWN_PRODUCER,
+                         "producer id %lld does not belong to a transactional id",
+                         (long long)t->producer_id);
+    }
+    call->transaction_refused = rc != STI_OK;
+    return rc;
+}
+
 static int call_check(struct broker *broker, struct sti_group_call *call, struct sti_err *err)
 {
     static const int operations[] = {
@@ -659,7 +738,10 @@ static int call_check(struct broker *broker, struct sti_group_call *call, struct
                                     call->group, NULL, err);
     }
     bool deletes = call->operation == STI_GROUP_DELETE_OFFSETS;
-    int rc = grp_name_check(call->group, err);
+    int rc = grp_transaction_of(call) == NULL ? STI_OK : transaction_check(broker, call, err);
+    if (rc == STI_OK) {
+        rc = grp_name_check(call->group, err);
+    }
     if (rc == STI_OK) {
         rc = brk_authorize_action(broker, call->request, operations[call->operation],
                                   STI_RESOURCE_GROUP, call->group,
@@ -705,6 +787,9 @@ int brk_group_call(void *self, struct sti_group_call *call, struct sti_err *err)
     call->retry_after_ms = 0;
     call->group_count = 0;
     call->groups = NULL;
+    if (grp_transaction_of(call) != NULL) {
+        call->transaction_refused = false;
+    }
     int rc = brk_request_enter(broker, call->request, sti_now_us(broker->host),
                                &call->retry_after_ms, &reason);
     if (rc == STI_E_UNAVAILABLE) {

@@ -47,6 +47,7 @@ static void unload(struct grp_shard *shard)
         }
     }
     grp_fail_commits(shard, rc, leader, &err);
+    grp_staged_clear(shard);
     grp_clear(&shard->groups);
     shard->dirty = shard->left_groups = shard->sent_groups = NULL;
     grp_lags_set(shard, NULL);
@@ -57,16 +58,10 @@ static void unload(struct grp_shard *shard)
 /* Start to replay the log. If that must wait, the timer retries. */
 static void load(struct grp_shard *shard)
 {
-    if (shard->writer.busy || !brk_journal_load_start(&shard->load, shard->part)) {
+    if (shard->writer.busy || !list_is_empty(&shard->writing) ||
+        !brk_journal_load_start(&shard->load, shard->part)) {
         grp_shard_schedule(shard, sti_now_us(shard->broker->host) + BRK_JOURNAL_WAIT_US);
     }
-}
-
-static int replay(struct brk_journal_load *from, const struct sti_batch_header *header,
-                  const struct sti_record *record, struct sti_err *err)
-{
-    (void)header;
-    return grp_read_record(&STI_CONTAINER_OF(from, struct grp_shard, load)->groups, record, err);
 }
 
 /* Unload the shard if leadership was lost or its epoch has changed. Load it if this node leads. */
@@ -534,7 +529,8 @@ static uint64_t check_timeouts(struct grp_shard *shard, struct grp_group *group,
 /* True if the group never had a change to store, and has no offsets or pending commits. */
 static bool is_empty(const struct grp_group *group)
 {
-    bool empty = group->epoch == 0 && (group->classic == NULL || group->classic->pending == NULL);
+    bool empty = group->epoch == 0 && group->caller_count == 0 &&
+                 (group->classic == NULL || group->classic->pending == NULL);
     for (uint32_t t = 0; empty && t < group->topic_count; t++) {
         for (int32_t i = 0; empty && i < group->topics[t]->count; i++) {
             const struct grp_partition *p = &group->topics[t]->partitions[i];
@@ -560,7 +556,8 @@ static void expire_topics(struct grp_shard *shard, struct grp_group *group)
         struct grp_topic *topic = group->topics[t];
         if (reads_any || grp_is_read(topic)) {
             topic->used_ms = now_ms;
-        } else if (may_expire && topic->used_ms < now_ms - retention_ms && grp_has_offsets(topic)) {
+        } else if (may_expire && topic->used_ms < now_ms - retention_ms && grp_has_offsets(topic) &&
+                   !grp_has_pending_commits(topic)) {
             struct sti_group_call *call = grp_tombstones(group, topic, NULL);
             if (call != NULL) {
                 sti_log(broker->host, STI_LOG_INFO, "group_topic_expired",
@@ -575,7 +572,7 @@ static void expire_topics(struct grp_shard *shard, struct grp_group *group)
 }
 
 /* Delete the groups that were unused for the retention time. Free empty ones from failed calls. */
-static void expire(struct grp_shard *shard)
+static void expire(struct grp_shard *shard, uint64_t now)
 {
     static const uint8_t any[16];
     const struct broker *broker = shard->broker;
@@ -587,7 +584,9 @@ static void expire(struct grp_shard *shard)
         if (group->member_count > 0) {
             expire_topics(shard, group);
         }
-        if (group->member_count > 0 || group->deleting || group->dirty) {
+        grp_expire_callers(group, now);
+        if (group->member_count > 0 || group->deleting || group->dirty ||
+            !list_is_empty(&group->staged)) {
             continue;
         }
         if (is_empty(group)) {
@@ -623,6 +622,7 @@ static void tick(struct grp_shard *shard)
     bool expires = now >= shard->expire_us;
     bool retries = now >= shard->moving_us;
     uint64_t visited = 0;
+    grp_settle(shard);
     GRP_FOR_EACH (group, &shard->groups) {
         visited += 1u + group->member_count;
         if (expires && not_serving == NULL) {
@@ -642,7 +642,7 @@ static void tick(struct grp_shard *shard)
     shard->moving_us = retries ? now + GRP_RETRY_US : shard->moving_us;
     if (expires) {
         shard->expire_us = now + GRP_TICK_US / 2;
-        expire(shard);
+        expire(shard, now);
     }
     grp_lag_refresh(shard, now);
     grp_flush(shard);
@@ -706,8 +706,14 @@ static void check_run(struct sti_task *task)
     struct grp_shard *shard = STI_CONTAINER_OF(task, struct grp_shard, check_task);
     atomic_store(&shard->check_posted, false);
     if (!shard->ending) {
-        grp_end_cancelled_polls(shard);
+        if (atomic_exchange(&shard->cancels, false)) {
+            grp_end_cancelled_polls(shard);
+        }
+        grp_shard_schedule(shard, sti_now_us(shard->broker->host) + GRP_TICK_US);
         check_role(shard);
+        if (shard->state == GRP_SERVING) {
+            grp_settle(shard);
+        }
         grp_flush(shard); /* fails waiting commits if too few replicas are in sync */
     }
     grp_shard_finish_stop(shard);
@@ -758,8 +764,8 @@ static struct grp_shard *shard_new(struct broker *broker, int32_t index)
     shard->check_task.run = check_run;
     shard->drain_task.run = drain_run;
     shard->end_task.run = end_run;
-    shard->load =
-        (struct brk_journal_load){.strand = &shard->strand, .replay = replay, .done = load_ended};
+    shard->load = (struct brk_journal_load){
+        .strand = &shard->strand, .replay = grp_replay, .done = load_ended};
     shard->timer.task.run = timer_run;
     shard->timer.strand = &shard->strand;
     shard->timer_us = GRP_NEVER;

@@ -71,6 +71,15 @@ static inline struct grp_call_state *grp_call_state(struct sti_group_call *call)
     return (struct grp_call_state *)(void *)call->state;
 }
 
+/* The transaction of a commit, or NULL. */
+static inline const struct sti_transaction *grp_transaction_of(const struct sti_group_call *call)
+{
+    return call->operation == STI_GROUP_COMMIT &&
+                   call->struct_size > offsetof(struct sti_group_call, transaction)
+               ? call->transaction
+               : NULL;
+}
+
 /* The calls that wait for the strand of a shard, by a hash of their owner. @locks groups->mu */
 struct grp_waiting {
     struct {
@@ -95,6 +104,7 @@ struct grp_shard {
     struct sti_strand strand;
     struct sti_task check_task, drain_task, end_task;
     _Atomic bool check_posted;
+    _Atomic bool cancels; /* a poll was cancelled since the last check */
     struct grp_waiting waiting;
     struct sti_timer timer;
     uint64_t timer_us; /* due time of the timer until its task runs, else GRP_NEVER */
@@ -129,6 +139,11 @@ struct grp_shard {
     uint32_t write_generation;
     uint64_t retry_us;      /* after a failed write, the time of the next attempt */
     struct sti_err failure; /* why the last finished write has failed; STI_OK if it has not */
+    /* staged.c */
+    struct list unwritten, writing; /* commits in transactions, before and during their writes */
+    struct list staged;             /* the first one of each producer that awaits its marker */
+    uint64_t staged_serial;         /* counts these commits */
+    struct list waiters;            /* calls that wait for the end of transactions */
 };
 
 /* ---- state.c ---- */
@@ -232,6 +247,8 @@ void grp_poll_end(struct grp_shard *shard, struct grp_member *member, int status
 /* Complete a poll, which can then no longer be cancelled. @thread any */
 void grp_poll_complete(struct broker *broker, struct sti_group_poll *call, int status,
                        const struct sti_err *err);
+/* When to answer a request that may wait for `wait_us`. It leaves time to send the response. */
+uint64_t grp_answer_due(const struct sti_request *request, uint64_t now_us, uint64_t wait_us);
 /* Complete a call. `leader` is the node that the client should try next, or -1. @thread any */
 void grp_call_end(struct sti_group_call *call, int status, int32_t leader,
                   const struct sti_err *err);
@@ -243,7 +260,8 @@ void grp_call_end(struct sti_group_call *call, int status, int32_t leader,
 struct grp_shard *grp_shard_get(struct broker *broker, int32_t index);
 /* Free a stopped shard; NULL is allowed. @thread any */
 void grp_shard_free(struct grp_shard *shard);
-/* Post a task that checks leadership and cancelled polls. @thread any @locks groups->mu held */
+/* Post a task that checks leadership, cancelled polls and the outcomes of transactions.
+ * @thread any @locks groups->mu held */
 void grp_shard_post_check(struct grp_shard *shard);
 /* Answer the cancelled polls. Their members, unless static, must poll again within a second. */
 void grp_end_cancelled_polls(struct grp_shard *shard);
@@ -288,6 +306,8 @@ bool grp_classic_refresh(struct grp_shard *shard, struct grp_group *group,
 
 /* Queue a call for the next batch. Rows with status STI_OK are written; then `done` runs. */
 void grp_commit(struct grp_shard *shard, struct sti_group_call *call);
+/* Count a pending commit in the partition of a row, if the row is valid. */
+void grp_hold_row(const struct grp_group *group, const struct sti_group_row *row, bool staged);
 /* Like grp_commit, for rows that a client has named. Their `len` bytes count while they wait. */
 void grp_commit_rows(struct grp_shard *shard, struct sti_group_call *call, size_t len);
 /* Allocate a commit for partitions 0 to `count` - 1. Its offsets are -1, which deletes the stored
@@ -296,6 +316,12 @@ void grp_commit_rows(struct grp_shard *shard, struct sti_group_call *call, size_
 struct sti_group_call *grp_internal_call(const char *group, const char *topic, const uint8_t id[16],
                                          int32_t count, size_t text_len,
                                          void (*done)(struct sti_group_call *call));
+/* The bytes that grp_row_copy needs for the strings of a row. */
+size_t grp_row_text_len(const struct sti_group_row *row);
+/* Copy a row of a commit. Its strings go to the zeroed memory at *text, which advances. */
+void grp_row_copy(struct sti_group_row *to, const struct sti_group_row *from, char **text);
+/* Copy a commit or deletion into an internal call. @return NULL if memory has run out */
+struct sti_group_call *grp_call_copy(const struct sti_group_call *call);
 /* Allocate a commit that deletes the stored and pending offsets of a topic. `done` and the result
  * are as with grp_internal_call. */
 struct sti_group_call *grp_tombstones(const struct grp_group *group, const struct grp_topic *topic,
@@ -303,6 +329,13 @@ struct sti_group_call *grp_tombstones(const struct grp_group *group, const struc
 /* Queue the deletion of a group without members, and of its offsets. The call completes
  * afterwards. */
 void grp_delete(struct grp_shard *shard, struct grp_group *group, struct sti_group_call *call);
+/* Update the group after a commit or deletion has taken effect or has failed.
+ * @param at  the offset of its batch in the log; -1: it has failed */
+void grp_apply_call(struct grp_shard *shard, const struct sti_group_call *call, int64_t at,
+                    int64_t now_ms);
+/* Return the error for the clients of a failed write. @param leader  as with grp_check_serving */
+int grp_write_error(struct grp_shard *shard, const struct brk_journal_writer *writer,
+                    int32_t *leader, struct sti_err *err);
 /* Write the dirty groups and the queued commits, unless a write is in progress. */
 void grp_flush(struct grp_shard *shard);
 /* The callback for a completed write. */
@@ -312,6 +345,41 @@ void grp_fail_commits(struct grp_shard *shard, int status, int32_t leader,
                       const struct sti_err *err);
 /* Remove a deleted topic from the group, and queue tombstones for its offsets. */
 void grp_delete_topic(struct grp_shard *shard, struct grp_group *group, struct grp_topic *topic);
+
+/* ---- staged.c ---- */
+
+/* Like grp_commit_rows, for a commit in a transaction whose rows are all valid.
+ * @return STI_OK, STI_E_RESOURCE_EXHAUSTED, STI_E_UNAVAILABLE */
+int grp_stage(struct grp_shard *shard, struct grp_group *group, struct sti_group_call *call,
+              size_t len, struct ledger_account *payer, struct sti_err *err);
+/* Take over such a commit from the queue. */
+void grp_staged_dequeue(struct grp_shard *shard, struct sti_group_call *copy);
+/* Start the writes of those commits. The batch with the earlier commits must have been started. */
+void grp_write_staged(struct grp_shard *shard, int64_t now_ms);
+/* Fail the writes of a group, or with NULL of all. None of them follows a later write in the log. */
+void grp_cancel_staged(struct grp_shard *shard, const struct grp_group *group);
+/* The callback `replay` of the load. */
+int grp_replay(struct brk_journal_load *load, const struct sti_batch_header *header,
+               const struct sti_record *record, struct sti_err *err);
+/* Continues a call. @param stable  false if it has not waited, or has waited for too long */
+typedef void grp_resume_fn(struct grp_shard *shard, struct sti_group_call *call, bool stable);
+/* Resume a call when the transactions that affect it have ended, possibly at once. It fails instead
+ * if its client has too many waiting calls. */
+void grp_await_stable(struct grp_shard *shard, struct sti_group_call *call, grp_resume_fn *resume);
+/* Check that a group, which may be NULL, has no pending offsets.
+ * @return STI_OK, STI_E_UNSTABLE_OFFSET */
+int grp_check_stable(const struct grp_group *group, struct sti_err *err);
+/* Apply the outcomes of transactions, and end the waits that are over. It may read the log. */
+void grp_settle(struct grp_shard *shard);
+/* Discard the staged commits of a shard that is being unloaded, and fail the waiting calls. */
+void grp_staged_clear(struct grp_shard *shard);
+/* Apply the rule of STI_TRANSACTION_SAME_CONNECTION. @param leader  out, after a refusal by it
+ * @return STI_OK, STI_E_UNAVAILABLE, STI_E_RESOURCE_EXHAUSTED */
+int grp_admit_caller(struct grp_shard *shard, struct grp_group *group,
+                     const struct sti_group_call *call, struct ledger_account *payer,
+                     int32_t *leader, struct sti_err *err);
+/* Forget the connections of the group's producers if all were idle for an hour. */
+void grp_expire_callers(struct grp_group *group, uint64_t now_us);
 
 /* ---- log_offsets.c ---- */
 
@@ -324,7 +392,9 @@ struct grp_log_offset {
     struct sti_group_start from;
     int status;         /* this and the following fields are the answer */
     int64_t start, end; /* log start offset and high watermark */
-    int64_t offset;     /* the offset of `from`, clamped to start and end */
+    /* The offset of `from`, clamped to start and end. With `with_time`, it is moved past markers
+     * and aborted batches. */
+    int64_t offset;
     int64_t time_ms;    /* with `with_time`, the timestamp of the batch at `offset`, or -1 */
     int32_t last_epoch; /* leader epoch of the record before `offset`, or -1 */
 };
@@ -421,8 +491,9 @@ bool grp_row_check(const struct grp_group *group, const struct cat_image *image,
 int grp_kafka_committer_check(const struct grp_group *group, const struct sti_group_call *call,
                               uint64_t now_us, const struct grp_member **limited,
                               struct sti_err *err);
-/* Run STI_GROUP_OFFSETS. After STI_OK the call is complete. */
-int grp_fetch_offsets(struct grp_shard *shard, struct sti_group_call *call, struct sti_err *err);
+/* Run STI_GROUP_OFFSETS. After STI_OK the call is complete. @param stable  see grp_resume_fn */
+int grp_fetch_offsets(struct grp_shard *shard, struct sti_group_call *call, bool stable,
+                      struct sti_err *err);
 /* Run STI_GROUP_DELETE_OFFSETS with STI_GROUP_KAFKA. After STI_OK the call completes when the batch
  * is written. */
 int grp_delete_partitions(struct grp_shard *shard, struct sti_group_call *call,
@@ -449,6 +520,8 @@ void grp_list(struct broker *broker, struct sti_group_call *call);
 bool grp_is_text(const char *text, size_t max);
 /* Check the name of a group. @return STI_OK, STI_E_INVALID_ARGUMENT */
 int grp_name_check(const char *group, struct sti_err *err);
+/* Check a transactional id. @return STI_OK, STI_E_INVALID_ARGUMENT */
+int grp_transactional_id_check(const char *id, struct sti_err *err);
 /* Run a task on the strand of the group's shard: see grp_shard_run. @thread any
  * @return STI_OK (the task is posted or has run), STI_E_COORDINATOR_MOVED, STI_E_UNAVAILABLE */
 int grp_dispatch(struct broker *broker, const struct sti_request *request, const char *group,

@@ -55,8 +55,8 @@ void grp_shard_finish_stop(struct grp_shard *shard)
     STI_ASSERT_ON_STRAND(&shard->strand);
     struct broker *broker = shard->broker;
     if (!shard->ending || shard->writer.busy || shard->load.part != NULL || shard->queries > 0 ||
-        shard->timer_us != GRP_NEVER || atomic_load(&shard->check_posted) ||
-        atomic_load(&shard->waiting.posted)) {
+        !list_is_empty(&shard->writing) || shard->timer_us != GRP_NEVER ||
+        atomic_load(&shard->check_posted) || atomic_load(&shard->waiting.posted)) {
         return;
     }
     broker->host->strand_fini(broker->host->ctx, &shard->strand);

@@ -27,15 +27,21 @@ static void enqueue(struct sti_group_call ***end, struct sti_group_call *call)
     *end = &grp_call_state(call)->next;
 }
 
+void grp_hold_row(const struct grp_group *group, const struct sti_group_row *row, bool staged)
+{
+    struct grp_partition *p = row_partition(group, row);
+    if (p != NULL) {
+        p->commits_pending++;
+        p->staged += staged;
+    }
+}
+
 void grp_commit(struct grp_shard *shard, struct sti_group_call *call)
 {
     STI_ASSERT_ON_STRAND(&shard->strand);
     const struct grp_group *group = grp_find(&shard->groups, call->group);
     for (uint32_t i = 0; i < call->row_count; i++) {
-        struct grp_partition *p = row_partition(group, call->rows[i]);
-        if (p != NULL) {
-            p->commits_pending++;
-        }
+        grp_hold_row(group, call->rows[i], grp_transaction_of(call) != NULL);
     }
     grp_call_state(call)->queued = (struct grp_charge){.account = NULL};
     enqueue(&shard->commits_end, call);
@@ -117,6 +123,49 @@ struct sti_group_call *grp_internal_call(const char *group, const char *topic, c
     return &internal->call;
 }
 
+size_t grp_row_text_len(const struct sti_group_row *row)
+{
+    return strlen(row->topic) + grp_metadata_len(row) + 2;
+}
+
+static const char *copy_text(char **at, const char *text, size_t len)
+{
+    const char *copy = text == NULL ? NULL : memcpy(*at, text, len);
+    *at += len + 1; /* the memory is zeroed, which terminates the copy */
+    return copy;
+}
+
+void grp_row_copy(struct sti_group_row *to, const struct sti_group_row *from, char **text)
+{
+    to->status = from->status;
+    to->partition = from->partition;
+    to->offset = from->offset;
+    to->last_epoch = from->last_epoch;
+    to->topic = copy_text(text, from->topic, strlen(from->topic));
+    to->metadata = copy_text(text, from->metadata, grp_metadata_len(from));
+    to->metadata_len = from->metadata_len;
+    memcpy(to->topic_id, from->topic_id, sizeof to->topic_id);
+}
+
+struct sti_group_call *grp_call_copy(const struct sti_group_call *call)
+{
+    static const uint8_t any[16];
+    size_t text = 0;
+    for (uint32_t i = 0; i < call->row_count; i++) {
+        text += grp_row_text_len(call->rows[i]);
+    }
+    struct sti_group_call *copy =
+        grp_internal_call(call->group, "", any, (int32_t)call->row_count, text, NULL);
+    if (copy != NULL) {
+        char *at = copy->user;
+        copy->operation = call->operation;
+        for (uint32_t i = 0; i < call->row_count; i++) {
+            grp_row_copy(copy->rows[i], call->rows[i], &at);
+        }
+    }
+    return copy;
+}
+
 struct sti_group_call *grp_tombstones(const struct grp_group *group, const struct grp_topic *topic,
                                       void (*done)(struct sti_group_call *call))
 {
@@ -145,6 +194,7 @@ void grp_delete_topic(struct grp_shard *shard, struct grp_group *group, struct g
     sti_log(shard->broker->host, STI_LOG_INFO, "group_topic_deleted",
             "a topic was deleted, and with it the offsets of the group",
             STI_F_STR("group", group->name), STI_F_STR("topic", topic->name));
+    grp_cancel_staged(shard, group); /* or its offsets could follow their tombstones */
     delete_offsets(shard, group, topic);
     /* Keep a past subscription, so that a new topic with this name is read from its start. This
      * also covers a topic that the group only committed offsets for. */
@@ -253,6 +303,10 @@ static int fill_commits(struct grp_shard *shard, size_t max, int64_t now_ms, str
             shard->commits_end = &shard->commits;
         }
         grp_charge_end(&grp_call_state(call)->queued);
+        if (grp_transaction_of(call) != NULL) {
+            grp_staged_dequeue(shard, call);
+            continue;
+        }
         enqueue(&end, call);
         const struct grp_group *group = grp_find(&shard->groups, call->group);
         if (call->operation == STI_GROUP_DELETE && group != NULL) {
@@ -310,9 +364,10 @@ static void drop_group(struct grp_shard *shard, struct grp_group *group)
     grp_drop(&shard->groups, group);
 }
 
-/* Update the group after a commit or deletion has been stored or has failed. */
-static void apply_call(struct grp_shard *shard, const struct sti_group_call *call, bool stored)
+void grp_apply_call(struct grp_shard *shard, const struct sti_group_call *call, int64_t at,
+                    int64_t now_ms)
 {
+    bool stored = at >= 0, serves = shard->state == GRP_SERVING;
     struct grp_group *group = grp_find(&shard->groups, call->group);
     if (group == NULL) {
         return;
@@ -331,64 +386,25 @@ static void apply_call(struct grp_shard *shard, const struct sti_group_call *cal
             continue;
         }
         p->commits_pending -= p->commits_pending > 0;
-        if (stored) {
-            grp_set_metadata(p, row->metadata, grp_metadata_len(row));
-            p->offset = row->offset;
-            p->last_epoch = row->last_epoch;
-            sti_metric_add(shard->broker->groups->commits, 1);
+        p->staged -= p->staged > 0 && grp_transaction_of(call) != NULL;
+        if (stored && at >= p->stored_at) { /* the later record wins, as in compaction */
+            grp_set_offset(p, row, at);
+            sti_metric_add(shard->broker->groups->commits, serves);
             struct grp_topic *topic = grp_find_topic(group, row->topic);
-            group->active_ms = topic->used_ms = sti_now_ms(shard->broker->host);
+            group->active_ms = topic->used_ms = now_ms;
             /* After a deletion, the start position of the next subscriber applies again. */
             topic->ready = topic->ready && row->offset >= 0;
         }
         if (p->commits_pending == 0) {
             grp_charge_metadata(p, p->charge.account);
         }
-        if (p->commits_pending == 0 && p->assignee != p->target) {
+        if (serves && p->commits_pending == p->staged && p->assignee != p->target) {
             grp_mark_dirty(shard, group); /* the target may be waiting for this commit */
         }
     }
 }
 
 /* ---- too few replicas ---------------------------------------------------------------------- */
-
-static const char *copy_text(char **at, const char *text, size_t len)
-{
-    const char *copy = text == NULL ? NULL : memcpy(*at, text, len);
-    *at += len + 1; /* the memory is zeroed, which terminates the copy */
-    return copy;
-}
-
-/* Copy a call that is being written, so that the client's call can complete before the write.
- * @return NULL if memory has run out */
-static struct sti_group_call *call_copy(struct sti_group_call *call)
-{
-    static const uint8_t any[16];
-    size_t text = 0;
-    for (uint32_t i = 0; i < call->row_count; i++) {
-        text += strlen(call->rows[i]->topic) + grp_metadata_len(call->rows[i]) + 2;
-    }
-    struct sti_group_call *copy =
-        grp_internal_call(call->group, "", any, (int32_t)call->row_count, text, NULL);
-    char *at = copy == NULL ? NULL : copy->user;
-    for (uint32_t i = 0; copy != NULL && i < call->row_count; i++) {
-        const struct sti_group_row *from = call->rows[i];
-        struct sti_group_row *row = copy->rows[i];
-        row->status = from->status;
-        row->partition = from->partition;
-        row->offset = from->offset;
-        row->last_epoch = from->last_epoch;
-        row->topic = copy_text(&at, from->topic, strlen(from->topic));
-        row->metadata = copy_text(&at, from->metadata, grp_metadata_len(from));
-        row->metadata_len = from->metadata_len;
-        memcpy(row->topic_id, from->topic_id, sizeof row->topic_id);
-    }
-    if (copy != NULL) {
-        copy->operation = call->operation;
-        grp_call_state(copy)->next = grp_call_state(call)->next;
-    }
-    return copy;
-}
 
 /* True if a write is in progress and fewer than min.insync.replicas replicas are in sync. */
 static bool is_stuck(const struct grp_shard *shard, struct sti_err *err)
@@ -422,8 +438,10 @@ static void fail_stuck_calls(struct grp_shard *shard, const struct sti_err *err)
 {
     for (struct sti_group_call **at = &shard->sent; *at != NULL; at = &grp_call_state(*at)->next) {
         struct sti_group_call *call = *at;
-        struct sti_group_call *copy = grp_call_state(call)->shard == NULL ? NULL : call_copy(call);
-        if (copy != NULL) {
+        struct sti_group_call *copy =
+            grp_call_state(call)->shard == NULL ? NULL : grp_call_copy(call);
+        if (copy != NULL) { /* the copy waits for the write instead */
+            grp_call_state(copy)->next = grp_call_state(call)->next;
             *at = copy;
             grp_call_end(call, err->code, -1, err);
         }
@@ -432,7 +450,7 @@ static void fail_stuck_calls(struct grp_shard *shard, const struct sti_err *err)
         next = grp_call_state(call)->next;
         if (is_refused(shard, call)) {
             grp_charge_end(&grp_call_state(call)->queued);
-            apply_call(shard, call, false);
+            grp_apply_call(shard, call, -1, 0);
             grp_call_end(call, err->code, -1, err);
         } else {
             enqueue(&shard->commits_end, call);
@@ -441,6 +459,19 @@ static void fail_stuck_calls(struct grp_shard *shard, const struct sti_err *err)
 }
 
 /* ---- the outcome of a batch ---------------------------------------------------------------- */
+
+int grp_write_error(struct grp_shard *shard, const struct brk_journal_writer *writer,
+                    int32_t *leader, struct sti_err *err)
+{
+    int rc = grp_check_serving(shard, leader, err);
+    if (rc == STI_OK && writer->status == STI_E_NOT_ENOUGH_REPLICAS) {
+        *err = writer->err;
+        return writer->status;
+    }
+    return rc != STI_OK
+               ? rc
+               : sti_err_set(err, STI_E_UNAVAILABLE, "not stored: %.200s", writer->err.msg);
+}
 
 static void write_done(struct grp_shard *shard)
 {
@@ -461,19 +492,13 @@ static void write_done(struct grp_shard *shard)
                 STI_F_INT("partition", shard->index), STI_F_STR("code", sti_status_name(rc)));
         shard->retry_us = sti_now_us(shard->broker->host) + GRP_RETRY_US;
         grp_shard_schedule(shard, shard->retry_us);
-        if (grp_check_serving(shard, &leader, &err) != STI_OK) {
-            rc = err.code;
-        } else if (rc == STI_E_NOT_ENOUGH_REPLICAS) {
-            err = shard->writer.err;
-        } else {
-            err = shard->failure;
-            rc = err.code;
-        }
+        rc = grp_write_error(shard, &shard->writer, &leader, &err);
     }
     for (; call != NULL; call = next) {
         next = grp_call_state(call)->next;
         if (current) {
-            apply_call(shard, call, stored);
+            grp_apply_call(shard, call, stored ? shard->writer.batch.entry.base_offset : -1,
+                           sti_now_ms(shard->broker->host));
         }
         grp_call_end(call, rc, leader, &err);
     }
@@ -510,7 +535,9 @@ void grp_flush(struct grp_shard *shard)
         int rc = fill_batch(shard, now_ms, &shard->writer.err);
         shard->write_generation = shard->generation;
         shard->writer.status = rc;
-        if (rc != STI_OK || brk_journal_write(&shard->writer, shard->part, NULL, NULL)) {
+        bool ended = rc != STI_OK || brk_journal_write(&shard->writer, shard->part, NULL, NULL);
+        grp_write_staged(shard, now_ms);
+        if (ended) {
             write_done(shard);
         }
     }

@@ -97,6 +97,14 @@ void brk_journal_writer_fini(struct brk_journal_writer *writer);
 bool brk_journal_write(struct brk_journal_writer *writer, struct brk_partition *part,
                        const struct sti_transaction *transaction,
                        const struct sti_request *request);
+/* End the write in progress with STI_E_TIMED_OUT. A batch without offsets will not get any.
+ * @return true if the write has ended now; `done` then does not run */
+bool brk_journal_cancel(struct brk_journal_writer *writer);
+/* True if the only write of a writer has put its batch into the log, whatever its status is. */
+static inline bool brk_journal_is_appended(const struct brk_journal_writer *writer)
+{
+    return writer->batch.stamps.written != 0;
+}
 
 /* ---- delayed calls: see STI_TRANSACTION_EXPLICIT --------------------------------------------- */
 

@@ -85,6 +85,18 @@ bool brk_journal_write(struct brk_journal_writer *writer, struct brk_partition *
     return true;
 }
 
+bool brk_journal_cancel(struct brk_journal_writer *writer)
+{
+    struct brk_partition *part = writer->batch.part;
+    if (!writer->busy || !brk_batch_cancel(part, &writer->batch)) {
+        return false;
+    }
+    writer->status = sti_err_set(&writer->err, STI_E_TIMED_OUT, "%s-%d: not acknowledged in time",
+                                 part->topic, part->index);
+    write_end(writer);
+    return true;
+}
+
 bool brk_journal_writer_init(struct brk_journal_writer *writer, struct sti_strand *strand,
                              void (*done)(struct brk_journal_writer *writer))
 {

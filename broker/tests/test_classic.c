@@ -113,6 +113,28 @@ static int commit_as(struct fixture *fix, const struct member *m, int32_t genera
     return rc != STI_OK ? rc : o.rows[0].status;
 }
 
+static void a_commit_in_a_transaction_needs_only_the_generation(void **state)
+{
+    struct fixture *fix = *state;
+    struct member a, b;
+    struct offsets o;
+    assert_int_equal(fix_create(fix, "t", 2, NULL, NULL), STI_OK);
+    member_init(&a, "");
+    member_init(&b, "");
+    assert_int_equal(call(fix, &a, STI_CLASSIC_JOIN), STI_E_WOULD_BLOCK);
+    assert_int_equal(call(fix, &b, STI_CLASSIC_JOIN), STI_E_WOULD_BLOCK);
+    virtual_host_run(vh, SECOND_US / 2);
+    assert_int_equal(commit_as(fix, &a, a.call.generation), STI_E_REBALANCE_IN_PROGRESS);
+    for (int32_t behind = 0; behind < 2; behind++) { /* without rows, no coordinator is asked */
+        offsets_init(&o, STI_GROUP_COMMIT, "g", NULL);
+        o.call.flags = STI_GROUP_KAFKA;
+        o.call.member_id = a.id;
+        o.call.member_epoch = a.call.generation - behind;
+        o.call.transaction = &(struct sti_transaction){.id = "a", .producer_id = INT64_C(1) << 52};
+        assert_int_equal(offsets_run(fix, &o), behind == 0 ? STI_OK : STI_E_STALE_EPOCH);
+    }
+}
+
 static void a_restart_keeps_the_generation_and_gives_a_full_session(void **state)
 {
     struct fixture *fix = *state;
@@ -382,6 +404,7 @@ static void a_zero_byte_in_metadata_needs_the_feature_level(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
+        TEST(a_commit_in_a_transaction_needs_only_the_generation),
         TEST(a_restart_keeps_the_generation_and_gives_a_full_session),
         TEST(members_that_do_not_join_or_sync_are_removed),
         TEST(an_id_that_is_never_used_expires),

@@ -233,10 +233,8 @@ static int check_call(struct broker *broker, const struct cat_image *image,
     int operation = call->operation;
     int64_t max_ms = broker->transactions->conf->timeout_max_ms;
     bool describes = operation == STI_TRANSACTION_FIND || operation == STI_TRANSACTION_DESCRIBE;
-    if (id == NULL || id[0] == '\0' || !grp_is_text(id, STI_TRANSACTIONAL_ID_MAX)) {
-        return sti_err_set(&call->err, STI_E_INVALID_ARGUMENT,
-                           "a transactional id has 1 to %u bytes, and no control characters",
-                           STI_TRANSACTIONAL_ID_MAX);
+    if (grp_transactional_id_check(id, &call->err) != STI_OK) {
+        return call->err.code;
     }
     int rc = brk_authorize_action(broker, call->request,
                                   describes                            ? STI_OP_DESCRIBE

@@ -1,0 +1,512 @@
+/* staged.c -- commits of offsets in a transaction.
+ *
+ * Such a commit is *staged*, and its partitions are *pending*, from its check until its transaction
+ * ends. It takes effect when a commit marker is below the high watermark, in those partitions that
+ * have no later record.
+ *
+ *     shard->commits -> unwritten -> writing -> the client is answered -> staged -> the marker
+ *
+ * It passes through the queue of all commits, so that it overtakes none. Then it gets a batch and a
+ * writer of its own, because that batch may wait for the coordinator of the transaction.
+ *
+ * Nothing here depends on the last stable offset, which the transactions of other groups hold back.
+ */
+#include "broker/groups/shard.h"
+
+#include <stdlib.h>
+#include <string.h>
+#include <sys/param.h>
+
+enum {
+    WAIT_US = 5000000,   /* the longest wait for a write, and for the end of transactions */
+    WAITER_BYTES = 4096, /* more than its memory: the end of each transaction visits it */
+    CALLERS_MAX = 4096,  /* in a group */
+    CALLER_IDLE_S = 3600
+};
+
+struct grp_staged {
+    struct list_node node;     /* in a list of the shard, or in `later` of another one */
+    struct list_node in_group; /* in group->staged */
+    struct list later;         /* while it is in shard->staged: the others of its producer */
+    struct grp_shard *shard;
+    uint32_t generation;
+    uint64_t serial;
+    struct sti_transaction transaction; /* `id` is borrowed from `client` */
+    struct sti_group_call *client;      /* NULL once it is answered */
+    struct sti_group_call *copy;        /* has the rows */
+    char *text, *text_end;              /* during a load: free space for the strings of rows */
+    int64_t offset;                     /* of its batch in the log */
+    struct grp_charge charge;
+    struct brk_journal_writer writer;
+};
+
+_Static_assert(sizeof(struct grp_staged) + sizeof(struct sti_group_call) <= GRP_STAGED_BYTES,
+               "the cost covers the memory");
+
+/* The cost of a staged commit whose records take `len` bytes. They are in its copy and its batch. */
+static size_t cost_of(uint32_t rows, size_t len)
+{
+    return GRP_STAGED_BYTES + rows * (sizeof(struct sti_group_row) + sizeof(void *)) + 2 * len;
+}
+
+static void staged_free(struct grp_staged *staged)
+{
+    list_remove(&staged->node);
+    list_remove(&staged->in_group);
+    grp_charge_end(&staged->charge);
+    free(staged->copy);
+    free(staged);
+}
+
+/* The queue of commits has failed the copy. */
+static void on_refused(struct sti_group_call *copy)
+{
+    struct grp_staged *staged = copy->user;
+    grp_call_end(staged->client, copy->status, copy->leader_hint, &copy->err);
+    staged_free(staged);
+}
+
+/* @param copy  given; may be NULL @return NULL if memory has run out */
+static struct grp_staged *staged_new(struct grp_shard *shard, struct grp_group *group,
+                                     struct sti_group_call *copy)
+{
+    struct grp_staged *staged = copy == NULL ? NULL : calloc(1, sizeof *staged);
+    if (staged == NULL) {
+        free(copy);
+        return NULL;
+    }
+    staged->shard = shard;
+    staged->generation = shard->generation;
+    staged->serial = ++shard->staged_serial;
+    staged->copy = copy;
+    staged->text = copy->user;
+    copy->user = staged;
+    copy->transaction = &staged->transaction;
+    list_push_back(&group->staged, &staged->in_group);
+    return staged;
+}
+
+/* ---- outcomes ------------------------------------------------------------------------------ */
+
+/* Return the first staged commit of a producer that is in the log, or NULL. */
+static struct grp_staged *first_of(struct grp_shard *shard, int64_t producer_id)
+{
+    LIST_FOR_EACH (first, &shard->staged, struct grp_staged, node) {
+        if (first->transaction.producer_id == producer_id) {
+            list_remove(&first->node); /* the next search is often the same */
+            list_push_front(&shard->staged, &first->node);
+            return first;
+        }
+    }
+    return NULL;
+}
+
+/* Let a commit that is in the log wait for its marker. @return the first one of its producer */
+static struct grp_staged *await_marker(struct grp_staged *staged, int64_t offset)
+{
+    struct grp_staged *first = first_of(staged->shard, staged->transaction.producer_id);
+    staged->offset = offset;
+    list_push_back(first == NULL ? &staged->shard->staged : &first->later, &staged->node);
+    return first == NULL ? staged : first;
+}
+
+/* Apply or discard a staged commit, and free it. @return the next one of its producer, or NULL */
+static struct grp_staged *finish(struct grp_staged *staged, bool commit, int64_t now_ms)
+{
+    struct grp_staged *next = LIST_OBJECT(list_pop_front(&staged->later), struct grp_staged, node);
+    if (next != NULL) {
+        list_move_all(&next->later, &staged->later);
+        list_insert_after(&staged->node, &next->node);
+    }
+    grp_apply_call(staged->shard, staged->copy, commit ? staged->offset : -1, now_ms);
+    staged_free(staged);
+    return next;
+}
+
+/* Finish those commits of a producer whose transactions have ended.
+ * @param store  as with brk_transaction_outcome */
+static void settle(struct grp_staged *first, struct sti_storage_partition *store)
+{
+    struct grp_shard *shard = first->shard;
+    enum sti_outcome outcome;
+    /* In a later leader epoch, the log may have another batch at that offset. */
+    while (first != NULL && brk_has_transactions(shard->broker) &&
+           brk_transaction_outcome(shard->part, store, first->transaction.producer_id,
+                                   first->offset, &outcome) == STI_OK &&
+           outcome != STI_OUTCOME_NONE &&
+           brk_partition_snapshot(shard->part).leader_epoch == shard->leader_epoch) {
+        first = finish(first, outcome == STI_OUTCOME_COMMIT, sti_now_ms(shard->broker->host));
+    }
+}
+
+/* ---- writing ------------------------------------------------------------------------------- */
+
+int grp_stage(struct grp_shard *shard, struct grp_group *group, struct sti_group_call *call,
+              size_t len, struct ledger_account *payer, struct sti_err *err)
+{
+    size_t cost = cost_of(call->row_count, len);
+    int rc = grp_check_room(NULL, payer, cost, err);
+    struct grp_staged *staged = rc == STI_OK ? staged_new(shard, group, grp_call_copy(call)) : NULL;
+    if (staged == NULL) {
+        return rc != STI_OK ? rc : sti_err_set(err, STI_E_UNAVAILABLE, "out of memory");
+    }
+    grp_charge_set(&staged->charge, payer, cost);
+    staged->transaction = *call->transaction;
+    staged->client = call;
+    staged->copy->request = call->request;
+    staged->copy->done = on_refused;
+    grp_call_state(staged->copy)->shard = shard; /* a client waits for this commit */
+    grp_commit_rows(shard, staged->copy, len);
+    return STI_OK;
+}
+
+void grp_staged_dequeue(struct grp_shard *shard, struct sti_group_call *copy)
+{
+    struct grp_staged *staged = copy->user;
+    list_push_back(&shard->unwritten, &staged->node);
+}
+
+static void answer(struct grp_staged *staged)
+{
+    struct sti_group_call *call = staged->client;
+    struct sti_err err = staged->writer.err;
+    int rc = staged->writer.status;
+    int32_t leader = -1;
+    call->transaction_refused = rc == STI_E_FENCED || rc == STI_E_UNKNOWN_PRODUCER ||
+                                rc == STI_E_NO_TRANSACTION || rc == STI_E_INVALID_ARGUMENT ||
+                                rc == STI_E_CONCURRENT_TRANSACTIONS ||
+                                rc == STI_E_RESOURCE_EXHAUSTED;
+    if (rc == STI_E_THROTTLED) {
+        call->retry_after_ms = GRP_RETRY_US / 1000;
+    } else if (rc != STI_OK && !call->transaction_refused) {
+        rc = grp_write_error(staged->shard, &staged->writer, &leader, &err);
+    }
+    staged->client = NULL;
+    staged->transaction.id = NULL;
+    staged->copy->request = NULL;
+    grp_call_end(call, rc, leader, &err);
+}
+
+/* A batch in the log shares the outcome of its transaction, even if its client got an error. */
+static void write_ended(struct grp_staged *staged)
+{
+    list_remove(&staged->node);
+    brk_journal_writer_fini(&staged->writer);
+    answer(staged);
+    if (staged->generation != staged->shard->generation) {
+        staged_free(staged);
+    } else if (brk_journal_is_appended(&staged->writer)) {
+        settle(await_marker(staged, staged->writer.batch.entry.base_offset), NULL);
+    } else {
+        (void)finish(staged, false, 0);
+    }
+}
+
+static void on_written(struct brk_journal_writer *writer)
+{
+    struct grp_staged *staged = STI_CONTAINER_OF(writer, struct grp_staged, writer);
+    struct grp_shard *shard = staged->shard;
+    write_ended(staged);
+    grp_flush(shard);
+    grp_shard_finish_stop(shard);
+}
+
+static int fill_batch(struct grp_staged *staged, int64_t now_ms, struct sti_err *err)
+{
+    const struct sti_group_call *copy = staged->copy;
+    const struct grp_group *group = grp_find(&staged->shard->groups, copy->group);
+    int rc = brk_journal_writer_init(&staged->writer, &staged->shard->strand, on_written)
+                 ? STI_OK
+                 : sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
+    for (uint32_t i = 0; rc == STI_OK && i < copy->row_count; i++) {
+        const struct sti_group_row *row = copy->rows[i];
+        /* The tombstones of a deleted topic may already be in the log. */
+        if (grp_find_partition(group, row->topic, row->topic_id, row->partition) != NULL) {
+            rc = grp_write_offset(staged->writer.builder, copy->group, group, row, now_ms, err);
+        }
+    }
+    return rc;
+}
+
+void grp_write_staged(struct grp_shard *shard, int64_t now_ms)
+{
+    for (struct list_node *node; (node = list_pop_front(&shard->unwritten)) != NULL;) {
+        struct grp_staged *staged = STI_CONTAINER_OF(node, struct grp_staged, node);
+        list_push_back(&shard->writing, node);
+        staged->writer.status = fill_batch(staged, now_ms, &staged->writer.err);
+        if (staged->writer.status != STI_OK ||
+            brk_journal_write(&staged->writer, shard->part, &staged->transaction,
+                              staged->client->request)) {
+            write_ended(staged);
+        }
+    }
+}
+
+static void cancel(struct grp_staged *staged)
+{
+    if (brk_journal_cancel(&staged->writer)) {
+        write_ended(staged);
+    }
+}
+
+void grp_cancel_staged(struct grp_shard *shard, const struct grp_group *group)
+{
+    LIST_FOR_EACH_SAFE (staged, &shard->writing, struct grp_staged, node) {
+        if (group == NULL || strcmp(staged->copy->group, group->name) == 0) {
+            cancel(staged);
+        }
+    }
+}
+
+/* ---- loading ------------------------------------------------------------------------------- */
+
+/* Find or add the staged commit of a batch. @return NULL if memory has run out */
+static struct grp_staged *staged_of(struct grp_shard *shard, const struct sti_batch_header *header,
+                                    const struct grp_staged_row *from)
+{
+    static const uint8_t any[16];
+    struct grp_staged *staged = first_of(shard, header->producer_id);
+    if (staged != NULL && !list_is_empty(&staged->later)) {
+        staged = LIST_OBJECT(list_last(&staged->later), struct grp_staged, node);
+    }
+    if (staged != NULL && staged->offset == header->base_offset) {
+        return staged;
+    }
+    size_t len = (size_t)header->total_len;
+    staged =
+        staged_new(shard, from->group,
+                   grp_internal_call(from->group->name, "", any, header->record_count, len, NULL));
+    if (staged != NULL) {
+        grp_charge_set(&staged->charge, from->payer, cost_of(staged->copy->row_count, len));
+        staged->transaction.producer_id = header->producer_id;
+        staged->text_end = staged->text + len;
+        staged->copy->row_count = 0;
+        (void)await_marker(staged, header->base_offset);
+    }
+    return staged;
+}
+
+static int replay_staged(struct grp_shard *shard, const struct sti_batch_header *header,
+                         const struct sti_record *record, struct sti_err *err)
+{
+    struct grp_staged_row from;
+    int rc = grp_read_staged(&shard->groups, record, &from, err);
+    if (rc != STI_OK || from.group == NULL) {
+        return rc;
+    }
+    struct grp_staged *staged = staged_of(shard, header, &from);
+    if (staged == NULL) {
+        return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
+    }
+    struct sti_group_call *copy = staged->copy;
+    if (strcmp(copy->group, from.group->name) != 0 ||
+        grp_row_text_len(&from.row) > (size_t)(staged->text_end - staged->text)) {
+        return sti_err_set(err, STI_E_UNSUPPORTED,
+                           "a transactional batch is compressed, or has several groups");
+    }
+    grp_row_copy(copy->rows[copy->row_count++], &from.row, &staged->text);
+    grp_hold_row(from.group, &from.row, true);
+    return STI_OK;
+}
+
+int grp_replay(struct brk_journal_load *load, const struct sti_batch_header *header,
+               const struct sti_record *record, struct sti_err *err)
+{
+    struct grp_shard *shard = STI_CONTAINER_OF(load, struct grp_shard, load);
+    if ((header->attributes & STI_BATCH_CONTROL) != 0) {
+        for (struct grp_staged *first = first_of(shard, header->producer_id); first != NULL;) {
+            first = finish(first, header->base_sequence != 0, header->max_timestamp);
+        }
+        return STI_OK;
+    }
+    return (header->attributes & STI_BATCH_TRANSACTIONAL) != 0
+               ? replay_staged(shard, header, record, err)
+               : grp_read_record(&shard->groups, record, err);
+}
+
+/* ---- calls that wait ----------------------------------------------------------------------- */
+
+/* A call that waits for the commits that were staged before it. Later ones could starve it. */
+struct waiter {
+    struct list_node node;
+    struct sti_group_call *call;
+    grp_resume_fn *resume;
+    uint64_t serial, due_us;
+    uint32_t row; /* each row before this one was stable at some time */
+    struct grp_charge charge;
+};
+
+static bool is_pending(const struct grp_group *group, const struct sti_group_row *row)
+{
+    const struct grp_topic *topic = grp_find_topic(group, row->topic);
+    return row->status == STI_OK && topic != NULL && row->partition >= 0 &&
+           row->partition < topic->count && topic->partitions[row->partition].staged > 0;
+}
+
+static bool must_wait(const struct grp_shard *shard, struct waiter *w)
+{
+    const struct sti_group_call *call = w->call;
+    const struct grp_group *group = grp_find(&shard->groups, call->group);
+    const struct grp_staged *oldest =
+        group == NULL ? NULL : LIST_OBJECT(list_first(&group->staged), struct grp_staged, in_group);
+    if (oldest == NULL || oldest->serial > w->serial) {
+        return false;
+    }
+    if (call->operation != STI_GROUP_OFFSETS) { /* with members, it is refused at once */
+        return group->member_count == 0 || call->operation == STI_GROUP_DELETE_OFFSETS;
+    }
+    while (call->rows != NULL && w->row < call->row_count &&
+           !is_pending(group, call->rows[w->row])) {
+        w->row++;
+    }
+    return call->rows == NULL || w->row < call->row_count;
+}
+
+void grp_await_stable(struct grp_shard *shard, struct sti_group_call *call, grp_resume_fn *resume)
+{
+    struct waiter wanted = {.call = call, .resume = resume, .serial = shard->staged_serial};
+    struct sti_err err;
+    if (!must_wait(shard, &wanted)) {
+        resume(shard, call, true);
+        return;
+    }
+    if (grp_admit_query(shard->broker, call, WAITER_BYTES, &wanted.charge, &err) != STI_OK) {
+        grp_call_end(call, err.code, -1, &err);
+        return;
+    }
+    struct waiter *w = malloc(sizeof *w);
+    if (w == NULL) {
+        grp_charge_end(&wanted.charge);
+        resume(shard, call, false);
+        return;
+    }
+    *w = wanted;
+    w->due_us = grp_answer_due(call->request, sti_now_us(shard->broker->host), WAIT_US);
+    list_push_back(&shard->waiters, &w->node);
+    grp_shard_schedule(shard, w->due_us);
+}
+
+static void resume_waiters(struct grp_shard *shard, uint64_t now)
+{
+    LIST_FOR_EACH_SAFE (w, &shard->waiters, struct waiter, node) {
+        bool stable = !must_wait(shard, w);
+        if (!stable && now < w->due_us &&
+            brk_request_check_alive(shard->broker, w->call->request) == STI_OK) {
+            grp_shard_schedule(shard, w->due_us);
+            continue;
+        }
+        list_remove(&w->node);
+        grp_charge_end(&w->charge);
+        w->resume(shard, w->call, stable);
+        free(w);
+    }
+}
+
+int grp_check_stable(const struct grp_group *group, struct sti_err *err)
+{
+    return group == NULL || list_is_empty(&group->staged)
+               ? STI_OK
+               : sti_err_set(err, STI_E_UNSTABLE_OFFSET,
+                             "an open transaction has committed offsets of group %.80s: wait for "
+                             "its end, or abort it",
+                             group->name);
+}
+
+/* ---- time and roles ------------------------------------------------------------------------ */
+
+void grp_settle(struct grp_shard *shard)
+{
+    STI_ASSERT_ON_STRAND(&shard->strand);
+    uint64_t now = sti_now_us(shard->broker->host);
+    LIST_FOR_EACH_SAFE (staged, &shard->writing, struct grp_staged, node) {
+        if (now < staged->writer.batch.started_us + WAIT_US) {
+            break;
+        }
+        cancel(staged);
+    }
+    struct sti_storage_partition *store =
+        list_is_empty(&shard->staged) ? NULL : brk_partition_read_begin(shard->part);
+    LIST_FOR_EACH_SAFE (first, &shard->staged, struct grp_staged, node) {
+        settle(first, store);
+    }
+    if (store != NULL) {
+        brk_partition_read_end(shard->part);
+    }
+    resume_waiters(shard, now);
+}
+
+void grp_staged_clear(struct grp_shard *shard)
+{
+    grp_cancel_staged(shard, NULL);
+    for (struct list_node *node; (node = list_first(&shard->staged)) != NULL;) {
+        (void)finish(STI_CONTAINER_OF(node, struct grp_staged, node), false, 0);
+    }
+    resume_waiters(shard, GRP_NEVER);
+}
+
+/* ---- delayed commits ----------------------------------------------------------------------- */
+
+struct grp_caller {
+    int64_t producer_id;
+    uint64_t used_us;
+    struct brk_caller connection;
+};
+
+static bool is_idle(const struct grp_caller *caller, uint64_t now)
+{
+    return now - caller->used_us > CALLER_IDLE_S * UINT64_C(1000000);
+}
+
+/* Find or add the entry of a producer, and make it the last one. A producer whose entry was
+ * replaced only has to repeat one call. @return STI_OK, STI_E_RESOURCE_EXHAUSTED, STI_E_UNAVAILABLE */
+static int caller_touch(struct grp_group *group, int64_t producer_id, uint64_t now,
+                        struct ledger_account *payer, struct sti_err *err)
+{
+    uint32_t count = group->caller_count, at = 0;
+    while (at < count && group->callers[at].producer_id != producer_id) {
+        at++;
+    }
+    struct grp_caller caller = at < count ? group->callers[at] : (struct grp_caller){0};
+    if (at == count && count > 0 && (count == CALLERS_MAX || is_idle(group->callers, now))) {
+        at = 0;
+    } else if (at == count) {
+        size_t bytes = ++count * sizeof caller;
+        int rc = grp_check_room(&group->callers_charge, payer, bytes, err);
+        struct grp_caller *callers = rc == STI_OK ? realloc(group->callers, bytes) : NULL;
+        if (callers == NULL) {
+            return rc != STI_OK ? rc : sti_err_set(err, STI_E_UNAVAILABLE, "out of memory");
+        }
+        grp_charge_set(&group->callers_charge, payer, bytes);
+        group->callers = callers;
+        group->caller_count = count;
+    }
+    caller.producer_id = producer_id;
+    caller.used_us = now;
+    memmove(&group->callers[at], &group->callers[at + 1], (count - 1 - at) * sizeof caller);
+    group->callers[count - 1] = caller;
+    return STI_OK;
+}
+
+int grp_admit_caller(struct grp_shard *shard, struct grp_group *group,
+                     const struct sti_group_call *call, struct ledger_account *payer,
+                     int32_t *leader, struct sti_err *err)
+{
+    const struct sti_host *host = shard->broker->host;
+    uint64_t now = sti_now_us(host);
+    group->active_ms = sti_now_ms(host); /* a new group must not expire before the retry */
+    int rc = caller_touch(group, call->transaction->producer_id, now, payer, err);
+    if (rc != STI_OK ||
+        brk_caller_admit(&group->callers[group->caller_count - 1].connection, call->request, now)) {
+        return rc;
+    }
+    *leader = host->node->node_id;
+    return sti_err_set(err, STI_E_UNAVAILABLE,
+                       "the call came on another connection, and may be a delayed one; try again");
+}
+
+void grp_expire_callers(struct grp_group *group, uint64_t now_us)
+{
+    if (group->caller_count > 0 && is_idle(&group->callers[group->caller_count - 1], now_us)) {
+        grp_forget_callers(group);
+    }
+}

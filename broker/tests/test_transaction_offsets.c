@@ -1,0 +1,349 @@
+/* test_transaction_offsets.c -- offsets of the group "g" that are committed in transactions. */
+#include <stdio.h>
+#include <string.h>
+
+#include "broker/groups/shard.h"
+#include "transaction_fixture.h"
+
+static void stage_init(struct offsets *o, struct producer *p, const struct reader *r,
+                       int32_t partition, int64_t offset)
+{
+    offsets_init(o, STI_GROUP_COMMIT, "g", r);
+    offsets_add(o, "t", partition, offset);
+    o->rows[0].metadata = "note";
+    o->call.transaction = &p->t;
+    o->call.request = &p->request;
+}
+
+static int stage(struct fixture *fix, struct producer *p, const struct reader *r, int32_t partition,
+                 int64_t offset)
+{
+    struct offsets o;
+    stage_init(&o, p, r, partition, offset);
+    int rc = offsets_run(fix, &o);
+    return rc != STI_OK ? rc : o.rows[0].status;
+}
+
+#define STAGE(p, r, partition, offset) assert_int_equal(stage(fix, p, r, partition, offset), STI_OK)
+#define END(p, commit)                 assert_int_equal(end(fix, p, commit), STI_OK)
+
+/* Return the offset of a partition, or the error of its row. */
+static int64_t stable(struct fixture *fix, int32_t partition, uint32_t flag)
+{
+    struct offsets o;
+    offsets_init(&o, STI_GROUP_OFFSETS, "g", NULL);
+    offsets_add(&o, "t", partition, 0);
+    o.call.flags = flag;
+    assert_int_equal(offsets_run(fix, &o), STI_OK);
+    return o.rows[0].status != STI_OK ? o.rows[0].status : o.rows[0].offset;
+}
+
+static void send_call(struct fixture *fix, struct offsets *o)
+{
+    assert_int_equal(fix->vt->group_call(fix->self, &o->call, NULL), STI_OK);
+    virtual_host_run(vh, MOMENT_US);
+}
+
+static void offsets_count_with_the_commit_marker(void **state)
+{
+    struct fixture *fix = *state;
+    struct producer p = start(fix, "a", 0);
+    struct offsets o;
+    assert_int_equal(commit(fix, NULL, 0, 1), STI_OK);
+    for (int64_t offset = 2; offset < 6; offset++) { /* aborts and commits; two with a restart */
+        bool commits = offset % 2 == 1;
+        int64_t before = committed(fix, 0);
+        STAGE(&p, NULL, 0, 100);
+        STAGE(&p, NULL, 0, offset);
+        if (offset > 3) {
+            fix_restart(fix);
+        }
+        assert_int_equal(committed(fix, 0), before);
+        assert_int_equal(stable(fix, 0, STI_GROUP_REQUIRE_STABLE), STI_E_UNSTABLE_OFFSET);
+        assert_int_equal(stable(fix, 1, STI_GROUP_AWAIT_STABLE), -1);
+        END(&p, commits);
+        assert_int_equal(stable(fix, 0, STI_GROUP_AWAIT_STABLE), commits ? offset : before);
+        fix_restart(fix);
+        assert_int_equal(stable(fix, 0, STI_GROUP_REQUIRE_STABLE), commits ? offset : before);
+    }
+    STAGE(&p, NULL, 1, 7);
+    offsets_init(&o, STI_GROUP_OFFSETS, "g", NULL);
+    o.call.flags = STI_GROUP_KAFKA | STI_GROUP_REQUIRE_STABLE;
+    o.call.rows = NULL;
+    assert_int_equal(offsets_run(fix, &o), STI_OK);
+    assert_true(o.count == 2 && o.out[0].status == STI_OK && o.out[0].metadata_len == 4);
+    assert_int_equal(o.out[1].status, STI_E_UNSTABLE_OFFSET);
+    assert_int_equal(stable(fix, 1, STI_GROUP_AWAIT_STABLE), STI_E_UNSTABLE_OFFSET);
+    virtual_host_run(vh, TIMEOUT_MS * 1000);
+    assert_int_equal(stable(fix, 1, STI_GROUP_REQUIRE_STABLE), -1);
+}
+
+static void the_later_record_wins(void **state)
+{
+    struct fixture *fix = *state;
+    struct producer p = start(fix, "a", 0), q = start(fix, "b", 0);
+    STAGE(&p, NULL, 0, 1);
+    STAGE(&p, NULL, 1, 1);
+    assert_int_equal(commit(fix, NULL, 0, 2), STI_OK);
+    STAGE(&q, NULL, 1, 3);
+    END(&q, true);
+    END(&p, true);
+    for (int i = 0; i < 2; i++) {
+        assert_int_equal(stable(fix, 0, STI_GROUP_AWAIT_STABLE), 2);
+        assert_int_equal(stable(fix, 1, STI_GROUP_AWAIT_STABLE), 3);
+        fix_restart(fix);
+    }
+}
+
+static void a_commit_overtakes_no_earlier_one(void **state)
+{
+    struct fixture *fix = *state;
+    struct producer p = start(fix, "a", 0);
+    struct offsets o;
+    STAGE(&p, NULL, 0, 1);
+    const struct broker *broker = fix->self;
+    broker->groups->shards['g' % 2]->retry_us = sti_now_us(&fix->host) + TICK_US;
+    offsets_init(&o, STI_GROUP_COMMIT, "g", NULL);
+    offsets_add(&o, "t", 0, 2);
+    send_call(fix, &o);
+    STAGE(&p, NULL, 0, 3);
+    END(&p, true);
+    flag_wait(&o.done, 1);
+    assert_int_equal(stable(fix, 0, STI_GROUP_AWAIT_STABLE), 3);
+}
+
+static void a_refused_commit_changes_nothing(void **state)
+{
+    struct fixture *fix = *state;
+    struct producer zombie = start(fix, "a", 0), p = start(fix, "a", 0);
+    struct producer old = start(fix, "b", STI_TRANSACTION_EXPLICIT);
+    struct offsets o;
+    stage_init(&o, &p, NULL, 0, 1);
+    offsets_add(&o, "t", 2, 1);
+    assert_int_equal(offsets_run(fix, &o), STI_OK);
+    assert_true(o.rows[0].status == STI_E_CANCELLED && o.rows[1].status == STI_E_UNKNOWN_PARTITION);
+    stage_init(&o, &zombie, NULL, 0, 1);
+    assert_int_equal(offsets_run(fix, &o), STI_E_FENCED);
+    assert_true(o.call.transaction_refused);
+    assert_int_equal(stage(fix, &old, NULL, 0, 1), STI_E_NO_TRANSACTION);
+    p.t.id = "b";
+    assert_int_equal(stage(fix, &p, NULL, 0, 1), STI_E_UNKNOWN_PRODUCER);
+    assert_int_equal(stable(fix, 0, STI_GROUP_REQUIRE_STABLE), -1);
+    virtual_host_run(vh, 2 * TICK_US);
+    assert_int_equal(atomic_load(&((struct broker *)fix->self)->groups->state.used), 0);
+}
+
+static void a_pending_partition_goes_to_no_grpc_member(void **state)
+{
+    struct fixture *fix = *state;
+    struct producer p = start(fix, "a", 0);
+    struct reader a, b;
+    for (int64_t round = 1; round <= 3; round++) { /* the last one restarts a static member */
+        reader_init(&a, "g", "t");
+        a.call.instance_id = "i";
+        reader_await(fix, &a, 2);
+        STAGE(&p, &a, 1, round);
+        if (round < 3) {
+            leave(fix, &a);
+        }
+        if (round == 2) {
+            fix_restart(fix);
+        }
+        reader_init(&b, "g", "t");
+        b.call.instance_id = "i";
+        reader_await(fix, &b, 1);
+        assert_int_equal(b.rows[0].partition, 0);
+        assert_int_equal(stage(fix, &p, &a, 1, 9), STI_E_UNKNOWN_MEMBER);
+        assert_int_equal(stage(fix, &p, &b, 1, 9), STI_E_FENCED);
+        END(&p, true);
+        reader_await(fix, &b, 2);
+        assert_int_equal(b.rows[1].offset, round);
+        leave(fix, &b);
+    }
+}
+
+static void a_kafka_member_gets_a_pending_partition(void **state)
+{
+    static struct sti_group_heartbeat heartbeat = {.struct_size = sizeof heartbeat};
+    struct fixture *fix = *state;
+    struct producer p = start(fix, "a", 0);
+    struct reader r;
+    struct offsets o;
+    STAGE(&p, NULL, 0, 1);
+    reader_init(&r, "g", "t");
+    snprintf(r.id, sizeof r.id, "k");
+    r.call.heartbeat = &heartbeat;
+    reader_await(fix, &r, 2);
+    const int32_t epochs[] = {r.epoch + 1, r.epoch, -1}; /* the last one names no member */
+    for (int i = 0; i < 3; i++) {
+        stage_init(&o, &p, i < 2 ? &r : NULL, 0, i);
+        o.call.flags = STI_GROUP_KAFKA;
+        o.call.member_epoch = epochs[i];
+        assert_int_equal(offsets_run(fix, &o), i == 0 ? STI_E_UNKNOWN_EPOCH : STI_OK);
+    }
+    END(&p, true);
+    assert_int_equal(stable(fix, 0, STI_GROUP_AWAIT_STABLE), 2);
+}
+
+static void reset_deletion_and_expiry_wait(void **state)
+{
+    struct fixture *fix = *state;
+    struct producer p = start(fix, "a", 0);
+    struct offsets o;
+    fix->conf.groups.retention_ms = 1000;
+    STAGE(&p, NULL, 0, 1);
+    offsets_init(&o, STI_GROUP_RESET, "g", NULL);
+    offsets_add(&o, "t", 0, 0);
+    assert_int_equal(offsets_run(fix, &o), STI_E_UNSTABLE_OFFSET);
+    assert_int_equal(expired_groups, 0);
+    offsets_init(&o, STI_GROUP_DELETE, "g", NULL);
+    send_call(fix, &o);
+    assert_int_equal(flag_get(&o.done), 0);
+    END(&p, true);
+    flag_wait(&o.done, 1);
+    assert_int_equal(o.call.status, STI_OK);
+    fix_restart(fix);
+    assert_int_equal(committed(fix, 0), -1);
+    STAGE(&p, NULL, 0, 1);
+    offsets_init(&o, STI_GROUP_DELETE, "g", NULL);
+    send_call(fix, &o);
+    fix_restart(fix); /* it ends the wait */
+    assert_int_equal(o.call.status, STI_E_UNAVAILABLE);
+}
+
+static void later_transactions_do_not_starve_a_read(void **state)
+{
+    struct fixture *fix = *state;
+    struct producer p = start(fix, "a", 0), q = start(fix, "b", 0);
+    struct offsets o;
+    STAGE(&p, NULL, 0, 1);
+    offsets_init(&o, STI_GROUP_OFFSETS, "g", NULL);
+    offsets_add(&o, "t", 0, 0);
+    o.call.flags = STI_GROUP_AWAIT_STABLE;
+    send_call(fix, &o);
+    STAGE(&q, NULL, 0, 2);
+    END(&p, true);
+    flag_wait(&o.done, 1);
+    assert_true(o.rows[0].status == STI_OK && o.rows[0].offset == 1);
+}
+
+static void a_deleted_topic_takes_its_pending_offsets_along(void **state)
+{
+    struct fixture *fix = *state;
+    struct producer p = start(fix, "a", 0);
+    STAGE(&p, NULL, 0, 1);
+    assert_int_equal(fix_delete(fix, "t"), STI_OK);
+    assert_int_equal(fix_create(fix, "t", 2, NULL, NULL), STI_OK);
+    virtual_host_run(vh, TICK_US);
+    assert_int_equal(commit(fix, NULL, 1, 2), STI_OK);
+    END(&p, true);
+    for (int i = 0; i < 2; i++) {
+        virtual_host_run(vh, MOMENT_US);
+        assert_int_equal(stable(fix, 0, STI_GROUP_REQUIRE_STABLE), -1);
+        assert_int_equal(committed(fix, 1), 2);
+        fix_restart(fix);
+    }
+}
+
+static void a_batch_that_is_not_acknowledged_stays_pending(void **state)
+{
+    struct fixture *fix = *state;
+    struct producer p = start(fix, "a", 0);
+    struct offsets o;
+    STAGE(&p, NULL, 0, 1);
+    FAKE_SET(fix->fr, hold, true);
+    stage_init(&o, &p, NULL, 1, 2);
+    send_call(fix, &o);
+    flag_wait(&o.done, 1);
+    assert_int_equal(o.call.status, STI_E_UNAVAILABLE);
+    FAKE_SET(fix->fr, hold, false);
+    END(&p, true);
+    assert_int_equal(stable(fix, 1, STI_GROUP_AWAIT_STABLE), 2);
+}
+
+static void a_delayed_commit_is_refused(void **state)
+{
+    struct fixture *fix = *state;
+    struct producer p = start(fix, "a", STI_TRANSACTION_EXPLICIT | STI_TRANSACTION_SAME_CONNECTION);
+    struct offsets o;
+    assert_int_equal(call(fix, &p, STI_TRANSACTION_ADD_GROUP, 0), STI_OK);
+    virtual_host_run(vh, TICK_US);
+    const uint64_t connections[] = {1, 1, 2};
+    for (int i = 0; i < 3; i++) {
+        p.request.connection = connections[i];
+        p.request.received_us = sti_now_us(&fix->host);
+        stage_init(&o, &p, NULL, 0, i);
+        send_call(fix, &o);
+        assert_int_equal(o.call.status, i == 1 ? STI_OK : STI_E_UNAVAILABLE);
+        assert_int_equal(o.call.leader_hint, i == 1 ? -1 : 1);
+        virtual_host_run(vh, TICK_US);
+    }
+    END(&p, true);
+    assert_int_equal(stable(fix, 0, STI_GROUP_AWAIT_STABLE), 1);
+}
+
+static void pending_offsets_count_against_the_share(void **state)
+{
+    struct fixture *fix = *state;
+    fix->conf.groups.bytes_per_client_max = 20000;
+    fix_restart(fix);
+    struct producer eve = start(fix, "a", 0), bob = start(fix, "b", 0);
+    int count = 0;
+    eve.request.principal = "User:eve";
+    while (stage(fix, &eve, NULL, 0, count) == STI_OK) {
+        count++;
+    }
+    assert_in_range(count, 2, 20000 / GRP_STAGED_BYTES);
+    fix_restart(fix);
+    assert_int_equal(stage(fix, &eve, NULL, 0, 1), STI_E_RESOURCE_EXHAUSTED);
+    STAGE(&bob, NULL, 1, 1);
+    END(&bob, true);
+    assert_int_equal(stable(fix, 1, STI_GROUP_AWAIT_STABLE), 1);
+    END(&eve, false);
+    virtual_host_run(vh, MOMENT_US);
+    STAGE(&eve, NULL, 0, 1);
+}
+
+static void lag_skips_markers_and_aborted_batches(void **state)
+{
+    struct fixture *fix = *state;
+    struct producer p = start(fix, "a", 0);
+    struct offsets o;
+    SEND(&p, 0);
+    STAGE(&p, NULL, 0, 1);
+    END(&p, true);
+    SEND(&p, 0);
+    END(&p, false);
+    for (int open = 0; open < 2; open++) {
+        virtual_host_run(vh, MOMENT_US);
+        assert_int_equal(operate(fix, &o, STI_GROUP_DESCRIBE), STI_OK);
+        assert_true(o.out[0].offset == 1 && o.out[0].start == 4 && o.out[0].end == 4 + open);
+        assert_int_equal(o.out[0].lag_ms > 0, open);
+        SEND(&p, 0);
+    }
+    offsets_init(&o, STI_GROUP_RESET, "g", NULL);
+    offsets_add(&o, "t", 0, 0);
+    o.call.start = (struct sti_group_start){.timestamp_ms = STI_OFFSET_LATEST, .offset = -1};
+    assert_int_equal(offsets_run(fix, &o), STI_OK);
+    assert_int_equal(committed(fix, 0), 4);
+}
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        TEST(offsets_count_with_the_commit_marker),
+        TEST(the_later_record_wins),
+        TEST(a_commit_overtakes_no_earlier_one),
+        TEST(a_refused_commit_changes_nothing),
+        TEST(a_pending_partition_goes_to_no_grpc_member),
+        TEST(a_kafka_member_gets_a_pending_partition),
+        TEST(reset_deletion_and_expiry_wait),
+        TEST(later_transactions_do_not_starve_a_read),
+        TEST(a_deleted_topic_takes_its_pending_offsets_along),
+        TEST(a_batch_that_is_not_acknowledged_stays_pending),
+        TEST(a_delayed_commit_is_refused),
+        TEST(pending_offsets_count_against_the_share),
+        TEST(lag_skips_markers_and_aborted_batches),
+    };
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}
