@@ -35,3 +35,8 @@ void pace_missed(struct pace *pace)
     pace->penalty = MIN(4 * pace->penalty + PACE_STREAK_MIN, PACE_STREAK_MAX - PACE_STREAK_MIN);
     pace_reset(pace);
 }
+
+bool pace_overlaps(int32_t replicas_synced, uint64_t round_trip_us)
+{
+    return replicas_synced > 0 && round_trip_us <= PACE_QUICK_SYNC_US;
+}

@@ -19,7 +19,8 @@ enum {
     PACE_US = 500,
     PACE_BYTES = 128 << 10, /* so many bytes are worth a request at any time */
     PACE_STREAK_MIN = 16,
-    PACE_STREAK_MAX = 4096
+    PACE_STREAK_MAX = 4096,
+    PACE_QUICK_SYNC_US = 750 /* the longest round trip for pace_overlaps */
 };
 
 /* All zero at the start. */
@@ -40,5 +41,9 @@ uint64_t pace_pause_us(const struct pace *pace);
 void pace_reset(struct pace *pace);
 /* End the steady stream, because records were held in vain. */
 void pace_missed(struct pace *pace);
+/* Return true if a partition with such a response holds nothing, and has two partial batches in
+ * flight. The second one then travels while the node syncs the first. With a slow disk that would
+ * add latency, because each batch waits for two syncs. */
+bool pace_overlaps(int32_t replicas_synced, uint64_t round_trip_us);
 
 #endif /* CLIENT_PACE_H */

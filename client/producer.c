@@ -355,6 +355,10 @@ static void linger_on_record(struct partition *part, uint64_t bytes)
 {
     struct sti_producer *producer = part->topic->producer;
     bool begins = part->open->count == 1, waits = true;
+    if (producer->config.linger_ms == 0 && part->overlaps && !list_is_linked(&part->linger_node)) {
+        producer_kick(part);
+        return;
+    }
     if (producer->config.linger_ms == 0 && (begins || is_holding(producer))) {
         uint64_t now = begins ? part->open->first_us : cl_now_us();
         linger_check_pause(producer, now);
@@ -376,7 +380,7 @@ static void linger_on_record(struct partition *part, uint64_t bytes)
 static bool open_is_due(const struct partition *part)
 {
     return part->topic->producer->flushing > 0 ||
-           (part->pending == 0 && !list_is_linked(&part->linger_node));
+           (part->pending <= (part->overlaps ? 1u : 0u) && !list_is_linked(&part->linger_node));
 }
 
 bool producer_has_sendable(struct partition *part)

@@ -70,6 +70,7 @@ struct partition {
     struct batch *open;
     struct batch_list queue, sent;
     uint32_t pending; /* sent batches without a response */
+    bool overlaps;    /* pace_overlaps, for the latest response */
     bool offline;     /* the latest lookup found no leader */
     uint64_t load;    /* bytes without a report */
     /* Retry state. */

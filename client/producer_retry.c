@@ -412,7 +412,8 @@ void producer_on_result(struct batch *b, const Streamit__V1__ProduceResult *resu
         leader_acked(b, result->leader_epoch);
         part->failures = 0;
         part->stuck = false;
-        part->stream->progress_us = cl_now_us();
+        uint64_t now = part->stream->progress_us = cl_now_us();
+        part->overlaps = pace_overlaps(result->replicas_synced, now - b->sent_us);
     }
     part->pending--;
     bool stored = failure.err.code == STI_OK;

@@ -11,6 +11,7 @@
 
 #include "internal.h"
 #include "pace.h"
+#include "producer.h"
 
 /* Results of org.apache.kafka.common.utils.Utils.murmur2, from its own tests. */
 static void test_murmur2_is_kafkas(void **state)
@@ -400,6 +401,27 @@ static void test_holding_in_vain_becomes_rare(void **state)
     assert_int_equal(pace.penalty, 0);
 }
 
+/* Return true if a partial batch leaves after this response, while `pending` are in flight. */
+static bool sends_partial(int32_t replicas_synced, uint64_t round_trip_us, uint32_t pending)
+{
+    struct sti_producer producer = {0};
+    struct sti_producer_topic topic = {.producer = &producer};
+    struct batch open = {0};
+    struct partition part = {.topic = &topic, .open = &open, .pending = pending};
+    part.overlaps = pace_overlaps(replicas_synced, round_trip_us);
+    return producer_has_sendable(&part);
+}
+
+static void test_partial_batches_overlap_only_a_quick_sync(void **state)
+{
+    (void)state;
+    assert_true(sends_partial(1, PACE_QUICK_SYNC_US, 1));
+    assert_false(sends_partial(1, PACE_QUICK_SYNC_US, 2));
+    assert_false(sends_partial(1, PACE_QUICK_SYNC_US + 1, 1));
+    assert_false(sends_partial(0, 100, 1));
+    assert_true(sends_partial(0, 100, 0));
+}
+
 static void check_address(const char *in, const char *out)
 {
     char *got = cl_address_normalise(in, strlen(in));
@@ -441,6 +463,7 @@ int main(void)
         cmocka_unit_test(test_backoff_grows_and_stays_in_bounds),
         cmocka_unit_test(test_only_a_steady_stream_is_held),
         cmocka_unit_test(test_holding_in_vain_becomes_rare),
+        cmocka_unit_test(test_partial_batches_overlap_only_a_quick_sync),
         cmocka_unit_test(test_addresses),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
