@@ -279,7 +279,8 @@ GROUPS = (
               *both("produce 1 KB", "MB/s", "mb", fastest(">=", 5.5), (">=", 1), peer("java", "mb"), peer("nats", "mb"), peer("redis", "mb"),
                     Limit("bare writes", "bare.mb")),
               *both("produce 1 KB: CPU of the node", "s/GB", "cpu_per_gb", peer("kafka", "cpu_per_gb"), ("<=", 0.5)))),
-    Group("appender", appender, 3, "1,000,000 such records, traced by perf: the time in smm_append, less its calls of pwritev", (
+    Group("appender", appender, 3, "1,000,000 such records, traced by perf: the time in smm_append, less its calls of pwritev. "
+          "That includes about 30 us of probes for each append (findings/append.md)", (
         Row("produce 1 KB: appends outside of pwritev", "ms", "native.outside_ms", (Limit("the whole load", "native.whole_ms", "<=", 0.02),)),)),
     Group("fetch", fetch, 3, "2 GB of one partition, every CRC checked. Before each load, mincore checks that the files are in the page cache", (
         *both("warm fetch", "MB/s", "mb", fastest(">=", 1), (">=", 1), peer("java", "mb"), Limit("bare sendfile", "bare.mb")),

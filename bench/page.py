@@ -36,6 +36,9 @@ StreamIt beside Apache Kafka, NATS JetStream and Redis streams, with records of 
 
 {table}
 
+\\* The machine disturbed **every** round of this figure: the host stopped the CPUs, Kafka was still compiling its code, or files had left
+the page cache. Do not rely on it for a comparison.
+
 The two librdkafka columns compare **the servers**: the client and the protocol are the same. To compare **each system with its fastest
 client**, take libstreamit and the better of Kafka's two columns. An empty cell was not measured.
 
@@ -48,6 +51,7 @@ client**, take libstreamit and the better of Kafka's two columns. An empty cell 
   There is no TLS and no compression, and no system syncs a record to disk before it acknowledges it.
 - StreamIt runs with the files in `etc/`. Kafka {kafka} has its defaults and a heap of 1 GB. Redis has `appendfsync everysec`. NATS stores in files.
 - Batches hold up to 1 MB. Kafka's clients have `linger.ms=5` at full speed, 1 at a fixed rate, and 0 for single records.
+  At a fixed rate on three nodes, librdkafka has at most five requests in flight, like the Java client.
 - Latency counts from the time at which a record was scheduled, so a stalled server cannot slow the load down.
 
 ## What is unfair
@@ -76,7 +80,15 @@ def medians(results, group, metric):
     return {player: table.median(rounds, f"{player}.{metric}") for player in PLAYERS if any(f"{player}.{metric}" in r for r in rounds)}
 
 
-def panel(title, unit, values, names):
+def cells(results, group, metric):
+    """{player: its median as a text}. A star marks a figure that has no undisturbed round."""
+    def star(player):
+        rounds = [r for r in results[group]["rounds"] if f"{player}.{metric}" in r]
+        return "*" if all(table.disturbed(r, player) for r in rounds) else ""
+    return {player: table.number(value) + star(player) for player, value in medians(results, group, metric).items()}
+
+
+def panel(title, unit, values, texts, names):
     """The elements of one bar chart. Its scale is linear and starts at zero."""
     better = "more" if unit == "MB/s" else "less"
     out = [f'<text y="14" font-weight="bold">{html.escape(title)}, {unit} <tspan font-weight="normal">({better} is better)</tspan></text>']
@@ -85,18 +97,21 @@ def panel(title, unit, values, names):
         color = OURS if player in ("native", "wire") else THEIRS
         out += [f'<text x="{LABEL_WIDTH - 8}" y="{y + 12}" text-anchor="end">{names[player]}</text>',
                 f'<rect x="{LABEL_WIDTH}" y="{y}" width="{width:.1f}" height="15" fill="{color}"/>',
-                f'<text x="{LABEL_WIDTH + width + 6:.1f}" y="{y + 12}">{table.number(value)}</text>']
+                f'<text x="{LABEL_WIDTH + width + 6:.1f}" y="{y + 12}">{texts[player]}</text>']
     return out
 
 
 def chart(results):
-    panels = [(title, unit, medians(results, group, metric), {**PLAYERS, **(WITHOUT_CLIENT if group == "start" else {})})
+    panels = [(title, unit, medians(results, group, metric), cells(results, group, metric),
+               {**PLAYERS, **(WITHOUT_CLIENT if group == "start" else {})})
               for title, unit, group, metric, shown in LINES if shown]
     out, top = [], 4
     for pair in zip(panels[::2], panels[1::2]):
         for column, one in enumerate(pair):
             out += [f'<g transform="translate({column * PANEL_WIDTH} {top})">', *panel(*one), "</g>"]
         top += 44 + LINE_HEIGHT * max(len(one[2]) for one in pair)
+    out.append(f'<text y="{top}">* The machine disturbed every round of this figure.</text>')
+    top += 8
     head = (f'<svg xmlns="http://www.w3.org/2000/svg" width="{2 * PANEL_WIDTH}" height="{top}" viewBox="0 0 {2 * PANEL_WIDTH} {top}" '
             f'font-family="sans-serif" font-size="13" fill="{TEXT}">')
     return "\n".join([head, "<title>StreamIt beside Kafka, NATS and Redis</title>", *out, "</svg>"]) + "\n"
@@ -105,8 +120,8 @@ def chart(results):
 def text(results):
     lines = []
     for title, unit, group, metric, _ in LINES:
-        values = medians(results, group, metric)
-        lines.append([f"{title}, {unit}", *(table.number(values[player]) if player in values else "" for player in PLAYERS)])
+        texts = cells(results, group, metric)
+        lines.append([f"{title}, {unit}", *(texts.get(player, "").replace("*", "\\*") for player in PLAYERS)])
     facts = [results[group]["facts"] for _, _, group, _, _ in LINES if group in results]
 
     def all_of(name, length=None):

@@ -159,12 +159,16 @@ static void produce(int argc, char **argv)
     size_t size = (size_t)raw_number(argv[6], SIZE_LIMIT, usage);
     bool one = argc == 9, paced = argc == 10;
     const char *linger_ms = one ? "0" : paced ? "1" : "5";
+    /* librdkafka sends a request for each partition, and Kafka handles one request of a connection
+     * at a time. Without a limit, small requests queue up in the socket and batches never grow.
+     * Kafka's Java client and libstreamit have the same limit by default. */
+    const char *in_flight = paced && load.partitions > 1 ? "5" : "1000000";
     if (load_values_init(&values, size, &err) != STI_OK) {
         raw_die("memory");
     }
     open_client(RD_KAFKA_PRODUCER, argv,
                 (const char *[]){"acks", argv[7], "linger.ms", linger_ms, "message.timeout.ms",
-                                 "30000", NULL});
+                                 "30000", "max.in.flight", in_flight, NULL});
     load.measure_us = UINT64_MAX;
     for (uint64_t i = 0; i < load.partitions; i++) {
         send_record(&values, i, 0, true);

@@ -86,6 +86,12 @@ class Arithmetic(unittest.TestCase):
             self.assertEqual([bool(re.search(rf"[ >]{n}[ <]", text)) for n in (111, 222, 333)], [False, True, True])
         xml.dom.minidom.parseString(page.chart(results))
 
+    def test_the_page_marks_a_figure_without_an_undisturbed_round(self):
+        rounds = [{"native.mb": 111, "native.steal_pct": steal, "kafka.mb": 222, "kafka.compiler_cores": 1} for steal in (0, 50)]
+        results = {"produce": {"facts": dict(measure.machine(".")), "rounds": rounds}}
+        self.assertIn(r"| 111 |  | 222\* |", page.text(results))
+        self.assertEqual(re.findall(r">(\d+\*?)<", page.chart(results)), ["111", "222*"])
+
     def test_percentiles_of_a_histogram(self):
         histogram = {"count": 10000, "max": 50000, "buckets": [[100, 101, 9985], [49152, 50175, 15]]}
         self.assertEqual([measure.percentile_ms(histogram, q) for q in (0.5, 0.99, 0.999)], [0.101, 0.101, 50.0])
