@@ -302,7 +302,7 @@ static int copy_run(struct copy *c)
     struct sti_err err;
     char id[256];
     uint64_t random = cli_real_us();
-    (void)getentropy(&random, sizeof random);
+    (void)!getentropy(&random, sizeof random);
     /* Copies of one group must have different ids, or they would fence each other. */
     snprintf(id, sizeof id, "copy-%.200s-%016llx", c->source.group, (unsigned long long)random);
     c->config.transactional_id = c->id != NULL ? c->id : id;
