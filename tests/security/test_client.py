@@ -172,6 +172,17 @@ class Commands(Case):
         self.refused("NOT_FOUND", node, "acl", "remove", *rule)
         self.assertEqual(self.cli(node, "acl", "list").out.split()[5:], ["User:*", "allow", "all", "topic", "public"])
 
+    def test_the_rights_of_a_copy(self):
+        node = self.start()
+        self.prepare(node)
+        self.cli(node, "create-topic", "u")
+        self.cli(node, "produce", "t", data=b"x\n")
+        copy = "--user reader copy t --to-topic u --group g --until-end".split()
+        self.cli(node, "acl", "add", "--principal", "reader", "--allow", "write", "--topic", "u")
+        self.assertIn("copy-g-", self.refused("PERMISSION_DENIED", node, *copy))
+        self.cli(node, "acl", "add", "--principal", "reader", "--allow", "write", "--transactional-id", "copy-g-*")
+        self.assertEqual(self.cli(node, *copy).summary()["records"], 1)
+
     def test_wrong_rules_are_usage_errors(self):
         for text, why in [("--allow read", "--topic"), ("--topic t", "--allow"), ("--allow read --deny write --topic t", "either"),
                           ("--allow write --topic t --group g", "--group"), ("--allow read,write --group g", "write applies to none"),
