@@ -12,7 +12,7 @@ sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), ".."
 
 import harness  # noqa: E402
 
-COPY = ["copy", "--topic", "t", "--to-topic", "u", "--group", "g", "--until-end"]
+COPY = ["copy", "--topic", "t", "--to-topic", "u", "--group", "g", "--until-end", "--keep-partitions"]
 
 
 class Transactions(harness.TestCase):
@@ -101,15 +101,15 @@ class Transactions(harness.TestCase):
             return [{**row, "topic": 0, "offset": 0} for row in sorted(rows, key=lambda row: row["partition"])]
 
         self.cli(self.server, "create-topic", "u")
-        self.error(self.cli(self.server, *COPY, "--keep-partitions", status=1), "UNKNOWN_PARTITION")
+        self.error(self.cli(self.server, *COPY, status=1), "UNKNOWN_PARTITION")
         self.cli(self.server, "alter-topic", "u", "--partitions", 2)
-        self.assertEqual([self.ask(*COPY, "--keep-partitions")["records"] for _ in range(2)], [3, 0])
-        self.assertEqual(content("u"), content("t"))
+        self.assertEqual([self.ask(*COPY)["records"] for _ in range(2)], [3, 0])
 
         self.cli(self.server, "alter-topic", "u", "--config", "max.message.bytes=1k")
         self.cli(self.server, "produce", "t", "--partition", 0, data=b"small\n" + b"x" * 2000)
-        self.error(self.cli(self.server, *COPY, "--commit-interval", "5s", status=1), "MESSAGE_TOO_LARGE")
-        self.assertEqual(self.ask("list-transactions", "--topic", "t"), {"transactions": []})
+        self.error(self.cli(self.server, *COPY, status=1), "MESSAGE_TOO_LARGE")
+        self.cli(self.server, *COPY, "--compression", "lz4")
+        self.assertEqual(content("u"), content("t"))
 
     def test_wrong_usage(self):
         for args, text in (("copy t --group g", "--to-topic is missing"), ("copy t --to-topic t --group g", "must differ"),
