@@ -426,6 +426,34 @@ static void test_an_old_snapshot_has_an_open_transaction(void **state)
     assert_string_equal(snapshot_before_compaction(*state, true), "...r.");
 }
 
+static void test_offsets_survive_compaction(void **state)
+{
+    static const uint8_t any[16];
+    struct fixture *fix = *state;
+    struct producer p = start(fix, "a", 0);
+    struct brk_partition *part;
+    for (int64_t offset = 1; offset <= 3; offset++) { /* committed, aborted and open */
+        struct offsets o;
+        offsets_init(&o, STI_GROUP_COMMIT, "g", NULL);
+        offsets_add(&o, "t", 0, offset);
+        o.call.transaction = &p.t;
+        o.call.request = &p.request;
+        assert_int_equal(offsets_run(fix, &o), STI_OK);
+        assert_int_equal(offset == 3 ? STI_OK : end(fix, &p, offset == 1), STI_OK);
+        virtual_host_run(vh, SECOND_US);
+    }
+    for (int round = 0; round < 2;
+         round++) { /* while the last one is open, and after its timeout */
+        fix_restart(fix);
+        assert_int_equal(committed(fix, 0), 1);
+        virtual_host_run(vh, TIMEOUT_MS * 1000 + PURGE_US);
+    }
+    assert_int_equal(brk_lookup(fix->self, CAT_OFFSETS_TOPIC, any, 0, &part, NULL), STI_OK);
+    struct brk_partition_snapshot snapshot = brk_partition_snapshot(part);
+    assert_int_equal(snapshot.compacted.end, snapshot.written_end);
+    brk_partition_unref(part);
+}
+
 enum { WRITERS = 3, KEYS = 8, STEPS = 400 };
 
 /* What was written at each offset. */
@@ -543,6 +571,7 @@ int main(void)
         COMPACTED(test_a_fetch_overlaps_a_compaction),
         COMPACTED(test_an_old_snapshot_has_an_aborted_transaction),
         COMPACTED(test_an_old_snapshot_has_an_open_transaction),
+        COMPACTED(test_offsets_survive_compaction),
         COMPACTED(test_random_transactions),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);

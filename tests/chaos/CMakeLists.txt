@@ -3,7 +3,7 @@ streamit_scripts(chaos fault_points LABELS chaos)
 streamit_scripts(chaos declared LABELS chaos)
 streamit_scripts(chaos damage kill_points LABELS chaos TIMEOUT 1800)
 streamit_scripts(chaos cluster groups lost_acks LABELS chaos TIMEOUT 3600)
-streamit_scripts(chaos copy disk_full LABELS chaos slow TIMEOUT 3600)
+streamit_scripts(chaos copy disk_full transaction_loss LABELS chaos slow TIMEOUT 3600)
 
 # These use tests/lib/faultfs, which replaces the same calls as the sanitizers.
 streamit_scripts(chaos power LABELS chaos release TIMEOUT 3600)
