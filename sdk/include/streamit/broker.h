@@ -783,9 +783,9 @@ struct sti_broker {
      * @return as group_poll */
     int (*group_call)(void *self, struct sti_group_call *call, struct sti_err *err);
     /* Since minor 11. Delete the records of each row's partition below its `offset`, which is not
-     * above the high watermark; STI_OFFSET_LATEST: all that can be read. The result is the new
+     * above the last stable offset; STI_OFFSET_LATEST: up to that offset. The result is the new
      * start of the log, in `offset`. `timestamp_ms` is ignored. Row statuses: as list_offsets, and
-     * OFFSET_OUT_OF_RANGE (above the high watermark; nothing was deleted), PRECONDITION (the topic
+     * OFFSET_OUT_OF_RANGE (above that offset; nothing was deleted), PRECONDITION (the topic
      * is compacted and keeps the last record of each key), DISK_FULL, NOT_ENOUGH_REPLICAS (deleted on
      * the leader, but not yet on every replica that could be elected).
      * @return as list_offsets */
