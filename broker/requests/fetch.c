@@ -465,7 +465,7 @@ static enum row_step row_prepare(struct brk_fetch_row *row, bool loaded)
     int64_t epoch_end = -1;
     bool diverges = false;
     pthread_mutex_lock(&part->mu);
-    int64_t empty_end = drops_empty(row) ? brk_compacted_empty_end(part) : 0;
+    int64_t empty_end = drops_empty(row) && part->store != NULL ? brk_compacted_empty_end(part) : 0;
     int state = part->state;
     row->committed = row->fetch->call->isolation == STI_READ_COMMITTED;
     int64_t stable = brk_stable_offset(part);
