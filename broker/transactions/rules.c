@@ -5,9 +5,16 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "broker/groups/pattern.h"
+#include "broker/groups/regex.h"
 #include "broker/transactions/shard.h"
 
-enum { COUNTER_BITS = 40 };
+enum {
+    COUNTER_BITS = 40,
+    /* The work of a listing's regular expression in one shard, and more for each id. */
+    MATCH_STEPS = 1 << 20,
+    MATCH_ID_STEPS = 4096
+};
 
 static bool is_same(struct txn_producer a, struct txn_producer b)
 {
@@ -22,7 +29,8 @@ static bool is_current(const struct txn *txn, struct txn_producer producer)
 /* Return the error for a producer that is not the current one of its id. */
 static int refuse(const struct txn *txn, struct txn_producer producer, struct sti_err *err)
 {
-    if (txn == NULL || (producer.id != txn->current.id && producer.id != txn->previous.id)) {
+    if (txn == NULL || producer.id < 0 ||
+        (producer.id != txn->current.id && producer.id != txn->previous.id)) {
         return sti_err_set(
             err, STI_E_UNKNOWN_PRODUCER,
             "producer id %lld does not belong to this transactional id, or the id has "
@@ -274,6 +282,11 @@ static int end(struct txn_shard *shard, struct txn_request *request, struct txn 
         txn->previous_outcome != STI_OUTCOME_NONE) {
         return ended(request, txn, txn->previous_outcome);
     }
+    /* After a timeout, Kafka's clients continue with an abort instead of an init. */
+    if (txn != NULL && is_same(txn->previous, producer) && !keeps_epoch && !call->commit &&
+        is_current(txn, txn->current)) {
+        return give_current(call, txn);
+    }
     if (!is_current(txn, producer)) {
         return refuse(txn, producer, &request->err);
     }
@@ -362,16 +375,46 @@ static int show(struct txn_shard *shard, struct sti_transaction_call *call, cons
     return STI_OK;
 }
 
-static int show_all(struct txn_shard *shard, struct txn_request *request, const struct list *ids)
+/* @param regex  NULL: every id matches */
+static int show_all(struct txn_shard *shard, struct txn_request *request, const struct list *ids,
+                    struct grp_regex *regex)
 {
+    uint64_t steps_max = grp_regex_steps(regex) + MATCH_STEPS;
     int rc = STI_OK;
     LIST_FOR_EACH (txn, ids, struct txn, node) {
-        if (rc == STI_OK &&
-            brk_is_authorized(shard->broker, request->call->request, STI_OP_DESCRIBE,
-                              STI_RESOURCE_TRANSACTIONAL_ID, txn->id)) {
+        bool shown = rc == STI_OK &&
+                     brk_is_authorized(shard->broker, request->call->request, STI_OP_DESCRIBE,
+                                       STI_RESOURCE_TRANSACTIONAL_ID, txn->id);
+        if (shown && regex != NULL) {
+            steps_max += MATCH_ID_STEPS;
+            rc = grp_regex_steps(regex) <= steps_max
+                     ? grp_regex_match(regex, txn->id, &shown, &request->err)
+                     : sti_err_set(&request->err, STI_E_CONFIG,
+                                   "the regular expression takes too long to match");
+        }
+        if (shown && rc == STI_OK) {
             rc = show(shard, request->call, txn, &request->err);
         }
     }
+    return rc;
+}
+
+static int list_ids(struct txn_shard *shard, struct txn_request *request)
+{
+    const char *pattern = request->call->transaction.id;
+    struct grp_regex *regex = NULL;
+    int rc = pattern == NULL || pattern[0] == '\0' ? STI_OK
+             : strlen(pattern) <= GRP_REGEX_MAX
+                 ? grp_regex_new(pattern, &regex, &request->err)
+                 : sti_err_set(&request->err, STI_E_CONFIG,
+                               "a regular expression has at most %d bytes", GRP_REGEX_MAX);
+    if (rc == STI_OK) {
+        rc = show_all(shard, request, &shard->active, regex);
+    }
+    if (rc == STI_OK && request->call->age_min_ms < 0) {
+        rc = show_all(shard, request, &shard->idle, regex);
+    }
+    grp_regex_free(regex);
     return rc;
 }
 
@@ -379,8 +422,7 @@ static int apply_call(struct txn_shard *shard, struct txn_request *request, stru
 {
     struct sti_transaction_call *call = request->call;
     if (call->operation == STI_TRANSACTION_LIST) {
-        int rc = show_all(shard, request, &shard->active);
-        return rc == STI_OK && call->age_min_ms < 0 ? show_all(shard, request, &shard->idle) : rc;
+        return list_ids(shard, request);
     }
     struct txn *txn = *subject = txn_find(shard, call->transaction.id);
     switch (call->operation) {

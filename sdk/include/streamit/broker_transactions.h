@@ -16,8 +16,8 @@
  *   retry   every status with STI_TRAIT_RETRIABLE. After END, repeat the same END until it has
  *           another result: the decision may be stored.
  *   abort   MUST_ABORT, and any other error of a batch or of a commit of offsets
- *   init    FENCED: the transaction was aborted. INIT with the old producer id and epoch succeeds if
- *           the cause was a timeout or an operator. If that is FENCED too, close.
+ *   init    FENCED: the transaction was aborted. After a timeout or an operator, INIT with the old id
+ *           and epoch succeeds, as does an abort in the new protocol. If that is FENCED too, close.
  *           UNKNOWN_PRODUCER: the id has expired, or the producer id is not that of this id.
  *   close   PERMISSION_DENIED, INVALID_ARGUMENT, UNSUPPORTED
  *
@@ -72,8 +72,8 @@ enum sti_transaction_operation {
      * open transaction succeeds, and such a commit is NO_TRANSACTION. MUST_ABORT: a partition may
      * have lost records, so the transaction was aborted; confirm with an abort. Needs WRITE. */
     STI_TRANSACTION_END = 5,
-    /* Visit the ids that this node coordinates, in no order. Those without DESCRIBE are left out.
-     * leader_hint is the next node to ask, as with STI_GROUP_LIST. */
+    /* Visit this node's ids that have DESCRIBE. `id` is NULL, "" or a regular expression (RE2) for
+     * them; CONFIG: invalid or too slow. leader_hint is the next node, as with STI_GROUP_LIST. */
     STI_TRANSACTION_LIST = 6,
     STI_TRANSACTION_DESCRIBE = 7, /* visit the id; NOT_FOUND if it is unknown. Needs DESCRIBE */
     /* For operators: abort the open transaction of the id, like a timeout. NOT_FOUND: the id is
