@@ -4,6 +4,8 @@
 
 #include <stdint.h>
 
+struct kfk_schema;
+
 enum kfk_error_code {
     KFK_UNKNOWN_SERVER_ERROR = -1,
     KFK_NONE = 0,
@@ -141,15 +143,18 @@ enum kfk_error_code {
 /* What a status is the result of. Clients react to a code by the request that it answers, so one
  * status has several codes. */
 enum kfk_context {
-    KFK_IN_PRODUCE,      /* a partition of Produce */
-    KFK_IN_FETCH,        /* a partition of Fetch, OffsetForLeaderEpoch or DeleteRecords */
-    KFK_IN_LIST_OFFSETS, /* a partition of ListOffsets; before version 5, replace 78 by 5 */
-    KFK_IN_METADATA,     /* a topic or a partition of Metadata */
-    KFK_IN_TOPIC,        /* a change of a topic, or its settings */
-    KFK_IN_CLUSTER,      /* a request about the cluster, users, rules or quotas */
-    KFK_IN_GROUP,        /* a request about a group, as a whole */
-    KFK_IN_GROUP_ROW,    /* a partition of a request about a group */
-    KFK_IN_PRODUCER_ID,  /* InitProducerId */
+    KFK_IN_PRODUCE,         /* a partition of Produce */
+    KFK_IN_FETCH,           /* a partition of Fetch, or of another request for its leader */
+    KFK_IN_LIST_OFFSETS,    /* a partition of ListOffsets */
+    KFK_IN_METADATA,        /* a topic or a partition of Metadata */
+    KFK_IN_TOPIC,           /* a change of a topic, or its settings */
+    KFK_IN_CLUSTER,         /* a request about the cluster, users, rules or quotas */
+    KFK_IN_GROUP,           /* a request about a group, as a whole */
+    KFK_IN_GROUP_ROW,       /* a partition of a request about a group */
+    KFK_IN_PRODUCER_ID,     /* InitProducerId without a transactional id */
+    KFK_IN_TRANSACTION,     /* a request about a transactional id, as a whole */
+    KFK_IN_TRANSACTION_ROW, /* a partition of AddPartitionsToTxn */
+    KFK_IN_MARKER,          /* a marker of WriteTxnMarkers */
     KFK_CONTEXTS
 };
 
@@ -157,5 +162,8 @@ enum kfk_context {
  * id. Where Kafka has no code for STI_E_THROTTLED, a handler should wait and try again; the code
  * from this function makes the client do that instead. */
 int16_t kfk_error(int status, enum kfk_context context);
+
+/* Replace a code that clients do not expect in this version of the API. */
+int16_t kfk_error_in_version(int16_t code, const struct kfk_schema *api, int16_t version);
 
 #endif /* STREAMIT_TRANSPORT_KAFKA_ERRORS_H */

@@ -733,6 +733,8 @@ void kfk_request_begin(struct kfk_conn *conn, struct net_buffer *frame)
     (void)atomic_fetch_add_explicit(&conn->users, 1, memory_order_relaxed);
     if (overlaps(request)) {
         net_conn_count_request(&conn->base);
+    } else if (conn->rest != NULL) { /* it is no retry after the response to an earlier request */
+        request->context.received_us = conn->base.read_us;
     }
     conn->running++;
     conn->active++;

@@ -66,7 +66,8 @@ def kafka():
         return {"UUID": bytes(range(16)), "STRING": "a\0b", "TEXT": "text", "BYTES": b"bytes", "RECORDS": b"batch"}.get(field.kind, 1)
 
     for name, version in (("Produce", 7), ("Produce", 13), ("Fetch", 4), ("Fetch", 17), ("Metadata", 12), ("JoinGroup", 5),
-                          ("OffsetCommit", 9), ("ConsumerGroupHeartbeat", 1), ("CreateTopics", 7), ("AlterClientQuotas", 1)):
+                          ("OffsetCommit", 9), ("ConsumerGroupHeartbeat", 1), ("CreateTopics", 7), ("AlterClientQuotas", 1),
+                          ("ListTransactions", 2)):
         fields = {field.name: example(field) for field in kafka_wire.APIS[name].request}
         seed("kafka", f"{name}-{version}", b"\0" + kafka_wire.encode_request(name, version, fields)[4:])
 

@@ -1,5 +1,5 @@
 # Real daemons and the Kafka protocol.
-streamit_scripts(kafka connections metadata records record_clients topics offsets classic consumer_groups security
+streamit_scripts(kafka connections metadata records record_clients topics offsets classic consumer_groups transactions security
   LABELS integration kafka)
 
 # These download Kafka's jars and other clients.

@@ -22,7 +22,7 @@ CACHE = os.path.join(harness.BUILD, "extra", "librdkafka")
 SETTINGS = ["broker.auto_create_topics=true", "broker.default_partitions=4"]
 # The tests that cannot pass, and why.
 EXPECTED = {"0052": "needs message format 0", "0077": "sets a segment size that Kafka's tool refuses",
-            **dict.fromkeys(["0103", "0129"], "needs transactions"),
+            **dict.fromkeys(["0103", "0129"], "needs three nodes"),
             **dict.fromkeys(["0115", "0119"], "expects `User:*` to cover anonymous clients"),
             "AlterConfigs": "changes a read-only option of the broker"}
 ADMIN = "0081"  # needs a superuser, and ends at its first failure: so its parts run one by one

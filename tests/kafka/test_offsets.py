@@ -18,8 +18,7 @@ class Offsets(Case):
             found = settled(find)
             self.assertEqual((found["error_code"], found["host"], found["port"], found.get("key", "g")), (0, "127.0.0.1", port, "g"))
             if version >= 1:
-                self.assertEqual((find(key_type=1)["error_code"], find(key_type=1)["node_id"]), (53, -1))
-                self.assertEqual(find(key_type=2)["error_code"], 42)
+                self.assertEqual((find(key_type=2)["error_code"], find(key_type=2)["node_id"]), (42, -1))
         for version in kafka_wire.versions("OffsetCommit"):
             self.assertEqual(self.commit(("t", 0, version), ("t", 3, 1), ("t", -1, 1), ("missing", 0, 1), ("t", 1, 1, "x" * 4097), version=version),
                              [0, 3, 3, 3, 12])

@@ -110,7 +110,7 @@ class Produce(Case):
                 (87, None, {}), (87, b"", {}), (87, good + good, {}), (87, batch([b"x"], base_offset=5), {}), (87, good[:-1], {}),
                 (87, good[:30], {}), (87, batch([]), {}), (2, batch([b"x"], crc=1), {}), (43, batch([b"x"], magic=1), {}), (76, batch([b"x"], attributes=5), {}),
                 (76, batch([b"x"], codec=record_batch.ZSTD), {"version": 6}), (10, batch([bytes(1000)]), {}), (21, good, {"acks": 2}),
-                (53, batch([b"x"], attributes=0x10, producer_id=1, producer_epoch=0, base_sequence=0), {"transactional_id": "a"}),
+                (87, batch([b"x"], attributes=0x10, producer_id=1, producer_epoch=0, base_sequence=0), {"transactional_id": "a"}),
                 (3, good, {"topic": "missing"}), (3, good, {"topic": ""}), (3, good, {"partition": 2}), (3, good, {"partition": -1}),
                 (100, good, {"version": 13, "topic_id": OTHER_ID}), (100, good, {"version": 13, "topic_id": bytes(16)})]:
             with self.subTest(code=code, fields=fields):
@@ -136,7 +136,7 @@ class Produce(Case):
         answers = [self.wire.call("InitProducerId", version, transactional_id=None) for version in range(5)]
         self.assertEqual({pick(answer, "error_code", "producer_epoch") for answer in answers}, {(0, 0)})
         first, second, third, _, _ = {answer["producer_id"] for answer in answers}
-        for code, fields in (53, {"transactional_id": "a"}), (42, {"transactional_id": ""}), (42, {"transactional_id": None, "producer_id": 1}):
+        for code, fields in (42, {"transactional_id": ""}), (42, {"transactional_id": None, "producer_id": 1}):
             self.assertEqual(pick(self.wire.call("InitProducerId", 4, **fields), "error_code", "producer_id", "producer_epoch"), (code, -1, -1))
         too_large = batch([bytes(1000)], producer_id=third, producer_epoch=0, base_sequence=10)
         for data, expected in [

@@ -17,12 +17,13 @@ import cluster
 import harness
 import kafka
 import kafka_wire
+from kafka_transactions import Producer, codes
 
 PASSWORD = "a secret password"
 SHA_256, SHA_512 = "SCRAM-SHA-256", "SCRAM-SHA-512"
 MECHANISMS = ["PLAIN", SHA_256, SHA_512]
 HASHES = {SHA_256: "sha256", SHA_512: "sha512", 1: "sha256", 2: "sha512"}
-ANY, TOPIC, GROUP, CLUSTER = 1, 2, 3, 4
+ANY, TOPIC, GROUP, CLUSTER, TRANSACTIONAL_ID = 1, 2, 3, 4, 5
 MATCH, LITERAL, PREFIXED = 2, 3, 4
 ALL, READ, WRITE, CREATE, DESCRIBE, CLUSTER_ACTION, DESCRIBE_CONFIGS, ALTER_CONFIGS, IDEMPOTENT_WRITE = 2, 3, 4, 5, 8, 9, 10, 11, 12
 DENY, ALLOW = 2, 3
@@ -315,7 +316,7 @@ class Acls(Case):
             self.assertEqual(admin.delete(acl_filter(GROUP), acl_filter(pattern=0), acl_filter(), version=version), [[self.RULES[4]], 42, sorted(self.RULES)])
             self.assertEqual(admin.rules(version), [])
         wrong = [rule(TOPIC, "t", READ, host="10.0.0.1"), rule(TOPIC, "t*", READ), rule(TOPIC, "", READ, PREFIXED), rule(TOPIC, "*", READ, PREFIXED),
-                 rule(CLUSTER, "other", ALL), rule(5, "t", WRITE), rule(TOPIC, "t", ANY), rule(TOPIC, "t", -1), rule(TOPIC, "t", READ, MATCH),
+                 rule(CLUSTER, "other", ALL), rule(6, "t", DESCRIBE), rule(TRANSACTIONAL_ID, "t", READ), rule(TOPIC, "t", ANY), rule(TOPIC, "t", -1), rule(TOPIC, "t", READ, MATCH),
                  rule(TOPIC, "t", READ, principal="eve"), rule(GROUP, "g", WRITE)]
         self.assertEqual(admin.create(*wrong, *self.RULES), [42] * len(wrong) + [0] * len(self.RULES))
         for fields, rows in [({"name": "orders"}, [0, 1, 4]), ({"name": "ord"}, [2]), ({"name": "ord*"}, []), ({"name": "*", "pattern": LITERAL}, [3]),
@@ -339,6 +340,26 @@ class Acls(Case):
         admin.create(rule(CLUSTER, "kafka-cluster", ALL))
         self.assertEqual((eve.rules(), eve.set_quota({"user": "eve"}, producer_byte_rate=None)), (admin.rules(), 0))
         self.assertEqual((eve.create(rule(TOPIC, "*", ALL)), eve.delete(acl_filter())), ([31], [31]))
+
+    def test_rights_of_transactions(self):
+        self.start()
+        admin, pay = self.admin(), rule(TRANSACTIONAL_ID, "pay", WRITE, PREFIXED)
+        admin.call("CreateTopics", 5, topics=[{"name": name, "num_partitions": 1, "replication_factor": 1} for name in ("t", "secret")])
+        self.assertEqual(admin.create(rule(TOPIC, "t", ALL), rule(GROUP, "g", READ)) + [admin.set_user("eve")], [0, 0, 0])
+        theirs, producer = Producer(admin, "theirs", True).start(), Producer(self.connect().login("eve"), "pay-1", False)
+        self.assertEqual(producer.find() + producer.init() + producer.add(("t", 0)) + producer.end(True), [53] * 4)
+        self.assertEqual((admin.create(pay), admin.rules(resource=TRANSACTIONAL_ID)), ([0], [pay]))
+        producer.start()
+        self.assertEqual(producer.add(("t", 0), ("secret", 0)) + producer.produce("secret", 0, b"x"), [55, 29, 29])
+        self.assertEqual(producer.add_group("theirs") + producer.commit_offsets("theirs", ("t", 0, 1)), [30, 30])
+        self.assertEqual(producer.add_group("g") + producer.commit_offsets("g", ("t", 0, 1), ("secret", 0, 1)), [0, 29, 29])
+        self.assertEqual((producer.call("ListTransactions"), [row["transactional_id"] for row in producer.answer["transaction_states"]]), ([0], ["pay-1"]))
+        topics = [{"name": "secret", "partition_indexes": [0]}]
+        self.assertEqual(producer.call("DescribeProducers", topics=topics) + producer.call("WriteTxnMarkers", markers=[{"topics": topics}]), [29, 31])
+        theirs.wire = producer.wire
+        self.assertEqual(theirs.produce("t", 0, b"x") + theirs.commit_offsets("g", ("t", 0, 1)) + codes(theirs.state()), [53] * 3)
+        theirs.id = producer.id  # their producer id under eve's name
+        self.assertEqual(theirs.produce("t", 0, b"x"), [49])
 
     def test_a_denial_hides_settings_from_grpc_too(self):
         self.start()

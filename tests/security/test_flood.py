@@ -277,7 +277,7 @@ class Target:
         for user in ("eve", "guest", "shop"):
             admin.call("CreateUser", name=user, password=PASSWORD)
             self.tokens[user] = admin.call("Login", user=user, password=PASSWORD).token
-        admin.call("AddAcls", acls=[rule(f"User:{user}", "all", kind, user + "*") for user in ("eve", "shop") for kind in ("topic", "group")])
+        admin.call("AddAcls", acls=[rule(f"User:{user}", "all", kind, user + "*") for user in ("eve", "shop") for kind in ("topic", "group", "transactional_id")])
         for topic, partitions in (("eve", PARTITIONS), ("eve-sink", PARTITIONS), ("eve-empty", 1), ("shop", 1)):
             admin.call("CreateTopic", name=topic, partitions=partitions)
         admin.call("Produce", partitions=[{"topic": "eve", "batch": STORED_BATCH}])

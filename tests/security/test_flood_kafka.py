@@ -12,12 +12,13 @@ sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), ".."
 
 import harness  # noqa: E402
 import kafka_flood  # noqa: E402
+import kafka_transactions  # noqa: E402
 import kafka_wire  # noqa: E402
 import test_flood  # noqa: E402
 from test_authorization import PASSWORD  # noqa: E402
 from test_flood import LARGE_BATCH, MB, PARTITIONS, SMALL_BATCH, Flood, Plan, setUpModule, tearDownModule  # noqa: E402, F401
 
-INVALID, DENIED = {42}, {29, 30, 31}  # error codes
+INVALID, DENIED = {42}, {29, 30, 31, 53}  # error codes
 ITEMS_MAX = 100000 - 8  # in all arrays of a request, of which the other arrays need some
 SOME = 500  # rows: few enough for the broker's own limits
 STRANGER_BYTES_MAX = 64 << 10
@@ -42,7 +43,9 @@ VALUES = {
     **dict.fromkeys(["index", "partition", "partitions", "partition_index", "partition_indexes"], NUMBER),
     "timeout_ms": 30000, "client_software_name": "flood", "client_software_version": "1", "mechanism": "PLAIN",
     "auth_bytes": b"\0eve\0a wrong password",
-    "acks": 1, "records": lambda row: LARGE_BATCH if row < PARTITIONS else SMALL_BATCH, "transactional_id": None,
+    "acks": 1, "records": lambda row: LARGE_BATCH if row < PARTITIONS else SMALL_BATCH, "Produce.transactional_id": None,
+    **dict.fromkeys(["transactional_id", "v3_and_below_transactional_id"], NEW_NAME), "transactional_ids": TOPIC,
+    "transaction_timeout_ms": 30000, "state_filters": "Empty",
     "partition_max_bytes": MB, "forgotten_topics_data": [], "replica_id": -1, "timestamp": 1, "Metadata.topic_id": kafka_wire.NO_UUID,
     "committed_metadata": lambda row: "m" * 4096 if row < PARTITIONS else None,
     "session_timeout_ms": 30000, "rebalance_timeout_ms": 30000, "protocol_type": "consumer", "protocols.metadata": bytes(100),
@@ -82,6 +85,12 @@ def shapes(api):
     if api.name == "Produce":
         out += [Shape("inflating", newest, values=(("Produce.records", test_flood.inflating_batch()),)),
                 Shape("no acks", newest, values=(("acks", 0),))]
+    if api.name == "InitProducerId":
+        out.append(Shape("idempotent", newest, values=(("transactional_id", None),)))
+    if api.name == "FindCoordinator":
+        out += [shape._replace(name=shape.name + ", transaction", values=(("key_type", 1),)) for shape in out if shape.name.startswith("some")]
+    if api.name == "ListTransactions":
+        out.append(Shape("slow pattern", newest, values=(("transactional_id_pattern", "(.*.*.*.*)*[xy]"),)))
     return out
 
 
@@ -92,10 +101,8 @@ def all_floods():
             for reading in ("unread", "read") if reading == "unread" or not shape.name.startswith("long")]
 
 
-def error_codes(value):
-    if isinstance(value, dict):
-        return {value.get("error_code", 0)}.union(*map(error_codes, value.values()))
-    return set().union(*map(error_codes, value)) if isinstance(value, list) else set()
+def error_codes(answer):
+    return set(kafka_transactions.codes(answer))
 
 
 def connect(address, user):

@@ -14,7 +14,7 @@
 
 /* Kafka's numbers. In a filter, 1 stands for any value. */
 enum { ANY = 1 };
-enum { TOPIC = 2, GROUP = 3, CLUSTER = 4, RESOURCE_LAST = 7 };
+enum { TOPIC = 2, GROUP = 3, CLUSTER = 4, TRANSACTIONAL_ID = 5, RESOURCE_LAST = 7 };
 enum { MATCH = 2, LITERAL = 3, PREFIXED = 4 };
 enum { DENY = 2, ALLOW = 3 };
 enum { OPERATION_LAST = 15 };
@@ -23,8 +23,11 @@ enum { OPERATION_LAST = 15 };
 enum { FOUND_MAX = 250000 };
 
 /* Indexed by Kafka's numbers; 0: StreamIt has none. */
-static const int32_t resources[RESOURCE_LAST + 1] = {
-    [TOPIC] = STI_RESOURCE_TOPIC, [GROUP] = STI_RESOURCE_GROUP, [CLUSTER] = STI_RESOURCE_CLUSTER};
+static const int32_t resources[RESOURCE_LAST + 1] = {[TOPIC] = STI_RESOURCE_TOPIC,
+                                                     [GROUP] = STI_RESOURCE_GROUP,
+                                                     [CLUSTER] = STI_RESOURCE_CLUSTER,
+                                                     [TRANSACTIONAL_ID] =
+                                                         STI_RESOURCE_TRANSACTIONAL_ID};
 static const int32_t operations[OPERATION_LAST + 1] = {[2] = STI_OP_ALL,
                                                        [3] = STI_OP_READ,
                                                        [4] = STI_OP_WRITE,
@@ -67,8 +70,8 @@ static const char *rule_read(struct kfk_access *access,
 {
     bool prefixed = from->resource_pattern_type == PREFIXED;
     const char *name = from->resource_name;
-    if (!is_between(from->resource_type, TOPIC, CLUSTER)) {
-        return "the resource must be a topic, a group or the cluster";
+    if (!is_between(from->resource_type, TOPIC, TRANSACTIONAL_ID)) {
+        return "the resource must be a topic, a group, a transactional id or the cluster";
     }
     if (!is_between(from->resource_pattern_type, LITERAL, PREFIXED) ||
         !is_between(from->permission_type, DENY, ALLOW) ||

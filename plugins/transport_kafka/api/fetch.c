@@ -84,8 +84,10 @@ static void row_succeeded(const struct fetch *fetch, const struct row *row)
     out->high_watermark = in->high_watermark;
     out->last_stable_offset = in->last_stable;
     out->log_start_offset = in->log_start;
-    out->aborted_transactions =
-        fetch->call.isolation == STI_READ_COMMITTED ? no_transactions : NULL;
+    if (out->aborted_transactions_count == 0) {
+        out->aborted_transactions =
+            fetch->call.isolation == STI_READ_COMMITTED ? no_transactions : NULL;
+    }
     if (in->diverging_offset >= 0) { /* a client ignores epoch -1 */
         out->diverging_epoch.epoch =
             in->diverging_epoch >= 0 ? in->diverging_epoch : in->last_epoch;
@@ -125,6 +127,13 @@ static void respond_later(struct kfk_request *request)
     respond(request);
 }
 
+static void drop_records(struct sti_fetch_row *row)
+{
+    while (row->slice_count > 0) {
+        sti_slice_release(&row->slices[--row->slice_count]);
+    }
+}
+
 /* Copy the small parts of files, so that a response from many partitions keeps few files open. As
  * with max_bytes, partitions that do not fit into one request get no records this time.
  * @return false if the client has no memory for that now */
@@ -143,11 +152,44 @@ static bool copy_small(struct kfk_request *request, const struct sti_fetch *call
         if (bytes <= room) {
             room -= bytes;
             net_share_copy_small(row->slices, row->slice_count, &request->arena);
+        } else {
+            drop_records(row);
+        }
+    }
+    return true;
+}
+
+/* Copy the aborted transactions into the response; the broker's lists have `len` bytes. A partition
+ * whose list does not fit gets no records this time, because the client would deliver aborted ones.
+ * @return false if the client has no memory for that now */
+static bool copy_aborted(struct kfk_request *request, const struct fetch *fetch, uint64_t len)
+{
+    uint64_t room = kfk_room(request) / 4, used = 0; /* the copy and its encoding need twice that */
+    if (net_arena_reserve(&request->arena, 2 * MIN(len, room), NULL) != STI_OK) {
+        return false;
+    }
+    for (uint32_t i = 0; i < fetch->call.row_count; i++) {
+        struct row *row = &fetch->rows[i];
+        size_t count;
+        const struct sti_aborted *aborted = sti_fetch_aborted(&row->base, &count);
+        if (count == 0) {
             continue;
         }
-        while (row->slice_count > 0) {
-            sti_slice_release(&row->slices[--row->slice_count]);
+        struct kfk_fetch_response_aborted_transactions *copy =
+            used < room && row->base.slice_count > 0 ? kfk_alloc(request, count, sizeof *copy)
+                                                     : NULL;
+        if (copy == NULL) {
+            drop_records(&row->base);
+        } else {
+            for (size_t k = 0; k < count; k++) {
+                copy[k].producer_id = aborted[k].producer_id;
+                copy[k].first_offset = aborted[k].first_offset;
+            }
+            row->out->aborted_transactions = copy;
+            row->out->aborted_transactions_count = (uint32_t)count;
+            used += row->base.aborted.len;
         }
+        sti_fetch_release_aborted(&row->base);
     }
     return true;
 }
@@ -157,13 +199,15 @@ static void respond_within_limits(struct kfk_request *request)
 {
     struct sti_fetch *call = &((struct fetch *)request->state)->call;
     uint64_t max = (uint64_t)request->listener->conf->unread_bytes_per_client_max;
-    uint64_t bytes = 0, files = 0;
+    uint64_t bytes = 0, files = 0, aborted = 0;
     for (uint32_t i = 0; i < call->row_count; i++) {
         bytes += call->rows[i]->bytes;
+        aborted += call->rows[i]->aborted.len;
         files += net_share_files(call->rows[i]->slices, call->rows[i]->slice_count);
     }
     if (kfk_charge_unread(request, net_share_weight(bytes, files, max)) &&
-        (!net_share_has_many_files(files, max) || copy_small(request, call))) {
+        (!net_share_has_many_files(files, max) || copy_small(request, call)) &&
+        (aborted == 0 || copy_aborted(request, request->state, aborted))) {
         respond(request);
     } else {
         sti_fetch_release(call);
@@ -210,6 +254,7 @@ static bool take_session_rows(struct kfk_request *request)
         fetch->rows[count] = (struct row){.base = *in, .out = &outs[count]};
         pointers[count] = &fetch->rows[count].base;
         in->slice_count = 0;
+        in->aborted.len = 0;
         count++;
     }
     fetch->call.rows = pointers;

@@ -8,7 +8,6 @@
 #include "partitions.h"
 
 enum {
-    NOT_AVAILABLE_VERSION = 5, /* of ListOffsets: the first that has error 78 */
     MAX_TIMESTAMP_VERSION = 7,
     DELETE_TIMEOUT_MIN_MS = 1000, /* Kafka deletes even with timeout 0, and the broker would not */
     ROW_US = 2,                   /* about what a row costs on the executor */
@@ -118,14 +117,12 @@ static void answer_offset(const struct kfk_request *request, const struct row *r
     struct kfk_list_offsets_response_partitions *out = row->out;
     int64_t oldest =
         request->version >= MAX_TIMESTAMP_VERSION ? STI_OFFSET_MAX_TIMESTAMP : STI_OFFSET_EARLIEST;
-    out->error_code = kfk_error(row->base.status, KFK_IN_LIST_OFFSETS);
+    out->error_code = kfk_error_in_version(kfk_error(row->base.status, KFK_IN_LIST_OFFSETS),
+                                           &kfk_schema_list_offsets, request->version);
     if (row->repeated) {
         out->error_code = KFK_INVALID_REQUEST;
     } else if (row->base.timestamp_ms < oldest) {
         out->error_code = KFK_UNSUPPORTED_VERSION;
-    } else if (out->error_code == KFK_OFFSET_NOT_AVAILABLE &&
-               request->version < NOT_AVAILABLE_VERSION) {
-        out->error_code = KFK_LEADER_NOT_AVAILABLE;
     } else if (out->error_code == KFK_NONE) {
         out->offset = row->base.offset;
         out->timestamp = row->base.found_ms;
@@ -137,6 +134,7 @@ static bool add_offsets(struct kfk_request *request,
                         const struct kfk_list_offsets_request_topics *in,
                         struct kfk_list_offsets_response_topics *out, struct kfk_seen *seen)
 {
+    const struct kfk_list_offsets_request *body = request->body;
     struct lookup *lookup = request->state;
     const char *name = kfk_row_topic(request, in->name);
     out->name = in->name;
@@ -146,9 +144,10 @@ static bool add_offsets(struct kfk_request *request,
         const struct kfk_list_offsets_request_partitions *part = &in->partitions[i];
         uint32_t at = lookup->call.row_count, first = kfk_seen_add(seen, part->partition_index, at);
         out->partitions[out->partitions_count++].partition_index = part->partition_index;
-        row_add(request, name, part->partition_index, part->current_leader_epoch,
-                &out->partitions[i])
-            ->timestamp_ms = first == at ? part->timestamp : STI_OFFSET_LATEST;
+        struct sti_list_offsets_row *row = row_add(request, name, part->partition_index,
+                                                   part->current_leader_epoch, &out->partitions[i]);
+        row->timestamp_ms = first == at ? part->timestamp : STI_OFFSET_LATEST;
+        row->flags |= body->isolation_level == 1 ? STI_OFFSETS_COMMITTED : 0;
         if (first != at) {
             lookup->rows[first].repeated = lookup->rows[at].repeated = true;
         }

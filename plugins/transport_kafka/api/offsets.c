@@ -1,11 +1,15 @@
-/* offsets.c -- FindCoordinator, OffsetCommit, OffsetFetch and OffsetDelete. */
+/* offsets.c -- FindCoordinator, OffsetCommit, TxnOffsetCommit, OffsetFetch and OffsetDelete. */
 #include "group_call.h"
 #include "partitions.h"
+#include "transaction_call.h"
 
 enum {
     KEY_GROUP = 0,
     KEY_TRANSACTION = 1,
-    /* The first request for a coordinator creates the offsets topic. It waits for that, because
+    /* versions of TxnOffsetCommit */
+    TXN_RETRY_VERSION = 3, /* its clients retry after COORDINATOR_LOAD_IN_PROGRESS */
+    TXN_NEW_VERSION = 5,   /* the commit adds the group to the transaction */
+    /* The first request for a coordinator creates its internal topic. It waits for that, because
      * clients pause for up to a second before they ask again. */
     FIND_RETRY_MS = 20,
     FIND_ATTEMPTS = 25,
@@ -28,22 +32,49 @@ static void find_fail(struct kfk_request *request, uint32_t i, int16_t code, con
     kfk_each_next(request);
 }
 
-static void find_answer(struct kfk_request *request)
+/* Report the coordinator of key `i`, or else the error `code`. */
+static void find_report(struct kfk_request *request, uint32_t i, int16_t code, int32_t node_id,
+                        const char *message)
+{
+    struct kfk_find_coordinator_response *response = request->response;
+    struct kfk_find_coordinator_response_coordinators *out = &response->coordinators[i];
+    if (code != KFK_NONE) {
+        find_fail(request, i, code, message);
+    } else if (kfk_node_find(request, node_id, &out->host, &out->port) != STI_OK) {
+        find_fail(request, i, KFK_COORDINATOR_NOT_AVAILABLE,
+                  "the coordinator does not have this listener");
+    } else {
+        out->node_id = node_id;
+        kfk_each_next(request);
+    }
+}
+
+static bool find_waits(int status, uint32_t index, uint32_t attempts)
+{
+    return status == STI_E_UNAVAILABLE && index == 0 && attempts < FIND_ATTEMPTS;
+}
+
+static void find_group_answer(struct kfk_request *request)
 {
     const struct kfk_group_call *state = request->state;
     const struct sti_group_call *call = &state->call;
-    struct kfk_find_coordinator_response *response = request->response;
-    struct kfk_find_coordinator_response_coordinators *out = &response->coordinators[state->index];
-    if (call->status == STI_E_UNAVAILABLE && state->index == 0 && state->attempts < FIND_ATTEMPTS) {
+    if (find_waits(call->status, state->index, state->attempts)) {
         kfk_continue(request, FIND_RETRY_MS, kfk_group_call_run);
-    } else if (call->status != STI_OK) {
-        find_fail(request, state->index, kfk_group_call_error(call), call->err.msg);
-    } else if (kfk_node_find(request, call->leader_hint, &out->host, &out->port) != STI_OK) {
-        find_fail(request, state->index, KFK_COORDINATOR_NOT_AVAILABLE,
-                  "the coordinator of the group does not have this listener");
     } else {
-        out->node_id = call->leader_hint;
-        kfk_each_next(request);
+        find_report(request, state->index, kfk_group_call_error(call), call->leader_hint,
+                    call->err.msg);
+    }
+}
+
+static void find_transaction_answer(struct kfk_request *request)
+{
+    const struct kfk_transaction_call *state = request->state;
+    const struct sti_transaction_call *call = &state->call;
+    if (find_waits(call->status, state->index, state->attempts)) {
+        kfk_continue(request, FIND_RETRY_MS, kfk_transaction_call_run);
+    } else {
+        find_report(request, state->index, kfk_transaction_call_error(request), call->leader_hint,
+                    call->err.msg);
     }
 }
 
@@ -52,16 +83,24 @@ static void find_begin(struct kfk_request *request, uint32_t i)
     const struct kfk_find_coordinator_request *body = request->body;
     struct kfk_find_coordinator_response *response = request->response;
     const char *key = request->version >= 4 ? body->coordinator_keys[i] : body->key;
-    struct kfk_group_call *state = kfk_group_call_new(request, STI_GROUP_FIND, key, find_answer);
     response->coordinators[i].key = key;
+    if (body->key_type == KEY_TRANSACTION) {
+        struct kfk_transaction_call *state = kfk_transaction_call_new(
+            request, STI_TRANSACTION_FIND, kfk_transaction_of(request, key, -1, -1, false),
+            find_transaction_answer);
+        if (state != NULL) {
+            state->index = i;
+            kfk_transaction_call_run(request);
+        }
+        return;
+    }
+    struct kfk_group_call *state =
+        kfk_group_call_new(request, STI_GROUP_FIND, key, find_group_answer);
     if (state == NULL) {
         kfk_disconnect(request, no_memory);
     } else if (body->key_type != KEY_GROUP) {
-        /* After INVALID_REQUEST, a transactional producer of librdkafka would retry forever. */
-        find_fail(request, i,
-                  body->key_type == KEY_TRANSACTION ? KFK_TRANSACTIONAL_ID_AUTHORIZATION_FAILED
-                                                    : KFK_INVALID_REQUEST,
-                  "only groups have coordinators: transactions and share groups are not supported");
+        find_fail(request, i, KFK_INVALID_REQUEST,
+                  "only groups and transactions have coordinators: share groups are not supported");
     } else {
         state->index = i;
         kfk_group_call_run(request);
@@ -127,13 +166,16 @@ static struct sti_group_row *row_add(struct sti_group_call *call, const char *to
     return row;
 }
 
-/* ---- OffsetCommit ---------------------------------------------------------------------------- */
+/* ---- OffsetCommit and TxnOffsetCommit -------------------------------------------------------- */
 
-static int16_t commit_error(const struct kfk_request *request, const struct sti_group_call *call)
+static int16_t commit_error(const struct sti_group_call *call)
 {
     switch (call->status) {
-    case STI_E_NOT_FOUND:
-        return request->version >= 9 ? KFK_GROUP_ID_NOT_FOUND : KFK_ILLEGAL_GENERATION;
+    case STI_E_FENCED:
+        return call->transaction_refused ? KFK_INVALID_PRODUCER_EPOCH : KFK_FENCED_INSTANCE_ID;
+    case STI_E_PERMISSION_DENIED:
+        return kfk_error(call->status,
+                         call->transaction_refused ? KFK_IN_TRANSACTION : KFK_IN_GROUP);
     case STI_E_UNKNOWN_EPOCH:
     case STI_E_RESOURCE_EXHAUSTED:
         return kfk_error(call->status, KFK_IN_GROUP_ROW);
@@ -142,45 +184,57 @@ static int16_t commit_error(const struct kfk_request *request, const struct sti_
     }
 }
 
-static void commit_answer(struct kfk_request *request)
+/* Respond with the results of the rows, which `topics` has in the same order. In a transaction, one
+ * refused row cancels the others. They get its code, because clients know no code for that here. */
+static void commit_respond(struct kfk_request *request,
+                           const struct kfk_offset_commit_response_topics *topics, uint32_t count)
 {
     const struct kfk_group_call *state = request->state;
-    struct kfk_offset_commit_response *response = request->response;
     struct sti_group_row *const *rows = state->call.rows;
-    int16_t code = commit_error(request, &state->call);
-    for (uint32_t t = 0; t < response->topics_count; t++) {
-        for (uint32_t i = 0; i < response->topics[t].partitions_count; i++) {
+    int16_t whole = commit_error(&state->call);
+    int cause = STI_E_CANCELLED;
+    for (uint32_t i = 0; i < state->call.row_count && cause == STI_E_CANCELLED; i++) {
+        cause = rows[i]->status == STI_OK ? cause : rows[i]->status;
+    }
+    for (uint32_t t = 0; t < count; t++) {
+        for (uint32_t i = 0; i < topics[t].partitions_count; i++) {
             const struct sti_group_row *row = *rows++;
-            struct kfk_offset_commit_response_partitions *out = &response->topics[t].partitions[i];
-            out->partition_index = row->partition;
-            out->error_code = code;
-            if (row->status != STI_OK) {
-                out->error_code = kfk_error(row->status, KFK_IN_GROUP_ROW);
+            int status = row->status == STI_E_CANCELLED ? cause : row->status;
+            int16_t code = whole;
+            if (status != STI_OK && (status != STI_E_CANCELLED || whole == KFK_NONE)) {
+                code = kfk_error(status, KFK_IN_GROUP_ROW);
             }
+            topics[t].partitions[i].partition_index = row->partition;
+            topics[t].partitions[i].error_code =
+                kfk_error_in_version(code, request->api->schema, request->version);
         }
     }
     kfk_respond(request);
 }
 
-/* Add the rows of a topic, and its part of the response. @return false if memory has run out */
-static bool commit_add(struct kfk_request *request, struct sti_group_call *call,
-                       const struct kfk_offset_commit_request_topics *topic,
-                       struct kfk_offset_commit_response_topics *out)
+static void commit_answer(struct kfk_request *request)
 {
-    const char *name = kfk_row_topic(request, topic->name);
-    out->name = topic->name;
-    out->partitions =
-        KFK_NEW(request, kfk_offset_commit_response_partitions, topic->partitions_count);
-    out->partitions_count = topic->partitions_count;
-    for (uint32_t i = 0; i < topic->partitions_count; i++) {
-        const struct kfk_offset_commit_request_partitions *from = &topic->partitions[i];
-        struct sti_group_row *row = row_add(call, name, from->partition_index);
-        row->offset = from->committed_offset;
-        row->last_epoch = from->committed_leader_epoch < 0 ? -1 : from->committed_leader_epoch;
-        row->metadata_len = from->committed_metadata.len;
-        row->metadata = row->metadata_len == 0 ? NULL : (const char *)from->committed_metadata.data;
-    }
-    return out->partitions != NULL;
+    const struct kfk_offset_commit_response *response = request->response;
+    commit_respond(request, response->topics, response->topics_count);
+}
+
+/* Add a topic to the response. @return its name for the rows; NULL if memory has run out */
+static const char *commit_topic(struct kfk_request *request, const char *name, uint32_t count,
+                                struct kfk_offset_commit_response_topics *out)
+{
+    out->name = name;
+    out->partitions = KFK_NEW(request, kfk_offset_commit_response_partitions, count);
+    out->partitions_count = count;
+    return out->partitions == NULL ? NULL : kfk_row_topic(request, name);
+}
+
+static void commit_row(struct sti_group_row *row, int64_t offset, int32_t leader_epoch,
+                       struct kfk_bytes metadata)
+{
+    row->offset = offset;
+    row->last_epoch = leader_epoch < 0 ? -1 : leader_epoch;
+    row->metadata_len = metadata.len;
+    row->metadata = metadata.len == 0 ? NULL : (const char *)metadata.data;
 }
 
 void kfk_handle_offset_commit(struct kfk_request *request)
@@ -200,12 +254,71 @@ void kfk_handle_offset_commit(struct kfk_request *request)
     response->topics_count = body->topics_count;
     bool ok = response->topics != NULL && rows_new(request, state, count);
     for (uint32_t t = 0; ok && t < body->topics_count; t++) {
-        ok = commit_add(request, &state->call, &body->topics[t], &response->topics[t]);
+        const struct kfk_offset_commit_request_topics *topic = &body->topics[t];
+        const char *name =
+            commit_topic(request, topic->name, topic->partitions_count, &response->topics[t]);
+        ok = name != NULL;
+        for (uint32_t i = 0; i < topic->partitions_count; i++) {
+            const struct kfk_offset_commit_request_partitions *in = &topic->partitions[i];
+            commit_row(row_add(&state->call, name, in->partition_index), in->committed_offset,
+                       in->committed_leader_epoch, in->committed_metadata);
+        }
     }
     if (!ok) {
         kfk_disconnect(request, no_memory);
         return;
     }
+    state->call.member_id = body->member_id;
+    state->call.instance_id = body->group_instance_id;
+    state->call.member_epoch = body->generation_id_or_member_epoch;
+    kfk_group_call_run(request);
+}
+
+static void txn_commit_answer(struct kfk_request *request)
+{
+    const struct kfk_txn_offset_commit_response *response = request->response;
+    commit_respond(request, response->topics, response->topics_count);
+}
+
+void kfk_handle_txn_offset_commit(struct kfk_request *request)
+{
+    const struct kfk_txn_offset_commit_request *body = request->body;
+    struct kfk_txn_offset_commit_response *response = request->response;
+    size_t count = 0;
+    for (uint32_t t = 0; t < body->topics_count; t++) {
+        count += body->topics[t].partitions_count;
+    }
+    if (!kfk_reserve(request, (count + body->topics_count) * ROW_BYTES,
+                     kfk_handle_txn_offset_commit)) {
+        return;
+    }
+    struct kfk_group_call *state =
+        kfk_group_call_new(request, STI_GROUP_COMMIT, body->group_id, txn_commit_answer);
+    struct sti_transaction *transaction = kfk_alloc(request, 1, sizeof *transaction);
+    response->topics = KFK_NEW(request, kfk_offset_commit_response_topics, body->topics_count);
+    response->topics_count = body->topics_count;
+    bool ok = transaction != NULL && response->topics != NULL && rows_new(request, state, count);
+    for (uint32_t t = 0; ok && t < body->topics_count; t++) {
+        const struct kfk_txn_offset_commit_request_topics *topic = &body->topics[t];
+        const char *name =
+            commit_topic(request, topic->name, topic->partitions_count, &response->topics[t]);
+        ok = name != NULL;
+        for (uint32_t i = 0; i < topic->partitions_count; i++) {
+            const struct kfk_txn_offset_commit_request_partitions *in = &topic->partitions[i];
+            commit_row(row_add(&state->call, name, in->partition_index), in->committed_offset,
+                       in->committed_leader_epoch, in->committed_metadata);
+        }
+    }
+    if (!ok) {
+        kfk_disconnect(request, no_memory);
+        return;
+    }
+    *transaction = kfk_transaction_of(request, body->transactional_id, body->producer_id,
+                                      body->producer_epoch, request->version < TXN_NEW_VERSION);
+    if (request->version >= TXN_RETRY_VERSION && request->version < TXN_NEW_VERSION) {
+        transaction->flags |= STI_TRANSACTION_SAME_CONNECTION;
+    }
+    state->call.transaction = transaction;
     state->call.member_id = body->member_id;
     state->call.instance_id = body->group_instance_id;
     state->call.member_epoch = body->generation_id_or_member_epoch;
@@ -347,6 +460,7 @@ static void fetch_begin(struct kfk_request *request, uint32_t i)
     state->index = i;
     state->call.member_id = group->member_id == NULL ? "" : group->member_id;
     state->call.member_epoch = group->member_epoch;
+    state->call.flags |= body->require_stable ? STI_GROUP_REQUIRE_STABLE : 0;
     kfk_group_call_run(request);
 }
 

@@ -6,13 +6,14 @@
 
 #include "lib/base/siphash.h"
 
-enum { PAUSE_MAX_MS = 64, ROW_TOPIC_MAX = 256 };
+enum { PAUSE_MAX_MS = 64 };
 
 const char *kfk_row_topic(struct kfk_request *request, const char *name)
 {
-    _Static_assert((int)ROW_TOPIC_MAX > (int)STI_TOPIC_NAME_MAX, "a cut name is no topic's name");
-    const char *cut = strnlen(name, ROW_TOPIC_MAX + 1) > ROW_TOPIC_MAX
-                          ? net_arena_strndup(&request->arena, name, ROW_TOPIC_MAX)
+    _Static_assert((int)KFK_ROW_TOPIC_MAX > (int)STI_TOPIC_NAME_MAX,
+                   "a cut name is no topic's name");
+    const char *cut = strnlen(name, KFK_ROW_TOPIC_MAX + 1) > KFK_ROW_TOPIC_MAX
+                          ? net_arena_strndup(&request->arena, name, KFK_ROW_TOPIC_MAX)
                           : NULL;
     return cut != NULL ? cut : name;
 }
@@ -78,6 +79,7 @@ void kfk_fetch_row_fill(struct sti_fetch_row *row, const struct kfk_fetch_reques
     row->leader_epoch = in->current_leader_epoch;
     row->last_epoch = in->last_fetched_epoch;
     row->slice_count = 0;
+    row->aborted.len = 0;
 }
 
 void kfk_leaders_add(struct kfk_request *request, struct kfk_leaders *leaders, int32_t node_id)

@@ -4,7 +4,10 @@
 
 #include "../request.h"
 
-enum { KFK_LEADERS_MAX = 16 }; /* a client finds the addresses of further leaders with Metadata */
+enum {
+    KFK_LEADERS_MAX = 16, /* a client finds the addresses of further leaders with Metadata */
+    KFK_ROW_TOPIC_MAX = 256
+};
 
 /* The partitions that a request has named so far. */
 struct kfk_seen {

@@ -1,4 +1,4 @@
-/* produce.c -- Produce and InitProducerId.
+/* produce.c -- Produce.
  *
  * A batch goes to the broker as a slice of the frame, so it is not copied before it is written. The
  * response is built first, and each row points to its place there. A partition that breaks a rule
@@ -12,11 +12,13 @@
 #include "lib/base/encoding.h"
 #include "partitions.h"
 #include "streamit/record_batch.h"
+#include "transaction_call.h"
 
 enum {
     FIRST_VERSION = 3, /* older ones are advertised, or librdkafka would not compress */
     ZSTD_VERSION = 7,
     HINT_VERSION = 10,
+    JOIN_VERSION = 12, /* the first batch adds its partition to the transaction */
     ID_VERSION = 13,
     /* positions in a batch header */
     LENGTH_POS = 8,
@@ -33,8 +35,10 @@ struct row {
 
 struct produce {
     struct sti_produce call;
+    struct sti_transaction transaction;
     uint32_t pause_ms;
-    bool failed; /* a partition has an error */
+    bool failed;  /* a partition has an error */
+    bool refused; /* the broker has refused the whole call */
     struct row rows[];
 };
 
@@ -69,9 +73,16 @@ static void add_endpoints(struct kfk_request *request, const struct kfk_leaders 
 static void row_failed(struct kfk_request *request, const struct row *row,
                        struct kfk_leaders *leaders)
 {
+    const struct produce *produce = request->state;
     const struct sti_produce_row *in = &row->base;
-    row->out->error_code =
-        kfk_partition_error(in->status, KFK_IN_PRODUCE, request->version >= ID_VERSION);
+    row->out->error_code = kfk_error_in_version(
+        kfk_partition_error(in->status, KFK_IN_PRODUCE, request->version >= ID_VERSION),
+        &kfk_schema_produce, request->version);
+    if (produce->call.transaction != NULL &&
+        (in->status == STI_E_UNKNOWN_PRODUCER ||
+         (in->status == STI_E_PERMISSION_DENIED && produce->refused))) { /* about the id */
+        row->out->error_code = kfk_error(in->status, KFK_IN_TRANSACTION);
+    }
     row->out->error_message = in->err.msg;
     if (in->status == STI_E_INVALID_ARGUMENT && sti_topic_is_internal(in->topic)) {
         row->out->error_code = KFK_INVALID_TOPIC_EXCEPTION;
@@ -109,9 +120,30 @@ static void produce_done(struct sti_produce *call)
 
 /* ---- the request ----------------------------------------------------------------------------- */
 
+/* As in Kafka, the transactional id of a request counts only if a batch is transactional. */
+static int16_t check_transaction(struct kfk_request *request, const char **message)
+{
+    const struct kfk_produce_request *body = request->body;
+    struct produce *produce = request->state;
+    if (body->transactional_id == NULL) {
+        *message = "a transactional batch needs a transactional id";
+        return KFK_TRANSACTIONAL_ID_AUTHORIZATION_FAILED;
+    }
+    if (body->acks != -1) {
+        *message = "a transaction needs acks=all";
+        return KFK_INVALID_REQUIRED_ACKS;
+    }
+    if (produce->call.transaction == NULL) {
+        produce->transaction = kfk_transaction_of(request, body->transactional_id, -1, -1,
+                                                  request->version < JOIN_VERSION);
+        produce->call.transaction = &produce->transaction;
+    }
+    return KFK_NONE;
+}
+
 /* Check the rules that only this protocol has, or for which it has a code of its own.
  * @param message  out: the reason, if the code does not say it */
-static int16_t check_batch(const struct kfk_request *request, const struct kfk_records *records,
+static int16_t check_batch(struct kfk_request *request, const struct kfk_records *records,
                            const char **message)
 {
     const struct kfk_produce_request *body = request->body;
@@ -146,8 +178,7 @@ static int16_t check_batch(const struct kfk_request *request, const struct kfk_r
         return KFK_UNSUPPORTED_COMPRESSION_TYPE;
     }
     if ((attributes & STI_BATCH_TRANSACTIONAL) != 0) {
-        *message = "transactions are not supported";
-        return KFK_TRANSACTIONAL_ID_AUTHORIZATION_FAILED;
+        return check_transaction(request, message);
     }
     return KFK_NONE;
 }
@@ -201,6 +232,7 @@ static void submit(struct kfk_request *request)
     if (rc == STI_E_THROTTLED) {
         kfk_retry(request, &produce->pause_ms, submit);
     } else if (rc != STI_OK) {
+        produce->refused = true;
         for (uint32_t i = 0; i < produce->call.row_count; i++) {
             produce->rows[i].base.status = rc;
             produce->rows[i].base.err = err;
@@ -252,65 +284,4 @@ void kfk_handle_produce(struct kfk_request *request)
     } else {
         submit(request);
     }
-}
-
-/* ---- InitProducerId -------------------------------------------------------------------------- */
-
-static void refuse_producer(struct kfk_request *request, int16_t code)
-{
-    struct kfk_init_producer_id_response *response = request->response;
-    response->error_code = code;
-    response->producer_epoch = -1;
-    kfk_respond(request);
-}
-
-static void init_producer_done(struct sti_init_producer *call)
-{
-    struct kfk_request *request = call->user;
-    struct kfk_init_producer_id_response *response = request->response;
-    if (call->status != STI_OK) {
-        refuse_producer(request, kfk_error(call->status, KFK_IN_PRODUCER_ID));
-        return;
-    }
-    response->producer_id = call->producer_id;
-    response->producer_epoch = (int16_t)call->producer_epoch;
-    kfk_respond(request);
-}
-
-static void init_producer_submit(struct kfk_request *request)
-{
-    struct sti_init_producer *call = request->state;
-    call->retry_after_ms = 0;
-    int rc = kfk_broker(request)->init_producer(kfk_broker_self(request), call, &call->err);
-    if (rc == STI_E_THROTTLED) {
-        kfk_retry_after(request, call->retry_after_ms, init_producer_submit);
-    } else if (rc != STI_OK) {
-        refuse_producer(request, kfk_error(rc, KFK_IN_PRODUCER_ID));
-    }
-}
-
-/* A producer without a transactional id always gets a new id, even if it names its old one. */
-void kfk_handle_init_producer_id(struct kfk_request *request)
-{
-    const struct kfk_init_producer_id_request *body = request->body;
-    if ((body->producer_id == -1) != (body->producer_epoch == -1) ||
-        (body->transactional_id != NULL && body->transactional_id[0] == '\0')) {
-        refuse_producer(request, KFK_INVALID_REQUEST);
-        return;
-    }
-    if (body->transactional_id != NULL) { /* no client retries after this code */
-        refuse_producer(request, KFK_TRANSACTIONAL_ID_AUTHORIZATION_FAILED);
-        return;
-    }
-    struct sti_init_producer *call = kfk_alloc(request, 1, sizeof *call);
-    if (call == NULL) {
-        kfk_disconnect(request, "out of memory");
-        return;
-    }
-    call->struct_size = sizeof *call;
-    call->request = &request->context;
-    call->done = init_producer_done;
-    call->user = request;
-    request->state = call;
-    init_producer_submit(request);
 }

@@ -49,6 +49,16 @@ const struct kfk_served kfk_served[] = {
     API(list_groups, 0),
     API(delete_groups, 0),
 
+    /* transactions */
+    API(add_partitions_to_txn, 0),
+    API(add_offsets_to_txn, 0),
+    API(end_txn, 0),
+    API(txn_offset_commit, 0),
+    API(write_txn_markers, 0),
+    API(describe_producers, 0),
+    API(describe_transactions, 0),
+    API(list_transactions, 0),
+
     /* security */
     API(sasl_handshake, KFK_API_PUBLIC),
     API(sasl_authenticate, KFK_API_PUBLIC),
@@ -84,6 +94,22 @@ static bool is_software_name(const char *text)
            strchr("-.", text[len - 1]) == NULL;
 }
 
+/* This feature makes clients use the new protocol of transactions (KIP-890). It never changes: below
+ * the feature level that transactions need, the broker refuses both protocols. */
+static void add_features(struct kfk_request *request)
+{
+    enum { LEVEL = 2, LEVEL_0_VERSION = 4 /* older clients refuse a range that begins at 0 */ };
+    static const char name[] = "transaction.version";
+    static struct kfk_api_versions_response_supported_features supported = {name, 0, LEVEL};
+    static struct kfk_api_versions_response_finalized_features finalized = {name, LEVEL, LEVEL};
+    struct kfk_api_versions_response *response = request->response;
+    response->supported_features = &supported;
+    response->supported_features_count = request->version >= LEVEL_0_VERSION;
+    response->finalized_features = &finalized;
+    response->finalized_features_count = 1;
+    response->finalized_features_epoch = 1;
+}
+
 /* A request of an unknown version has no body here. Its response has version 0, and lists the
  * versions of ApiVersions with which the client can try again. */
 void kfk_handle_api_versions(struct kfk_request *request)
@@ -100,6 +126,8 @@ void kfk_handle_api_versions(struct kfk_request *request)
                                           is_software_name(body->client_software_version))) {
         response->error_code = KFK_INVALID_REQUEST;
         count = 0;
+    } else {
+        add_features(request);
     }
     response->api_keys = KFK_NEW(request, kfk_api_versions_response_api_keys, count);
     if (response->api_keys == NULL) {

@@ -26,6 +26,7 @@
 #define KFK_TYPE_POINTER(s) VALUE, struct kfk_##s *,   KFK_KIND_POINTER, &kfk_##s##_type
 #define KFK_TYPE_ARRAY(s)   ARRAY, struct kfk_##s,     KFK_KIND_ARRAY,   &kfk_##s##_type
 #define KFK_TYPE_INT32S     ARRAY, int32_t,            KFK_KIND_ARRAY,   &kfk_int32_type
+#define KFK_TYPE_INT64S     ARRAY, int64_t,            KFK_KIND_ARRAY,   &kfk_int64_type
 #define KFK_TYPE_STRINGS    ARRAY, const char *,       KFK_KIND_ARRAY,   &kfk_string_type
 
 /* KFK_EACH(f, s, rows...) is f(s, row) for each of at most 12 rows. */

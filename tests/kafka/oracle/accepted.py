@@ -9,7 +9,7 @@ OWN_DEFAULTS = r".*\[(segment.bytes\].value|max.message.bytes\].value|min.insync
 
 ACCEPTED = [
     ("ApiVersions", r"unknown version: api_keys\[18\].max_version: Kafka 5, StreamIt 4", "Version 4 is the newest"),
-    ("ApiVersions", r"valid: (supported|finalized)_features", "no features"),
+    ("ApiVersions", r"valid: (supported|finalized)_features(_epoch|\[(?!transaction)|: Kafka an)", "is the only feature"),
 
     ("Produce", r"(first|no rights, version [012]): connection: Kafka closed", SPECIFIC),
     ("Produce", r"(unknown codec|bad gzip): .*error_code: Kafka -1, StreamIt (76|2)$", SPECIFIC),
@@ -44,8 +44,24 @@ ACCEPTED = [
     ("ConsumerGroupHeartbeat", r".*heartbeat_interval_ms: Kafka 5000, StreamIt 1000?$", "The interval is 1 s"),
     ("ConsumerGroupDescribe", r".*authorized_operations: Kafka 3400, StreamIt 328", "never include DESCRIBE_CONFIGS"),
 
+    ("InitProducerId", r"open transaction: producer_epoch", "the epoch rises once"),
+    ("AddPartitionsToTxn", r"internal topic: .* Kafka 29, StreamIt 17", "INVALID_TOPIC_EXCEPTION"),
+    ("AddOffsetsToTxn", r"empty group name: .* Kafka 0, StreamIt 24", "INVALID_GROUP_ID"),
+    ("Produce", r"transaction, acks 1: .* Kafka 0, StreamIt 21", "INVALID_REQUIRED_ACKS"),
+    ("EndTxn", r"abort without a transaction: .* Kafka 48, StreamIt 0", "An abort without a transaction"),
+    ("EndTxn", r"the opposite of abort: .* Kafka 48, StreamIt (59|120)", "A commit of an aborted transaction"),
+    ("EndTxn", r"new protocol, after the timeout, commit: .* Kafka 48, StreamIt 90", "A commit after a timeout"),
+    ("TxnOffsetCommit", r"one unknown topic: .* Kafka 0, StreamIt 3", "the others get the same error"),
+    ("TxnOffsetCommit", r"unknown id: .* Kafka 0, StreamIt 49", "must belong to the producer id"),
+    ("OffsetFetch", r"pending, all topics: .* StreamIt an item", "whose first offset is pending"),
+    ("DescribeProducers", r".*coordinator_epoch: Kafka 0, StreamIt -1", "`coordinator_epoch` is -1"),
+    ("DescribeTransactions", r"committed: .*start_time_ms", "has no start time"),
+    ("ListTransactions", r"duration: .*idle\]: Kafka an item", "passes no duration filter"),
+    ("WriteTxnMarkers", r"(old epoch|again): .* StreamIt 48", "Without one the error is INVALID_TXN_STATE"),
+    ("WriteTxnMarkers", r"commit: .* StreamIt 42", "A commit gets INVALID_REQUEST"),
+
     ("SaslAuthenticate", r"without a handshake: connection: Kafka closed", SPECIFIC),
-    ("CreateAcls", r"(transactional ID|host): .*error_code: Kafka 0, StreamIt 42", "INVALID_REQUEST for a host"),
+    ("CreateAcls", r"host: .*error_code: Kafka 0, StreamIt 42", "INVALID_REQUEST for a host"),
     ("CreateAcls", r"(any \w+|match): .*error_code: Kafka -1, StreamIt 42|unknown operation: connection: Kafka closed", SPECIFIC),
     ("DescribeAcls", r"unknown type: connection: Kafka closed", SPECIFIC),
     ("DescribeAcls", r"unknown operation: error_code: Kafka 0, StreamIt 42", "A filter with an unknown operation"),

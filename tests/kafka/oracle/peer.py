@@ -5,12 +5,13 @@ import itertools
 
 import harness
 import kafka_wire
+from kafka_transactions import TRANSACTIONAL
 
 PASSWORDS = {"admin": "admin-password", "alice": "alice-password"}  # alice has no rights
 UNKNOWN_ID = b"an unknown topic"
 SCENARIOS = []
 # These fields identify an item of an array. Kafka returns many arrays in the order of a hash table.
-IDENTITY = ("api_key", "resource_name", "name", "topic", "topic_name", "group_id", "key", "user", "member_id", "index",
+IDENTITY = ("api_key", "resource_name", "name", "topic", "topic_name", "group_id", "key", "transactional_id", "user", "member_id", "index",
             "partition", "partition_index", "topic_id", "mechanism", "entity_type")
 # Free text, and figures that depend on time or on the machine.
 IGNORED = ("error_message", "batch_index_error_message", "documentation", "log_dir", "total_bytes", "usable_bytes")
@@ -30,7 +31,7 @@ class Peer:
         self.address, self.secured, self.prefix, self.api, self.version = address, secured, prefix, api, version
         self.answers = {}  # by API and case
         self.aliases = {}  # values that the server chose, and the names under which they are compared
-        self.connections = []
+        self.connections, self.producer_ids = [], {}
         self.wire = self.connect()
         self.alias(self.call("Metadata", 2, topics=[])["cluster_id"], "cluster")
 
@@ -133,8 +134,12 @@ class Peer:
         elif isinstance(value, list):
             yield path, sorted(self._plain(item) for item in value)
         elif key == "records" and value:
-            yield path, [(batch.base_offset, batch.leader_epoch, batch.attributes, batch.max_timestamp, len(batch.records))
+            yield path, [(batch.base_offset, batch.leader_epoch, batch.attributes, batch.attributes & TRANSACTIONAL or batch.max_timestamp, len(batch.records))
                          for batch in kafka_wire.batches_of(value)]
+        elif key == "producer_id" and value >= 0:
+            yield path, f"<producer {self.producer_ids.setdefault(value, len(self.producer_ids))}>"
+        elif key in ("last_timestamp", "transaction_start_time_ms") and value > 0:
+            yield path, "<time>"
         elif key == "port" and self.address.endswith(f":{value}"):
             yield path, "<port>"
         else:

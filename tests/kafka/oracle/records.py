@@ -156,12 +156,9 @@ def list_offsets(peer, version):
 def init_producer_id(peer, version):
     new_producer(peer)
     first = peer.ask("new", transactional_id=None)
-    answers = [first, peer.ask("again", transactional_id=None, producer_id=first["producer_id"], producer_epoch=0),
-               peer.ask("only an epoch", transactional_id=None, producer_epoch=3),
-               peer.ask("empty transactional ID", transactional_id="", transaction_timeout_ms=1000)]
-    ids = [answer["producer_id"] for answer in answers]
-    for answer in answers:
-        answer["producer_id"] = f"number {ids.index(answer['producer_id'])}" if answer["producer_id"] >= 0 else -1
+    peer.ask("again", transactional_id=None, producer_id=first["producer_id"], producer_epoch=0)
+    peer.ask("only an epoch", transactional_id=None, producer_epoch=3)
+    peer.ask("empty transactional ID", transactional_id="", transaction_timeout_ms=1000)
 
 
 @scenario("OffsetForLeaderEpoch")

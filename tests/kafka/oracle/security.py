@@ -1,17 +1,20 @@
 """Scenarios for logins, rules, users and quotas, and for a user without rights."""
 
 import base64
+import copy
+import functools
 import hashlib
 import hmac
 
 import kafka_wire
+from kafka_transactions import Producer
 
 from .admin import TOPIC, own
 from .groups import commit, heartbeat_fields, join_fields
 from .peer import PASSWORDS, scenario
 
 ANY, MATCH, LITERAL, PREFIXED = 1, 2, 3, 4
-ACL_TOPIC, ACL_GROUP, ACL_CLUSTER = 2, 3, 4
+ACL_TOPIC, ACL_GROUP, ACL_CLUSTER, ACL_TRANSACTIONAL_ID = 2, 3, 4, 5
 READ, WRITE, DESCRIBE = 3, 4, 8
 DENY, ALLOW = 2, 3
 OPERATIONS = {"read": READ, "write": WRITE, "create": 5, "delete": 6, "describe": DESCRIBE}
@@ -86,7 +89,7 @@ def create_acls(peer, version):
     cluster = {"resource_type": ACL_CLUSTER, "resource_name": "kafka-cluster"}
     for case, fields in {
         "new": {}, "again": {}, "cluster": {**cluster, "operation": 12}, "other cluster": {**cluster, "resource_name": "x"},
-        "transactional ID": {"resource_type": 5, "operation": WRITE}, "host": {"host": "10.0.0.1"}, "empty name": {"resource_name": ""},
+        "transactional ID": {"resource_type": ACL_TRANSACTIONAL_ID, "operation": WRITE}, "host": {"host": "10.0.0.1"}, "empty name": {"resource_name": ""},
         "any type": {"resource_type": ANY}, "any operation": {"operation": ANY}, "any permission": {"permission_type": ANY},
         "match": {"resource_pattern_type": MATCH}, "unknown operation": {"operation": 0}, "principal without a type": {"principal": "x"},
     }.items():
@@ -207,6 +210,34 @@ def no_rights(peer, _):
             answer = peer.ask(f"no rights, version {version}", api, version, **fields)
             if api == "InitProducerId":
                 answer["producer_id"] = min(answer["producer_id"], 0)
+
+
+@scenario(None, secured=True)
+def rights_of_transactions(peer, _):
+    """alice gets one more rule in each step."""
+    (topic, _), group = peer.topic(), peer.group()
+    owner = Producer(peer.wire, peer.name("id"), False).start()
+    owner.write(topic, 0, b"v")
+    owner.add_group(group)
+    alice, partitions = copy.copy(owner), [{"name": topic, "partition_indexes": [0]}]
+    alice.wire = peer.connect("alice")
+    calls = {"FindCoordinator": alice.find, "AddPartitionsToTxn": lambda: alice.add((topic, 0)), "AddOffsetsToTxn": lambda: alice.add_group(group),
+             "Produce": lambda: alice.produce(topic, 0, b"v"), "TxnOffsetCommit": lambda: alice.commit_offsets(group, (topic, 0, 1)),
+             "InitProducerId": lambda: alice.init(transaction_timeout_ms=0), "EndTxn": lambda: alice.call("EndTxn", transactional_id=alice.id, producer_id=-1)}
+    for api, fields in {"DescribeTransactions": {"transactional_ids": [alice.id]}, "ListTransactions": {}, "DescribeProducers": {"topics": partitions},
+                        "WriteTxnMarkers": {"markers": [{"producer_id": owner.producer_id, "topics": partitions}]}}.items():
+        calls[api] = functools.partial(alice.call, api, **fields)
+    for operation, resource in ((None, None), ("describe", ACL_TRANSACTIONAL_ID), ("write", ACL_TRANSACTIONAL_ID), ("read", ACL_GROUP),
+                                ("read", ACL_TOPIC), ("write", ACL_TOPIC)):
+        if operation:
+            peer.call("CreateAcls", 1, creations=[rule(peer, "", principal="User:alice", resource_pattern_type=PREFIXED,
+                                                       operation=OPERATIONS[operation], resource_type=resource)])
+            peer.settle()
+        for api, call in calls.items():
+            call()
+            peer.record(f"rule {operation} {resource}", alice.answer, api)
+    peer.call("DeleteAcls", 1, filters=[{**ANY_RULE, "principal_filter": "User:alice"}])
+    peer.settle()
 
 
 @scenario(None, secured=True)
