@@ -68,7 +68,7 @@ FILE_ORDER = {
     "broker/groups": ["charge", "pattern", "regex", "index", "group", "assign", "classic", "classic_records", "records", "state", "shares", "reply",
                       "shard writer staged log_offsets offset_reset lag classic_shard", "offsets", "heartbeat", "describe", "requests", "classic_requests", "groups"],
 
-    "broker/transactions": ["records", "ids", "rules", "markers shard", "questions", "requests", "transactions"],
+    "broker/transactions": ["records", "ids", "rules", "relay", "markers shard", "questions", "requests", "transactions"],
 }
 
 # The host that the tests of every folder may use.

@@ -748,6 +748,11 @@ static void end_run(struct sti_task *task)
     grp_shard_finish_stop(shard);
 }
 
+static void calls_ran(struct brk_journal_queue *queue)
+{
+    grp_shard_finish_stop(STI_CONTAINER_OF(queue, struct grp_shard, waiting));
+}
+
 /* @locks groups->mu held */
 static struct grp_shard *shard_new(struct broker *broker, int32_t index)
 {
@@ -766,6 +771,8 @@ static struct grp_shard *shard_new(struct broker *broker, int32_t index)
     shard->end_task.run = end_run;
     shard->load = (struct brk_journal_load){
         .strand = &shard->strand, .replay = grp_replay, .done = load_ended};
+    shard->waiting = (struct brk_journal_queue){
+        .host = host, .strand = &shard->strand, .mu = &broker->groups->mu, .ran = calls_ran};
     shard->timer.task.run = timer_run;
     shard->timer.strand = &shard->strand;
     shard->timer_us = GRP_NEVER;

@@ -23,7 +23,6 @@ enum {
     GRP_TICK_US = 1000000,      /* longest timer period while there are groups */
     GRP_RECONNECT_US = 1000000, /* time for a disconnected member to poll again */
     GRP_RETRY_US = 100000,      /* delay after a failure */
-    GRP_QUEUES = 61,            /* queues of waiting calls in a shard; a prime */
     GRP_METADATA_MAX = 4096,    /* bytes of metadata for one committed offset */
     /* Bytes of subscriptions that a group writes at once, and of the offsets of one commit. A batch
      * must fit into one message between nodes, or replication of its partition stops. */
@@ -80,16 +79,6 @@ static inline const struct sti_transaction *grp_transaction_of(const struct sti_
                : NULL;
 }
 
-/* The calls that wait for the strand of a shard, by a hash of their owner. @locks groups->mu */
-struct grp_waiting {
-    struct {
-        struct sti_task *first, *last;
-    } queues[GRP_QUEUES];
-    uint32_t count, next; /* the number of calls, and the queue whose turn is next */
-    struct sti_task task; /* runs the calls */
-    _Atomic bool posted;  /* `task` is posted or running */
-};
-
 /* Work on the strand whose time is charged to a client, like that of matching. */
 struct grp_work {
     uint64_t began_us, cpu_us; /* began_us is GRP_NEVER if the work is free */
@@ -105,7 +94,7 @@ struct grp_shard {
     struct sti_task check_task, drain_task, end_task;
     _Atomic bool check_posted;
     _Atomic bool cancels; /* a poll was cancelled since the last check */
-    struct grp_waiting waiting;
+    struct brk_journal_queue waiting;
     struct sti_timer timer;
     uint64_t timer_us; /* due time of the timer until its task runs, else GRP_NEVER */
     uint64_t tick_due_us;
@@ -222,6 +211,9 @@ bool grp_may_split(struct broker *broker);
 /* Check that the caller is within its produce quota. @return STI_OK, STI_E_THROTTLED */
 int grp_quota_check(struct broker *broker, const struct sti_request *request,
                     uint32_t *retry_after_ms, struct sti_err *err);
+/* Like grp_quota_check, but the quota may be overdrawn by some seconds, because producers use it up. */
+int grp_debt_check(struct broker *broker, const struct sti_request *request,
+                   uint32_t *retry_after_ms, struct sti_err *err);
 /* Charge written bytes to the produce quota of the caller. */
 void grp_quota_charge(struct broker *broker, const struct sti_request *request, size_t bytes);
 /* Note who pays for the writes and the time of the group, until its rebalance ends. */

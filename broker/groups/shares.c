@@ -98,6 +98,17 @@ static bool is_in_debt(struct broker *broker, const struct sti_request *request,
            refusal->retry_after_ms > DEBT_MS;
 }
 
+int grp_debt_check(struct broker *broker, const struct sti_request *request,
+                   uint32_t *retry_after_ms, struct sti_err *err)
+{
+    struct quota_refusal refusal;
+    if (!is_in_debt(broker, request, &refusal)) {
+        return STI_OK;
+    }
+    *retry_after_ms = refusal.retry_after_ms - DEBT_MS;
+    return brk_quota_refused(broker, request, &refusal, err);
+}
+
 /* Check that somebody can pay for storing a new assignment: the cause of the rebalance, or else the
  * client of `member`. So a client in debt does not stop the group of others by leaving it.
  * @return STI_OK, STI_E_THROTTLED */
@@ -112,12 +123,11 @@ static int check_rebalance(struct broker *broker, struct grp_group *group,
             return STI_OK;
         }
     }
-    if (!is_in_debt(broker, member, &refusal)) {
+    int rc = grp_debt_check(broker, member, retry_after_ms, err);
+    if (rc == STI_OK) {
         grp_set_cause(group, member);
-        return STI_OK;
     }
-    *retry_after_ms = refusal.retry_after_ms - DEBT_MS;
-    return brk_quota_refused(broker, member, &refusal, err);
+    return rc;
 }
 
 size_t grp_offset_len(const char *group, const char *topic)

@@ -3,8 +3,6 @@
 
 #include <sys/param.h>
 
-enum { SLICE_US = 5000 /* after this time, waiting calls let the shard's other tasks run */ };
-
 /* Return the error for a group that another node coordinates, and set *leader. */
 static int not_coordinator(struct grp_shard *shard, int32_t *leader, struct sti_err *err)
 {
@@ -63,65 +61,16 @@ void grp_shard_finish_stop(struct grp_shard *shard)
     sti_work_end(broker->groups->pending);
 }
 
-/* Take the first call of the next queue that has one. A call must be waiting. */
-static struct sti_task *waiting_pop(struct grp_shard *shard)
-{
-    struct grp_waiting *w = &shard->waiting;
-    struct sti_task *task = NULL;
-    pthread_mutex_lock(&shard->broker->groups->mu);
-    STI_ASSERT(w->count > 0);
-    for (; task == NULL; w->next = (w->next + 1) % GRP_QUEUES) {
-        task = w->queues[w->next].first;
-        w->queues[w->next].first = task == NULL ? NULL : task->next;
-    }
-    w->count--;
-    pthread_mutex_unlock(&shard->broker->groups->mu);
-    return task;
-}
-
-/* Run as many calls as are waiting now, so that their changes share a batch. */
-static void waiting_run(struct sti_task *task)
-{
-    struct grp_shard *shard = STI_CONTAINER_OF(task, struct grp_shard, waiting.task);
-    const struct sti_host *host = shard->broker->host;
-    pthread_mutex_t *mu = &shard->broker->groups->mu;
-    uint64_t until_us = sti_now_us(host) + SLICE_US;
-    pthread_mutex_lock(mu);
-    uint32_t left = shard->waiting.count;
-    pthread_mutex_unlock(mu);
-    do {
-        struct sti_task *call = waiting_pop(shard);
-        call->run(call);
-    } while (--left > 0 && sti_now_us(host) < until_us);
-    pthread_mutex_lock(mu);
-    if (shard->waiting.count > 0) {
-        host->strand_post(host->ctx, &shard->strand, task);
-    } else {
-        atomic_store(&shard->waiting.posted, false);
-    }
-    pthread_mutex_unlock(mu);
-    grp_shard_finish_stop(shard);
-}
-
 void grp_shard_run(struct grp_shard *shard, const struct sti_request *request,
                    struct sti_task *task, bool quick)
 {
     const struct sti_host *host = shard->broker->host;
-    struct grp_waiting *w = &shard->waiting;
-    if (quick && !atomic_load(&w->posted) &&
+    if (quick && !atomic_load(&shard->waiting.posted) &&
         host->strand_try_run(host->ctx, &shard->strand, task)) {
         return;
     }
-    size_t i = (size_t)(ledger_owner_key(request) % GRP_QUEUES);
-    task->next = NULL;
     pthread_mutex_lock(&shard->broker->groups->mu);
-    *(w->queues[i].first == NULL ? &w->queues[i].first : &w->queues[i].last->next) = task;
-    w->queues[i].last = task;
-    w->count++;
-    if (!atomic_exchange(&w->posted, true)) {
-        w->task.run = waiting_run;
-        host->strand_post(host->ctx, &shard->strand, &w->task);
-    }
+    brk_journal_enqueue(&shard->waiting, request, task);
     pthread_mutex_unlock(&shard->broker->groups->mu);
 }
 

@@ -106,6 +106,30 @@ static inline bool brk_journal_is_appended(const struct brk_journal_writer *writ
     return writer->batch.stamps.written != 0;
 }
 
+/* ---- queue.c --------------------------------------------------------------------------------- */
+
+enum { BRK_JOURNAL_LANES = 61 /* a prime */ };
+
+/* The calls that wait for the strand of a coordinator. The caller sets the first four fields, and
+ * zeroes the others. */
+struct brk_journal_queue {
+    const struct sti_host *host;
+    struct sti_strand *strand;
+    pthread_mutex_t *mu;                          /* protects `lanes`, `count` and `next` */
+    void (*ran)(struct brk_journal_queue *queue); /* runs on the strand, after some calls */
+    struct {
+        struct sti_task *first, *last;
+    } lanes[BRK_JOURNAL_LANES]; /* by a hash of the owner */
+    uint32_t count, next;       /* the number of calls, and the lane whose turn is next */
+    struct sti_task task;       /* runs the calls */
+    _Atomic bool posted;        /* `task` is posted or running */
+};
+
+/* Run the task of a call on the strand. Clients take turns, and the calls of each keep their order.
+ * @thread any @locks queue->mu held */
+void brk_journal_enqueue(struct brk_journal_queue *queue, const struct sti_request *request,
+                         struct sti_task *task);
+
 /* ---- delayed calls: see STI_TRANSACTION_EXPLICIT --------------------------------------------- */
 
 /* The connection of a producer's last call. All zero: none is known. */

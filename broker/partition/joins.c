@@ -30,7 +30,7 @@ enum {
 struct join {
     struct list_node node;
     int64_t producer_id;
-    uint64_t owner;                /* ledger_owner_key of the client that has caused it */
+    uint64_t owner;                /* ledger_owner_key of its client; 0: not known yet */
     uint64_t number;               /* of the transaction; 0: not known */
     uint64_t due_us;               /* when to ask again */
     struct brk_question *question; /* in flight, or NULL */
@@ -116,22 +116,35 @@ void brk_joins_unpark(struct brk_partition *part)
 }
 
 /* End the wait of a producer's batches. Those that the coordinator has refused fail, and the others
- * are checked again. The log is held. */
+ * are checked again. A client that has named the producer of another one goes last, so that its
+ * backlog does not delay that producer. The log is held. */
 static void parked_release(struct brk_partition *part, const struct brk_question *q)
 {
-    struct brk_batch_queue again = {NULL, NULL}, refused = {NULL, NULL};
+    struct brk_batch_queue again = {NULL, NULL}, last = {NULL, NULL}, refused = {NULL, NULL};
+    const struct sti_request asker = brk_question_request(q);
+    uint64_t owner = ledger_owner_key(&asker);
     pthread_mutex_lock(&part->mu);
     struct brk_batch *batch = part->transactions.parked.head, *next;
     part->transactions.parked = again;
     for (; batch != NULL; batch = next) {
         next = batch->next;
-        bool meant = q->kind == BRK_ASK_JOIN && batch->header.producer_epoch == q->epoch &&
+        if (batch->header.producer_id != q->producer_id) {
+            queue_push(&part->transactions.parked, batch);
+            continue;
+        }
+        bool foreign = q->status == STI_E_UNKNOWN_PRODUCER;
+        bool meant = q->kind == BRK_ASK_JOIN && q->status != STI_OK &&
+                     (foreign || batch->header.producer_epoch == q->epoch) &&
                      strcmp(batch->transaction->id, q->id) == 0;
-        queue_push(batch->header.producer_id != q->producer_id ? &part->transactions.parked
-                   : (meant && q->status != STI_OK) || part->state != BRK_PART_ONLINE ? &refused
-                                                                                      : &again,
+        if (meant && q->status == STI_E_THROTTLED && batch->row != NULL) {
+            batch->row->retry_after_ms = RETRY_US / 1000;
+        }
+        queue_push(meant || part->state != BRK_PART_ONLINE                ? &refused
+                   : foreign && ledger_owner_key(batch->request) == owner ? &last
+                                                                          : &again,
                    batch);
     }
+    queue_prepend(part, &last);
     queue_prepend(part, &again);
     batch = brk_batches_take(&refused);
     pthread_mutex_unlock(&part->mu);
@@ -242,6 +255,7 @@ static void apply_answer(struct brk_partition *part, struct join *join,
         end_locally(part, join, (int32_t)open->epoch, lost ? STI_OUTCOME_NONE : q->outcome);
     } else if (is_open) {
         join->number = q->number;
+        join->owner = q->owner;
         join_schedule(part, join, q->left_ms * UINT64_C(1000) + GRACE_US);
         if (q->kind == BRK_ASK_JOIN) {
             join->confirmed = true;
@@ -317,6 +331,11 @@ static void ask(struct brk_partition *part, struct join *join)
         q->epoch = batch->header.producer_epoch;
         q->must_be_added = (batch->transaction->flags & STI_TRANSACTION_EXPLICIT) != 0;
         (void)snprintf(q->id, sizeof q->id, "%s", batch->transaction->id);
+    }
+    if (batch != NULL && batch->request != NULL) {
+        (void)snprintf(q->principal, sizeof q->principal, "%s", batch->request->principal);
+        (void)snprintf(q->client_id, sizeof q->client_id, "%s", batch->request->client_id);
+        (void)snprintf(q->peer, sizeof q->peer, "%s", batch->request->peer);
     }
     pthread_mutex_unlock(&part->mu);
     brk_partition_ref(part);
@@ -476,13 +495,16 @@ int brk_join_check(struct brk_partition *part, struct brk_batch *batch, struct s
         }
         join->owner = owner;
     }
+    if (join->confirmed && strcmp(join->id, batch->transaction->id) != 0) {
+        return sti_err_set(err, STI_E_UNKNOWN_PRODUCER,
+                           "producer id %lld does not belong to this transactional id",
+                           (long long)header->producer_id);
+    }
     pthread_mutex_lock(&part->mu);
     bool waits = parked_first(part, header->producer_id) != NULL;
     pthread_mutex_unlock(&part->mu);
-    return !waits && join->confirmed && join->epoch == header->producer_epoch &&
-                   strcmp(join->id, batch->transaction->id) == 0
-               ? STI_OK
-               : BRK_MUST_PARK;
+    return !waits && join->confirmed && join->epoch == header->producer_epoch ? STI_OK
+                                                                              : BRK_MUST_PARK;
 }
 
 void brk_join_park(struct brk_partition *part, struct brk_batch *batch)

@@ -284,16 +284,30 @@ struct brk_question {
     struct brk_joined joined;              /* the callback `ask` sets `added` */
     bool must_be_added;                    /* JOIN in the old protocol */
     char id[STI_TRANSACTIONAL_ID_MAX + 1]; /* JOIN */
+    /* JOIN: the client of the batch, as in struct sti_request. It pays for the question. */
+    char principal[LEDGER_OWNER_SIZE], client_id[QUOTA_NAME_MAX + 1], peer[LEDGER_OWNER_SIZE];
+    struct ledger_account *account; /* for the callback `ask` */
     /* The answer. With STI_OK, `number` is 0 if the transaction is unknown. Otherwise it has an
      * outcome, or is open for left_ms more. */
     int status, outcome;
     uint64_t number;
     uint32_t left_ms;
+    uint64_t owner; /* ledger_owner_key of the client of the transaction */
     struct sti_err err;
     void (*done)(struct brk_question *question); /* any thread, without locks */
     struct brk_partition *part;                  /* for joins.c, like `task` */
     struct sti_task task;
 };
+
+/* A request in the name of the client of a question. It borrows the strings. */
+static inline struct sti_request brk_question_request(const struct brk_question *question)
+{
+    struct sti_request request = brk_internal_request;
+    request.principal = question->principal;
+    request.client_id = question->client_id;
+    request.peer = question->peer;
+    return request;
+}
 
 /* The leader and the replicas of a partition, copied from the cluster state. Immutable. */
 struct brk_role {
@@ -328,6 +342,9 @@ struct brk_partition {
     struct brk_topic *parent; /* holds a reference from the open to the end of the close */
     char *topic;              /* the name of the topic */
     uint8_t topic_id[16];
+    /* Readers of committed records stop at the last stable offset. In __consumer_offsets they do
+     * not, because whoever may use any group could hold it back. */
+    bool isolated;
     pthread_mutex_t mu;
     struct sti_strand strand;
     int state;           /* enum brk_part_state; metrics read it without the lock */

@@ -467,8 +467,9 @@ static enum row_step row_prepare(struct brk_fetch_row *row, bool loaded)
     pthread_mutex_lock(&part->mu);
     int64_t empty_end = drops_empty(row) && part->store != NULL ? brk_compacted_empty_end(part) : 0;
     int state = part->state;
-    row->committed = row->fetch->call->isolation == STI_READ_COMMITTED;
-    int64_t stable = brk_stable_offset(part);
+    row->committed = row->fetch->call->isolation == STI_READ_COMMITTED && part->isolated;
+    int64_t stable =
+        part->isolated ? brk_stable_offset(part) : atomic_load(&part->offsets.high_watermark);
     int64_t start = atomic_load(&part->offsets.log_start), end = row_readable_end(row),
             high = atomic_load(&part->offsets.high_watermark);
     int64_t written = atomic_load(&part->offsets.written_end);

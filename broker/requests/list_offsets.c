@@ -366,7 +366,7 @@ static int64_t row_end(const struct brk_list_offsets *o, struct brk_partition *p
                        const struct sti_list_offsets_row *row)
 {
     return o->deletes ? brk_deletable_end(part)
-           : has_flag(row, STI_OFFSETS_COMMITTED) && needs_watermark(o, row)
+           : has_flag(row, STI_OFFSETS_COMMITTED) && part->isolated && needs_watermark(o, row)
                ? brk_stable_offset_load(part)
                : atomic_load(&part->offsets.high_watermark);
 }

@@ -90,6 +90,7 @@ void send_begin(struct fixture *fix, struct producer *p, int32_t partition, stru
                      p->sequences[partition]++);
     sti_batch_set_transactional(rest, c->slices[0].len, true);
     c->call.transaction = &p->t;
+    c->call.request = &p->request;
     produce_send(fix, c);
 }
 

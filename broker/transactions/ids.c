@@ -7,11 +7,19 @@
 #include "lib/base/siphash.h"
 
 enum {
-    ID_BYTES = 448,  /* plus the name */
+    ID_BYTES = 512,  /* plus the name */
     ROW_BYTES = 512, /* with what the leader of the partition keeps */
     BUCKETS_MIN = 16,
     REPLACE_AFTER_MS = 3600000, /* an id that was idle for so long makes room for a new one */
-    VISITS_MAX = 1000           /* idle ids that one task looks at */
+    VISITS_MAX = 1000           /* idle ids that one tick drops */
+};
+
+/* A client that has ids in a shard. */
+struct txn_owner {
+    struct list_node node;
+    struct ledger_account *account; /* holds a reference */
+    uint32_t count;
+    struct list idle; /* the longest unused first */
 };
 
 void txn_schedule(struct txn_shard *shard, uint64_t due_us)
@@ -96,19 +104,63 @@ static uint64_t cost_of(const char *id, uint32_t rows)
     return ID_BYTES + strlen(id) + (uint64_t)rows * ROW_BYTES;
 }
 
+/* Find or add a client, and count one more id for it. Returns NULL if memory has run out. */
+static struct txn_owner *owner_open(struct txn_shard *shard, const char *name)
+{
+    uint64_t hash[2];
+    siphash128(shard->secret, name, strlen(name), hash);
+    struct list *list = &shard->owners[hash[0] % TXN_INDEX_SIZE];
+    LIST_FOR_EACH (owner, list, struct txn_owner, node) {
+        if (strcmp(owner->account->owner, name) == 0) {
+            owner->count++;
+            return owner;
+        }
+    }
+    struct txn_owner *owner = calloc(1, sizeof *owner);
+    if (owner == NULL ||
+        (owner->account = ledger_open(&shard->broker->transactions->state, name)) == NULL) {
+        free(owner);
+        return NULL;
+    }
+    owner->count = 1;
+    list_push_back(list, &owner->node);
+    return owner;
+}
+
+static void owner_close(struct txn_owner *owner)
+{
+    if (owner != NULL && --owner->count == 0) {
+        list_remove(&owner->node);
+        ledger_close(owner->account);
+        free(owner);
+    }
+}
+
 static void uncharge(struct txn *txn)
 {
-    if (txn->account != NULL) {
+    if (txn->owner != NULL) {
         ledger_give(txn->account, txn->charged);
-        ledger_close(txn->account);
+        list_remove(&txn->by_owner);
+        owner_close(txn->owner);
     }
+    txn->owner = NULL;
     txn->account = NULL;
+}
+
+/* Make `owner`, which is given, the owner of an id. It has been charged `bytes`. */
+static void set_owner(struct txn *txn, struct txn_owner *owner, uint64_t bytes)
+{
+    uncharge(txn);
+    txn->owner = owner;
+    txn->account = owner->account;
+    txn->charged = bytes;
 }
 
 void txn_free(struct txn *txn)
 {
     STI_ASSERT(list_is_empty(&txn->blocked));
     list_remove(&txn->node);
+    list_remove(&txn->by_writer);
     list_remove(&txn->unstored);
     uncharge(txn);
     free(txn->rows);
@@ -132,7 +184,15 @@ void txn_clear(struct txn_shard *shard)
 static void relink(struct txn_shard *shard, struct txn *txn)
 {
     list_remove(&txn->node);
-    list_push_back(txn->state == STI_TRANSACTION_IDLE ? &shard->idle : &shard->active, &txn->node);
+    list_remove(&txn->by_owner);
+    list_remove(&txn->by_writer);
+    if (txn->state == STI_TRANSACTION_IDLE) {
+        list_push_back(&shard->idle, &txn->node);
+        list_push_back(&txn->owner->idle, &txn->by_owner);
+    } else {
+        list_push_back(&shard->active, &txn->node);
+        list_push_back(txn_writers(shard, txn->writer.id), &txn->by_writer);
+    }
 }
 
 int txn_replay(struct txn_shard *shard, const struct sti_record *record, struct sti_err *err)
@@ -152,12 +212,13 @@ int txn_replay(struct txn_shard *shard, const struct sti_record *record, struct 
         txn_free(txn);
         return STI_OK;
     }
-    txn->account = ledger_open(&shard->broker->transactions->state, owner);
-    if (txn->account == NULL || !table_add(shard, txn)) {
+    struct txn_owner *payer = owner_open(shard, owner);
+    if (payer == NULL || !table_add(shard, txn)) {
+        owner_close(payer);
         txn_free(txn);
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
-    txn->charged = cost_of(txn->id, txn->row_count);
+    set_owner(txn, payer, cost_of(txn->id, txn->row_count));
     ledger_force(txn->account, txn->charged);
     relink(shard, txn);
     return STI_OK;
@@ -182,26 +243,26 @@ void txn_changed(struct txn_shard *shard, struct txn *txn)
     mark_dirty(shard, txn);
 }
 
-/* Drop the oldest id that was idle for `idle_ms`, of one account or with NULL of any. */
-static bool drop_oldest(struct txn_shard *shard, const struct ledger_account *account,
-                        int64_t idle_ms)
+/* Return the id that is idle for longest, of one owner or with NULL of any. NULL if there is none. */
+static struct txn *oldest_of(const struct txn_shard *shard, const struct txn_owner *owner)
 {
-    int64_t now_ms = sti_now_ms(shard->broker->host);
-    uint32_t visits = 0;
-    LIST_FOR_EACH (txn, &shard->idle, struct txn, node) {
-        if (now_ms - txn->used_ms < idle_ms || visits++ == VISITS_MAX ||
-            atomic_load(&shard->broker->clock_differs)) {
-            break;
-        }
-        if (account == NULL || txn->account == account) {
-            table_remove(shard, txn);
-            uncharge(txn);
-            txn->dropped = true;
-            mark_dirty(shard, txn);
-            return true;
-        }
+    return owner == NULL ? LIST_OBJECT(list_first(&shard->idle), struct txn, node)
+                         : LIST_OBJECT(list_first(&owner->idle), struct txn, by_owner);
+}
+
+/* Drop that id if it was idle for `idle_ms`. */
+static bool drop_oldest(struct txn_shard *shard, const struct txn_owner *owner, int64_t idle_ms)
+{
+    struct txn *txn = oldest_of(shard, owner);
+    if (txn == NULL || sti_now_ms(shard->broker->host) - txn->used_ms < idle_ms ||
+        atomic_load(&shard->broker->clock_differs)) {
+        return false;
     }
-    return false;
+    table_remove(shard, txn);
+    uncharge(txn);
+    txn->dropped = true;
+    mark_dirty(shard, txn);
+    return true;
 }
 
 void txn_expire(struct txn_shard *shard)
@@ -211,30 +272,34 @@ void txn_expire(struct txn_shard *shard)
     }
 }
 
-/* Check the number of ids. The last eighth is for clients that hold little. */
-static int check_count(struct txn_shard *shard, const struct ledger_account *account,
-                       struct sti_err *err)
+/* Check the number of ids; the count of `owner` includes the new one. A client may have half of
+ * them, and the last eighth is for those that have few. Only these replace the ids of any client. */
+static int check_count(struct txn_shard *shard, const struct txn_owner *owner, struct sti_err *err)
 {
     int64_t max = shard->broker->transactions->conf->ids_max;
-    bool small = ledger_held(account) <= (uint64_t)max / LEDGER_SMALL_PART * ID_BYTES;
-    if (shard->count < (small ? max : max - max / LEDGER_RESERVE_PART) ||
-        drop_oldest(shard, NULL, REPLACE_AFTER_MS)) {
+    bool small = owner->count <= MAX(max / LEDGER_SMALL_PART, 1);
+    bool within = owner->count <= max - max / 2;
+    const struct txn *oldest = oldest_of(shard, NULL);
+    bool any = oldest != NULL && (small || (within && oldest->owner->count > owner->count));
+    if ((within && shard->count < (small ? max : max - max / LEDGER_RESERVE_PART)) ||
+        drop_oldest(shard, any ? NULL : owner, REPLACE_AFTER_MS)) {
         return STI_OK;
     }
     return sti_err_set(err, STI_E_RESOURCE_EXHAUSTED,
-                       "too many transactional ids were used in the last hour "
-                       "(broker.transactional_ids_per_partition_max = %lld)",
-                       (long long)max);
+                       "too many transactional ids are in use; %.60s may have half of "
+                       "broker.transactional_ids_per_partition_max = %lld",
+                       owner->account->owner, (long long)max);
 }
 
-/* Charge an account. For a new id, an old one of the account may make room. */
-static int charge(struct txn_shard *shard, struct ledger_account *account, uint64_t bytes,
-                  bool is_new, struct sti_err *err)
+/* Charge an owner. With a `shard`, an old id of the owner may make room. */
+static int charge(struct txn_shard *shard, const struct txn_owner *owner, uint64_t bytes,
+                  struct sti_err *err)
 {
+    struct ledger_account *account = owner->account;
     enum ledger_verdict verdict = ledger_take(account, bytes);
     /* A client with many ids keeps half of its share free for the partitions of its transactions. */
-    if (is_new && (verdict != LEDGER_OK || ledger_is_tight(account)) &&
-        drop_oldest(shard, account, REPLACE_AFTER_MS) && verdict != LEDGER_OK) {
+    if (shard != NULL && (verdict != LEDGER_OK || ledger_is_tight(account)) &&
+        drop_oldest(shard, owner, REPLACE_AFTER_MS) && verdict != LEDGER_OK) {
         verdict = ledger_take(account, bytes);
     }
     return verdict == LEDGER_OK ? STI_OK
@@ -244,31 +309,29 @@ static int charge(struct txn_shard *shard, struct ledger_account *account, uint6
 int txn_admit(struct txn_shard *shard, const char *id, const struct sti_request *request,
               struct txn **out, struct sti_err *err)
 {
-    char owner[LEDGER_OWNER_SIZE];
+    char name[LEDGER_OWNER_SIZE];
     struct txn *txn = txn_find(shard, id), *fresh = txn == NULL ? txn_new(id) : NULL;
-    ledger_owner_of(request, owner);
-    struct ledger_account *account = ledger_open(&shard->broker->transactions->state, owner);
+    ledger_owner_of(request, name);
+    struct txn_owner *owner = owner_open(shard, name);
     uint64_t bytes = cost_of(id, txn == NULL ? 0 : txn->row_count);
-    int rc = account == NULL || (txn == NULL && fresh == NULL)
+    int rc = owner == NULL || (txn == NULL && fresh == NULL)
                  ? sti_err_set(err, STI_E_NO_MEMORY, "out of memory")
-             : fresh != NULL ? check_count(shard, account, err)
+             : fresh != NULL ? check_count(shard, owner, err)
                              : STI_OK;
-    bool pays = rc == STI_OK && (txn == NULL || txn->account != account);
-    if (pays && (rc = charge(shard, account, bytes, fresh != NULL, err)) == STI_OK &&
+    bool pays = rc == STI_OK && (txn == NULL || txn->owner != owner);
+    if (pays && (rc = charge(fresh != NULL ? shard : NULL, owner, bytes, err)) == STI_OK &&
         fresh != NULL && !table_add(shard, fresh)) {
-        ledger_give(account, bytes);
+        ledger_give(owner->account, bytes);
         rc = sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
     *out = txn;
     if (rc != STI_OK || !pays) {
         free(fresh);
-        ledger_close(account);
+        owner_close(owner);
         return rc;
     }
-    *out = txn = fresh != NULL ? fresh : txn;
-    uncharge(txn);
-    txn->account = account;
-    txn->charged = bytes;
+    *out = fresh != NULL ? fresh : txn;
+    set_owner(*out, owner, bytes);
     return STI_OK;
 }
 
@@ -287,7 +350,7 @@ int txn_resize(struct txn *txn, uint32_t count, struct sti_err *err)
         return sti_err_set(err, STI_E_RESOURCE_EXHAUSTED, "a transaction has at most %u partitions",
                            STI_TRANSACTION_PARTITIONS_MAX);
     }
-    int rc = charge(NULL, txn->account, bytes - txn->charged, false, err);
+    int rc = charge(NULL, txn->owner, bytes - txn->charged, err);
     struct txn_row *rows = rc == STI_OK ? realloc(txn->rows, count * sizeof *rows) : NULL;
     if (rows != NULL) {
         txn->rows = rows;

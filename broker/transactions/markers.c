@@ -146,6 +146,7 @@ static void advance(struct txn_shard *shard, struct txn *txn)
     txn_schedule(shard, txn->due_us);
     if (complete) {
         txn->state = STI_TRANSACTION_IDLE;
+        list_remove(&txn->by_writer);
         (void)txn_resize(txn, 0, NULL);
         txn_resume(shard, &txn->blocked);
     }
@@ -236,7 +237,7 @@ static void deliver(struct txn_shard *shard, struct txn *txn, int32_t *leaders, 
     shard->deliveries++;
     if (node == shard->broker->host->node->node_id
             ? !append_all(shard->broker, &m, delivered_here, delivery)
-            : brk_query_send(shard->broker, node, &delivery->call, &m.base) != STI_OK) {
+            : !txn_relay(shard->broker, node, txn_owner_key(txn), &delivery->call, &m.base)) {
         delivered(delivery, NULL, 0);
     }
     free((void *)m.rows);

@@ -7,14 +7,21 @@
 #include "broker/transactions/shard.h"
 #include "streamit/internal/control.pb-c.h"
 
-enum { TIMEOUT_MS = TXN_ANSWER_US / 1000 + TXN_TICK_US / 1000 };
+enum {
+    TIMEOUT_MS = TXN_ANSWER_US / 1000 + TXN_TICK_US / 1000,
+    QUESTION_BYTES = 4096 /* with its join, and its request on either node */
+};
 
 /* Complete a question. To a producer, any failure of the way to the coordinator is UNAVAILABLE. */
 static void complete(struct brk_question *q, int status, const struct sti_err *err)
 {
     bool verdict = status == STI_OK || status == STI_E_FENCED || status == STI_E_UNKNOWN_PRODUCER ||
                    status == STI_E_NO_TRANSACTION || status == STI_E_CONCURRENT_TRANSACTIONS ||
-                   status == STI_E_RESOURCE_EXHAUSTED;
+                   status == STI_E_RESOURCE_EXHAUSTED || status == STI_E_THROTTLED;
+    if (q->account != NULL) {
+        ledger_give(q->account, QUESTION_BYTES);
+        ledger_close(q->account);
+    }
     q->status = status;
     if (status != STI_OK) {
         q->status =
@@ -38,7 +45,8 @@ static void ask_here(struct broker *broker, struct brk_question *q)
         complete(q, STI_E_NO_MEMORY, NULL);
         return;
     }
-    *request = (struct txn_request){.broker = broker, .question = q, .done = answered_here};
+    *request = (struct txn_request){
+        .broker = broker, .question = q, .asker = brk_question_request(q), .done = answered_here};
     txn_submit(request, (int32_t)(q->producer_id % PRODUCER_ID_COORDINATORS));
 }
 
@@ -53,6 +61,7 @@ static void answered_there(struct sti_peer_call *call, int status, const struct 
         q->number = m->number;
         q->outcome = m->outcome;
         q->left_ms = m->left_ms;
+        q->owner = m->owner;
     }
     complete(q, status == STI_OK && m == NULL ? STI_E_NO_MEMORY : status, err);
     streamit__internal__question_answer__free_unpacked(m, NULL);
@@ -63,6 +72,10 @@ static void ask_there(struct broker *broker, struct brk_question *q, int32_t nod
 {
     Streamit__Internal__Question m = STREAMIT__INTERNAL__QUESTION__INIT;
     struct sti_peer_call *call = malloc(sizeof *call);
+    const struct sti_request asker = brk_question_request(q);
+    m.principal = q->principal;
+    m.client_id = q->client_id;
+    m.peer = q->peer;
     m.kind = q->kind;
     m.producer_id = q->producer_id;
     m.epoch = q->epoch;
@@ -78,14 +91,40 @@ static void ask_there(struct broker *broker, struct brk_question *q, int32_t nod
         *call = (struct sti_peer_call){
             .timeout_ms = TIMEOUT_MS, .method = "question", .done = answered_there, .user = q};
     }
-    if (call == NULL || brk_query_send(broker, node, call, &m.base) != STI_OK) {
+    if (call == NULL || !txn_relay(broker, node, ledger_owner_key(&asker), call, &m.base)) {
         free(call);
         complete(q, STI_E_UNAVAILABLE, NULL);
     }
 }
 
+/* Charge a question to its client: it outlives a batch that times out. */
+static int admit(struct broker *broker, struct brk_question *q, struct sti_err *err)
+{
+    const struct sti_request asker = brk_question_request(q);
+    char owner[LEDGER_OWNER_SIZE];
+    ledger_owner_of(&asker, owner);
+    struct ledger_account *account = ledger_open(&broker->transactions->questions, owner);
+    if (account == NULL) {
+        return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
+    }
+    enum ledger_verdict verdict = ledger_check(account, QUESTION_BYTES, 0);
+    if (verdict != LEDGER_OK) {
+        int rc = ledger_refusal(account, verdict, STI_E_THROTTLED, err);
+        ledger_close(account);
+        return rc;
+    }
+    ledger_force(account, QUESTION_BYTES);
+    q->account = account;
+    return STI_OK;
+}
+
 void brk_transactions_ask(struct broker *broker, struct brk_question *q)
 {
+    struct sti_err err;
+    if (q->kind == BRK_ASK_JOIN && admit(broker, q, &err) != STI_OK) {
+        complete(q, err.code, &err);
+        return;
+    }
     const struct cat_image *image = cat_get(broker->catalog);
     const struct cat_topic *journal = cat_find(image, CAT_TRANSACTIONS_TOPIC);
     const struct cat_topic *topic = cat_find_id(image, q->joined.topic_id);
@@ -122,6 +161,7 @@ static void served(struct brk_question *q)
     m.number = q->number;
     m.outcome = q->outcome;
     m.left_ms = q->left_ms;
+    m.owner = q->owner;
     if (q->status == STI_OK) {
         brk_peer_reply(in->broker, in->call, &m.base);
     } else {
@@ -153,6 +193,9 @@ void brk_transactions_serve_question(struct broker *broker, struct sti_peer_inco
                                 .call = incoming};
         memcpy(in->question.joined.topic_id, m->topic_id.data, m->topic_id.len);
         (void)snprintf(in->question.id, sizeof in->question.id, "%s", m->transactional_id);
+        (void)snprintf(in->question.principal, sizeof in->question.principal, "%s", m->principal);
+        (void)snprintf(in->question.client_id, sizeof in->question.client_id, "%s", m->client_id);
+        (void)snprintf(in->question.peer, sizeof in->question.peer, "%s", m->peer);
         ask_here(broker, &in->question);
     }
     streamit__internal__question__free_unpacked(m, NULL);

@@ -6,7 +6,11 @@
 #include "broker/groups/fields.h"
 #include "broker/transactions/shard.h"
 
-enum { KEY_VERSION = 1000 /* not one of Kafka's */, VALUE_VERSION = 0, ROW_LEN = 33 };
+enum {
+    KEY_VERSION = 1000 /* not one of Kafka's */,
+    VALUE_VERSION = 0,
+    FIXED_LEN = 160 /* with a batch header */
+};
 
 struct txn *txn_new(const char *id)
 {
@@ -57,6 +61,11 @@ static void put_value(struct buffer *out, const struct txn *txn)
     }
 }
 
+size_t txn_record_len(const struct txn *txn)
+{
+    return FIXED_LEN + (txn == NULL ? 0 : strlen(txn->id) + (size_t)txn->row_count * TXN_ROW_LEN);
+}
+
 int txn_record_write(struct sti_batch_builder *builder, const struct txn *txn, int64_t now_ms,
                      struct sti_err *err)
 {
@@ -94,7 +103,7 @@ static int get_value(struct cursor *in, struct txn *txn, char owner[LEDGER_OWNER
     txn->used_ms = (int64_t)cursor_get64(in);
     get_text(in, (int16_t)cursor_get16(in), owner, LEDGER_OWNER_SIZE);
     uint32_t count = cursor_get32(in);
-    if (in->failed || count > in->left / ROW_LEN || txn->state > STI_TRANSACTION_ABORTING ||
+    if (in->failed || count > in->left / TXN_ROW_LEN || txn->state > STI_TRANSACTION_ABORTING ||
         txn->started_ms < 0 || txn->used_ms < 0) {
         return STI_E_CORRUPT_BATCH;
     }

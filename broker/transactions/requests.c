@@ -47,13 +47,16 @@ static struct txn_request *request_new(struct broker *broker, struct sti_transac
 
 /* ---- calls without an id --------------------------------------------------------------------- */
 
-/* Continue a listing with the next shard that this node leads. */
+/* Continue a listing with the next slice, or the next shard that this node leads. */
 static void listing_next(struct txn_request *request)
 {
     struct broker *broker = request->broker;
     const struct cat_image *image = cat_get(broker->catalog);
     const struct cat_topic *topic = cat_find(image, CAT_TRANSACTIONS_TOPIC);
-    int32_t index = request->shard == NULL ? 0 : request->shard->index + 1;
+    if (++request->slice >= request->slices) {
+        request->slice = request->slices = 0;
+    }
+    int32_t index = request->shard == NULL ? 0 : request->shard->index + (request->slice == 0);
     int32_t count = topic == NULL || request->err.code != STI_OK ? 0 : topic->partition_count;
     while (index < count && topic->partitions[index].leader != broker->host->node->node_id) {
         index++;

@@ -11,7 +11,8 @@
 
 enum {
     COUNTER_BITS = 40,
-    /* The work of a listing's regular expression in one shard, and more for each id. */
+    SLICE_BUCKETS = 256, /* that a listing visits in one turn */
+    /* The work of a listing's regular expression in one slice, and more for each id. */
     MATCH_STEPS = 1 << 20,
     MATCH_ID_STEPS = 4096
 };
@@ -168,6 +169,7 @@ static int add(struct txn_shard *shard, struct txn_request *request, struct txn 
             txn->rows[at++] = (struct txn_row){.joined = rows[i]};
         }
     }
+    request->marker_bytes += (size_t)(total - txn->row_count) * (STI_MARKER_LEN + TXN_ROW_LEN);
     txn->row_count = total;
     qsort(txn->rows, total, sizeof *txn->rows, txn_joined_compare);
     if (txn->state == STI_TRANSACTION_IDLE) {
@@ -375,25 +377,35 @@ static int show(struct txn_shard *shard, struct sti_transaction_call *call, cons
     return STI_OK;
 }
 
-/* @param regex  NULL: every id matches */
-static int show_all(struct txn_shard *shard, struct txn_request *request, const struct list *ids,
-                    struct grp_regex *regex)
+/* Show every `slices`th bucket of the table. An id stays in its slice when the table grows.
+ * @param regex  NULL: every id matches */
+static int show_slice(struct txn_shard *shard, struct txn_request *request, struct grp_regex *regex)
 {
+    struct sti_transaction_call *call = request->call;
     uint64_t steps_max = grp_regex_steps(regex) + MATCH_STEPS;
     int rc = STI_OK;
-    LIST_FOR_EACH (txn, ids, struct txn, node) {
-        bool shown = rc == STI_OK &&
-                     brk_is_authorized(shard->broker, request->call->request, STI_OP_DESCRIBE,
-                                       STI_RESOURCE_TRANSACTIONAL_ID, txn->id);
-        if (shown && regex != NULL) {
-            steps_max += MATCH_ID_STEPS;
-            rc = grp_regex_steps(regex) <= steps_max
-                     ? grp_regex_match(regex, txn->id, &shown, &request->err)
-                     : sti_err_set(&request->err, STI_E_CONFIG,
-                                   "the regular expression takes too long to match");
-        }
-        if (shown && rc == STI_OK) {
-            rc = show(shard, request->call, txn, &request->err);
+    if (request->slices == 0) {
+        request->slices = MAX(shard->bucket_count / SLICE_BUCKETS, 1u);
+    } else if (shard->bucket_count < request->slices) {
+        return sti_err_set(&request->err, STI_E_UNAVAILABLE,
+                           "the ids were loaded again; try again");
+    }
+    for (uint32_t i = request->slice; i < shard->bucket_count; i += request->slices) {
+        for (const struct txn *txn = shard->buckets[i]; rc == STI_OK && txn != NULL;
+             txn = txn->next) {
+            bool shown = (call->age_min_ms < 0 || txn->state != STI_TRANSACTION_IDLE) &&
+                         brk_is_authorized(shard->broker, call->request, STI_OP_DESCRIBE,
+                                           STI_RESOURCE_TRANSACTIONAL_ID, txn->id);
+            if (shown && regex != NULL) {
+                steps_max += MATCH_ID_STEPS;
+                rc = grp_regex_steps(regex) <= steps_max
+                         ? grp_regex_match(regex, txn->id, &shown, &request->err)
+                         : sti_err_set(&request->err, STI_E_CONFIG,
+                                       "the regular expression takes too long to match");
+            }
+            if (shown && rc == STI_OK) {
+                rc = show(shard, call, txn, &request->err);
+            }
         }
     }
     return rc;
@@ -409,10 +421,7 @@ static int list_ids(struct txn_shard *shard, struct txn_request *request)
                  : sti_err_set(&request->err, STI_E_CONFIG,
                                "a regular expression has at most %d bytes", GRP_REGEX_MAX);
     if (rc == STI_OK) {
-        rc = show_all(shard, request, &shard->active, regex);
-    }
-    if (rc == STI_OK && request->call->age_min_ms < 0) {
-        rc = show_all(shard, request, &shard->idle, regex);
+        rc = show_slice(shard, request, regex);
     }
     grp_regex_free(regex);
     return rc;
@@ -471,10 +480,10 @@ static int join(struct txn_shard *shard, struct txn_request *request, struct txn
 }
 
 /* Return the id whose unfinished transaction has the batches of this producer, or NULL. */
-static struct txn *find_writer(const struct txn_shard *shard, struct txn_producer producer)
+static struct txn *find_writer(struct txn_shard *shard, struct txn_producer producer)
 {
-    LIST_FOR_EACH (txn, &shard->active, struct txn, node) {
-        if (txn->state != STI_TRANSACTION_IDLE && is_same(txn->writer, producer)) {
+    LIST_FOR_EACH (txn, txn_writers(shard, producer.id), struct txn, by_writer) {
+        if (is_same(txn->writer, producer)) {
             return txn;
         }
     }
@@ -495,10 +504,23 @@ static int apply_question(struct txn_shard *shard, struct txn_request *request,
                                         : STI_OK;
     if (rc == STI_OK && txn != NULL && row_find(txn, &q->joined) != NULL) {
         q->number = txn->number;
+        q->owner = txn_owner_key(txn);
         q->outcome = txn_is_ending(txn) ? (int)txn->outcome : STI_OUTCOME_NONE;
         q->left_ms = txn->due_us > now ? (uint32_t)((txn->due_us - now) / 1000) : 0;
     }
     return rc;
+}
+
+bool txn_is_exempt(const struct txn_shard *shard, const struct txn_request *request)
+{
+    const struct sti_transaction_call *call = request->call;
+    if (call == NULL) {
+        return request->question->kind != BRK_ASK_JOIN;
+    }
+    const struct txn *txn =
+        call->operation == STI_TRANSACTION_END ? txn_find(shard, call->transaction.id) : NULL;
+    return request->applied ||
+           (is_current(txn, producer_of(call)) && txn->state == STI_TRANSACTION_OPEN);
 }
 
 int txn_apply(struct txn_shard *shard, struct txn_request *request, struct txn **subject)

@@ -3,7 +3,12 @@
 
 #include <stdlib.h>
 
-enum { BATCH_BYTES = 1 << 20 /* a batch is closed when it exceeds this size */ };
+#include "broker/groups/shard.h"
+
+enum {
+    BATCH_BYTES = 1 << 20, /* a batch is closed when it exceeds this size */
+    REST_US = 1            /* the pause after a tick, for each id that it has visited */
+};
 
 /* ---- answers --------------------------------------------------------------------------------- */
 
@@ -52,9 +57,9 @@ static void answer(struct txn_request *request)
 static uint64_t fail_old(struct txn_shard *shard, struct list *requests, uint64_t wait_us,
                          const struct sti_err *err)
 {
-    uint64_t now = sti_now_us(shard->broker->host), due = BRK_NEVER;
+    uint64_t due = BRK_NEVER;
     LIST_FOR_EACH_SAFE (request, requests, struct txn_request, node) {
-        if (request->arrived_us + wait_us <= now) {
+        if (request->arrived_us + wait_us <= sti_now_us(shard->broker->host)) {
             request->err = *err;
             answer(request);
         } else {
@@ -80,6 +85,28 @@ static void answer_when_stored(struct txn_shard *shard, struct txn_request *requ
     }
 }
 
+/* Check that the client of a request may write. @return STI_OK, STI_E_THROTTLED */
+static int check_quota(struct txn_shard *shard, struct txn_request *request)
+{
+    uint32_t unused;
+    return txn_is_exempt(shard, request)
+               ? STI_OK
+               : grp_debt_check(shard->broker, txn_client(request),
+                                request->call != NULL ? &request->call->retry_after_ms : &unused,
+                                &request->err);
+}
+
+/* Charge the client for the record that its request has queued, and in advance for its markers.
+ * Requests that share a record pay for it once. */
+static void charge_quota(struct txn_shard *shard, struct txn_request *request,
+                         const struct txn *queued)
+{
+    if (request->call != NULL || request->question->kind == BRK_ASK_JOIN) {
+        grp_quota_charge(shard->broker, txn_client(request),
+                         txn_record_len(queued) + request->marker_bytes);
+    }
+}
+
 static void run(struct txn_shard *shard, struct txn_request *request)
 {
     const struct sti_transaction_call *call = request->call;
@@ -87,14 +114,19 @@ static void run(struct txn_shard *shard, struct txn_request *request)
                                   call->operation == STI_TRANSACTION_DESCRIBE);
     struct txn *txn;
     sti_err_clear(&request->err);
-    if (check_serving(shard, !reads, &request->leader, &request->err) != STI_OK) {
+    if (check_serving(shard, !reads, &request->leader, &request->err) != STI_OK ||
+        (!reads && check_quota(shard, request) != STI_OK)) {
         answer(request);
         return;
     }
+    uint64_t changes = shard->changes;
     int rc = txn_apply(shard, request, &txn);
     STI_ASSERT(rc == TXN_BLOCKED || rc == request->err.code);
     txn_schedule(shard, request->arrived_us + TXN_BLOCKED_US);
-    if (reads) {
+    if (!reads) {
+        charge_quota(shard, request, shard->changes != changes ? txn : NULL);
+    }
+    if (reads || rc == STI_E_UNAVAILABLE) { /* these answers confirm nothing */
         answer(request);
     } else if (rc != TXN_BLOCKED) {
         answer_when_stored(shard, request, txn);
@@ -276,7 +308,8 @@ void txn_task_end(struct txn_shard *shard)
         }
     }
     if (shard->ending && !shard->writer.busy && shard->load.part == NULL &&
-        shard->deliveries == 0 && shard->timer_us == BRK_NEVER) {
+        shard->deliveries == 0 && shard->timer_us == BRK_NEVER &&
+        !atomic_load(&shard->requests.posted)) {
         broker->host->strand_fini(broker->host->ctx, &shard->strand);
         sti_work_end(broker->transactions->pending);
     }
@@ -326,6 +359,8 @@ static void tick(struct txn_shard *shard)
         next = tick_id(shard, txn, writes, now);
         due = MIN(due, next);
     }
+    /* Many transactions with different timeouts must not keep the strand busy with ticks. */
+    shard->rest_us = sti_now_us(shard->broker->host) + (uint64_t)open_count * REST_US;
     atomic_store(&shard->oldest_ms, oldest_ms);
     atomic_store(&shard->open_count, open_count);
     sti_err_set(&err, STI_E_UNAVAILABLE,
@@ -350,7 +385,9 @@ static void timer_run(struct sti_task *task)
     struct txn_shard *shard = STI_CONTAINER_OF(task, struct txn_shard, timer.task);
     shard->timer_us = BRK_NEVER;
     check_role(shard);
-    if (shard->state == TXN_SERVING) {
+    if (shard->state == TXN_SERVING && sti_now_us(shard->broker->host) < shard->rest_us) {
+        txn_schedule(shard, shard->rest_us);
+    } else if (shard->state == TXN_SERVING) {
         tick(shard);
     }
     txn_task_end(shard);
@@ -361,9 +398,12 @@ static void timer_run(struct sti_task *task)
 static void request_run(struct sti_task *task)
 {
     struct txn_request *request = STI_CONTAINER_OF(task, struct txn_request, task);
-    struct txn_shard *shard = request->shard;
-    run(shard, request);
-    txn_task_end(shard);
+    run(request->shard, request);
+}
+
+static void requests_ran(struct brk_journal_queue *queue)
+{
+    txn_task_end(STI_CONTAINER_OF(queue, struct txn_shard, requests));
 }
 
 void txn_submit(struct txn_request *request, int32_t index)
@@ -376,7 +416,7 @@ void txn_submit(struct txn_request *request, int32_t index)
     pthread_mutex_lock(&broker->transactions->mu);
     struct txn_shard *shard = request->shard = txn_shard_get(broker, index);
     if (shard != NULL) {
-        host->strand_post(host->ctx, &shard->strand, &request->task);
+        brk_journal_enqueue(&shard->requests, txn_client(request), &request->task);
     }
     pthread_mutex_unlock(&broker->transactions->mu);
     if (shard == NULL) {
@@ -430,6 +470,8 @@ struct txn_shard *txn_shard_get(struct broker *broker, int32_t index)
     }
     shard->broker = broker;
     shard->index = index;
+    shard->requests = (struct brk_journal_queue){
+        .host = host, .strand = &shard->strand, .mu = &all->mu, .ran = requests_ran};
     shard->check_task.run = check_run;
     shard->end_task.run = end_run;
     shard->timer.task.run = timer_run;

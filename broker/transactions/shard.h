@@ -18,6 +18,7 @@ enum {
     TXN_RETRY_US = 100000,   /* the delay after a failure */
     TXN_BLOCKED_US = 1000000, /* how long a request waits for the previous transaction */
     TXN_ANSWER_US = 3000000,  /* how long a request waits in all */
+    TXN_INDEX_SIZE = 1024,    /* lists in the indexes of a shard */
     TXN_BLOCKED = 1           /* a result of txn_apply */
 };
 
@@ -32,6 +33,8 @@ struct txn_row {
     struct brk_joined joined; /* must be first */
     enum txn_marker marker;
 };
+
+struct txn_owner;
 
 /* A transactional id. */
 struct txn {
@@ -48,7 +51,7 @@ struct txn {
     uint32_t timeout_ms;
     int32_t loss_epoch; /* of the shard's partition, when the record was written */
     int64_t started_ms, used_ms;
-    struct ledger_account *account; /* of the client that has called init */
+    struct ledger_account *account; /* of the client that has called init; `owner` holds it */
     uint32_t row_count;
     struct txn_row *rows; /* sorted by txn_joined_compare */
 
@@ -56,12 +59,15 @@ struct txn {
     uint64_t
         due_us; /* the timeout, the next attempt of markers, or when to store their completion */
     struct brk_caller caller;
-    struct list blocked;       /* requests that wait for the markers */
-    struct list_node node;     /* in `active` or `idle` */
-    struct list_node unstored; /* in `dirty` or `writing` */
-    uint64_t change;           /* its place in `dirty`; 0 if it is not there */
-    bool dropped;              /* only its tombstone remains to be written */
-    struct txn *next;          /* in its bucket */
+    struct list blocked;        /* requests that wait for the markers */
+    struct list_node node;      /* in `active` or `idle` */
+    struct txn_owner *owner;    /* ids.c; NULL once it is dropped */
+    struct list_node by_owner;  /* in the idle ids of `owner` */
+    struct list_node by_writer; /* in shard->writers, while it has a transaction */
+    struct list_node unstored;  /* in `dirty` or `writing` */
+    uint64_t change;            /* its place in `dirty`; 0 if it is not there */
+    bool dropped;               /* only its tombstone remains to be written */
+    struct txn *next;           /* in its bucket */
     char id[];
 };
 
@@ -73,11 +79,14 @@ struct txn_request {
     struct txn_shard *shard;
     struct sti_transaction_call *call; /* one of these two is NULL */
     struct brk_question *question;
+    struct sti_request asker; /* the client of `question` */
     uint64_t arrived_us;
-    uint64_t change;    /* the answer waits for the changes up to this one */
-    bool applied;       /* an INIT has raised the epoch, and waits for the markers */
-    int32_t leader;     /* result: the hint of a refusal, or -1 */
-    struct sti_err err; /* result */
+    uint32_t slice, slices; /* a LIST visits this part of the table; 0 and 0 at first */
+    size_t marker_bytes;    /* result: what the partitions that it has added will cost */
+    uint64_t change;        /* the answer waits for the changes up to this one */
+    bool applied;           /* an INIT has raised the epoch, and waits for the markers */
+    int32_t leader;         /* result: the hint of a refusal, or -1 */
+    struct sti_err err;     /* result */
     void (*done)(struct txn_request *request); /* any thread */
     uint32_t row_count;
     struct brk_joined rows[]; /* to add; sorted and distinct */
@@ -89,10 +98,12 @@ struct txn_shard {
     struct broker *broker;
     int32_t index;
     struct sti_strand strand;
+    struct brk_journal_queue requests;
     struct sti_task check_task, end_task;
     bool check_posted; /* @locks transactions->mu */
     struct sti_timer timer;
     uint64_t timer_us; /* due time of the timer until its task runs, else BRK_NEVER */
+    uint64_t rest_us;  /* no tick begins before this time */
     uint64_t load_us;  /* no load begins before this time */
     enum txn_shard_state state;
     bool draining, ending;
@@ -108,6 +119,8 @@ struct txn_shard {
     uint64_t secret[2];
     struct list active; /* ids with a transaction, or with a completion that is not stored */
     struct list idle;   /* the others, the longest unused first */
+    struct list owners[TXN_INDEX_SIZE];  /* by a hash of their names */
+    struct list writers[TXN_INDEX_SIZE]; /* ids with a transaction, by its producer ID */
     /* The producer ID for the next init. @locks transactions->mu */
     int64_t spare_id; /* 0: none */
     bool id_requested;
@@ -128,8 +141,28 @@ static inline bool txn_is_ending(const struct txn *txn)
     return txn->state == STI_TRANSACTION_COMMITTING || txn->state == STI_TRANSACTION_ABORTING;
 }
 
+static inline const struct sti_request *txn_client(const struct txn_request *request)
+{
+    return request->call != NULL ? request->call->request : &request->asker;
+}
+
+static inline struct list *txn_writers(struct txn_shard *shard, int64_t producer_id)
+{
+    return &shard->writers[(uint64_t)producer_id / PRODUCER_ID_COORDINATORS % TXN_INDEX_SIZE];
+}
+
+/* The ledger_owner_key of the client that has called init. */
+static inline uint64_t txn_owner_key(const struct txn *txn)
+{
+    return ledger_owner_key(&(struct sti_request){.principal = txn->account->owner});
+}
+
 /* ---- records.c ---- */
 
+enum { TXN_ROW_LEN = 33 /* the bytes of a partition in a record */ };
+
+/* About the bytes that txn_record_write adds to the log. */
+size_t txn_record_len(const struct txn *txn);
 /* Add the record of an id to a batch. With NULL, add a record that has no effect. */
 int txn_record_write(struct sti_batch_builder *builder, const struct txn *txn, int64_t now_ms,
                      struct sti_err *err);
@@ -177,10 +210,20 @@ struct brk_joined txn_joined_of(const struct cat_topic *topic, int32_t partition
  * @param subject  out: the id that the answer is about, or NULL
  * @return the status of the answer; TXN_BLOCKED: the request is in a list, and runs again later */
 int txn_apply(struct txn_shard *shard, struct txn_request *request, struct txn **subject);
+/* True if a request is free of the quota: it ends a transaction, or no client has caused it. */
+bool txn_is_exempt(const struct txn_shard *shard, const struct txn_request *request);
 /* Abort an open transaction without its producer, and raise the epoch. */
 void txn_abort(struct txn_shard *shard, struct txn *txn, const char *reason);
 /* Prepare an id that was just loaded. */
 void txn_adopt(struct txn_shard *shard, struct txn *txn);
+
+/* ---- relay.c ---- */
+
+struct ProtobufCMessage;
+/* Like brk_query_send, but the call may first wait for others of the same owner. `done` may run
+ * before this returns. @return false if it never runs @thread any */
+bool txn_relay(struct broker *broker, int32_t node_id, uint64_t owner, struct sti_peer_call *call,
+               const struct ProtobufCMessage *message);
 
 /* ---- markers.c ---- */
 

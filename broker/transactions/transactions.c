@@ -15,6 +15,10 @@ bool brk_transactions_init(struct broker *broker, const struct brk_transactions_
                                         .share_option = "broker.transaction_bytes_per_client_max",
                                         .total = (uint64_t)conf->bytes_max,
                                         .share = (uint64_t)conf->bytes_per_client_max});
+    struct ledger_limits limits = all->state.limits;
+    limits.resource = "transaction_question_bytes";
+    limits.what = "bytes of partitions that wait to join transactions";
+    ledger_init(&all->questions, &limits);
     pthread_mutex_init(&all->mu, NULL);
     brk_journal_topic_init(&all->topic, broker, CAT_TRANSACTIONS_TOPIC, PRODUCER_ID_COORDINATORS,
                            "transactions_in_memory");
@@ -29,6 +33,7 @@ void brk_transactions_fini(struct broker *broker)
         txn_shard_free(all->shards[i]);
     }
     ledger_fini(&all->state);
+    ledger_fini(&all->questions);
     brk_journal_topic_fini(&all->topic);
     sti_work_free(all->pending);
     pthread_mutex_destroy(&all->mu);
@@ -66,6 +71,7 @@ void brk_transactions_start(struct broker *broker)
     const struct sti_host *host = broker->host;
     struct brk_transactions *all = broker->transactions;
     ledger_publish(&all->state, host);
+    ledger_publish(&all->questions, host);
     all->collector.collect = collect;
     if (STI_HAS(host, collector_add)) {
         host->collector_add(host->ctx, &all->collector);
@@ -92,6 +98,7 @@ void brk_transactions_stop(struct broker *broker)
     struct brk_transactions *all = broker->transactions;
     const struct sti_host *host = broker->host;
     ledger_unpublish(&all->state);
+    ledger_unpublish(&all->questions);
     if (STI_HAS(host, collector_remove)) {
         host->collector_remove(host->ctx, &all->collector);
     }

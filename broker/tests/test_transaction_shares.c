@@ -1,0 +1,311 @@
+/* test_transaction_shares.c -- the rights of transactions, and what one user may hold and write. */
+#include <stdio.h>
+#include <string.h>
+
+#include "broker/groups/groups.h"
+#include "broker/transactions/shard.h"
+#include "transaction_fixture.h"
+
+static int denied_resource, denied_operation; /* eve lacks this right */
+
+static int authorize(void *self, const struct sti_request *request, int operation, int resource,
+                     const char *name, struct sti_err *err)
+{
+    (void)self, (void)name;
+    return strcmp(request->principal, "User:eve") == 0 && resource == denied_resource &&
+                   operation == denied_operation
+               ? sti_err_set(err, STI_E_PERMISSION_DENIED, "no rule")
+               : STI_OK;
+}
+
+static struct sti_auth guard = {.iface = {.struct_size = sizeof guard}, .authorize = authorize};
+
+static struct producer user(const char *principal, const char *id)
+{
+    struct producer p = {.t = {.id = id, .producer_id = -1}, .request = brk_internal_request};
+    p.request.principal = principal;
+    return p;
+}
+
+static struct producer start_as(struct fixture *fix, const char *principal, const char *id)
+{
+    struct producer p = user(principal, id);
+    (void)fix_create(fix, "t", 2, NULL, NULL);
+    assert_int_equal(call(fix, &p, STI_TRANSACTION_INIT, 0), STI_OK);
+    return p;
+}
+
+/* Return the nth id of one shard. */
+static const char *id_of(struct fixture *fix, int n)
+{
+    static char ids[64][16];
+    const struct broker *broker = fix->self;
+    int32_t index = -1, leader;
+    for (int i = 0; index != 0; i++) {
+        snprintf(ids[n], sizeof ids[n], "%d-%d", n, i);
+        assert_int_equal(
+            brk_journal_find(&broker->transactions->topic, ids[n], &index, &leader, NULL), STI_OK);
+    }
+    return ids[n];
+}
+
+static int stage(struct fixture *fix, struct producer *p, const char *group, struct offsets *o)
+{
+    offsets_init(o, STI_GROUP_COMMIT, group, NULL);
+    offsets_add(o, "t", 0, 1);
+    o->call.transaction = &p->t;
+    o->call.request = &p->request;
+    int rc = offsets_run(fix, o);
+    return rc != STI_OK ? rc : o->rows[0].status;
+}
+
+static void deny(int resource, int operation)
+{
+    denied_resource = resource;
+    denied_operation = operation;
+}
+
+static void each_call_needs_its_right(void **state)
+{
+    enum { ID = STI_RESOURCE_TRANSACTIONAL_ID };
+    static const int needs[][3] = {
+        {STI_TRANSACTION_FIND, ID, STI_OP_DESCRIBE},
+        {STI_TRANSACTION_DESCRIBE, ID, STI_OP_DESCRIBE},
+        {STI_TRANSACTION_INIT, ID, STI_OP_WRITE},
+        {STI_TRANSACTION_ADD, ID, STI_OP_WRITE},
+        {STI_TRANSACTION_ADD_GROUP, ID, STI_OP_WRITE},
+        {STI_TRANSACTION_ADD_GROUP, STI_RESOURCE_GROUP, STI_OP_READ},
+        {STI_TRANSACTION_END, ID, STI_OP_WRITE},
+        {STI_TRANSACTION_ABORT, ID, STI_OP_DELETE},
+        {STI_TRANSACTION_ABORT_PRODUCER, STI_RESOURCE_CLUSTER, STI_OP_ALTER},
+        {STI_TRANSACTION_PRODUCERS, STI_RESOURCE_TOPIC, STI_OP_READ}};
+    struct fixture *fix = *state;
+    struct broker *broker = fix->self;
+    struct producer eve = start_as(fix, "User:eve", "a");
+    struct produce_call c;
+    struct offsets o;
+    SEND(&eve, 0);
+    broker->limits->auth.vtable = &guard.iface;
+    broker->limits->has_auth = true;
+    for (size_t i = 0; i < sizeof needs / sizeof *needs; i++) {
+        deny(needs[i][1], needs[i][2]);
+        assert_int_equal(call(fix, &eve, needs[i][0], 0), STI_E_PERMISSION_DENIED);
+    }
+    assert_int_equal(stage(fix, &eve, "g", &o), STI_E_PERMISSION_DENIED); /* by the topic */
+    assert_false(o.call.transaction_refused);
+    deny(ID, STI_OP_WRITE);
+    assert_int_equal(stage(fix, &eve, "g", &o), STI_E_PERMISSION_DENIED);
+    assert_true(o.call.transaction_refused);
+    produce_init(&c, STI_ACKS_QUORUM);
+    c.rows[0] = (struct sti_produce_row){.struct_size = sizeof c.rows[0], .topic = "t"};
+    c.row_ptrs[0] = &c.rows[0];
+    c.call.row_count = 1;
+    c.call.transaction = &eve.t;
+    c.call.request = &eve.request;
+    assert_int_equal(fix->vt->produce(fix->self, &c.call, NULL), STI_E_PERMISSION_DENIED);
+    deny(STI_RESOURCE_TOPIC, STI_OP_WRITE);
+    assert_int_equal(send_one(fix, &eve, 1), STI_E_PERMISSION_DENIED);
+    assert_int_equal(call(fix, &eve, STI_TRANSACTION_ADD, 1), STI_OK);
+    assert_int_equal(call(fix, &eve, STI_TRANSACTION_LIST, 0), STI_OK);
+    assert_true(eve.visits == 1 && eve.state == STI_TRANSACTION_OPEN && eve.rows == 1);
+    deny(STI_RESOURCE_TOPIC, STI_OP_DESCRIBE);
+    assert_int_equal(call(fix, &eve, STI_TRANSACTION_DESCRIBE, 0), STI_OK);
+    assert_int_equal(eve.rows, 0);
+    deny(ID, STI_OP_DESCRIBE);
+    assert_int_equal(call(fix, &eve, STI_TRANSACTION_LIST, 0), STI_OK);
+    assert_int_equal(eve.visits, 0);
+    broker->limits->has_auth = false;
+}
+
+static void a_user_neither_uses_up_nor_replaces_the_ids_of_others(void **state)
+{
+    struct fixture *fix = *state;
+    fix->conf.transactions.ids_max = 16;
+    (void)start_as(fix, "User:bob", "other");
+    struct producer bob = start_as(fix, "User:bob", id_of(fix, 0)), eve;
+    int count = 0;
+    do {
+        eve = user("User:eve", id_of(fix, ++count));
+    } while (call(fix, &eve, STI_TRANSACTION_INIT, 0) == STI_OK);
+    assert_int_equal(count - 1, 8);
+    fix_restart(fix);
+    assert_int_equal(call(fix, &eve, STI_TRANSACTION_INIT, 0), STI_E_RESOURCE_EXHAUSTED);
+    (void)start_as(fix, "User:bob", id_of(fix, 20));
+    virtual_host_run(vh, UINT64_C(3601000000));
+    assert_int_equal(call(fix, &eve, STI_TRANSACTION_INIT, 0), STI_OK);
+    eve.t.id = id_of(fix, 1);
+    assert_int_equal(call(fix, &eve, STI_TRANSACTION_DESCRIBE, 0), STI_E_NOT_FOUND);
+    SEND(&bob, 0);
+}
+
+static void ids_and_questions_have_shares(void **state)
+{
+    struct fixture *fix = *state;
+    fix->conf.transactions.bytes_per_client_max = 1100;
+    fix_restart(fix);
+    struct producer eve = start_as(fix, "User:eve", "a"), more = user("User:eve", "b");
+    SEND(&eve, 0);
+    assert_int_equal(send_one(fix, &eve, 1), STI_E_RESOURCE_EXHAUSTED);
+    assert_int_equal(call(fix, &more, STI_TRANSACTION_INIT, 0), STI_E_RESOURCE_EXHAUSTED);
+    struct producer bob = start_as(fix, "User:bob", "c");
+    assert_int_equal(end(fix, &eve, true), STI_OK);
+    struct broker *broker = fix->self;
+    struct ledger_account *asked = ledger_open(&broker->transactions->questions, "User:eve");
+    ledger_force(asked, 1100);
+    virtual_host_run(vh, MOMENT_US);
+    assert_int_equal(send_one(fix, &eve, 0), STI_E_THROTTLED);
+    SEND(&bob, 0);
+    ledger_give(asked, 1100);
+    ledger_close(asked);
+}
+
+static void open_transactions_keep_their_owner_after_a_restart(void **state)
+{
+    struct fixture *fix = *state;
+    fix->conf.partitions.transactions_open_max = 16;
+    struct producer bob = start_as(fix, "User:bob", "b"), eve;
+    int count = 0;
+    do {
+        eve = start_as(fix, "User:eve", id_of(fix, ++count));
+    } while (send_one(fix, &eve, 0) == STI_OK);
+    assert_int_equal(count - 1, 14);
+    fix_restart(fix);
+    virtual_host_run(vh, TICK_US);
+    assert_int_equal(send_one(fix, &eve, 0), STI_E_THROTTLED);
+    SEND(&bob, 0);
+}
+
+static void writes_count_against_the_quota(void **state)
+{
+    static const struct quota_rule rule = {.principal = "User:eve", .rate = {500}};
+    static const void *const rules[] = {&rule};
+    struct fixture *fix = *state;
+    fix->conf.limits.quota.rules = (struct sti_option_rows){.rows = rules, .count = 1};
+    fix_restart(fix);
+    struct producer open = start_as(fix, "User:eve", "a"), eve = start_as(fix, "User:eve", "b");
+    struct producer bob = start_as(fix, "User:bob", "c");
+    assert_int_equal(call(fix, &open, STI_TRANSACTION_ADD, 0), STI_OK);
+    int count = 0;
+    while (count < 1000 && end(fix, &eve, false) == STI_OK) {
+        count++;
+    }
+    assert_in_range(count, 10, 200);
+    assert_int_equal(call(fix, &eve, STI_TRANSACTION_INIT, 0), STI_E_THROTTLED);
+    assert_int_equal(call(fix, &open, STI_TRANSACTION_ADD, 1), STI_E_THROTTLED);
+    assert_int_equal(end(fix, &open, true), STI_OK);
+    SEND(&bob, 0);
+}
+
+enum { FLOOD = 50 };
+static struct flag answers;
+static unsigned place; /* of bob's answer */
+
+static void flood_answered(struct sti_transaction_call *call)
+{
+    flag_raise(&answers);
+    place = call->user != NULL ? flag_get(&answers) : place;
+}
+
+static void clients_take_turns(void **state)
+{
+    static struct sti_transaction_call calls[FLOOD];
+    struct fixture *fix = *state;
+    struct producer eve = user("User:eve", "a"), bob = start_as(fix, "User:bob", "a");
+    eve.t.id = id_of(fix, 0);
+    virtual_host_run(vh, TICK_US);
+    for (int i = 0; i < FLOOD; i++) {
+        bool last = i == FLOOD - 1;
+        calls[i] = (struct sti_transaction_call){.struct_size = sizeof calls[i],
+                                                 .operation = STI_TRANSACTION_DESCRIBE,
+                                                 .request = last ? &bob.request : &eve.request,
+                                                 .transaction = eve.t,
+                                                 .done = flood_answered,
+                                                 .user = last ? &bob : NULL};
+        assert_int_equal(fix->vt->transaction(fix->self, &calls[i], NULL), STI_OK);
+    }
+    flag_wait(&answers, FLOOD);
+    assert_in_range(place, 1, 2);
+}
+
+static void a_listing_in_slices_shows_each_id_once(void **state)
+{
+    enum { IDS = 600 };
+    struct fixture *fix = *state;
+    struct producer p = start_as(fix, "User:eve", "a");
+    struct broker *broker = fix->self;
+    char id[16];
+    int32_t index, leader;
+    for (int i = 0, count = 0; count < IDS; i++) {
+        snprintf(id, sizeof id, "%d", i);
+        (void)brk_journal_find(&broker->transactions->topic, id, &index, &leader, NULL);
+        p = user("User:eve", id);
+        if (index == 0) {
+            assert_int_equal(call(fix, &p, STI_TRANSACTION_INIT, 0), STI_OK);
+            assert_int_equal(call(fix, &p, STI_TRANSACTION_ADD, 0), STI_OK);
+            count++;
+        }
+    }
+    p.t.id = ""; /* no pattern */
+    assert_int_equal(call(fix, &p, STI_TRANSACTION_LIST, 0), STI_OK);
+    assert_int_equal(p.visits, IDS);
+}
+
+static void batches_with_a_stolen_producer_id_do_not_delay_its_owner(void **state)
+{
+    static struct produce_call calls[FLOOD + 1];
+    static struct producer thieves[FLOOD];
+    struct fixture *fix = *state;
+    struct producer bob = start_as(fix, "User:bob", "b");
+    const struct broker *broker = fix->self;
+    for (int i = 0; i < FLOOD; i++) {
+        thieves[i] = user("User:eve", id_of(fix, i));
+        thieves[i].t.producer_id = bob.t.producer_id;
+        send_begin(fix, &thieves[i], 0, &calls[i]);
+    }
+    send_begin(fix, &bob, 0, &calls[FLOOD]);
+    for (int i = 0; i <= FLOOD; i++) {
+        produce_fini(&calls[i]);
+        assert_int_equal(calls[i].rows[0].status, i < FLOOD ? STI_E_UNKNOWN_PRODUCER : STI_OK);
+    }
+    /* The leader has refused the last ones itself: it had already asked for bob. */
+    assert_null(strstr(calls[FLOOD - 1].rows[0].err.msg, "expired"));
+    assert_int_equal(atomic_load(&broker->transactions->questions.used), 0);
+}
+
+static void pending_offsets_hold_back_no_other_reader(void **state)
+{
+    struct fixture *fix = *state;
+    struct producer eve = start_as(fix, "User:eve", "a"), bob = start_as(fix, "User:bob", "b");
+    struct fetch_call f;
+    struct offsets o;
+    assert_int_equal(stage(fix, &eve, "e", &o), STI_OK); /* in the partition of "g" */
+    assert_int_equal(stage(fix, &bob, "g", &o), STI_OK);
+    assert_int_equal(end(fix, &bob, true), STI_OK);
+    virtual_host_run(vh, MOMENT_US);
+    assert_int_equal(committed(fix, 0), 1);
+    fetch_init(&f, 0);
+    fetch_add(&f, BRK_OFFSETS_TOPIC, 'g' % 2, 0);
+    f.call.isolation = STI_READ_COMMITTED;
+    fetch_send(fix, &f);
+    fetch_wait(&f);
+    assert_true(f.rows[0].next_offset == 3 && f.rows[0].last_stable == 3);
+    fetch_fini(&f);
+    fix_restart(fix);
+    assert_int_equal(committed(fix, 0), 1);
+}
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        TEST(each_call_needs_its_right),
+        TEST(a_user_neither_uses_up_nor_replaces_the_ids_of_others),
+        TEST(ids_and_questions_have_shares),
+        TEST(open_transactions_keep_their_owner_after_a_restart),
+        TEST(writes_count_against_the_quota),
+        TEST(clients_take_turns),
+        TEST(a_listing_in_slices_shows_each_id_once),
+        TEST(batches_with_a_stolen_producer_id_do_not_delay_its_owner),
+        TEST(pending_offsets_hold_back_no_other_reader),
+    };
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}
