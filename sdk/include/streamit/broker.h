@@ -40,7 +40,7 @@
  * Transactions. The last stable offset (LSO) is the first offset of the oldest transaction that has
  * not ended below the high watermark; without one it is the high watermark. STI_READ_COMMITTED reads
  * only below it. Markers and aborted batches are returned, and the reader skips them with
- * sti_batch_is_visible. broker_transactions.h has the rest.
+ * sti_batch_is_visible. __consumer_offsets is always read uncommitted. See broker_transactions.h.
  *
  * Other protocols. The requests of Kafka's protocol (Produce, Fetch, ListOffsets, Metadata,
  * CreateTopics ...) correspond to these calls; its transport maps the error codes.

@@ -29,7 +29,7 @@ struct sti_group_row {
     int64_t end;           /* high watermark; -1: not known */
     int64_t lag_ms; /* age of the first record that is not committed, by its timestamp; 0: there
                        is none; -1: not known */
-    int64_t start;  /* since 0.13: the log start offset; records before it are no lag */
+    int64_t start;  /* since 0.13: no lag before it: the log start, or the end of aborted data */
     int32_t read_status; /* since 0.14: the `status` with which the member lists it as owned */
     /* Since 0.15: the bytes of `metadata`, which may be any with STI_GROUP_KAFKA. 0: it ends at its
      * first zero byte. In a result, a zero byte always follows it. */
