@@ -178,6 +178,7 @@ static void test_a_touch_goes_first(void **state)
 {
     struct fixture *fix = restarted(state, NULL, NULL, NULL);
     struct produce_call g, h;
+    struct fetch_call queued;
     fs_wait(fix->fs, &fix->fs->opens_begun, 1); /* of the background */
     test_host_settle(fix->th, NULL);
     assert_int_equal(fs_get(fix->fs, &fix->fs->opens_begun), 1);
@@ -190,8 +191,14 @@ static void test_a_touch_goes_first(void **state)
     fs_wait(fix->fs, &fix->fs->opens_begun, 2);
     assert_int_equal(position_of(fix, first), 1);
     produce_start(fix, &h, second, STI_ACKS_LEADER); /* before the rest of the background */
+    fetch_init(&queued, 0);                          /* its partition has no storage yet */
+    fetch_add(&queued, second, 0, 0);
+    queued.call.flags = STI_FETCH_NO_EMPTY;
+    fetch_send(fix, &queued);
     assert_int_equal(fs_get(fix->fs, &fix->fs->opens_begun), 2);
     release(fix);
+    fetch_wait(&queued);
+    sti_fetch_release(&queued.call);
     produce_wait(&g);
     produce_wait(&h);
     assert_int_equal(g.rows[0].base_offset, 3);
