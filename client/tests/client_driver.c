@@ -5,7 +5,7 @@
  *                                          flags tls_ca tls_certificate tls_key user password token
  *     producer [KEY=N ...]                 acks linger_ms batch_bytes window_bytes window_records
  *                                          delivery_timeout_ms max_in_flight flags codec
- *                                          idempotence resend spread
+ *                                          idempotence resend spread id timeout_ms
  *     topic NAME                           the one that is sent to
  *     send COUNT PARTITION PREFIX [SIZE]   values PREFIX0, PREFIX1, ...; waits for room
  *     try COUNT PARTITION PREFIX           the same without waiting
@@ -14,7 +14,7 @@
  *     threads N COUNT PARTITION            N threads send COUNT records each, values THREAD:NUMBER
  *     blocked N PARTITION                  N threads send until they wait for room; then close
  *     consumer [KEY=N ...]                 prefetch_bytes fetch_bytes batch_bytes_max max_wait_ms
- *                                          timeout_ms
+ *                                          timeout_ms read_uncommitted
  *     assign|seek TOPIC PARTITION OFFSET [EPOCH] | unassign|pause|resume|position TOPIC PARTITION
  *     poll MS | drain MS COUNT | wakeup | closec
  *     subscribe TOPIC,TOPIC [KEY=N ...]    group "g": session_timeout_ms rebalance_timeout_ms
@@ -22,6 +22,8 @@
  *     commit|commitstart [TOPIC PARTITION OFFSET [EPOCH]] | committed TOPIC PARTITION
  *     letter TOPIC INDEX                   a record of the latest poll is put aside
  *     groups
+ *     begin | offsets | decide | abort [consumer]    an error begins with its remedy
+ *     transactions TOPIC | evict ID        list transactions; abort one as an operator
  *     stale                                the next check of a live connection finds it failed
  *     create NAME PARTITIONS | grow NAME PARTITIONS | describe NAME | await NAME MS | cancel MS |
  * end
@@ -42,6 +44,7 @@
 #include <unistd.h>
 
 #include "producer.h"
+#include "streamit/transactions.h"
 
 static struct {
     struct sti_client *client;
@@ -196,6 +199,8 @@ static int producer_make(char **words, struct sti_err *err)
     config.idempotence = (int)number(words, "idempotence", STI_IDEMPOTENCE_AUTO);
     config.partition = number(words, "spread", 0) == 1 ? by_last_digit : NULL;
     config.on_delivery = on_delivery;
+    config.transactional_id = value_of(words, "id");
+    config.transaction_timeout_ms = (uint32_t)number(words, "timeout_ms", 0);
     d.resend = number(words, "resend", 0);
     return sti_producer_new(&d.producer, d.client, &config, err);
 }
@@ -209,6 +214,7 @@ static int consumer_make(char **words, struct sti_err *err)
     config.batch_bytes_max = number(words, "batch_bytes_max", config.batch_bytes_max);
     config.max_wait_ms = (uint32_t)number(words, "max_wait_ms", config.max_wait_ms);
     config.timeout_ms = (uint32_t)number(words, "timeout_ms", config.timeout_ms);
+    config.read_uncommitted = number(words, "read_uncommitted", 0) == 1;
     return sti_consumer_new(&d.consumer, d.client, &config, NULL, 0, err);
 }
 
@@ -412,6 +418,68 @@ static bool group_command(char **words, int *rc, struct sti_err *err)
     return true;
 }
 
+/* ---- transactions ---- */
+
+/* Print "transaction ID STATE TOPIC-PARTITION@OFFSET", for the first partition of the topic. */
+static int transaction_print(const char *id, const char *topic, struct sti_err *err)
+{
+    struct sti_admin_transactions *one;
+    struct sti_admin_producers *producers = NULL;
+    int rc = sti_admin_describe_transaction(d.client, id, &one, err);
+    const struct sti_admin_transaction *t = rc == STI_OK ? one->transactions : NULL;
+    for (size_t i = 0; rc == STI_OK && producers == NULL && i < t->partition_count; i++) {
+        int32_t partition = t->partitions[i].partition;
+        if (strcmp(t->partitions[i].topic, topic) == 0) {
+            rc = sti_admin_describe_producers(d.client, topic, partition, &producers, err);
+        }
+        if (producers != NULL) {
+            say("transaction %s %s %s-%d@%lld", t->id, t->state, topic, partition,
+                producers->count == 0 ? -1 : (long long)producers->producers[0].first_offset);
+        }
+    }
+    sti_admin_producers_free(producers);
+    sti_admin_transactions_free(one);
+    return rc;
+}
+
+static int transactions(const char *topic, struct sti_err *err)
+{
+    struct sti_admin_transactions *list;
+    int rc = sti_admin_list_transactions(d.client, topic, 0, false, &list, err);
+    for (size_t i = 0; rc == STI_OK && i < list->count; i++) {
+        rc = transaction_print(list->transactions[i].id, topic, err);
+    }
+    sti_admin_transactions_free(list);
+    return rc;
+}
+
+/* Run a command about transactions. Returns false if it is not one. */
+static bool transaction_command(char **words, int *rc, struct sti_err *err)
+{
+    static const char *const remedies[] = {"", "retry", "abort", "close"};
+    const char *what = words[0];
+    if (strcmp(what, "begin") == 0) {
+        *rc = sti_producer_begin(d.producer, err);
+    } else if (strcmp(what, "offsets") == 0) {
+        *rc = sti_producer_send_offsets(d.producer, d.consumer, NULL, 0, err);
+    } else if (strcmp(what, "decide") == 0) {
+        *rc = sti_producer_commit(d.producer, err);
+    } else if (strcmp(what, "abort") == 0) {
+        *rc = sti_producer_abort(d.producer, words[1] != NULL ? d.consumer : NULL, err);
+    } else if (strcmp(what, "transactions") == 0) {
+        *rc = transactions(words[1], err);
+    } else if (strcmp(what, "evict") == 0) {
+        *rc = sti_admin_abort_transaction(d.client, words[1], err);
+    } else {
+        return false;
+    }
+    if (*rc != STI_OK) {
+        (void)sti_err_wrap(err, *rc, "%s%s", remedies[sti_transaction_remedy(err)],
+                           (err->traits & STI_TRAIT_INDEFINITE) != 0 ? ",indefinite" : "");
+    }
+    return true;
+}
+
 static void *cancel_main(void *arg)
 {
     usleep((useconds_t)(uintptr_t)arg * 1000u);
@@ -503,7 +571,8 @@ static int command(char **words, struct sti_err *err)
 {
     const char *what = words[0];
     int rc = STI_OK;
-    if (produce_command(words, &rc, err) || group_command(words, &rc, err)) {
+    if (produce_command(words, &rc, err) || group_command(words, &rc, err) ||
+        transaction_command(words, &rc, err)) {
         return rc;
     }
     if (strcmp(what, "client") == 0) {

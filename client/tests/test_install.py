@@ -9,6 +9,7 @@ import sys
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "..", "tests", "lib"))
 
+import guides  # noqa: E402
 import harness  # noqa: E402
 
 STRICT = ["-Wall", "-Wextra", "-Wshadow", "-pedantic", "-Werror"]
@@ -71,6 +72,17 @@ class Install(harness.TestCase):
         self.assertTrue(0 < int(headers.pop("timestamp")) <= letter["timestamp"])
         self.assertEqual(headers, {"topic": "numbers", "partition": "0", "offset": "1", "group": "adders", "message": "not a number"})
 
+    def test_the_transactions_of_the_guide(self):
+        out = self.path("capitals")
+        run("cc", "-std=c11", *STRICT, "-o", out, self.write("capitals.c", guides.block("transactions.md", "c")), *self.flags("--cflags", "--libs"))
+        node = self.node().start()
+        guides.check_capitals(self, node, [out, node.server], env=self.env)
+
+    def declared(self):
+        """The functions of the library's headers."""
+        text = b"".join(harness.read(self.find(name)) for name in ("client.h", "transactions.h")).decode()
+        return set(re.findall(r"^STI_CLIENT_API[^;(]*?\b(sti_\w+)\(", text, re.M))
+
     def wait_read(self, node):
         """Until the group has a member and has committed all three records."""
         def committed():
@@ -107,10 +119,8 @@ int main()
             symbols = [line.split()[-1] for line in run("nm", "-D", "--defined-only", os.path.join(self.lib, name)).splitlines()]
             self.assertTrue(symbols)
             self.assertEqual([s for s in symbols if not s.startswith("sti_")], [], name)
-        with open(self.find("client.h"), encoding="utf-8") as file:
-            declared = set(re.findall(r"^(?:STI_CLIENT_API[^;]*?)\b(sti_\w+)\(", file.read(), re.M))
         exported = {s.split()[-1] for s in run("nm", "-D", "--defined-only", os.path.join(self.lib, "libstreamit.so")).splitlines()}
-        self.assertEqual(declared, exported)
+        self.assertEqual(self.declared(), exported)
 
     def test_a_client_in_another_language_finds_the_proto(self):
         self.assertTrue(self.find("streamit.proto").endswith("share/streamit/proto/streamit/v1/streamit.proto"))
@@ -127,12 +137,10 @@ int main()
         page = self.find("libstreamit.3")
         with open(page, encoding="utf-8") as file:
             text = file.read()
-        with open(self.find("client.h"), encoding="utf-8") as file:
-            functions = set(re.findall(r"^STI_CLIENT_API [^;(]*?\b(sti_\w+)\(", file.read(), re.M))
         rare = {"sti_murmur2", "sti_partition_of_key", "sti_consumer_topic_partitions",
                 "sti_producer_topic_partitions", "sti_producer_topic_message_bytes_max",
                 "sti_admin_topics_free", "sti_admin_description_free"}
-        self.assertEqual({f for f in functions - rare if f not in text}, set())
+        self.assertEqual({f for f in self.declared() - rare if f not in text}, set())
 
 
 if __name__ == "__main__":

@@ -51,6 +51,7 @@ static void check_request(const struct cl_produce_head *head, const char *topic,
     request.timeout_ms = head->timeout_ms;
     request.replicas_min = head->replicas_min;
     request.replicas_synced_min = head->replicas_synced_min;
+    request.transaction = (Streamit__V1__Transaction *)(uintptr_t)head->transaction;
     request.n_partitions = 1;
     request.partitions = rows;
     row.topic = (char *)(uintptr_t)topic;
@@ -90,6 +91,12 @@ static void test_produce_request_is_protobuf(void **state)
     check_request(&head, longest, INT32_MAX, 1 << 20);
     check_request(&head, longest, 1, 127);
     check_request(&head, "t", 128, 128);
+    Streamit__V1__Transaction transaction = STREAMIT__V1__TRANSACTION__INIT;
+    char id[256] = "";
+    transaction.id = memset(id, 'i', sizeof id - 1);
+    transaction.producer_id = transaction.epoch = -1;
+    head.transaction = &transaction;
+    check_request(&head, longest, INT32_MAX, 1 << 20);
 }
 
 static uint8_t *fetch_message(size_t *len)
@@ -110,6 +117,12 @@ static uint8_t *fetch_message(size_t *len)
     row[0].next_offset = 70;
     row[0].batches.data = batches;
     row[0].batches.len = sizeof batches;
+    Streamit__V1__AbortedTransaction aborted = STREAMIT__V1__ABORTED_TRANSACTION__INIT;
+    Streamit__V1__AbortedTransaction *twice[] = {&aborted, &aborted};
+    aborted.producer_id = 300;
+    aborted.last_offset = 9;
+    row[0].aborted = twice;
+    row[0].n_aborted = 2;
     row[1].partition = 5;
     row[1].high_watermark = -1;
     err.code = STREAMIT__V1__ERROR_CODE__OFFSET_OUT_OF_RANGE;
@@ -155,6 +168,10 @@ static void row_check(void *arg, struct cl_fetch_row *row)
         assert_int_equal(row->high_watermark, 77);
         assert_int_equal(row->log_start, 5);
         assert_int_equal(row->batches.left, 8);
+        struct sti_aborted aborted[2];
+        assert_int_equal(row->aborted_count, 2);
+        cl_decode_aborted(row, aborted);
+        assert_memory_equal(&aborted[1], (&(struct sti_aborted){300, 0, 9}), sizeof *aborted);
         struct sti_slice pieces[8];
         struct cl_cursor behind = row->batches;
         size_t at = 0, count = cl_cursor_take(&behind, 8, pieces);

@@ -10,11 +10,7 @@ import sys
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import harness  # noqa: E402
-
-
-def block(page, language, index=0):
-    with open(os.path.join(harness.ROOT, "docs", "guides", page), encoding="utf-8") as file:
-        return re.findall(rf"^```{language}\n(.*?)^```", file.read(), re.M | re.S)[index]
+from guides import block, check_capitals  # noqa: E402
 
 
 class Guides(harness.TestCase):
@@ -53,6 +49,10 @@ class Guides(harness.TestCase):
         self.assertEqual(read, "hello\nworld\n" * 3 + "from afar\n")
         self.assertEqual(self.run_block(3, node.server, also=[4]), "100 requests answered, the last record is at offset 106\n"
                          "100 records read\nall read below offset 107\n")
+
+    def test_transactions_in_python(self):
+        node = self.node().start()
+        check_capitals(self, node, [sys.executable, "-c", block("transactions.md", "python"), node.kafka])
 
     def test_group_consumer(self):
         """Members of the page's own program share a topic; one is killed, and only what it had not committed comes twice."""

@@ -59,6 +59,10 @@ CALLS = {
     "ResetOffsets": ({"group": "theirs", "topic": "own"}, "reset offsets", "theirs"),
     "DeleteGroup": ({"group": "own"}, "delete", "own"),
     "DeleteOffsets": ({"group": "own", "topic": "own"}, "delete", "own"),
+    "EndTransaction": ({"transaction": {"id": "theirs"}}, "write", "theirs"),
+    "DescribeTransaction": ({"id": "theirs"}, "describe", "theirs"),
+    "AbortTransaction": ({"id": "theirs"}, "delete", "theirs"),
+    "DescribeProducers": ({"topic": "secret"}, "read", "secret"),
     "CreateUser": ({"name": "admin", "password": PASSWORD, "replace": True}, "alter", "admin"),
     "DeleteUser": ({"name": "admin"}, "delete", "admin"),
     "ListUsers": ({}, "describe", None),
@@ -66,7 +70,7 @@ CALLS = {
     "RemoveAcls": ({"acls": ACLS}, "delete", "allow Cert:* all topic *"),
     "ListAcls": ({}, "describe", None),
 }
-FOR_ALL = {"InitProducer", "ListTopics", "ListGroups"}  # that have authenticated
+FOR_ALL = {"InitProducer", "ListTopics", "ListGroups", "ListTransactions"}  # that have authenticated
 
 
 def outcome(run):
@@ -178,6 +182,13 @@ class Wire(Case):
             self.assertEqual({method: caller.code(method, **row[0]) for method, row in CALLS.items()}, dict.fromkeys(CALLS, DENIED))
             self.assertEqual(caller.code("Produce", partitions=records("own")), "OK")
         self.assertEqual(self.caller(node, "admin").code("ListUsers"), DENIED)  # a certificate is no user
+        writer = self.caller(node, "writer")
+        admin.call("AddAcls", acls=[rule("Cert:writer", "all", kind, "own") for kind in ("topic", "group")])
+        theirs = {"id": "theirs", "producer_id": 1 << 52}
+        self.assertEqual([writer.code("InitProducer", transactional_id="theirs"),
+                          writer.code("Produce", transaction=theirs, partitions=records("own")),
+                          writer.code("ProduceStream", id=1, transaction=theirs, partitions=records("own")),
+                          writer.code("CommitOffsets", group="own", transaction=theirs, partitions=[{"topic": "own", "offset": 0}])], [DENIED] * 4)
         for principal in callers:
             lines = self.audit(node, result="denied", principal=principal, address="127.0.0.1")
             self.assertCountEqual([(line["action"], line.get("name")) for line in lines for _ in range(line["count"])],

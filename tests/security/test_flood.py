@@ -33,7 +33,7 @@ MB = 1 << 20
 
 # The limits on the node's memory. Each has a share for one client among the SETTINGS.
 LIMITS = {"plugins.transport_grpc.memory_bytes_max": 32 * MB, "broker.group_bytes_max": MB, "broker.group_query_bytes_max": 2 * MB,
-          "broker.producer_state_bytes_max": MB}
+          "broker.producer_state_bytes_max": MB, "broker.transaction_bytes_max": MB}
 GROWTH_MAX = 1.25 * sum(LIMITS.values())
 SETTINGS = {
     **LIMITS,
@@ -44,6 +44,7 @@ SETTINGS = {
     "broker.group_bytes_per_client_max": MB // 4,
     "broker.group_query_bytes_per_client_max": MB // 2,
     "broker.producer_state_bytes_per_client_max": MB // 4,
+    "broker.transaction_bytes_per_client_max": MB // 4,
     "broker.topics_per_client_max": 32,
     "broker.offsets_partitions": 1,
 }
@@ -75,6 +76,7 @@ VALUES = {
     "LeaveGroupRequest.member_id": "m", "user": "eve", "password": PASSWORD,
     "Acl.principal": lambda row: f"User:u{row}", "Acl.resource": pb.RESOURCE_TOPIC, "Acl.operation": pb.ACL_READ,
     "list_services": "*",
+    "EndTransactionRequest.transaction": 1, **{f"{name}.id": "eve" for name in ("Transaction", "DescribeTransactionRequest", "AbortTransactionRequest")},
 }
 # Fields that differ in each request of a flood, so that it leaves state behind. The function gets the number of the request.
 SERIAL = {
@@ -139,6 +141,8 @@ def batch_shapes(method):
 
 def shapes(method):
     out = [Shape("plain", None), Shape("padded", ())]
+    if method.name == "InitProducer":
+        out.append(Shape("transactional", None, lambda n: pb.InitProducerRequest(transactional_id=f"eve-{n:0250}").SerializeToString()))
     out += [Shape(f.name, None, flood.encode(f.number, 1)) for f in method.input.fields if f.type == f.TYPE_BOOL]
     for path in flood.paths(method.input):
         name = ".".join(field.name for field in path)
@@ -277,11 +281,13 @@ class Target:
         for user in ("eve", "guest", "shop"):
             admin.call("CreateUser", name=user, password=PASSWORD)
             self.tokens[user] = admin.call("Login", user=user, password=PASSWORD).token
-        admin.call("AddAcls", acls=[rule(f"User:{user}", "all", kind, user + "*") for user in ("eve", "shop") for kind in ("topic", "group", "transactional_id")])
+        admin.call("AddAcls", acls=[rule(f"User:{user}", "all", kind, user + "*") for user in ("eve", "shop")
+                                    for kind in ("topic", "group", "transactional_id")])
         for topic, partitions in (("eve", PARTITIONS), ("eve-sink", PARTITIONS), ("eve-empty", 1), ("shop", 1)):
             admin.call("CreateTopic", name=topic, partitions=partitions)
         admin.call("Produce", partitions=[{"topic": "eve", "batch": STORED_BATCH}])
         harness.until("groups work", lambda: admin.code("CommitOffsets", group="eve", partitions=[{"topic": "eve", "offset": 0}]) == "OK")
+        harness.until("transactions work", lambda: admin.code("InitProducer", transactional_id="eve") == "OK")
         self.job = self.other_job(test)
         OTHER.start(self.job)
         OTHER.wait_rounds(10)
@@ -432,7 +438,7 @@ def is_quick(row):
         return False
     if row.shape.name.startswith("many"):
         return row.role == "allowed" or len(row.shape.path) == 1
-    return row.role == "allowed" and row.shape.name in ("plain", "decode", "padded, waits", "inflating", "producers")
+    return row.role == "allowed" and row.shape.name in ("plain", "decode", "padded, waits", "inflating", "producers", "transactional", "all")
 
 
 class Quick(FloodCase):

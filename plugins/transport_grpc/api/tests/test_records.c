@@ -249,9 +249,11 @@ static void test_control(void **state)
     streamit__v1__fetch_result__free_unpacked(result, NULL);
     sti_slice_release(&d.records);
     slice.len = first;
+    sti_batch_patch(batches, 0, first, 7);
     assert_int_equal(gsv_batches_decode(&d, &err), STI_OK);
     assert_int_equal(d.records.len, 0);
     assert_int_equal(d.next_offset, RECORDS);
+    assert_int_equal(d.last_epoch, 7);
 }
 
 int main(void)
