@@ -38,7 +38,7 @@ static struct producer start_as(struct fixture *fix, const char *principal, cons
 /* Return the nth id of one shard. */
 static const char *id_of(struct fixture *fix, int n)
 {
-    static char ids[64][16];
+    static char ids[64][32];
     const struct broker *broker = fix->self;
     int32_t index = -1, leader;
     for (int i = 0; index != 0; i++) {
