@@ -368,7 +368,7 @@ int sme_trim(struct sti_storage_partition *part, int64_t new_start, struct sti_e
         rc = sti_err_set(err, STI_E_OFFSET_OUT_OF_RANGE,
                          "%s-%" PRId32 ": trim to %" PRId64 ": the log ends at %" PRId64,
                          part->topic, part->partition, new_start, part->written_end);
-    } else if (new_start > part->log_start) {
+    } else if (new_start >= part->log_start) { /* a truncation can leave a chunk below the start */
         uint32_t gone = 0;
         part->log_start = new_start;
         while (gone + 1 < part->chunk_count && part->chunks[gone + 1]->base_offset <= new_start) {

@@ -51,6 +51,26 @@ static void test_bound_is_kept(void **unused)
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
 }
 
+/* A truncation at the log start leaves a segment whose records are all deleted. */
+static void test_trim_frees_a_segment_below_the_start(void **unused)
+{
+    (void)unused;
+    struct sti_storage_partition *part;
+    struct sti_storage_state state;
+    int64_t end, newest_ms;
+    uint64_t bytes;
+    assert_int_equal(fx_open(&fx, "t", STI_STORAGE_CREATE, &part, &state), STI_OK);
+    assert_int_equal(fx_append(&fx, part, 0, 1, 100, 1, 2), STI_OK);
+    assert_int_equal(fx.api->trim(part, 1, NULL), STI_OK);
+    assert_int_equal(fx.api->truncate(part, 1, NULL), STI_OK);
+    assert_int_equal(fx_append(&fx, part, 1, 1, 300000, 1, 1), STI_OK);
+    assert_int_equal(fx.api->segment(part, 0, &end, &bytes, &newest_ms), STI_OK);
+    assert_int_equal(end, 1);
+    assert_int_equal(fx.api->trim(part, end, NULL), STI_OK);
+    assert_int_equal(fx.api->segment(part, 0, &end, &bytes, &newest_ms), STI_E_NOT_FOUND);
+    assert_int_equal(fx.api->close(part, NULL), STI_OK);
+}
+
 /* The bound, and what is left of it. */
 static void test_room(void **unused)
 {
@@ -122,6 +142,7 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         CASE(test_bound_is_kept),
+        CASE(test_trim_frees_a_segment_below_the_start),
         CASE(test_room),
         CASE(test_policies_are_refused),
         CASE(test_empty_after_a_restart),
