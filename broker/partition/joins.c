@@ -342,6 +342,18 @@ static void ask(struct brk_partition *part, struct join *join)
     part->broker->partitions->callbacks->ask(part->broker, q);
 }
 
+/* After a loss, do not wait for the coordinator. A follower may have compacted the transaction with a
+ * marker that it has truncated since. If it led next, it would not end the transaction. */
+static void resolve(struct brk_partition *part, struct join *join)
+{
+    bool lost;
+    if (check_loss(part, join->producer_id, &lost) == STI_OK && lost) {
+        end_locally(part, join, (int32_t)open_of(part, join->producer_id)->epoch, STI_OUTCOME_NONE);
+    } else {
+        ask(part, join);
+    }
+}
+
 /* Ask about the transactions that are new to this leader, or whose time is over. */
 static void ask_due(struct brk_partition *part)
 {
@@ -352,7 +364,7 @@ static void ask_due(struct brk_partition *part)
     }
     LIST_FOR_EACH (join, &part->transactions.joins, struct join, node) {
         if (join->question == NULL && join->due_us <= now) {
-            ask(part, join);
+            resolve(part, join);
         }
         due = join->question == NULL ? MIN(due, join->due_us) : due;
     }
