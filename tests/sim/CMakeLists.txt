@@ -4,17 +4,19 @@ if(TARGET metadata_raft AND TARGET replication_isr)
   set(plugins metadata_raft replication_isr)
 else()
   set(SIM_CLUSTER 0)
-  set(plugins metadata_local replication_none)
+  set(plugins)
 endif()
-list(APPEND plugins storage_memory storage_mmap peer_sim coordinator_sticky)
+list(APPEND plugins metadata_local replication_none storage_memory storage_mmap peer_sim coordinator_sticky)
 list(TRANSFORM plugins APPEND _linked)
 
 function(sim_program name)
   add_executable(${name} main.c client.c disk.c faults.c gray.c group.c history.c keys.c members.c node.c restore.c ${ARGN})
-  target_sources(${name} PRIVATE machine.c mixed.c)
-  target_link_options(${name} PRIVATE LINKER:--wrap=fstatvfs64,--wrap=mincore,--wrap=preadv64v2)
+  target_sources(${name} PRIVATE machine.c mixed.c
+    transactions/between.c transactions/calls.c transactions/clients.c transactions/outcomes.c transactions/replicas.c)
+  target_link_options(${name} PRIVATE LINKER:--wrap=fstatvfs64,--wrap=mincore,--wrap=preadv64v2
+    LINKER:--wrap=brk_transactions_ask,--wrap=brk_query_send)
   target_link_libraries(${name} PRIVATE streamit_flags ${plugins} streamit_broker streamit_kernel streamit_batch streamit_engine
-    streamit_test_host streamit_virtual_host)
+    streamit_proto_internal streamit_test_host streamit_virtual_host)
   target_compile_definitions(${name} PRIVATE SIM_CLUSTER=${SIM_CLUSTER})
   set_target_properties(${name} PROPERTIES RUNTIME_OUTPUT_DIRECTORY "${STREAMIT_TEST_DIR}")
 endfunction()
@@ -36,6 +38,9 @@ streamit_test(sim_tombstones LABELS sim COMMAND sim_cluster --tombstones --seeds
 streamit_test(sim_recover LABELS sim COMMAND sim_cluster --recover --seeds 1-30)
 streamit_test(sim_replay LABELS sim COMMAND sim_cluster --seeds 301-310 --replay)
 streamit_test(sim_mixed LABELS sim COMMAND sim_cluster --mixed --seeds 1-12)
+streamit_test(sim_transactions LABELS sim COMMAND sim_cluster --transactions --seeds 1-4)
+streamit_test(sim_transactions_slow LABELS sim slow release COMMAND sim_cluster --transactions --seeds 5-104)
+streamit_test(sim_transactions_full LABELS sim full TIMEOUT 3600 COMMAND sim_cluster --transactions --seeds 105-2104)
 foreach(mode restore recover members deletions mixed classic)
   streamit_test(sim_${mode}_full LABELS sim full TIMEOUT 3600 COMMAND sim_cluster --${mode} --seeds 1-400)
 endforeach()
@@ -48,7 +53,10 @@ if(SIM_CLUSTER)
       broker/catalog/elections.c broker/catalog/nodes.c broker/cluster/restart_election.c
       plugins/metadata_raft/voters.c plugins/metadata_raft/restored.c plugins/metadata_raft/message.c
       broker/cluster/controller.c broker/cluster/impairment.c broker/cluster/watchdog.c broker/partition/stall.c
-      broker/groups/group.c broker/groups/shard.c broker/groups/writer.c broker/groups/load.c)
+      broker/groups/assign.c broker/groups/shard.c broker/journal/writer.c broker/journal/load.c
+      broker/transactions/rules.c broker/transactions/shard.c broker/transactions/markers.c
+      broker/partition/joins.c broker/partition/acks.c broker/partition/stable.c broker/partition/transaction_log.c
+      broker/partition/producer_state.c broker/compaction/filter.c broker/compaction/cleaner.c)
     string(REPLACE "/" "_" copy "${file}")
     set(copy "${CMAKE_CURRENT_BINARY_DIR}/${copy}")
     add_custom_command(OUTPUT "${copy}" DEPENDS mutants.py "${PROJECT_SOURCE_DIR}/${file}" VERBATIM
@@ -58,7 +66,6 @@ if(SIM_CLUSTER)
     list(APPEND mutated "${copy}")
   endforeach()
   sim_program(sim_mutants ${mutated})
-  target_link_libraries(sim_mutants PRIVATE streamit_proto_internal)
   set_target_properties(sim_mutants PROPERTIES EXCLUDE_FROM_ALL ON)
   # Built by a test: a change that moves a rule must not stop the build of the product.
   streamit_test(sim_mutants_build LABELS sim full
@@ -84,6 +91,10 @@ if(SIM_CLUSTER)
   set_tests_properties(sim_mutant_60 PROPERTIES FIXTURES_REQUIRED sim_mutants)
   foreach(mutant RANGE 33 36)
     streamit_test(sim_mutant_${mutant} LABELS sim full TIMEOUT 1800 COMMAND sim_mutants --deletions --mutant ${mutant} --seeds 1-2000)
+    set_tests_properties(sim_mutant_${mutant} PROPERTIES FIXTURES_REQUIRED sim_mutants)
+  endforeach()
+  foreach(mutant RANGE 70 89)
+    streamit_test(sim_mutant_${mutant} LABELS sim full TIMEOUT 1800 COMMAND sim_mutants --transactions --mutant ${mutant} --seeds 1-2000)
     set_tests_properties(sim_mutant_${mutant} PROPERTIES FIXTURES_REQUIRED sim_mutants)
   endforeach()
   foreach(mutant RANGE 37 44)

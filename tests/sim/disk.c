@@ -18,6 +18,7 @@
 extern const struct sti_plugin sti_plugin_storage_memory, sti_plugin_storage_mmap;
 
 enum { SYNC_US_MAX = 4000, LAZY_US_MAX = 2000000, APPEND_US_MAX = 2000 };
+enum { LONG_SCAN = 20 /* offsets */, SCAN_US_MAX = 20000 };
 
 struct conf { /* the same layout as in storage_memory */
     int64_t bytes_max;
@@ -57,7 +58,7 @@ struct log {
     struct opened *opened;
 };
 
-static struct log *all_logs[256];
+static struct log *all_logs[512];
 static size_t log_count;
 
 #define MEMORY ((const struct sti_storage *)(const void *)sti_plugin_storage_memory.provides[0])
@@ -314,6 +315,9 @@ static int on_headers(struct sti_storage_partition *part, int64_t offset, int64_
                       struct sti_err *err)
 {
     const struct log *log = log_of(part);
+    if (log->disk->sim->transactions && end_offset - offset > LONG_SCAN) {
+        take_time(log->disk, SCAN_US_MAX); /* calls arrive while the state of producers is loaded */
+    }
     bool bad = log->bad > log->bad_from && offset < log->bad && end_offset > log->bad_from;
     int rc = STI_OK;
     if (!bad || offset < log->bad_from) {
@@ -375,7 +379,8 @@ void sim_disk_damage(struct sim_disk *disk, int32_t partition)
 {
     struct sti_err err;
     struct log *log = disk->logs;
-    while (log != NULL && (log->partition != partition || strcmp(log->topic, SIM_TOPIC) != 0)) {
+    const char *topic = disk->sim->transactions && partition == 0 ? SIM_LATEST : SIM_TOPIC;
+    while (log != NULL && (log->partition != partition || strcmp(log->topic, topic) != 0)) {
         log = log->next;
     }
     if (disk->sim->files || log == NULL || log->opened == NULL || log->synced_end == 0 ||

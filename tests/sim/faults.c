@@ -2,7 +2,8 @@
  *
  * At random times, a fault hits a machine or the network, and it ends some time later. The faults
  * are chosen so that a correct cluster loses no acknowledged record: only one machine at a time
- * loses unsynced records, and only while every replica is in sync.
+ * loses unsynced records, and only while every replica is in sync. Transactions must also survive
+ * any power failure of a single node. With sim->loses, machines lose power at any time.
  */
 #include <stdlib.h>
 #include <string.h>
@@ -37,6 +38,7 @@ struct sim_faults {
     struct lasting machines[SIM_NODES_MAX], cuts[SIM_NODES_MAX];
     bool lost;     /* a machine has lost records, and may not have caught up yet */
     bool lossless; /* no machine may lose records */
+    bool blackout; /* the next fault cuts the power of all machines */
     bool over;
 };
 
@@ -73,6 +75,18 @@ static void lasting_begin(struct sim *sim, struct lasting *fault, void (*end)(st
 }
 
 /* ---- machines ------------------------------------------------------------------------------ */
+
+/* True if machines may lose power at any time, whatever the flush policy is. */
+static bool any_power(const struct sim *sim)
+{
+    return sim->loses || (sim->transactions && sim->node_count == 1);
+}
+
+/* A transaction needs several partitions, so few succeed while outages are long and overlap. */
+static uint64_t down_us_max(const struct sim *sim)
+{
+    return any_power(sim) || (sim->transactions && !sim_chance(sim, 4)) ? SOON_US_MAX : DOWN_US_MAX;
+}
 
 static void end_down(struct lasting *fault)
 {
@@ -137,7 +151,8 @@ static bool may_lose(struct sim *sim, const struct sim_node *node)
         may = may && sim_node_covered(other, running);
     }
     faults->lost = faults->lost && !all;
-    may = may && running != 0 && !faults->lost && !faults->lossless && sim->replication > 2;
+    may = may && running != 0 && !faults->lost && !faults->lossless && !sim->loses &&
+          sim->replication > 2;
     return may;
 }
 
@@ -165,12 +180,12 @@ static void strike_machine(struct sim *sim, struct lasting *fault)
     } else {
         bool safe = may_lose(sim, node) && (kind != 7 || may_replace(sim));
         bool commit = sim->flush_policy == STI_FLUSH_COMMIT;
-        sim_node_kill(node, !sim->files && kind < 6 && (safe || commit));
+        sim_node_kill(node, !sim->files && kind < 6 && (safe || commit || any_power(sim)));
         if (kind == 7 && safe) {
             sim_node_replace_disk(node);
         }
         sim->faults->lost = sim->faults->lost || (safe && kind != 6 && (kind == 7 || !commit));
-        lasting_begin(sim, fault, end_down, DOWN_US_MAX);
+        lasting_begin(sim, fault, end_down, down_us_max(sim));
     }
 }
 
@@ -181,7 +196,7 @@ static void strike_all(struct sim *sim)
         struct lasting *fault = &sim->faults->machines[i];
         if (!fault->active) {
             sim_node_kill(fault->node, !sim->files);
-            lasting_begin(sim, fault, end_down, DOWN_US_MAX);
+            lasting_begin(sim, fault, end_down, down_us_max(sim));
         }
     }
 }
@@ -240,7 +255,10 @@ static void on_next(struct sti_task *task)
     }
     uint64_t i = sim_random(sim, (uint64_t)sim->node_count);
     struct lasting *fault = &faults->machines[i];
-    if (!faults->cuts[i].active && sim->node_count > 1 && sim_chance(sim, 4)) {
+    if (faults->blackout) {
+        faults->blackout = false;
+        strike_all(sim);
+    } else if (!faults->cuts[i].active && sim->node_count > 1 && sim_chance(sim, 4)) {
         strike_network(sim, &faults->cuts[i]);
     } else if (!fault->active && sim_chance(sim, 8)) {
         jump_clock(sim, fault->node);
@@ -248,12 +266,13 @@ static void on_next(struct sti_task *task)
         strike_disk(sim, fault->node);
     } else if (!fault->active && sim_chance(sim, 12)) {
         strike_hang(sim, fault);
-    } else if (sim->flush_policy == STI_FLUSH_COMMIT && sim_chance(sim, 12)) {
+    } else if ((sim->flush_policy == STI_FLUSH_COMMIT || sim->loses) && sim_chance(sim, 12)) {
         strike_all(sim);
     } else if (!fault->active) {
         strike_machine(sim, fault);
     }
-    arm(sim, &faults->timer, sim_random(sim, sim_chance(sim, 3) ? SOON_US_MAX : QUIET_US_MAX));
+    uint64_t quiet_us = (sim->transactions && sim->node_count > 1 ? 3 : 1) * QUIET_US_MAX;
+    arm(sim, &faults->timer, sim_random(sim, sim_chance(sim, 3) ? SOON_US_MAX : quiet_us));
 }
 
 /* Watch the log for the events after which another fault does the most harm. */
@@ -266,7 +285,10 @@ static void on_logged(void *arg, int32_t node_id, const char *event)
     if (strcmp(event, "replica_differs") == 0) {
         sim_fail(sim, "node %d has a replica that differs from its leader", (int)node_id);
     }
-    if (delicate && !faults->over && sim_chance(sim, 3) &&
+    if (sim->loses && strcmp(event, "compacted") == 0 && sim_chance(sim, 8)) {
+        delicate = faults->blackout = true;
+    }
+    if (delicate && !faults->over && (faults->blackout || sim_chance(sim, 3)) &&
         sim->host->timer_cancel(sim->host->ctx, &faults->timer)) {
         arm(sim, &faults->timer, sim_random(sim, AT_ONCE_US_MAX));
     }

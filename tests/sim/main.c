@@ -12,6 +12,7 @@
  *     --tombstones   start a machine from a copy that has deleted keys of a compacted topic
  *     --recover      continue with the old metadata of one machine
  *     --mixed        run two of the four scenarios above, with random faults and deletions
+ *     --transactions producers of transactions, and a group that copies their records
  *     --replay       run each seed twice, with different heap layouts; fail if the runs differ
  *     -v             log every event to stderr
  *     --mutant N     (sim_mutants) enable a known bug, and stop at the first seed that finds it
@@ -39,7 +40,7 @@ enum {
     REAL_S_MAX = 120       /* real time after which a seed counts as hung */
 };
 
-static bool deletions, classic;
+static bool deletions, classic, transactions;
 int sim_mutant;             /* see mutants.py */
 enum { EXIT_REPORTED = 3 }; /* the child has printed why its seed failed */
 
@@ -90,6 +91,18 @@ void sim_fail(const struct sim *sim, const char *format, ...)
     _exit(EXIT_REPORTED);
 }
 
+/* Of four seeds, one has a single node, and one accepts the loss of records. */
+static void choose_transactions(struct sim *sim)
+{
+    sim->transactions = sim->compacts = true;
+    sim->node_count = sim->replication = sim->seed % 4 == 0 ? 1 : sim->node_count;
+    sim->loses = sim->seed % 4 == 3 && sim->node_count > 1;
+    sim->tight = sim_chance(sim, 2);
+    sim->cuts_refuse = sim_chance(sim, 4);
+    sim->partition_count = 2;
+    sim->flush_policy = sim->loses ? STI_FLUSH_ONROLL : sim->flush_policy;
+}
+
 static void sim_init(struct sim *sim, uint64_t seed)
 {
     static const char *addresses[SIM_NODES_MAX];
@@ -115,6 +128,9 @@ static void sim_init(struct sim *sim, uint64_t seed)
     sim->replication = sim->node_count - sim->controllers;
     sim->partition_count = 1 + (int32_t)sim_random(sim, SIM_PARTITIONS_MAX);
     sim->flush_policy = (int32_t)sim_random(sim, 3);
+    if (transactions) {
+        choose_transactions(sim);
+    }
     virtual_host_jitter(sim->vh, (uint32_t)sim_random(sim, 300));
     virtual_host_sync_time(sim->vh, 1 + (uint32_t)sim_random(sim, 5000));
     (void)snprintf(sim->weather[0], sizeof sim->weather[0], "seed=%u", (unsigned)seed);
@@ -132,36 +148,56 @@ static void sim_init(struct sim *sim, uint64_t seed)
     sim->addresses = addresses;
 }
 
+/* Say what is not finished; with `tell`, log details. @return NULL if everything is */
+static const char *sim_problem(const struct sim *sim, bool tell)
+{
+    const char *problem = sim->transactions            ? sim_transactions_problem(sim, tell)
+                          : !sim_clients_done(sim)     ? "clients still wait"
+                          : !sim_group_done(sim, tell) ? "the consumer group is not done"
+                                                       : NULL;
+    bool equal = sim_history_settled(sim, tell);
+    problem = problem != NULL ? problem : sim_nodes_problem(sim);
+    return problem != NULL || equal ? problem : "the replicas still differ";
+}
+
 /* After the last fault, the cluster must recover without help. */
 static void sim_settle(struct sim *sim)
 {
     for (int i = 0; i < SETTLE_S * 10;) {
-        if (sim_clients_done(sim) && sim_group_done(sim, false) &&
-            sim_history_settled(sim, false) && sim_nodes_problem(sim) == NULL) {
+        if (sim_problem(sim, false) == NULL) {
             return;
         }
         i += virtual_host_now_us(sim->vh) < sim->slow_until_us ? 0 : 1;
         virtual_host_run(sim->vh, 100000);
     }
-    (void)sim_history_settled(sim, true);
-    const char *problem = !sim_clients_done(sim)       ? "clients still wait"
-                          : !sim_group_done(sim, true) ? "the consumer group is not done"
-                                                       : sim_nodes_problem(sim);
+    const char *problem = sim_problem(sim, true);
     if (getenv("STREAMIT_TEST_LOG") != NULL) {
         virtual_host_tell_waits(sim->vh);
     }
     sim_fail(sim, "%d s after the last fault %s", SETTLE_S,
-             problem != NULL ? problem : "the replicas still differ");
+             problem != NULL ? problem : "the cluster has only just recovered");
 }
 
-/* Simulate one seed. @return a hash of all events */
-static uint64_t sim_run(uint64_t seed)
+static void run_random_faults(struct sim *sim)
 {
-    struct sim *sim = sim_alloc(sizeof *sim);
-    sim_init(sim, seed);
-    for (int32_t i = 0; i < sim->node_count; i++) {
-        sim_node_boot(&sim->nodes[i]);
-    }
+    sim_faults_start(sim);
+    virtual_host_run(sim->vh, (uint64_t)FAULTS_S * 1000000u);
+    sim_faults_heal(sim);
+}
+
+/* @return the number of committed transactions */
+static int64_t run_transactions(struct sim *sim)
+{
+    sim_transactions_start(sim);
+    run_random_faults(sim);
+    sim_transactions_finish(sim);
+    sim_settle(sim);
+    return sim_transactions_check(sim);
+}
+
+/* @return the number of records */
+static int64_t run_records(struct sim *sim)
+{
     sim_create_topic(sim);
     if (deletions && sim_chance(sim, 3)) {
         sim_network_limit(sim, SLOW_LINK_MIN + sim_random(sim, 2 * SLOW_LINK_MIN));
@@ -173,13 +209,11 @@ static uint64_t sim_run(uint64_t seed)
     } else if (members) {
         sim_faults_members(sim);
     } else if (gray) {
-        sim_gray_run(sim, (enum sim_gray)(seed % SIM_GRAY_KINDS));
+        sim_gray_run(sim, (enum sim_gray)(sim->seed % SIM_GRAY_KINDS));
     } else if (scenario != NULL) {
         scenario(sim);
     } else {
-        sim_faults_start(sim);
-        virtual_host_run(sim->vh, (uint64_t)FAULTS_S * 1000000u);
-        sim_faults_heal(sim);
+        run_random_faults(sim);
     }
     virtual_host_run(sim->vh, 1000000);
     sim_clients_finish(sim);
@@ -190,8 +224,20 @@ static uint64_t sim_run(uint64_t seed)
     for (int32_t p = 0; p < sim->partition_count; p++) {
         records += sim_history_end(sim, p);
     }
-    printf("seed %" PRIu64 " ok: %016" PRIx64 ", %lld records\n", seed, virtual_host_hash(sim->vh),
-           (long long)records);
+    return records;
+}
+
+/* Simulate one seed. @return a hash of all events */
+static uint64_t sim_run(uint64_t seed)
+{
+    struct sim *sim = sim_alloc(sizeof *sim);
+    sim_init(sim, seed);
+    for (int32_t i = 0; i < sim->node_count; i++) {
+        sim_node_boot(&sim->nodes[i]);
+    }
+    int64_t count = transactions ? run_transactions(sim) : run_records(sim);
+    printf("seed %" PRIu64 " ok: %016" PRIx64 ", %lld %s\n", seed, virtual_host_hash(sim->vh),
+           (long long)count, transactions ? "commits" : "records");
     test_dir_remove(sim->dir);
     return virtual_host_hash(sim->vh);
 }
@@ -242,7 +288,7 @@ static int usage(void)
 {
     fputs("usage: sim_cluster [--seed N | --seeds A-B] [--files] [--controllers] [--replay] "
           "[--members | --restore | --recover | --tombstones | --mixed] [--deletions] [--gray] "
-          "[--classic] [--mutant N] [-v]\n",
+          "[--classic] [--transactions] [--mutant N] [-v]\n",
           stderr);
     return 2;
 }
@@ -262,6 +308,8 @@ static bool set_mode(const char *option)
         deletions = true;
     } else if (strcmp(option, "--classic") == 0) {
         classic = true;
+    } else if (strcmp(option, "--transactions") == 0) {
+        transactions = true;
     } else if (strcmp(option, "--gray") == 0) {
         gray = SIM_CLUSTER;
     } else if (SIM_CLUSTER && strcmp(option, "--restore") == 0) {

@@ -20,16 +20,26 @@ ELECTIONS = "broker/catalog/elections.c"
 NODES = "broker/catalog/nodes.c"
 RESTART = "broker/cluster/restart_election.c"
 SEQUENCES = "broker/partition/idempotence.c"
-GROUP = "broker/groups/group.c"
+ASSIGN = "broker/groups/assign.c"
 GROUPS = "broker/groups/shard.c"
-JOURNAL = "broker/groups/writer.c"
-LOAD = "broker/groups/load.c"
+JOURNAL = "broker/journal/writer.c"
+LOAD = "broker/journal/load.c"
 PEER = "lib/peer/connection.c"
 RETENTION = "broker/partition/retention.c"
 CONTROLLER = "broker/cluster/controller.c"
 IMPAIRMENT = "broker/cluster/impairment.c"
 WATCHDOG = "broker/cluster/watchdog.c"
 STALL = "broker/partition/stall.c"
+RULES = "broker/transactions/rules.c"
+SHARD = "broker/transactions/shard.c"
+MARKERS = "broker/transactions/markers.c"
+JOINS = "broker/partition/joins.c"
+ACKS = "broker/partition/acks.c"
+STABLE = "broker/partition/stable.c"
+SPANS = "broker/partition/transaction_log.c"
+FILTER = "broker/compaction/filter.c"
+CLEANER = "broker/compaction/cleaner.c"
+PRODUCERS = "broker/partition/producer_state.c"
 
 # Number, file, text, replacement; the comment names the rule that is broken.
 MUTANTS = [
@@ -67,19 +77,19 @@ MUTANTS = [
     (13, ROLES, "rc = sti_storage_of(&part->storage)->truncate(part->store, end, &err);",
      "rc = MUTANT(13) ? STI_OK : sti_storage_of(&part->storage)->truncate(part->store, end, &err);"),
     # All replicas remember the same producers, and take no batch twice.
-    (14, SEQUENCES, "if (!batch->replicated) {", "if (!batch->replicated && !MUTANT(14)) {"),
+    (14, SEQUENCES, "if (rc == STI_OK && !batch->replicated &&", "if (rc == STI_OK && !batch->replicated && !MUTANT(14) &&"),
     # A leader that is replaced does not acknowledge what it has written.
     (15, ROLE, "fail_with_leader_hint(written, role, &err);", "err.code = MUTANT(15) ? STI_OK : err.code;\n    fail_with_leader_hint(written, role, &err);"),
     # A member of a consumer group commits offsets of its own partitions only.
-    (16, GROUP, "return partition->assignee == member && epoch >= partition->assign_epoch;",
+    (16, ASSIGN, "return partition->assignee == member && epoch >= partition->assign_epoch;",
      "return MUTANT(16) || (partition->assignee == member && epoch >= partition->assign_epoch);"),
     # A commit is acknowledged when all in-sync replicas have it.
     (17, JOURNAL, ".acks = STI_ACKS_QUORUM,", ".acks = MUTANT(17) ? STI_ACKS_LEADER : STI_ACKS_QUORUM,"),
     # The next coordinator of a group reads the log to its end.
-    (18, LOAD, "shard->load_end = high;", "shard->load_end = MUTANT(18) && high > 0 ? high - 1 : high;"),
+    (18, LOAD, "load->end = snapshot.high_watermark;", "load->end = snapshot.high_watermark - (MUTANT(18) && snapshot.high_watermark > 0);"),
     # And it waits until it knows what is safe of that log.
-    (19, LOAD, "snapshot.high_known && high == snapshot.written_end;",
-     "MUTANT(19) || (snapshot.high_known && high == snapshot.written_end);"),
+    (19, LOAD, "!snapshot.high_known || snapshot.high_watermark != snapshot.written_end ||",
+     "(!MUTANT(19) && (!snapshot.high_known || snapshot.high_watermark != snapshot.written_end)) ||"),
     # Where a group begins is decided once.
     (20, GROUPS, "topic->ready = is_started(topic, &all) || topic->ready;", "topic->ready = (is_started(topic, &all) && !MUTANT(20)) || topic->ready;"),
     # A dead voter is removed before its replacement gets a vote.
@@ -129,6 +139,50 @@ MUTANTS = [
     # A stalled controller does not resign at every check.
     (44, WATCHDOG, "around.other_healthy &&", "(MUTANT(44) || around.other_healthy) &&"),
     (44, WATCHDOG, "if (now < backoff->until_us) {", "if (now < backoff->until_us && !MUTANT(44)) {"),
+    # The following need --transactions. No marker is sent before the decision is stored.
+    (70, MARKERS, "|| list_is_linked(&txn->unstored)) {", "|| (list_is_linked(&txn->unstored) && !MUTANT(70))) {"),
+    (70, SHARD, "STI_ASSERT(rc == TXN_BLOCKED ||",
+     "if (MUTANT(70) && txn != NULL) { txn_send_markers(shard, txn); } STI_ASSERT(rc == TXN_BLOCKED ||"),
+    # Each partition of a transaction is stored before it gets a batch.
+    (71, RULES, "txn_schedule(shard, txn->due_us); }", "txn_schedule(shard, txn->due_us); } else if (MUTANT(71)) { return STI_OK; }"),
+    # The next transaction begins when all markers are acknowledged.
+    (72, MARKERS, "delivery->rows[i].written ? TXN_MARKER_WRITTEN", "delivery->rows[i].written || MUTANT(72) ? TXN_MARKER_WRITTEN"),
+    # A marker must name the number of the open transaction.
+    (73, JOINS, "if (is_open && (join == NULL ||", "if (is_open && !MUTANT(73) && (join == NULL ||"),
+    # With several replicas, each answer follows a write to the journal.
+    (74, SHARD, "if (replicated ||", "if ((replicated && !MUTANT(74)) ||"),
+    # A marker cancels the question of its producer.
+    (75, JOINS, "if (waits) {", "if (waits && MUTANT(75)) { return STI_OK; } if (waits) {"),
+    # A leader asks about the open transactions of its log.
+    (76, JOINS, "if (join->question == NULL && join->due_us <= now) {", "if (MUTANT(76)) { return; } if (join->question == NULL && join->due_us <= now) {"),
+    # While the ISR has one member, batches are synced. So are markers.
+    (77, ACKS, "part->isr_count_min == 1 &&",
+     "!MUTANT((batch->header.attributes & STI_BATCH_CONTROL) == 0 ? 77 : 78) && part->isr_count_min == 1 &&"),
+    # The last stable offset moves when the marker is below the high watermark.
+    (79, SPANS, "int64_t first = at < log->ended.count ?", "int64_t first = at < log->ended.count && !MUTANT(79) ?"),
+    # A producer with an open transaction is not evicted.
+    (80, PRODUCERS, "if (!p->pinned) {", "if (!p->pinned || MUTANT(80)) {"),
+    # Without the state of the producers, the last stable offset is not known.
+    (81, STABLE, "if (!part->transactions.known) {", "if (!part->transactions.known && !MUTANT(81)) {"),
+    # A commit is refused if a partition has lost records.
+    (82, RULES, "!has_loss(shard, txn);", "(MUTANT(82) || !has_loss(shard, txn));"),
+    # In the old protocol, an END on another connection must be repeated.
+    (83, RULES, "if (keeps_epoch && !brk_caller_admit(", "if (keeps_epoch && !MUTANT(83) && !brk_caller_admit("),
+    # An aborted transaction is listed before its marker can be read. Here it is listed with the next batch.
+    (84, STABLE, "int64_t end = collect(&part->transactions.log.aborted, from, to, out);",
+     "struct txlog_spans listed = part->transactions.log.aborted;"
+     "listed.count -= MUTANT(84) && listed.count > 0 && listed.rows[listed.count - 1].last + 1 == part->append.next_offset;"
+     "int64_t end = collect(&listed, from, to, out);"),
+    # Compaction learns no key from an aborted batch.
+    (85, FILTER, "if (!is_visible(filter, header)) {", "if (MUTANT(85) ? is_marker(header) : !is_visible(filter, header)) {"),
+    # A marker is removed only when all replicas are compacted up to it.
+    (86, FILTER, "return young || record->offset >= filter->markers_end;", "return young || (record->offset >= filter->markers_end && !MUTANT(86));"),
+    # A partition with an offset in an open transaction goes to no member.
+    (87, ASSIGN, "(p->target->kafka ? p->staged : 0)", "(p->target->kafka || MUTANT(87) ? p->staged : 0)"),
+    # A transaction that is open across a loss of records does not get the outcome of a later one.
+    (88, JOINS, "*lost = first.leader_epoch <", "*lost = !MUTANT(88) && first.leader_epoch <"),
+    # A marker is synced before compaction changes its batches.
+    (89, CLEANER, "run->needs_markers = true;", "run->needs_markers = !MUTANT(89);"),
 ]
 
 

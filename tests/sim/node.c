@@ -15,19 +15,18 @@
 #include "broker/catalog/catalog.h"
 #include "broker/common/broker.h"
 #include "broker/groups/groups.h"
+#include "broker/options.h"
 #include "kernel/config/option.h"
 #include "sim.h"
 #include "test_host.h"
 
 extern const struct sti_plugin sti_plugin_peer_sim, sti_plugin_storage_mmap,
-    sti_plugin_coordinator_sticky;
+    sti_plugin_coordinator_sticky, sti_plugin_metadata_local, sti_plugin_replication_none;
 #if SIM_CLUSTER
 extern const struct sti_plugin sti_plugin_metadata_raft, sti_plugin_replication_isr;
-#else
-extern const struct sti_plugin sti_plugin_metadata_local, sti_plugin_replication_none;
 #endif
 
-enum { PART_COUNT = 6, SETS_MAX = 8 };
+enum { PART_COUNT = 6, SETS_MAX = 12, LATE_EPOCH = 32760 /* a producer soon needs a new ID */ };
 
 struct part {
     const struct sti_plugin *plugin;
@@ -78,6 +77,9 @@ static const void *conf_of(const struct sim *sim, const struct part *part)
     if (rc != STI_OK) {
         sim_fail(sim, "options of %s: %s", part->instance, err.msg);
     }
+    if (plugin == &sti_broker_plugin && sim->tight) {
+        ((struct brk_conf *)conf)->transactions.first_epoch = LATE_EPOCH;
+    }
     return conf;
 }
 
@@ -124,20 +126,35 @@ static void boot_run(struct sti_task *task)
     sim_note(node->sim, "node %d serves", (int)node->id);
 }
 
+/* Add the broker's options for --transactions. */
+static void set_for_transactions(const struct sim *sim, struct part *broker)
+{
+    static const char *const policies[] = {"flush_policy=onroll", "flush_policy=interval",
+                                           "flush_policy=commit"};
+    const char **set = broker->sets;
+    while (*set != NULL) {
+        set++;
+    }
+    *set++ = policies[sim->flush_policy];
+    *set++ = "compaction_memory_bytes=64k";
+    *set++ = "retention_check_interval_ms=1000";
+    *set++ = "retention_clock_settle_ms=1000";
+    *set++ = "leader_rebalance_interval_ms=2000"; /* deposes leaders that are running */
+    *set = sim->tight ? "transactions_aborted_cached_max=4" : NULL;
+}
+
 void sim_node_boot(struct sim_node *node)
 {
     struct sim *sim = node->sim;
-    const struct sti_node facts = {
-        .node_id = node->id,
-        .version = "0.1.0",
-        .data_dir = node->data_dir,
-        .disk_id = node->disk_id,
-        .last_end = node->last_end,
-#if SIM_CLUSTER
-        .cluster = sim->addresses,
-        .cluster_count = (uint32_t)(sim->controllers > 0 ? sim->controllers : sim->node_count)
-#endif
-    };
+    int32_t voters = sim->controllers > 0 ? sim->controllers : sim->node_count;
+    bool standalone = sim->node_count == 1;
+    const struct sti_node facts = {.node_id = node->id,
+                                   .version = "0.1.0",
+                                   .data_dir = node->data_dir,
+                                   .disk_id = node->disk_id,
+                                   .last_end = node->last_end,
+                                   .cluster = standalone ? NULL : sim->addresses,
+                                   .cluster_count = standalone ? 0 : (uint32_t)voters};
     struct boot *boot = sim_alloc(sizeof *boot);
     node->boot = boot;
     node->process = boot->process = virtual_node_new(sim->vh, &facts, node->cluster_id);
@@ -155,12 +172,13 @@ void sim_node_boot(struct sim_node *node)
                       "peer",
                       {boot->address, sim->weather[0], sim->weather[1], sim->weather[2],
                        sim->weather[3], sim->cuts_refuse ? "cuts_refuse=true" : NULL, NULL}};
-#if SIM_CLUSTER
-    boot->parts[2] = (struct part){&sti_plugin_metadata_raft, "metadata", {NULL}};
-    boot->parts[3] = (struct part){&sti_plugin_replication_isr, "replication", {NULL}};
-#else
     boot->parts[2] = (struct part){&sti_plugin_metadata_local, "metadata", {NULL}};
     boot->parts[3] = (struct part){&sti_plugin_replication_none, "replication", {NULL}};
+#if SIM_CLUSTER
+    if (!standalone) {
+        boot->parts[2].plugin = &sti_plugin_metadata_raft;
+        boot->parts[3].plugin = &sti_plugin_replication_isr;
+    }
 #endif
     boot->parts[4] = (struct part){&sti_plugin_coordinator_sticky, "assignment", {NULL}};
     boot->parts[5] = (struct part){
@@ -170,6 +188,9 @@ void sim_node_boot(struct sim_node *node)
          sim->compacts ? "compaction_interval_ms=100" : "compaction_interval_ms=15000",
          "opening_parallel=3", /* the default depends on the number of cores */
          node->id <= sim->controllers ? "controller_only=true" : NULL, NULL}};
+    if (sim->transactions) {
+        set_for_transactions(sim, &boot->parts[5]);
+    }
     sim_broker = (const struct sti_broker *)(const void *)sti_broker_plugin.provides[0];
     sim_note(sim, "node %d starts", (int)node->id);
     const struct sti_host *host = virtual_node_host(node->process, "main");
@@ -234,7 +255,7 @@ static uint32_t nodes_of(const struct cat_partition *p, uint32_t set)
 struct replicas {
     bool exists, covered, all_in_sync;
     uint32_t isr_counts[SIM_PARTITIONS_MAX];
-    int32_t leader_epochs[SIM_PARTITIONS_MAX];
+    int32_t leader_epochs[SIM_PARTITIONS_MAX], loss_epochs[SIM_PARTITIONS_MAX];
 };
 
 static struct replicas replicas_of(const struct sim_node *node, const char *name, uint32_t nodes)
@@ -246,10 +267,14 @@ static struct replicas replicas_of(const struct sim_node *node, const char *name
     found.exists = topic != NULL;
     for (int32_t i = 0; found.exists && i < topic->partition_count; i++) {
         const struct cat_partition *p = &topic->partitions[i];
-        found.isr_counts[i] = (uint32_t)__builtin_popcount(p->isr);
-        found.leader_epochs[i] = p->leader_epoch;
+        uint32_t isr_count = (uint32_t)__builtin_popcount(p->isr);
+        if (i < SIM_PARTITIONS_MAX) {
+            found.isr_counts[i] = isr_count;
+            found.leader_epochs[i] = p->leader_epoch;
+            found.loss_epochs[i] = p->loss_epoch;
+        }
         found.covered = found.covered && (nodes_of(p, p->isr | p->eligible) & nodes) != 0;
-        found.all_in_sync = found.all_in_sync && found.isr_counts[i] == p->replica_count;
+        found.all_in_sync = found.all_in_sync && isr_count == p->replica_count;
     }
     if (image != NULL) {
         cat_unref(image);
@@ -257,17 +282,30 @@ static struct replicas replicas_of(const struct sim_node *node, const char *name
     return found;
 }
 
+/* Like replicas_of for SIM_TOPIC, but `covered` and `all_in_sync` include the other topics. */
+static struct replicas replicas_of_all(const struct sim_node *node, uint32_t nodes)
+{
+    static const char *const others[] = {BRK_OFFSETS_TOPIC, CAT_TRANSACTIONS_TOPIC, SIM_COPIES,
+                                         SIM_LATEST, SIM_RECENT};
+    struct replicas all = replicas_of(node, SIM_TOPIC, nodes);
+    for (size_t i = 0; i < sizeof others / sizeof *others; i++) {
+        struct replicas other = replicas_of(node, others[i], nodes);
+        all.covered = all.covered && other.covered;
+        all.all_in_sync = all.all_in_sync && other.all_in_sync;
+    }
+    return all;
+}
+
 bool sim_node_covered(const struct sim_node *node, uint32_t nodes)
 {
-    struct replicas data = replicas_of(node, SIM_TOPIC, nodes);
-    return node->broker == NULL ||
-           (data.exists && data.covered && replicas_of(node, BRK_OFFSETS_TOPIC, nodes).covered);
+    struct replicas all = replicas_of_all(node, nodes);
+    return node->broker == NULL || (all.exists && all.covered);
 }
 
 bool sim_node_all_in_sync(const struct sim_node *node)
 {
-    struct replicas data = replicas_of(node, SIM_TOPIC, 0);
-    return data.exists && data.all_in_sync && replicas_of(node, BRK_OFFSETS_TOPIC, 0).all_in_sync;
+    struct replicas all = replicas_of_all(node, 0);
+    return all.exists && all.all_in_sync;
 }
 
 uint32_t sim_node_isr(const struct sim_node *node, int32_t partition)
@@ -278,6 +316,12 @@ uint32_t sim_node_isr(const struct sim_node *node, int32_t partition)
 int32_t sim_node_leader_epoch(const struct sim_node *node, int32_t partition)
 {
     return replicas_of(node, SIM_TOPIC, 0).leader_epochs[partition];
+}
+
+int32_t sim_node_loss_epoch(const struct sim_node *node, const char *topic, int32_t partition)
+{
+    struct replicas found = replicas_of(node, topic, 0);
+    return found.exists ? found.loss_epochs[partition] : -1;
 }
 
 static void count_voter(void *arg, const struct sti_metadata_member *member)
@@ -299,7 +343,7 @@ uint32_t sim_node_voters(const struct sim_node *node)
 const char *sim_nodes_problem(const struct sim *sim)
 {
     uint32_t voters = sim->controllers > 0 ? (uint32_t)sim->controllers : (uint32_t)sim->node_count;
-    bool all_vote = !SIM_CLUSTER;
+    bool all_vote = sim->node_count == 1;
     for (int32_t i = 0; i < sim->node_count; i++) {
         const struct sim_node *node = &sim->nodes[i];
         if (node->broker == NULL || node->stopping) {
@@ -427,7 +471,7 @@ void sim_node_init(struct sim *sim, struct sim_node *node, int32_t id)
     node->id = id;
     (void)snprintf(node->address, sizeof node->address, "node%d:8081", (int)id);
     new_disk(node);
-#if !SIM_CLUSTER
-    (void)snprintf(node->cluster_id, sizeof node->cluster_id, "%032d", 1);
-#endif
+    if (sim->node_count == 1) {
+        (void)snprintf(node->cluster_id, sizeof node->cluster_id, "%032d", 1);
+    }
 }

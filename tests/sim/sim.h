@@ -17,10 +17,15 @@ enum {
     SIM_NODES_MAX = 5,
     SIM_CONTROLLERS = 3, /* dedicated controllers among the nodes, with --controllers */
     SIM_PARTITIONS_MAX = 4,
+    SIM_OFFSETS_PARTITIONS = 2,
     SIM_ADDRESS_MAX = 32
 };
 
 #define SIM_TOPIC "orders"
+/* More topics, with --transactions. */
+#define SIM_COPIES "copies"
+#define SIM_LATEST "latest"
+#define SIM_RECENT "recent"
 
 struct sim_disk;
 struct sim_history;
@@ -52,6 +57,9 @@ struct sim {
     bool classic;        /* the consumer group is classic */
     bool deletions;      /* a client deletes records, and links may be slow */
     bool compacts;       /* compaction runs often */
+    bool transactions;   /* the clients are those of transactions/ */
+    bool loses;          /* with them: unclean elections, and power failures that lose records */
+    bool tight;          /* with them: small limits, and producer epochs that run out */
     bool files;          /* the logs are real files, which never lose data */
     char weather[4][48]; /* options of the simulated network */
     bool cuts_refuse;    /* a cut of the network refuses connections instead of dropping packets */
@@ -63,6 +71,8 @@ struct sim {
     struct sim_clients *clients;
     struct sim_faults *faults;
     struct sim_group *group;
+    struct tx_clients *tx_clients;
+    struct tx_history *outcomes;
 };
 
 /* The default min.insync.replicas of the topic. */
@@ -125,7 +135,7 @@ void sim_node_kill(struct sim_node *node, bool power);
 /* Stop the process cleanly and then call `stopped`, unless the process is killed first. */
 void sim_node_stop(struct sim_node *node, void (*stopped)(struct sim_node *node));
 /* True if, in this node's metadata, every partition has an in-sync or eligible replica among
- * `nodes` (one bit for each node id). The offsets topic counts too. Also true if the node is down.
+ * `nodes` (one bit for each node id). The internal topics and those of transactions count too. Also true if the node is down.
  */
 bool sim_node_covered(const struct sim_node *node, uint32_t nodes);
 /* True if the node runs and, in its metadata, every replica of every partition is in sync. */
@@ -135,6 +145,9 @@ bool sim_node_all_in_sync(const struct sim_node *node);
 uint32_t sim_node_isr(const struct sim_node *node, int32_t partition);
 /* The leader epoch of a partition of SIM_TOPIC in this node's metadata; 0 if the node is down. */
 int32_t sim_node_leader_epoch(const struct sim_node *node, int32_t partition);
+/* The last epoch of a partition that began with a loss, in this node's metadata; -1 if there is none
+ * or the node is down. */
+int32_t sim_node_loss_epoch(const struct sim_node *node, const char *topic, int32_t partition);
 /* The number of metadata voters, according to this node. */
 uint32_t sim_node_voters(const struct sim_node *node);
 /* Say why the machines are not healthy. @return NULL if they are */
@@ -197,6 +210,17 @@ static inline uint64_t sim_value(uint32_t producer, uint32_t number)
 {
     return (uint64_t)(producer + 1) << 32 | number;
 }
+
+/* ---- transactions/: these clients take the place of those above */
+
+/* Create the topics, and start the clients. */
+void sim_transactions_start(struct sim *sim);
+/* From now on the clients behave, and each writer stops after a commit. */
+void sim_transactions_finish(struct sim *sim);
+/* Say what is not finished; with `tell`, log details. @return NULL if everything is */
+const char *sim_transactions_problem(const struct sim *sim, bool tell);
+/* Check all replicas and the copy. @return the number of committed transactions */
+int64_t sim_transactions_check(struct sim *sim);
 
 /* ---- members.c */
 

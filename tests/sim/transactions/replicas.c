@@ -1,0 +1,212 @@
+/* replicas.c -- checks each replica after the last fault.
+ *
+ * The outcome of a batch is that of the next marker of its producer. This file finds it in the log,
+ * without the code of the broker. The state of the replica and the history must agree with it.
+ */
+#include <stdio.h>
+#include <stdlib.h>
+
+#include "broker/groups/groups.h"
+#include "broker/partition/partition.h"
+#include "broker/partition/producer_id.h"
+#include "streamit/engine.h"
+#include "txn.h"
+
+struct batch {
+    struct sti_batch_header header;
+    struct sti_slice slice;
+};
+
+struct replica {
+    struct sim *sim;
+    enum tx_log log;
+    char name[64];
+    struct sti_storage_partition *store;
+    struct sti_storage_state state;
+    struct batch *batches;
+    size_t count;
+};
+
+/* Return the partition of a running node with a reference, or NULL. */
+static struct brk_partition *partition_of(const struct sim_node *node, struct tx_partition of)
+{
+    static const uint8_t any[16];
+    struct brk_partition *part = NULL;
+    struct sti_err err;
+    return node->broker != NULL &&
+                   brk_lookup(node->broker, of.topic, any, of.index, &part, &err) == STI_OK
+               ? part
+               : NULL;
+}
+
+static int64_t end_of(const struct sim_node *node, struct tx_partition of)
+{
+    struct sti_storage_partition *store = sim_disk_find_topic(node->disk, of.topic, of.index);
+    struct sti_storage_state state = {.struct_size = sizeof state};
+    if (store != NULL) {
+        sim_disk_storage->state(store, &state);
+    }
+    return state.written_end;
+}
+
+int64_t tx_replicas_end(const struct sim *sim, enum tx_log log)
+{
+    return end_of(&sim->nodes[0], tx_partitions[log]);
+}
+
+static bool is_settled(const struct sim *sim, struct tx_partition of, bool tell)
+{
+    bool settled = true;
+    for (int32_t i = 0; i < sim->node_count; i++) {
+        struct brk_partition *part = partition_of(&sim->nodes[i], of);
+        int64_t end = end_of(&sim->nodes[i], of), stable = -1;
+        struct brk_partition_snapshot snapshot = {.leads = true};
+        uint32_t open = 0;
+        if (part != NULL) {
+            snapshot = brk_partition_snapshot(part);
+            stable = brk_stable_offset_load(part);
+            open = part->transactions.log.open.count;
+            brk_partition_unref(part);
+        }
+        /* A follower may get the last high watermark only with the next record. */
+        settled = settled && (snapshot.leads ? stable == end : stable >= 0 && open == 0) &&
+                  end == end_of(&sim->nodes[0], of);
+        if (tell) {
+            sim_note(sim,
+                     "node %d has %s-%d up to %lld, stable up to %lld; node %d leads, %u in sync",
+                     (int)i + 1, of.topic, (int)of.index, (long long)end, (long long)stable,
+                     (int)snapshot.leader, snapshot.isr_count);
+        }
+    }
+    return settled;
+}
+
+bool tx_replicas_settled(const struct sim *sim, bool tell)
+{
+    bool settled = true;
+    for (enum tx_log log = 0; log < TX_LOGS; log++) {
+        settled = is_settled(sim, tx_partitions[log], tell) && settled;
+    }
+    for (int32_t p = 0; p < SIM_OFFSETS_PARTITIONS; p++) {
+        settled = is_settled(sim, (struct tx_partition){BRK_OFFSETS_TOPIC, p}, tell) && settled;
+    }
+    for (int32_t p = 0; p < PRODUCER_ID_COORDINATORS; p++) {
+        settled =
+            is_settled(sim, (struct tx_partition){CAT_TRANSACTIONS_TOPIC, p}, tell) && settled;
+    }
+    return settled;
+}
+
+/* ---- the log of one replica ------------------------------------------------------------------ */
+
+static void read_batches(struct replica *r)
+{
+    r->batches =
+        sim_alloc((size_t)(r->state.written_end - r->state.log_start) * sizeof *r->batches);
+    for (int64_t offset = r->state.log_start; offset < r->state.written_end;) {
+        struct batch *batch = &r->batches[r->count++];
+        struct sti_err err;
+        struct sti_storage_read read = {.struct_size = sizeof read,
+                                        .flags = STI_READ_MEMORY,
+                                        .offset = offset,
+                                        .end_offset = r->state.written_end,
+                                        .max_bytes = 1,
+                                        .slices = &batch->slice,
+                                        .slice_max = 1};
+        if (sti_storage_read_wait(sim_disk_storage->read, r->store, &read, &err) != STI_OK ||
+            sti_batch_header_decode(batch->slice.data, batch->slice.len, &batch->header, &err) !=
+                STI_OK) {
+            sim_fail(r->sim, "%s cannot be read at %lld", r->name, (long long)offset);
+        }
+        offset = read.next_offset;
+    }
+}
+
+static bool is_marker_of(const struct batch *batch, const struct sti_batch_header *header)
+{
+    return (batch->header.attributes & STI_BATCH_CONTROL) != 0 &&
+           batch->header.producer_id == header->producer_id;
+}
+
+/* True if the log commits this batch of a transaction. */
+static bool is_committed(const struct replica *r, size_t index)
+{
+    const struct sti_batch_header *header = &r->batches[index].header;
+    size_t before = index, after = index;
+    while (before > 0 && !is_marker_of(&r->batches[before], header)) {
+        before--;
+    }
+    if (!r->sim->loses && is_marker_of(&r->batches[before], header) &&
+        r->batches[before].header.producer_epoch > header->producer_epoch) {
+        sim_fail(r->sim, "%s has a batch at %lld, after the marker that has ended its epoch",
+                 r->name, (long long)header->base_offset);
+    }
+    while (after < r->count && !is_marker_of(&r->batches[after], header)) {
+        after++;
+    }
+    if (after == r->count) {
+        sim_fail(r->sim, "%s has no marker for offset %lld", r->name,
+                 (long long)header->base_offset);
+    }
+    return r->batches[after].header.base_sequence == 1;
+}
+
+/* @param aborted  what the state of the replica has for the whole log */
+static void check_batches(struct replica *r, const struct buffer *aborted)
+{
+    struct tx_range range = {.from = r->state.log_start, .to = r->state.written_end};
+    for (size_t i = 0; i < r->count; i++) {
+        const struct batch *batch = &r->batches[i];
+        if ((batch->header.attributes & STI_BATCH_CONTROL) != 0 ||
+            batch->header.record_count == 0) {
+            continue;
+        }
+        bool committed =
+            (batch->header.attributes & STI_BATCH_TRANSACTIONAL) == 0 || is_committed(r, i);
+        if (committed != sti_batch_is_visible(&batch->header, (const void *)aborted->data,
+                                              aborted->len / sizeof(struct sti_aborted))) {
+            sim_fail(r->sim, "%s has %s offset %lld, and its state differs", r->name,
+                     committed ? "committed" : "aborted", (long long)batch->header.base_offset);
+        }
+        if (committed) {
+            tx_range_add(r->sim, &range, batch->slice.data, batch->slice.len);
+        }
+    }
+    tx_history_read(r->sim, r->log, &range, r->name);
+    free(range.records);
+}
+
+static void check_replica(struct sim *sim, const struct sim_node *node, enum tx_log log)
+{
+    const struct tx_partition of = tx_partitions[log];
+    struct replica r = {.sim = sim,
+                        .log = log,
+                        .store = sim_disk_find_topic(node->disk, of.topic, of.index),
+                        .state.struct_size = sizeof r.state};
+    struct brk_partition *part = partition_of(node, of);
+    struct buffer aborted = {0};
+    (void)snprintf(r.name, sizeof r.name, "the log of node %d for %s-%d", (int)node->id, of.topic,
+                   (int)of.index);
+    sim_disk_storage->state(r.store, &r.state);
+    read_batches(&r);
+    if (brk_aborted_find(part, r.store, r.state.log_start, r.state.written_end, &aborted) !=
+        STI_OK) {
+        sim_fail(sim, "%s has no state of its transactions", r.name);
+    }
+    brk_partition_unref(part);
+    check_batches(&r, &aborted);
+    for (size_t i = 0; i < r.count; i++) {
+        sti_slice_release(&r.batches[i].slice);
+    }
+    free(r.batches);
+    free(aborted.data);
+}
+
+void tx_replicas_check(struct sim *sim)
+{
+    for (enum tx_log log = 0; log < TX_LOGS; log++) {
+        for (int32_t i = 0; i < sim->node_count; i++) {
+            check_replica(sim, &sim->nodes[i], log);
+        }
+    }
+}
