@@ -84,7 +84,7 @@ chaos: build-all ## random faults on three nodes (SEEDS=20, FIRST_SEED=1, CLIENT
 	    tests/chaos/test_cluster.py || exit; done
 
 # Other systems and perf are optional: without them their rows say so.
-bench: build-all deps-bench ## measure speed (12 min; BENCH_QUICK=1: 2 min)
+bench: build-all deps-bench ## measure speed (15 min; BENCH_QUICK=1: 2 min)
 	@bench/run.py $(BUILD) --write $(BENCH_ARGS)
 
 bench-storage: build-all ## measure the storage engine alone

@@ -24,6 +24,8 @@ streamit_bench_program(raw_open)
 streamit_bench_program(raw_cpu streamit_batch)
 streamit_bench_program(raw_call streamit_client)
 streamit_bench_program(raw_produce streamit_batch streamit_proto streamit_grpc)
+streamit_bench_program(raw_transactions streamit_client)
+target_sources(raw_transactions PRIVATE ../cli/histogram.c)
 streamit_bench_program(groups streamit_client)
 streamit_bench_program(assign ${CMAKE_DL_LIBS})
 streamit_bench_program(storage streamit_batch streamit_test_host ${CMAKE_DL_LIBS})
@@ -31,7 +33,7 @@ streamit_bench_program(storage streamit_batch streamit_test_host ${CMAKE_DL_LIBS
 # All that run.py needs besides `programs`.
 add_custom_target(bench_tools)
 add_dependencies(bench_tools fill raw_call raw_cpu raw_disk raw_grpc raw_kafka raw_open raw_paced raw_peer raw_sleep raw_tcp
-                 raw_write raw_zstd)
+                 raw_transactions raw_write raw_zstd)
 
 streamit_test(bench_programs LABELS unit release COMMAND tests/test_run.py)
 streamit_test(bench_round LABELS integration release bench COMMAND tests/test_run.py --round)

@@ -4,6 +4,8 @@
 OLD and NEW are two build folders or installations. Each node runs under callgrind, and serves 2,000 requests of each kind, one
 at a time. A batch has ten records of 100 bytes. The counts hardly depend on other load, so they show a change of 1 %, which
 a timing cannot. Only instructions in user space are counted. Needs valgrind.
+
+NEW runs twice. The second time, its partition has had a transaction before the count begins.
 """
 
 import glob
@@ -53,7 +55,7 @@ def config_for(build, folder):
     return file.name
 
 
-def measure(build):
+def measure(build, transaction=False):
     """Instructions for each request, by kind."""
     with tempfile.TemporaryDirectory(prefix="streamit-bench-") as folder:
         command = ["valgrind", "-q", "--tool=callgrind", f"--callgrind-out-file={folder}/counts", os.path.join(build, "bin", "streamitd"),
@@ -61,9 +63,13 @@ def measure(build):
         with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as node:
             try:
                 ready = next(line for line in node.stderr if '"event":"ready"' in line)
-                with grpc_client.Client(re.search(r'"transport_grpc":"([^"]+)"', ready).group(1)) as client:
+                server = re.search(r'"transport_grpc":"([^"]+)"', ready).group(1)
+                with grpc_client.Client(server) as client:
                     client.create("t")
                     produce(client)  # the first requests open files and register metrics
+                    if transaction:
+                        subprocess.run([os.path.join(build, "bin", "streamit"), "--server", server, "produce", "--topic", "t",
+                                        "--transactional-id", "once"], input=b"x\n", check=True, capture_output=True)
                     return {work.__name__: instructions(node, folder, work, client) for work in (produce, fetch)}
             finally:
                 node.terminate()
@@ -72,9 +78,10 @@ def measure(build):
 def main():
     if len(sys.argv) != 3:
         sys.exit(__doc__)
-    old, new = measure(sys.argv[1]), measure(sys.argv[2])
+    old, new, after = measure(sys.argv[1]), measure(sys.argv[2]), measure(sys.argv[2], transaction=True)
     for kind in old:
-        print(f"{kind}: {old[kind]:,.0f} -> {new[kind]:,.0f} instructions for a batch, ratio {new[kind] / old[kind]:.3f}")
+        print(f"{kind}: {old[kind]:,.0f} -> {new[kind]:,.0f} instructions for a batch, ratio {new[kind] / old[kind]:.3f}; "
+              f"after a transaction {after[kind]:,.0f}, ratio {after[kind] / old[kind]:.3f}")
 
 
 if __name__ == "__main__":

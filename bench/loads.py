@@ -47,6 +47,7 @@ class Plan:
         self.warm_ms = 100 if quick else 300
         self.kafka_warm_s = {1: 0, 3: 0} if quick else {1: 20, 3: 35}  # at most, by the number of nodes
         self.one = 50 if quick else 2000
+        self.transactions_ms = 100 if quick else 1000
         self.idle_s = 0.1 if quick else 2
         self.followed = 30 if quick else 3000
         self.many = 8_000 if quick else 600_000
@@ -125,8 +126,8 @@ class Bench:
     def streamit(self, nodes=1):
         return self._system(peers.StreamIt, nodes)
 
-    def kafka(self, nodes=1):
-        """Kafka, after its warm-up."""
+    def kafka(self, nodes=1, warm=True):
+        """Kafka, after its warm-up. With warm=False, the caller warms it up."""
         if self.no_kafka:
             raise Skipped(self.no_kafka)
         try:
@@ -134,7 +135,7 @@ class Bench:
         except (unittest.SkipTest, AssertionError) as why:
             self.no_kafka = str(why)
             raise Skipped(self.no_kafka) from None
-        if kafka.warm_up is None:
+        if warm and kafka.warm_up is None:
             self._warm_up(kafka)
         return kafka
 

@@ -9,12 +9,14 @@ import contextlib
 import functools
 import glob
 import itertools
+import json
 import os
 import re
 import shutil
 import subprocess
 import threading
 import time
+import unittest
 
 import measure
 from measure import Skipped, harness, kafka_java
@@ -201,7 +203,8 @@ class Kafka(Servers):
                         "controller.quorum.voters": ",".join(f"{j}@{voter}" for j, voter in voters.items()),
                         "listeners": f"PLAINTEXT://{address},CONTROLLER://{voters[i]}", "controller.listener.names": "CONTROLLER",
                         "offsets.topic.replication.factor": count, "offsets.topic.num.partitions": 1,
-                        "group.initial.rebalance.delay.ms": 0, "log.segment.delete.delay.ms": 0}
+                        "transaction.state.log.replication.factor": count, "transaction.state.log.min.isr": min(count, 2),
+                        "transaction.state.log.num.partitions": 1, "group.initial.rebalance.delay.ms": 0, "log.segment.delete.delay.ms": 0}
             with open(f"{folder}/kafka{i}.properties", "w", encoding="ascii") as file:
                 file.writelines(f"{key}={value}\n" for key, value in settings.items())
             kafka_java.run("kafka.tools.StorageTool", "format", "-t", "c3RyZWFtaXQtYmVuY2ghIQ", "-c", file.name)
@@ -231,10 +234,15 @@ class Kafka(Servers):
 class Java:
     """Kafka's own load tools, in one JVM that stays warm: KafkaLoad.java."""
 
-    def __init__(self, folder):
+    def __init__(self, folder, client=None):
+        """`client`: the Maven coordinates of another version of the client, which has no tools."""
+        try:
+            libs = kafka_java.fetched(client) if client else kafka_java.libs()
+        except unittest.SkipTest as why:
+            raise Skipped(str(why)) from None
         self.payload = os.path.join(folder, "payload")
         self.groups = itertools.count()
-        command = ["java", "-Xms1g", "-Xmx1g", "-cp", os.path.join(kafka_java.libs(), "*"), os.path.join(measure.HERE, "KafkaLoad.java")]
+        command = ["java", "-Xms1g", "-Xmx1g", "-cp", os.path.join(libs, "*"), os.path.join(measure.HERE, "KafkaLoad.java")]
         self.process = harness.spawn(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
 
     def ask(self, *words):
@@ -264,6 +272,13 @@ class Java:
         text = self.ask("org.apache.kafka.tools.ConsumerPerformance", "--bootstrap-server", servers.bootstrap, "--topic", topic,
                         "--num-records", count, "--group", f"g{next(self.groups)}", "--timeout", 60000)
         return {"records": found(r", (\d+)(?:, [\d.-]+){5}$", text), "records_per_s": found(r", ([\d.]+)$", text)}
+
+    def transactions(self, servers, topic, ms, producers):
+        """The result of the first producer."""
+        return json.loads(self.ask("KafkaLoad$Transactions", servers.bootstrap, topic, ms, producers).splitlines()[-1])
+
+    def close(self):
+        measure.end(self.process)
 
 
 def found(pattern, text):

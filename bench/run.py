@@ -4,7 +4,7 @@
     bench/run.py BUILD [--rows GROUP,...] [--rounds N] [--write] [--require] [--profile] [--dir FOLDER] [--quick] [--json FILE]
 
 A group of rows is measured in rounds. In each round a figure is measured right beside what it is compared with, so that both meet the
-machine in the same state. `--rows list` names the groups; figures.py and rows.py define them, and README.md describes the method.
+machine in the same state. `--rows list` names the groups; figures.py, rows.py and transactions.py define them. README.md has the method.
 
 With --write, each group replaces its own entry in results.json when it is done, and the documents are written from that file.
 Processes die with this one, and the folder is removed however it ends.
@@ -33,10 +33,11 @@ import measure  # noqa: E402
 import page  # noqa: E402
 import rows  # noqa: E402
 import table  # noqa: E402
+import transactions  # noqa: E402
 from measure import Failure, Skipped, harness  # noqa: E402
 
-GROUPS = (*figures.GROUPS, *rows.GROUPS)
-SETS = {"figures": figures.GROUPS, "more": rows.GROUPS}
+GROUPS = (*figures.GROUPS, *rows.GROUPS, *transactions.GROUPS)
+SETS = {"figures": figures.GROUPS, "more": rows.GROUPS, "transactions": transactions.GROUPS}
 RESULTS = os.path.join(HERE, "results.json")
 BEGIN, END = "<!-- written by bench/run.py -->", "<!-- end of run.py -->"
 SYMBOLS = 10  # of a profile
@@ -50,7 +51,7 @@ def measure_rounds(bench, group, count):
     with bench.group():
         for number in range(count):
             print(f"{group.name}: round {number + 1} of {count}", file=sys.stderr, flush=True)
-            # The groups of figures.py watch each of their loads.
+            # The other groups watch each of their loads.
             with bench.round(number) as values, bench.watch("round") if group in rows.GROUPS else contextlib.nullcontext():
                 try:
                     group.measure(bench)
@@ -138,7 +139,7 @@ def chosen(text):
     """The groups of --rows, in their own order."""
     if text == "list":
         for name, groups in SETS.items():
-            print(f"{name}:", *(f"  {group.name:15}{group.settings}" for group in groups), sep="\n")
+            print(f"{name}:", *(f"  {group.name:18}{group.settings}" for group in groups), sep="\n")
         sys.exit(0)
     known = {**SETS, **{group.name: [group] for group in GROUPS}}
     for name in text.split(","):
@@ -149,7 +150,7 @@ def chosen(text):
 
 def arguments():
     parser = argparse.ArgumentParser(prog="bench/run.py BUILD", description="StreamIt beside its peers and the limits of this machine.")
-    parser.add_argument("--rows", default="figures,more", metavar="GROUP,...", help="only these groups; `list` names them")
+    parser.add_argument("--rows", default=",".join(SETS), metavar="GROUP,...", help="only these groups; `list` names them")
     parser.add_argument("--rounds", type=int, help="of each group (default: 5 for tail latencies, 3 for most others)")
     parser.add_argument("--dir", help="make the data folder here: which disk is measured")
     parser.add_argument("--write", action="store_true", help="merge into bench/results.json; write bench/RESULTS.md and docs/PERFORMANCE.md")
