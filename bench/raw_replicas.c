@@ -4,10 +4,11 @@
  *
  *     {"bytes":N,"seconds":S,"mb_per_s":N,"cpu_s_per_gb":N}
  *
- * The main process sends blocks of 1 MiB to three nodes in turn, over loopback TCP. A node writes a
- * block to a file, and sends it to the other two nodes, which write it too. There are no headers,
- * checksums, indexes or acknowledgements. The time ends with the last write. `cpu_s_per_gb` is the
- * CPU time of the nodes for each GB and replica.
+ * The main process builds batches from records of 1 KB, and sends them to three nodes in turn, over
+ * loopback TCP. Each batch is filled up to a block of 1 MiB. A node checks the CRC, writes the block
+ * to a file, and sends it to the other two nodes, which check and write it too. There are no
+ * requests, indexes or acknowledgements, and the client keeps no batch for a retry. The time ends
+ * with the last write. `cpu_s_per_gb` is the CPU time of the nodes for each GB and replica.
  *
  *     keep      a second thread syncs each file while it grows, as with flush.policy=onroll
  *     leader    the same, but followers drop synced pages from the page cache, which reuses them
@@ -24,8 +25,10 @@
 #include <unistd.h>
 
 #include "raw.h"
+#include "streamit/record_batch.h"
 
 enum { NODES = 3, BLOCK = 1 << 20, PAGE = 4096, SYNC_BYTES = 4 << 20, SYNC_POLL_US = 2000 };
+enum { SIZE = 1024, RECORDS = 1014, POOL = 4 << 20 }; /* so many records fit into a block */
 enum { TIMEOUT_S = 120 }; /* ends the processes that wait for a failed one */
 enum mode { KEEP, LEADER, DROP, DIRECT, DISCARD, MODES };
 
@@ -84,6 +87,34 @@ static void receive_all(int fd, void *data, size_t len)
     }
 }
 
+/* Build a batch from the values at `values`, and send it as a block. */
+static void produce(int fd, struct sti_batch_builder *builder, const uint8_t *values)
+{
+    const uint8_t *data = NULL;
+    size_t len = 0;
+    int rc = STI_OK;
+    sti_batch_builder_reset(builder);
+    for (size_t i = 0; i < RECORDS && rc == STI_OK; i++) {
+        rc = sti_batch_builder_append(builder, 1, NULL, 0, values + i * SIZE, SIZE, NULL, 0, NULL);
+    }
+    if (rc != STI_OK || sti_batch_builder_finish(builder, &data, &len, NULL) != STI_OK ||
+        len > BLOCK) {
+        raw_die("batch");
+    }
+    send_all(fd, data, len);
+    send_all(fd, values, BLOCK - len);
+}
+
+static void check_crc(const uint8_t *block)
+{
+    struct sti_batch_header header;
+    if (sti_batch_header_decode(block, BLOCK, &header, NULL) != STI_OK ||
+        sti_batch_check(&(struct sti_slice){.data = block, .len = header.total_len}, 1,
+                        STI_CHECK_CRC, BLOCK, &header, NULL) != STI_OK) {
+        raw_die("CRC");
+    }
+}
+
 static void *write_main(void *arg)
 {
     struct replica *r = arg;
@@ -93,6 +124,7 @@ static void *write_main(void *arg)
     }
     for (uint64_t pos = 0; pos < r->bytes; pos += BLOCK) {
         receive_all(r->from, block, BLOCK);
+        check_crc(block);
         if (r->mode != DISCARD && pwrite(r->file, block, BLOCK, (off_t)pos) != BLOCK) {
             raw_die("pwrite");
         }
@@ -206,10 +238,14 @@ int main(int argc, char **argv)
     run.leader_bytes = rounds * BLOCK;
     nodes_start(&run);
     (void)alarm(TIMEOUT_S);
-    uint8_t *block = raw_buffer(BLOCK);
+    uint8_t *pool = raw_buffer(POOL);
+    struct sti_batch_builder *builder;
+    if (sti_batch_builder_new(&builder, STI_CODEC_NONE, 0, NULL) != STI_OK) {
+        raw_die("memory");
+    }
     double begin = raw_now_s(), cpu_s = 0;
     for (uint64_t i = 0; i < rounds * NODES; i++) {
-        send_all(run.to[i % NODES][i % NODES].out, block, BLOCK);
+        produce(run.to[i % NODES][i % NODES].out, builder, pool + i * BLOCK % POOL);
     }
     for (int node = 0; node < NODES; node++) {
         double node_s;
@@ -219,7 +255,8 @@ int main(int argc, char **argv)
     double seconds = raw_now_s() - begin, bytes = (double)(run.leader_bytes * NODES);
     while (wait(NULL) > 0) {
     }
-    free(block);
+    sti_batch_builder_free(builder);
+    free(pool);
     (void)printf("{\"bytes\":%.0f,\"seconds\":%.6f,\"mb_per_s\":%.1f,\"cpu_s_per_gb\":%.3f}\n",
                  bytes, seconds, bytes / seconds / 1e6, cpu_s / (bytes * NODES / 1e9));
     return EXIT_SUCCESS;
