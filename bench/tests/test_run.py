@@ -70,9 +70,9 @@ class Arithmetic(unittest.TestCase):
         self.assertEqual(table.lines(row, [{"native.mb": 1, "kafka.mb": 1, **one} for one in seen], {})[0][8], "2, 3, 4, 5")
 
     def test_only_appends_count_for_the_time_outside_of_writes(self):
-        events = ("1 1.0: b:append:", "2 1.5: syscalls:sys_enter_pwritev:", "2 1.75: syscalls:sys_exit_pwritev:",
-                  "1 2.0: syscalls:sys_enter_pwritev:", "1 7.0: syscalls:sys_exit_pwritev:", "1 7.5: b:append__return:",
-                  "1 8.0: syscalls:sys_enter_pwritev:", "1 9.0: syscalls:sys_exit_pwritev:")
+        enter, leave, write = "raw_syscalls:sys_enter:", "raw_syscalls:sys_exit:", "syscalls:sys_enter_pwritev:"
+        events = ("1 1.0: b:append:", f"2 1.5: {enter}", f"2 1.75: {leave}", f"1 2.0: {enter}", f"1 2.0: {write}", f"1 5.0: {leave}",
+                  f"1 5.5: {enter}", f"1 7.0: {leave}", "1 7.5: b:append__return:", f"1 8.0: {enter}", f"1 9.0: {leave}")
         self.assertEqual(figures.outside_of_writes("\n".join(events)), (1.5, 8))
 
     def test_a_repeated_group_replaces_only_itself_in_the_documents(self):
@@ -170,6 +170,8 @@ class Limits(unittest.TestCase):
         self.assertEqual(measure.raw("raw_write", self.folder, 3 * MIB)["bytes"], 3 * MIB)
         self.assertEqual(measure.raw("raw_write", self.folder, 5 * MIB, 2 * MIB)["bytes"], 5 * MIB)
         self.assertEqual(measure.raw("raw_replicas", self.folder, 5 * MIB, "leader")["bytes"], 6 * MIB)
+        for options in ((), ("grpc", "loop", "padded", "two")):
+            self.assertGreater(measure.raw("raw_ack", self.folder, 20000, 100, *options)["requests"], 0)
         sync = measure.raw("raw_disk", "sync", self.folder, 20, 1024)
         self.assertGreaterEqual(sync["write_sync_p50_us"], sync["sync_p50_us"])
         self.assertEqual(measure.raw("raw_paced", "commit", self.folder, 20000, 100)["ack_us"]["count"], 100)
@@ -192,6 +194,7 @@ class Limits(unittest.TestCase):
                      ["raw_call", "localhost:1", "t"], ["raw_disk", "read"], ["raw_disk", "sync", ".", "1"], ["raw_zstd"],
                      ["raw_peer", "redis", "1", "2", "3"], ["raw_peer", "kafka", "1", "2", "3", "4"],
                      ["raw_kafka", "produce"], ["raw_paced", "relay", ".", "1", "1"], ["raw_sleep", "1"],
+                     ["raw_ack", ".", "1", "1", "udp"],
                      ["raw_grpc", "1"], ["raw_produce", "udp", "1", "t", "1"], ["fill", "localhost:1", "1", "1", "remove"]):
             ended = subprocess.run([os.path.join(measure.harness.BUILD, "bench", args[0]), *args[1:]], capture_output=True,
                                    stdin=subprocess.DEVNULL, timeout=20, check=False)
