@@ -115,7 +115,7 @@ void brk_joins_unpark(struct brk_partition *part)
     queue_prepend(part, &part->transactions.parked);
 }
 
-/* End the wait of a producer's batches. Those that the coordinator has refused fail, and the others
+/* End the wait of a producer's batches. Those whose question has failed get its error, and the others
  * are checked again. A client that has named the producer of another one goes last, so that its
  * backlog does not delay that producer. The log is held. */
 static void parked_release(struct brk_partition *part, const struct brk_question *q)
@@ -133,9 +133,9 @@ static void parked_release(struct brk_partition *part, const struct brk_question
             continue;
         }
         bool foreign = q->status == STI_E_UNKNOWN_PRODUCER;
-        bool meant = q->kind == BRK_ASK_JOIN && q->status != STI_OK &&
-                     (foreign || batch->header.producer_epoch == q->epoch) &&
+        bool named = (foreign || batch->header.producer_epoch == q->epoch) &&
                      strcmp(batch->transaction->id, q->id) == 0;
+        bool meant = q->status != STI_OK && (q->kind != BRK_ASK_JOIN || named);
         if (meant && q->status == STI_E_THROTTLED && batch->row != NULL) {
             batch->row->retry_after_ms = RETRY_US / 1000;
         }
@@ -303,7 +303,8 @@ static void answered(struct brk_question *q)
     }
 }
 
-/* Ask for the first parked batch of the producer, or else about its transaction. */
+/* Ask for the first parked batch of the producer, or else about its transaction. An open transaction
+ * without a number goes first: its marker needs the number, and the batch may wait for that marker. */
 static void ask(struct brk_partition *part, struct join *join)
 {
     const struct txlog_span *open = open_of(part, join->producer_id);
@@ -325,7 +326,8 @@ static void ask(struct brk_partition *part, struct join *join)
         .task.run = answer_run};
     memcpy(q->joined.topic_id, part->topic_id, sizeof part->topic_id);
     pthread_mutex_lock(&part->mu);
-    const struct brk_batch *batch = parked_first(part, join->producer_id);
+    const struct brk_batch *batch =
+        open != NULL && join->number == 0 ? NULL : parked_first(part, join->producer_id);
     if (batch != NULL) {
         q->kind = BRK_ASK_JOIN;
         q->epoch = batch->header.producer_epoch;
@@ -456,9 +458,9 @@ static int check_marker(struct brk_partition *part, const struct brk_marker *mar
     pthread_mutex_unlock(&part->mu);
     /* This cancels the question: its answer could open the transaction again. */
     if (waits) {
+        ask(part, join); /* with the number still set, this asks for the batch */
         join->confirmed = false;
         join->number = 0;
-        ask(part, join);
     } else {
         join_free(join);
     }

@@ -2,6 +2,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "broker/partition/internal.h"
 #include "broker/transactions/shard.h"
 #include "transaction_fixture.h"
 
@@ -144,6 +145,21 @@ static void test_a_marker_of_another_transaction(void **state)
     assert_int_equal(marker.number, -STI_E_UNAVAILABLE);
 }
 
+static void test_the_next_batch_does_not_delay_a_marker(void **state)
+{
+    struct fixture *fix = *state;
+    struct producer p = start(fix, "a", 0);
+    SEND(&p, 0);
+    struct brk_partition *part = partition_of(fix, 0);
+    brk_joins_clear(part);              /* like a new leader whose first question has failed */
+    atomic_store(&part->min_insync, 2); /* the first marker fails, so the batch comes before it */
+    assert_int_equal(end(fix, &p, true), STI_OK);
+    atomic_store(&part->min_insync, 1);
+    brk_partition_unref(part);
+    SEND(&p, 0);
+    assert_memory_equal(visible(fix, 0), "0 <", 3);
+}
+
 static void test_a_transaction_that_the_coordinator_has_lost(void **state)
 {
     struct fixture *fix = *state;
@@ -261,6 +277,7 @@ int main(void)
         TEST(test_restart),
         TEST(test_old_protocol_and_a_delayed_commit),
         TEST(test_a_marker_of_another_transaction),
+        TEST(test_the_next_batch_does_not_delay_a_marker),
         TEST(test_a_transaction_that_the_coordinator_has_lost),
         TEST(test_the_lso_waits_for_the_watermark),
         TEST(test_a_single_replica_is_synced),
