@@ -227,7 +227,7 @@ class Nodes(ClusterCase):
         good.send("t", b"later", key=b"other")
         good.end(True)
         harness.until("another run has ended", lambda: len(leader.events("compacted", topic="t")) > runs + 1)
-        self.assertLessEqual(markers, set(self.outcomes(leader)))
+        harness.until("the markers are kept", lambda: markers <= set(self.outcomes(leader)))  # a run can replace what dump reads
         self.assertEqual(self.outcomes(away), [("open", True)] * 2)
         away.start()
         harness.until("the replica has both outcomes", lambda: not any(records for _, records in self.outcomes(away)))

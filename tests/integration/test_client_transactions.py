@@ -20,7 +20,16 @@ class Wire(harness.TestCase):
     sets = []
 
     def call(self, method, **fields):
-        return getattr(self.client.api, method)(getattr(pb, method + "Request")(**fields), timeout=harness.WAIT_S)
+        """The first answer that is not retriable: the coordinator may be loading, or a sync may be slow."""
+        def attempt():
+            try:
+                response = getattr(self.client.api, method)(getattr(pb, method + "Request")(**fields), timeout=harness.WAIT_S)
+            except grpc.RpcError as error:
+                if not (grpc_client.status_error(error)[2] or pb.Error()).retriable:
+                    raise
+                return None
+            return not any(row.error.retriable for row in getattr(response, "partitions", ())) and [response]
+        return harness.until(f"{method} is served", attempt)[0]
 
     def code(self, method, **fields):
         try:
@@ -44,7 +53,6 @@ class Wire(harness.TestCase):
         self.client = grpc_client.Client(self.node(sets=self.sets).start())
         self.addCleanup(self.client.close)
         self.client.create("t")
-        harness.until("transactions work", lambda: self.code("InitProducer", transactional_id="a") == "OK")
         first = self.call("InitProducer", transactional_id="a", timeout_ms=HOUR_MS)
         first = {"id": "a", "producer_id": first.producer_id, "epoch": first.producer_epoch}
         self.assertEqual(self.code("EndTransaction", transaction=first, commit=True), "NO_TRANSACTION")

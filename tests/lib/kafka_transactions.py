@@ -9,7 +9,7 @@ from record_batch import Record
 
 HOUR_MS = 3600000
 TRANSACTIONAL, CONTROL = 0x10, 0x20  # attributes of a batch
-TRY_AGAIN = {14, 15, 16, 19, 51}
+TRY_AGAIN = {6, 14, 15, 16, 19, 51}
 OLD = {"Produce": 11, "TxnOffsetCommit": 4, "EndTxn": 4}  # the last versions of the old protocol
 
 
