@@ -297,8 +297,8 @@ int brk_producers_describe(struct brk_partition *part, struct sti_transaction_ca
     producers_visit(&part->producers.known, describe_producer, &to);
     for (uint32_t i = 0; i < part->transactions.log.open.count; i++) {
         const struct txlog_span *open = &part->transactions.log.open.rows[i];
-        if (!producers_has(&part->producers.known,
-                           open->producer_id)) { /* it has committed offsets */
+        /* The batches of committed offsets have no sequence, so they leave no producer state. */
+        if (!producers_has(&part->producers.known, open->producer_id)) {
             describe_producer(&to, &(struct producer_view){.id = open->producer_id,
                                                            .epoch = (int32_t)open->epoch,
                                                            .last_sequence = -1});

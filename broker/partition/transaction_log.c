@@ -20,8 +20,8 @@ static void remove_spans(struct txlog_spans *spans, uint32_t at, uint32_t count)
     }
 }
 
-/* Make room for one more span, unless `max` or the ledger forbids it. With `max` UINT32_MAX the
- * ledger cannot. @return false if memory has run out */
+/* Make room for one more span, unless `max` or the ledger forbids it. A `max` of UINT32_MAX
+ * overrides the ledger. @return false if memory has run out */
 static bool grow(struct txlog *log, struct txlog_spans *spans, struct ledger *ledger, uint32_t max)
 {
     if (spans->count < spans->capacity || spans->capacity >= max) {

@@ -123,8 +123,7 @@ struct delivery {
     struct sti_peer_call call;
     struct txn_shard *shard;
     uint32_t generation;
-    struct txn
-        *txn; /* valid within the generation: it does not change until its markers are written */
+    struct txn *txn; /* valid within the generation; its rows stay until all markers are written */
     uint32_t count;
     struct {
         uint32_t index; /* in txn->rows */

@@ -12,7 +12,7 @@ enum {
     QUESTION_BYTES = 4096 /* with its join, and its request on either node */
 };
 
-/* Complete a question. To a producer, any failure of the way to the coordinator is UNAVAILABLE. */
+/* Complete a question. To a producer, any failure to reach the coordinator is UNAVAILABLE. */
 static void complete(struct brk_question *q, int status, const struct sti_err *err)
 {
     bool verdict = status == STI_OK || status == STI_E_FENCED || status == STI_E_UNKNOWN_PRODUCER ||

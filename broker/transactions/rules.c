@@ -320,7 +320,7 @@ static int end(struct txn_shard *shard, struct txn_request *request, struct txn 
         decide(shard, txn, commit);
     }
     enum sti_outcome outcome = commit ? STI_OUTCOME_COMMIT : STI_OUTCOME_ABORT;
-    if (!keeps_epoch) { /* also without a transaction, to fence the batches that are still on their way */
+    if (!keeps_epoch) { /* also without a transaction, to fence batches that are in flight */
         raise_epoch(shard, txn, outcome);
     }
     return ended(request, txn, outcome);

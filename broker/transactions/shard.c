@@ -53,7 +53,7 @@ static void answer(struct txn_request *request)
     request->done(request);
 }
 
-/* Fail the requests of a list that have waited for `wait_us`. @return when the next one has */
+/* Fail the requests of a list that have waited for `wait_us`. @return the next such deadline */
 static uint64_t fail_old(struct txn_shard *shard, struct list *requests, uint64_t wait_us,
                          const struct sti_err *err)
 {

@@ -56,8 +56,8 @@ struct txn {
     struct txn_row *rows; /* sorted by txn_joined_compare */
 
     uint64_t charged;
-    uint64_t
-        due_us; /* the timeout, the next attempt of markers, or when to store their completion */
+    /* The timeout, the next attempt of markers, or when to store their completion. */
+    uint64_t due_us;
     struct brk_caller caller;
     struct list blocked;        /* requests that wait for the markers */
     struct list_node node;      /* in `active` or `idle` */
