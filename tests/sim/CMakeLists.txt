@@ -14,7 +14,7 @@ function(sim_program name)
   target_sources(${name} PRIVATE machine.c mixed.c
     transactions/between.c transactions/calls.c transactions/clients.c transactions/outcomes.c transactions/replicas.c)
   target_link_options(${name} PRIVATE LINKER:--wrap=fstatvfs64,--wrap=mincore,--wrap=preadv64v2
-    LINKER:--wrap=brk_transactions_ask,--wrap=brk_query_send)
+    LINKER:--wrap=brk_transactions_ask,--wrap=brk_query_call)
   target_link_libraries(${name} PRIVATE streamit_flags ${plugins} streamit_broker streamit_kernel streamit_batch streamit_engine
     streamit_proto_internal streamit_test_host streamit_virtual_host)
   target_compile_definitions(${name} PRIVATE SIM_CLUSTER=${SIM_CLUSTER})

@@ -11,6 +11,7 @@
 
 #include "broker/cluster/cluster.h"
 #include "broker/transactions/transactions.h"
+#include "lib/base/cursor.h"
 #include "streamit/engine.h"
 #include "txn.h"
 
@@ -126,19 +127,19 @@ static void markers_leave(struct sti_task *task)
     }
 }
 
-WRAP(int, brk_query_send, struct broker *broker, int32_t node_id, struct sti_peer_call *call,
-     const struct ProtobufCMessage *message)
+WRAP(int, brk_query_call, struct broker *broker, int32_t node_id, struct sti_peer_call *call)
 {
     if (disturbed != NULL && strcmp(call->method, "markers") == 0 &&
         sim_chance(disturbed, LATE_ODDS)) {
         struct late_markers *late = sim_alloc(sizeof *late);
         size_t len = 0;
-        *late = (struct late_markers){.timer.task.run = markers_leave,
-                                      .broker = broker,
-                                      .node_id = node_id,
-                                      .bytes = cat_pack(message, &len)};
+        *late =
+            (struct late_markers){.timer.task.run = markers_leave,
+                                  .broker = broker,
+                                  .node_id = node_id,
+                                  .bytes = slices_join(call->request, call->request_count, &len)};
         late->request = sti_slice_borrow(late->bytes, len);
         arm(broker, &late->timer, MARKERS_US_MAX);
     }
-    return __real_brk_query_send(broker, node_id, call, message);
+    return __real_brk_query_call(broker, node_id, call);
 }
