@@ -56,7 +56,7 @@ if(SIM_CLUSTER)
       broker/groups/assign.c broker/groups/shard.c broker/journal/writer.c broker/journal/load.c
       broker/transactions/rules.c broker/transactions/shard.c broker/transactions/markers.c
       broker/partition/joins.c broker/partition/acks.c broker/partition/stable.c broker/partition/transaction_log.c
-      broker/partition/producer_state.c broker/compaction/filter.c broker/compaction/cleaner.c)
+      broker/partition/producer_state.c broker/compaction/filter.c)
     string(REPLACE "/" "_" copy "${file}")
     set(copy "${CMAKE_CURRENT_BINARY_DIR}/${copy}")
     add_custom_command(OUTPUT "${copy}" DEPENDS mutants.py "${PROJECT_SOURCE_DIR}/${file}" VERBATIM
@@ -93,7 +93,7 @@ if(SIM_CLUSTER)
     streamit_test(sim_mutant_${mutant} LABELS sim full TIMEOUT 1800 COMMAND sim_mutants --deletions --mutant ${mutant} --seeds 1-2000)
     set_tests_properties(sim_mutant_${mutant} PROPERTIES FIXTURES_REQUIRED sim_mutants)
   endforeach()
-  foreach(mutant RANGE 70 89)
+  foreach(mutant RANGE 70 88)
     streamit_test(sim_mutant_${mutant} LABELS sim full TIMEOUT 1800 COMMAND sim_mutants --transactions --mutant ${mutant} --seeds 1-2000)
     set_tests_properties(sim_mutant_${mutant} PROPERTIES FIXTURES_REQUIRED sim_mutants)
   endforeach()

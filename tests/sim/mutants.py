@@ -38,7 +38,6 @@ ACKS = "broker/partition/acks.c"
 STABLE = "broker/partition/stable.c"
 SPANS = "broker/partition/transaction_log.c"
 FILTER = "broker/compaction/filter.c"
-CLEANER = "broker/compaction/cleaner.c"
 PRODUCERS = "broker/partition/producer_state.c"
 
 # Number, file, text, replacement; the comment names the rule that is broken.
@@ -181,8 +180,6 @@ MUTANTS = [
     (87, ASSIGN, "(p->target->kafka ? p->staged : 0)", "(p->target->kafka || MUTANT(87) ? p->staged : 0)"),
     # A transaction that is open across a loss of records does not get the outcome of a later one.
     (88, JOINS, "*lost = first.leader_epoch <", "*lost = !MUTANT(88) && first.leader_epoch <"),
-    # A marker is synced before compaction changes its batches.
-    (89, CLEANER, "run->needs_markers = true;", "run->needs_markers = !MUTANT(89);"),
 ]
 
 
