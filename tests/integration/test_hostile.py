@@ -352,12 +352,18 @@ class Waits(Hostile):
 
     def test_a_partition_twice(self):
         request = pb.FetchRequest(max_wait_ms=60000, min_bytes=1 << 30)
-        for _ in range(4096):
+        for _ in range(1024):
             request.partitions.add(topic="good", offset=self.rounds)
         with self.assertRaises(grpc.RpcError) as caught:
             self.good.api.Fetch(request, timeout=harness.WAIT_S)
         self.assertEqual(caught.exception.code(), grpc.StatusCode.INVALID_ARGUMENT)
         self.assertIn("good-0 is listed twice", caught.exception.details())
+        # A wider request waits for the turn of its client, and then gets the error in each row.
+        for _ in range(3072):
+            request.partitions.add(topic="good", offset=self.rounds)
+        rows = self.good.api.Fetch(request, timeout=harness.WAIT_S).partitions
+        self.assertEqual(len(rows), 4096)
+        self.assertTrue(all("good-0 is listed twice" in row.error.message for row in rows))
 
 
 class Connections(Hostile):
