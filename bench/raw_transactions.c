@@ -6,15 +6,18 @@
  *     held     the same, and each stays open for 10 ms
  *     visible  like loop, but measures from the commit until a waiting consumer has the record
  *     bulk     N records at full speed, with a commit every 100 ms
+ *     stream   the same with one commit at the end
  *     fill     N records in transactions of 250; every 100th is aborted
  *     read     read N records; ID is "committed" or "uncommitted"
  *     silent   leave a transaction with a timeout of N ms open, and wait for a record behind it
  *
- * ID is the transactional id. With "-", the producer is only idempotent, and `loop` flushes instead
+ * ID is the transactional id. With "-", the producer is only idempotent, and flushes instead
  * of a commit. The output is one object:
  *
  *     {"count":N,"aborted":N,"per_s":N,"p50_ms":N,"p99_ms":N,"max_ms":N}
  */
+#include <math.h>
+
 #include "../cli/histogram.h"
 #include "raw.h"
 #include "streamit/transactions.h"
@@ -30,10 +33,8 @@ enum {
     WAIT_MS = 30000
 };
 
-#define BULK_COMMIT_S 0.1
-
 static const char usage[] =
-    "raw_transactions loop|held|visible|bulk|fill|read|silent SERVERS TOPIC ID N";
+    "raw_transactions loop|held|visible|bulk|stream|fill|read|silent SERVERS TOPIC ID N";
 
 struct run {
     const char *servers, *topic, *id;
@@ -222,18 +223,28 @@ static void run_visible(struct run *run)
     }
 }
 
-static void run_bulk(struct run *run)
+static void send_all(struct run *run, double commit_s)
 {
     for (struct writer w = warm_writer(run); run->count < run->n;) {
-        double due_s = raw_now_s() + BULK_COMMIT_S;
+        double due_s = raw_now_s() + commit_s;
         begin(run, &w);
         do {
             send_one(run, &w);
-        } while (++run->count < run->n && (raw_now_s() < due_s || !w.transactional));
+        } while (++run->count < run->n && raw_now_s() < due_s);
         double begin_s = raw_now_s();
         check(run, commit(run, &w));
         record_since(run, begin_s);
     }
+}
+
+static void run_bulk(struct run *run)
+{
+    send_all(run, 0.1);
+}
+
+static void run_stream(struct run *run)
+{
+    send_all(run, HUGE_VAL);
 }
 
 /* `count` is the number of committed records. */
@@ -283,9 +294,9 @@ int main(int argc, char **argv)
     static const struct {
         const char *name;
         void (*run)(struct run *run);
-    } modes[] = {{"loop", run_loop},    {"held", run_held}, {"visible", run_visible},
-                 {"bulk", run_bulk},    {"fill", run_fill}, {"read", run_read},
-                 {"silent", run_silent}};
+    } modes[] = {{"loop", run_loop}, {"held", run_held},     {"visible", run_visible},
+                 {"bulk", run_bulk}, {"stream", run_stream}, {"fill", run_fill},
+                 {"read", run_read}, {"silent", run_silent}};
     static struct run run;
     for (size_t i = 0; argc == 6 && i < sizeof modes / sizeof *modes; i++) {
         if (strcmp(argv[1], modes[i].name) != 0) {

@@ -37,20 +37,25 @@ def topic_of(bench, nodes=1, config=None):
     return bench.place("native", Load(0, nodes=nodes, partitions=nodes), config)
 
 
-def beside_idempotent(bench, mode, n, size):
-    """Transactions in a topic with the defaults and in one that always syncs, and a producer without them that syncs."""
-    for player, name, config in (("native", ID, None), ("plain", "-", COMMIT), ("synced", ID, COMMIT))[::-1 if bench.number % 2 else 1]:
+def in_new_topics(bench, loads, n, size):
+    """`loads`: {player: (mode, transactional id, settings of its topic)}. The order rotates with the rounds."""
+    players = list(loads)
+    first = bench.number % len(players)
+    for player in players[first:] + players[:first]:
+        mode, name, config = loads[player]
         with topic_of(bench, 1, config) as topic:
             bench.prepare(size)
             run(bench, player, bench.streamit(), mode, topic, name, n)
 
 
 def loop(bench):
-    beside_idempotent(bench, "loop", bench.plan.transactions_ms // 2, 16 * measure.MIB)
+    loads = {"native": ("loop", ID, None), "plain": ("loop", "-", COMMIT), "synced": ("loop", ID, COMMIT)}
+    in_new_topics(bench, loads, bench.plan.transactions_ms // 2, 16 * measure.MIB)
 
 
 def bulk(bench):
-    beside_idempotent(bench, "bulk", bench.plan.large, bench.plan.large * Load.size)
+    loads = {"native": ("bulk", ID, None), "plain": ("stream", "-", COMMIT), "flushing": ("bulk", "-", COMMIT)}
+    in_new_topics(bench, loads, bench.plan.large, bench.plan.large * Load.size)
 
 
 def read(bench):
@@ -144,9 +149,10 @@ GROUPS = (
     Group("tx-loop", loop, 5, "one record of 1 KB at a time for 0.5 s, one node. The producer without transactions is idempotent", (
         Row("a transaction of one record: p50", "ms", "native.p50_ms", (Limit("one record, flush.policy=commit", "plain.p50_ms", "<=", 5),)),
         Row("the same with flush.policy=commit", "ms", "synced.p50_ms", (Limit("one record, flush.policy=commit", "plain.p50_ms", "<=", 5),)))),
-    Group("tx-bulk", bulk, 5, "500,000 records of 1 KB at an unlimited rate, one node, 1 partition", (
-        Row("a commit every 100 ms", "MB/s", "native.mb", (Limit("idempotent, flush.policy=commit", "plain.mb", ">=", 0.9),)),
-        Row("the same with flush.policy=commit", "MB/s", "synced.mb", (Limit("idempotent, flush.policy=commit", "plain.mb", ">=", 0.9),)))),
+    Group("tx-bulk", bulk, 9, "500,000 records of 1 KB at an unlimited rate, one node, 1 partition", (
+        Row("a commit every 100 ms", "MB/s", "native.mb",
+            (Limit("idempotent, flush.policy=commit", "plain.mb", ">=", 0.9), Limit("the same with a flush every 100 ms", "flushing.mb"))),
+        Row("the same: a commit, p50", "ms", "native.p50_ms", (Limit("a flush", "flushing.p50_ms"),)))),
     Group("tx-read", read, 9, "500,000 records of 1 KB in transactions of 250, from the page cache. Only delivered records count", (
         Row("read_committed with 1 % aborts", "MB/s", "native.mb", (Limit("read_uncommitted", "plain.mb", ">=", 0.95),)),)),
     visible_group("tx-visible", "one node", 1),
