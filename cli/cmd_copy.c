@@ -426,11 +426,13 @@ static int run(struct cli *cli, int argc, char **argv)
 const struct cli_command cli_copy = {
     "copy", "Records", "copy a topic to another one, each record exactly once",
     CLI_TOPIC_HELP
-    "  --to-topic U          the topic to write to, in the same cluster\n"
-    "  --group G             the consumer group that stores how far the copy has come\n"
+    "  --to-topic U          an existing topic to write to, in the same cluster\n"
+    "  --group G             the consumer group that stores how far the copy has come; use\n"
+    "                        another group for each target topic\n"
     "  --from W              " CLI_START_HELP "\n"
     "                        (default beginning). It applies if the topic is new to the group\n"
-    "  --until-end           stop at what was the end when the command started\n"
+    "  --until-end           stop at what was the end when the command started, or before\n"
+    "                        a transaction that was open then\n"
     "  --keep-partitions     send each record to the partition that it had, which keeps the order\n"
     "                        of all records (default: hash of the key)\n"
     "  --commit-interval D   time between commits, at most 5s (default 100ms)\n"

@@ -604,7 +604,7 @@ static void note_oldest(struct doctor *d, const struct sti_admin_transactions *a
     if (old > 0) {
         (void)add(
             d, "old_transaction",
-            "the transaction of %s began %lld s ago and is %s; %zu in all began over a minute ago",
+            "the transaction of %s began %lld s ago and is %s; older than a minute: %zu in total",
             oldest->id, (long long)(oldest->age_ms / 1000), oldest->state, old);
     }
 }

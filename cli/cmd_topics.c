@@ -513,6 +513,7 @@ const struct cli_command cli_delete_records = {
     "                        --from`, or end, which deletes all records\n\n"
     "Without --partition, an offset applies to every partition. All partitions are checked first:\n"
     "if one ends before the offset or has no leader, the command fails and deletes nothing.\n"
+    "The deletion stops at the oldest open transaction of a partition.\n"
     "Consumer groups continue at the first record that is left.\n\n"
     "Example:\n"
     "  streamit delete-records orders --before -7d\n",

@@ -239,6 +239,9 @@ static int run_abort(struct cli *cli, int argc, char **argv)
         return status;
     }
     int rc = sti_admin_abort_transaction(cli->client, id, &err);
+    if (rc == STI_E_NO_TRANSACTION) {
+        sti_err_set(&err, rc, "transactional id %s has no open transaction", id);
+    }
     if (rc != STI_OK) {
         return cli_error(rc, &err);
     }
@@ -260,7 +263,7 @@ const struct cli_command cli_list_transactions = {
     "list-transactions", TRANSACTIONS, "list the transactions that have not ended",
     "  --topic T             only those with a partition of this topic\n"
     "  --older-than D        only those that began at least this long ago, such as 1m\n"
-    "  --all                 also the ids that have no transaction now\n\n"
+    "  --all                 also the ids that have no transaction now (state idle)\n\n"
     "A transaction is open, or it is committing or aborting until all of its partitions have the "
     "outcome. Consumers of committed records wait for it in these partitions.\n\n"
     "Example:\n"

@@ -12,6 +12,24 @@ int cli_list_offset(const struct cli *cli, const struct cli_source *source, int3
         cli->client, source->topic, partition, at, offset, err);
 }
 
+/* --until-end stops before an open transaction. Without a warning, the result would look complete.
+ * @param partition  the only one to read; -1: all */
+static void warn_of_open_transaction(const char *topic, const struct sti_admin_description *d,
+                                     int64_t partition)
+{
+    for (size_t i = 0; i < d->partition_count; i++) {
+        const struct sti_admin_partition *p = &d->partitions[i];
+        if ((partition < 0 || partition == p->partition) && p->last_stable >= 0 &&
+            p->last_stable < p->high_watermark) {
+            cli_line(stderr,
+                     "warning: %s-%d: --until-end stops before an open transaction; see "
+                     "`streamit list-transactions --topic %s`",
+                     topic, p->partition, topic);
+            return;
+        }
+    }
+}
+
 int cli_source_look_up(const struct cli *cli, struct cli_source *source, int64_t partition,
                        struct sti_err *err)
 {
@@ -21,6 +39,9 @@ int cli_source_look_up(const struct cli *cli, struct cli_source *source, int64_t
         return rc;
     }
     source->partition_count = (int32_t)d->partition_count;
+    if (source->until_end && !source->uncommitted) {
+        warn_of_open_transaction(source->topic, d, partition);
+    }
     sti_admin_description_free(d);
     if (partition >= source->partition_count) {
         return sti_err_set(err, STI_E_UNKNOWN_PARTITION,

@@ -56,6 +56,7 @@ class Transactions(harness.TestCase):
         self.cli(node, "produce", "t", data=b"later\n")
         self.assertEqual((self.read(), self.read("--isolation", "uncommitted")), (["a", "b"], ["a", "b", "open", "later"]))
         self.assertEqual((self.ask("describe-topic", "t")["partitions"][0]["last_stable"], self.read("--from", 4)), (3, []))
+        self.assertIn("t-0: --until-end stops before an open transaction", self.cli(node, "consume", "t", "--until-end").err)
         found = self.ask("describe-transaction", "--id", "pay")
         self.assertEqual(list(found), ["id", "state", "producer_id", "epoch", "age_s", "timeout_s", "partitions"])
         self.assertEqual((found["state"], found["timeout_s"], found["partitions"]),
@@ -74,6 +75,7 @@ class Transactions(harness.TestCase):
 
         self.cli(node, "abort-transaction", "--id", "pay")
         self.assertEqual(self.read(), ["a", "b", "later"])
+        self.assertNotIn("warning", self.cli(node, "consume", "t", "--until-end").err)
         self.assertEqual([row[0] for row in json.loads(node.get("/console/records?topic=t")[1])["records"]], [0, 1, 4])
         self.assertIn(b"error: MUST_ABORT", producer.communicate(timeout=harness.WAIT_S)[1])
         self.assertEqual(producer.returncode, 1)
