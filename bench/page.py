@@ -40,7 +40,10 @@ StreamIt beside Apache Kafka, NATS JetStream and Redis streams, with records of 
 the page cache. Do not rely on it for a comparison.
 
 The two librdkafka columns compare **the servers**: the client and the protocol are the same. To compare **each system with its fastest
-client**, take libstreamit and the better of Kafka's two columns. An empty cell was not measured.
+client**, take libstreamit and the better of Kafka's two columns. An empty cell has no valid measurement.
+
+libstreamit is StreamIt's C client, and librdkafka a C client for Kafka. p50, p95, p99 and p99.9 are percentiles of the time until a write
+is acknowledged. The README and the full results compare round by round, so their factors can differ from the quotient of two cells.
 
 {facts}
 
