@@ -143,7 +143,12 @@ static int producers(struct broker *broker, struct sti_transaction_call *call)
     int rc = brk_authorize(broker, call->request, STI_OP_READ, row->topic, &call->err);
     if (rc == STI_OK &&
         (rc = brk_lookup(broker, row->topic, any, row->partition, &part, &call->err)) == STI_OK) {
-        rc = brk_partition_check_serving(part, -1, NULL, &call->err);
+        struct brk_partition_snapshot now;
+        rc = brk_partition_check_serving(part, -1, &now, &call->err);
+        /* Kafka's find-hanging asks a node about all its replicas, and ends at any error. */
+        if (rc == STI_E_NOT_LEADER && now.state == BRK_PART_ONLINE) {
+            rc = STI_OK; /* errand_end replaces the error */
+        }
     }
     if (rc == STI_E_NOT_LEADER) {
         (void)brk_not_leader_error(broker, row->topic, row->partition, &call->leader_hint, &epoch,

@@ -201,6 +201,12 @@ class Cluster(ClusterCase):
         result = harness.until("the change is decided", lambda: (found := self.ask(node, function, *args, **fields)) and 7 not in found and found)
         self.assertIn(result, expected)
 
+    def wait_producers(self, node, code, count):
+        def found():
+            row = self.call(node, "DescribeProducers", 0, topics=[{"name": "t", "partition_indexes": [0]}])["topics"][0]["partitions"][0]
+            return row["error_code"], len(row["active_producers"])
+        harness.until(lambda: f"other producers than {found()}", lambda: found() == (code, count))
+
     def test_moves_and_elections(self):
         cluster = self.cluster(["broker.leader_rebalance_interval_ms=0"])
         one, two, controller = cluster.nodes.values()
@@ -212,8 +218,11 @@ class Cluster(ClusterCase):
         self.wait_partition(one, error_code=0)
         self.change(one, reassign, "t", (0, [3]), (0, [1, 1]), (0, [9]), (0, [2]), expected=[[39, 39, 39, 0]])
         self.wait_partition(one, leader_id=2, replica_nodes=[2])
+        self.cli(cluster.servers, "produce", "t", data=b"idempotent")
+        self.wait_producers(one, 6, 0)
         self.change(one, reassign, "t", (0, [1, 2]), expected=[[0]])
         self.wait_partition(one, leader_id=2, replica_nodes=[1, 2], isr_nodes=[1, 2])
+        self.wait_producers(one, 0, 1)  # find-hanging asks followers too
         self.wait_moved(one)
         self.change(one, elect, "t", [0], expected=[[0], [84]])
         self.wait_partition(one, leader_id=1)

@@ -82,8 +82,8 @@ enum sti_transaction_operation {
     /* The same by producer id and epoch, for Kafka's WriteTxnMarkers. Any node answers, and `id` is
      * ignored. NO_TRANSACTION also if the producer is unknown. Needs ALTER of the cluster. */
     STI_TRANSACTION_ABORT_PRODUCER = 9,
-    /* Visit the producers that the leader of the only row remembers. `id` is ignored. Statuses:
-     * UNKNOWN_TOPIC, UNKNOWN_PARTITION, NOT_LEADER. Needs READ of the topic. */
+    /* Visit the producers that this node's replica of the only row remembers. `id` is ignored.
+     * Statuses: UNKNOWN_TOPIC, UNKNOWN_PARTITION, NOT_LEADER (no replica). Needs READ of the topic. */
     STI_TRANSACTION_PRODUCERS = 10
 };
 
