@@ -15,12 +15,12 @@ DEBEZIUM = "3.7.1.Final"
 
 
 class Connect(java_case.Case):
-    def worker(self, name):
+    def worker(self, name, settings):
         port = harness.reserve_port()
         properties = self.properties(f"{name}.properties", {
             "bootstrap.servers": self.brokers.kafka, "group.id": "connect", "listeners": f"http://127.0.0.1:{port}",
             "key.converter": CONVERTER, "value.converter": CONVERTER, "plugin.discovery": "service_load",
-            "offset.flush.interval.ms": 500, "scheduled.rebalance.max.delay.ms": 0,
+            "offset.flush.interval.ms": 500, "scheduled.rebalance.max.delay.ms": 0, **settings,
             **{f"{kind}.storage.topic": f"connect-{kind}" for kind in ("config", "offset", "status")}})
         worker = self.java(name, "org.apache.kafka.connect.cli.ConnectDistributed", properties)
         worker.port = port
@@ -50,11 +50,18 @@ class Connect(java_case.Case):
 
     @java_case.judged("Kafka Connect", "ConnectDistributed: two workers, a source and a sink, through a kill of a node and of a worker")
     def test_two_workers(self):
+        self.two_workers({})
+
+    @java_case.judged("Kafka Connect", "ConnectDistributed with exactly.once.source.support, through a kill of a node and of a worker")
+    def test_exactly_once(self):
+        self.two_workers({"exactly.once.source.support": "enabled", "consumer.isolation.level": "read_committed"})
+
+    def two_workers(self, settings):
         os.makedirs(self.path("classpath", "META-INF", "services"))
         for kind in ("Source", "Sink"):
             self.write(f"classpath/META-INF/services/org.apache.kafka.connect.{kind.lower()}.{kind}Connector", f"Connectors${kind}\n")
         nodes = self.three_nodes()
-        workers = [self.worker("first"), self.worker("second")]
+        workers = [self.worker("first", settings), self.worker("second", settings)]
         workers[0].until("both have joined", lambda: len((nodes.ask("describe-group", "connect") or {}).get("members", [])) == 2)
         self.rest(workers[0], "connectors/sink/config", {"connector.class": "Connectors$Sink", "topics": "numbers", "tasks.max": 2,
                                                          "consumer.override.metadata.max.age.ms": 1000,

@@ -14,6 +14,8 @@ CHECKS = {
     "classic group, cooperative: join, leave, commit, new partitions": ["group", *COOPERATIVE],
     "classic group: static member, restarted and removed": ["staticMember", *CLASSIC],
     "classic group: subscription by pattern": ["pattern", *CLASSIC],
+    "classic group: transactions that commit, fail, time out or are fenced": ["transactions", *CLASSIC],
+    "KIP-848 group: transactions that commit, fail, time out or are fenced": ["transactions", *CONSUMER],
     "KIP-848 group: join, leave, commit, new partitions": ["group", *CONSUMER],
     "KIP-848 group: static member, restarted and removed": ["staticMember", *CONSUMER],
     "KIP-848 group: subscription by pattern": ["pattern", *CONSUMER],

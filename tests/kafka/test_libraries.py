@@ -236,20 +236,47 @@ class Library:
             self.assertEqual(self.call("read", "t", len(expected), **login), expected)
 
 
-class Confluent(Library, test_security.Case):
+class Transactional(Library):
+    def test_transactions(self):
+        self.judge("transactions with offsets; commits and aborts of gRPC are read, and the reverse", self.check_transactions)
+
+    def check_transactions(self):
+        self.begin()
+        self.client.create("t")
+        self.client.create("copy")
+        produce = ["produce", "t", "--key-separator", " ", "--transactional-id", "grpc"]
+        kept = [f"key-{i} value-{i}" for i in range(10)]
+        for number, line in enumerate(kept):  # two records and two markers each: the second producer aborts what the killed one left open
+            with harness.spawn([harness.CLI, "--server", self.host.server, *produce], stdin=subprocess.PIPE, bufsize=0) as killed:
+                killed.stdin.write(b"key aborted\n")
+                harness.until("its record is stored", lambda: self.client.end("t", 0) > 4 * number)
+                killed.kill()
+            self.cli(self.host, *produce, data=line.encode())
+        self.call("copy", "t", len(kept))
+
+        def read(isolation):
+            return self.cli(self.host, "consume", "copy", "--from", "beginning", "--until-end", "--format", "%k %v",
+                            "--isolation", isolation).out.splitlines()
+        harness.until("the last commit is complete", lambda: len(read("committed")) >= len(kept))
+        self.assertEqual(read("committed"), kept)
+        self.assertEqual(read("uncommitted"), sorted(2 * kept))
+        harness.until("the group has no lag", lambda: self.cli(self.host, "--json", "describe-group", "t").json["partitions"][0]["lag"] == 0)
+
+
+class Confluent(Transactional, test_security.Case):
     name, program = "confluent-kafka", staticmethod(python_program)
     modes = ["eager", "cooperative", "static", "KIP-848", "static KIP-848"]
 
 
-class KafkaPython(Library, test_security.Case):
+class KafkaPython(Transactional, test_security.Case):
     name, program, modes = "kafka-python", staticmethod(python_program), ["eager", "cooperative", "static"]
 
 
-class Aiokafka(Library, test_security.Case):
+class Aiokafka(Transactional, test_security.Case):
     name, program, modes = "aiokafka", staticmethod(python_program), ["eager", "static"]
 
 
-class KafkaJs(Library, test_security.Case):
+class KafkaJs(Transactional, test_security.Case):
     name, program, codecs = "KafkaJS", staticmethod(node_program), CODECS[:2]
 
 
@@ -257,7 +284,7 @@ class KafkaGo(Library, test_security.Case):
     name, program = "kafka-go", staticmethod(go_program)
 
 
-class FranzGo(Library, test_security.Case):
+class FranzGo(Transactional, test_security.Case):
     name, program, modes = "franz-go", staticmethod(go_program), ["eager", "cooperative", "static"]
 
 

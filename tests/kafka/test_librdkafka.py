@@ -1,5 +1,6 @@
 #!/usr/bin/python3
-"""librdkafka's own test suite against one node. Debian's source package is fetched and built once, in the build folder."""
+"""librdkafka's own test suite against one node, and its transaction tests against three.
+Debian's source package is fetched and built once, in the build folder."""
 
 import glob
 import os
@@ -12,6 +13,7 @@ import unittest
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
+import cluster
 import compatibility
 import harness
 import kafka_java
@@ -22,12 +24,13 @@ CACHE = os.path.join(harness.BUILD, "extra", "librdkafka")
 SETTINGS = ["broker.auto_create_topics=true", "broker.default_partitions=4"]
 # The tests that cannot pass, and why.
 EXPECTED = {"0052": "needs message format 0", "0077": "sets a segment size that Kafka's tool refuses",
-            **dict.fromkeys(["0103", "0129"], "needs three nodes"),
             **dict.fromkeys(["0115", "0119"], "expects `User:*` to cover anonymous clients"),
             "AlterConfigs": "changes a read-only option of the broker"}
 ADMIN = "0081"  # needs a superuser, and ends at its first failure: so its parts run one by one
 ADMIN_PARTS = ["Topics", "CreatePartitions", "Acls", "AlterConfigs", "DescribeConfigs", "DeleteRecords", "Group"]
 SCRIPTS = ["0052", "0077", "0109", "0115", "0119"]  # call Kafka's tools
+# 0098 skips itself without RapidJSON. With it, librdkafka 2.0.2 often hangs when it destroys a consumer whose topic was just deleted.
+TRANSACTIONS = ["0103", "0129"]
 TOOLS = {"kafka-topics.sh": "org.apache.kafka.tools.TopicCommand", "kafka-acls.sh": "org.apache.kafka.tools.AclCommand"}
 
 
@@ -61,7 +64,7 @@ def built_source():
     return glob.glob(f"{CACHE}/librdkafka-*/")[0].rstrip("/")
 
 
-class Suite(test_security.Case):
+class Suite(test_security.Case, cluster.ClusterCase):
     def write(self, name, text):
         with open(self.path(name), "w", encoding="utf-8") as file:
             file.write(text)
@@ -99,12 +102,12 @@ class Suite(test_security.Case):
             os.chmod(self.write(f"bin/{name}", f'#!/bin/sh\nexec {command} "$@"\n'), 0o755)
         return {"KAFKA_PATH": self.folder, "BROKERS": self.host.kafka}
 
-    def record(self, what, results, *notes):
+    def record(self, what, results, *notes, where="one node"):
         failed = sorted(number for number, passed in results.items() if not passed)
         text = "; ".join([f"{sum(results.values())} of {len(results)} passed", *notes,
                           *(f"{number} {EXPECTED.get(number, 'failed')}" for number in failed)])
         print(text, file=sys.stderr)
-        compatibility.record([("librdkafka", self.source.rpartition("-")[2], f"its own test suite, on one node: {what}", text)])
+        compatibility.record([("librdkafka", self.source.rpartition("-")[2], f"its own test suite, on {where}: {what}", text)])
         self.assertLessEqual(set(failed), set(EXPECTED))
 
     def setUp(self):
@@ -113,13 +116,23 @@ class Suite(test_security.Case):
 
     def test_an_open_node(self):
         node = self.node(sets=SETTINGS).start()
-        results = {number: passed for number, passed in self.run_tests(node).items() if number not in [ADMIN, *SCRIPTS]}
+        results = {number: passed for number, passed in self.run_tests(node).items() if number not in [ADMIN, *SCRIPTS, *TRANSACTIONS]}
         # 0015 fails on a busy machine: it waits 7 ms for librdkafka's own threads, where it means 7 s.
         again = [number for number, passed in results.items() if not passed and number == "0015"]
         for number in again:
             results.update(self.run_tests(node, [number]))
         self.record("tests without users or Kafka's tools", results, *(f"{number} ran a second time" for number in again))
         self.assertEqual(node.stop(), 0)
+
+    def test_transactions(self):
+        nodes = self.cluster(sets=SETTINGS).start()
+        nodes.wait_formed()
+        results, notes = self.run_tests(nodes, TRANSACTIONS), []
+        # 0103 deletes a marker right after the commit. As in Kafka, the commit is answered before the marker is written.
+        for _ in range(4):
+            if not results["0103"]:
+                results, notes = results | self.run_tests(nodes, ["0103"]), ["0103 ran again"]
+        self.record(f"transactions ({', '.join(TRANSACTIONS)})", results, *notes, where="three nodes")
 
     def test_the_admin_calls(self):
         self.start(*SETTINGS)

@@ -2,6 +2,7 @@
 """Kafka's command line tools against three nodes, with TLS and SCRAM."""
 
 import json
+import os
 import re
 
 import java_case  # first: it sets the path
@@ -125,6 +126,28 @@ class Tools(java_case.Case):
         text = self.main("org.apache.kafka.tools.DumpLogSegments", "--print-data-log", "--files", segment)
         self.assertRegex(text, r"(?s)isvalid: true.*offset: 9 .*payload: line9")
 
+    def transactions(self):
+        """TransactionsCommand: list, describe, describe-producers, find-hanging, abort, forceTerminateTransaction; DumpLogSegments on markers"""
+        tool, produce = "TransactionsCommand", ["produce", "x", "--transactional-id", "pay", "--transaction-timeout", "1h"]
+        self.topic("x", "--partitions 1")
+        self.streamit(*produce, data=b"kept\n")
+        for offset, abort in (2, "abort --topic x --partition 0 --start-offset 2"), (4, "forceTerminateTransaction --transactionalId pay"):
+            producer = self.program("producer", [harness.CLI, "--server", self.brokers.servers, *self.brokers.options, *produce])
+            os.write(producer.process.stdin.fileno(), b"aborted\n")
+            self.shows(tool, "describe-producers --topic x --partition 0", rf"\n\d+\s.*\s{offset}\s*\n")
+            self.shows(tool, "list", r"\npay\s+\d\s+\d+\s+Ongoing")
+            self.shows(tool, "describe --transactional-id pay", r"\spay\s.*Ongoing\s+3600000\s.*x-0")
+            leader = self.brokers.leader("x", 0)
+            self.assertEqual(self.tool(tool, f"find-hanging --broker-id {leader.id} --max-transaction-timeout 0").splitlines()[1:], [])
+            self.tool(tool, abort)
+            self.shows(tool, "list", r"\npay\s.*CompleteAbort")
+        self.streamit(*produce, data=b"last\n")
+        read = "--topic x --from-beginning --max-messages 2 --isolation-level read_committed"
+        self.assertIn("kept\nlast\n", self.tool("consumer.ConsoleConsumer", read))
+        text = self.main("org.apache.kafka.tools.DumpLogSegments", "--print-data-log", "--files", *leader.segments("x", 0))
+        self.assertEqual(re.findall(r"(?:payload|endTxnMarker): (\w+)", text), "kept COMMIT aborted ABORT aborted ABORT last COMMIT".split())
+        self.assertEqual(re.findall(r"isTransactional: (\w+) .* isvalid: (\w+)", text), 8 * [("true", "true")])
+
     def compatibility(self):
         """ClientCompatibilityTest"""
         features = ("offsets-for-times", "cluster-id", "create-topics", "describe-acls", "describe-configs", "idempotent-producer")
@@ -141,7 +164,7 @@ class Tools(java_case.Case):
         self.three_nodes(secure=True)
         self.client = self.properties("client.properties", self.scram("admin"))
         self.judge(self.topics, self.configs, self.acls, self.groups, self.reassignments, self.offsets, self.cluster_tools,
-                   self.performance, self.dump)
+                   self.performance, self.dump, self.transactions)
 
     def test_without_credentials(self):
         """This tool has no option for credentials, and writes to a topic that it does not create."""

@@ -43,6 +43,26 @@ const commands = {
     process.stdin.on("end", () => consumer.disconnect()).resume();
   },
 
+  async copy() {
+    const producer = kafka.producer({ transactionalId: topic, maxInFlightRequests: 1, idempotent: true });
+    const consumer = kafka.consumer({ groupId: topic, maxWaitTimeInMs: 500 });
+    let left = Number(argument);
+    await producer.connect();
+    await consumer.subscribe({ topic, fromBeginning: true });
+    await consumer.run({
+      autoCommit: false,
+      eachMessage: async ({ partition, message: { key, value, offset } }) => {
+        for (const end of ["abort", "commit"]) {
+          const transaction = await producer.transaction();
+          await transaction.send({ topic: "copy", messages: [{ key, value }] });
+          await transaction.sendOffsets({ consumerGroupId: topic, topics: [{ topic, partitions: [{ partition, offset: `${Number(offset) + 1}` }] }] });
+          await transaction[end]();
+        }
+        --left || process.exit(0);
+      },
+    });
+  },
+
   async admin() {
     const admin = kafka.admin();
     const resource = { type: ConfigResourceTypes.TOPIC, name: topic };

@@ -12,6 +12,7 @@ HEADERS = [("name", b"value")]
 OPTIONS = {"bootstrap_servers": SERVER}
 if MECHANISM:
     OPTIONS.update(security_protocol="SASL_PLAINTEXT", sasl_mechanism=MECHANISM, sasl_plain_username="admin", sasl_plain_password=PASSWORD)
+COPIER = {"group_id": TOPIC, "auto_offset_reset": "earliest", "enable_auto_commit": False, "isolation_level": "read_committed"}
 
 
 def records():
@@ -64,6 +65,20 @@ class Confluent:
             self.show(consumer.consume(100, 0.1))
         consumer.close()
 
+    def copy(self, count):
+        producer = self.lib.Producer({**self.options, "transactional.id": TOPIC})
+        consumer = self.lib.Consumer({**self.options, "group.id": TOPIC, "auto.offset.reset": "earliest", "enable.auto.commit": False})
+        producer.init_transactions()
+        consumer.subscribe([TOPIC])
+        for message in consumer.consume(int(count)):
+            for end in producer.abort_transaction, producer.commit_transaction:
+                producer.begin_transaction()
+                producer.produce("copy", message.value(), message.key())
+                producer.flush()
+                producer.send_offsets_to_transaction([self.lib.TopicPartition(TOPIC, 0, message.offset() + 1)], consumer.consumer_group_metadata())
+                end()
+        consumer.close()
+
     def admin(self):
         lib = self.lib.admin
         client = lib.AdminClient(self.options)
@@ -105,6 +120,20 @@ class KafkaPython:
                 show(message.partition, message.offset, message.key, message.value)
         consumer.close()
 
+    def copy(self, count):
+        producer = self.lib.KafkaProducer(**OPTIONS, transactional_id=TOPIC)
+        consumer = self.lib.KafkaConsumer(TOPIC, **OPTIONS, **COPIER)
+        producer.init_transactions()
+        for _, message in zip(range(int(count)), consumer):
+            for end in producer.abort_transaction, producer.commit_transaction:
+                producer.begin_transaction()
+                producer.send("copy", message.value, message.key).get()
+                offset = self.lib.OffsetAndMetadata(message.offset + 1, "", -1)
+                producer.send_offsets_to_transaction({self.lib.TopicPartition(TOPIC, 0): offset}, consumer.group_metadata())
+                end()
+        consumer.close()
+        producer.close()
+
     def admin(self):
         client = self.lib.KafkaAdminClient(**OPTIONS)
         client.create_topics({TOPIC: {"num_partitions": 2, "configs": {"retention.ms": "1000000"}}})
@@ -139,6 +168,17 @@ class Aiokafka:
             while running():
                 for message in sum((await consumer.getmany(timeout_ms=100)).values(), []):
                     show(message.partition, message.offset, message.key, message.value)
+
+    async def copy(self, count):
+        async with (self.lib.AIOKafkaProducer(**OPTIONS, transactional_id=TOPIC) as producer,
+                    self.lib.AIOKafkaConsumer(TOPIC, **OPTIONS, **COPIER) as consumer):
+            for _ in range(int(count)):
+                message = await consumer.getone()
+                for end in producer.abort_transaction, producer.commit_transaction:
+                    await producer.begin_transaction()
+                    await producer.send_and_wait("copy", message.value, message.key)
+                    await producer.send_offsets_to_transaction({self.lib.TopicPartition(TOPIC, 0): message.offset + 1}, TOPIC)
+                    await end()
 
     async def admin(self):
         lib = self.lib.admin

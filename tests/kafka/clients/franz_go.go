@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"fmt"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -60,6 +61,23 @@ func (f franzGo) member(ctx context.Context, mode, name string) {
 		fetches.EachRecord(func(record *kgo.Record) { show(record.Partition, record.Offset, record.Key, record.Value) })
 	}
 	client.Close()
+}
+
+// After an abort the session reads the record again.
+func (franzGo) copy(count int) {
+	session := must(kgo.NewGroupTransactSession(kgo.SeedBrokers(server), kgo.TransactionalID(topic), kgo.ConsumerGroup(topic),
+		kgo.ConsumeTopics(topic), kgo.FetchIsolationLevel(kgo.ReadCommitted()), kgo.FetchMaxWait(100*time.Millisecond)))
+	for end := kgo.TryAbort; count > 0; end = !end {
+		fetches := session.PollRecords(background, 1)
+		check(fetches.Err())
+		record := fetches.Records()[0]
+		check(session.Begin())
+		check(session.ProduceSync(background, &kgo.Record{Topic: "copy", Key: record.Key, Value: record.Value}).FirstErr())
+		if must(session.End(background, end)) {
+			count--
+		}
+	}
+	session.Close()
 }
 
 func (f franzGo) admin() {

@@ -147,6 +147,69 @@ public class Clients {
         equal(admin.describeConsumerGroups(List.of(name)).all().get().get(name).members().size(), 0);
     }
 
+    static void refused(Class<? extends Exception> expected, Runnable call) {
+        try {
+            call.run();
+        } catch (KafkaException e) {
+            for (Throwable cause = e; cause != null; cause = cause.getCause()) if (expected.isInstance(cause)) return;
+            throw e;
+        }
+        throw new AssertionError("no " + expected);
+    }
+
+    KafkaProducer<String, String> transactional(int timeoutMs) {
+        var all = new HashMap<>(connection);
+        all.putAll(Map.of("transactional.id", name, "transaction.timeout.ms", timeoutMs, "max.request.size", 1 << 26, "buffer.memory", 1 << 27));
+        var producer = new KafkaProducer<>(all, new StringSerializer(), new StringSerializer());
+        producer.initTransactions();
+        return producer;
+    }
+
+    void begin(Producer<String, String> producer, String key) {
+        producer.beginTransaction();
+        for (int i = 0; i < PARTITIONS; i++) producer.send(new ProducerRecord<>(name, i, key, ""));
+        producer.flush();
+    }
+
+    /** Each way in which a transaction ends. Only the records with the key "kept" are committed. */
+    void transactions() throws Exception {
+        settings.putAll(Map.of("isolation.level", "read_committed", "enable.auto.commit", "false"));
+        var member = member();
+        member.subscribe(List.of(name));
+        pollUntil("the assignment", () -> member.assignment().size() == PARTITIONS);
+        var first = new TopicPartition(name, 0);
+        try (var zombie = transactional(600_000)) {
+            begin(zombie, "fenced");
+            admin.fenceProducers(List.of(name)).all().get();
+            refused(ProducerFencedException.class, zombie::commitTransaction);
+        }
+        try (var slow = transactional(3000)) {
+            begin(slow, "timed out");
+            while (admin.describeTransactions(List.of(name)).description(name).get().state() != TransactionState.COMPLETE_ABORT) Thread.sleep(100);
+            slow.abortTransaction();
+            begin(slow, "left open");
+        }
+        try (var producer = transactional(600_000)) {
+            producer.beginTransaction();
+            producer.commitTransaction();
+            begin(producer, "with an oversized record");
+            producer.send(new ProducerRecord<>(name, 0, "oversized", "x".repeat(20_000_000)));
+            refused(RecordTooLargeException.class, producer::commitTransaction);
+            producer.abortTransaction();
+            begin(producer, "with offsets of a stranger");
+            @SuppressWarnings("removal")
+            var stranger = new ConsumerGroupMetadata(name, 1, "stranger", Optional.empty());
+            refused(CommitFailedException.class, () -> producer.sendOffsetsToTransaction(Map.of(first, new OffsetAndMetadata(1)), stranger));
+            producer.abortTransaction();
+            begin(producer, "kept");
+            producer.sendOffsetsToTransaction(Map.of(first, new OffsetAndMetadata(2)), member.groupMetadata());
+            producer.commitTransaction();
+        }
+        equal(member.committed(Set.of(first)).get(first).offset(), 2L);
+        pollUntil("the committed records", () -> read.size() >= PARTITIONS);
+        equal(read.stream().map(ConsumerRecord::key).toList(), Collections.nCopies(PARTITIONS, "kept"));
+    }
+
     void pattern() throws Exception {
         settings.put("enable.auto.commit", "false"); // the client would retry the commit for a deleted topic for minutes
         var member = member();
