@@ -1,7 +1,8 @@
 /* markers.c -- brings the markers of a decided transaction to the leaders of its partitions.
  *
  * Each leader gets one request, and answers when its markers are acknowledged. What fails is sent
- * again, for as long as this node coordinates.
+ * again, for as long as this node coordinates. The pauses grow, because a partition can be
+ * unavailable for long, and the client has paid for only one attempt.
  */
 #include <stdlib.h>
 #include <string.h>
@@ -12,7 +13,10 @@
 
 enum {
     TIMEOUT_MS = 2000,
-    RETRY_US = 20000,
+    /* The pause between attempts is a part of the time since the first failure. */
+    RETRY_PART = 8,
+    RETRY_MIN_US = 20000,
+    RETRY_MAX_US = 1000000,
     /* The completion is stored only if no transaction follows. Without it, markers are repeated. */
     STORE_AFTER_US = 1000000
 };
@@ -141,7 +145,16 @@ static void advance(struct txn_shard *shard, struct txn *txn)
         due += txn->rows[i].marker == TXN_MARKER_DUE;
     }
     bool complete = written == txn->row_count;
-    txn->due_us = complete ? now + STORE_AFTER_US : due > 0 ? now + RETRY_US : BRK_NEVER;
+    if (complete) {
+        txn->failed_us = 0;
+        txn->due_us = now + STORE_AFTER_US;
+    } else if (due > 0) {
+        txn->failed_us = txn->failed_us != 0 ? txn->failed_us : now;
+        uint64_t pause_us = (now - txn->failed_us) / RETRY_PART;
+        txn->due_us = now + MIN(MAX(pause_us, (uint64_t)RETRY_MIN_US), (uint64_t)RETRY_MAX_US);
+    } else {
+        txn->due_us = BRK_NEVER;
+    }
     txn_schedule(shard, txn->due_us);
     if (complete) {
         txn->state = STI_TRANSACTION_IDLE;

@@ -58,6 +58,7 @@ struct txn {
     uint64_t charged;
     /* The timeout, the next attempt of markers, or when to store their completion. */
     uint64_t due_us;
+    uint64_t failed_us; /* when a marker of this transaction first failed; 0: none has */
     struct brk_caller caller;
     struct list blocked;        /* requests that wait for the markers */
     struct list_node node;      /* in `active` or `idle` */
