@@ -44,8 +44,9 @@
 #include "broker/requests/fetch.h"
 
 enum {
-    INLINE_ROWS_MAX = 16, /* the most rows of a fetch that an appending thread may serve */
-    SKIP_BYTES_MIN = 4096 /* what a read of only empty batches counts as, at least */
+    INLINE_ROWS_MAX = 16,      /* the most rows of a fetch that an appending thread may serve */
+    SKIP_BYTES_MIN = 4096,     /* what a read of only empty batches counts as, at least */
+    LISTED_BYTES_MAX = 1 << 20 /* of aborted transactions; beyond it, no further row is read */
 };
 
 /* The broker's part of a struct sti_fetch. It lets a cancellation find the fetch. */
@@ -107,7 +108,8 @@ static void fetch_respond(struct brk_fetch *f)
     brk_budget_leave(&broker->limits->fetch_budget, &f->claim);
     uint64_t now = sti_now_us(host);
     if (f->bytes > 0 && quota_active(&broker->limits->quota, QUOTA_FETCH_BYTES)) {
-        quota_charge(&broker->limits->quota, f->call->request, QUOTA_FETCH_BYTES, f->bytes, now);
+        quota_charge(&broker->limits->quota, f->call->request, QUOTA_FETCH_BYTES,
+                     f->bytes + f->listed, now);
     }
     fetch_count(f);
     sti_histogram_record(broker->metrics.fetch_us, now - f->started_us);
@@ -588,6 +590,7 @@ static void read_done(struct sti_storage_read *op, int status, const struct sti_
     struct sti_err own;
     if (status == STI_OK && row->committed && op->bytes > 0) {
         status = brk_fetch_list_aborted(row, f->on_executor ? f->store : NULL, op);
+        f->listed += status == STI_OK && row_has_aborted(row->row) ? row->row->aborted.len : 0;
     }
     if (status == STI_E_OFFSET_OUT_OF_RANGE) {
         refresh_log_start(row->part, f->store);
@@ -662,7 +665,8 @@ static bool read_start(struct brk_fetch *f, uint32_t flags)
         left = MIN(left, BRK_FETCH_COPY_MAX - MIN(f->copied, BRK_FETCH_COPY_MAX));
         flags |= STI_READ_MEMORY;
     }
-    if (f->bytes > 0 && left == 0) {
+    /* One small batch can come with a list of a thousand aborted transactions. */
+    if (f->bytes > 0 && (left == 0 || f->listed >= MIN(limit, (uint64_t)LISTED_BYTES_MAX))) {
         f->respond_now = true;
         return false;
     }
@@ -711,7 +715,7 @@ static void read_begin(struct brk_fetch *f)
 {
     struct quota *quota = &f->broker->limits->quota;
     f->next_row = 0;
-    f->copied = 0;
+    f->copied = f->listed = 0;
     for (uint32_t i = 0; i < f->row_count; i++) {
         f->rows[i]->from = f->rows[i]->row->offset;
     }

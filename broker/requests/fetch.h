@@ -46,6 +46,7 @@ struct brk_fetch {
     uint64_t started_us, due_us, open_due_us, bytes;
     struct brk_fetch_times times;
     uint64_t copied;                     /* bytes that fetch_compacted.c has copied */
+    uint64_t listed;                     /* bytes of the lists of aborted transactions */
     uint64_t quota_left;                 /* the client's remaining quota when reading began */
     struct sti_storage_read read;        /* the read of row next_row */
     struct sti_storage_partition *store; /* the log of that row */
