@@ -35,15 +35,17 @@ enum {
     RETRY_US = 100000             /* delay after a lack of descriptors or memory */
 };
 
-/* Acknowledgements wait for the syncs of the policy `commit`, so these have their own queue.
+/* Acknowledgements wait for the syncs of the policy `commit` and for sync requests, so these have
+ * their own queue.
  * @locks part->mu held */
 static struct turns *sync_queue(const struct sti_storage_partition *part)
 {
-    return part->settings.flush_policy == STI_FLUSH_COMMIT ? &part->store->awaited
-                                                           : &part->store->turns;
+    return part->settings.flush_policy == STI_FLUSH_COMMIT || part->waiters != NULL
+               ? &part->store->awaited
+               : &part->store->turns;
 }
 
-/* After a change to `commit`, replace a job that waits in the background with an idle one.
+/* If its sync is now awaited, replace a job that waits in the background with an idle one.
  * @locks part->mu held */
 static void leave_background(struct sti_storage_partition *part)
 {

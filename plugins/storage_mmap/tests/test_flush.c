@@ -589,12 +589,20 @@ static void test_a_commit_does_not_wait_for_background_syncs(void **state)
     pthread_mutex_unlock(&background->mu);
     append(0, 1);
     smm_flush_request(part, 1);
+    assert_int_equal(fx_sync(&fx, part, NULL), STI_OK); /* as for a transaction */
+    test_host_settle(fx.th, NULL);
+    append(1, 1);
+    smm_flush_request(part, 2);
     pthread_mutex_lock(&part->mu);
     part->settings.flush_policy = STI_FLUSH_COMMIT;
     pthread_mutex_unlock(&part->mu);
-    append(1, 1);
+    append(2, 1);
+    pthread_mutex_lock(&part->mu);
+    bool waits = part->sync_job->state == SMM_JOB_POSTED && part->sync_job->queue == background;
+    pthread_mutex_unlock(&part->mu);
+    assert_false(waits);
     assert_int_equal(fx_sync(&fx, part, NULL), STI_OK);
-    assert_int_equal(check_truth(), 2);
+    assert_int_equal(check_truth(), 3);
     turns_leave(background, 0);
 }
 
