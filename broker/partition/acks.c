@@ -6,7 +6,7 @@
  *
  * While the ISR has one member, transactional batches and markers also wait for a sync, which this
  * file starts. Otherwise a power failure could keep a transaction in one partition and lose it in
- * another.
+ * another. Storage serves its syncs by topic, so the owners of topics first take turns here.
  */
 #include <stdlib.h>
 
@@ -20,9 +20,9 @@ static bool awaits_sync(const struct brk_partition *part, const struct brk_batch
            atomic_load(&part->offsets.synced_end) <= batch->entry.last_offset;
 }
 
-/* A sync in progress. It holds a reference and a read. */
+/* A sync in progress. It holds a reference, a read and a turn. */
 struct sync {
-    struct sti_task task;
+    struct turn turn;
     struct sti_storage_sync op;
     struct brk_partition *part;
     struct sti_storage_partition *store;
@@ -34,6 +34,7 @@ static void sync_done(struct sti_storage_sync *op, int status, const struct sti_
     struct sync *sync = STI_CONTAINER_OF(op, struct sync, op);
     struct brk_partition *part = sync->part;
     (void)err;
+    turns_leave(&part->broker->partitions->syncing, sync->turn.owner);
     pthread_mutex_lock(&part->mu);
     part->acks.syncing = false;
     bool moved = status == STI_OK && sync->generation == part->offsets.generation &&
@@ -58,7 +59,7 @@ static void sync_done(struct sti_storage_sync *op, int status, const struct sti_
 
 static void sync_run(struct sti_task *task)
 {
-    struct sync *sync = STI_CONTAINER_OF(task, struct sync, task);
+    struct sync *sync = STI_CONTAINER_OF(task, struct sync, turn.task);
     int rc = sti_storage_of(&sync->part->storage)->sync(sync->store, &sync->op);
     if (rc != STI_OK) {
         sync_done(&sync->op, rc, NULL);
@@ -72,7 +73,9 @@ static void sync_start(struct brk_partition *part)
     bool needed = !part->acks.syncing && part->store != NULL && !atomic_load(&part->config.durable);
     struct sync *sync = needed ? malloc(sizeof *sync) : NULL;
     if (sync != NULL) {
-        *sync = (struct sync){.task.run = sync_run,
+        /* An owner has separate turns on each disk, because one of them may be slow. */
+        uint64_t owner = strand_owner(&part->strand) + (uintptr_t)part->storage.self;
+        *sync = (struct sync){.turn = {.task.run = sync_run, .owner = owner},
                               .op = {.struct_size = sizeof sync->op, .done = sync_done},
                               .part = part,
                               .store = part->store,
@@ -80,7 +83,7 @@ static void sync_start(struct brk_partition *part)
         part->acks.syncing = true;
         part->reads++;
         brk_partition_ref(part);
-        part->broker->host->post(part->broker->host->ctx, &sync->task);
+        turns_enter(&part->broker->partitions->syncing, &sync->turn);
     }
 }
 

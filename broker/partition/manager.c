@@ -1,6 +1,8 @@
 /* manager.c -- initializes and destroys the state of this folder. */
 #include "broker/partition/internal.h"
 
+enum { SYNCS_PER_OWNER_MAX = 16 };
+
 void brk_partitions_init(struct broker *broker, const struct brk_partitions_conf *conf,
                          const struct brk_partitions_callbacks *callbacks)
 {
@@ -22,6 +24,7 @@ void brk_partitions_init(struct broker *broker, const struct brk_partitions_conf
                                 .share_option = "broker.producer_state_bytes_per_client_max",
                                 .total = (uint64_t)conf->producer_bytes_max,
                                 .share = (uint64_t)conf->producer_bytes_per_client_max});
+    turns_init(&parts->syncing, broker->host, TURNS_MAX, SYNCS_PER_OWNER_MAX);
     brk_open_queue_init(broker);
     brk_clock_init(broker);
     brk_ticker_init(&parts->reopening, broker->host, brk_reopen_run, broker);
@@ -40,6 +43,7 @@ void brk_partitions_fini(struct broker *broker)
     brk_ticker_fini(&parts->retention);
     brk_ticker_fini(&parts->reopening);
     brk_open_queue_fini(broker);
+    turns_fini(&parts->syncing);
     ledger_fini(&parts->producer_bytes);
     pthread_mutex_destroy(&parts->clock.mu);
     pthread_mutex_destroy(&parts->refusals.mu);

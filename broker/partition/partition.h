@@ -176,7 +176,8 @@ struct brk_partitions {
     struct brk_verify verify;
     struct brk_clock clock;
     struct brk_refusals refusals;
-    struct ledger producer_bytes;         /* the memory of remembered producers: producer_state.h */
+    struct ledger producer_bytes; /* the memory of remembered producers: producer_state.h */
+    struct turns syncing;         /* the syncs of transactions, by the owner of the topic: acks.c */
     _Atomic uint64_t checks_without_read; /* runs of stall.c since a follower last read */
     _Atomic bool progressed;              /* some work on a disk has ended since stall.c last ran */
     _Atomic bool has_transactions;        /* see brk_has_transactions */

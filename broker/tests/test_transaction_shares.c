@@ -294,6 +294,83 @@ static void pending_offsets_hold_back_no_other_reader(void **state)
     assert_int_equal(committed(fix, 0), 1);
 }
 
+static void markers_that_keep_failing_are_sent_less_often(void **state)
+{
+    struct fixture *fix = *state;
+    (void)start_as(fix, "User:bob", "creates the topics");
+    struct producer eve = start_as(fix, "User:eve", id_of(fix, 0));
+    struct brk_partition *part = partition_of(fix, 0);
+    const struct broker *broker = fix->self;
+    const struct txn *txn = txn_find(broker->transactions->shards[0], eve.t.id);
+    static const uint64_t steps[][2] = {{10000000, 1000000}, {MOMENT_US, 20000}};
+    for (int i = 0; i < 2; i++) { /* the next transaction begins with short pauses again */
+        SEND(&eve, 0);
+        atomic_store(&part->min_insync, 2);
+        assert_int_equal(end(fix, &eve, true), STI_OK);
+        virtual_host_run(vh, steps[i][0]);
+        uint64_t due_us = txn->due_us;
+        virtual_host_run(vh, due_us + 1000 - virtual_host_now_us(vh));
+        assert_in_range(txn->due_us - due_us, steps[i][1], steps[i][1] + 1000);
+        atomic_store(&part->min_insync, 1);
+        virtual_host_run(vh, steps[i][1] + MOMENT_US);
+        assert_int_equal(txn->state, STI_TRANSACTION_IDLE);
+    }
+    brk_partition_unref(part);
+}
+
+static void lists_of_aborted_transactions_end_a_fetch(void **state)
+{
+    enum { COUNT = 16 };
+    struct fixture *fix = *state;
+    struct producer eves[COUNT];
+    (void)start_as(fix, "User:bob", "creates the topics");
+    for (int i = 0; i < COUNT; i++) {
+        eves[i] = start_as(fix, "User:eve", id_of(fix, i));
+        SEND(&eves[i], 0);
+        SEND(&eves[i], 1);
+    }
+    for (int i = 0; i < COUNT; i++) {
+        assert_int_equal(end(fix, &eves[i], false), STI_OK);
+    }
+    virtual_host_run(vh, MOMENT_US);
+    for (uint32_t more = 0; more < 2; more++) {
+        struct fetch_call f;
+        fetch_init(&f, 0);
+        fetch_add(&f, "t", 0, COUNT - 1);
+        fetch_add(&f, "t", 1, COUNT - 1);
+        f.rows[0].max_bytes = f.rows[1].max_bytes = 1;
+        f.call.max_bytes = (uint32_t)(COUNT * sizeof(struct sti_aborted)) + more;
+        f.call.isolation = STI_READ_COMMITTED;
+        fetch_send(fix, &f);
+        fetch_wait(&f);
+        assert_int_equal(f.rows[0].aborted.len, COUNT * sizeof(struct sti_aborted));
+        assert_int_equal(f.rows[1].status, STI_OK);
+        assert_int_equal(f.rows[1].slice_count, more);
+        fetch_fini(&f);
+    }
+}
+
+static void syncs_wait_for_their_turn(void **state)
+{
+    struct fixture *fix = *state;
+    struct producer eve = start_as(fix, "User:eve", "a");
+    struct brk_partition *part = partition_of(fix, 0);
+    struct turns *syncing = &part->broker->partitions->syncing;
+    struct produce_call c;
+    SEND(&eve, 0);
+    FAKE_SET(fix->fs, auto_sync, false);
+    syncing->owners[syncing->running++] = 0; /* takes the only place */
+    syncing->max = 1;
+    send_begin(fix, &eve, 0, &c);
+    virtual_host_run(vh, MOMENT_US);
+    assert_int_equal(atomic_load(&part->offsets.synced_end), 1);
+    turns_leave(syncing, 0);
+    produce_fini(&c);
+    assert_int_equal(c.rows[0].status, STI_OK);
+    assert_int_equal(syncing->running, 0);
+    brk_partition_unref(part);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -306,6 +383,9 @@ int main(void)
         TEST(a_listing_in_slices_shows_each_id_once),
         TEST(batches_with_a_stolen_producer_id_do_not_delay_its_owner),
         TEST(pending_offsets_hold_back_no_other_reader),
+        TEST(markers_that_keep_failing_are_sent_less_often),
+        TEST(lists_of_aborted_transactions_end_a_fetch),
+        TEST(syncs_wait_for_their_turn),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
