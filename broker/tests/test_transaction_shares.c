@@ -311,6 +311,8 @@ static void markers_that_keep_failing_are_sent_less_often(void **state)
         uint64_t due_us = txn->due_us;
         virtual_host_run(vh, due_us + 1000 - virtual_host_now_us(vh));
         assert_in_range(txn->due_us - due_us, steps[i][1], steps[i][1] + 1000);
+        assert_int_equal(call(fix, &eve, STI_TRANSACTION_ABORT, 0), STI_E_NO_TRANSACTION);
+        assert_non_null(strstr(eve.err.msg, "already committed"));
         atomic_store(&part->min_insync, 1);
         virtual_host_run(vh, steps[i][1] + MOMENT_US);
         assert_int_equal(txn->state, STI_TRANSACTION_IDLE);

@@ -47,6 +47,7 @@ int call_once(struct fixture *fix, struct producer *p, int operation, int32_t va
     assert_int_equal(fix->vt->transaction(fix->self, &call, NULL), STI_OK);
     flag_wait(&p->done, 1);
     p->leader_hint = call.leader_hint;
+    p->err = call.err;
     if (call.producer_id >= 0 &&
         (call.producer_id != p->t.producer_id || call.epoch != p->t.epoch)) {
         p->t.producer_id = call.producer_id;

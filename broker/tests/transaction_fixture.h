@@ -14,6 +14,7 @@ struct producer {
     int32_t sequences[2];
     int32_t state, leader_hint;
     unsigned visits, rows;
+    struct sti_err err; /* of the last call */
     struct flag done;
 };
 

@@ -330,6 +330,12 @@ static int end(struct txn_shard *shard, struct txn_request *request, struct txn 
 
 static int abort_open(struct txn_shard *shard, struct txn *txn, struct sti_err *err)
 {
+    if (txn != NULL && txn_is_ending(txn)) {
+        return sti_err_set(err, STI_E_NO_TRANSACTION,
+                           "the transaction is already %s, and ends when all its partitions are "
+                           "available: see `streamit describe-transaction`",
+                           txn->outcome == STI_OUTCOME_COMMIT ? "committed" : "aborted");
+    }
     if (txn == NULL || txn->state != STI_TRANSACTION_OPEN) {
         return sti_err_set(err, STI_E_NO_TRANSACTION, "no such transaction is open");
     }
