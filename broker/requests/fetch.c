@@ -589,7 +589,8 @@ static void read_done(struct sti_storage_read *op, int status, const struct sti_
     struct brk_fetch_row *row = f->rows[f->next_row];
     struct sti_err own;
     if (status == STI_OK && row->committed && op->bytes > 0) {
-        status = brk_fetch_list_aborted(row, f->on_executor ? f->store : NULL, op);
+        status = brk_fetch_list_aborted(row, f->may_scan ? f->store : NULL, op);
+        f->needs_scan = status == STI_E_WOULD_BLOCK;
         f->listed += status == STI_OK && row_has_aborted(row->row) ? row->row->aborted.len : 0;
     }
     if (status == STI_E_OFFSET_OUT_OF_RANGE) {
@@ -631,6 +632,7 @@ static void read_done(struct sti_storage_read *op, int status, const struct sti_
     if (row->committed && row->row->slice_count == 0) {
         sti_fetch_release_aborted(row->row);
     }
+    f->may_scan = false;
     f->would_block = status == STI_E_WOULD_BLOCK;
     f->next_row += f->would_block ? 0 : 1;
     /* Both read_rows and this callback set read_step. The second one to do so continues. */
@@ -695,6 +697,10 @@ static void read_rows(struct brk_fetch *f)
 {
     uint32_t memory = (f->call->flags & STI_FETCH_MEMORY) != 0 ? STI_READ_MEMORY : 0u;
     while (f->next_row < f->row_count) {
+        if (f->needs_scan) {
+            brk_fetch_post_scan(f);
+            return;
+        }
         if (f->would_block && !f->on_executor) {
             fetch_post(f);
             return;
@@ -710,12 +716,21 @@ static void read_rows(struct brk_fetch *f)
     fetch_finish(f);
 }
 
+void brk_fetch_scan(struct brk_fetch *f)
+{
+    f->on_executor = f->may_scan = true;
+    f->needs_scan = false;
+    f->next_row = fetch_cancelled(f) ? f->row_count : f->next_row;
+    read_rows(f);
+}
+
 /* Start to read from the first row. */
 static void read_begin(struct brk_fetch *f)
 {
     struct quota *quota = &f->broker->limits->quota;
     f->next_row = 0;
     f->copied = f->listed = 0;
+    f->may_scan = false;
     for (uint32_t i = 0; i < f->row_count; i++) {
         f->rows[i]->from = f->rows[i]->row->offset;
     }

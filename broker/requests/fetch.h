@@ -47,6 +47,7 @@ struct brk_fetch {
     struct brk_fetch_times times;
     uint64_t copied;                     /* bytes that fetch_compacted.c has copied */
     uint64_t listed;                     /* bytes of the lists of aborted transactions */
+    bool needs_scan, may_scan;           /* the current row: see brk_fetch_post_scan */
     uint64_t quota_left;                 /* the client's remaining quota when reading began */
     struct sti_storage_read read;        /* the read of row next_row */
     struct sti_storage_partition *store; /* the log of that row */
@@ -102,11 +103,17 @@ void brk_watch_list_all(struct sti_watch *watch, struct sti_fetch *call);
 int brk_fetch_drop_empty(struct sti_storage_read *read, bool is_last);
 
 /* Set row->aborted for a completed read that has batches.
- * @param store  NULL if this thread must not block
+ * @param store  NULL if this thread must not read headers
  * @return as brk_aborted_find, or STI_E_UNSUPPORTED; after an error the slices were released.
  * STI_E_WOULD_BLOCK also means that the log has changed, and must be read again */
 int brk_fetch_list_aborted(struct brk_fetch_row *row, struct sti_storage_partition *store,
                            struct sti_storage_read *read);
+
+/* Read the current row again in a turn of its client, in which it may read headers to find its
+ * aborted transactions. That can take long even for one small batch. */
+void brk_fetch_post_scan(struct brk_fetch *f);
+/* The work of that turn, in fetch.c. The fetch may be freed when this returns. */
+void brk_fetch_scan(struct brk_fetch *f);
 
 /* ---- fields that older transports lack */
 

@@ -128,3 +128,21 @@ int brk_fetch_list_aborted(struct brk_fetch_row *row, struct sti_storage_partiti
     }
     return rc;
 }
+
+static void scan_turn_run(struct sti_task *task)
+{
+    struct brk_fetch *f = STI_CONTAINER_OF(task, struct brk_fetch, turn.task);
+    struct broker *broker = f->broker;
+    uint64_t owner = f->turn.owner;
+    brk_fetch_scan(f);
+    turns_leave(&broker->requests->scanning, owner);
+    sti_work_end(broker->pending);
+}
+
+void brk_fetch_post_scan(struct brk_fetch *f)
+{
+    f->turn.task.run = scan_turn_run;
+    f->turn.owner = f->claim.owner;
+    sti_work_begin(f->broker->pending); /* the turn ends after the fetch has responded */
+    turns_enter(&f->broker->requests->scanning, &f->turn);
+}

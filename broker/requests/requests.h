@@ -12,7 +12,7 @@ enum {
     BRK_PRODUCE_ROWS_FREE = 1024, /* the most rows of a produce request that takes no turns */
     BRK_FETCH_ROWS_FREE = 1024,   /* the partitions that a client's fetches hold without turns */
     BRK_FETCH_CHECKS_MAX = 128,   /* the most waiting rows that are checked under one lock */
-    BRK_SEARCHES_MAX = 4          /* the most threads that searches by timestamp may use */
+    BRK_SEARCHES_MAX = 4 /* threads for searches by timestamp; again for scans of headers */
 };
 
 struct brk_requests_conf {
@@ -33,7 +33,7 @@ struct brk_requests {
     /* For cancelling fetches; chosen by the call's address. */
     pthread_mutex_t parked_mu[BRK_SHARDS];
     struct brk_produce_queue queues[BRK_SHARDS];
-    struct turns inflating, searching, deleting, fetching;
+    struct turns inflating, searching, scanning, deleting, fetching;
 };
 
 void brk_requests_init(struct broker *broker, const struct brk_requests_conf *conf);

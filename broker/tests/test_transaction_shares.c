@@ -3,6 +3,7 @@
 #include <string.h>
 
 #include "broker/groups/groups.h"
+#include "broker/requests/requests.h"
 #include "broker/transactions/shard.h"
 #include "transaction_fixture.h"
 
@@ -373,6 +374,33 @@ static void syncs_wait_for_their_turn(void **state)
     brk_partition_unref(part);
 }
 
+static void scans_for_aborted_transactions_wait_for_their_turn(void **state)
+{
+    struct fixture *fix = *state;
+    fix->conf.partitions.transactions_aborted_max = 2;
+    struct producer eve = start_as(fix, "User:eve", "a");
+    const struct broker *broker = fix->self;
+    struct turns *scanning = &broker->requests->scanning;
+    struct fetch_call f;
+    for (int i = 0; i < 3; i++) { /* the first two are merged */
+        SEND(&eve, 0);
+        assert_int_equal(end(fix, &eve, false), STI_OK);
+    }
+    virtual_host_run(vh, MOMENT_US);
+    scanning->owners[scanning->running++] = 0; /* takes the only place */
+    scanning->max = 1;
+    fetch_init(&f, 0);
+    fetch_add(&f, "t", 0, 0);
+    f.call.isolation = STI_READ_COMMITTED;
+    fetch_send(fix, &f);
+    virtual_host_run(vh, MOMENT_US);
+    assert_int_equal(f.rows[0].slice_count, 0);
+    turns_leave(scanning, 0);
+    fetch_wait(&f);
+    assert_int_equal(f.rows[0].aborted.len, 3 * sizeof(struct sti_aborted));
+    fetch_fini(&f);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -388,6 +416,7 @@ int main(void)
         TEST(markers_that_keep_failing_are_sent_less_often),
         TEST(lists_of_aborted_transactions_end_a_fetch),
         TEST(syncs_wait_for_their_turn),
+        TEST(scans_for_aborted_transactions_wait_for_their_turn),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
