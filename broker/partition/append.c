@@ -164,7 +164,8 @@ static void skip_batch(struct brk_partition *part, struct brk_batch *batch, int 
 /* Consumers read from the leader. On a follower, only compaction reads whole segments. */
 static uint32_t append_hints(const struct brk_partition *part)
 {
-    bool unread = part->append.batches->replicated && !atomic_load(&part->config.keyed);
+    const struct brk_batch *first = part->append.batches;
+    bool unread = first != NULL && first->replicated && !atomic_load(&part->config.keyed);
     return unread && sti_storage_of(&part->storage)->iface.minor >= 9 ? STI_APPEND_NO_READERS : 0;
 }
 
