@@ -155,6 +155,17 @@ static void test_transactions_end_on_a_full_disk(void **state)
     assert_string_equal(visible(fix, 0), "0 <4");
 }
 
+static void test_no_transaction_begins_in_the_rest_of_the_reserve(void **state)
+{
+    struct fixture *fix = *state;
+    struct producer p = start(fix, "a", STI_TRANSACTION_EXPLICIT);
+    fill_disk(fix, 5 * MIB);
+    assert_int_equal(call_once(fix, &p, STI_TRANSACTION_ADD, 0), STI_E_UNAVAILABLE);
+    assert_non_null(strstr(p.err.msg, "is full"));
+    fill_disk(fix, 900 * MIB);
+    assert_int_equal(call(fix, &p, STI_TRANSACTION_ADD, 0), STI_OK);
+}
+
 static void replicated(struct sti_replica_append *op, int status, const struct sti_err *err)
 {
     (void)err;
@@ -562,6 +573,7 @@ int main(void)
     const struct CMUnitTest tests[] = {
         TEST(test_deletion_stops_at_the_lso),
         TEST(test_transactions_end_on_a_full_disk),
+        TEST(test_no_transaction_begins_in_the_rest_of_the_reserve),
         TEST(test_a_full_follower_reaches_the_marker),
         TEST(test_a_search_by_timestamp),
         TEST(test_a_snapshot_through_a_restart),

@@ -146,6 +146,14 @@ static struct txn_row *row_find(const struct txn *txn, const struct brk_joined *
                : bsearch(joined, txn->rows, txn->row_count, sizeof *txn->rows, txn_joined_compare);
 }
 
+/* True if the reserve of the coordinator's disk is needed for the transactions that are open. */
+static bool is_reserve_low(const struct txn_shard *shard)
+{
+    const struct brk_disk *disk = shard->part->disk;
+    return disk != NULL && atomic_load(&disk->level) == BRK_DISK_READ_ONLY &&
+           !brk_disk_has_reserve(disk, atomic_load(&disk->refuse_below) / 2);
+}
+
 /* Add distinct partitions to the transaction. A new one begins only after all markers of the last. */
 static int add(struct txn_shard *shard, struct txn_request *request, struct txn *txn,
                const struct brk_joined *rows, uint32_t count)
@@ -159,6 +167,10 @@ static int add(struct txn_shard *shard, struct txn_request *request, struct txn 
     }
     if (total == txn->row_count) {
         return STI_OK;
+    }
+    if (txn->state == STI_TRANSACTION_IDLE && is_reserve_low(shard)) {
+        return sti_err_set(&request->err, STI_E_UNAVAILABLE,
+                           "no transaction can begin: the disk of its coordinator is full");
     }
     int rc = txn_resize(txn, total, &request->err);
     if (rc != STI_OK) {
