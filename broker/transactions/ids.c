@@ -314,17 +314,19 @@ int txn_admit(struct txn_shard *shard, const char *id, const struct sti_request 
     ledger_owner_of(request, name);
     struct txn_owner *owner = owner_open(shard, name);
     uint64_t bytes = cost_of(id, txn == NULL ? 0 : txn->row_count);
-    int rc = owner == NULL || (txn == NULL && fresh == NULL)
-                 ? sti_err_set(err, STI_E_NO_MEMORY, "out of memory")
-             : fresh != NULL ? check_count(shard, owner, err)
-                             : STI_OK;
+    *out = txn;
+    if (owner == NULL || (txn == NULL && fresh == NULL)) {
+        free(fresh);
+        owner_close(owner);
+        return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
+    }
+    int rc = fresh != NULL ? check_count(shard, owner, err) : STI_OK;
     bool pays = rc == STI_OK && (txn == NULL || txn->owner != owner);
     if (pays && (rc = charge(fresh != NULL ? shard : NULL, owner, bytes, err)) == STI_OK &&
         fresh != NULL && !table_add(shard, fresh)) {
         ledger_give(owner->account, bytes);
         rc = sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
-    *out = txn;
     if (rc != STI_OK || !pays) {
         free(fresh);
         owner_close(owner);
