@@ -126,7 +126,7 @@ uint64_t sti_log_walk_padding(struct sti_log_walk *walk, uint64_t pos)
         const uint8_t *data = NULL;
         size_t len = walk->limit - at < STI_BATCH_HEADER_LEN ? (size_t)(walk->limit - at)
                                                              : STI_BATCH_HEADER_LEN;
-        if (sti_log_walk_bytes(walk, at, len, &data, NULL) != STI_OK) {
+        if (sti_log_walk_bytes(walk, at, len, &data, NULL) != STI_OK || data == NULL) {
             return walk->limit;
         }
         for (size_t i = 0; i < len; i++) {
