@@ -191,7 +191,7 @@ static void test_lookups_take_turns(void **state)
     }
 }
 
-/* A long request takes turns even without a search, and gives up its turn for each deletion. */
+/* A long request takes turns even without a search. Deletions have turns of their own. */
 static void test_many_rows_take_turns(void **state)
 {
     enum { ROWS = 100 };
@@ -210,11 +210,18 @@ static void test_many_rows_take_turns(void **state)
     s.call.row_count = ROWS;
     s.call.user = &s;
     assert_int_equal(fix->vt->delete_records(fix->self, &s.call, NULL), STI_OK);
+    flag_wait(&s.done, 1);
+    assert_int_equal(rows[ROWS - 1].status, STI_OK);
+    for (int i = 0; i < ROWS; i++) {
+        rows[i].timestamp_ms = STI_OFFSET_LATEST;
+    }
+    memset((void *)s.call.state, 0, sizeof s.call.state);
+    assert_int_equal(fix->vt->list_offsets(fix->self, &s.call, NULL), STI_OK);
     test_host_settle(fix->th, NULL);
-    assert_int_equal(flag_get(&s.done), 0);
+    assert_int_equal(flag_get(&s.done), 1);
     assert_int_equal(fs_release_reads(fix->fs), 1);
     flag_wait(&held.done, 1);
-    flag_wait(&s.done, 1);
+    flag_wait(&s.done, 2);
     assert_int_equal(rows[ROWS - 1].status, STI_OK);
 }
 
