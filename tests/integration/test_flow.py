@@ -329,6 +329,7 @@ class Memory(Flow):
             if not harness.SANITIZED:
                 with open(f"/proc/{node.process.pid}/status", encoding="ascii") as file:
                     self.assertLess(next(int(line.split()[1]) << 10 for line in file if line.startswith("VmHWM")), 400 << 20)
+        node.wait_metric("streamit_grpc_calls_in_flight", 0)  # with a sanitizer, they take longer than a stop waits
 
 
 if __name__ == "__main__":

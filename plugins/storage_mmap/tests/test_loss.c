@@ -20,17 +20,17 @@ enum { BATCHES = 24, PAYLOAD = 300, LEN = PAYLOAD + 61, GROUP = 4096 };
 static struct fixture fx;
 
 static struct {
-    const char *count, *fail; /* names of fault points */
-    _Atomic int counted;
-    int error;
+    _Atomic(const char *) count, fail; /* names of fault points; background jobs read them too */
+    _Atomic int counted, error;
 } faults;
 
 static int hook(const char *point)
 {
-    if (faults.count != NULL && strcmp(point, faults.count) == 0) {
+    const char *count = faults.count, *fail = faults.fail;
+    if (count != NULL && strcmp(point, count) == 0) {
         faults.counted++;
     }
-    return faults.fail != NULL && strcmp(point, faults.fail) == 0 ? faults.error : 0;
+    return fail != NULL && strcmp(point, fail) == 0 ? faults.error : 0;
 }
 
 static int setup(void **state)
