@@ -43,6 +43,7 @@ class Failover(ClusterCase):
             a.ok("begin")
             expected += send(f"before{node.id}-")
             a.ok("offsets")
+            a.ok("flush", HOUR_MS)
             a.ok("transactions", "t")
             self.assertEqual(a.of("transaction")[-1][:2], ["a", "open"])
             node.kill()
