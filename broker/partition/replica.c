@@ -65,6 +65,10 @@ static int read_prepare(struct brk_partition *part, struct sti_replica_read *op)
         rc = STI_E_UNAVAILABLE;
     } else if (rc == STI_OK && op->last_epoch >= 0 && !brk_epochs_known(part, op->last_epoch)) {
         rc = STI_E_WOULD_BLOCK;
+    } else if (rc == STI_OK && op->last_epoch < 0) {
+        /* An empty log has no epoch. After a loss of records it can begin above this log's end. */
+        op->diverging_offset = atomic_load(&part->offsets.written_end);
+        diverges = op->read.offset > op->diverging_offset;
     } else if (rc == STI_OK) {
         /* The logs also diverge if this log lacks the follower's last epoch. Only the follower
          * knows where that epoch starts. */
