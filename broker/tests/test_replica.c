@@ -574,6 +574,12 @@ static void test_logs_diverge_below_the_start(void **state)
     assert_int_equal(replicate(fix, 0), 0);
     assert_int_equal(truncate_at(&follower, 35, follower.role.leader_epoch, 35), STI_OK);
     assert_int_equal(part_of(fix, 1).role.written_end, 35);
+    /* An empty log has no epoch, and diverges if it begins above the leader's end. */
+    struct fr_partition leader = part_of(fix, 0);
+    struct sti_replica_read read;
+    struct sti_slice slice;
+    assert_int_equal(read_from(&leader, &read, 73, -1, &slice, 1), STI_OK);
+    assert_int_equal(read.diverging_offset, 40);
 }
 
 /* ---- in-sync replicas ---------------------------------------------------------------------- */
