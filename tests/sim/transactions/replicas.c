@@ -176,7 +176,8 @@ static void check_batches(struct replica *r, const struct buffer *aborted)
     free(range.records);
 }
 
-static void check_replica(struct sim *sim, const struct sim_node *node, enum tx_log log)
+/* @return false if compaction has changed the log while it was read, so that nothing was checked */
+static bool check_replica(struct sim *sim, const struct sim_node *node, enum tx_log log)
 {
     const struct tx_partition of = tx_partitions[log];
     struct replica r = {.sim = sim,
@@ -185,28 +186,34 @@ static void check_replica(struct sim *sim, const struct sim_node *node, enum tx_
                         .state.struct_size = sizeof r.state};
     struct brk_partition *part = partition_of(node, of);
     struct buffer aborted = {0};
+    uint64_t version = atomic_load(&part->transactions.version);
     (void)snprintf(r.name, sizeof r.name, "the log of node %d for %s-%d", (int)node->id, of.topic,
                    (int)of.index);
     sim_disk_storage->state(r.store, &r.state);
     read_batches(&r);
-    if (brk_aborted_find(part, r.store, r.state.log_start, r.state.written_end, &aborted) !=
-        STI_OK) {
+    int rc = brk_aborted_find(part, r.store, r.state.log_start, r.state.written_end, &aborted);
+    bool unchanged = version == atomic_load(&part->transactions.version);
+    brk_partition_unref(part);
+    if (unchanged && rc != STI_OK) {
         sim_fail(sim, "%s has no state of its transactions", r.name);
     }
-    brk_partition_unref(part);
-    check_batches(&r, &aborted);
+    if (unchanged) {
+        check_batches(&r, &aborted);
+    }
     for (size_t i = 0; i < r.count; i++) {
         sti_slice_release(&r.batches[i].slice);
     }
     free(r.batches);
     free(aborted.data);
+    return unchanged;
 }
 
 void tx_replicas_check(struct sim *sim)
 {
     for (enum tx_log log = 0; log < TX_LOGS; log++) {
         for (int32_t i = 0; i < sim->node_count; i++) {
-            check_replica(sim, &sim->nodes[i], log);
+            while (!check_replica(sim, &sim->nodes[i], log)) {
+            }
         }
     }
 }
