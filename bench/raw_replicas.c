@@ -28,7 +28,7 @@
 #include "streamit/record_batch.h"
 
 enum { NODES = 3, BLOCK = 1 << 20, PAGE = 4096, SYNC_BYTES = 4 << 20, SYNC_POLL_US = 2000 };
-enum { SIZE = 1024, RECORDS = 1014, POOL = 4 << 20 }; /* so many records fit into a block */
+enum { SIZE = 1024, RECORDS = 1014, POOL = 4 << 20 }; /* a block has room for RECORDS records */
 enum { TIMEOUT_S = 120 }; /* ends the processes that wait for a failed one */
 enum mode { KEEP, LEADER, DROP, DIRECT, DISCARD, MODES };
 

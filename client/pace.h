@@ -17,7 +17,7 @@
 
 enum {
     PACE_US = 500,
-    PACE_BYTES = 128 << 10, /* so many bytes are worth a request at any time */
+    PACE_BYTES = 128 << 10, /* a request of this size is sent without a delay */
     PACE_STREAK_MIN = 16,
     PACE_STREAK_MAX = 4096,
     PACE_QUICK_SYNC_US = 750 /* the longest round trip for pace_overlaps */

@@ -344,7 +344,7 @@ struct brk_partition {
     char *topic;              /* the name of the topic */
     uint8_t topic_id[16];
     /* Readers of committed records stop at the last stable offset. In __consumer_offsets they do
-     * not, because whoever may use any group could hold it back. */
+     * not, because any user of a group could keep that offset from moving. */
     bool isolated;
     pthread_mutex_t mu;
     struct sti_strand strand;

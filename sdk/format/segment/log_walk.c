@@ -119,7 +119,7 @@ int sti_log_walk_prove(struct sti_log_walk *walk, uint64_t pos, struct sti_batch
 
 uint64_t sti_log_walk_padding(struct sti_log_walk *walk, uint64_t pos)
 {
-    enum { CERTAIN = 8 }; /* so many bytes of padding are no coincidence */
+    enum { CERTAIN = 8 }; /* a run of this many padding bytes does not occur by chance */
     uint64_t at = walk->limit - pos > STI_LOG_PADDING_MAX ? walk->limit - STI_LOG_PADDING_MAX : pos;
     uint64_t start = at;
     while (at < walk->limit) {
