@@ -140,8 +140,8 @@ class DiskTest(harness.TestCase):
         return acked
 
     def top_up(self, node, topic):
-        """Fill the rest, until not even a topic can be created. What was refused gives back what was reserved for it, at some time, and
-        the level may fall again by that."""
+        """Fill the rest, until not even a topic can be created and /ready reports the full disk. A refused write gives its reserved
+        space back later, so the level can fall between any two steps. Then the filling continues."""
         chunk = b"f" * 999 + b"\n"
 
         def refused():
@@ -151,7 +151,8 @@ class DiskTest(harness.TestCase):
             creation = self.cli(node, "create-topic", "--name", "more", status=None)
             if creation.status == 0:
                 self.cli(node, "delete-topic", "--name", "more")
-            return creation if creation.status else None
+                return None
+            return creation if "disk_full:storage_mmap" in self.page(node, "/ready") else None
 
         self.error(harness.until("the disk is full", refused), "DISK_FULL")
 
@@ -193,7 +194,6 @@ class Rounds(DiskTest):
                 self.create(node, topic, *(["segment.bytes=1048576"] if topic.endswith("c") else []))
             acked = self.fill_up(node, topics, path)
             self.top_up(node, f"r{i}-rest")
-            harness.until("/ready says so", lambda: "disk_full:storage_mmap" in self.page(node, "/ready"))
             ends = self.assert_kept(node, topics, acked, lines)
             if i % 2 == 1:
                 if i % 4 == 3:
