@@ -22,6 +22,7 @@
 enum {
     RETRY_US = 100000, /* after a question that has failed */
     LOAD_RETRY_US = 1000000,
+    RETRIED_MAX = 64, /* batches of a client that are checked again after its question has failed */
     GRACE_US = 500000 /* after its timeout, the coordinator normally ends a transaction itself */
 };
 
@@ -116,11 +117,13 @@ void brk_joins_unpark(struct brk_partition *part)
 }
 
 /* End the wait of a producer's batches. Those whose question has failed get its error, and the others
- * are checked again. A client that has named the producer of another one goes last, so that its
- * backlog does not delay that producer. The log is held. */
+ * are checked again. A client whose question has failed may have named the producer of another one.
+ * So it goes last, and keeps only some batches: each can cause a new question. The log is held. */
 static void parked_release(struct brk_partition *part, const struct brk_question *q)
 {
     struct brk_batch_queue again = {NULL, NULL}, last = {NULL, NULL}, refused = {NULL, NULL};
+    struct brk_batch_queue excess = {NULL, NULL};
+    uint32_t retried = 0;
     const struct sti_request asker = brk_question_request(q);
     uint64_t owner = ledger_owner_key(&asker);
     pthread_mutex_lock(&part->mu);
@@ -139,20 +142,23 @@ static void parked_release(struct brk_partition *part, const struct brk_question
         if (meant && q->status == STI_E_THROTTLED && batch->row != NULL) {
             batch->row->retry_after_ms = RETRY_US / 1000;
         }
-        queue_push(meant || part->state != BRK_PART_ONLINE                ? &refused
-                   : foreign && ledger_owner_key(batch->request) == owner ? &last
-                                                                          : &again,
+        queue_push(meant || part->state != BRK_PART_ONLINE                            ? &refused
+                   : q->status == STI_OK || ledger_owner_key(batch->request) != owner ? &again
+                   : retried++ < RETRIED_MAX                                          ? &last
+                                                                                      : &excess,
                    batch);
     }
     queue_prepend(part, &last);
     queue_prepend(part, &again);
     batch = brk_batches_take(&refused);
+    next = brk_batches_take(&excess);
     pthread_mutex_unlock(&part->mu);
     if (q->status != STI_OK) {
         brk_batches_complete(batch, q->status, &q->err);
     } else {
         brk_batches_fail(part, batch, STI_E_UNAVAILABLE, "is not online");
     }
+    brk_batches_fail(part, next, STI_E_UNAVAILABLE, "has refused an earlier batch; try again");
 }
 
 /* ---- markers --------------------------------------------------------------------------------- */

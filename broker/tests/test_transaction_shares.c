@@ -401,6 +401,33 @@ static void scans_for_aborted_transactions_wait_for_their_turn(void **state)
     fetch_fini(&f);
 }
 
+static void a_stolen_producer_id_with_many_epochs_does_not_delay_its_owner(void **state)
+{
+    struct fixture *fix = *state;
+    enum { COUNT = 80 };
+    static struct produce_call calls[COUNT + 1];
+    static struct producer thieves[COUNT];
+    (void)start_as(fix, "User:bob", "creates the topics");
+    struct producer bob = start_as(fix, "User:bob", id_of(fix, 0));
+    struct producer eve = user("User:eve", id_of(fix, 1));
+    eve.t.producer_id = bob.t.producer_id; /* her id then takes it for its previous producer */
+    assert_int_equal(call(fix, &eve, STI_TRANSACTION_INIT, 0), STI_OK);
+    for (int i = 0; i < COUNT; i++) {
+        thieves[i] = eve;
+        thieves[i].t.producer_id = bob.t.producer_id;
+        thieves[i].t.epoch = i;
+        send_begin(fix, &thieves[i], 0, &calls[i]);
+    }
+    send_begin(fix, &bob, 0, &calls[COUNT]);
+    for (int i = 0; i <= COUNT; i++) {
+        produce_fini(&calls[i]);
+    }
+    assert_int_equal(calls[0].rows[0].status, STI_E_FENCED);
+    assert_int_equal(calls[1].rows[0].status, STI_E_UNKNOWN_PRODUCER); /* bob has joined by then */
+    assert_int_equal(calls[COUNT - 1].rows[0].status, STI_E_UNAVAILABLE);
+    assert_int_equal(calls[COUNT].rows[0].status, STI_OK);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -417,6 +444,7 @@ int main(void)
         TEST(lists_of_aborted_transactions_end_a_fetch),
         TEST(syncs_wait_for_their_turn),
         TEST(scans_for_aborted_transactions_wait_for_their_turn),
+        TEST(a_stolen_producer_id_with_many_epochs_does_not_delay_its_owner),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
