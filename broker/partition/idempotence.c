@@ -27,7 +27,8 @@ enum {
     SAVE_AT_CLOSE = SAVE_AFTER / 8, /* below this, a snapshot costs more than it saves */
     PRODUCER_COST = 128 << 10,      /* added to SAVE_AFTER for each producer */
     FULL_RETRY_AFTER_MS = 1000,     /* room for producers returns slowly */
-    RELOAD_US = 100000, /* from a failed append until a leader loads its transactions again */
+    RELOAD_US = 100000,   /* from a failed append until a leader loads its transactions again */
+    DESCRIPTIONS_MAX = 8, /* at a time in a partition; only one while batches wait */
     US_PER_S = 1000000
 };
 
@@ -261,6 +262,32 @@ int brk_producers_load(struct brk_partition *part, struct sti_err *err)
     return part->producers.complete ? STI_OK
            : part->append.is_inline ? STI_E_WOULD_BLOCK
                                     : load_state(part, err);
+}
+
+int brk_producers_hold(struct brk_partition *part, struct sti_task *task, struct sti_err *err)
+{
+    pthread_mutex_lock(&part->mu);
+    uint32_t max = part->append.queue.head == NULL ? DESCRIPTIONS_MAX : 1;
+    int rc = part->close.requested                    ? STI_E_UNAVAILABLE
+             : part->transactions.descriptions >= max ? STI_E_THROTTLED
+                                                      : STI_OK;
+    if (rc == STI_OK) {
+        part->transactions.descriptions++;
+        brk_log_hold(part, task);
+    }
+    pthread_mutex_unlock(&part->mu);
+    return rc == STI_OK ? rc
+                        : sti_err_set(err, rc, "%.80s-%d %s", part->topic, part->index,
+                                      rc == STI_E_THROTTLED ? "is being described; try again"
+                                                            : "is not open");
+}
+
+void brk_producers_release(struct brk_partition *part)
+{
+    brk_log_release(part); /* first, so that no other description overtakes the next append */
+    pthread_mutex_lock(&part->mu);
+    part->transactions.descriptions--;
+    pthread_mutex_unlock(&part->mu);
 }
 
 struct description {

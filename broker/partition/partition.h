@@ -457,8 +457,9 @@ struct brk_partition {
         bool posted;
         struct brk_timeout timeout; /* posts `task`; holds a reference while due_us is not 0 */
         uint64_t due_us;
-        struct list joins; /* for the active append, or with the log held */
-        uint64_t retry_us; /* `task` loads nothing before this time. @thread strand */
+        uint32_t descriptions; /* of the producers, that hold the log */
+        struct list joins;     /* for the active append, or with the log held */
+        uint64_t retry_us;     /* `task` loads nothing before this time. @thread strand */
     } transactions;
 
     struct {
@@ -829,6 +830,11 @@ int brk_transaction_check(const struct brk_batch *batch, struct sti_err *err);
 /* Prepare marker->batch for brk_log_append. Its `done` drops the caller's reference to `part`. */
 void brk_marker_init(struct brk_marker *marker, struct brk_partition *part,
                      const struct brk_decision *decision);
+/* Hold the log for a task that calls brk_producers_describe, and then brk_producers_release. Readers
+ * may ask for that, so they must not keep appends waiting.
+ * @return STI_OK; STI_E_THROTTLED, STI_E_UNAVAILABLE: the task does not run */
+int brk_producers_hold(struct brk_partition *part, struct sti_task *task, struct sti_err *err);
+void brk_producers_release(struct brk_partition *part);
 /* Visit the remembered producers and the open transactions. May block to load them.
  * @return STI_OK, STI_E_UNAVAILABLE, or an error of the load @thread strand, with the log held */
 int brk_producers_describe(struct brk_partition *part, struct sti_transaction_call *call,

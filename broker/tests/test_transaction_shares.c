@@ -428,6 +428,33 @@ static void a_stolen_producer_id_with_many_epochs_does_not_delay_its_owner(void 
     assert_int_equal(calls[COUNT].rows[0].status, STI_OK);
 }
 
+static void descriptions_of_producers_do_not_keep_appends_waiting(void **state)
+{
+    struct fixture *fix = *state;
+    struct producer eve = start_as(fix, "User:eve", "a");
+    struct sti_transaction_row row = {.struct_size = sizeof row, .topic = "t"}, *rows[] = {&row};
+    struct sti_transaction_call calls[2];
+    struct produce_call c;
+    unsigned before = flag_get(&answers);
+    for (int i = 0; i < 2; i++) {
+        calls[i] = (struct sti_transaction_call){.struct_size = sizeof calls[i],
+                                                 .operation = STI_TRANSACTION_PRODUCERS,
+                                                 .request = &eve.request,
+                                                 .rows = rows,
+                                                 .row_count = 1,
+                                                 .done = flood_answered};
+        assert_int_equal(fix->vt->transaction(fix->self, &calls[i], NULL), STI_OK);
+        if (i == 0) {
+            send_begin(fix, &eve, 0, &c);
+        }
+    }
+    flag_wait(&answers, before + 2);
+    produce_fini(&c);
+    assert_true(calls[0].status == STI_OK && c.rows[0].status == STI_OK);
+    assert_int_equal(calls[1].status, STI_E_THROTTLED);
+    assert_int_equal(call(fix, &eve, STI_TRANSACTION_PRODUCERS, 0), STI_OK);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -445,6 +472,7 @@ int main(void)
         TEST(syncs_wait_for_their_turn),
         TEST(scans_for_aborted_transactions_wait_for_their_turn),
         TEST(a_stolen_producer_id_with_many_epochs_does_not_delay_its_owner),
+        TEST(descriptions_of_producers_do_not_keep_appends_waiting),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -126,7 +126,7 @@ static void producers_run(struct sti_task *task)
     struct errand *errand = STI_CONTAINER_OF(task, struct errand, question.task);
     struct brk_partition *part = errand->question.part;
     (void)brk_producers_describe(part, errand->call, &errand->question.err);
-    brk_log_release(part);
+    brk_producers_release(part);
     brk_partition_unref(part);
     errand_end(&errand->question);
 }
@@ -158,17 +158,16 @@ static int producers(struct broker *broker, struct sti_transaction_call *call)
     if (errand != NULL) {
         *errand =
             (struct errand){.question = {.part = part, .task.run = producers_run}, .call = call};
-        if (brk_log_try_hold(part, &errand->question.task)) {
+        if ((rc = brk_producers_hold(part, &errand->question.task, &call->err)) == STI_OK) {
             return STARTED;
         }
+        call->retry_after_ms = BRK_RETRY_AFTER_MS;
     }
     free(errand);
     if (part != NULL) {
         brk_partition_unref(part);
     }
-    return rc != STI_OK ? rc
-                        : sti_err_set(&call->err, STI_E_UNAVAILABLE, "%.80s-%d is not open",
-                                      row->topic, row->partition);
+    return rc != STI_OK ? rc : no_memory(call);
 }
 
 /* ---- calls about an id ----------------------------------------------------------------------- */
