@@ -249,6 +249,11 @@ static void a_listing_in_slices_shows_each_id_once(void **state)
     p.t.id = ""; /* no pattern */
     assert_int_equal(call(fix, &p, STI_TRANSACTION_LIST, 0), STI_OK);
     assert_int_equal(p.visits, IDS);
+    virtual_host_run(vh, TICK_US);
+    assert_int_equal(broker->transactions->shards[0]->row_count, IDS);
+    broker->transactions->shards[0]->row_count = UINT32_MAX; /* a slice for each bucket */
+    assert_int_equal(call(fix, &p, STI_TRANSACTION_LIST, 0), STI_OK);
+    assert_int_equal(p.visits, IDS);
 }
 
 static void batches_with_a_stolen_producer_id_do_not_delay_its_owner(void **state)

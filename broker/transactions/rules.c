@@ -12,6 +12,7 @@
 enum {
     COUNTER_BITS = 40,
     SLICE_BUCKETS = 256, /* that a listing visits in one turn */
+    SLICE_ROWS = 2048,   /* and about as many partitions, unless one transaction has more */
     /* The work of a listing's regular expression in one slice, and more for each id. */
     MATCH_STEPS = 1 << 20,
     MATCH_ID_STEPS = 4096
@@ -154,7 +155,21 @@ static bool is_reserve_low(const struct txn_shard *shard)
            !brk_disk_has_reserve(disk, atomic_load(&disk->refuse_below) / 2);
 }
 
-/* Add distinct partitions to the transaction. A new one begins only after all markers of the last. */
+/* Merge sorted and distinct partitions into the rows, which have room for the resulting `total`. */
+static void merge_rows(struct txn *txn, const struct brk_joined *rows, uint32_t count,
+                       uint32_t total)
+{
+    for (uint32_t old = txn->row_count, at = total; at > old;) {
+        int order = old == 0 ? -1 : txn_joined_compare(&txn->rows[old - 1], &rows[count - 1]);
+        txn->rows[--at] =
+            order >= 0 ? txn->rows[--old] : (struct txn_row){.joined = rows[count - 1]};
+        count -= order <= 0;
+    }
+    txn->row_count = total;
+}
+
+/* Add sorted and distinct partitions to the transaction. A new one begins only after all markers of
+ * the last. */
 static int add(struct txn_shard *shard, struct txn_request *request, struct txn *txn,
                const struct brk_joined *rows, uint32_t count)
 {
@@ -176,14 +191,8 @@ static int add(struct txn_shard *shard, struct txn_request *request, struct txn 
     if (rc != STI_OK) {
         return rc;
     }
-    for (uint32_t i = 0, at = txn->row_count; i < count; i++) {
-        if (row_find(txn, &rows[i]) == NULL) {
-            txn->rows[at++] = (struct txn_row){.joined = rows[i]};
-        }
-    }
     request->marker_bytes += (size_t)(total - txn->row_count) * (STI_MARKER_LEN + TXN_ROW_LEN);
-    txn->row_count = total;
-    qsort(txn->rows, total, sizeof *txn->rows, txn_joined_compare);
+    merge_rows(txn, rows, count, total);
     if (txn->state == STI_TRANSACTION_IDLE) {
         txn->state = STI_TRANSACTION_OPEN;
         txn->writer = txn->current;
@@ -377,10 +386,16 @@ static int show(struct txn_shard *shard, struct sti_transaction_call *call, cons
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
     const struct cat_image *image = cat_get(broker->catalog);
+    const struct cat_topic *topic = NULL;
+    bool allowed = false;
     for (uint32_t i = 0; i < txn->row_count; i++) {
-        const struct cat_topic *topic = cat_find_id(image, txn->rows[i].joined.topic_id);
-        if (topic != NULL && brk_is_authorized(broker, call->request, STI_OP_DESCRIBE,
-                                               STI_RESOURCE_TOPIC, topic->name)) {
+        const uint8_t *topic_id = txn->rows[i].joined.topic_id;
+        if (topic == NULL || memcmp(topic->id, topic_id, sizeof topic->id) != 0) {
+            topic = cat_find_id(image, topic_id);
+            allowed = topic != NULL && brk_is_authorized(broker, call->request, STI_OP_DESCRIBE,
+                                                         STI_RESOURCE_TOPIC, topic->name);
+        }
+        if (allowed) {
             *rows[info.row_count++] =
                 (struct sti_transaction_row){.struct_size = sizeof **rows,
                                              .partition = txn->rows[i].joined.partition,
@@ -404,6 +419,10 @@ static int show_slice(struct txn_shard *shard, struct txn_request *request, stru
     int rc = STI_OK;
     if (request->slices == 0) {
         request->slices = MAX(shard->bucket_count / SLICE_BUCKETS, 1u);
+        while (request->slices < shard->bucket_count &&
+               shard->row_count / request->slices > SLICE_ROWS) {
+            request->slices *= 2;
+        }
     } else if (shard->bucket_count < request->slices) {
         return sti_err_set(&request->err, STI_E_UNAVAILABLE,
                            "the ids were loaded again; try again");

@@ -114,6 +114,7 @@ struct txn_shard {
     uint64_t counter;            /* the low bits of the last number */
     _Atomic int64_t oldest_ms;   /* the start of the oldest transaction, or 0. @thread any */
     _Atomic uint32_t open_count; /* transactions at the last tick. @thread any */
+    uint64_t row_count;          /* their partitions */
     /* ids.c */
     struct txn **buckets;
     uint32_t bucket_count, count;
