@@ -21,6 +21,7 @@
 #include "broker/catalog/catalog.h"
 #include "broker/partition/internal.h"
 #include "broker/partition/producer_id.h"
+#include "lib/base/strand.h"
 
 enum {
     SAVE_AFTER = 128 << 20,         /* bytes between snapshots: 8,000 small batches */
@@ -46,6 +47,8 @@ static struct txlog_limits txlog_limits_of(const struct brk_partition *part)
     struct brk_partitions *parts = part->broker->partitions;
     return (struct txlog_limits){.spans_max = (uint32_t)parts->conf->transactions_aborted_max,
                                  .ledger = &parts->producer_bytes,
+                                 .shares = &parts->span_bytes,
+                                 .owner = strand_owner(&part->strand),
                                  .high_watermark = atomic_load(&part->offsets.high_watermark)};
 }
 

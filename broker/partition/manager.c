@@ -24,6 +24,10 @@ void brk_partitions_init(struct broker *broker, const struct brk_partitions_conf
                                 .share_option = "broker.producer_state_bytes_per_client_max",
                                 .total = (uint64_t)conf->producer_bytes_max,
                                 .share = (uint64_t)conf->producer_bytes_per_client_max});
+    struct ledger_limits spans = parts->producer_bytes.limits;
+    spans.total = spans.share;
+    spans.share /= 4;
+    ledger_init(&parts->span_bytes, &spans);
     turns_init(&parts->syncing, broker->host, TURNS_MAX, SYNCS_PER_OWNER_MAX);
     brk_open_queue_init(broker);
     brk_clock_init(broker);
@@ -45,6 +49,7 @@ void brk_partitions_fini(struct broker *broker)
     brk_open_queue_fini(broker);
     turns_fini(&parts->syncing);
     ledger_fini(&parts->producer_bytes);
+    ledger_fini(&parts->span_bytes);
     pthread_mutex_destroy(&parts->clock.mu);
     pthread_mutex_destroy(&parts->refusals.mu);
     pthread_mutex_destroy(&parts->isr.mu);

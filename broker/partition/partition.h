@@ -177,6 +177,7 @@ struct brk_partitions {
     struct brk_clock clock;
     struct brk_refusals refusals;
     struct ledger producer_bytes; /* the memory of remembered producers: producer_state.h */
+    struct ledger span_bytes;     /* the part of it for transactions, by the owner of the topic */
     struct turns syncing;         /* the syncs of transactions, by the owner of the topic: acks.c */
     _Atomic uint64_t checks_without_read; /* runs of stall.c since a follower last read */
     _Atomic bool progressed;              /* some work on a disk has ended since stall.c last ran */

@@ -1,6 +1,8 @@
 /* transaction_log.c -- follows the transactions of a partition through its batch headers. */
 #include "broker/partition/transaction_log.h"
 
+#include <inttypes.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
@@ -20,25 +22,74 @@ static void remove_spans(struct txlog_spans *spans, uint32_t at, uint32_t count)
     }
 }
 
-/* Make room for one more span, unless `max` or the ledger forbids it. A `max` of UINT32_MAX
- * overrides the ledger. @return false if memory has run out */
-static bool grow(struct txlog *log, struct txlog_spans *spans, struct ledger *ledger, uint32_t max)
+/* @return false if memory has run out */
+static bool open_accounts(struct txlog *log, const struct txlog_limits *limits)
+{
+    char owner[LEDGER_OWNER_SIZE];
+    if (log->share == NULL) {
+        (void)snprintf(owner, sizeof owner, "%" PRIx64, limits->owner);
+        log->share = ledger_open(limits->shares, owner);
+    }
+    if (log->share != NULL && log->account == NULL) {
+        log->account = ledger_open(limits->ledger, "transactions of partitions");
+    }
+    return log->account != NULL;
+}
+
+/* @return false if a ledger has no room; nothing is charged then */
+static bool charge(struct txlog *log, uint64_t bytes, bool force)
+{
+    if (force) {
+        ledger_force(log->share, bytes);
+        ledger_force(log->account, bytes);
+    } else if (ledger_take(log->share, bytes) != LEDGER_OK) {
+        return false;
+    } else if (ledger_take(log->account, bytes) != LEDGER_OK) {
+        ledger_give(log->share, bytes);
+        return false;
+    }
+    log->charged += bytes;
+    return true;
+}
+
+static void uncharge(struct txlog *log, uint64_t bytes)
+{
+    if (log->account != NULL) {
+        ledger_give(log->share, bytes);
+        ledger_give(log->account, bytes);
+        log->charged -= bytes;
+    }
+}
+
+/* Give back the memory of a list that is mostly empty. Room for one more span remains. */
+static void shrink(struct txlog *log, struct txlog_spans *spans)
+{
+    uint32_t capacity = MAX(SPANS_MIN, spans->count * 2);
+    struct txlog_span *rows =
+        capacity > spans->capacity / 2 ? NULL : realloc(spans->rows, capacity * sizeof *rows);
+    if (rows != NULL) {
+        uncharge(log, (spans->capacity - capacity) * sizeof *rows);
+        spans->rows = rows;
+        spans->capacity = capacity;
+    }
+}
+
+/* Make room for one more span, unless `max` or a ledger forbids it. A `max` of UINT32_MAX
+ * overrides the ledgers. @return false if memory has run out */
+static bool grow(struct txlog *log, struct txlog_spans *spans, const struct txlog_limits *limits,
+                 uint32_t max)
 {
     if (spans->count < spans->capacity || spans->capacity >= max) {
         return true;
     }
-    if (ledger != NULL && log->account == NULL &&
-        (log->account = ledger_open(ledger, "transactions of partitions")) == NULL) {
+    if (limits->ledger != NULL && !open_accounts(log, limits)) {
         return false;
     }
     uint32_t capacity = MIN(max, MAX(SPANS_MIN, spans->capacity * 2));
-    uint64_t bytes = log->account == NULL ? 0 : (capacity - spans->capacity) * sizeof *spans->rows;
-    if (bytes > 0 && (spans->capacity == 0 || max == UINT32_MAX)) {
-        ledger_force(log->account, bytes);
-    } else if (bytes > 0 && ledger_take(log->account, bytes) != LEDGER_OK) {
+    if (log->account != NULL && !charge(log, (capacity - spans->capacity) * sizeof *spans->rows,
+                                        spans->capacity == 0 || max == UINT32_MAX)) {
         return true;
     }
-    log->charged += bytes;
     struct txlog_span *rows = realloc(spans->rows, capacity * sizeof *rows);
     if (rows != NULL) {
         spans->rows = rows;
@@ -70,9 +121,10 @@ static void push(struct txlog_spans *spans, struct txlog_span span)
 bool txlog_reserve(struct txlog *log, const struct txlog_limits *limits)
 {
     remove_spans(&log->ended, 0, txlog_search(&log->ended, limits->high_watermark));
-    return grow(log, &log->open, limits->ledger, UINT32_MAX) &&
-           grow(log, &log->ended, limits->ledger, limits->spans_max) &&
-           grow(log, &log->aborted, limits->ledger, limits->spans_max);
+    shrink(log, &log->ended);
+    return grow(log, &log->open, limits, UINT32_MAX) &&
+           grow(log, &log->ended, limits, limits->spans_max) &&
+           grow(log, &log->aborted, limits, limits->spans_max);
 }
 
 void txlog_note(struct txlog *log, const struct txlog_limits *limits,
@@ -89,6 +141,7 @@ void txlog_note(struct txlog *log, const struct txlog_limits *limits,
                                         .last = offset,
                                         .stable = log->open.rows[0].first};
         remove_spans(&log->open, (uint32_t)(open - log->open.rows), 1);
+        shrink(log, &log->open);
         if (offset >= limits->high_watermark) { /* the marker can still be lost */
             push(&log->ended, span);
         }
@@ -101,6 +154,7 @@ void txlog_note(struct txlog *log, const struct txlog_limits *limits,
 void txlog_trim(struct txlog *log, int64_t offset)
 {
     remove_spans(&log->aborted, 0, txlog_search(&log->aborted, offset));
+    shrink(log, &log->aborted);
 }
 
 void txlog_clear(struct txlog *log)
@@ -108,10 +162,9 @@ void txlog_clear(struct txlog *log)
     free(log->open.rows);
     free(log->ended.rows);
     free(log->aborted.rows);
-    if (log->account != NULL) {
-        ledger_give(log->account, log->charged);
-        ledger_close(log->account);
-    }
+    uncharge(log, log->charged);
+    ledger_close(log->account);
+    ledger_close(log->share);
     *log = (struct txlog){.account = NULL};
 }
 
@@ -224,7 +277,7 @@ int txlog_load(struct txlog *log, const struct txlog_limits *limits, const uint8
             if (span.first < 0 || span.last < 0 || span.stable < 0) {
                 return STI_E_DATA_LOSS;
             }
-            if (!grow(log, lists[i], limits->ledger, i == 0 ? UINT32_MAX : limits->spans_max)) {
+            if (!grow(log, lists[i], limits, i == 0 ? UINT32_MAX : limits->spans_max)) {
                 return STI_E_NO_MEMORY;
             }
             push(lists[i], span);

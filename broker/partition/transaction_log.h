@@ -32,13 +32,15 @@ struct txlog {
     struct txlog_spans open;    /* sorted by `first` */
     struct txlog_spans ended;   /* those whose marker may not be below the watermark; by `last` */
     struct txlog_spans aborted; /* by `last` */
-    struct ledger_account *account; /* pays for `charged` bytes; or NULL */
+    struct ledger_account *account, *share; /* both pay for `charged` bytes; or NULL */
     uint64_t charged;
 };
 
 struct txlog_limits {
     uint32_t spans_max; /* of `ended` and of `aborted`, at least 2. Beyond it, spans are merged */
     struct ledger *ledger; /* spans are also merged if it has no room; NULL: no limit */
+    struct ledger *shares; /* likewise, by `owner`; it must be set if `ledger` is */
+    uint64_t owner;
     int64_t high_watermark;
 };
 

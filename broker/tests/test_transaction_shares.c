@@ -460,6 +460,32 @@ static void descriptions_of_producers_do_not_keep_appends_waiting(void **state)
     assert_int_equal(call(fix, &eve, STI_TRANSACTION_PRODUCERS, 0), STI_OK);
 }
 
+static void aborted_transactions_have_a_share_and_give_it_back(void **state)
+{
+    struct fixture *fix = *state;
+    struct brk_partitions *parts = ((struct broker *)fix->self)->partitions;
+    struct txlog_limits limits = {.spans_max = 10000,
+                                  .ledger = &parts->producer_bytes,
+                                  .shares = &parts->span_bytes,
+                                  .high_watermark = INT64_MAX};
+    struct txlog logs[2] = {{.account = NULL}, {.account = NULL}};
+    parts->span_bytes.limits.share = 3000;
+    for (limits.owner = 0; limits.owner < 2; limits.owner++) {
+        struct txlog *log = &logs[limits.owner];
+        for (int64_t offset = 0; offset < 400; offset++) {
+            const struct sti_batch_header header = {.attributes =
+                                                        offset % 2 == 0 ? 0 : STI_BATCH_CONTROL};
+            assert_true(txlog_reserve(log, &limits));
+            txlog_note(log, &limits, &header, offset);
+        }
+        assert_int_equal(log->aborted.count, 64);
+    }
+    txlog_clear(&logs[0]);
+    txlog_trim(&logs[1], 400);
+    assert_in_range(atomic_load(&parts->span_bytes.used), 1, 1000);
+    txlog_clear(&logs[1]);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -478,6 +504,7 @@ int main(void)
         TEST(scans_for_aborted_transactions_wait_for_their_turn),
         TEST(a_stolen_producer_id_with_many_epochs_does_not_delay_its_owner),
         TEST(descriptions_of_producers_do_not_keep_appends_waiting),
+        TEST(aborted_transactions_have_a_share_and_give_it_back),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
