@@ -99,7 +99,7 @@ int brk_groups_bind(struct broker *broker, struct sti_err *err)
     return rc;
 }
 
-void brk_groups_on_role(struct brk_partition *part)
+void brk_groups_on_marker(struct brk_partition *part, int64_t producer_id)
 {
     struct brk_groups *groups = part->broker->groups;
     if (strcmp(part->topic, BRK_OFFSETS_TOPIC) != 0) {
@@ -108,9 +108,19 @@ void brk_groups_on_role(struct brk_partition *part)
     pthread_mutex_lock(&groups->mu);
     struct grp_shard *shard = grp_shard_get(part->broker, part->index);
     if (shard != NULL) {
+        struct grp_ended *ended = &shard->ended;
+        ended->all = ended->all || producer_id < 0 || ended->count == GRP_ENDED_MAX;
+        if (!ended->all) {
+            ended->producer_ids[ended->count++] = producer_id;
+        }
         grp_shard_post_check(shard);
     }
     pthread_mutex_unlock(&groups->mu);
+}
+
+void brk_groups_on_role(struct brk_partition *part)
+{
+    brk_groups_on_marker(part, -1);
 }
 
 /* Post the drain task, or with `end` the end task, to every shard. Each is posted only once. */

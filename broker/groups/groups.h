@@ -60,9 +60,10 @@ void brk_groups_fini(struct broker *broker);
 /* Bind the assignment plugin. It is optional, unless the configuration names one.
  * @return STI_OK, STI_E_NOT_FOUND, STI_E_PRECONDITION (there are several), STI_E_ABI_MISMATCH */
 int brk_groups_bind(struct broker *broker, struct sti_err *err);
-/* The callback for a partition that was opened, has a new role, or has ended a transaction.
- * Ignores other topics. */
+/* The callback for a partition that was opened or has a new role. Ignores other topics. */
 void brk_groups_on_role(struct brk_partition *part);
+/* The callback `transaction_ended` of broker/partition. Ignores other topics. */
+void brk_groups_on_marker(struct brk_partition *part, int64_t producer_id);
 /* Answer the offset query of another coordinator. */
 void brk_groups_serve_log_offsets(struct broker *broker, struct sti_peer_incoming *incoming);
 /* Register the metrics and, in a cluster, start the maintenance of the offsets topic. */

@@ -80,7 +80,7 @@ static bool is_hidden(struct brk_partition *part, const struct sti_batch_header 
     enum sti_outcome outcome;
     return (header->attributes & STI_BATCH_CONTROL) != 0 || header->record_count == 0 ||
            ((header->attributes & STI_BATCH_TRANSACTIONAL) != 0 &&
-            brk_transaction_outcome(part, NULL, header->producer_id, header->base_offset,
+            brk_transaction_outcome(part, NULL, header->producer_id, header->base_offset, NULL,
                                     &outcome) == STI_OK &&
             outcome == STI_OUTCOME_ABORT);
 }

@@ -622,7 +622,7 @@ static void tick(struct grp_shard *shard)
     bool expires = now >= shard->expire_us;
     bool retries = now >= shard->moving_us;
     uint64_t visited = 0;
-    grp_settle(shard);
+    grp_settle(shard, true);
     GRP_FOR_EACH (group, &shard->groups) {
         visited += 1u + group->member_count;
         if (expires && not_serving == NULL) {
@@ -712,7 +712,7 @@ static void check_run(struct sti_task *task)
         grp_shard_schedule(shard, sti_now_us(shard->broker->host) + GRP_TICK_US);
         check_role(shard);
         if (shard->state == GRP_SERVING) {
-            grp_settle(shard);
+            grp_settle(shard, false);
         }
         grp_flush(shard); /* fails waiting commits if too few replicas are in sync */
     }

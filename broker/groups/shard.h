@@ -87,6 +87,15 @@ struct grp_work {
 
 struct grp_lags;
 
+enum { GRP_ENDED_MAX = 64 };
+
+/* The producers whose transactions may have ended. */
+struct grp_ended {
+    bool all;
+    uint32_t count;
+    int64_t producer_ids[GRP_ENDED_MAX];
+};
+
 struct grp_shard {
     struct broker *broker;
     int32_t index; /* the partition of the offsets topic */
@@ -132,6 +141,7 @@ struct grp_shard {
     struct list unwritten, writing; /* commits in transactions, before and during their writes */
     struct list staged;             /* the first one of each producer that awaits its marker */
     uint64_t staged_serial;         /* counts these commits */
+    struct grp_ended ended;         /* since the last check. @locks groups->mu */
     struct list waiters;            /* calls that wait for the end of transactions */
 };
 
@@ -361,8 +371,9 @@ void grp_await_stable(struct grp_shard *shard, struct sti_group_call *call, grp_
 /* Check that a group, which may be NULL, has no pending offsets.
  * @return STI_OK, STI_E_UNSTABLE_OFFSET */
 int grp_check_stable(const struct grp_group *group, struct sti_err *err);
-/* Apply the outcomes of transactions, and end the waits that are over. It may read the log. */
-void grp_settle(struct grp_shard *shard);
+/* Apply the outcomes of transactions, and end the waits that are over. It may read the log.
+ * @param all  false: only for shard->ended */
+void grp_settle(struct grp_shard *shard, bool all);
 /* Discard the staged commits of a shard that is being unloaded, and fail the waiting calls. */
 void grp_staged_clear(struct grp_shard *shard);
 /* Apply the rule of STI_TRANSACTION_SAME_CONNECTION. @param leader  out, after a refusal by it

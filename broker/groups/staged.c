@@ -36,6 +36,7 @@ struct grp_staged {
     struct sti_group_call *copy;        /* has the rows */
     char *text, *text_end;              /* during a load: free space for the strings of rows */
     int64_t offset;                     /* of its batch in the log */
+    int64_t since;                      /* its marker is not below this offset */
     struct grp_charge charge;
     struct brk_journal_writer writer;
 };
@@ -115,6 +116,7 @@ static struct grp_staged *finish(struct grp_staged *staged, bool commit, int64_t
 {
     struct grp_staged *next = LIST_OBJECT(list_pop_front(&staged->later), struct grp_staged, node);
     if (next != NULL) {
+        next->since = staged->since;
         list_move_all(&next->later, &staged->later);
         list_insert_after(&staged->node, &next->node);
     }
@@ -127,12 +129,12 @@ static struct grp_staged *finish(struct grp_staged *staged, bool commit, int64_t
  * @param store  as with brk_transaction_outcome */
 static void settle(struct grp_staged *first, struct sti_storage_partition *store)
 {
-    struct grp_shard *shard = first->shard;
+    struct grp_shard *shard = first == NULL ? NULL : first->shard;
     enum sti_outcome outcome;
     /* In a later leader epoch, the log may have another batch at that offset. */
     while (first != NULL && brk_has_transactions(shard->broker) &&
            brk_transaction_outcome(shard->part, store, first->transaction.producer_id,
-                                   first->offset, &outcome) == STI_OK &&
+                                   first->offset, &first->since, &outcome) == STI_OK &&
            outcome != STI_OUTCOME_NONE &&
            brk_partition_snapshot(shard->part).leader_epoch == shard->leader_epoch) {
         first = finish(first, outcome == STI_OUTCOME_COMMIT, sti_now_ms(shard->broker->host));
@@ -414,7 +416,7 @@ int grp_check_stable(const struct grp_group *group, struct sti_err *err)
 
 /* ---- time and roles ------------------------------------------------------------------------ */
 
-void grp_settle(struct grp_shard *shard)
+void grp_settle(struct grp_shard *shard, bool all)
 {
     STI_ASSERT_ON_STRAND(&shard->strand);
     uint64_t now = sti_now_us(shard->broker->host);
@@ -424,10 +426,20 @@ void grp_settle(struct grp_shard *shard)
         }
         cancel(staged);
     }
+    pthread_mutex_lock(&shard->broker->groups->mu);
+    const struct grp_ended ended = shard->ended;
+    shard->ended.all = false;
+    shard->ended.count = 0;
+    pthread_mutex_unlock(&shard->broker->groups->mu);
     struct sti_storage_partition *store =
         list_is_empty(&shard->staged) ? NULL : brk_partition_read_begin(shard->part);
-    LIST_FOR_EACH_SAFE (first, &shard->staged, struct grp_staged, node) {
-        settle(first, store);
+    if (all || ended.all) {
+        LIST_FOR_EACH_SAFE (first, &shard->staged, struct grp_staged, node) {
+            settle(first, store);
+        }
+    }
+    for (uint32_t i = 0; i < ended.count; i++) {
+        settle(first_of(shard, ended.producer_ids[i]), store);
     }
     if (store != NULL) {
         brk_partition_read_end(shard->part);

@@ -255,7 +255,7 @@ static int load_state(struct brk_partition *part, struct sti_err *err)
         brk_wake_fetches(part, BRK_WAKE_ALL);
     } else if (rc == STI_OK && part->leads && brk_has_transactions(part->broker)) {
         brk_wake_fetches(part, BRK_WAKE_ALL);
-        part->broker->partitions->callbacks->transaction_ended(part);
+        part->broker->partitions->callbacks->transaction_ended(part, -1);
     }
     return rc;
 }

@@ -169,7 +169,7 @@ static void marker_done(struct brk_batch *batch, int status, const struct sti_er
     struct brk_partition *part = batch->part;
     (void)err;
     if (status == STI_OK) {
-        part->broker->partitions->callbacks->transaction_ended(part);
+        part->broker->partitions->callbacks->transaction_ended(part, batch->header.producer_id);
     }
     marker->done(marker, status);
     brk_partition_unref(part);

@@ -140,8 +140,9 @@ struct brk_partitions_callbacks {
     bool (*confirm_leadership)(struct broker *broker, const int32_t *nodes, uint32_t count);
     /* Send a question to the coordinator of its producer. question->done runs once, within seconds. */
     void (*ask)(struct broker *broker, struct brk_question *question);
-    /* A marker of this leader is below the high watermark, or the transactions were loaded. */
-    void (*transaction_ended)(struct brk_partition *part);
+    /* A marker of this leader is below the high watermark, or with the producer ID -1, the
+     * transactions were loaded. */
+    void (*transaction_ended)(struct brk_partition *part, int64_t producer_id);
 };
 
 /* The bump of leader epochs at startup: epoch_bump.c. */
@@ -822,9 +823,12 @@ int brk_aborted_find(struct brk_partition *part, struct sti_storage_partition *s
                      int64_t to, struct buffer *out);
 /* Find the outcome of the transactional batch that begins at `offset`. It is STI_OUTCOME_NONE until
  * the marker is below the high watermark. A batch that compaction has emptied counts as aborted.
+ * @param since  NULL, or an offset that the marker is not below; 0 at first. It is raised while the
+ *               transaction is open, so that the headers of a long one need not be read
  * @return as brk_aborted_find */
 int brk_transaction_outcome(struct brk_partition *part, struct sti_storage_partition *store,
-                            int64_t producer_id, int64_t offset, enum sti_outcome *outcome);
+                            int64_t producer_id, int64_t offset, int64_t *since,
+                            enum sti_outcome *outcome);
 /* Check that the header of a batch fits batch->transaction and its acks.
  * @return STI_OK, STI_E_INVALID_ARGUMENT */
 int brk_transaction_check(const struct brk_batch *batch, struct sti_err *err);

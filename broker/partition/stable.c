@@ -107,24 +107,25 @@ void brk_aborted_forget(struct brk_partition *part, int64_t offset)
     pthread_mutex_unlock(&part->mu);
 }
 
-/* Append the spans that overlap the offsets from `from` to before `to`.
- * @return -1; if one of them is merged, the offset below which all their markers are */
+/* Append the spans that begin before `to`, and have their markers at `from` or later.
+ * @return -1; if some are merged, the offset after their markers. Only later spans are appended then */
 static int64_t collect(const struct txlog_spans *spans, int64_t from, int64_t to,
                        struct buffer *out)
 {
-    bool merged = false;
+    size_t before = out->len;
     int64_t end = -1;
     for (uint32_t i = txlog_search(spans, from); i < spans->count && spans->rows[i].stable < to;
          i++) {
         const struct txlog_span *span = &spans->rows[i];
-        if (span->first < to) {
+        if (span->first < to && span->producer_id == TXLOG_MERGED) {
+            out->len = before;
+            end = span->last + 1;
+        } else if (span->first < to) {
             const struct sti_aborted aborted = {span->producer_id, span->first, span->last};
             buffer_put(out, &aborted, sizeof aborted);
-            merged = merged || span->producer_id == TXLOG_MERGED;
-            end = span->last + 1;
         }
     }
-    return merged ? end : -1;
+    return end;
 }
 
 struct scan {
@@ -157,18 +158,18 @@ static int by_first_offset(const void *a, const void *b)
     return (one->first_offset > other->first_offset) - (one->first_offset < other->first_offset);
 }
 
-int brk_aborted_find(struct brk_partition *part, struct sti_storage_partition *store, int64_t from,
-                     int64_t to, struct buffer *out)
+/* As brk_aborted_find, but transactions with a marker below `since` may be left out. */
+static int find_since(struct brk_partition *part, struct sti_storage_partition *store, int64_t from,
+                      int64_t to, int64_t since, struct buffer *out)
 {
     size_t before = out->len;
     pthread_mutex_lock(&part->mu);
     int rc = brk_stable_offset(part) >= 0 ? STI_OK : STI_E_UNAVAILABLE;
-    int64_t end = collect(&part->transactions.log.aborted, from, to, out);
+    int64_t end = collect(&part->transactions.log.aborted, MAX(from, since), to, out);
     pthread_mutex_unlock(&part->mu);
     if (rc == STI_OK && end >= 0) {
         struct scan scan = {.to = to};
         struct sti_err err;
-        out->len = before;
         rc = store == NULL ? STI_E_WOULD_BLOCK
                            : sti_storage_of(&part->storage)
                                  ->headers(store, from, end, scan_header, &scan, &err);
@@ -189,8 +190,15 @@ int brk_aborted_find(struct brk_partition *part, struct sti_storage_partition *s
     return rc;
 }
 
+int brk_aborted_find(struct brk_partition *part, struct sti_storage_partition *store, int64_t from,
+                     int64_t to, struct buffer *out)
+{
+    return find_since(part, store, from, to, from, out);
+}
+
 int brk_transaction_outcome(struct brk_partition *part, struct sti_storage_partition *store,
-                            int64_t producer_id, int64_t offset, enum sti_outcome *outcome)
+                            int64_t producer_id, int64_t offset, int64_t *since,
+                            enum sti_outcome *outcome)
 {
     const struct sti_batch_header header = {
         .base_offset = offset, .attributes = STI_BATCH_TRANSACTIONAL, .producer_id = producer_id};
@@ -199,8 +207,13 @@ int brk_transaction_outcome(struct brk_partition *part, struct sti_storage_parti
     pthread_mutex_lock(&part->mu);
     int64_t high = atomic_load(&part->offsets.high_watermark);
     bool known = brk_stable_offset(part) >= 0;
-    bool pending =
-        offset >= high || txlog_is_pending(&part->transactions.log, producer_id, offset, high);
+    const struct txlog_span *open = txlog_open(&part->transactions.log, producer_id);
+    bool is_open = open != NULL && open->first <= offset;
+    bool pending = is_open || offset >= high ||
+                   txlog_is_pending(&part->transactions.log, producer_id, offset, high);
+    if (is_open && since != NULL) {
+        *since = high;
+    }
     if (!known) {
         brk_joins_post(part);
     }
@@ -208,7 +221,7 @@ int brk_transaction_outcome(struct brk_partition *part, struct sti_storage_parti
     if (!known || pending) {
         return known ? STI_OK : STI_E_UNAVAILABLE;
     }
-    int rc = brk_aborted_find(part, store, offset, offset + 1, &found);
+    int rc = find_since(part, store, offset, offset + 1, since == NULL ? offset : *since, &found);
     if (rc == STI_OK) {
         *outcome = sti_batch_is_visible(&header, (const struct sti_aborted *)(void *)found.data,
                                         found.len / sizeof(struct sti_aborted))

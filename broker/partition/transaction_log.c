@@ -98,14 +98,15 @@ static bool grow(struct txlog *log, struct txlog_spans *spans, const struct txlo
     return rows != NULL;
 }
 
-/* Append a span. Without room, first merge the two neighbours that cover the fewest offsets. */
+/* Append a span. Without room, first merge the two neighbours that cover the fewest offsets. The
+ * newer half stays exact, because most readers are there. */
 static void push(struct txlog_spans *spans, struct txlog_span span)
 {
     struct txlog_span *rows = spans->rows;
     if (spans->count == spans->capacity) {
         uint32_t best = 0;
         int64_t shortest = INT64_MAX;
-        for (uint32_t i = 0; i + 1 < spans->count; i++) {
+        for (uint32_t i = 0; i < spans->count / 2; i++) {
             int64_t len = rows[i + 1].last - MIN(rows[i].first, rows[i + 1].first);
             best = len < shortest ? i : best;
             shortest = MIN(shortest, len);

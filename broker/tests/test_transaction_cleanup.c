@@ -401,7 +401,8 @@ static void test_a_fetch_overlaps_a_compaction(void **state)
     assert_int_equal(header.record_count, 0);
     fetch_fini(&f);
     struct brk_partition *part = partition_of(fix, 0);
-    assert_int_equal(brk_transaction_outcome(part, part->store, producer_id, 0, &outcome), STI_OK);
+    assert_int_equal(brk_transaction_outcome(part, part->store, producer_id, 0, NULL, &outcome),
+                     STI_OK);
     assert_int_equal(outcome, STI_OUTCOME_ABORT);
     brk_partition_unref(part);
 }

@@ -486,6 +486,32 @@ static void aborted_transactions_have_a_share_and_give_it_back(void **state)
     txlog_clear(&logs[1]);
 }
 
+static void a_long_transaction_needs_no_scan_of_merged_aborts(void **state)
+{
+    struct fixture *fix = *state;
+    fix->conf.partitions.transactions_aborted_max = 4;
+    struct producer slow = start_as(fix, "User:eve", "a"), eve = start_as(fix, "User:eve", "b");
+    struct brk_partition *part = partition_of(fix, 0);
+    enum sti_outcome outcome;
+    int64_t since = 0, id = slow.t.producer_id;
+    SEND(&eve, 0);
+    for (int i = 0; i < 8; i++) {
+        if (i == 1) {
+            SEND(&slow, 0); /* offset 3, within the first merged span */
+        }
+        assert_int_equal(end(fix, &eve, false), STI_OK);
+        SEND(&eve, 0);
+    }
+    assert_int_equal(brk_transaction_outcome(part, NULL, id, 3, &since, &outcome), STI_OK);
+    assert_int_equal(end(fix, &slow, false), STI_OK);
+    assert_int_equal(end(fix, &eve, true), STI_OK);
+    assert_string_equal(visible(fix, 0), "17 <20");
+    assert_int_equal(brk_transaction_outcome(part, NULL, id, 3, NULL, &outcome), STI_E_WOULD_BLOCK);
+    assert_int_equal(brk_transaction_outcome(part, NULL, id, 3, &since, &outcome), STI_OK);
+    assert_int_equal(outcome, STI_OUTCOME_ABORT);
+    brk_partition_unref(part);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -505,6 +531,7 @@ int main(void)
         TEST(a_stolen_producer_id_with_many_epochs_does_not_delay_its_owner),
         TEST(descriptions_of_producers_do_not_keep_appends_waiting),
         TEST(aborted_transactions_have_a_share_and_give_it_back),
+        TEST(a_long_transaction_needs_no_scan_of_merged_aborts),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -168,10 +168,10 @@ MUTANTS = [
     # In the old protocol, an END on another connection must be repeated.
     (83, RULES, "if (keeps_epoch && !brk_caller_admit(", "if (keeps_epoch && !MUTANT(83) && !brk_caller_admit("),
     # An aborted transaction is listed before its marker can be read. Here it is listed with the next batch.
-    (84, STABLE, "int64_t end = collect(&part->transactions.log.aborted, from, to, out);",
+    (84, STABLE, "int64_t end = collect(&part->transactions.log.aborted, MAX(from, since), to, out);",
      "struct txlog_spans listed = part->transactions.log.aborted;"
      "listed.count -= MUTANT(84) && listed.count > 0 && listed.rows[listed.count - 1].last + 1 == part->append.next_offset;"
-     "int64_t end = collect(&listed, from, to, out);"),
+     "int64_t end = collect(&listed, MAX(from, since), to, out);"),
     # Compaction learns no key from an aborted batch.
     (85, FILTER, "if (!is_visible(filter, header)) {", "if (MUTANT(85) ? is_marker(header) : !is_visible(filter, header)) {"),
     # A marker is removed only when all replicas are compacted up to it.
