@@ -218,7 +218,8 @@ int grp_admit_query(struct broker *broker, struct sti_group_call *call, size_t b
                     struct grp_charge *charge, struct sti_err *err);
 /* True if the cluster's feature level allows split groups (records.h). */
 bool grp_may_split(struct broker *broker);
-/* Check that the caller is within its produce quota. @return STI_OK, STI_E_THROTTLED */
+/* Check that the caller is within its produce quota, and its share of a full disk.
+ * @return STI_OK, STI_E_THROTTLED */
 int grp_quota_check(struct broker *broker, const struct sti_request *request,
                     uint32_t *retry_after_ms, struct sti_err *err);
 /* Like grp_quota_check, but the quota may be overdrawn by some seconds, because producers use it up. */

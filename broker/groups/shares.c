@@ -39,7 +39,7 @@ int grp_quota_check(struct broker *broker, const struct sti_request *request,
     if (!has_quota(broker, request) ||
         quota_take(&broker->limits->quota, request, QUOTA_PRODUCE_BYTES, 0,
                    sti_now_us(broker->host), &refusal)) {
-        return STI_OK;
+        return brk_reserve_check(broker, request, retry_after_ms, err);
     }
     *retry_after_ms = refusal.retry_after_ms;
     return brk_quota_refused(broker, request, &refusal, err);
@@ -47,6 +47,7 @@ int grp_quota_check(struct broker *broker, const struct sti_request *request,
 
 void grp_quota_charge(struct broker *broker, const struct sti_request *request, size_t bytes)
 {
+    brk_reserve_charge(broker, request, bytes);
     if (has_quota(broker, request)) {
         quota_charge(&broker->limits->quota, request, QUOTA_PRODUCE_BYTES, bytes,
                      sti_now_us(broker->host));
@@ -103,7 +104,7 @@ int grp_debt_check(struct broker *broker, const struct sti_request *request,
 {
     struct quota_refusal refusal;
     if (!is_in_debt(broker, request, &refusal)) {
-        return STI_OK;
+        return brk_reserve_check(broker, request, retry_after_ms, err);
     }
     *retry_after_ms = refusal.retry_after_ms - DEBT_MS;
     return brk_quota_refused(broker, request, &refusal, err);
@@ -116,10 +117,11 @@ static int check_rebalance(struct broker *broker, struct grp_group *group,
                            const struct sti_request *member, uint32_t *retry_after_ms,
                            struct sti_err *err)
 {
-    struct quota_refusal refusal;
     if (group->cause != NULL) {
         const struct sti_request cause = cause_request(group);
-        if (!is_in_debt(broker, &cause, &refusal)) {
+        uint32_t unused;
+        if (!is_in_debt(broker, &cause, &(struct quota_refusal){0}) &&
+            brk_reserve_check(broker, &cause, &unused, NULL) == STI_OK) {
             return STI_OK;
         }
     }

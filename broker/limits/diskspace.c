@@ -21,12 +21,15 @@
 #include <sys/param.h>
 
 #include "broker/limits/limits.h"
+#include "lib/base/ledger.h"
 
 enum {
     CHECK_SHARE = 8,
     CHECK_BYTES_MIN = 64 * 1024,
     FAST_CHECKS = 4,
     RESERVE_FLOOR_MAX = 4 << 20, /* see brk_disk_has_reserve */
+    RESERVE_SHARE = 16, /* a client may write this part of a reserve after it has become low */
+    RESERVE_RETRY_MS = 1000,
     RETRY_MS_MIN = 20,
     RETRY_MS_MAX = 5000,
     RETENTION_EVERY_US = 10000000
@@ -122,6 +125,11 @@ static bool level_update(struct brk_disk *disk, const struct sti_storage_space *
     atomic_store(&disk->check_after_bytes, MAX(distance, CHECK_BYTES_MIN));
     atomic_store(&disk->appended_bytes, 0);
     atomic_store(&disk->level, level);
+    if (previous == BRK_DISK_READ_ONLY && !brk_disk_reserve_is_low(disk)) {
+        for (int i = 0; i < BRK_RESERVE_SLOTS; i++) {
+            atomic_store_explicit(&disk->reserve_used[i], 0, memory_order_relaxed);
+        }
+    }
     sti_metric_set(disk->free_metric, space->free_bytes);
     sti_metric_set(disk->total_metric, space->total_bytes);
     sti_metric_set(disk->level_metric, (uint64_t)level);
@@ -394,6 +402,50 @@ bool brk_disk_has_reserve(const struct brk_disk *disk, uint64_t bytes)
 {
     uint64_t quarter = disk == NULL ? 0 : atomic_load(&disk->refuse_below) / 4;
     return disk != NULL && free_now(disk) >= bytes + MIN(quarter, (uint64_t)RESERVE_FLOOR_MAX);
+}
+
+bool brk_disk_reserve_is_low(const struct brk_disk *disk)
+{
+    return disk != NULL && atomic_load(&disk->level) == BRK_DISK_READ_ONLY &&
+           !brk_disk_has_reserve(disk, atomic_load(&disk->refuse_below) / 2);
+}
+
+/* Return the disk of the internal topics if its reserve is low, or NULL. */
+static struct brk_disk *low_journal_disk(struct broker *broker)
+{
+    for (uint32_t i = 0; i < broker->limits->disk_count; i++) {
+        struct brk_disk *disk = &broker->limits->disks[i];
+        if (atomic_load(&disk->has_journal) && brk_disk_reserve_is_low(disk)) {
+            return disk;
+        }
+    }
+    return NULL;
+}
+
+void brk_reserve_charge(struct broker *broker, const struct sti_request *request, uint64_t bytes)
+{
+    struct brk_disk *disk = low_journal_disk(broker);
+    if (disk != NULL && request != &brk_internal_request) {
+        atomic_fetch_add(&disk->reserve_used[ledger_owner_key(request) % BRK_RESERVE_SLOTS], bytes);
+    }
+}
+
+int brk_reserve_check(struct broker *broker, const struct sti_request *request,
+                      uint32_t *retry_after_ms, struct sti_err *err)
+{
+    struct brk_disk *disk = low_journal_disk(broker);
+    char owner[LEDGER_OWNER_SIZE];
+    if (disk == NULL ||
+        atomic_load(&disk->reserve_used[ledger_owner_key(request) % BRK_RESERVE_SLOTS]) <=
+            atomic_load(&disk->refuse_below) / RESERVE_SHARE) {
+        return STI_OK;
+    }
+    ledger_owner_of(request, owner);
+    *retry_after_ms = RESERVE_RETRY_MS;
+    return sti_err_set(err, STI_E_THROTTLED,
+                       "the disk of storage %.40s is full, and %.60s has used its share of "
+                       "broker.disk_refuse_bytes: free some space",
+                       disk->storage.name, owner);
 }
 
 /* Reword a DISK_FULL error of storage. If enough bytes are free, the cause is something else, such

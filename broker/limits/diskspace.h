@@ -11,6 +11,9 @@
  * thresholds. Reads, deletions, retention and other changes always work; the last free bytes are
  * reserved for them.
  *
+ * The space below the read-only threshold is the *reserve*. Coordinators and markers use it too. Its
+ * second half is for ending transactions, and each client may write only a share of it.
+ *
  * Storage in memory has no levels, and is only measured here. It enforces its own limit with
  * RESOURCE_EXHAUSTED.
  */
@@ -25,11 +28,14 @@
 #include "streamit/storage.h"
 
 struct broker;
+struct sti_request;
 
 enum {
     BRK_INLINE_SLOW_US = 2000,   /* an inline append that waits longer marks the disk as slow */
     BRK_INLINE_PAUSE_US = 200000 /* a slow disk gets no inline appends for this long */
 };
+
+enum { BRK_RESERVE_SLOTS = 1024 /* hash slots for the clients that use a reserve */ };
 
 enum brk_disk_level { BRK_DISK_NORMAL = 0, BRK_DISK_THROTTLED = 1, BRK_DISK_READ_ONLY = 2 };
 
@@ -63,6 +69,8 @@ struct brk_disk {
     bool check_failed;
     uint64_t retention_due_us;
     _Atomic bool trim_failed; /* retention failed for lack of space, and must retry soon */
+    _Atomic bool has_journal; /* an internal topic has used the reserve */
+    _Atomic uint64_t reserve_used[BRK_RESERVE_SLOTS]; /* bytes, since the reserve became low */
     struct sti_metric *level_metric, *free_metric, *total_metric, *refused, *throttled;
 };
 
@@ -98,6 +106,14 @@ int brk_disk_check_append(struct brk_disk *disk, uint64_t bytes, struct sti_err 
 /* True if internal topics and markers may use `bytes` of the space below the read-only
  * threshold. They leave a quarter of that space free, but at most 4 MiB. Any thread. */
 bool brk_disk_has_reserve(const struct brk_disk *disk, uint64_t bytes);
+/* True if the disk is read-only, and half of its reserve is used. Any thread. */
+bool brk_disk_reserve_is_low(const struct brk_disk *disk);
+/* Count what a coordinator writes for a client, if the reserve of its disk is low. Any thread. */
+void brk_reserve_charge(struct broker *broker, const struct sti_request *request, uint64_t bytes);
+/* Check that a client has not used its share of that reserve. Any thread.
+ * @return STI_OK, STI_E_THROTTLED */
+int brk_reserve_check(struct broker *broker, const struct sti_request *request,
+                      uint32_t *retry_after_ms, struct sti_err *err);
 /* Record that an append of `bytes` has ended with `status`. Measures the disk if it was full.
  * @return true if *err was replaced by a message that gives the needed and the free bytes
  * @thread any executor thread */

@@ -223,8 +223,12 @@ static bool may_use_reserve(const struct brk_partition *part)
         all &= batch->header.attributes;
         any |= batch->header.attributes;
     }
-    if ((all & STI_BATCH_CONTROL) != 0 || strcmp(part->topic, CAT_OFFSETS_TOPIC) == 0 ||
-        strcmp(part->topic, CAT_TRANSACTIONS_TOPIC) == 0) {
+    bool journal = strcmp(part->topic, CAT_OFFSETS_TOPIC) == 0 ||
+                   strcmp(part->topic, CAT_TRANSACTIONS_TOPIC) == 0;
+    if (journal) {
+        atomic_store(&part->disk->has_journal, true);
+    }
+    if (journal || (all & STI_BATCH_CONTROL) != 0) {
         return brk_disk_has_reserve(part->disk, part->append.bytes);
     }
     return (any & STI_BATCH_TRANSACTIONAL) != 0 && part->append.batches->replicated &&

@@ -456,6 +456,11 @@ static int check_marker(struct brk_partition *part, const struct brk_marker *mar
         }
         return sti_err_set(err, STI_E_UNAVAILABLE, "the marker may belong to another transaction");
     }
+    /* A client can add thousands of empty partitions, and each would get its first files. */
+    if (brk_disk_reserve_is_low(part->disk) &&
+        part->append.next_offset == atomic_load(&part->offsets.log_start) && !is_open) {
+        return sti_err_set(err, STI_E_DISK_FULL, "the rest of the disk is for open transactions");
+    }
     if (join == NULL) {
         return STI_OK;
     }

@@ -512,6 +512,37 @@ static void a_long_transaction_needs_no_scan_of_merged_aborts(void **state)
     brk_partition_unref(part);
 }
 
+static void a_user_has_a_share_of_the_reserve_of_a_full_disk(void **state)
+{
+    struct fixture *fix = *state;
+    struct producer eve = start_as(fix, "User:eve", "a"), bob = start_as(fix, "User:bob", "b");
+    struct producer wide = start_as(fix, "User:eve", "c");
+    struct brk_partition *empty = partition_of(fix, 1);
+    struct offsets o;
+    SEND(&bob, 0);
+    assert_int_equal(stage(fix, &bob, "g", &o), STI_OK);
+    assert_int_equal(call(fix, &wide, STI_TRANSACTION_ADD, 1), STI_OK);
+    FAKE_SET(fix->fs, space_total, 2000000); /* the reserve is 5 % */
+    FAKE_SET(fix->fs, space_free, 60000);
+    virtual_host_run(vh, 2 * TICK_US);
+    int count = 0;
+    while (count < 1000 && call(fix, &eve, STI_TRANSACTION_INIT, 0) == STI_OK) {
+        count++;
+    }
+    assert_in_range(count, 10, 100);
+    assert_int_equal(stage(fix, &eve, "g", &o), STI_E_THROTTLED);
+    assert_int_equal(end(fix, &wide, true), STI_OK);
+    assert_int_equal(end(fix, &bob, true), STI_OK);
+    assert_string_equal(visible(fix, 0), "0 <2");
+    assert_int_equal(call(fix, &bob, STI_TRANSACTION_INIT, 0), STI_OK);
+    assert_int_equal(atomic_load(&empty->offsets.written_end), 0);
+    FAKE_SET(fix->fs, space_free, 1900000);
+    virtual_host_run(vh, 2 * TICK_US);
+    assert_int_equal(atomic_load(&empty->offsets.written_end), 1);
+    assert_int_equal(call(fix, &eve, STI_TRANSACTION_INIT, 0), STI_OK);
+    brk_partition_unref(empty);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -532,6 +563,7 @@ int main(void)
         TEST(descriptions_of_producers_do_not_keep_appends_waiting),
         TEST(aborted_transactions_have_a_share_and_give_it_back),
         TEST(a_long_transaction_needs_no_scan_of_merged_aborts),
+        TEST(a_user_has_a_share_of_the_reserve_of_a_full_disk),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -147,14 +147,6 @@ static struct txn_row *row_find(const struct txn *txn, const struct brk_joined *
                : bsearch(joined, txn->rows, txn->row_count, sizeof *txn->rows, txn_joined_compare);
 }
 
-/* True if the reserve of the coordinator's disk is needed for the transactions that are open. */
-static bool is_reserve_low(const struct txn_shard *shard)
-{
-    const struct brk_disk *disk = shard->part->disk;
-    return disk != NULL && atomic_load(&disk->level) == BRK_DISK_READ_ONLY &&
-           !brk_disk_has_reserve(disk, atomic_load(&disk->refuse_below) / 2);
-}
-
 /* Merge sorted and distinct partitions into the rows, which have room for the resulting `total`. */
 static void merge_rows(struct txn *txn, const struct brk_joined *rows, uint32_t count,
                        uint32_t total)
@@ -183,7 +175,7 @@ static int add(struct txn_shard *shard, struct txn_request *request, struct txn 
     if (total == txn->row_count) {
         return STI_OK;
     }
-    if (txn->state == STI_TRANSACTION_IDLE && is_reserve_low(shard)) {
+    if (txn->state == STI_TRANSACTION_IDLE && brk_disk_reserve_is_low(shard->part->disk)) {
         return sti_err_set(&request->err, STI_E_UNAVAILABLE,
                            "no transaction can begin: the disk of its coordinator is full");
     }
