@@ -203,6 +203,7 @@ static void abort_call(struct h2_call *call, int code, const struct final_status
             (void)nghttp2_submit_rst_stream(call->conn->session, 0, call->stream, reset_code(code));
         }
         net_schedule_flush(&call->conn->base);
+        h2_schedule_backlog_check(call->conn);
     }
     call_close_with(call, code, final_status != NULL ? final_status->message : "");
 }

@@ -3,13 +3,24 @@
  * A connection ends in one of three ways. When it is drained, a first GOAWAY announces that no new
  * calls are taken, a second one names the last stream, and the connection closes after the last
  * call. h2_conn_goaway sends one GOAWAY and closes at once. Or the socket fails.
+ *
+ * The *backlog* of a connection is the memory that no account pays for: the statuses of ended calls
+ * and the refusals that its peer does not read, the input behind them, and an unfinished block of
+ * headers. It can reach a megabyte. A small one is free. The others are summed, and while the sum
+ * exceeds backlog_bytes_max, a connection that keeps such a backlog is closed.
  */
 #include <stdlib.h>
 
 #include "http2_internal.h"
 
-/* The longest time between the two GOAWAY frames of a drain. */
-enum { FINAL_GOAWAY_US = 200000 };
+enum {
+    FINAL_GOAWAY_US = 200000, /* the longest time between the two GOAWAY frames of a drain */
+    STATUS_BYTES = 1024,      /* an unsent frame, with its stream */
+    BLOCK_TIMES = 2,          /* the most that a header grows by when it is decoded */
+    BACKLOG_FREE_BYTES = BLOCK_TIMES * HEADER_BYTES_MAX,
+    BACKLOG_CHECK_US = 20000,
+    BACKLOG_RECHECK_US = 1000000
+};
 
 /* ---- open ------------------------------------------------------------------------------------ */
 
@@ -93,7 +104,7 @@ static void on_abort(struct net_conn *base, enum net_abort reason)
 static void on_closed(struct net_conn *base)
 {
     struct conn *conn = h2_conn_of(base);
-    const struct h2 *h2 = base->ctx; /* conn->h2 is NULL if the TLS handshake failed */
+    struct h2 *h2 = base->ctx; /* conn->h2 is NULL if the TLS handshake failed */
     struct h2_status status = {.code = base->dialed ? H2_GRPC_UNAVAILABLE : H2_GRPC_CANCELLED,
                                .message = base->error[0] != '\0' ? base->error
                                                                  : "the connection was closed",
@@ -104,6 +115,7 @@ static void on_closed(struct net_conn *base)
     if (!base->dialed && h2->events->disconnected != NULL) {
         h2->events->disconnected(h2->ctx, base->id);
     }
+    (void)atomic_fetch_sub(&h2->backlog_bytes, conn->backlog_bytes);
     nghttp2_session_del(conn->session);
     conn->session = NULL;
     free(conn->in.rest);
@@ -122,6 +134,38 @@ void h2_schedule_stall_check(struct conn *conn)
     if (stall_ms > 0) {
         net_check_at(&conn->base, net_now_us(&conn->base) + (uint64_t)stall_ms * 1000);
     }
+}
+
+/* Estimate the backlog of a connection; 0 if it is free.
+ * @param stuck  count what is unsent; otherwise the next flush may send it */
+static uint64_t backlog_of(const struct conn *conn, bool stuck)
+{
+    uint64_t unsent = conn->refused_calls + nghttp2_session_get_outbound_queue_size(conn->session);
+    uint64_t bytes =
+        (uint64_t)conn->block_bytes * BLOCK_TIMES +
+        (stuck ? unsent * STATUS_BYTES + (conn->in.rest != NULL ? conn->in.rest_len : 0) : 0);
+    return bytes > BACKLOG_FREE_BYTES ? bytes : 0;
+}
+
+void h2_schedule_backlog_check(struct conn *conn)
+{
+    if (conn->h2->conf.backlog_bytes_max > 0 && !conn->base.closing && backlog_of(conn, true) > 0) {
+        net_check_at(&conn->base, net_now_us(&conn->base) + BACKLOG_CHECK_US);
+    }
+}
+
+/* Count the backlog. @return the time of the next check; 0 if there is no room for it */
+static uint64_t check_backlog(struct conn *conn, uint64_t now_us)
+{
+    uint64_t max = conn->h2->conf.backlog_bytes_max;
+    if (max == 0 || (conn->backlog_bytes == 0 && backlog_of(conn, true) == 0)) {
+        return UINT64_MAX;
+    }
+    uint64_t bytes = backlog_of(conn, conn->base.blocked);
+    uint64_t more = bytes - conn->backlog_bytes; /* wraps if the backlog has shrunk */
+    uint64_t sum = atomic_fetch_add(&conn->h2->backlog_bytes, more) + more;
+    conn->backlog_bytes = bytes;
+    return bytes == 0 ? now_us + BACKLOG_CHECK_US : sum > max ? 0 : now_us + BACKLOG_RECHECK_US;
 }
 
 /* The time since which the peer has held up a message of the call, by not sending or not reading
@@ -196,6 +240,14 @@ static uint64_t on_check(struct net_conn *base)
         uint64_t call_us = check_call(call, now_us);
         due_us = MIN(due_us, call_us);
     }
+    uint64_t backlog_us = check_backlog(conn, now_us);
+    if (backlog_us == 0) {
+        (void)atomic_fetch_add(&conn->h2->stalled, 1);
+        net_conn_set_error(base, "too many clients do not read, or do not finish their headers");
+        net_conn_close(base);
+        return UINT64_MAX;
+    }
+    due_us = MIN(due_us, backlog_us);
     if (!base->draining) {
         return due_us;
     }

@@ -66,6 +66,11 @@ static bool is_data(const struct conn *conn)
     return conn->in.header[3] == NGHTTP2_DATA;
 }
 
+static bool is_headers(const struct conn *conn)
+{
+    return conn->in.header[3] == NGHTTP2_HEADERS || conn->in.header[3] == NGHTTP2_CONTINUATION;
+}
+
 static void data_begin(struct conn *conn, uint32_t len)
 {
     int32_t stream = (int32_t)(load_be32(conn->in.header + 5) & INT32_MAX);
@@ -113,14 +118,11 @@ static int frame_begin(struct conn *conn)
         }
         return 0;
     }
-    if (h[3] == NGHTTP2_HEADERS || h[3] == NGHTTP2_CONTINUATION) {
+    if (is_headers(conn)) {
         conn->block_bytes += len;
         if (conn->block_bytes > HEADER_BLOCK_MAX) {
             h2_conn_reject(conn, NGHTTP2_ENHANCE_YOUR_CALM);
             return 0;
-        }
-        if ((h[4] & NGHTTP2_FLAG_END_HEADERS) != 0) {
-            conn->block_bytes = 0;
         }
     }
     return feed(conn, h, FRAME_HEADER);
@@ -134,6 +136,9 @@ static int frame_end(struct conn *conn)
     if (conn->in.header[3] == NGHTTP2_WINDOW_UPDATE) {
         h2_window_update_received(conn, stream, load_be32(conn->in.update) & INT32_MAX);
         return 0;
+    }
+    if (is_headers(conn) && (conn->in.header[4] & NGHTTP2_FLAG_END_HEADERS) != 0) {
+        conn->block_bytes = 0;
     }
     if (!is_data(conn)) {
         return 0;
@@ -191,6 +196,7 @@ static int pause_input(struct conn *conn, const uint8_t *data, size_t len)
     memcpy(conn->in.rest, data, len);
     conn->in.rest_len = len;
     net_pause_reading(&conn->base, false);
+    h2_schedule_backlog_check(conn);
     return 0;
 }
 
@@ -252,6 +258,7 @@ static int parse_input(struct conn *conn, const uint8_t *data, size_t len)
         data += n;
         len -= n;
     }
+    h2_schedule_backlog_check(conn);
     return 0;
 }
 

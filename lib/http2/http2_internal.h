@@ -47,6 +47,7 @@ struct h2 {
     nghttp2_option *option;
     nghttp2_session_callbacks *callbacks;
     atomic_uint_fast64_t calls, abuse, stalled; /* for h2_stats */
+    atomic_uint_fast64_t backlog_bytes;         /* the sum of those of the connections */
     struct loop loops[];
 };
 
@@ -77,6 +78,7 @@ struct conn {
         size_t rest_len;
     } in;
     uint32_t refused_calls;  /* calls with `refused` */
+    uint64_t backlog_bytes;  /* at the last check */
     int32_t last_stream;     /* the highest stream ID for which headers have arrived */
     uint32_t block_bytes;    /* HEADERS and CONTINUATION since the last END_HEADERS */
     struct headers *headers; /* the header block that is being received, or NULL */
@@ -201,6 +203,8 @@ void h2_conn_goaway(struct conn *conn, uint32_t error);
 void h2_conn_reject(struct conn *conn, uint32_t error);
 /* Have the connection checked after stall_ms, because a message has started. */
 void h2_schedule_stall_check(struct conn *conn);
+/* Have the connection checked soon if it has a backlog. Call this when one may have grown. */
+void h2_schedule_backlog_check(struct conn *conn);
 
 /* ---- frames_in.c ----------------------------------------------------------------------------- */
 

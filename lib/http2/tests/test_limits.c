@@ -207,6 +207,34 @@ static void test_window_update_of_zero(void **state)
     end(&s);
 }
 
+/* Open a connection, and send the first `len` bytes of a header that is longer. */
+static int open_in_header(int port, size_t len)
+{
+    static const uint8_t block[1 << 14] = {0, 1, 'a', 0x7f, 0xff, 0xff, 0x02};
+    static const uint8_t more[1 << 14];
+    int fd = raw_open(port);
+    assert_true(raw_frame(fd, RAW_HEADERS, 0, 1, block, sizeof block));
+    assert_true(raw_frame(fd, RAW_CONTINUATION, 0, 1, more, len - sizeof block));
+    return fd;
+}
+
+static void test_backlogs_have_a_bound(void **state)
+{
+    struct service s;
+    struct h2_conf conf;
+    (void)state;
+    service_defaults(&conf);
+    conf.backlog_bytes_max = 1;
+    service_start(&s, &conf);
+    int small = open_in_header(s.port, 1 << 14), large = open_in_header(s.port, 1 << 15);
+    assert_true(raw_closed(large, WAIT_MS));
+    assert_true(served(s.port));
+    assert_int_equal(stats(&s).net.stalled_total, 1);
+    (void)close(small);
+    (void)close(large);
+    end(&s);
+}
+
 static void test_header_too_long(void **state)
 {
     struct service s;
@@ -868,6 +896,7 @@ int main(void)
         cmocka_unit_test(test_resets_unread),
         cmocka_unit_test(test_refusals_do_not_pile_up),
         cmocka_unit_test(test_window_update_of_zero),
+        cmocka_unit_test(test_backlogs_have_a_bound),
         cmocka_unit_test(test_header_too_long),
         cmocka_unit_test(test_headers_too_large),
         cmocka_unit_test(test_pings),

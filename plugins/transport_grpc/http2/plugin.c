@@ -4,6 +4,7 @@
  * services to lib/http2.
  */
 #include <stdlib.h>
+#include <sys/param.h>
 
 #include "../api/plugin.h"
 #include "lib/tls/options.h"
@@ -242,6 +243,8 @@ static void metrics_init(struct listener *listener)
 
 enum {
     CONNECTION_PART = 8, /* one connection may hold an eighth of memory_bytes_max */
+    BACKLOG_PART = 16,   /* the backlogs of all connections may take this much in addition */
+    BACKLOG_BYTES_MIN = 8 << 20,
     /* A request that exceeds the size limit by up to this much is still read, so that the services
      * can refuse it with their own error. */
     SLACK_BYTES = 8 << 20
@@ -255,6 +258,7 @@ static uint32_t clamp_u32(int64_t value)
 static void conf_fill(struct h2_conf *out, const struct conf *conf)
 {
     const struct gsv_conf *gsv = &conf->gsv;
+    int64_t backlog = MAX(gsv->memory_bytes_max / BACKLOG_PART, BACKLOG_BYTES_MIN);
     *out = (struct h2_conf){
         .net.thread_name = "grpc",
         .net.loops = clamp_u32(gsv->poller_threads),
@@ -262,6 +266,7 @@ static void conf_fill(struct h2_conf *out, const struct conf *conf)
         .calls_per_connection_max = clamp_u32(gsv->max_concurrent_streams),
         .message_bytes_max = (uint64_t)gsv->max_message_bytes + GSV_MESSAGE_SLACK_BYTES,
         .message_slack_bytes = SLACK_BYTES,
+        .backlog_bytes_max = gsv->memory_bytes_max == 0 ? 0 : (uint64_t)backlog,
         .net.memory_bytes_max = (uint64_t)gsv->memory_bytes_max,
         .net.connection_bytes_max = (uint64_t)gsv->memory_bytes_max / CONNECTION_PART,
         .keepalive_ms = clamp_u32(gsv->keepalive_ms),
