@@ -72,8 +72,8 @@ void brk_journal_load_cancel(struct brk_journal_load *load);
 
 /* Writes one batch at a time, with acks=quorum. The caller resets and fills `builder`. */
 struct brk_journal_writer {
-    struct sti_batch_builder *builder;
-    bool busy;  /* a write is in progress; `builder` must not change */
+    struct sti_batch_builder *builder; /* the end of a write may replace it */
+    bool busy;                         /* a write is in progress; `builder` must not change */
     int status; /* the result of the last write. After an error the batch may still be stored */
     struct sti_err err;
     struct brk_batch batch; /* after STI_OK, batch.entry has the offsets */

@@ -1,8 +1,17 @@
 /* writer.c -- appends the batches of a coordinator to its partition, one at a time. */
 #include "broker/journal/journal.h"
 
+enum { KEPT_BYTES_MAX = 64 << 10 };
+
+/* A builder never shrinks, and no client pays for it. So replace it after a large batch. */
 static void write_end(struct brk_journal_writer *writer)
 {
+    struct sti_batch_builder *fresh;
+    if (sti_batch_builder_len(writer->builder) > KEPT_BYTES_MAX &&
+        sti_batch_builder_new(&fresh, STI_CODEC_NONE, 0, NULL) == STI_OK) {
+        sti_batch_builder_free(writer->builder);
+        writer->builder = fresh;
+    }
     brk_partition_unref(writer->batch.part);
     writer->busy = false;
 }

@@ -551,6 +551,9 @@ static void a_client_with_many_queued_commits_is_throttled(void **state)
     }
     assert_int_equal(committed(fix, 0), CALLS - 1);
     assert_int_equal(atomic_load(&shard->queued.used), 0);
+    commit_send(fix, &o[0], &eve);
+    flag_wait(&o[0].done, 2);
+    assert_int_equal(sti_batch_builder_count(shard->writer.builder), 0); /* it has been replaced */
 }
 
 struct rewrites {
