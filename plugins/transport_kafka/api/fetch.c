@@ -273,10 +273,14 @@ static void session_read_later(struct kfk_request *request)
 /* The broker has read rows of a session. Only now is their number known. */
 static void session_read(struct kfk_request *request)
 {
-    const struct fetch *fetch = request->state;
-    size_t row_bytes = ROW_BYTES + sizeof(struct kfk_fetch_response_responses);
-    if (!kfk_reserve(request, fetch->call.row_count * row_bytes, session_read_later)) {
-        return;
+    struct fetch *fetch = request->state;
+    size_t bytes =
+        fetch->call.row_count * (ROW_BYTES + sizeof(struct kfk_fetch_response_responses));
+    if (bytes > kfk_room(request) || net_arena_reserve(&request->arena, bytes, NULL) != STI_OK) {
+        sti_fetch_release(&fetch->call); /* nothing counts the files that the records keep open */
+        if (!kfk_reserve(request, bytes, session_read_later)) {
+            return;
+        }
     }
     if (take_session_rows(request)) {
         respond_within_limits(request);
