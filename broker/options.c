@@ -95,6 +95,14 @@ const struct sti_option *const brk_options[] = {
                "or less than disk_throttle_bytes, whichever is smaller. 0: never."),
     OPTION_INT(CONF, "fetch_bytes_max", requests.fetch_bytes_max, "55M", 1024, 1 << 30, "bytes",
                "Limit on the bytes that one fetch request returns."),
+    OPTION_INT(CONF, "fetch_copy_bytes_max", requests.fetch_copy_bytes_max, "1G", 0, INT64_MAX,
+               "bytes",
+               "Limit on the memory that fetches use for lists of aborted transactions, and for "
+               "compacted batches that Kafka clients have not read yet. 0: no limit."),
+    OPTION_INT(CONF, "fetch_copy_bytes_per_client_max", requests.fetch_copy_bytes_per_client_max,
+               "256M", 0, INT64_MAX, "bytes",
+               "Share of fetch_copy_bytes_max for one principal, or for one address without "
+               "authentication. A fetch needs up to 2 MiB and one batch. 0: no limit."),
     OPTION_INT(CONF, "fetch_partitions_max", limits.fetch_partitions_max, "200000", 1, 100000000,
                NULL,
                "Limit on the partitions of fetch requests in flight, including waiting ones; "
@@ -288,8 +296,8 @@ const struct sti_option *const brk_options[] = {
         CONF, "transaction_bytes_per_client_max", transactions.bytes_per_client_max, "128M", 0,
         INT64_MAX, "bytes",
         "Share of transaction_bytes_max for one principal, or for one address without "
-        "authentication. An id takes about 500 bytes, and so does each partition of its open "
-        "transaction. 0: no limit."),
+        "authentication. An id takes about 500 bytes, and each partition of its open transaction "
+        "1 KiB. 0: no limit."),
     OPTION_INT(
         CONF, "transaction_timeout_max_ms", transactions.timeout_max_ms, "3600000", 1, INT32_MAX,
         "ms",

@@ -208,6 +208,7 @@ static int broker_stop(void *self, uint32_t deadline_ms, struct sti_err *err)
     quiesce(broker);
     brk_topic_metrics_stop(broker);
     ledger_unpublish(&broker->partitions->producer_bytes);
+    ledger_unpublish(&broker->requests->copies);
     atomic_store(&broker->state, BRK_STOPPED);
     brk_groups_stop(broker);
     brk_transactions_stop(broker);
@@ -257,6 +258,7 @@ static int broker_start(void *self, struct sti_err *err)
     }
     brk_topic_metrics_start(broker);
     ledger_publish(&broker->partitions->producer_bytes, broker->host);
+    ledger_publish(&broker->requests->copies, broker->host);
     brk_groups_start(broker);
     brk_transactions_start(broker);
     if (broker->clustered) {

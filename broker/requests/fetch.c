@@ -128,7 +128,9 @@ static void row_fail(struct brk_fetch_row *row, int status, const struct sti_err
     row->row->err = *err;
     row->row->high_watermark = -1;
     row->row->last_stable = -1;
-    row_retry_after(row->row, status == STI_E_UNAVAILABLE ? BRK_RETRY_AFTER_MS : 0);
+    row_retry_after(row->row, status == STI_E_UNAVAILABLE || status == STI_E_THROTTLED
+                                  ? BRK_RETRY_AFTER_MS
+                                  : 0);
     row->fetch->respond_now = true;
     brk_metrics_failed(row->fetch->broker, BRK_CALL_FETCH, status);
 }
@@ -567,13 +569,13 @@ static void refresh_log_start(struct brk_partition *part, struct sti_storage_par
  * BRK_FETCH_COPY_MAX. If that is used up without a result, the client gets the last of them, and
  * so can continue behind it.
  * @return as brk_fetch_drop_empty; STI_E_WOULD_BLOCK: read on behind them, on the executor */
-static int drop_empty(struct brk_fetch *f, struct brk_fetch_row *row)
+static int drop_empty(struct brk_fetch *f, struct brk_fetch_row *row, struct sti_err *err)
 {
     struct sti_storage_read *op = &f->read;
     uint64_t cost = MAX(op->bytes, (uint64_t)SKIP_BYTES_MIN);
     bool is_last = op->next_offset >= op->end_offset ||
                    (f->bytes == 0 && f->copied + cost >= BRK_FETCH_COPY_MAX);
-    int rc = brk_fetch_drop_empty(op, is_last);
+    int rc = brk_fetch_drop_empty(f, is_last, err);
     if (rc != STI_OK || op->bytes > 0) {
         f->copied += op->bytes;
         return rc;
@@ -588,8 +590,9 @@ static void read_done(struct sti_storage_read *op, int status, const struct sti_
     struct brk_fetch *f = STI_CONTAINER_OF(op, struct brk_fetch, read);
     struct brk_fetch_row *row = f->rows[f->next_row];
     struct sti_err own;
+    sti_err_clear(&own);
     if (status == STI_OK && row->committed && op->bytes > 0) {
-        status = brk_fetch_list_aborted(row, f->may_scan ? f->store : NULL, op);
+        status = brk_fetch_list_aborted(row, f->may_scan ? f->store : NULL, &own);
         f->needs_scan = status == STI_E_WOULD_BLOCK;
         f->listed += status == STI_OK && row_has_aborted(row->row) ? row->row->aborted.len : 0;
     }
@@ -598,7 +601,7 @@ static void read_done(struct sti_storage_read *op, int status, const struct sti_
     }
     brk_partition_read_end(row->part);
     if (status == STI_OK && row->compacted && op->bytes > 0) {
-        status = drop_empty(f, row);
+        status = drop_empty(f, row, &own);
     }
     if (status == STI_OK && f->bytes > 0 && f->bytes + op->bytes > fetch_limit(f)) {
         /* The batch exceeds the limit, and only the first one may do that. */
@@ -615,7 +618,9 @@ static void read_done(struct sti_storage_read *op, int status, const struct sti_
         f->bytes += op->bytes;
     } else if (status == STI_E_OFFSET_OUT_OF_RANGE) {
         row_fail_out_of_range(row, atomic_load(&row->part->offsets.log_start), op->end_offset);
-    } else if (status != STI_E_WOULD_BLOCK) {
+    } else if (status == STI_E_THROTTLED && !sti_request_delays(f->call->request)) {
+        row_fail(row, status, &own); /* for other transports, the row just has no records */
+    } else if (status != STI_E_WOULD_BLOCK && status != STI_E_THROTTLED) {
         if (status == STI_E_DATA_LOSS &&
             (status = corruption_status(row->part, op->offset, &own)) != STI_E_DATA_LOSS) {
             err = &own;

@@ -99,15 +99,17 @@ void brk_watch_list_all(struct sti_watch *watch, struct sti_fetch *call);
 
 /* Replace the slices of a completed read by one copy without the batches that have no records. If
  * no batch is left and no other read follows (`is_last`), the last one stays, with codec 0.
- * @return STI_OK; STI_E_NO_MEMORY, STI_E_DATA_LOSS: the slices were released */
-int brk_fetch_drop_empty(struct sti_storage_read *read, bool is_last);
+ * @param err  set only with STI_E_THROTTLED
+ * @return STI_OK; STI_E_THROTTLED, STI_E_NO_MEMORY, STI_E_DATA_LOSS: the slices were released */
+int brk_fetch_drop_empty(struct brk_fetch *f, bool is_last, struct sti_err *err);
 
 /* Set row->aborted for a completed read that has batches.
  * @param store  NULL if this thread must not read headers
- * @return as brk_aborted_find, or STI_E_UNSUPPORTED; after an error the slices were released.
- * STI_E_WOULD_BLOCK also means that the log has changed, and must be read again */
+ * @param err    set only with STI_E_THROTTLED
+ * @return as brk_aborted_find, STI_E_THROTTLED or STI_E_UNSUPPORTED; after an error the slices were
+ * released. STI_E_WOULD_BLOCK also means that the log has changed, and must be read again */
 int brk_fetch_list_aborted(struct brk_fetch_row *row, struct sti_storage_partition *store,
-                           struct sti_storage_read *read);
+                           struct sti_err *err);
 
 /* Read the current row again in a turn of its client, in which it may read headers to find its
  * aborted transactions. That can take long even for one small batch. */

@@ -5,6 +5,9 @@
  * clients stall or crash on them (STI_FETCH_NO_EMPTY). They may alternate with other batches, so
  * the rest is copied; a row has too few slices to describe it. Only the compacted part of a log is
  * read this way.
+ *
+ * Copies and lists are charged to their client until they are released. A fetch can wait in several
+ * queues while it holds them, before its transport counts them as an unread response.
  */
 #include <stdlib.h>
 #include <string.h>
@@ -16,8 +19,49 @@ enum { CODEC_POS = 22 }; /* the low byte of the attributes in a batch header */
 struct copy {
     struct sti_slice_owner owner; /* must be first */
     _Atomic uint32_t refs;
+    struct ledger_account *account; /* holds a reference */
+    size_t len;                     /* of `bytes`, which are charged */
     _Alignas(struct sti_aborted) uint8_t bytes[];
 };
+
+/* Allocate `len` bytes for the client of a fetch.
+ * @param rc  out, with NULL: STI_E_THROTTLED, STI_E_NO_MEMORY */
+static struct copy *copy_new(const struct brk_fetch *f, size_t len, int *rc, struct sti_err *err)
+{
+    char owner[LEDGER_OWNER_SIZE];
+    ledger_owner_of(f->call->request, owner);
+    struct ledger_account *account = ledger_open(&f->broker->requests->copies, owner);
+    enum ledger_verdict verdict = account == NULL ? LEDGER_OK : ledger_check(account, len, 0);
+    struct copy *copy = account != NULL && verdict == LEDGER_OK ? malloc(sizeof *copy + len) : NULL;
+    if (copy == NULL) {
+        *rc = verdict == LEDGER_OK ? STI_E_NO_MEMORY
+                                   : ledger_refusal(account, verdict, STI_E_THROTTLED, err);
+        ledger_close(account);
+        return NULL;
+    }
+    ledger_force(account, len);
+    copy->account = account;
+    copy->len = len;
+    return copy;
+}
+
+static void copy_free(struct copy *copy)
+{
+    ledger_give(copy->account, copy->len);
+    ledger_close(copy->account);
+    free(copy);
+}
+
+static struct copy *copy_shrink(struct copy *copy, size_t len)
+{
+    struct copy *smaller = realloc(copy, sizeof *copy + len);
+    if (smaller == NULL) {
+        return copy;
+    }
+    ledger_give(smaller->account, smaller->len - len);
+    smaller->len = len;
+    return smaller;
+}
 
 static void copy_ref(struct sti_slice_owner *owner)
 {
@@ -28,7 +72,7 @@ static void copy_unref(struct sti_slice_owner *owner)
 {
     struct copy *copy = (struct copy *)(void *)owner;
     if (atomic_fetch_sub_explicit(&copy->refs, 1, memory_order_acq_rel) == 1) {
-        free(copy);
+        copy_free(copy);
     }
 }
 
@@ -42,10 +86,9 @@ static struct sti_slice copy_slice(struct copy *copy, size_t len)
     return slice;
 }
 
-/* Copy the slices of a read, and release them. Returns NULL if memory has run out. */
-static struct copy *copy_take(struct sti_storage_read *read)
+/* Release the slices of a read, after copying them unless `copy` is NULL. */
+static void copy_take(struct copy *copy, struct sti_storage_read *read)
 {
-    struct copy *copy = malloc(sizeof *copy + read->bytes);
     size_t len = 0;
     for (uint32_t i = 0; i < read->slice_count; i++) {
         if (copy != NULL) {
@@ -56,7 +99,6 @@ static struct copy *copy_take(struct sti_storage_read *read)
     }
     read->slice_count = 0;
     read->bytes = 0;
-    return copy;
 }
 
 /* Write a batch without records that has the header `header`, but codec 0. Older versions kept the
@@ -69,19 +111,22 @@ static void put_empty(uint8_t *to, const uint8_t *from, const struct sti_batch_h
     }
 }
 
-int brk_fetch_drop_empty(struct sti_storage_read *read, bool is_last)
+int brk_fetch_drop_empty(struct brk_fetch *f, bool is_last, struct sti_err *err)
 {
+    struct sti_storage_read *read = &f->read;
     size_t len = read->bytes, kept = 0;
-    struct copy *copy = copy_take(read);
+    int rc = STI_OK;
+    struct copy *copy = copy_new(f, len, &rc, err);
+    copy_take(copy, read);
     if (copy == NULL) {
-        return STI_E_NO_MEMORY;
+        return rc;
     }
     for (size_t pos = 0; pos < len;) {
         struct sti_batch_header header;
         const uint8_t *batch = copy->bytes + pos;
         if (sti_batch_header_decode(batch, len - pos, &header, NULL) != STI_OK ||
             header.total_len > len - pos) {
-            free(copy);
+            copy_free(copy);
             return STI_E_DATA_LOSS;
         }
         pos += header.total_len;
@@ -94,32 +139,31 @@ int brk_fetch_drop_empty(struct sti_storage_read *read, bool is_last)
         }
     }
     if (kept == 0) {
-        free(copy);
+        copy_free(copy);
         return STI_OK;
     }
-    struct copy *smaller = realloc(copy, sizeof *copy + kept);
-    copy = smaller != NULL ? smaller : copy;
-    read->slices[0] = copy_slice(copy, kept);
+    read->slices[0] = copy_slice(copy_shrink(copy, kept), kept);
     read->slice_count = 1;
     read->bytes = kept;
     return STI_OK;
 }
 
 int brk_fetch_list_aborted(struct brk_fetch_row *row, struct sti_storage_partition *store,
-                           struct sti_storage_read *read)
+                           struct sti_err *err)
 {
+    struct sti_storage_read *read = &row->fetch->read;
     struct buffer found = {0};
     int rc = brk_aborted_find(row->part, store, read->offset, read->next_offset, &found);
     if (row->version != atomic_load(&row->part->transactions.version)) {
         rc = STI_E_WOULD_BLOCK;
     }
-    if (rc == STI_OK && found.len > 0) {
-        struct copy *copy = row_has_aborted(row->row) ? malloc(sizeof *copy + found.len) : NULL;
+    if (rc == STI_OK && found.len > 0 && !row_has_aborted(row->row)) {
+        rc = STI_E_UNSUPPORTED;
+    } else if (rc == STI_OK && found.len > 0) {
+        struct copy *copy = copy_new(row->fetch, found.len, &rc, err);
         if (copy != NULL) {
             memcpy(copy->bytes, found.data, found.len);
             row->row->aborted = copy_slice(copy, found.len);
-        } else {
-            rc = row_has_aborted(row->row) ? STI_E_NO_MEMORY : STI_E_UNSUPPORTED;
         }
     }
     free(found.data);

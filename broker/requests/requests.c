@@ -18,6 +18,13 @@ void brk_requests_init(struct broker *broker, const struct brk_requests_conf *co
     long cores = sysconf(_SC_NPROCESSORS_ONLN);
     uint32_t half = (uint32_t)MIN(MAX(cores / 2, 1), TURNS_MAX / 2);
     turns_init(&requests->fetching, broker->host, 2 * half, half);
+    ledger_init(&requests->copies,
+                &(struct ledger_limits){.resource = "fetch_copy_bytes",
+                                        .what = "bytes that fetches have copied",
+                                        .total_option = "broker.fetch_copy_bytes_max",
+                                        .share_option = "broker.fetch_copy_bytes_per_client_max",
+                                        .total = (uint64_t)conf->fetch_copy_bytes_max,
+                                        .share = (uint64_t)conf->fetch_copy_bytes_per_client_max});
     for (int i = 0; i < BRK_SHARDS; i++) {
         pthread_mutex_init(&requests->parked_mu[i], NULL);
         pthread_mutex_init(&requests->queues[i].mu, NULL);
@@ -32,6 +39,7 @@ void brk_requests_fini(struct broker *broker)
     turns_fini(&requests->scanning);
     turns_fini(&requests->deleting);
     turns_fini(&requests->fetching);
+    ledger_fini(&requests->copies);
     for (int i = 0; i < BRK_SHARDS; i++) {
         pthread_mutex_destroy(&requests->parked_mu[i]);
         pthread_mutex_destroy(&requests->queues[i].mu);

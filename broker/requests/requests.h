@@ -4,6 +4,7 @@
 
 #include "broker/partition/partition.h"
 #include "broker/topics/topics.h"
+#include "lib/base/ledger.h"
 #include "lib/base/turns.h"
 
 enum {
@@ -19,6 +20,7 @@ struct brk_requests_conf {
     int64_t slow_request_ms;
     int64_t produce_timeout_ms, inflate_bytes_max, inflate_threads_max;
     int64_t fetch_bytes_max, fetch_wait_max_ms;
+    int64_t fetch_copy_bytes_max, fetch_copy_bytes_per_client_max;
 };
 
 /* The queued produce requests of the connections that hash to one shard: produce_queue.c. */
@@ -34,6 +36,7 @@ struct brk_requests {
     pthread_mutex_t parked_mu[BRK_SHARDS];
     struct brk_produce_queue queues[BRK_SHARDS];
     struct turns inflating, searching, scanning, deleting, fetching;
+    struct ledger copies; /* fetch_compacted.c */
 };
 
 void brk_requests_init(struct broker *broker, const struct brk_requests_conf *conf);

@@ -665,22 +665,25 @@ static void test_only_empty_batches(void **state)
 {
     uint8_t log[2][STI_BATCH_HEADER_LEN];
     struct sti_batch_header header;
-    (void)state;
+    const struct fixture *fix = *state;
+    struct sti_fetch call = {.request = NULL};
+    struct brk_fetch f = {.broker = fix->self, .call = &call};
     sti_batch_gap(log[0], 0, 4, 1);
     sti_batch_gap(log[1], 5, 9, 2);
     log[1][22] |= STI_CODEC_GZIP;
     for (int64_t end = 10; end <= 11; end++) {
         struct sti_slice slices[] = {sti_slice_borrow(log[0], sizeof log[0]),
                                      sti_slice_borrow(log[1], sizeof log[1])};
-        struct sti_storage_read read = {.slices = slices,
-                                        .slice_count = 2,
-                                        .bytes = sizeof log,
-                                        .next_offset = 10,
-                                        .end_offset = end};
-        assert_int_equal(brk_fetch_drop_empty(&read, end == 10), STI_OK);
-        assert_int_equal(read.slice_count, end == 10 ? 1 : 0);
-        if (read.slice_count > 0) {
-            assert_int_equal(sti_batch_check(slices, 1, STI_CHECK_CRC, read.bytes, &header, NULL),
+        f.read = (struct sti_storage_read){.slices = slices,
+                                           .slice_count = 2,
+                                           .bytes = sizeof log,
+                                           .next_offset = 10,
+                                           .end_offset = end};
+        assert_int_equal(brk_fetch_drop_empty(&f, end == 10, NULL), STI_OK);
+        assert_int_equal(f.read.slice_count, end == 10 ? 1 : 0);
+        assert_int_equal(atomic_load(&f.broker->requests->copies.used), f.read.bytes);
+        if (f.read.slice_count > 0) {
+            assert_int_equal(sti_batch_check(slices, 1, STI_CHECK_CRC, f.read.bytes, &header, NULL),
                              STI_OK);
             assert_int_equal(header.attributes, 0);
             assert_int_equal(sti_batch_last_offset(&header), 9);
@@ -715,7 +718,7 @@ int main(void)
         TEST(a_client_with_many_fetches_takes_turns),
         TEST(a_long_list_is_checked_in_turns),
         TEST(drain_wakes_unchecked_rows),
-        cmocka_unit_test(test_only_empty_batches),
+        TEST(only_empty_batches),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

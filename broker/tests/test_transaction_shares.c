@@ -142,7 +142,7 @@ static void a_user_neither_uses_up_nor_replaces_the_ids_of_others(void **state)
 static void ids_and_questions_have_shares(void **state)
 {
     struct fixture *fix = *state;
-    fix->conf.transactions.bytes_per_client_max = 1100;
+    fix->conf.transactions.bytes_per_client_max = 1600;
     fix_restart(fix);
     struct producer eve = start_as(fix, "User:eve", "a"), more = user("User:eve", "b");
     SEND(&eve, 0);
@@ -152,11 +152,11 @@ static void ids_and_questions_have_shares(void **state)
     assert_int_equal(end(fix, &eve, true), STI_OK);
     struct broker *broker = fix->self;
     struct ledger_account *asked = ledger_open(&broker->transactions->questions, "User:eve");
-    ledger_force(asked, 1100);
+    ledger_force(asked, 1600);
     virtual_host_run(vh, MOMENT_US);
     assert_int_equal(send_one(fix, &eve, 0), STI_E_THROTTLED);
     SEND(&bob, 0);
-    ledger_give(asked, 1100);
+    ledger_give(asked, 1600);
     ledger_close(asked);
 }
 
@@ -358,6 +358,47 @@ static void lists_of_aborted_transactions_end_a_fetch(void **state)
     }
 }
 
+static void fetch_committed(struct fixture *fix, struct fetch_call *f,
+                            const struct sti_request *request)
+{
+    fetch_init(f, 0);
+    fetch_add(f, "t", 0, 0);
+    f->call.isolation = STI_READ_COMMITTED;
+    f->call.request = request;
+    fetch_send(fix, f);
+    fetch_wait(f);
+}
+
+static void lists_of_aborted_transactions_have_shares(void **state)
+{
+    struct fixture *fix = *state;
+    fix->conf.requests.fetch_copy_bytes_per_client_max = sizeof(struct sti_aborted);
+    fix_restart(fix);
+    struct producer eve = start_as(fix, "User:eve", "a"), bob = user("User:bob", "b");
+    struct sti_request delaying = eve.request;
+    struct fetch_call held, f;
+    SEND(&eve, 0);
+    assert_int_equal(end(fix, &eve, false), STI_OK);
+    virtual_host_run(vh, MOMENT_US);
+    fetch_committed(fix, &held, &eve.request);
+    fetch_committed(fix, &f, &eve.request);
+    assert_int_equal(f.rows[0].status, STI_E_THROTTLED);
+    assert_non_null(strstr(f.rows[0].err.msg, "broker.fetch_copy_bytes_per_client_max"));
+    fetch_fini(&f);
+    delaying.flags |= STI_REQUEST_DELAY;
+    fetch_committed(fix, &f, &delaying);
+    assert_int_equal(f.rows[0].status, STI_OK);
+    assert_int_equal(f.rows[0].slice_count, 0);
+    fetch_fini(&f);
+    fetch_committed(fix, &f, &bob.request);
+    assert_int_equal(f.rows[0].aborted.len, sizeof(struct sti_aborted));
+    fetch_fini(&f);
+    fetch_fini(&held);
+    fetch_committed(fix, &f, &eve.request);
+    assert_int_equal(f.rows[0].aborted.len, sizeof(struct sti_aborted));
+    fetch_fini(&f);
+}
+
 static void syncs_wait_for_their_turn(void **state)
 {
     struct fixture *fix = *state;
@@ -557,6 +598,7 @@ int main(void)
         TEST(pending_offsets_hold_back_no_other_reader),
         TEST(markers_that_keep_failing_are_sent_less_often),
         TEST(lists_of_aborted_transactions_end_a_fetch),
+        TEST(lists_of_aborted_transactions_have_shares),
         TEST(syncs_wait_for_their_turn),
         TEST(scans_for_aborted_transactions_wait_for_their_turn),
         TEST(a_stolen_producer_id_with_many_epochs_does_not_delay_its_owner),

@@ -7,8 +7,8 @@
 #include "lib/base/siphash.h"
 
 enum {
-    ID_BYTES = 512,  /* plus the name */
-    ROW_BYTES = 512, /* with what the leader of the partition keeps */
+    ID_BYTES = 512,   /* plus the name */
+    ROW_BYTES = 1024, /* with the leader's join, and the marker while it is written */
     BUCKETS_MIN = 16,
     REPLACE_AFTER_MS = 3600000, /* an id that was idle for so long makes room for a new one */
     VISITS_MAX = 1000           /* idle ids that one tick drops */
