@@ -186,6 +186,7 @@ static void quiesce(struct broker *broker)
     brk_verify_stop(broker);
     brk_compaction_stop(broker);
     brk_reopen_stop(broker);
+    brk_pauses_stop(broker);
     brk_disk_stop(broker);
     brk_groups_drain(broker);
     brk_transactions_drain(broker);

@@ -56,7 +56,7 @@ FOLDER_ORDER = {
 FILE_ORDER = {
     "broker/catalog": ["image", "command", "draft", "access", "elections", "nodes", "placement", "topic_config", "catalog"],
 
-    "broker/partition": ["state", "table", "epochs", "cleaner_checkpoint", "watermark_checkpoint", "timestamp",
+    "broker/partition": ["pauses", "state", "table", "epochs", "cleaner_checkpoint", "watermark_checkpoint", "timestamp",
                          "producer_id", "producer_state", "transaction_log", "stable", "refusals", "idempotence", "joins",
                          "open_queue", "acks", "replica_failure", "stall", "append", "role", "discarded", "retention", "isr", "replica_verify", "replica", "repair", "epoch_bump", "open", "reopen",
                          "partition", "manager"],

@@ -15,6 +15,8 @@
  * append.active is set before the strand is entered, so a task that holds the log waits for an
  * inline append too. An inline append that would block is deferred to the strand.
  *
+ * While the owner of the topic is paused (pauses.c), new batches stay in the queue.
+ *
  * A timeout can cancel a batch that is QUEUED or WAITING. Storage uses an APPENDING batch.
  */
 #include <stdlib.h>
@@ -385,6 +387,7 @@ static bool append_end(struct brk_partition *part)
         brk_strand_post(part, task);
     }
     brk_append_post(part);
+    brk_load_update(part);
     pthread_mutex_unlock(&part->mu);
     return wake;
 }
@@ -457,13 +460,36 @@ static void append_done(struct sti_storage_append *op, int status, const struct 
     append_finish(part, status == STI_OK);
 }
 
+void brk_append_resume(struct sti_task *task)
+{
+    struct brk_partition *part = STI_CONTAINER_OF(task, struct brk_partition, append.resume_task);
+    pthread_mutex_lock(&part->mu);
+    part->append.posted = part->append.paused = false;
+    brk_append_post(part);
+    pthread_mutex_unlock(&part->mu);
+    brk_partition_unref(part);
+}
+
+/* Let the queue wait if its owner is paused. A follower does not wait, because that would stop the
+ * fetch of all owners. @return true if it waits @locks part->mu held */
+static bool append_pause(struct brk_partition *part)
+{
+    const struct brk_batch *first = part->append.queue.head;
+    if (first == NULL || first->replicated || !brk_pause_wait(part, &part->append.resume_task)) {
+        return false;
+    }
+    brk_partition_ref(part);
+    part->append.posted = part->append.paused = true;
+    return true;
+}
+
 void brk_append_run(struct sti_task *task)
 {
     struct brk_partition *part = STI_CONTAINER_OF(task, struct brk_partition, append.task);
     pthread_mutex_lock(&part->mu);
     bool start = part->append.deferred;
     part->append.posted = part->append.deferred = false;
-    if (!part->append.active && part->append.holds == 0) {
+    if (!part->append.active && part->append.holds == 0 && !append_pause(part)) {
         part->append.batches = queue_take(part, &part->append.count);
         part->append.active = start = part->append.batches != NULL;
     }
@@ -524,7 +550,7 @@ static bool can_inline(const struct brk_partition *part, const struct brk_batch 
 {
     STI_ASSERT_LOCKED(&part->mu);
     return part->append.queue.head == batches && !part->append.posted && !part->append.active &&
-           part->append.holds == 0 &&
+           part->append.holds == 0 && (batches->replicated || !brk_is_paused(part)) &&
            !atomic_load_explicit(&part->config.durable, memory_order_relaxed);
 }
 
@@ -542,6 +568,7 @@ static bool queue_add(struct brk_partition *part, struct brk_batch *batches,
         batch->replicated = (mode & BRK_APPEND_REPLICATED) != 0;
         part->append.queue.tail = batch;
     }
+    brk_load_append(part);
     if (part->state != BRK_PART_ONLINE) {
         brk_open_queue_prioritize(part); /* the append starts when the partition is open */
         return false;
@@ -637,6 +664,7 @@ bool brk_batch_cancel(struct brk_partition *part, struct brk_batch *batch)
     }
     if (out) {
         batch->state = BRK_BATCH_DONE;
+        brk_load_update(part);
     }
     pthread_mutex_unlock(&part->mu);
     return out;

@@ -4,6 +4,7 @@
 #define STREAMIT_BROKER_PARTITION_INTERNAL_H
 
 #include "broker/partition/partition.h"
+#include "lib/base/pause.h"
 
 struct brk_epochs {
     uint32_t count;
@@ -80,6 +81,25 @@ static inline const struct sti_replication *brk_replication(const struct broker 
     return sti_replication_of(&broker->partitions->replication);
 }
 
+/* ---- pauses.c -------------------------------------------------------------------------------- */
+
+/* True while the owner of the partition must start no work. */
+static inline bool brk_is_paused(const struct brk_partition *part)
+{
+    return part->load != NULL && atomic_load(&part->load->paused) &&
+           pause_left_us(part->broker->host) > 0;
+}
+
+/* Count batches that were added to the queue. @locks part->mu held */
+void brk_load_append(struct brk_partition *part);
+/* Call this when the partition may no longer be busy. @locks part->mu held */
+void brk_load_update(struct brk_partition *part);
+/* If the owner is paused, run `resume` at the end of the pause, without locks. It must not block.
+ * @return false if the owner is not paused; `resume` then does not run */
+bool brk_pause_wait(struct brk_partition *part, struct sti_task *resume);
+/* The function of the ticker. @param ctx  the broker */
+uint64_t brk_pauses_tick(void *ctx);
+
 /* ---- state.c, table.c ------------------------------------------------------------------------ */
 
 /* Store the reason why the partition refuses appends. @locks part->mu held */
@@ -99,7 +119,7 @@ void brk_append_post(struct brk_partition *part);
 /* brk_log_try_hold without its check. Tasks run in order. @locks part->mu held */
 void brk_log_hold(struct brk_partition *part, struct sti_task *task);
 /* Empty a queue, and return its batches as a list. @locks part->mu held */
-struct brk_batch *brk_batches_take(struct brk_batch_queue *queue);
+struct brk_batch *brk_batches_take(struct brk_partition *part, struct brk_batch_queue *queue);
 /* Return the length of a list of batches. */
 uint32_t brk_batches_count(const struct brk_batch *batches);
 /* Call `done` for each batch of a list. brk_batches_fail builds the message from the name of the
@@ -255,6 +275,8 @@ void brk_gap_shorten(struct brk_batch *batch, int64_t from, int64_t last);
 /* The strand tasks of a queued append and of an inline append. */
 void brk_append_run(struct sti_task *task);
 void brk_inline_run(struct sti_task *task);
+/* Post the append after a pause. @thread any */
+void brk_append_resume(struct sti_task *task);
 /* Set part->role, which is given, and the fields that are derived from it.
  * @locks part->mu held, unless the partition is new */
 void brk_role_set(struct brk_partition *part, struct brk_role *role);

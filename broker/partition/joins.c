@@ -150,8 +150,8 @@ static void parked_release(struct brk_partition *part, const struct brk_question
     }
     queue_prepend(part, &last);
     queue_prepend(part, &again);
-    batch = brk_batches_take(&refused);
-    next = brk_batches_take(&excess);
+    batch = brk_batches_take(part, &refused);
+    next = brk_batches_take(part, &excess);
     pthread_mutex_unlock(&part->mu);
     if (q->status != STI_OK) {
         brk_batches_complete(batch, q->status, &q->err);

@@ -16,6 +16,7 @@ void brk_partitions_init(struct broker *broker, const struct brk_partitions_conf
     pthread_mutex_init(&parts->epoch_bump.mu, NULL);
     pthread_mutex_init(&parts->isr.mu, NULL);
     pthread_mutex_init(&parts->refusals.mu, NULL);
+    pthread_mutex_init(&parts->pauses.mu, NULL);
     ledger_init(
         &parts->producer_bytes,
         &(struct ledger_limits){.resource = "producer_state_bytes",
@@ -35,6 +36,7 @@ void brk_partitions_init(struct broker *broker, const struct brk_partitions_conf
     brk_ticker_init(&parts->checkpoint.ticker, broker->host, brk_checkpoint_run, broker);
     atomic_init(&parts->checkpoint.scheduled, true);
     brk_ticker_init(&parts->verify.ticker, broker->host, brk_verify_run, broker);
+    brk_ticker_init(&parts->pauses.ticker, broker->host, brk_pauses_tick, broker);
     brk_ticker_init(&parts->retention, broker->host, brk_retention_tick, broker);
 }
 
@@ -45,12 +47,14 @@ void brk_partitions_fini(struct broker *broker)
     brk_table_clear(broker);
     brk_ticker_fini(&parts->checkpoint.ticker);
     brk_ticker_fini(&parts->retention);
+    brk_ticker_fini(&parts->pauses.ticker);
     brk_ticker_fini(&parts->reopening);
     brk_open_queue_fini(broker);
     turns_fini(&parts->syncing);
     ledger_fini(&parts->producer_bytes);
     ledger_fini(&parts->span_bytes);
     pthread_mutex_destroy(&parts->clock.mu);
+    pthread_mutex_destroy(&parts->pauses.mu);
     pthread_mutex_destroy(&parts->refusals.mu);
     pthread_mutex_destroy(&parts->isr.mu);
     pthread_mutex_destroy(&parts->epoch_bump.mu);

@@ -414,10 +414,10 @@ static void open_finish(struct brk_partition *part, int state, const struct sti_
         brk_partition_offline_reason(part, &found);
         brk_partition_set_state(part, state, reason);
         if (state != BRK_PART_ONLINE) {
-            failed = brk_batches_take(&part->append.queue);
+            failed = brk_batches_take(part, &part->append.queue);
         } else if (part->health.records_lost && part->leads && part->role->replica_count > 1) {
             /* New records would make this log look newer than a complete one. */
-            failed = brk_batches_take(&part->append.queue);
+            failed = brk_batches_take(part, &part->append.queue);
             (void)brk_records_lost_error(part, &lost);
             reason = &lost;
         }
@@ -598,7 +598,7 @@ void brk_partition_fail_all(struct brk_partition *part, bool closed)
     STI_ASSERT_ON_STRAND(&part->strand);
     pthread_mutex_lock(&part->mu);
     brk_joins_unpark(part);
-    struct brk_batch *queued = brk_batches_take(&part->append.queue);
+    struct brk_batch *queued = brk_batches_take(part, &part->append.queue);
     bool moved = part->close.moved, remove = part->close.remove && !moved;
     pthread_mutex_unlock(&part->mu);
     if (closed || remove) { /* after a reassignment, the role change has failed them */

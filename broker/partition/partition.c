@@ -12,7 +12,7 @@ void brk_partition_drain(struct brk_partition *part)
     struct brk_batch *batches = NULL;
     pthread_mutex_lock(&part->mu);
     if (part->state == BRK_PART_OPENING) {
-        batches = brk_batches_take(&part->append.queue);
+        batches = brk_batches_take(part, &part->append.queue);
     }
     pthread_mutex_unlock(&part->mu);
     brk_batches_fail(part, batches, STI_E_UNAVAILABLE, "was not opened yet: this node is stopping");
@@ -73,9 +73,13 @@ struct brk_partition *brk_partition_new(struct brk_topic *parent, int32_t index,
     part->open.task.run = brk_open_run;
     part->append.task.run = brk_append_run;
     part->append.inline_task.run = brk_inline_run;
+    part->append.resume_task.run = brk_append_resume;
     part->role_task.run = brk_role_run;
     part->transactions.task.run = brk_joins_run;
     part->isolated = strcmp(part->topic, CAT_OFFSETS_TOPIC) != 0;
+    if (part->isolated && strcmp(part->topic, CAT_TRANSACTIONS_TOPIC) != 0) {
+        part->load = brk_load_of(broker, parent->owner);
+    }
     part->config.task.run = brk_settings_run;
     part->retention.task.run = brk_retention_run;
     part->close.fail_task.run = fail_run;

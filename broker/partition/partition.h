@@ -27,6 +27,8 @@
 enum {
     BRK_APPEND_FEW = 8,       /* an append with up to this many batches does not allocate */
     BRK_WARNED_CLIENTS = 256, /* hash slots for clients that were warned about timestamps */
+    BRK_LOADS = 1021,         /* hash slots for the owners of topics */
+    BRK_PEAKS = 3,            /* the last of these is the median of five samples */
     BRK_REFUSALS = 1024,      /* hash slots for refused sequences */
     BRK_OPEN_LANES = 61,      /* hash slots for the owners of partitions that wait to be opened */
     BRK_STAMP_LEN = STI_BATCH_HEADER_LEN - STI_BATCH_PATCH_LEN,
@@ -164,6 +166,28 @@ struct brk_refusals {
     } slots[BRK_REFUSALS];
 };
 
+/* The work of one owner of topics: pauses.c. Only the ticker uses the fields that are not atomic. */
+struct brk_load {
+    _Atomic uint32_t busy;       /* partitions, and calls at transaction coordinators */
+    _Atomic uint32_t appends[2]; /* in the open part of this period, and in the rest */
+    uint32_t peaks[BRK_PEAKS];   /* the largest samples of `busy` in this period, descending */
+    double in_open, in_pauses;   /* `appends` in the recent periods that had a pause */
+    uint8_t rarity;              /* it gets a pause in one of 2^rarity periods */
+    _Atomic bool paused;         /* in the pause of this period */
+};
+
+struct brk_pauses {
+    struct brk_ticker ticker;
+    _Atomic bool ticking;
+    _Atomic bool shared;             /* several owners have appended since the ticker last ended */
+    _Atomic(struct brk_load *) last; /* the first of them */
+    bool pausing;                    /* this period has a pause. @thread ticker */
+    uint64_t tick;                   /* of the last run; 0: it has ended. @thread ticker */
+    pthread_mutex_t mu;              /* a leaf; protects the queue */
+    struct sti_task *first, *newest; /* the queue of tasks that wait for the end of the pause */
+    struct brk_load loads[BRK_LOADS];
+};
+
 /* The state of this folder. */
 struct brk_partitions {
     const struct brk_partitions_conf *conf;
@@ -177,6 +201,7 @@ struct brk_partitions {
     struct brk_verify verify;
     struct brk_clock clock;
     struct brk_refusals refusals;
+    struct brk_pauses pauses;
     struct ledger producer_bytes; /* the memory of remembered producers: producer_state.h */
     struct ledger span_bytes;     /* the part of it for transactions, by the owner of the topic */
     struct turns syncing;         /* the syncs of transactions, by the owner of the topic: acks.c */
@@ -343,6 +368,7 @@ struct brk_partition {
     int32_t index;
     struct broker *broker;
     struct brk_topic *parent; /* holds a reference from the open to the end of the close */
+    struct brk_load *load;    /* of the topic's owner; NULL for an internal topic */
     char *topic;              /* the name of the topic */
     uint8_t topic_id[16];
     /* Readers of committed records stop at the last stable offset. In __consumer_offsets they do
@@ -394,10 +420,12 @@ struct brk_partition {
 
     struct {                          /* append.c */
         struct brk_batch_queue queue; /* batches that wait for the strand */
-        struct sti_task task, inline_task;
+        struct sti_task task, inline_task, resume_task;
         struct sti_task *held; /* tasks that wait for the end of the active append */
         uint32_t holds;        /* brk_log_hold: no append starts while this is above 0 */
-        bool posted;           /* `task` is posted */
+        bool posted;           /* `task` is posted, or `paused` is set */
+        bool paused;           /* `resume_task` waits for the end of a pause, with a reference */
+        bool busy;             /* the partition counts in load->busy */
         bool active;           /* an append is in progress */
         bool is_inline;        /* the active append runs on the thread of its request */
         bool deferred;         /* the active append was passed on to the strand */
@@ -619,6 +647,10 @@ void brk_retention_stop(struct broker *broker);
 void brk_verify_start(struct broker *broker);
 void brk_verify_stop(struct broker *broker);
 void brk_reopen_stop(struct broker *broker);
+/* Return the load of a client or of the owner of a topic. @param owner  as ledger_owner_key */
+struct brk_load *brk_load_of(struct broker *broker, uint64_t owner);
+/* End the current pause, and begin no more. */
+void brk_pauses_stop(struct broker *broker);
 
 /* ---- the table of topics --------------------------------------------------------------------- */
 

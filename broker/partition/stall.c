@@ -2,7 +2,7 @@
  *
  * A hung disk. An append has not ended, or a sync that acknowledgements wait for has not advanced.
  * An append that waits for a thread does not count while other partitions make progress: its owner
- * has a backlog. Nor does a sync count while its storage instance completes other syncs. This file
+ * has a backlog. A paused append never counts. Nor does a sync count while its storage instance completes other syncs. This file
  * only counts hung partitions; cluster/watchdog.c gets the node fenced.
  *
  * A leader without followers. The ISR is too small to acknowledge records. Enough other replicas
@@ -52,7 +52,7 @@ static bool is_hung(struct brk_partition *part, const struct check *check)
     STI_ASSERT_LOCKED(&part->mu);
     int64_t synced_end = atomic_load(&part->offsets.synced_end);
     bool online = part->state == BRK_PART_ONLINE;
-    bool backlog = check->progressed && strand_is_queued(&part->strand);
+    bool backlog = part->append.paused || (check->progressed && strand_is_queued(&part->strand));
     bool appends = (part->append.active || part->append.queue.head != NULL) && !backlog;
     /* The sync still counts after the requests that waited for it have timed out. */
     bool awaited = part->acks.queue.head != NULL || part->stall.sync > 0;

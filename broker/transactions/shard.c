@@ -50,6 +50,10 @@ static int check_serving(struct txn_shard *shard, bool writes, int32_t *leader, 
 static void answer(struct txn_request *request)
 {
     list_remove(&request->node);
+    if (request->load != NULL) {
+        atomic_fetch_sub(&request->load->busy, 1);
+        request->load = NULL;
+    }
     request->done(request);
 }
 
@@ -417,6 +421,10 @@ void txn_submit(struct txn_request *request, int32_t index)
     request->leader = -1;
     pthread_mutex_lock(&broker->transactions->mu);
     struct txn_shard *shard = request->shard = txn_shard_get(broker, index);
+    if (shard != NULL && request->call != NULL) {
+        request->load = brk_load_of(broker, ledger_owner_key(txn_client(request)));
+        atomic_fetch_add(&request->load->busy, 1);
+    }
     if (shard != NULL) {
         brk_journal_enqueue(&shard->requests, txn_client(request), &request->task);
     }

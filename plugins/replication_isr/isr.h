@@ -183,7 +183,8 @@ struct isr_fetcher {
 /* The replicas of one owner, or of a few, that have urgent updates for a follower. */
 struct isr_queue {
     struct list replicas;
-    struct list_node turn; /* in `updates` of the responder, unless `replicas` is empty */
+    struct list_node
+        turn; /* in `updates` or `paused` of the responder, unless `replicas` is empty */
 };
 
 /* This node as a leader of another node, on one lane. */
@@ -194,17 +195,18 @@ struct isr_responder {
     uint64_t number;                   /* the follower's number for the session */
     uint64_t incarnation;              /* the follower's process */
     struct list updates;               /* the queues that are not empty; they take turns */
+    struct list paused;                /* more of them, which wait for `pause` */
     struct list watermarks;            /* replicas whose updates are not urgent */
     struct sti_peer_incoming *waiting; /* the parked fetch, answered by deadline_us */
     uint64_t deadline_us;
     _Atomic uint64_t sent_us; /* the time of the last response; 0: none yet */
     uint64_t round_trip_us;   /* the session's shortest time from a response to the next fetch */
-    bool responding, posted, armed;
+    bool responding, posted, armed, pause_armed;
     bool offloaded;                      /* `task` must continue the current response */
     struct isr_responder *deferred_next; /* the chain in struct isr_deferred */
     struct isr_response *response;
     struct sti_task task;
-    struct sti_timer timer;
+    struct sti_timer timer, pause;
     struct isr_queue queues[ISR_QUEUES];
 };
 

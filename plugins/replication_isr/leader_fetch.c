@@ -6,7 +6,8 @@
  *
  * The owners of topics take turns in `updates`. A new record must still wait until the follower has
  * appended the previous response. So while owners compete, a response has only as many rows as can
- * be handled in one round trip. Fewer would leave both nodes waiting for the network.
+ * be handled in one round trip. Fewer would leave both nodes waiting for the network. While
+ * the broker pauses an owner (lib/base/pause.h), its queue takes no turns.
  *
  * A responder builds one response at a time. It takes replicas from the queues, reads the log for
  * those that want records, and adds their rows until the response is full. A read may complete
@@ -20,6 +21,7 @@
 #include <string.h>
 
 #include "isr.h"
+#include "lib/base/pause.h"
 
 enum {
     INLINE_ROWS_MAX = 16,
@@ -215,6 +217,9 @@ static void read_init(struct isr_response *resp, const struct isr_replica *r)
                  .max_bytes = MIN(left, limit),
                  .slices = &resp->slices[resp->slice_count + 1],
                  .slice_max = STI_PEER_SLICE_MAX - 1 - resp->slice_count}};
+    if (!r->validate) {
+        resp->read.read.flags |= READ_MAY_PAUSE;
+    }
 }
 
 /* Add rows for the queued replicas, up to the next one that wants records, and prepare its read.
@@ -374,18 +379,42 @@ static void response_send(struct isr_response *resp)
     isr_task_ended(isr);
 }
 
-/* Queue the current replica again, and continue the response on the executor. */
-static void response_offload(struct isr_response *resp)
+/* Queue the current replica again, because its read has not begun. */
+static void response_put_back(struct isr_response *resp)
 {
-    struct isr_responder *responder = resp->responder;
     struct isr_replica *r = resp->replica;
     struct isr_partition *part = r->part;
     pthread_mutex_lock(&part->mu);
-    if (r->responder == responder && r->wants_records) {
+    if (r->responder == resp->responder && r->wants_records) {
         isr_queue_update(r, ISR_FIRST, NULL);
     }
     pthread_mutex_unlock(&part->mu);
     isr_unref(part);
+}
+
+/* Leave out the queue of the current replica until the pause of its owner ends. */
+static void response_pause_owner(struct isr_response *resp)
+{
+    struct isr_responder *responder = resp->responder;
+    struct isr *isr = responder->node->isr;
+    struct isr_queue *queue = queue_of(responder, resp->replica);
+    response_put_back(resp);
+    pthread_mutex_lock(&responder->mu);
+    if (list_is_linked(&queue->turn)) {
+        isr_move_to(&responder->paused, &queue->turn);
+    }
+    if (!responder->pause_armed) { /* a stop waits for this short timer */
+        responder->pause_armed = true;
+        isr_arm(isr, &responder->pause, sti_now_us(isr->host) + pause_left_us(isr->host));
+    }
+    pthread_mutex_unlock(&responder->mu);
+}
+
+/* Continue the response on the executor. */
+static void response_offload(struct isr_response *resp)
+{
+    struct isr_responder *responder = resp->responder;
+    response_put_back(resp);
     pthread_mutex_lock(&responder->mu);
     responder->offloaded = true;
     if (!responder->posted) {
@@ -410,6 +439,10 @@ static void response_continue(struct isr_response *resp)
         if (rc == STI_E_WOULD_BLOCK && resp->is_inline) {
             response_offload(resp);
             return;
+        }
+        if (rc == STI_E_THROTTLED) {
+            response_pause_owner(resp);
+            continue;
         }
         if (rc != STI_OK) {
             resp->status = rc;
@@ -497,6 +530,17 @@ static void timer_run(struct sti_task *task)
         response_begin(responder, true, false);
     }
     isr_task_ended(isr);
+}
+
+static void pause_run(struct sti_task *task)
+{
+    struct isr_responder *responder = STI_CONTAINER_OF(task, struct isr_responder, pause.task);
+    pthread_mutex_lock(&responder->mu);
+    responder->pause_armed = false;
+    list_move_all(&responder->updates, &responder->paused);
+    pthread_mutex_unlock(&responder->mu);
+    response_begin(responder, false, false);
+    isr_task_ended(responder->node->isr);
 }
 
 /* ---- requests -------------------------------------------------------------------------------- */
@@ -682,6 +726,7 @@ bool isr_responder_init(struct isr_responder *responder, struct isr_node *node)
     pthread_mutex_init(&responder->mu, NULL);
     responder->task.run = responder_run;
     responder->timer.task.run = timer_run;
+    responder->pause.task.run = pause_run;
     return true;
 }
 

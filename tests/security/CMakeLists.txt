@@ -3,6 +3,7 @@ streamit_scripts(security client client_login client_tls cluster open_node autho
   LABELS integration security)
 streamit_test(security_flood LABELS integration security COMMAND test_flood.py Quick)
 streamit_test(security_flood_complete LABELS integration security release full TIMEOUT 3600 COMMAND test_flood.py Complete)
+streamit_test(security_flood_backlog LABELS integration security full COMMAND test_flood_backlog.py)
 streamit_test(security_flood_grpc_core LABELS integration security release full TIMEOUT 3600 COMMAND test_flood.py CompleteOnGrpcCore)
 streamit_test(security_flood_kafka LABELS integration security kafka COMMAND test_flood_kafka.py Quick)
 streamit_test(security_flood_kafka_complete LABELS integration security kafka release full TIMEOUT 3600 COMMAND test_flood_kafka.py Complete)

@@ -6,6 +6,7 @@
 
 #include <cmocka.h>
 
+#include "lib/base/pause.h"
 #include "world.h"
 
 enum { LAG_MAX = 2 * SECOND, ALL = 7 };
@@ -121,6 +122,28 @@ static void test_owners_take_turns(void **state)
     (void)state;
     check_turns(100, 0);
     check_turns(0, 100);
+}
+
+/* The records of a paused owner wait until the pause ends, and those of another owner do not. */
+static void test_a_paused_owner_waits(void **state)
+{
+    (void)state;
+    struct world *w =
+        start_with((struct world_conf){.partitions = 4, .second_topic = 3, .pauses = true});
+    world_run(w, SECOND);
+    for (int round = 1; round <= 2; round++) {
+        while (world_pause_left_us(w) < PAUSE_PERIOD_US - PAUSE_OPEN_US - MS) {
+            world_run(w, MS);
+        }
+        assert_int_equal(world_produce(w, 0, 0, 1), round);
+        assert_int_equal(world_produce(w, 0, 3, 1), round);
+        world_run(w, 15 * MS);
+        assert_int_equal(committed(w, 0), round - 1);
+        assert_int_equal(committed(w, 3), round);
+        world_run(w, 20 * MS);
+        assert_int_equal(committed(w, 0), round);
+    }
+    finish(w);
 }
 
 /* Without a competitor, a follower appends a whole response before it sends the next message. */
@@ -577,6 +600,7 @@ int main(void)
         cmocka_unit_test(test_durable_ends),
         cmocka_unit_test(test_small_answers),
         cmocka_unit_test(test_owners_take_turns),
+        cmocka_unit_test(test_a_paused_owner_waits),
         cmocka_unit_test(test_one_owner_takes_no_turns),
         cmocka_unit_test(test_idle_costs_nothing),
         cmocka_unit_test(test_a_follower_lags),

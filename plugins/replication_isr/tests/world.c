@@ -1,4 +1,5 @@
 /* world.c -- starts, kills and stops the nodes of a test cluster, and cuts their network. */
+#include "lib/base/pause.h"
 #include "world_internal.h"
 
 /* A killed process leaves its memory. */
@@ -295,6 +296,11 @@ void world_wipe(struct world *w, int node, int partition)
 }
 
 /* ---- checks ---------------------------------------------------------------------------------- */
+
+uint64_t world_pause_left_us(const struct world *w)
+{
+    return pause_left_us(w->processes[0]->host);
+}
 
 uint64_t world_messages(const struct world *w)
 {

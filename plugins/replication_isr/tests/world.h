@@ -28,6 +28,7 @@ struct world_conf {
     int second_topic; /* the partitions from this one on have another topic and owner; 0: none */
     long read_us;     /* a leader's read blocks its caller for this long */
     long append_us;   /* a follower's append blocks its caller for this long */
+    bool pauses;      /* the owner of the first topic is paused in every period */
     bool durable;     /* flush.policy=commit */
     bool unsteady;    /* proposals are lost, delayed, or have an unknown outcome */
     uint32_t lost_per_million;
@@ -107,6 +108,8 @@ void world_elect(struct world *w, int partition, int leader);
 /* Return the plugin's handle of a node's partition, and its role. */
 struct sti_replication_partition *world_opened(const struct world *w, int node, int partition,
                                                const struct sti_replication_role **role);
+/* Return pause_left_us for the first node. */
+uint64_t world_pause_left_us(const struct world *w);
 /* Count the events that the network has delivered. */
 uint64_t world_messages(const struct world *w);
 /* Check that all replicas are equal and in sync, and that all records are committed. */

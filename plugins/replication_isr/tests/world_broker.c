@@ -1,6 +1,7 @@
 /* world_broker.c -- the fake broker: logs in memory, and the operations that the plugin calls. */
 #include <time.h>
 
+#include "lib/base/pause.h"
 #include "world_internal.h"
 
 static const uint64_t magic = UINT64_C(0x1c0ffee12345678f);
@@ -239,7 +240,12 @@ static void block_for(long us)
 static int on_read(void *ctx, struct sti_replica_read *op)
 {
     struct replica *r = ctx;
-    block_for(r->process->world->conf.read_us);
+    const struct world_conf *conf = &r->process->world->conf;
+    if (conf->pauses && r->partition < conf->second_topic &&
+        (op->read.flags & READ_MAY_PAUSE) != 0 && pause_left_us(r->process->host) > 0) {
+        return STI_E_THROTTLED;
+    }
+    block_for(conf->read_us);
     assert_non_null(r->repl);
     if (world_random(r->process->world, 4) == 0) { /* it has to wait for the disk */
         job_post(r, read_run, (struct job){.read = op});
