@@ -193,7 +193,9 @@ static void test_settings(void **state)
                                           {"max.compaction.lag.ms", "1", "10m"},
                                           {"retention.ms", "0", "-1"},
                                           {"message.timestamp.after.max.ms", "25h", "1d"},
-                                          {"index.interval.bytes", "64", NULL}};
+                                          {"index.interval.bytes", "64", NULL},
+                                          {"index.interval.bytes", "33k", "32k"},
+                                          {"producers.per.partition.max", "10001", "10000"}};
     struct fixture *fix = node_new();
     (void)state;
     fix_start(fix);

@@ -5,7 +5,7 @@
  *   - a share of the topics and of the partitions. A topic counts for its creator, which the
  *     cluster state stores from CAT_LEVEL_TOPIC_OWNERS on. Added partitions count too;
  *   - a rate of changes, because each is synced to the metadata log of every node;
- *   - a smaller range for the settings that cost files or memory.
+ *   - a smaller range for the settings that cost files, memory or time.
  *
  * Shares are checked by the node that proposes a change, like the limits in validate.c. So nodes
  * that propose at the same moment can exceed them together.
@@ -170,7 +170,9 @@ int brk_owner_rate_take(struct broker *broker, struct sti_topic_change *call, co
 /* ---- settings ------------------------------------------------------------------------------- */
 
 /* The first five settings decide how often a segment is started, and how long it stays. Each
- * segment costs files, syncs and memory, however small it is, and no quota counts those. */
+ * segment costs files, syncs and memory, however small it is, and no quota counts those. Each read
+ * can walk over the headers of one index interval, and each new producer can evict or search as many
+ * as a partition remembers. Both may happen on a network thread. */
 static const struct {
     const char *key;
     int64_t min, max;
@@ -180,7 +182,8 @@ static const struct {
               {"max.compaction.lag.ms", 600000, INT64_MAX, "at least 10m"},
               {"retention.ms", 60000, INT64_MAX, "at least 1m"},
               {"message.timestamp.after.max.ms", 0, 86400000, "at most 1d"},
-              {"index.interval.bytes", 1024, INT64_MAX, "at least 1k"}};
+              {"index.interval.bytes", 1024, 32768, "between 1k and 32k"},
+              {"producers.per.partition.max", 1, 10000, "at most 10000"}};
 
 /* Returns what the value of a setting must be, or NULL if it is allowed. */
 static const char *setting_refusal(const struct broker *broker, const struct cat_setting *setting)
