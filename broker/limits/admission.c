@@ -79,9 +79,11 @@ static enum brk_budget_verdict verdict_of(struct brk_budget *budget, uint64_t pe
         return BRK_BUDGET_FULL;
     }
     uint64_t left = budget->limit - now - claim->amount;
-    uint64_t own = held_by(&budget->connections, claim->connection);
+    /* A connection holds no more than its client, whatever other connections share its counters. */
+    uint64_t of_client = held_by(&budget->owners, claim->owner);
+    uint64_t own = MIN(held_by(&budget->connections, claim->connection), of_client);
     bool within = within_share(own, claim->amount, left, percent) &&
-                  within_share(held_by(&budget->owners, claim->owner), claim->amount, left,
+                  within_share(of_client, claim->amount, left,
                                percent * (own == 0 ? OWNER_TIMES_IDLE : OWNER_TIMES));
     return within ? BRK_BUDGET_TAKEN : BRK_BUDGET_SHARE;
 }

@@ -347,6 +347,20 @@ static void test_one_request_leaves_room(void **state)
     assert_int_equal(atomic_load(&budget->used), 0);
 }
 
+static void test_a_shared_counter_does_not_refuse_another_client(void **state)
+{
+    struct broker *broker = ((struct fixture *)*state)->self;
+    const struct sti_request flood = {.principal = "a", .connection = 1};
+    const struct sti_request other = {.principal = "b", .connection = 1};
+    broker->limits->produce_budget.limit = 1000;
+    struct brk_claim first = take(broker, &flood, 500), second;
+    assert_int_equal(
+        brk_budget_enter(broker, &broker->limits->produce_budget, &other, 10, &second, NULL),
+        STI_OK);
+    brk_admission_leave(broker, &first);
+    brk_admission_leave(broker, &second);
+}
+
 static void test_not_serving(void **state)
 {
     struct fixture *fix = with_topic(state, "t");
@@ -374,6 +388,7 @@ int main(void)
         TEST(append_is_bounded),
         TEST(rows_answer_alone),
         TEST(throttled),
+        TEST(a_shared_counter_does_not_refuse_another_client),
         TEST(not_serving),
         TEST(one_request_leaves_room),
         TEST(only_waiters_that_fit_are_resumed),
