@@ -174,6 +174,7 @@ void brk_acks_add(struct brk_partition *part, struct brk_batch *batches)
         batches;
     for (struct brk_batch *batch = batches; batch != NULL; batch = batch->next) {
         batch->state = BRK_BATCH_WAITING;
+        batch->prev = part->acks.queue.tail;
         part->acks.queue.tail = batch;
         if (batch->row != NULL) { /* the offset is reported even if the acks time out */
             batch->row->base_offset = batch->entry.base_offset;
@@ -207,6 +208,7 @@ void brk_acks_resolve(struct brk_partition *part)
             *ready_tail = batch;
             ready_tail = &batch->next;
         } else {
+            batch->prev = part->acks.queue.tail;
             part->acks.queue.tail = batch;
             at = &batch->next;
         }

@@ -566,6 +566,7 @@ static bool queue_add(struct brk_partition *part, struct brk_batch *batches,
     for (struct brk_batch *batch = batches; batch != NULL; batch = batch->next) {
         batch->state = BRK_BATCH_QUEUED;
         batch->replicated = (mode & BRK_APPEND_REPLICATED) != 0;
+        batch->prev = part->append.queue.tail;
         part->append.queue.tail = batch;
     }
     brk_load_append(part);
@@ -633,34 +634,34 @@ int brk_log_append(struct brk_partition *part, struct brk_batch *batches, enum b
     return rc;
 }
 
-/* Remove a batch from a queue. Returns false if it is not there. @locks part->mu held */
-static bool queue_remove(struct brk_batch_queue *queue, const struct brk_batch *batch)
+/* Remove a batch without a search, because a request can cancel thousands behind those of others.
+ * `queue` matters only if the batch is at one of its ends. @locks part->mu held */
+static void queue_remove(struct brk_batch_queue *queue, const struct brk_batch *batch)
 {
-    struct brk_batch *before = NULL;
-    for (struct brk_batch **at = &queue->head; *at != NULL; before = *at, at = &(*at)->next) {
-        if (*at == batch) {
-            *at = batch->next;
-            if (queue->tail == batch) {
-                queue->tail = before;
-            }
-            return true;
-        }
+    struct brk_batch *before = queue->head == batch ? NULL : batch->prev;
+    struct brk_batch **at = before == NULL ? &queue->head : &before->next;
+    STI_ASSERT(*at == batch);
+    *at = batch->next;
+    if (batch->next != NULL) {
+        batch->next->prev = before;
+    } else {
+        queue->tail = before;
     }
-    return false;
 }
 
 bool brk_batch_cancel(struct brk_partition *part, struct brk_batch *batch)
 {
-    bool out = false;
+    struct brk_batch_queue *parked = &part->transactions.parked;
     pthread_mutex_lock(&part->mu);
+    bool out = batch->state == BRK_BATCH_QUEUED || batch->state == BRK_BATCH_WAITING;
     if (batch->state == BRK_BATCH_APPENDING) {
         batch->timed_out = true;
     } else if (batch->state == BRK_BATCH_QUEUED) {
-        out = queue_remove(&part->append.queue, batch) ||
-              queue_remove(&part->transactions.parked, batch);
+        bool ends_parked = parked->head == batch || parked->tail == batch;
+        queue_remove(ends_parked ? parked : &part->append.queue, batch);
     } else if (batch->state == BRK_BATCH_WAITING) {
-        out = queue_remove(&part->acks.queue, batch);
-        sti_metric_sub(part->broker->metrics.acks_waiting, out ? 1 : 0);
+        queue_remove(&part->acks.queue, batch);
+        sti_metric_sub(part->broker->metrics.acks_waiting, 1);
     }
     if (out) {
         batch->state = BRK_BATCH_DONE;

@@ -94,6 +94,7 @@ static const struct brk_batch *parked_first(const struct brk_partition *part, in
 static void queue_push(struct brk_batch_queue *queue, struct brk_batch *batch)
 {
     batch->next = NULL;
+    batch->prev = queue->tail;
     *(queue->tail != NULL ? &queue->tail->next : &queue->head) = batch;
     queue->tail = batch;
 }
@@ -103,8 +104,11 @@ static void queue_prepend(struct brk_partition *part, struct brk_batch_queue *fr
 {
     if (from->head != NULL) {
         from->tail->next = part->append.queue.head;
-        part->append.queue.tail =
-            part->append.queue.head == NULL ? from->tail : part->append.queue.tail;
+        if (part->append.queue.head != NULL) {
+            part->append.queue.head->prev = from->tail;
+        } else {
+            part->append.queue.tail = from->tail;
+        }
         part->append.queue.head = from->head;
         from->head = from->tail = NULL;
     }

@@ -248,6 +248,7 @@ enum brk_append_mode {
 /* A batch to append. The caller keeps its memory until `done` runs, which is without locks. */
 struct brk_batch {
     struct brk_batch *next;
+    struct brk_batch *prev;                    /* valid in a queue, except at its head */
     struct brk_partition *part;                /* the caller holds a reference */
     struct sti_produce_row *row;               /* receives the results; may be NULL */
     const struct sti_request *request;         /* the sender; NULL unless it is a client */

@@ -253,6 +253,48 @@ static void test_timeout_while_waiting(void **state)
     assert_int_equal(test_host_metric(fix->th, "streamit_produce_acks_waiting", NULL), 0);
 }
 
+/* Let batches time out in the middle and at the end of a queue, behind one that stays. */
+static void time_out_behind(struct fixture *fix, struct produce_call *stays, uint64_t written)
+{
+    struct produce_call p[4];
+    fix_clock_stop();
+    start(fix, &stays[0], STI_ACKS_QUORUM);
+    for (int i = 0; i < 4; i++) {
+        if (i == 2) {
+            start(fix, &stays[1], STI_ACKS_QUORUM);
+        }
+        produce_init(&p[i], STI_ACKS_QUORUM);
+        produce_add(&p[i], "t", 0, 1, 10, 0);
+        p[i].call.timeout_ms = 1;
+        produce_send(fix, &p[i]);
+    }
+    fix_wait_metric(fix, "streamit_produce_acks_waiting", written);
+    fix_clock_resume();
+    for (int i = 0; i < 4; i++) {
+        ends(&p[i], STI_E_TIMED_OUT);
+    }
+    start(fix, &stays[2], STI_ACKS_QUORUM);
+}
+
+static void test_timeouts_leave_the_rest_of_a_queue(void **state)
+{
+    struct fixture *fix = with_topic(state, "flush.policy", "commit");
+    struct produce_call stays[7];
+    time_out_behind(fix, &stays[0], 6); /* they wait for the sync */
+    fix_wait_metric(fix, "streamit_produce_acks_waiting", 3);
+    FAKE_SET(fix->fs, hold_appends, true);
+    start(fix, &stays[3], STI_ACKS_QUORUM);
+    fs_wait(fix->fs, &fix->fs->appends_held, 1);
+    time_out_behind(fix, &stays[4], 3); /* they wait for that append */
+    fs_release_appends(fix->fs);
+    fix_wait_metric(fix, "streamit_produce_acks_waiting", 7);
+    fs_sync(fix->fs, "t", 0);
+    for (int i = 0; i < 7; i++) {
+        ends(&stays[i], STI_OK);
+    }
+    assert_int_equal(fs_check_dense(fix->fs, "t", 0), 11);
+}
+
 /* ---- storage fails
  * ------------------------------------------------------------------------------- */
 
@@ -396,6 +438,7 @@ int main(void)
         TEST(timeout_while_queued_and_appending),
         TEST(timeout_while_appending_for_a_quorum),
         TEST(timeout_while_waiting),
+        TEST(timeouts_leave_the_rest_of_a_queue),
         TEST(errors_pass_through),
         TEST(damage_before_its_event),
         TEST(poison),
