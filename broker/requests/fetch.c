@@ -33,9 +33,10 @@
  *
  * Turns. One append or one tick can wake all fetches of a client. So if a fetch, or the other fetches
  * of its client, hold more than BRK_FETCH_ROWS_FREE partitions, it begins and continues in the turns
- * of that client. It does not wait for the disk in a turn. The thread that moves a high watermark
- * also replicates other topics, so it checks only BRK_FETCH_CHECKS_MAX waiting rows. If there are
- * more, they move to the list `unchecked`, and come back in turns of that size.
+ * of that client. Reads that must wait for the disk have other turns, with more threads. The thread
+ * that moves a high watermark also replicates other topics, so it checks only BRK_FETCH_CHECKS_MAX
+ * waiting rows. If there are more, they move to the list `unchecked`, and come back in turns of that
+ * size.
  *
  * Lifetime. `refs` counts the owner, the timeout, and each call of fetch_park in progress.
  */
@@ -185,27 +186,19 @@ static uint64_t fetch_due(const struct brk_fetch *f)
     return fetch_opening(f) ? MAX(f->open_due_us, f->due_us) : f->due_us;
 }
 
-/* Continue a claimed fetch on the executor, where it may wait for the disk. */
-static void fetch_post(struct brk_fetch *f)
-{
-    const struct sti_host *host = f->broker->host;
-    f->turn.task.run = fetch_task_run;
-    host->post(host->ctx, &f->turn.task);
-}
-
 /* A turn ends after its fetch has responded, so the broker's stop must wait for it. */
-static void turn_enter(struct broker *broker, struct turn *turn, uint64_t owner,
-                       void (*run)(struct sti_task *))
+static void turn_enter(struct broker *broker, struct turns *turns, struct turn *turn,
+                       uint64_t owner, void (*run)(struct sti_task *))
 {
     turn->task.run = run;
     turn->owner = owner;
     sti_work_begin(broker->pending);
-    turns_enter(&broker->requests->fetching, turn);
+    turns_enter(turns, turn);
 }
 
-static void turn_leave(struct broker *broker, uint64_t owner)
+static void turn_leave(struct broker *broker, struct turns *turns, uint64_t owner)
 {
-    turns_leave(&broker->requests->fetching, owner);
+    turns_leave(turns, owner);
     sti_work_end(broker->pending);
 }
 
@@ -220,16 +213,30 @@ static void fetch_turn_run(struct sti_task *task)
     } else {
         fetch_begin_in_turn(f);
     }
-    turn_leave(broker, owner);
+    turn_leave(broker, &broker->requests->fetching, owner);
+}
+
+/* Continue at the row that must wait for the disk. */
+static void read_turn_run(struct sti_task *task)
+{
+    struct brk_fetch *f = STI_CONTAINER_OF(task, struct brk_fetch, turn.task);
+    struct broker *broker = f->broker;
+    uint64_t owner = f->turn.owner;
+    f->on_executor = true;
+    f->next_row = fetch_cancelled(f) ? f->row_count : f->next_row;
+    read_rows(f);
+    turn_leave(broker, &broker->requests->reading, owner);
 }
 
 /* Continue a claimed fetch on another thread. */
 static void fetch_resume(struct brk_fetch *f)
 {
+    struct broker *broker = f->broker;
     if (f->takes_turns) {
-        turn_enter(f->broker, &f->turn, f->claim.owner, fetch_turn_run);
+        turn_enter(broker, &broker->requests->fetching, &f->turn, f->claim.owner, fetch_turn_run);
     } else {
-        fetch_post(f);
+        f->turn.task.run = fetch_task_run;
+        broker->host->post(broker->host->ctx, &f->turn.task);
     }
 }
 
@@ -290,7 +297,8 @@ static void check_later(struct brk_partition *part)
     if (row != NULL && !part->fetch.checking) {
         part->fetch.checking = true;
         brk_partition_ref(part);
-        turn_enter(part->broker, &part->fetch.turn, row->owner, check_turn_run);
+        turn_enter(part->broker, &part->broker->requests->fetching, &part->fetch.turn, row->owner,
+                   check_turn_run);
     }
 }
 
@@ -313,7 +321,7 @@ static void check_turn_run(struct sti_task *task)
     check_later(part);
     pthread_mutex_unlock(&part->mu);
     brk_partition_unref(part);
-    turn_leave(broker, owner);
+    turn_leave(broker, &broker->requests->fetching, owner);
 }
 
 void brk_fetch_wake(struct brk_partition *part, enum brk_wake reason)
@@ -427,11 +435,6 @@ enum row_step {
     ROW_READ,
     ROW_LOAD /* row_load must run first */
 };
-
-static bool drops_empty(const struct brk_fetch_row *row)
-{
-    return (row->fetch->call->flags & STI_FETCH_NO_EMPTY) != 0;
-}
 
 /* Return the status for a read of corrupted data. If another replica is in sync, it is about to
  * become the leader, so the error is retriable. */
@@ -707,7 +710,8 @@ static void read_rows(struct brk_fetch *f)
             return;
         }
         if (f->would_block && !f->on_executor) {
-            fetch_post(f);
+            turn_enter(f->broker, &f->broker->requests->reading, &f->turn, f->claim.owner,
+                       read_turn_run);
             return;
         }
         f->would_block = false;
@@ -758,27 +762,23 @@ static void row_authorize_again(struct brk_fetch *f, struct brk_fetch_row *row)
     }
 }
 
-/* Continue a fetch: from its first row if it was parked, else at the row that would block. */
+/* Continue a fetch that was parked, from its first row. */
 static void fetch_continue(struct brk_fetch *f)
 {
-    if (f->parked) {
-        uint64_t now = sti_now_us(f->broker->host);
-        f->parked = false;
-        f->times.wait_us += now - f->times.mark_us;
-        f->times.mark_us = now;
-        for (uint32_t i = 0; i < f->row_count; i++) {
-            brk_row_unlink(f->rows[i]);
-            row_authorize_again(f, f->rows[i]);
-        }
-        if (f->watch != NULL) {
-            rows_open(f, f->row_count);
-        }
-        parked_set(f, NULL);
-        sti_metric_sub(f->broker->metrics.fetches_parked, 1);
-        read_begin(f);
-    } else {
-        read_rows(f);
+    uint64_t now = sti_now_us(f->broker->host);
+    f->parked = false;
+    f->times.wait_us += now - f->times.mark_us;
+    f->times.mark_us = now;
+    for (uint32_t i = 0; i < f->row_count; i++) {
+        brk_row_unlink(f->rows[i]);
+        row_authorize_again(f, f->rows[i]);
     }
+    if (f->watch != NULL) {
+        rows_open(f, f->row_count);
+    }
+    parked_set(f, NULL);
+    sti_metric_sub(f->broker->metrics.fetches_parked, 1);
+    read_begin(f);
 }
 
 static void fetch_task_run(struct sti_task *task)

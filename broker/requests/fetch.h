@@ -64,6 +64,12 @@ static inline int64_t row_readable_end(const struct brk_fetch_row *row)
                           : atomic_load(&row->part->offsets.high_watermark);
 }
 
+/* True if the fetch of a row leaves out batches without records. */
+static inline bool drops_empty(const struct brk_fetch_row *row)
+{
+    return (row->fetch->call->flags & STI_FETCH_NO_EMPTY) != 0;
+}
+
 /* Try to become the owner of a parked fetch. Only one caller succeeds. */
 static inline bool fetch_claim(struct brk_fetch *f)
 {

@@ -3,7 +3,10 @@
 
 #include <unistd.h>
 
-enum { DELETIONS_MAX = 4 }; /* partitions whose records are deleted at the same time */
+enum {
+    DELETIONS_MAX = 4, /* partitions whose records are deleted at the same time */
+    READS_MIN = 12     /* threads for fetches that wait for the disk */
+};
 
 void brk_requests_init(struct broker *broker, const struct brk_requests_conf *conf)
 {
@@ -18,6 +21,9 @@ void brk_requests_init(struct broker *broker, const struct brk_requests_conf *co
     long cores = sysconf(_SC_NPROCESSORS_ONLN);
     uint32_t half = (uint32_t)MIN(MAX(cores / 2, 1), TURNS_MAX / 2);
     turns_init(&requests->fetching, broker->host, 2 * half, half);
+    /* Three quarters of the executor's default size. */
+    uint32_t reads = (uint32_t)MIN(MAX(cores * 3 / 2, READS_MIN), TURNS_MAX);
+    turns_init(&requests->reading, broker->host, reads, reads - 1);
     ledger_init(&requests->copies,
                 &(struct ledger_limits){.resource = "fetch_copy_bytes",
                                         .what = "bytes that fetches have copied",
@@ -39,6 +45,7 @@ void brk_requests_fini(struct broker *broker)
     turns_fini(&requests->scanning);
     turns_fini(&requests->deleting);
     turns_fini(&requests->fetching);
+    turns_fini(&requests->reading);
     ledger_fini(&requests->copies);
     for (int i = 0; i < BRK_SHARDS; i++) {
         pthread_mutex_destroy(&requests->parked_mu[i]);

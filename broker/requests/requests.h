@@ -35,7 +35,7 @@ struct brk_requests {
     /* For cancelling fetches; chosen by the call's address. */
     pthread_mutex_t parked_mu[BRK_SHARDS];
     struct brk_produce_queue queues[BRK_SHARDS];
-    struct turns inflating, searching, scanning, deleting, fetching;
+    struct turns inflating, searching, scanning, deleting, fetching, reading;
     struct ledger copies; /* fetch_compacted.c */
 };
 

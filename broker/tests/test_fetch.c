@@ -549,10 +549,9 @@ static void do_nothing(struct sti_task *task)
 }
 
 /* Occupy all turns of the client of fetch_init, or give them back. */
-static void turns_hold(struct fixture *fix, bool hold)
+static void turns_hold_of(struct turns *turns, bool hold)
 {
     static struct turn held[TURNS_MAX];
-    struct turns *turns = &((struct broker *)fix->self)->requests->fetching;
     for (uint32_t i = 0; i < turns->per_owner_max; i++) {
         if (hold) {
             held[i] = (struct turn){.task.run = do_nothing, .owner = ledger_owner_key(NULL)};
@@ -561,6 +560,11 @@ static void turns_hold(struct fixture *fix, bool hold)
             turns_leave(turns, ledger_owner_key(NULL));
         }
     }
+}
+
+static void turns_hold(struct fixture *fix, bool hold)
+{
+    turns_hold_of(&((struct broker *)fix->self)->requests->fetching, hold);
 }
 
 /* Send fetches for partition 0 of "t", and wait until they are parked. */
@@ -587,15 +591,42 @@ static void finish_many(struct fetch_call *f, int count, uint32_t slices)
     free(f);
 }
 
+static const struct sti_request bob = {.struct_size = sizeof bob,
+                                       .principal = "User:bob",
+                                       .client_id = "",
+                                       .peer = "",
+                                       .listener = "",
+                                       .trace_id = ""};
+
+static void test_reads_from_disk_take_turns(void **state)
+{
+    struct fixture *fix = with_topic(state, 1);
+    struct turns *reading = &((struct broker *)fix->self)->requests->reading;
+    struct fetch_call f[2];
+    fix_produce(fix, "t", 0, 1);
+    turns_hold_of(reading, true);
+    for (int i = 0; i < 2; i++) {
+        FAKE_SET(fix->fs, would_block, 1);
+        fetch_init(&f[i], 0);
+        f[i].call.request = i == 0 ? NULL : &bob;
+        fetch_add(&f[i], "t", 0, 0);
+        fetch_send(fix, &f[i]);
+    }
+    fetch_wait(&f[1]);
+    test_host_settle(fix->th, NULL);
+    unsigned done = flag_get(&f[0].done);
+    turns_hold_of(reading, false);
+    for (int i = 0; i < 2; i++) {
+        fetch_wait(&f[i]);
+        assert_int_equal(f[i].rows[0].slice_count, 1);
+        fetch_fini(&f[i]);
+    }
+    assert_int_equal(done, 0);
+}
+
 static void test_a_client_with_many_fetches_takes_turns(void **state)
 {
     enum { MANY = BRK_FETCH_ROWS_FREE + 1 };
-    const struct sti_request bob = {.struct_size = sizeof bob,
-                                    .principal = "User:bob",
-                                    .client_id = "",
-                                    .peer = "",
-                                    .listener = "",
-                                    .trace_id = ""};
     struct fixture *fix = with_topic(state, 2);
     struct fetch_call own, twice, other;
     fix_produce(fix, "t", 1, 1);
@@ -715,6 +746,7 @@ int main(void)
         TEST(cancel_while_reading),
         TEST(drain_wakes),
         TEST(many_wait),
+        TEST(reads_from_disk_take_turns),
         TEST(a_client_with_many_fetches_takes_turns),
         TEST(a_long_list_is_checked_in_turns),
         TEST(drain_wakes_unchecked_rows),
