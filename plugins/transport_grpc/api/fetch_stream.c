@@ -13,7 +13,8 @@
  *
  * An idle stream needs no input from its client, so it must not repeat quickly. After an empty
  * message, a stream with a short max_wait_ms waits IDLE_MS_MIN instead. That wait ends at the first
- * record, whatever min_bytes is, so it delays no record.
+ * record, whatever min_bytes is, so it delays no record. Rounds after a pause, or without a message,
+ * cost no time of a network thread either. So they begin in the turns of the client.
  *
  * `round` counts the calls to the broker, so that a late event of one round cannot cancel the next.
  */
@@ -39,6 +40,17 @@ static void throttle(struct gsv_fetch *fetch, struct sti_fetch_row *row)
     row->high_watermark = -1;
 }
 
+static void on_begin_task(struct sti_task *task)
+{
+    begin((struct gsv_fetch *)(void *)task);
+}
+
+static void begin_in_turn(struct gsv_fetch *fetch)
+{
+    fetch->task.run = on_begin_task;
+    gsv_rpc_post(fetch->rpc, &fetch->task);
+}
+
 static void on_pause_over(struct sti_task *task)
 {
     struct gsv_fetch *fetch = STI_CONTAINER_OF(task, struct gsv_fetch, pause.task);
@@ -52,7 +64,7 @@ static void on_pause_over(struct sti_task *task)
     if (closed || gsv_context_continues(rpc, &err) != STI_OK) {
         gsv_stream_end(fetch->rpc, err.code, &err);
     } else {
-        begin(fetch);
+        begin_in_turn(fetch);
     }
 }
 
@@ -194,16 +206,10 @@ static int answer(struct gsv_fetch *fetch, bool *sent, struct sti_err *err)
     return rc;
 }
 
-static void on_begin_task(struct sti_task *task)
-{
-    begin((struct gsv_fetch *)(void *)task);
-}
-
 /* Continue after the broker has completed a round. */
 static void step(struct gsv_fetch *fetch)
 {
     struct gsv_rpc *rpc = fetch->rpc;
-    const struct sti_host *host = rpc->gsv->host;
     struct sti_err err;
     bool sent = false;
     sti_err_clear(&err);
@@ -220,9 +226,7 @@ static void step(struct gsv_fetch *fetch)
     } else if (!sent && fetch->pause_ms > 0) {
         begin_later(fetch);
     } else if (!sent) {
-        /* Post it, to avoid recursion if the broker completes at once. */
-        fetch->task.run = on_begin_task;
-        host->post(host->ctx, &fetch->task);
+        begin_in_turn(fetch);
     }
 }
 

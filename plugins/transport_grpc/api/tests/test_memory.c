@@ -366,6 +366,44 @@ static void test_stream_waits_for_memory(void **state)
     assert_int_equal(atomic_load(&call->code), -1);
 }
 
+static void do_nothing(struct sti_task *task)
+{
+    (void)task;
+}
+
+static bool a_turn_waits(void)
+{
+    pthread_mutex_lock(&gsv->turns.mu);
+    bool waits = !list_is_empty(&gsv->turns.waiting);
+    pthread_mutex_unlock(&gsv->turns.mu);
+    return waits;
+}
+
+static void test_throttled_stream_repeats_in_turns(void **state)
+{
+    static struct turn held[TURNS_MAX];
+    uint64_t owner = ledger_owner_key(&(struct sti_request){.principal = "", .peer = "10.0.0.1:1"});
+    uint32_t count = MIN(gsv->turns.per_owner_max, gsv->turns.max - 1);
+    (void)state;
+    for (uint32_t i = 0; i < count; i++) {
+        held[i] = (struct turn){.task.run = do_nothing, .owner = owner};
+        turns_enter(&gsv->turns, &held[i]);
+    }
+    ADD("\x08\xe0\xa7\x12\x2a\x0b\x0a\x09throttled", 1); /* wait for 300 s */
+    (void)start("10.0.0.1:1", "FetchStream");
+    while (!a_turn_waits() && fake_broker_facts(fb).fetches == 1) {
+        (void)sched_yield();
+    }
+    uint64_t fetches = fake_broker_facts(fb).fetches;
+    for (uint32_t i = 0; i < count; i++) {
+        turns_leave(&gsv->turns, owner);
+    }
+    assert_int_equal(fetches, 1);
+    while (fake_broker_facts(fb).fetches == 1) {
+        (void)sched_yield();
+    }
+}
+
 /* A compressor for each row would take hundreds of megabytes. */
 static void test_rows_of_records_keep_no_builders(void **state)
 {
@@ -405,6 +443,7 @@ int main(void)
         TEST(test_refused_raise_keeps_the_charge),
         TEST(test_stream_is_slowed_down),
         TEST(test_stream_waits_for_memory),
+        TEST(test_throttled_stream_repeats_in_turns),
         TEST(test_rows_of_records_keep_no_builders)};
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
