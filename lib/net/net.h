@@ -9,7 +9,7 @@
  * Threads. A connection belongs to one loop for its whole life. All its callbacks and tasks run on
  * that loop's thread and must not block. A function that takes a connection may be called only on
  * that thread, unless it is tagged `@thread any`. No such function runs a callback before it
- * returns. Other threads reach a connection with net_post.
+ * returns. Other threads reach a connection with net_post, or with net_borrow of output.h.
  *
  * References. The loop holds a reference to a connection until after `closed`. Work that can
  * outlast the connection holds its own. A reference also keeps the memory of the struct net, so the

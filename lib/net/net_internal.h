@@ -90,7 +90,10 @@ struct net_loop {
     atomic_bool sleeping;
     atomic_uint signals;       /* enum net_signal */
     atomic_int stop_requested; /* enum net_stop */
-    /* Only the loop's thread uses the fields below. */
+    pthread_mutex_t mu;        /* guards `lendable`; held from net_borrow to net_give_back */
+    bool lendable;             /* the loop's thread waits for events */
+    /* Only the loop's thread, or one that has borrowed the loop, uses the fields below. */
+    uint64_t lend_us;   /* the earliest time for the next net_borrow */
     int stop_phase;     /* the last value of stop_requested that the loop has acted on */
     bool accept_paused; /* epoll ignores the listener until the next check */
     unsigned lookups;   /* name lookups on the executor */

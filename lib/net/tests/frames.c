@@ -222,6 +222,7 @@ static bool on_open(struct net_conn *base)
         request_new(conn_of(base), 1)->slices[0] = sti_slice_borrow(refusal, strlen(refusal));
         net_conn_close(base);
     }
+    ((struct frames *)base->ctx)->opened = base;
     report(base, FRAMES_OPENED);
     return true;
 }

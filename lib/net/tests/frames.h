@@ -37,6 +37,7 @@ struct frames {
     struct ledger *ledger;       /* charges requests to the address of their client, or NULL */
     sem_t events[FRAMES_EVENTS]; /* posted once for each event */
     struct request *held;        /* the request of the latest FRAMES_HELD */
+    struct net_conn *opened;     /* the connection of the latest FRAMES_OPENED */
     bool ignores_refusal;        /* read a refused connection like any other */
 };
 

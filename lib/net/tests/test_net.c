@@ -14,6 +14,7 @@
 #include <gnutls/gnutls.h>
 #include <gnutls/x509.h>
 #include <netinet/tcp.h>
+#include <sched.h>
 #include <signal.h>
 #include <string.h>
 #include <sys/mman.h>
@@ -169,6 +170,50 @@ static void test_responses_keep_their_order(void **state)
     assert_true(frames_release(held));
     expect_text(a, "held");
     expect_text(a, "second");
+}
+
+static void borrow(struct net_conn *conn)
+{
+    while (!net_borrow(conn)) {
+        (void)sched_yield(); /* until the loop sleeps, and has sent everything */
+    }
+}
+
+static void test_another_thread_sends_while_the_loop_sleeps(void **state)
+{
+    (void)state;
+    serve((struct net_conf){0});
+    struct client *client = connect_from(1);
+    struct net_conn *conn = frames.opened;
+    borrow(conn);
+    net_out_copy(conn, "\0\0\0\5first", 9);
+    send_request(client, "second", 6); /* the loop wakes up, and must wait */
+    net_give_back(conn);
+    expect_text(client, "first");
+    expect_text(client, "second");
+
+    /* The loop sends what a full socket does not take. */
+    size_t filled = 0;
+    borrow(conn);
+    assert_int_equal(setsockopt(conn->fd, SOL_SOCKET, SO_SNDBUF, &(int){4096}, sizeof(int)), 0);
+    for (ssize_t n; (n = send(conn->fd, pattern, 4096, MSG_DONTWAIT)) > 0;) {
+        filled += (size_t)n;
+    }
+    net_out_copy(conn, pattern, NET_OUT_COPY_BYTES);
+    net_give_back(conn);
+    for (size_t n; filled > 0; filled -= n) {
+        n = MIN(filled, sizeof response);
+        receive(client, n);
+    }
+    receive(client, NET_OUT_COPY_BYTES);
+    assert_memory_equal(response, pattern, NET_OUT_COPY_BYTES);
+
+    /* It also closes the connection after an error. */
+    borrow(conn);
+    assert_int_equal(shutdown(conn->fd, SHUT_WR), 0);
+    net_out_copy(conn, "lost", 4);
+    net_give_back(conn);
+    await_event(FRAMES_CLOSED);
 }
 
 static void test_invalid_input_closes_the_connection(void **state)
@@ -803,6 +848,7 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test_teardown(test_responses_keep_their_order, stop),
+        cmocka_unit_test_teardown(test_another_thread_sends_while_the_loop_sleeps, stop),
         cmocka_unit_test_teardown(test_invalid_input_closes_the_connection, stop),
         cmocka_unit_test_teardown(test_pieces_of_memory_and_files, stop),
         cmocka_unit_test_teardown(test_idle_connection_is_evicted, stop),

@@ -10,7 +10,8 @@
  *
  * Responses. While a message is being written, further results are collected for the next one.
  * Results that arrive on a network thread wait for gsv_later, so requests that arrived together are
- * answered together.
+ * answered together. Another thread, such as one that has synced the log, writes its result itself
+ * if the transport allows that.
  *
  * Backpressure. A request counts from when it is read until its response is written. Reading stops
  * at stream_requests_max, when two requests wait for the runner, or while the broker admits
@@ -257,6 +258,15 @@ static bool pack_answers(struct stream *stream, struct net_arena *arena, uint64_
     return gsv_pack(arena, &response.base, out);
 }
 
+/* The current message has been written, or never will be. @locks rpc->mu held */
+static void written(struct stream *stream)
+{
+    if (stream->writing) {
+        stream->writing = false;
+        forget(stream, stream->writing_count);
+    }
+}
+
 /* Send the completed results, unless a message is being written. @locks rpc->mu held */
 static void write_start(struct stream *stream)
 {
@@ -274,8 +284,9 @@ static void write_start(struct stream *stream)
     uint64_t through = !list_is_empty(&stream->open)
                            ? item_of(list_first(&stream->open))->produce->id - 1
                            : stream->last_id;
-    if (!pack_answers(stream, &arena, through, &count, &message) ||
-        gsv_rpc_send(rpc, &message, 1) != STI_OK) {
+    bool packed = pack_answers(stream, &arena, through, &count, &message);
+    bool sent = packed && count == stream->answered_count && gsv_rpc_send_now(rpc, &message);
+    if (!packed || (!sent && gsv_rpc_send(rpc, &message, 1) != STI_OK)) {
         /* End the stream: the client must not count a request as answered whose result it never
          * gets. */
         net_arena_fini(&arena);
@@ -294,14 +305,9 @@ static void write_start(struct stream *stream)
     stream->answered_count -= (uint32_t)count;
     stream->writing_count = (uint32_t)count;
     stream->writing = true;
-}
-
-/* The current message has been written, or never will be. @locks rpc->mu held */
-static void written(struct stream *stream)
-{
-    if (stream->writing) {
-        stream->writing = false;
-        forget(stream, stream->writing_count);
+    if (sent) {
+        written(stream);
+        read_start(stream);
     }
 }
 

@@ -267,9 +267,15 @@ void gsv_stream_end(struct gsv_rpc *rpc, int code, const struct sti_err *err)
     }
 }
 
-int gsv_rpc_send(struct gsv_rpc *rpc, struct sti_slice *slices, size_t count)
+static void count_sent(struct gsv_rpc *rpc, uint64_t len)
 {
     struct gsv_method_metrics *metrics = gsv_metrics_of(rpc);
+    sti_metric_add(metrics->sent_bytes, len);
+    sti_metric_add(metrics->sent_messages, 1);
+}
+
+int gsv_rpc_send(struct gsv_rpc *rpc, struct sti_slice *slices, size_t count)
+{
     uint64_t len = sti_slices_len(slices, count);
     answer_charge(rpc, slices, count);
     int rc = rpc->gsv->wire->send(rpc, slices, count);
@@ -279,9 +285,18 @@ int gsv_rpc_send(struct gsv_rpc *rpc, struct sti_slice *slices, size_t count)
         }
         return rc;
     }
-    sti_metric_add(metrics->sent_bytes, len);
-    sti_metric_add(metrics->sent_messages, 1);
+    count_sent(rpc, len);
     return STI_OK;
+}
+
+bool gsv_rpc_send_now(struct gsv_rpc *rpc, const struct sti_slice *message)
+{
+    const struct gsv_wire *wire = rpc->gsv->wire;
+    bool sent = wire->send_now != NULL && wire->send_now(rpc, message->data, (size_t)message->len);
+    if (sent) {
+        count_sent(rpc, message->len);
+    }
+    return sent;
 }
 
 bool gsv_pack(struct net_arena *arena, const ProtobufCMessage *message, struct sti_slice *out)
