@@ -20,7 +20,10 @@ enum {
     PACE_BYTES = 128 << 10, /* a request of this size is sent without a delay */
     PACE_STREAK_MIN = 16,
     PACE_STREAK_MAX = 4096,
-    PACE_QUICK_SYNC_US = 750 /* the longest round trip for pace_overlaps */
+    PACE_QUICK_SYNC_US = 750, /* the longest round trip that starts pace_overlaps */
+    PACE_SLOW_SYNCS = 8,      /* this many longer ones in a row end it */
+    PACE_SPIN_US = 350,
+    PACE_MISSED_US = 2000 /* spins in vain for this long start a pause */
 };
 
 /* All zero at the start. */
@@ -41,9 +44,25 @@ uint64_t pace_pause_us(const struct pace *pace);
 void pace_reset(struct pace *pace);
 /* End the steady stream, because records were held in vain. */
 void pace_missed(struct pace *pace);
-/* Return true if a partition with such a response holds nothing, and has two partial batches in
- * flight. The second one then travels while the node syncs the first. With a slow disk that would
- * add latency, because each batch waits for two syncs. */
-bool pace_overlaps(int32_t replicas_synced, uint64_t round_trip_us);
+/* Return the new value of a partition's `overlaps` after a response. While it is not 0, the
+ * partition holds nothing, and has two partial batches in flight. The second one then travels while
+ * the node syncs the first. With a slow disk that would add latency, because each batch waits for
+ * two syncs. */
+uint32_t pace_overlaps(uint32_t overlaps, int32_t replicas_synced, uint64_t round_trip_us);
+
+/* Whether a partition waits for its response actively (decision 0095). If the node is near and syncs
+ * very quickly, waking threads takes longer than the sync. The partition then has only one partial
+ * batch in flight, and the poll thread spins for up to PACE_SPIN_US instead of sleeping.
+ * All zero at the start. */
+struct pace_spin {
+    uint64_t missed_us;     /* recent round trips that were too long for a spin */
+    uint64_t not_before_us; /* the end of the pause that they have caused */
+    bool active;
+};
+
+/* Update `active` after a response. Spins in vain cause a pause that is ten times as long, so a
+ * slower node or a busy CPU costs little.
+ * @param wanted  the partition overlaps, and has records that leave now */
+void pace_spin_update(struct pace_spin *spin, uint64_t now_us, uint64_t round_trip_us, bool wanted);
 
 #endif /* CLIENT_PACE_H */

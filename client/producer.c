@@ -355,7 +355,8 @@ static void linger_on_record(struct partition *part, uint64_t bytes)
 {
     struct sti_producer *producer = part->topic->producer;
     bool begins = part->open->count == 1, waits = true;
-    if (producer->config.linger_ms == 0 && part->overlaps && !list_is_linked(&part->linger_node)) {
+    if (producer->config.linger_ms == 0 && part->overlaps > 0 &&
+        !list_is_linked(&part->linger_node)) {
         producer_kick(part);
         return;
     }
@@ -379,8 +380,9 @@ static void linger_on_record(struct partition *part, uint64_t bytes)
 /* Return true if the open batch should be sent although it is not full. */
 static bool open_is_due(const struct partition *part)
 {
+    uint32_t pending_max = part->overlaps > 0 && !part->spin.active ? 1 : 0;
     return part->topic->producer->flushing > 0 ||
-           (part->pending <= (part->overlaps ? 1u : 0u) && !list_is_linked(&part->linger_node));
+           (part->pending <= pending_max && !list_is_linked(&part->linger_node));
 }
 
 bool producer_has_sendable(struct partition *part)

@@ -69,10 +69,11 @@ struct partition {
     struct pstream *stream; /* carries the sent batches and the next one */
     struct batch *open;
     struct batch_list queue, sent;
-    uint32_t pending; /* sent batches without a response */
-    bool overlaps;    /* pace_overlaps, for the latest response */
-    bool offline;     /* the latest lookup found no leader */
-    uint64_t load;    /* bytes without a report */
+    uint32_t pending;  /* sent batches without a response */
+    uint32_t overlaps; /* see pace_overlaps */
+    struct pace_spin spin;
+    bool offline;  /* the latest lookup found no leader */
+    uint64_t load; /* bytes without a report */
     /* Retry state. */
     bool failed;      /* nothing is sent until every batch in flight has its response */
     bool backing_off; /* nothing is sent until `retry` has fired */
@@ -150,6 +151,7 @@ struct pstream {
     grpc_call *call;
     uint32_t ops; /* outstanding completions */
     bool sending, has_status;
+    bool receiving; /* a receive operation was started, or the responses have ended */
     bool answering; /* the poll thread handles a response, and writes only after its last row */
     bool purged;    /* the call was cancelled by the user */
     struct cl_tag init_tag, send_tag, recv_tag, status_tag, close_tag;

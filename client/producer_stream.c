@@ -228,6 +228,7 @@ static void stream_connected(struct cl_connect *connect, const struct cl_failure
     } else {
         s->state = PSTREAM_OPEN;
         s->has_status = s->sending = s->purged = false;
+        s->receiving = true;
         s->opened_id = s->last_id;
         s->in = s->out = NULL;
         s->details = grpc_empty_slice();
@@ -468,6 +469,29 @@ static void request_unlink(struct pstream *s, struct request *req)
     }
 }
 
+/* Return true if the caller must call receive_start, because a response is due.
+ *
+ * gRPC answers each message with a WINDOW_UPDATE, which leaves with the next request. A receive
+ * that starts before that request sends the frame alone, and wakes the server once more. */
+static bool receive_claim(struct pstream *s)
+{
+    if (s->receiving || s->requests == NULL) {
+        return false;
+    }
+    s->receiving = true;
+    s->ops++;
+    return true;
+}
+
+/* @locks none */
+static void receive_start(struct pstream *s)
+{
+    grpc_op op = {.op = GRPC_OP_RECV_MESSAGE, .data.recv_message.recv_message = &s->in};
+    if (cl_batch_start(s->call, &op, 1, &s->recv_tag) != GRPC_CALL_OK) {
+        abort(); /* gRPC fails here only on API misuse */
+    }
+}
+
 /* Collect, finish and write one message. Returns false if there is nothing to send. */
 static bool stream_write(struct pstream *s)
 {
@@ -488,12 +512,16 @@ static bool stream_write(struct pstream *s)
         return true;
     }
     uint32_t timeout_ms = request_timeout_ms(req);
+    bool receives = receive_claim(s);
     pthread_mutex_unlock(&producer->mu);
     grpc_op op = {.op = GRPC_OP_SEND_MESSAGE};
     s->out = request_encode(s, req, answered, timeout_ms);
     op.data.send_message.send_message = s->out;
     if (cl_batch_start(s->call, &op, 1, &s->send_tag) != GRPC_CALL_OK) {
         abort(); /* gRPC fails here only on API misuse */
+    }
+    if (receives) {
+        receive_start(s);
     }
     pthread_mutex_lock(&producer->mu);
     return true;
@@ -571,6 +599,16 @@ static bool answer_take(struct pstream *s, const Streamit__V1__ProduceStreamResp
     return true;
 }
 
+/* Start a receive if a response is due. @locks producer->mu held, released meanwhile */
+static void receive_next(struct pstream *s)
+{
+    if (receive_claim(s)) {
+        pthread_mutex_unlock(&s->producer->mu);
+        receive_start(s);
+        pthread_mutex_lock(&s->producer->mu);
+    }
+}
+
 static void recv_complete(struct cl_tag *tag, bool ok)
 {
     struct pstream *s = STI_CONTAINER_OF(tag, struct pstream, recv_tag);
@@ -580,24 +618,24 @@ static void recv_complete(struct cl_tag *tag, bool ok)
     bool good = ok && in != NULL;
     s->in = NULL;
     if (good) {
-        grpc_op op = {.op = GRPC_OP_RECV_MESSAGE};
         size_t len = 0;
         uint8_t *data = cl_gather(in, &len);
-        op.data.recv_message.recv_message = &s->in;
         m = data == NULL ? NULL : streamit__v1__produce_stream_response__unpack(NULL, len, data);
         free(data);
-        if (cl_batch_start(s->call, &op, 1, &s->recv_tag) != GRPC_CALL_OK) {
-            abort(); /* gRPC fails here only on API misuse */
-        }
     }
     if (in != NULL) {
         grpc_byte_buffer_destroy(in);
     }
     pthread_mutex_lock(&producer->mu);
     producer->busy++;
-    if (!good) {
-        stream_op_done(s);
-    } else {
+    if (good) {
+        s->receiving = false;
+        producer->client->spin_until_us = 0;
+        if (producer->outstanding == 1) {
+            /* The application may wait for this report. An early WINDOW_UPDATE then helps, because
+             * it wakes the server's CPU while the next request is built. */
+            receive_next(s);
+        }
         s->last_response_us = cl_now_us();
         cl_conn_record_status(s->conn, STI_OK);
         s->answering = true;
@@ -609,7 +647,9 @@ static void recv_complete(struct cl_tag *tag, bool ok)
                                                "the answer cannot be understood", NULL);
         }
         stream_pump(s);
+        receive_next(s);
     }
+    stream_op_done(s);
     producer_busy_end(producer);
     if (m != NULL) {
         streamit__v1__produce_stream_response__free_unpacked(m, NULL);

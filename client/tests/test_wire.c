@@ -425,7 +425,7 @@ static bool sends_partial(int32_t replicas_synced, uint64_t round_trip_us, uint3
     struct sti_producer_topic topic = {.producer = &producer};
     struct batch open = {0};
     struct partition part = {.topic = &topic, .open = &open, .pending = pending};
-    part.overlaps = pace_overlaps(replicas_synced, round_trip_us);
+    part.overlaps = pace_overlaps(0, replicas_synced, round_trip_us);
     return producer_has_sendable(&part);
 }
 
@@ -437,6 +437,39 @@ static void test_partial_batches_overlap_only_a_quick_sync(void **state)
     assert_false(sends_partial(1, PACE_QUICK_SYNC_US + 1, 1));
     assert_false(sends_partial(0, 100, 1));
     assert_true(sends_partial(0, 100, 0));
+
+    uint32_t overlaps = pace_overlaps(0, 1, PACE_QUICK_SYNC_US);
+    assert_int_equal(pace_overlaps(overlaps, 0, 100), 0);
+    for (int i = 0; i < PACE_SLOW_SYNCS; i++) { /* a few slow syncs do not make a slow disk */
+        assert_true(overlaps > 0);
+        overlaps = pace_overlaps(overlaps, 1, PACE_QUICK_SYNC_US + 1);
+    }
+    assert_int_equal(overlaps, 0);
+}
+
+static void test_a_spin_in_vain_starts_a_pause(void **state)
+{
+    enum { SLOW_US = PACE_MISSED_US / 4 };
+    struct sti_producer producer = {0};
+    struct sti_producer_topic topic = {.producer = &producer};
+    struct batch open = {0};
+    struct partition part = {.topic = &topic, .open = &open, .pending = 1, .overlaps = 1};
+    (void)state;
+    pace_spin_update(&part.spin, 0, PACE_SPIN_US, false);
+    assert_false(part.spin.active);
+    for (int i = 0; i < 100; i++) { /* a slow response now and then changes nothing */
+        pace_spin_update(&part.spin, 0, i % 10 == 0 ? SLOW_US : PACE_SPIN_US, true);
+        assert_true(part.spin.active);
+    }
+    assert_false(producer_has_sendable(&part));
+    for (int i = 0; i < 4; i++) {
+        pace_spin_update(&part.spin, 0, SLOW_US, true);
+    }
+    pace_spin_update(&part.spin, 10 * PACE_MISSED_US - 1, SLOW_US, true);
+    assert_false(part.spin.active);
+    assert_true(producer_has_sendable(&part));
+    pace_spin_update(&part.spin, 10 * PACE_MISSED_US, SLOW_US, true);
+    assert_true(part.spin.active);
 }
 
 static void check_address(const char *in, const char *out)
@@ -481,6 +514,7 @@ int main(void)
         cmocka_unit_test(test_only_a_steady_stream_is_held),
         cmocka_unit_test(test_holding_in_vain_becomes_rare),
         cmocka_unit_test(test_partial_batches_overlap_only_a_quick_sync),
+        cmocka_unit_test(test_a_spin_in_vain_starts_a_pause),
         cmocka_unit_test(test_addresses),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
