@@ -15,6 +15,11 @@
  * larger one fails here: it would end the stream, and leave other batches in doubt. */
 enum { TOO_LARGE_SLACK = 32768 };
 
+enum {
+    BACKLOG_PART = 8, /* a partition may always take this part of the window without a wait */
+    STALL_US = 50000  /* a server that stores no batch for this long has stalled */
+};
+
 /* ---- batches ------------------------------------------------------------------------------- */
 
 void batch_list_push(struct batch_list *list, struct batch *b)
@@ -453,7 +458,7 @@ static int window_wait(struct sti_producer *producer, uint64_t bytes, bool no_wa
             linger_release(producer, UINT64_MAX);
             continue;
         }
-        if (no_wait || cl_on_poll_thread(producer->client)) {
+        if (no_wait) {
             return sti_err_set(err, STI_E_WOULD_BLOCK, "the producer's window is full");
         }
         producer->waiting++;
@@ -461,6 +466,35 @@ static int window_wait(struct sti_producer *producer, uint64_t bytes, bool no_wa
         producer->waiting--;
     }
     return STI_OK;
+}
+
+uint64_t producer_backlog_due_us(const struct partition *part, uint64_t batch_bytes)
+{
+    const struct sti_producer *producer = part->topic->producer;
+    uint64_t bytes_max = MAX(producer->config.max_in_flight * batch_bytes,
+                             producer->config.window_bytes / BACKLOG_PART);
+    if (part->queue.head == NULL || part->load <= bytes_max) {
+        return 0;
+    }
+    const struct batch *oldest = LIST_OBJECT(list_first(&producer->unreported), struct batch, node);
+    uint64_t progress_us = part->stream == NULL ? 0 : part->stream->progress_us;
+    return MAX(progress_us, oldest->first_us) + STALL_US;
+}
+
+/* Wait for a report before the next batch of a partition whose server is the limit. A longer queue
+ * would only take new memory, which costs more than all other work of a send. The rest of the
+ * window remains for a server that stalls (decision 0094).
+ * @locks producer->mu held, released meanwhile */
+static void backlog_wait(struct partition *part, uint64_t batch_bytes)
+{
+    struct sti_producer *producer = part->topic->producer;
+    uint64_t due_us = producer_backlog_due_us(part, batch_bytes);
+    producer->waiting++;
+    while (producer_backlog_due_us(part, batch_bytes) != 0 && cl_now_us() < due_us &&
+           !producer->closing && !producer->stopped) {
+        (void)cl_cond_wait_until(&producer->changed, &producer->mu, due_us);
+    }
+    producer->waiting--;
 }
 
 static int64_t real_ms(void)
@@ -556,9 +590,10 @@ static int send_slow(struct sti_producer_topic *topic, const struct sti_producer
 {
     struct sti_producer *producer = topic->producer;
     struct partition *part = NULL;
+    bool no_wait = (record->flags & STI_SEND_NO_WAIT) != 0 || cl_on_poll_thread(producer->client);
     bool full;
     do { /* closing a batch releases the lock, so other threads may fill the window */
-        int rc = window_wait(producer, bytes, (record->flags & STI_SEND_NO_WAIT) != 0, err);
+        int rc = window_wait(producer, bytes, no_wait, err);
         if (rc == STI_OK) {
             rc = check_accepting(topic, err);
         }
@@ -572,6 +607,9 @@ static int send_slow(struct sti_producer_topic *topic, const struct sti_producer
         full = part->open != NULL && !open_accepts(part, bytes, limit);
         if (full) {
             open_close(part);
+        }
+        if (full && !no_wait) {
+            backlog_wait(part, limit);
         }
     } while (full);
     int rc = record_append(part, record, bytes, err);

@@ -272,6 +272,9 @@ void producer_flush(struct sti_producer *producer, uint64_t due_us);
 void producer_fail_queued(struct sti_producer *producer, const struct sti_err *err);
 /* Return true if the partition has a batch that is due to be sent. */
 bool producer_has_sendable(struct partition *part);
+/* Return the time until which a send waits before it begins another batch of `batch_bytes`, or 0 if
+ * the partition has no backlog. */
+uint64_t producer_backlog_due_us(const struct partition *part, uint64_t batch_bytes);
 /* Start a timer and increment `busy`. Its callback must end with producer_busy_end. */
 void producer_timer_start(struct sti_producer *producer, struct cl_timer *timer, uint64_t due_us);
 /* Decrement `busy` and release the lock. A close may then free the producer. */

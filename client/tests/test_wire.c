@@ -472,6 +472,30 @@ static void test_a_spin_in_vain_starts_a_pause(void **state)
     assert_true(part.spin.active);
 }
 
+static void test_a_backlog_waits_only_for_a_server_that_stores(void **state)
+{
+    enum { MIB = 1 << 20, STALL_US = 50000 };
+    struct sti_producer producer = {.client = NULL};
+    struct sti_producer_topic topic = {.producer = &producer};
+    struct batch queued = {.first_us = 1000};
+    struct partition part = {.topic = &topic, .queue = {&queued, &queued}, .load = 5 * MIB};
+    struct pstream stream = {.progress_us = 7000};
+    (void)state;
+    sti_producer_config_init(&producer.config);
+    list_push_back(&producer.unreported, &queued.node);
+    assert_int_equal(producer_backlog_due_us(&part, MIB), 0);
+    part.load++;
+    assert_int_equal(producer_backlog_due_us(&part, MIB), 1000 + STALL_US); /* not connected */
+    part.stream = &stream;
+    assert_int_equal(producer_backlog_due_us(&part, MIB), 7000 + STALL_US);
+    producer.config.window_bytes = 64 * MIB; /* a larger window takes a larger burst */
+    assert_int_equal(producer_backlog_due_us(&part, MIB), 0);
+    part.load = 20 * MIB;
+    assert_int_equal(producer_backlog_due_us(&part, MIB), 7000 + STALL_US);
+    part.queue.head = NULL; /* large records, all in flight */
+    assert_int_equal(producer_backlog_due_us(&part, MIB), 0);
+}
+
 static void check_address(const char *in, const char *out)
 {
     char *got = cl_address_normalise(in, strlen(in));
@@ -515,6 +539,7 @@ int main(void)
         cmocka_unit_test(test_holding_in_vain_becomes_rare),
         cmocka_unit_test(test_partial_batches_overlap_only_a_quick_sync),
         cmocka_unit_test(test_a_spin_in_vain_starts_a_pause),
+        cmocka_unit_test(test_a_backlog_waits_only_for_a_server_that_stores),
         cmocka_unit_test(test_addresses),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);

@@ -284,8 +284,9 @@ STI_CLIENT_API int32_t sti_producer_topic_partitions(struct sti_producer_topic *
 /* Return the topic's max.message.bytes, the largest batch that it accepts, as last known. */
 STI_CLIENT_API uint64_t sti_producer_topic_message_bytes_max(struct sti_producer_topic *topic);
 
-/* Copy one record into the open batch of its partition. Waits while the window is full. After
- * STI_OK the record gets exactly one delivery report.
+/* Copy one record into the open batch of its partition. Waits while the window is full, and for
+ * up to 50 ms while the server works off a backlog of the partition (docs/client.md, Sending).
+ * After STI_OK the record gets exactly one delivery report.
  *
  * Order. Records that one thread sends to one partition are stored in the order of the calls, if
  * they are stored. Up to max_in_flight batches of a partition are in flight. If the server refuses
