@@ -6,9 +6,10 @@
  *
  * The main process builds batches from records of 1 KB, and sends them to three nodes in turn, over
  * loopback TCP. Each batch is filled up to a block of 1 MiB. A node checks the CRC, writes the block
- * to a file, and sends it to the other two nodes, which check and write it too. There are no
- * requests, indexes or acknowledgements, and the client keeps no batch for a retry. The time ends
- * with the last write. `cpu_s_per_gb` is the CPU time of the nodes for each GB and replica.
+ * to a file, and sends it to the other two nodes, which check and write it too. One byte
+ * acknowledges a block. The client keeps up to five batches for each node until all three have
+ * written them. There are no requests or indexes. The time ends with the last acknowledgement.
+ * `cpu_s_per_gb` is the CPU time of the nodes for each GB and replica.
  *
  *     keep      a second thread syncs each file while it grows, as with flush.policy=onroll
  *     leader    the same, but followers drop synced pages from the page cache, which reuses them
@@ -18,6 +19,7 @@
  */
 #include <fcntl.h>
 #include <netinet/in.h>
+#include <netinet/tcp.h>
 #include <pthread.h>
 #include <stdatomic.h>
 #include <sys/socket.h>
@@ -29,6 +31,7 @@
 
 enum { NODES = 3, BLOCK = 1 << 20, PAGE = 4096, SYNC_BYTES = 4 << 20, SYNC_POLL_US = 2000 };
 enum { SIZE = 1024, RECORDS = 1014, POOL = 4 << 20 }; /* a block has room for RECORDS records */
+enum { IN_FLIGHT = 5, KEPT = NODES * IN_FLIGHT };
 enum { TIMEOUT_S = 120 }; /* ends the processes that wait for a failed one */
 enum mode { KEEP, LEADER, DROP, DIRECT, DISCARD, MODES };
 
@@ -70,6 +73,7 @@ static struct connection connection_open(void)
         raw_die("connect");
     }
     (void)close(listener);
+    (void)setsockopt(c.in, IPPROTO_TCP, TCP_NODELAY, &(int){1}, sizeof(int));
     return c;
 }
 
@@ -85,6 +89,12 @@ static void receive_all(int fd, void *data, size_t len)
     if (recv(fd, data, len, MSG_WAITALL) != (ssize_t)len) {
         raw_die("recv");
     }
+}
+
+static void receive_ack(int fd)
+{
+    uint8_t ack;
+    receive_all(fd, &ack, sizeof ack);
 }
 
 /* Build a batch from the values at `values`, and send it as a block. */
@@ -132,9 +142,23 @@ static void *write_main(void *arg)
         for (int i = 0; i < r->follower_count; i++) {
             send_all(r->followers[i], block, BLOCK);
         }
+        if (r->follower_count == 0) {
+            send_all(r->from, "", 1);
+        }
     }
     free(block);
     return NULL;
+}
+
+/* Acknowledge each block of a leader when its followers have done so. */
+static void acknowledge_all(const struct replica *r)
+{
+    for (uint64_t pos = 0; pos < r->bytes; pos += BLOCK) {
+        for (int i = 0; i < r->follower_count; i++) {
+            receive_ack(r->followers[i]);
+        }
+        send_all(r->from, "", 1);
+    }
 }
 
 static void *sync_main(void *arg)
@@ -196,6 +220,7 @@ static _Noreturn void node_main(const struct run *run, int node)
         writers[leader] = thread_start(write_main, &replicas[leader]);
         (void)pthread_detach(thread_start(sync_main, &replicas[leader]));
     }
+    acknowledge_all(&replicas[node]);
     for (int leader = 0; leader < NODES; leader++) {
         (void)pthread_join(writers[leader], NULL);
     }
@@ -222,6 +247,35 @@ static void nodes_start(struct run *run)
     }
 }
 
+/* Send all batches, and wait for their acknowledgements. @return the seconds that this took */
+static double produce_all(const struct run *run)
+{
+    uint64_t count = run->leader_bytes / BLOCK * NODES;
+    uint8_t *pool = raw_buffer(POOL);
+    struct sti_batch_builder *builders[KEPT];
+    for (int i = 0; i < KEPT; i++) {
+        if (sti_batch_builder_new(&builders[i], STI_CODEC_NONE, 0, NULL) != STI_OK) {
+            raw_die("memory");
+        }
+    }
+    double begin = raw_now_s();
+    for (uint64_t i = 0; i < count + KEPT; i++) {
+        int fd = run->to[i % NODES][i % NODES].out;
+        if (i >= KEPT) {
+            receive_ack(fd);
+        }
+        if (i < count) {
+            produce(fd, builders[i % KEPT], pool + i * BLOCK % POOL);
+        }
+    }
+    double seconds = raw_now_s() - begin;
+    for (int i = 0; i < KEPT; i++) {
+        sti_batch_builder_free(builders[i]);
+    }
+    free(pool);
+    return seconds;
+}
+
 int main(int argc, char **argv)
 {
     if (argc != 4) {
@@ -238,25 +292,14 @@ int main(int argc, char **argv)
     run.leader_bytes = rounds * BLOCK;
     nodes_start(&run);
     (void)alarm(TIMEOUT_S);
-    uint8_t *pool = raw_buffer(POOL);
-    struct sti_batch_builder *builder;
-    if (sti_batch_builder_new(&builder, STI_CODEC_NONE, 0, NULL) != STI_OK) {
-        raw_die("memory");
-    }
-    double begin = raw_now_s(), cpu_s = 0;
-    for (uint64_t i = 0; i < rounds * NODES; i++) {
-        produce(run.to[i % NODES][i % NODES].out, builder, pool + i * BLOCK % POOL);
-    }
+    double seconds = produce_all(&run), bytes = (double)(run.leader_bytes * NODES), cpu_s = 0;
     for (int node = 0; node < NODES; node++) {
         double node_s;
         receive_all(run.results.in, &node_s, sizeof node_s);
         cpu_s += node_s;
     }
-    double seconds = raw_now_s() - begin, bytes = (double)(run.leader_bytes * NODES);
     while (wait(NULL) > 0) {
     }
-    sti_batch_builder_free(builder);
-    free(pool);
     (void)printf("{\"bytes\":%.0f,\"seconds\":%.6f,\"mb_per_s\":%.1f,\"cpu_s_per_gb\":%.3f}\n",
                  bytes, seconds, bytes / seconds / 1e6, cpu_s / (bytes * NODES / 1e9));
     return EXIT_SUCCESS;
