@@ -167,7 +167,11 @@ static int broker_bind(struct broker *broker, struct sti_err *err)
     if (rc == STI_OK) {
         rc = brk_groups_bind(broker, err);
     }
-    return rc == STI_OK ? brk_limits_start(broker, err) : rc;
+    if (rc == STI_OK) {
+        rc = brk_limits_start(broker, err);
+        broker->partitions->pauses.enabled = broker->limits->has_auth;
+    }
+    return rc;
 }
 
 /* Reload the quotas. Their rules point into `conf`, which the kernel keeps alive. */

@@ -475,7 +475,8 @@ void brk_append_resume(struct sti_task *task)
 static bool append_pause(struct brk_partition *part)
 {
     const struct brk_batch *first = part->append.queue.head;
-    if (first == NULL || first->replicated || !brk_pause_wait(part, &part->append.resume_task)) {
+    if (first == NULL || first->replicated || part->append.posted || part->append.active ||
+        !brk_pause_wait(part, &part->append.resume_task)) {
         return false;
     }
     brk_partition_ref(part);
@@ -550,7 +551,7 @@ static bool can_inline(const struct brk_partition *part, const struct brk_batch 
 {
     STI_ASSERT_LOCKED(&part->mu);
     return part->append.queue.head == batches && !part->append.posted && !part->append.active &&
-           part->append.holds == 0 && (batches->replicated || !brk_is_paused(part)) &&
+           part->append.holds == 0 &&
            !atomic_load_explicit(&part->config.durable, memory_order_relaxed);
 }
 
@@ -572,6 +573,9 @@ static bool queue_add(struct brk_partition *part, struct brk_batch *batches,
     brk_load_append(part);
     if (part->state != BRK_PART_ONLINE) {
         brk_open_queue_prioritize(part); /* the append starts when the partition is open */
+        return false;
+    }
+    if (append_pause(part)) {
         return false;
     }
     bool run_inline = (mode & BRK_APPEND_INLINE) != 0 && can_inline(part, batches);

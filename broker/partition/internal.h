@@ -4,7 +4,6 @@
 #define STREAMIT_BROKER_PARTITION_INTERNAL_H
 
 #include "broker/partition/partition.h"
-#include "lib/base/pause.h"
 
 struct brk_epochs {
     uint32_t count;
@@ -83,13 +82,8 @@ static inline const struct sti_replication *brk_replication(const struct broker 
 
 /* ---- pauses.c -------------------------------------------------------------------------------- */
 
-/* True while the owner of the partition must start no work. */
-static inline bool brk_is_paused(const struct brk_partition *part)
-{
-    return part->load != NULL && atomic_load(&part->load->paused) &&
-           pause_left_us(part->broker->host) > 0;
-}
-
+/* Return how long the owner of the partition must start no work, or 0. */
+uint32_t brk_pause_left_us(const struct brk_partition *part);
 /* Count batches that were added to the queue. @locks part->mu held */
 void brk_load_append(struct brk_partition *part);
 /* Call this when the partition may no longer be busy. @locks part->mu held */

@@ -83,6 +83,7 @@ void brk_partition_set_state(struct brk_partition *part, int state, const struct
     STI_ASSERT_LOCKED(&part->mu);
     bool was_offline = part->state == BRK_PART_OFFLINE, is_offline = state == BRK_PART_OFFLINE;
     part->state = state;
+    brk_load_update(part);
     if (reason != NULL) {
         brk_partition_set_offline_reason(part, reason);
     }

@@ -28,7 +28,6 @@ enum {
     BRK_APPEND_FEW = 8,       /* an append with up to this many batches does not allocate */
     BRK_WARNED_CLIENTS = 256, /* hash slots for clients that were warned about timestamps */
     BRK_LOADS = 1021,         /* hash slots for the owners of topics */
-    BRK_PEAKS = 3,            /* the last of these is the median of five samples */
     BRK_REFUSALS = 1024,      /* hash slots for refused sequences */
     BRK_OPEN_LANES = 61,      /* hash slots for the owners of partitions that wait to be opened */
     BRK_STAMP_LEN = STI_BATCH_HEADER_LEN - STI_BATCH_PATCH_LEN,
@@ -166,17 +165,26 @@ struct brk_refusals {
     } slots[BRK_REFUSALS];
 };
 
+/* A period of pauses.c is no round number, so that the timers of clients do not keep step with it. */
+enum {
+    BRK_SAMPLE_US = 9700,
+    BRK_OPEN_TICKS = 5,
+    BRK_PERIOD_TICKS = 10,
+    BRK_PERIOD_US = BRK_PERIOD_TICKS * BRK_SAMPLE_US
+};
+
 /* The work of one owner of topics: pauses.c. Only the ticker uses the fields that are not atomic. */
 struct brk_load {
-    _Atomic uint32_t busy;       /* partitions, and calls at transaction coordinators */
-    _Atomic uint32_t appends[2]; /* in the open part of this period, and in the rest */
-    uint32_t peaks[BRK_PEAKS];   /* the largest samples of `busy` in this period, descending */
-    double in_open, in_pauses;   /* `appends` in the recent periods that had a pause */
-    uint8_t rarity;              /* it gets a pause in one of 2^rarity periods */
-    _Atomic bool paused;         /* in the pause of this period */
+    _Atomic uint32_t busy;                      /* partitions, and calls at coordinators */
+    _Atomic uint32_t appends[BRK_PERIOD_TICKS]; /* in each tick of this period */
+    uint64_t open_sum, period_sum; /* of `busy` in each tick: in the open part, and in all */
+    uint32_t misses;               /* pauses that did not help it, less a credit for the others */
+    bool asks;                     /* it may have a pause of others in this period */
+    _Atomic bool paused;           /* in the pause of this period */
 };
 
 struct brk_pauses {
+    bool enabled; /* clients are authenticated; otherwise topics tell nothing about their clients */
     struct brk_ticker ticker;
     _Atomic bool ticking;
     _Atomic bool shared;             /* several owners have appended since the ticker last ended */
@@ -369,7 +377,7 @@ struct brk_partition {
     int32_t index;
     struct broker *broker;
     struct brk_topic *parent; /* holds a reference from the open to the end of the close */
-    struct brk_load *load;    /* of the topic's owner; NULL for an internal topic */
+    struct brk_load *load;    /* of the topic's owner; NULL if it is never paused */
     char *topic;              /* the name of the topic */
     uint8_t topic_id[16];
     /* Readers of committed records stop at the last stable offset. In __consumer_offsets they do
@@ -648,7 +656,8 @@ void brk_retention_stop(struct broker *broker);
 void brk_verify_start(struct broker *broker);
 void brk_verify_stop(struct broker *broker);
 void brk_reopen_stop(struct broker *broker);
-/* Return the load of a client or of the owner of a topic. @param owner  as ledger_owner_key */
+/* Return the load of a client or of the owner of a topic, or NULL on a node without pauses.
+ * @param owner  as ledger_owner_key */
 struct brk_load *brk_load_of(struct broker *broker, uint64_t owner);
 /* End the current pause, and begin no more. */
 void brk_pauses_stop(struct broker *broker);

@@ -2,41 +2,46 @@
  *
  * Turns keep a request from waiting for the backlog of another owner. But each of its steps still
  * waits for a core, the disk or a replica that works on that backlog. So time is shared too
- * (decision 0093). A period has an open part with five samples, and then may have a pause.
+ * (decision 0093). A period has an open part, and then may have a pause. Periods follow the
+ * real-time clock, so that the nodes of a cluster pause together.
  *
- * A partition is busy while it has a batch without a result, or leads and has records above its
- * high watermark. The load of an owner is the median number of its busy partitions in the open part,
- * including its calls that wait at a transaction coordinator. The next pause holds back the owners
- * that have HEAVY_TIMES the load of a light owner. Their new appends, the syncs of their transactions
- * and the reads for their followers wait. The appends of a follower and internal topics never wait.
+ * A partition is busy while it has a batch to append or acknowledge, or leads and has records above
+ * its high watermark. The load of an owner is the mean number of its busy partitions and of its
+ * requests at transaction coordinators. An owner is paused if its load in the last open part was
+ * HEAVY_TIMES that of a light owner, which must be light in the whole period. Its new appends, the
+ * syncs of its transactions and the reads for its followers then wait. The appends of a follower
+ * and internal topics never wait.
  *
- * A pause must be useful. If a light owner does not append clearly faster in pauses, it gets half as
- * many each time, down to one in 2^RARITY_MAX periods.
+ * A pause must be useful. After FREE_MISSES pauses in which a light owner did not append clearly
+ * faster, it gets half as many each time, down to one in 2^RARITY_MAX periods.
  *
  * The ticker runs only while several owners append, and one of them has a load of HEAVY_TIMES. On a
  * busy machine it is late. So it decides at the start of a period, and the clock begins the pause.
  */
-#include <string.h>
+#include <float.h>
 
 #include "broker/partition/internal.h"
 
 enum {
-    OPEN_TICKS = 5,
-    TICK_US = PAUSE_OPEN_US / OPEN_TICKS,
-    PERIOD_TICKS = PAUSE_PERIOD_US / TICK_US,
+    PAUSE_TICKS = BRK_PERIOD_TICKS - BRK_OPEN_TICKS,
     HEAVY_TIMES = 4,
+    FREE_MISSES = 2, /* one node that misses a pause must not make the others stop */
     RARITY_MAX = 5,
-    NOISE_APPENDS = 4 /* a smaller gain can be chance */
+    GAIN_CREDIT = 3,   /* a gain cancels only this many misses, because it can be chance */
+    GAIN_PERCENT = 135 /* the rate in a useful pause, relative to the open part */
 };
 
-static const double GAIN_MIN = 1.35; /* the rate in useful pauses, relative to the open part */
-static const double KEPT = 0.75;     /* the weight of earlier pauses in that comparison */
+static uint64_t real_us(const struct broker *broker)
+{
+    return broker->host->clock_us(broker->host->ctx, STI_CLOCK_REALTIME);
+}
 
 /* ---- partitions ------------------------------------------------------------------------------ */
 
 struct brk_load *brk_load_of(struct broker *broker, uint64_t owner)
 {
-    return &broker->partitions->pauses.loads[owner % BRK_LOADS];
+    struct brk_pauses *pauses = &broker->partitions->pauses;
+    return pauses->enabled ? &pauses->loads[owner % BRK_LOADS] : NULL;
 }
 
 void brk_load_update(struct brk_partition *part)
@@ -46,7 +51,7 @@ void brk_load_update(struct brk_partition *part)
         part->leads && part->state == BRK_PART_ONLINE &&
         atomic_load(&part->offsets.high_watermark) < atomic_load(&part->offsets.written_end);
     bool busy = replicating || part->append.queue.head != NULL || part->append.active ||
-                part->acks.queue.head != NULL || part->transactions.parked.head != NULL;
+                part->acks.queue.head != NULL;
     if (part->load != NULL && busy != part->append.busy) {
         part->append.busy = busy;
         atomic_fetch_add_explicit(&part->load->busy, busy ? 1 : UINT32_MAX, memory_order_relaxed);
@@ -62,9 +67,14 @@ void brk_load_append(struct brk_partition *part)
     }
     brk_load_update(part);
     if (atomic_load(&pauses->ticking)) {
-        atomic_fetch_add(&load->appends[pause_left_us(part->broker->host) > 0], 1);
+        atomic_fetch_add(&load->appends[real_us(part->broker) / BRK_SAMPLE_US % BRK_PERIOD_TICKS],
+                         1);
     } else if (!atomic_load(&pauses->shared)) {
-        if (atomic_load(&pauses->last) != load && atomic_exchange(&pauses->last, load) != NULL) {
+        struct brk_load *other =
+            atomic_load(&pauses->last) == load ? NULL : atomic_exchange(&pauses->last, load);
+        if (other != NULL) {
+            /* An owner that suffers may not append again in this period. */
+            atomic_store(&load->appends[0], atomic_load(&other->busy) >= HEAVY_TIMES);
             atomic_store(&pauses->shared, true);
         }
     } else if (atomic_load(&load->busy) >= HEAVY_TIMES &&
@@ -73,14 +83,23 @@ void brk_load_append(struct brk_partition *part)
     }
 }
 
+uint32_t brk_pause_left_us(const struct brk_partition *part)
+{
+    if (part->load == NULL || !atomic_load(&part->load->paused)) {
+        return 0;
+    }
+    uint32_t at_us = (uint32_t)(real_us(part->broker) % BRK_PERIOD_US);
+    return at_us < BRK_OPEN_TICKS * BRK_SAMPLE_US ? 0 : BRK_PERIOD_US - at_us;
+}
+
 bool brk_pause_wait(struct brk_partition *part, struct sti_task *resume)
 {
     struct brk_pauses *pauses = &part->broker->partitions->pauses;
-    if (!brk_is_paused(part)) {
+    if (brk_pause_left_us(part) == 0) {
         return false;
     }
     pthread_mutex_lock(&pauses->mu);
-    bool waits = brk_is_paused(part);
+    bool waits = brk_pause_left_us(part) > 0; /* the ticker may have emptied the queue */
     if (waits) {
         resume->next = NULL;
         *(pauses->first == NULL ? &pauses->first : &pauses->newest->next) = resume;
@@ -92,56 +111,60 @@ bool brk_pause_wait(struct brk_partition *part, struct sti_task *resume)
 
 /* ---- the ticker ------------------------------------------------------------------------------ */
 
-/* Take the same sample `count` times. */
-static void sample(struct brk_pauses *pauses, uint64_t count)
+/* Take one sample for the ticks of a period from `from` to before `to`. */
+static void sample(struct brk_pauses *pauses, uint32_t from, uint32_t to)
 {
+    uint32_t open = MIN(to, BRK_OPEN_TICKS) - MIN(from, BRK_OPEN_TICKS);
     for (struct brk_load *load = pauses->loads; load < pauses->loads + BRK_LOADS; load++) {
-        uint32_t now = atomic_load_explicit(&load->busy, memory_order_relaxed);
-        for (uint64_t n = 0; now > 0 && n < count; n++) {
-            for (uint32_t i = 0, busy = now; i < BRK_PEAKS; i++) {
-                uint32_t lower = MIN(busy, load->peaks[i]);
-                load->peaks[i] = MAX(busy, load->peaks[i]);
-                busy = lower;
-            }
+        uint64_t busy = atomic_load_explicit(&load->busy, memory_order_relaxed);
+        if (busy > 0) {
+            load->open_sum += busy * open;
+            load->period_sum += busy * (to - from);
         }
     }
 }
 
-static uint64_t median_of(const struct brk_load *load)
-{
-    return load->peaks[BRK_PEAKS - 1];
-}
-
-/* Take the appends of the last period, and judge whether its pause has helped their owner.
+/* Take the appends of the last period. If it had a pause for their owner, judge that pause. Most of
+ * its ticks must show a gain, so that a burst does not count.
  * @return true if the owner has appended or waited */
 static bool judge(struct brk_load *load, bool had_pause)
 {
-    if (atomic_load(&load->appends[0]) == 0 && atomic_load(&load->appends[1]) == 0 &&
-        load->peaks[0] == 0) {
-        return false;
+    uint64_t open = 0, all = 0, faster = 0;
+    for (uint32_t i = 0; i < BRK_PERIOD_TICKS; i++) {
+        uint64_t count =
+            atomic_load(&load->appends[i]) == 0 ? 0 : atomic_exchange(&load->appends[i], 0);
+        all += count;
+        if (i < BRK_OPEN_TICKS) {
+            open += count;
+        } else if (count > open * GAIN_PERCENT / 100 / BRK_OPEN_TICKS + 1) {
+            faster++;
+        }
     }
-    uint32_t open = atomic_exchange(&load->appends[0], 0);
-    uint32_t paused = atomic_exchange(&load->appends[1], 0);
-    if (had_pause && !atomic_load(&load->paused)) {
-        load->in_open = load->in_open * KEPT + open;
-        load->in_pauses = load->in_pauses * KEPT + paused;
-        bool gains = paused > open && load->in_pauses > load->in_open * GAIN_MIN + NOISE_APPENDS;
-        load->rarity = gains ? 0 : (uint8_t)MIN(load->rarity + 1, RARITY_MAX);
+    if (had_pause && load->asks && !atomic_load(&load->paused)) {
+        load->misses = faster * 2 >= PAUSE_TICKS ? MAX(load->misses, GAIN_CREDIT) - GAIN_CREDIT
+                                                 : MIN(load->misses + 1, FREE_MISSES + RARITY_MAX);
     }
-    return true;
+    return all > 0 || load->period_sum > 0;
 }
 
-/* Pause the owners with a load of `heavy` in this period, and resume what waits since the last. */
-static void period_begin(struct brk_pauses *pauses, uint64_t heavy)
+static double open_load(const struct brk_load *load)
+{
+    return (double)load->open_sum / BRK_OPEN_TICKS;
+}
+
+/* Pause the owners with a load of `heavy` in this period, and resume what waits since the last. A
+ * load varies, so half of that is enough for an owner that was paused. */
+static void period_begin(struct brk_pauses *pauses, double heavy)
 {
     pauses->pausing = false;
     for (struct brk_load *load = pauses->loads; load < pauses->loads + BRK_LOADS; load++) {
-        bool paused = median_of(load) >= heavy;
-        if (paused != atomic_load(&load->paused)) {
+        bool was_paused = atomic_load(&load->paused);
+        bool paused = open_load(load) >= (was_paused ? heavy / 2 : heavy);
+        if (paused != was_paused) {
             atomic_store(&load->paused, paused);
         }
         pauses->pausing = pauses->pausing || paused;
-        memset(load->peaks, 0, sizeof load->peaks);
+        load->open_sum = load->period_sum = 0;
     }
     pthread_mutex_lock(&pauses->mu);
     struct sti_task *task = pauses->first;
@@ -154,55 +177,67 @@ static void period_begin(struct brk_pauses *pauses, uint64_t heavy)
     }
 }
 
-/* End a period, and begin `period`. @return false if owners no longer compete */
-static bool period_next(struct brk_pauses *pauses, uint64_t period)
+/* True if the last period had a pause, and a paused owner still had work. */
+static bool has_held_back(const struct brk_pauses *pauses)
 {
-    uint64_t heavy = UINT64_MAX;
-    uint32_t owners = 0, peak = 0;
+    for (const struct brk_load *load = pauses->loads; load < pauses->loads + BRK_LOADS; load++) {
+        if (load->period_sum > 0 && atomic_load(&load->paused)) {
+            return true;
+        }
+    }
+    return false;
+}
+
+/* End a period, and begin the one of `tick`. @return false if owners no longer compete */
+static bool period_next(struct brk_pauses *pauses, uint64_t tick)
+{
+    /* If the ticker has missed the open part, the same work must not wait again. */
+    bool missed = pauses->pausing && tick % BRK_PERIOD_TICKS >= BRK_OPEN_TICKS;
+    bool had_pause = has_held_back(pauses);
+    double heavy = DBL_MAX, peak = 0;
+    uint32_t owners = 0;
     for (struct brk_load *load = pauses->loads; load < pauses->loads + BRK_LOADS; load++) {
-        bool active = judge(load, pauses->pausing);
+        bool active = judge(load, had_pause);
+        uint32_t rarity = MAX(load->misses, FREE_MISSES) - FREE_MISSES;
         owners += active;
-        peak = MAX(peak, load->peaks[0]);
-        if (active && period % (1u << load->rarity) == 0) {
-            heavy = MIN(heavy, MAX(median_of(load), 1) * HEAVY_TIMES);
+        peak = MAX(peak, open_load(load));
+        load->asks = active && !missed && tick / BRK_PERIOD_TICKS % (1u << rarity) == 0;
+        if (load->asks) {
+            double light = MAX(open_load(load), (double)load->period_sum / BRK_PERIOD_TICKS);
+            heavy = MIN(heavy, MAX(light, 1) * HEAVY_TIMES);
         }
     }
     period_begin(pauses, heavy);
     return pauses->pausing || (owners > 1 && peak >= HEAVY_TIMES);
 }
 
-/* The number of samples that are due up to a tick. */
-static uint64_t samples_until(uint64_t tick)
-{
-    return tick / PERIOD_TICKS * OPEN_TICKS + MIN(tick % PERIOD_TICKS, OPEN_TICKS);
-}
-
 uint64_t brk_pauses_tick(void *ctx)
 {
     struct broker *broker = ctx;
     struct brk_pauses *pauses = &broker->partitions->pauses;
-    uint64_t real_us = broker->host->clock_us(broker->host->ctx, STI_CLOCK_REALTIME);
-    uint64_t now_us = sti_now_us(broker->host), tick = real_us / TICK_US;
-    uint64_t last = pauses->tick != 0 ? pauses->tick : tick;
+    uint64_t at_us = real_us(broker), now_us = sti_now_us(broker->host);
+    uint64_t tick = at_us / BRK_SAMPLE_US, first = tick - tick % BRK_PERIOD_TICKS;
+    uint64_t last = pauses->tick != 0 ? pauses->tick : first;
     pauses->tick = tick;
-    /* The first run takes a sample too, because the period may end before another is due. */
-    sample(pauses, tick == last ? 1 : MIN(samples_until(tick) - samples_until(last), OPEN_TICKS));
-    if (tick / PERIOD_TICKS != last / PERIOD_TICKS) {
-        if (!period_next(pauses, tick / PERIOD_TICKS)) {
+    if (last >= first && last <= tick) {
+        sample(pauses, (uint32_t)(last - first), (uint32_t)(tick - first));
+    } else { /* the next period, or the clock has jumped */
+        sample(pauses, (uint32_t)(last % BRK_PERIOD_TICKS), BRK_PERIOD_TICKS);
+        if (!period_next(pauses, tick)) {
             pauses->tick = 0;
             atomic_store(&pauses->last, NULL);
             atomic_store(&pauses->shared, false);
             atomic_store(&pauses->ticking, false);
             return BRK_NEVER;
         }
+        sample(pauses, 0, (uint32_t)(tick - first));
         sti_metric_add(broker->metrics.pauses, pauses->pausing);
     }
-    uint64_t ticks = tick % PERIOD_TICKS < OPEN_TICKS ? 1 : PERIOD_TICKS - tick % PERIOD_TICKS;
-    return now_us + ticks * TICK_US - real_us % TICK_US;
+    return now_us + BRK_SAMPLE_US - at_us % BRK_SAMPLE_US;
 }
 
 void brk_pauses_stop(struct broker *broker)
 {
     brk_ticker_stop(&broker->partitions->pauses.ticker);
-    period_begin(&broker->partitions->pauses, UINT64_MAX);
+    period_begin(&broker->partitions->pauses, DBL_MAX);
 }

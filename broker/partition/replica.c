@@ -90,9 +90,8 @@ static int read_prepare(struct brk_partition *part, struct sti_replica_read *op)
 static int replica_read(void *ctx, struct sti_replica_read *op)
 {
     struct brk_partition *part = ctx;
-    bool may_pause = (op->read.flags & READ_MAY_PAUSE) != 0;
-    op->read.flags &= ~READ_MAY_PAUSE;
-    if (may_pause && brk_is_paused(part)) {
+    if (op->struct_size > offsetof(struct sti_replica_read, flags) &&
+        (op->flags & STI_REPLICA_MAY_WAIT) != 0 && (op->wait_us = brk_pause_left_us(part)) > 0) {
         return STI_E_THROTTLED;
     }
     struct sti_storage_partition *store = brk_partition_read_begin(part);

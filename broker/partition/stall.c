@@ -2,8 +2,9 @@
  *
  * A hung disk. An append has not ended, or a sync that acknowledgements wait for has not advanced.
  * An append that waits for a thread does not count while other partitions make progress: its owner
- * has a backlog. A paused append never counts. Nor does a sync count while its storage instance completes other syncs. This file
- * only counts hung partitions; cluster/watchdog.c gets the node fenced.
+ * has a backlog. A paused append never counts. Nor does a sync count while its storage instance
+ * completes other syncs. This file only counts hung partitions; cluster/watchdog.c gets the node
+ * fenced.
  *
  * A leader without followers. The ISR is too small to acknowledge records. Enough other replicas
  * are up, but none of them fetches, so they probably cannot reach this node. The leader then hands

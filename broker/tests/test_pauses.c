@@ -3,7 +3,30 @@
 #include "broker/partition/internal.h"
 #include "transaction_fixture.h"
 
-enum { WIDE = 8, STEP_US = 1000, STEPS = PAUSE_PERIOD_US / STEP_US };
+enum { WIDE = 8, STEPS = 40, STEP_US = BRK_PERIOD_US / STEPS, PAUSE_US = BRK_PERIOD_US / 2 };
+
+/* How the topic "light" gets records. */
+enum writer {
+    STEADY,   /* one in each step */
+    SUFFERS,  /* as STEADY in a pause of "wide", and otherwise one in every fourth step */
+    SPORADIC, /* one in every second period */
+    BURSTS    /* many in one step of each period, at the time of the pause */
+};
+
+static struct brk_pauses *pauses_of(struct fixture *fix)
+{
+    return &((struct broker *)fix->self)->partitions->pauses;
+}
+
+/* The fixture has no auth plugin. */
+static int setup_pauses(void **state)
+{
+    int rc = setup(state);
+    pauses_of(*state)->enabled = true;
+    return rc;
+}
+
+#define TEST_PAUSES(name) cmocka_unit_test_setup_teardown(name, setup_pauses, teardown)
 
 static struct brk_partition *part_of(struct fixture *fix, const char *topic, int32_t index)
 {
@@ -35,32 +58,45 @@ static void backlog_end(struct fixture *fix, struct produce_call *call, const ch
     produce_fini(call);
 }
 
-/* Let the topic "light" get a record in each step. If it `suffers`, it gets none in three of four
- * steps unless "wide" is paused. The topic "wide" gets records too. */
-static bool step(struct fixture *fix, bool suffers)
+static unsigned records_due(enum writer writer, uint64_t step, bool paused)
 {
-    static unsigned steps;
-    bool paused = brk_is_paused(part_of(fix, "wide", 0));
+    switch (writer) {
+    case SUFFERS:
+        return paused || step % 4 == 0;
+    case SPORADIC:
+        return step % (2 * STEPS) == STEPS + 3;
+    case BURSTS:
+        return step % STEPS == STEPS * 3 / 4 ? 20 : 0;
+    default:
+        return 1;
+    }
+}
+
+/* Write to "light", and once in a period to "wide". @return true if "wide" was paused */
+static bool step(struct fixture *fix, enum writer writer)
+{
+    uint64_t step = fix->host.clock_us(fix->host.ctx, STI_CLOCK_REALTIME) / STEP_US;
+    bool paused = brk_pause_left_us(part_of(fix, "wide", 0)) > 0;
     struct produce_call call;
-    if (!paused && steps % STEPS == 0) {
+    if (step % STEPS == 5) {
         produce_init(&call, STI_ACKS_NONE);
         produce_add(&call, "wide", 0, 1, 10, 1000);
         produce_send(fix, &call);
         produce_wait(&call);
         produce_fini(&call);
     }
-    if (++steps % 4 == 0 || paused || !suffers) {
+    for (unsigned i = records_due(writer, step, paused); i > 0; i--) {
         (void)fix_produce(fix, "light", 0, 1);
     }
     virtual_host_run(vh, STEP_US);
     return paused;
 }
 
-static unsigned paused_percent(struct fixture *fix, bool suffers, unsigned periods)
+static unsigned paused_percent(struct fixture *fix, enum writer writer, unsigned periods)
 {
     unsigned paused = 0;
     for (unsigned i = 0; i < periods * STEPS; i++) {
-        paused += step(fix, suffers);
+        paused += step(fix, writer);
     }
     return paused * 100 / (periods * STEPS);
 }
@@ -70,7 +106,7 @@ static void pause_begin(struct fixture *fix, struct produce_call *backlog)
 {
     assert_int_equal(fix_create(fix, "light", 1, NULL, NULL), STI_OK);
     backlog_begin(fix, backlog, "wide");
-    for (int i = 0; !step(fix, true); i++) {
+    for (int i = 0; !step(fix, SUFFERS); i++) {
         assert_true(i < 4 * STEPS);
     }
 }
@@ -80,15 +116,44 @@ static void pauses_last_while_they_help(void **state)
     struct fixture *fix = *state;
     struct produce_call backlog;
     pause_begin(fix, &backlog);
-    assert_in_range(paused_percent(fix, true, 8), 46, 52);
-    (void)paused_percent(fix, false, 32);
-    assert_in_range(paused_percent(fix, false, 64), 1, 2);
-    (void)paused_percent(fix, true, 100);
-    assert_in_range(paused_percent(fix, true, 8), 46, 52);
+    assert_in_range(paused_percent(fix, SUFFERS, 8), 46, 52);
+    (void)paused_percent(fix, STEADY, 36);
+    assert_in_range(paused_percent(fix, STEADY, 32), 1, 2);
+    (void)paused_percent(fix, SUFFERS, 40);
+    assert_in_range(paused_percent(fix, SUFFERS, 8), 46, 52);
     backlog_end(fix, &backlog, "wide");
-    virtual_host_run(vh, 3 * PAUSE_PERIOD_US);
+    virtual_host_run(vh, 3 * BRK_PERIOD_US);
     assert_int_equal(atomic_load(&part_of(fix, "wide", 0)->load->busy), 0);
-    assert_false(atomic_load(&((struct broker *)fix->self)->partitions->pauses.ticking));
+    assert_false(atomic_load(&pauses_of(fix)->ticking));
+}
+
+static void check_few_pauses(struct fixture *fix, enum writer writer)
+{
+    struct produce_call backlog;
+    pause_begin(fix, &backlog);
+    (void)paused_percent(fix, writer, 36);
+    assert_in_range(paused_percent(fix, writer, 32), 0, 2);
+    backlog_end(fix, &backlog, "wide");
+}
+
+static void a_sporadic_writer_causes_few_pauses(void **state)
+{
+    check_few_pauses(*state, SPORADIC);
+}
+
+static void bursts_are_no_gain(void **state)
+{
+    check_few_pauses(*state, BURSTS);
+}
+
+static void a_node_without_authentication_does_not_pause(void **state)
+{
+    struct fixture *fix = *state;
+    struct produce_call backlog;
+    assert_int_equal(fix_create(fix, "light", 1, NULL, NULL), STI_OK);
+    backlog_begin(fix, &backlog, "wide");
+    assert_int_equal(paused_percent(fix, SUFFERS, 4), 0);
+    backlog_end(fix, &backlog, "wide");
 }
 
 static void lone_and_equal_owners_are_not_paused(void **state)
@@ -96,7 +161,7 @@ static void lone_and_equal_owners_are_not_paused(void **state)
     struct fixture *fix = *state;
     struct produce_call first, second;
     backlog_begin(fix, &first, "wide");
-    assert_false(atomic_load(&((struct broker *)fix->self)->partitions->pauses.ticking));
+    assert_false(atomic_load(&pauses_of(fix)->ticking));
     backlog_begin(fix, &second, "equal");
     for (int i = 0; i < 4 * STEPS; i++) {
         struct produce_call call;
@@ -106,9 +171,9 @@ static void lone_and_equal_owners_are_not_paused(void **state)
         produce_wait(&call);
         produce_fini(&call);
         virtual_host_run(vh, STEP_US);
-        assert_false(((struct broker *)fix->self)->partitions->pauses.pausing);
+        assert_false(pauses_of(fix)->pausing);
     }
-    assert_true(atomic_load(&((struct broker *)fix->self)->partitions->pauses.ticking));
+    assert_true(atomic_load(&pauses_of(fix)->ticking));
     backlog_end(fix, &first, "wide");
     backlog_end(fix, &second, "equal");
 }
@@ -137,7 +202,8 @@ static void check_append_waits(struct fixture *fix, void (*finish)(struct broker
 
 static void wait_for_the_end(struct broker *broker)
 {
-    virtual_host_run(vh, pause_left_us(broker->host));
+    (void)broker;
+    virtual_host_run(vh, PAUSE_US);
 }
 
 static void an_append_waits_for_the_end_of_the_pause(void **state)
@@ -161,7 +227,7 @@ static void a_topic_can_be_deleted_in_its_pause(void **state)
     produce_send(fix, &late);
     virtual_host_run(vh, STEP_US);
     assert_int_equal(fix_delete(fix, "wide"), STI_OK);
-    virtual_host_run(vh, PAUSE_PERIOD_US);
+    virtual_host_run(vh, BRK_PERIOD_US);
     assert_int_equal(late.rows[0].status, STI_E_UNKNOWN_TOPIC);
     assert_int_equal(atomic_load(&load->busy), 0);
     produce_fini(&late);
@@ -180,10 +246,10 @@ static void the_sync_of_a_transaction_waits(void **state)
     FAKE_SET(fix->fs, hold_appends, true);
     send_begin(fix, &eve, 0, &call);
     virtual_host_run(vh, STEP_US);
-    while (pause_left_us(&fix->host) < 10 * STEP_US) {
+    atomic_store(&part->load->paused, true);
+    while (brk_pause_left_us(part) < 10 * STEP_US) {
         virtual_host_run(vh, STEP_US);
     }
-    atomic_store(&part->load->paused, true);
     FAKE_SET(fix->fs, hold_appends, false);
     assert_int_equal(fs_release_appends(fix->fs), 1);
     virtual_host_run(vh, STEP_US);
@@ -200,12 +266,15 @@ static void the_sync_of_a_transaction_waits(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        TEST(pauses_last_while_they_help),
-        TEST(lone_and_equal_owners_are_not_paused),
-        TEST(an_append_waits_for_the_end_of_the_pause),
-        TEST(a_stop_ends_the_pause),
-        TEST(a_topic_can_be_deleted_in_its_pause),
-        TEST(the_sync_of_a_transaction_waits),
+        TEST_PAUSES(pauses_last_while_they_help),
+        TEST_PAUSES(a_sporadic_writer_causes_few_pauses),
+        TEST_PAUSES(bursts_are_no_gain),
+        TEST(a_node_without_authentication_does_not_pause),
+        TEST_PAUSES(lone_and_equal_owners_are_not_paused),
+        TEST_PAUSES(an_append_waits_for_the_end_of_the_pause),
+        TEST_PAUSES(a_stop_ends_the_pause),
+        TEST_PAUSES(a_topic_can_be_deleted_in_its_pause),
+        TEST_PAUSES(the_sync_of_a_transaction_waits),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -421,8 +421,10 @@ void txn_submit(struct txn_request *request, int32_t index)
     request->leader = -1;
     pthread_mutex_lock(&broker->transactions->mu);
     struct txn_shard *shard = request->shard = txn_shard_get(broker, index);
-    if (shard != NULL && request->call != NULL) {
+    if (shard != NULL && (request->call != NULL || request->question->kind == BRK_ASK_JOIN)) {
         request->load = brk_load_of(broker, ledger_owner_key(txn_client(request)));
+    }
+    if (request->load != NULL) {
         atomic_fetch_add(&request->load->busy, 1);
     }
     if (shard != NULL) {

@@ -81,7 +81,7 @@ struct txn_request {
     struct sti_transaction_call *call; /* one of these two is NULL */
     struct brk_question *question;
     struct sti_request asker; /* the client of `question` */
-    struct brk_load *load;    /* of the client of `call`, which counts there until its answer */
+    struct brk_load *load;    /* of its client; a call or a join counts there until its answer */
     uint64_t arrived_us;
     uint32_t slice, slices; /* a LIST visits this part of the table; 0 and 0 at first */
     size_t marker_bytes;    /* result: what the partitions that it has added will cost */

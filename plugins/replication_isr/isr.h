@@ -183,8 +183,8 @@ struct isr_fetcher {
 /* The replicas of one owner, or of a few, that have urgent updates for a follower. */
 struct isr_queue {
     struct list replicas;
-    struct list_node
-        turn; /* in `updates` or `paused` of the responder, unless `replicas` is empty */
+    struct list_node turn;          /* in `updates` or `paused`, unless `replicas` is empty */
+    _Atomic uint64_t lags_until_us; /* its reads wait for no pause before this time */
 };
 
 /* This node as a leader of another node, on one lane. */
@@ -330,6 +330,9 @@ void isr_queue_update(struct isr_replica *replica, enum isr_update what,
                       struct isr_deferred *deferred);
 /* Answer the parked fetch, on the calling thread if possible. Only isr_run_deferred calls this. */
 void isr_responder_flush(struct isr_responder *responder);
+/* Exempt the owner of a lagging replica from pauses for a while, so that they do not keep the
+ * replica out of the ISR. @locks part->mu held */
+void isr_note_lag(struct isr_replica *r);
 /* Remove a replica from the queues of its responder. @locks part->mu held */
 void isr_cancel_update(struct isr_replica *replica);
 

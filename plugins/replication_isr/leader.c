@@ -322,6 +322,9 @@ static uint64_t check_lag(struct isr_partition *part, bool late)
         for (struct isr_replica *r = part->replicas; r != NULL; r = r->next) {
             r->ticks = late || r->lag_target < 0 ? 0 : (uint8_t)MIN(r->ticks + 1, UINT8_MAX);
             r->almost_in_sync = r->almost_in_sync && r->ticks <= 1 && atomic_load(&r->node->up);
+            if (r->is_replica && r->ticks > (r->in_isr ? ISR_LAG_TICKS / 2 : 1)) {
+                isr_note_lag(r);
+            }
             int64_t records = r->is_replica ? part->written_end - r->written_end : 0;
             lag = MAX(lag, records);
         }

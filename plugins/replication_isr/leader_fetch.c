@@ -7,7 +7,7 @@
  * The owners of topics take turns in `updates`. A new record must still wait until the follower has
  * appended the previous response. So while owners compete, a response has only as many rows as can
  * be handled in one round trip. Fewer would leave both nodes waiting for the network. While
- * the broker pauses an owner (lib/base/pause.h), its queue takes no turns.
+ * the broker pauses an owner, its queue takes no turns, unless one of its replicas lags.
  *
  * A responder builds one response at a time. It takes replicas from the queues, reads the log for
  * those that want records, and adds their rows until the response is full. A read may complete
@@ -21,7 +21,6 @@
 #include <string.h>
 
 #include "isr.h"
-#include "lib/base/pause.h"
 
 enum {
     INLINE_ROWS_MAX = 16,
@@ -113,6 +112,14 @@ void isr_cancel_update(struct isr_replica *r)
     pthread_mutex_lock(&responder->mu);
     dequeue(responder, r);
     pthread_mutex_unlock(&responder->mu);
+}
+
+void isr_note_lag(struct isr_replica *r)
+{
+    STI_ASSERT_LOCKED(&r->part->mu);
+    const struct isr *isr = r->part->isr;
+    atomic_store(&queue_of(r->responder, r)->lags_until_us,
+                 sti_now_us(isr->host) + (uint64_t)isr->conf->replica_lag_max_ms * 1000u);
 }
 
 /* Dequeue the next replica with a pending update, and take a reference to its partition. */
@@ -217,8 +224,9 @@ static void read_init(struct isr_response *resp, const struct isr_replica *r)
                  .max_bytes = MIN(left, limit),
                  .slices = &resp->slices[resp->slice_count + 1],
                  .slice_max = STI_PEER_SLICE_MAX - 1 - resp->slice_count}};
-    if (!r->validate) {
-        resp->read.read.flags |= READ_MAY_PAUSE;
+    if (!r->validate &&
+        resp->begun_us >= atomic_load(&queue_of(resp->responder, r)->lags_until_us)) {
+        resp->read.flags = STI_REPLICA_MAY_WAIT;
     }
 }
 
@@ -405,7 +413,7 @@ static void response_pause_owner(struct isr_response *resp)
     }
     if (!responder->pause_armed) { /* a stop waits for this short timer */
         responder->pause_armed = true;
-        isr_arm(isr, &responder->pause, sti_now_us(isr->host) + pause_left_us(isr->host));
+        isr_arm(isr, &responder->pause, sti_now_us(isr->host) + resp->read.wait_us);
     }
     pthread_mutex_unlock(&responder->mu);
 }

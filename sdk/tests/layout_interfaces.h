@@ -218,6 +218,7 @@ LAYOUT_FIELD(sti_metadata, remove, 88, 8);
 LAYOUT_VALUE(STI_REPLICATION_MAJOR, 0);
 LAYOUT_VALUE(STI_REPLICATION_MINOR, 7);
 LAYOUT_VALUE(STI_REPLICATION_MANY, 1);
+LAYOUT_VALUE(STI_REPLICA_MAY_WAIT, 1);
 
 LAYOUT_SIZE(sti_replication_role, 96);
 LAYOUT_FIELD(sti_replication_role, struct_size, 0, 4);
@@ -238,7 +239,7 @@ LAYOUT_FIELD(sti_replication_role, synced_end, 72, 8);
 LAYOUT_FIELD(sti_replication_role, high_watermark, 80, 8);
 LAYOUT_FIELD(sti_replication_role, durable_ends, 88, 1);
 
-LAYOUT_SIZE(sti_replica_read, 144);
+LAYOUT_SIZE(sti_replica_read, 152);
 LAYOUT_FIELD(sti_replica_read, struct_size, 0, 4);
 LAYOUT_FIELD(sti_replica_read, leader_epoch, 4, 4);
 LAYOUT_FIELD(sti_replica_read, last_epoch, 8, 4);
@@ -250,6 +251,8 @@ LAYOUT_FIELD(sti_replica_read, read, 40, 80);
 LAYOUT_FIELD(sti_replica_read, done, 120, 8);
 LAYOUT_FIELD(sti_replica_read, user, 128, 8);
 LAYOUT_FIELD(sti_replica_read, state, 136, 8);
+LAYOUT_FIELD(sti_replica_read, flags, 144, 4);
+LAYOUT_FIELD(sti_replica_read, wait_us, 148, 4);
 
 LAYOUT_SIZE(sti_replica_append, 48);
 LAYOUT_FIELD(sti_replica_append, struct_size, 0, 4);

@@ -6,7 +6,6 @@
 
 #include <cmocka.h>
 
-#include "lib/base/pause.h"
 #include "world.h"
 
 enum { LAG_MAX = 2 * SECOND, ALL = 7 };
@@ -128,13 +127,10 @@ static void test_owners_take_turns(void **state)
 static void test_a_paused_owner_waits(void **state)
 {
     (void)state;
-    struct world *w =
-        start_with((struct world_conf){.partitions = 4, .second_topic = 3, .pauses = true});
+    struct world *w = start_with((struct world_conf){.partitions = 4, .second_topic = 3});
     world_run(w, SECOND);
     for (int round = 1; round <= 2; round++) {
-        while (world_pause_left_us(w) < PAUSE_PERIOD_US - PAUSE_OPEN_US - MS) {
-            world_run(w, MS);
-        }
+        w->paused_until_us = sti_now_us(w->host) + 20 * MS;
         assert_int_equal(world_produce(w, 0, 0, 1), round);
         assert_int_equal(world_produce(w, 0, 3, 1), round);
         world_run(w, 15 * MS);
@@ -143,6 +139,21 @@ static void test_a_paused_owner_waits(void **state)
         world_run(w, 20 * MS);
         assert_int_equal(committed(w, 0), round);
     }
+    finish(w);
+}
+
+static void test_pauses_do_not_shrink_the_isr(void **state)
+{
+    (void)state;
+    struct world *w = start_with((struct world_conf){.partitions = 4, .second_topic = 3});
+    world_run(w, SECOND);
+    unsigned changes = w->isr_changes;
+    w->paused_until_us = UINT64_MAX;
+    assert_int_equal(world_produce(w, 0, 0, 1), 1);
+    world_run(w, 2 * LAG_MAX);
+    assert_int_equal(w->isr_changes, changes);
+    assert_int_equal(committed(w, 0), 1);
+    w->paused_until_us = 0;
     finish(w);
 }
 
@@ -601,6 +612,7 @@ int main(void)
         cmocka_unit_test(test_small_answers),
         cmocka_unit_test(test_owners_take_turns),
         cmocka_unit_test(test_a_paused_owner_waits),
+        cmocka_unit_test(test_pauses_do_not_shrink_the_isr),
         cmocka_unit_test(test_one_owner_takes_no_turns),
         cmocka_unit_test(test_idle_costs_nothing),
         cmocka_unit_test(test_a_follower_lags),

@@ -1,5 +1,4 @@
 /* world.c -- starts, kills and stops the nodes of a test cluster, and cuts their network. */
-#include "lib/base/pause.h"
 #include "world_internal.h"
 
 /* A killed process leaves its memory. */
@@ -296,11 +295,6 @@ void world_wipe(struct world *w, int node, int partition)
 }
 
 /* ---- checks ---------------------------------------------------------------------------------- */
-
-uint64_t world_pause_left_us(const struct world *w)
-{
-    return pause_left_us(w->processes[0]->host);
-}
 
 uint64_t world_messages(const struct world *w)
 {

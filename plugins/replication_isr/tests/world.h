@@ -28,7 +28,6 @@ struct world_conf {
     int second_topic; /* the partitions from this one on have another topic and owner; 0: none */
     long read_us;     /* a leader's read blocks its caller for this long */
     long append_us;   /* a follower's append blocks its caller for this long */
-    bool pauses;      /* the owner of the first topic is paused in every period */
     bool durable;     /* flush.policy=commit */
     bool unsteady;    /* proposals are lost, delayed, or have an unknown outcome */
     uint32_t lost_per_million;
@@ -67,6 +66,7 @@ struct world {
     struct disk *disks[WORLD_NODES_MAX];
     struct process *processes[WORLD_NODES_MAX];
     uint64_t incarnations[WORLD_NODES_MAX];
+    uint64_t paused_until_us; /* the broker pauses the owner of the first topic */
     bool up[WORLD_NODES_MAX];
     bool deaf; /* the controller: no proposal is applied, and each has an unknown outcome */
     unsigned number, isr_changes, truncations, data_losses, produced;
@@ -108,8 +108,6 @@ void world_elect(struct world *w, int partition, int leader);
 /* Return the plugin's handle of a node's partition, and its role. */
 struct sti_replication_partition *world_opened(const struct world *w, int node, int partition,
                                                const struct sti_replication_role **role);
-/* Return pause_left_us for the first node. */
-uint64_t world_pause_left_us(const struct world *w);
 /* Count the events that the network has delivered. */
 uint64_t world_messages(const struct world *w);
 /* Check that all replicas are equal and in sync, and that all records are committed. */

@@ -1,7 +1,6 @@
 /* world_broker.c -- the fake broker: logs in memory, and the operations that the plugin calls. */
 #include <time.h>
 
-#include "lib/base/pause.h"
 #include "world_internal.h"
 
 static const uint64_t magic = UINT64_C(0x1c0ffee12345678f);
@@ -240,12 +239,15 @@ static void block_for(long us)
 static int on_read(void *ctx, struct sti_replica_read *op)
 {
     struct replica *r = ctx;
-    const struct world_conf *conf = &r->process->world->conf;
-    if (conf->pauses && r->partition < conf->second_topic &&
-        (op->read.flags & READ_MAY_PAUSE) != 0 && pause_left_us(r->process->host) > 0) {
+    const struct world *w = r->process->world;
+    uint64_t now_us = sti_now_us(w->host);
+    if ((op->flags & STI_REPLICA_MAY_WAIT) != 0 && now_us < w->paused_until_us &&
+        r->partition < w->conf.second_topic) {
+        op->wait_us = w->paused_until_us - now_us < SECOND ? (uint32_t)(w->paused_until_us - now_us)
+                                                           : 50 * MS;
         return STI_E_THROTTLED;
     }
-    block_for(conf->read_us);
+    block_for(w->conf.read_us);
     assert_non_null(r->repl);
     if (world_random(r->process->world, 4) == 0) { /* it has to wait for the disk */
         job_post(r, read_run, (struct job){.read = op});

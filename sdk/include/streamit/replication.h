@@ -86,6 +86,8 @@ struct sti_replication_role {
     bool durable_ends; /* use synced ends instead of written ends */
 };
 
+#define STI_REPLICA_MAY_WAIT 0x1u /* since 0.7: the broker may postpone this read */
+
 /* A read for a replica, beyond the high watermark too. Caller's memory until `done`. */
 struct sti_replica_read {
     uint32_t struct_size;
@@ -104,6 +106,13 @@ struct sti_replica_read {
     void (*done)(struct sti_replica_read *op, int status, const struct sti_err *err);
     void *user;  /* for the caller */
     void *state; /* for the broker */
+    /* Since 0.7. The broker can pause the `owner` of a partition for a short time, so that other
+     * clients get the node. With STI_REPLICA_MAY_WAIT, `read` then returns STI_E_THROTTLED, and `done`
+     * does not run. Serve other owners, and repeat the read after `wait_us`. Do not set the flag if
+     * a failover waits for the read, or if the replica is about to leave the ISR. */
+    uint32_t flags; /* STI_REPLICA_* */
+    uint32_t
+        wait_us; /* result with STI_E_THROTTLED: the rest of the pause, for all of that owner */
 };
 
 /* An append of batches that a follower has fetched. They keep their offsets and epochs. Batches
@@ -201,7 +210,8 @@ struct sti_replication_ops {
                                int32_t synced);
     /* Start a read, an append or a truncation.
      * @return STI_OK: done runs exactly once, possibly before this returns. Otherwise it never
-     * runs, and the error is one of those listed for `done`. */
+     * runs, and the error is one of those listed for `done`, or STI_E_THROTTLED for a read with
+     * STI_REPLICA_MAY_WAIT. */
     int (*read)(void *ctx, struct sti_replica_read *op);
     int (*append)(void *ctx, struct sti_replica_append *op);
     int (*truncate)(void *ctx, struct sti_replica_truncate *op);
