@@ -653,16 +653,29 @@ static void queue_remove(struct brk_batch_queue *queue, const struct brk_batch *
     }
 }
 
+/* Remove a batch that is queued or parked. The queue matters only for its first and last batch. */
+static void queued_remove(struct brk_partition *part, const struct brk_batch *batch)
+{
+    LIST_FOR_EACH (parked, &part->transactions.parked, struct brk_parked, node) {
+        if (parked->queue.head == batch || parked->queue.tail == batch) {
+            queue_remove(&parked->queue, batch);
+            if (parked->queue.head == NULL) {
+                list_remove(&parked->node);
+            }
+            return;
+        }
+    }
+    queue_remove(&part->append.queue, batch);
+}
+
 bool brk_batch_cancel(struct brk_partition *part, struct brk_batch *batch)
 {
-    struct brk_batch_queue *parked = &part->transactions.parked;
     pthread_mutex_lock(&part->mu);
     bool out = batch->state == BRK_BATCH_QUEUED || batch->state == BRK_BATCH_WAITING;
     if (batch->state == BRK_BATCH_APPENDING) {
         batch->timed_out = true;
     } else if (batch->state == BRK_BATCH_QUEUED) {
-        bool ends_parked = parked->head == batch || parked->tail == batch;
-        queue_remove(ends_parked ? parked : &part->append.queue, batch);
+        queued_remove(part, batch);
     } else if (batch->state == BRK_BATCH_WAITING) {
         queue_remove(&part->acks.queue, batch);
         sti_metric_sub(part->broker->metrics.acks_waiting, 1);

@@ -35,6 +35,7 @@ struct join {
     uint64_t number;               /* of the transaction; 0: not known */
     uint64_t due_us;               /* when to ask again */
     struct brk_question *question; /* in flight, or NULL */
+    struct brk_parked parked;
     bool confirmed; /* batches with this epoch and transactional id may be appended */
     int32_t epoch;
     char id[STI_TRANSACTIONAL_ID_MAX + 1];
@@ -63,6 +64,7 @@ static struct join *join_get(struct brk_partition *part, int64_t producer_id)
 
 static void join_free(struct join *join)
 {
+    STI_ASSERT(join->parked.queue.head == NULL);
     list_remove(&join->node);
     free(join);
 }
@@ -81,14 +83,12 @@ static const struct txlog_span *open_of(const struct brk_partition *part, int64_
 
 /* ---- parked batches -------------------------------------------------------------------------- */
 
-/* Return the first parked batch of a producer, or NULL. @locks part->mu held */
-static const struct brk_batch *parked_first(const struct brk_partition *part, int64_t producer_id)
+static bool has_parked(struct brk_partition *part, const struct join *join)
 {
-    const struct brk_batch *batch = part->transactions.parked.head;
-    while (batch != NULL && batch->header.producer_id != producer_id) {
-        batch = batch->next;
-    }
-    return batch;
+    pthread_mutex_lock(&part->mu);
+    bool any = join->parked.queue.head != NULL;
+    pthread_mutex_unlock(&part->mu);
+    return any;
 }
 
 static void queue_push(struct brk_batch_queue *queue, struct brk_batch *batch)
@@ -117,13 +117,17 @@ static void queue_prepend(struct brk_partition *part, struct brk_batch_queue *fr
 void brk_joins_unpark(struct brk_partition *part)
 {
     STI_ASSERT_LOCKED(&part->mu);
-    queue_prepend(part, &part->transactions.parked);
+    for (struct list_node *node; (node = list_last(&part->transactions.parked)) != NULL;) {
+        list_remove(node);
+        queue_prepend(part, &STI_CONTAINER_OF(node, struct brk_parked, node)->queue);
+    }
 }
 
 /* End the wait of a producer's batches. Those whose question has failed get its error, and the others
  * are checked again. A client whose question has failed may have named the producer of another one.
  * So it goes last, and keeps only some batches: each can cause a new question. The log is held. */
-static void parked_release(struct brk_partition *part, const struct brk_question *q)
+static void parked_release(struct brk_partition *part, struct join *join,
+                           const struct brk_question *q)
 {
     struct brk_batch_queue again = {NULL, NULL}, last = {NULL, NULL}, refused = {NULL, NULL};
     struct brk_batch_queue excess = {NULL, NULL};
@@ -131,14 +135,11 @@ static void parked_release(struct brk_partition *part, const struct brk_question
     const struct sti_request asker = brk_question_request(q);
     uint64_t owner = ledger_owner_key(&asker);
     pthread_mutex_lock(&part->mu);
-    struct brk_batch *batch = part->transactions.parked.head, *next;
-    part->transactions.parked = again;
+    struct brk_batch *batch = join->parked.queue.head, *next;
+    join->parked.queue = again;
+    list_remove(&join->parked.node);
     for (; batch != NULL; batch = next) {
         next = batch->next;
-        if (batch->header.producer_id != q->producer_id) {
-            queue_push(&part->transactions.parked, batch);
-            continue;
-        }
         bool foreign = q->status == STI_E_UNKNOWN_PRODUCER;
         bool named = (foreign || batch->header.producer_epoch == q->epoch) &&
                      strcmp(batch->transaction->id, q->id) == 0;
@@ -299,7 +300,7 @@ static void answer_run(struct sti_task *task)
             q->status = sti_err_set(&q->err, STI_E_UNAVAILABLE, "%s-%d is not online", part->topic,
                                     part->index);
         }
-        parked_release(part, q);
+        parked_release(part, join, q);
         apply_answer(part, join, q, lost);
     }
     brk_log_release(part);
@@ -337,7 +338,7 @@ static void ask(struct brk_partition *part, struct join *join)
     memcpy(q->joined.topic_id, part->topic_id, sizeof part->topic_id);
     pthread_mutex_lock(&part->mu);
     const struct brk_batch *batch =
-        open != NULL && join->number == 0 ? NULL : parked_first(part, join->producer_id);
+        open != NULL && join->number == 0 ? NULL : join->parked.queue.head;
     if (batch != NULL) {
         q->kind = BRK_ASK_JOIN;
         q->epoch = batch->header.producer_epoch;
@@ -412,6 +413,9 @@ void brk_joins_run(struct sti_task *task)
 
 void brk_joins_clear(struct brk_partition *part)
 {
+    pthread_mutex_lock(&part->mu);
+    brk_joins_unpark(part);
+    pthread_mutex_unlock(&part->mu);
     LIST_FOR_EACH_SAFE (join, &part->transactions.joins, struct join, node) {
         join_free(join);
     }
@@ -468,11 +472,8 @@ static int check_marker(struct brk_partition *part, const struct brk_marker *mar
     if (join == NULL) {
         return STI_OK;
     }
-    pthread_mutex_lock(&part->mu);
-    bool waits = parked_first(part, producer_id) != NULL;
-    pthread_mutex_unlock(&part->mu);
     /* This cancels the question: its answer could open the transaction again. */
-    if (waits) {
+    if (has_parked(part, join)) {
         ask(part, join); /* with the number still set, this asks for the batch */
         join->confirmed = false;
         join->number = 0;
@@ -529,11 +530,8 @@ int brk_join_check(struct brk_partition *part, struct brk_batch *batch, struct s
                            "producer id %lld does not belong to this transactional id",
                            (long long)header->producer_id);
     }
-    pthread_mutex_lock(&part->mu);
-    bool waits = parked_first(part, header->producer_id) != NULL;
-    pthread_mutex_unlock(&part->mu);
-    return !waits && join->confirmed && join->epoch == header->producer_epoch ? STI_OK
-                                                                              : BRK_MUST_PARK;
+    bool joined = join->confirmed && join->epoch == header->producer_epoch;
+    return joined && !has_parked(part, join) ? STI_OK : BRK_MUST_PARK;
 }
 
 void brk_join_park(struct brk_partition *part, struct brk_batch *batch)
@@ -543,7 +541,10 @@ void brk_join_park(struct brk_partition *part, struct brk_batch *batch)
     bool late = batch->timed_out;
     batch->state = late ? BRK_BATCH_DONE : BRK_BATCH_QUEUED;
     if (!late) {
-        queue_push(&part->transactions.parked, batch);
+        if (join->parked.queue.head == NULL) {
+            list_push_back(&part->transactions.parked, &join->parked.node);
+        }
+        queue_push(&join->parked.queue, batch);
     }
     pthread_mutex_unlock(&part->mu);
     if (late) {

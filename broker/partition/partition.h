@@ -282,6 +282,12 @@ struct brk_batch_queue {
     struct brk_batch *head, *tail;
 };
 
+/* The batches of one producer that wait for its coordinator. @locks part->mu */
+struct brk_parked {
+    struct list_node node; /* in part->transactions.parked, unless the queue is empty */
+    struct brk_batch_queue queue;
+};
+
 /* How a transaction ends. */
 struct brk_decision {
     int64_t producer_id;
@@ -491,8 +497,8 @@ struct brk_partition {
         /* Changes when `log` may lose an aborted transaction of batches that were read before. It is
          * odd while compaction replaces segments. */
         _Atomic uint32_t version;
-        struct brk_batch_queue parked; /* batches that wait for their coordinators */
-        struct sti_task task;          /* loads the state, and asks coordinators */
+        struct list parked;   /* each brk_parked that has batches */
+        struct sti_task task; /* loads the state, and asks coordinators */
         bool posted;
         struct brk_timeout timeout; /* posts `task`; holds a reference while due_us is not 0 */
         uint64_t due_us;

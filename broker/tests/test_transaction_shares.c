@@ -474,6 +474,38 @@ static void a_stolen_producer_id_with_many_epochs_does_not_delay_its_owner(void 
     assert_int_equal(calls[COUNT].rows[0].status, STI_OK);
 }
 
+static void each_producer_has_its_own_parked_batches(void **state)
+{
+    struct fixture *fix = *state;
+    struct producer p[2] = {start(fix, "a", 0), start(fix, "b", 0)};
+    struct brk_partition *part = partition_of(fix, 0);
+    struct produce_call calls[2];
+    virtual_host_jitter(vh, 2000);
+    for (int i = 0; i < 2; i++) {
+        send_begin(fix, &p[i], 0, &calls[i]);
+    }
+    for (int i = 0; i < MOMENT_US && list_is_empty(&part->transactions.parked); i++) {
+        virtual_host_run(vh, 1);
+    }
+    virtual_host_jitter(vh, 0);
+    struct brk_parked *parked =
+        LIST_OBJECT(list_first(&part->transactions.parked), struct brk_parked, node);
+    assert_non_null(parked);
+    struct brk_batch *batch = parked->queue.head;
+    assert_ptr_equal(batch, parked->queue.tail);
+    int late = batch->header.producer_id == p[1].t.producer_id;
+    assert_true(brk_batch_cancel(part, batch));
+    assert_false(list_is_linked(&parked->node));
+    batch->done(batch, STI_E_TIMED_OUT, &(struct sti_err){.code = STI_E_TIMED_OUT});
+    for (int i = 0; i < 2; i++) {
+        produce_fini(&calls[i]);
+        assert_int_equal(calls[i].rows[0].status, i == late ? STI_E_TIMED_OUT : STI_OK);
+    }
+    p[late].sequences[0] = 0;
+    SEND(&p[late], 0);
+    brk_partition_unref(part);
+}
+
 static void descriptions_of_producers_do_not_keep_appends_waiting(void **state)
 {
     struct fixture *fix = *state;
@@ -602,6 +634,7 @@ int main(void)
         TEST(syncs_wait_for_their_turn),
         TEST(scans_for_aborted_transactions_wait_for_their_turn),
         TEST(a_stolen_producer_id_with_many_epochs_does_not_delay_its_owner),
+        TEST(each_producer_has_its_own_parked_batches),
         TEST(descriptions_of_producers_do_not_keep_appends_waiting),
         TEST(aborted_transactions_have_a_share_and_give_it_back),
         TEST(a_long_transaction_needs_no_scan_of_merged_aborts),
