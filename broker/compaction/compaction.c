@@ -21,7 +21,13 @@
 
 #include "broker/catalog/catalog.h"
 
-enum { RATIO_ONE = 1000000 /* topic settings store ratios in millionths */ };
+enum {
+    RATIO_ONE = 1000000, /* topic settings store ratios in millionths */
+    /* After a check that takes longer than CHECK_FREE_US, the ticker rests for a multiple of that. */
+    CHECK_FREE_US = 1000,
+    REST_FACTOR = 3,
+    REST_MAX_US = 500000
+};
 
 /* The part of a partition that can be compacted. */
 struct usage {
@@ -212,7 +218,11 @@ static uint64_t tick(void *ctx)
     struct broker *broker = ctx;
     struct brk_compaction *all = broker->compaction;
     struct candidate candidate = {.running = atomic_load(&all->running)};
-    uint64_t next = sti_now_us(broker->host) + (uint64_t)all->conf->interval_ms * 1000u;
+    uint64_t began_us = sti_now_us(broker->host);
+    uint64_t next = began_us + (uint64_t)all->conf->interval_ms * 1000u;
+    if (began_us < all->rest_us) {
+        return all->rest_us;
+    }
     if (!brk_clock_read(broker, &candidate.now_ms)) {
         return next;
     }
@@ -220,6 +230,10 @@ static uint64_t tick(void *ctx)
         candidate.all_dirty += atomic_load(&all->places[i].taken) ? all->places[i].dirty : 0;
     }
     choose(broker, &candidate);
+    uint64_t took_us = sti_now_us(broker->host) - began_us;
+    if (took_us > CHECK_FREE_US) {
+        all->rest_us = began_us + took_us + MIN(took_us * REST_FACTOR, (uint64_t)REST_MAX_US);
+    }
     candidate.plan.place = free_place(all);
     bool found = candidate.plan.part != NULL, full = candidate.plan.place == NULL;
     atomic_store(&all->crowded, found && full);

@@ -30,6 +30,7 @@ struct brk_compaction {
     _Atomic uint32_t heavy;   /* runs that may decompress without a limit; at most `parallel` */
     _Atomic bool crowded;     /* all places are taken, and an owner without one waits */
     uint64_t last_owner;      /* of the newest run; only the ticker uses it */
+    uint64_t rest_us;         /* the ticker checks no partitions before this time */
     struct brk_compact_place places[BRK_COMPACTION_PARALLEL_MAX + 1];
 };
 
