@@ -11,6 +11,7 @@
 enum {
     CLIENT_ID_MAX = 64, /* bytes of the client id with which a member id begins */
     UUID_LEN = 37,      /* with the dash before it */
+    VISIT_STEPS = 16,   /* for each member, of a JOIN or SYNC that is repeated */
     ID_SIZE = GRP_NAME_MAX + 1
 };
 
@@ -127,6 +128,11 @@ static int join(struct grp_shard *shard, struct sti_group_classic *call, struct 
     if (rc == STI_OK) {
         rc = join_check(group, call, &member, err);
     }
+    if (rc == STI_OK && member != NULL && member->classic->joined && call->member_id[0] != '\0') {
+        rc =
+            grp_bulk_admit(shard->broker, call->request,
+                           (uint64_t)group->member_count * VISIT_STEPS, &call->retry_after_ms, err);
+    }
     if (rc == STI_OK) {
         rc = grp_payer_open(shard->broker, call->request, &payer, err);
     }
@@ -185,6 +191,11 @@ static int sync_member(struct grp_shard *shard, struct grp_group *group, struct 
                            group->name);
     }
     int rc = rebalancing(group, err);
+    if (rc == STI_OK && member->classic->synced) {
+        uint64_t steps =
+            (uint64_t)group->member_count * VISIT_STEPS + member->classic->assignment_len;
+        rc = grp_bulk_admit(shard->broker, call->request, steps, &call->retry_after_ms, err);
+    }
     if (rc == STI_OK && classic->phase == GRP_SYNCING && classic->leader == member) {
         rc = take_assignments(shard, group, call, err);
     }

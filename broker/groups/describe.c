@@ -158,25 +158,49 @@ static void describe_resolved(struct grp_offset_query *query)
     grp_query_free(query);
 }
 
+/* The work of a description, as for grp_bulk_admit. `group` may be NULL. */
+static uint64_t description_steps(const struct grp_group *group, bool with_rows)
+{
+    uint64_t steps = 0;
+    for (uint32_t i = 0; group != NULL && i < group->member_count; i++) {
+        const struct grp_member *member = group->members[i];
+        steps += GRP_ROW_STEPS + (member->classic == NULL
+                                      ? grp_subscription_cost(member->subscription->len,
+                                                              member->subscription->topic_count)
+                                      : member->classic->len + member->classic->assignment_len);
+    }
+    for (uint32_t t = 0; group != NULL && with_rows && t < group->topic_count; t++) {
+        for (int32_t i = 0; i < group->topics[t]->count; i++) {
+            steps += GRP_ROW_STEPS + group->topics[t]->partitions[i].metadata_len;
+        }
+    }
+    return steps;
+}
+
 void grp_describe(struct grp_shard *shard, struct sti_group_call *call)
 {
     const struct grp_group *group = grp_find(&shard->groups, call->group);
     struct sti_err err;
     size_t rows = 0, text = 0;
-    if (group != NULL && group->classic != NULL && (call->flags & STI_GROUP_KAFKA) != 0) {
-        group = NULL; /* Kafka's description has no rows, so it need not wait for leaders */
-    }
-    for (uint32_t t = 0; group != NULL && t < group->topic_count; t++) {
+    /* Kafka's description of a classic group has no rows, so it need not wait for leaders. */
+    bool with_rows =
+        group != NULL && (group->classic == NULL || (call->flags & STI_GROUP_KAFKA) == 0);
+    for (uint32_t t = 0; with_rows && t < group->topic_count; t++) {
         rows += (size_t)group->topics[t]->count;
         text += strlen(group->topics[t]->name) + 1;
     }
-    struct grp_offset_query *query;
-    int rc = grp_query_for(shard, call, rows, text, describe_resolved, &query, &err);
+    struct grp_offset_query *query = NULL;
+    uint64_t steps = description_steps(group, with_rows);
+    int rc = grp_bulk_check(shard->broker, call->request, steps, &call->retry_after_ms, &err);
+    if (rc == STI_OK) {
+        rc = grp_query_for(shard, call, rows, text, describe_resolved, &query, &err);
+    }
     if (query == NULL) {
         grp_call_end(call, rc, -1, &err);
         return;
     }
-    for (uint32_t t = 0; group != NULL && t < group->topic_count; t++) {
+    grp_bulk_charge(shard->broker, call->request, steps);
+    for (uint32_t t = 0; with_rows && t < group->topic_count; t++) {
         const struct grp_topic *topic = group->topics[t];
         if (!brk_is_authorized(shard->broker, call->request, STI_OP_DESCRIBE, STI_RESOURCE_TOPIC,
                                topic->name)) {
@@ -303,6 +327,8 @@ static void list_run(struct sti_task *task)
                                    "some groups are still being loaded; try again");
     }
     if (shard->state == GRP_SERVING) {
+        grp_bulk_charge(list->broker, list->call->request,
+                        (uint64_t)shard->groups.count * GRP_ROW_STEPS);
         GRP_FOR_EACH (group, &shard->groups) {
             list_add(list, group);
         }
@@ -321,7 +347,10 @@ void grp_list(struct broker *broker, struct sti_group_call *call)
     }
     /* A listing visits every group, and takes less than half of the bytes that a group costs. */
     size_t bytes = sizeof *list + (size_t)(atomic_load(&broker->groups->state.used) / 2);
-    int rc = grp_admit_query(broker, call, bytes, &list->charge, &err);
+    int rc = grp_bulk_check(broker, call->request, UINT64_MAX, &call->retry_after_ms, &err);
+    if (rc == STI_OK) {
+        rc = grp_admit_query(broker, call, bytes, &list->charge, &err);
+    }
     if (rc != STI_OK) {
         free(list);
         grp_call_end(call, rc, -1, &err);

@@ -206,7 +206,8 @@ void grp_drop(struct grp_table *table, struct grp_group *group)
     grp_classic_end(group);
     grp_set_stored(group, INT32_MAX);
     grp_forget_callers(group);
-    while (list_pop_front(&group->staged) != NULL) { /* the shard frees them */
+    while (list_pop_front(&group->staged) != NULL || list_pop_front(&group->waiters) != NULL) {
+        /* the shard frees them */
     }
     grp_charge_end(&group->charge);
     free(group->cause);

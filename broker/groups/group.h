@@ -167,6 +167,7 @@ struct grp_group {
     bool deleting;               /* the tombstone of the group is queued or being written */
     /* staged.c */
     struct list staged;         /* commits in transactions that have not ended, the oldest first */
+    struct list waiters;        /* calls that wait for the end of one of them */
     struct grp_caller *callers; /* the connections of producers, the longest unused first */
     uint32_t caller_count;
     struct grp_charge callers_charge;

@@ -1,6 +1,7 @@
 /* groups.c -- starts and stops the group coordinator, and passes role changes to the shards. */
 #include "broker/groups/shard.h"
 
+#include <stdlib.h>
 #include <string.h>
 
 enum { BURST_MS = 1000, CLIENTS_MAX = 10000 /* the clients whose rate is tracked */ };
@@ -9,6 +10,7 @@ static bool matching_init(struct brk_groups *groups)
 {
     groups->matching_rule.principal = "*";
     groups->matching_rule.rate[QUOTA_REQUESTS] = groups->conf->match_steps_per_client_per_s;
+    groups->matching_rule.rate[QUOTA_FETCH_BYTES] = groups->conf->match_steps_per_client_per_s;
     groups->matching_rules[0] = &groups->matching_rule;
     const struct quota_conf rate = {.rules = {.count = 1, .rows = groups->matching_rules},
                                     .window_ms = BURST_MS,
@@ -44,6 +46,7 @@ bool brk_groups_init(struct broker *broker, const struct brk_groups_conf *conf)
                                         .total = (uint64_t)conf->lookups_max,
                                         .share = (uint64_t)conf->lookups_per_client_max});
     pthread_mutex_init(&groups->mu, NULL);
+    pthread_mutex_init(&groups->lags_mu, NULL);
     brk_journal_topic_init(&groups->topic, broker, BRK_OFFSETS_TOPIC, (int32_t)conf->partitions,
                            "offsets_in_memory");
     groups->pending = sti_work_new();
@@ -55,6 +58,7 @@ void brk_groups_fini(struct broker *broker)
     struct brk_groups *groups = broker->groups;
     for (int i = 0; i < BRK_OFFSETS_PARTITIONS_MAX; i++) {
         grp_shard_free(groups->shards[i]);
+        free(groups->lags[i]);
     }
     ledger_fini(&groups->state);
     ledger_fini(&groups->queries);
@@ -62,6 +66,7 @@ void brk_groups_fini(struct broker *broker)
     quota_fini(&groups->matching);
     brk_journal_topic_fini(&groups->topic);
     sti_work_free(groups->pending);
+    pthread_mutex_destroy(&groups->lags_mu);
     pthread_mutex_destroy(&groups->mu);
 }
 

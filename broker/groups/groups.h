@@ -38,10 +38,11 @@ struct brk_groups {
     struct ledger state;                         /* the bytes of all groups: see charge.h */
     struct ledger queries; /* the bytes of descriptions, listings and resets in progress */
     struct ledger lookups; /* counts open queries for offsets: see grp_query_open */
-    struct quota matching; /* the rate at which each owner's subscriptions are matched */
+    /* The steps of each owner: QUOTA_REQUESTS for matching, QUOTA_FETCH_BYTES for large calls. */
+    struct quota matching;
     struct quota_rule matching_rule;
     const void *matching_rules[1];
-    /* Protects `shards`, the flags, and the `lags` and `waiting` of each shard. */
+    /* Protects `shards`, the flags, and the `waiting` of each shard. */
     pthread_mutex_t mu;
     struct grp_shard *shards[BRK_OFFSETS_PARTITIONS_MAX]; /* created on first use */
     bool draining, stopping;
@@ -49,6 +50,8 @@ struct brk_groups {
     struct brk_journal_topic topic;
     struct broker *broker;
     struct sti_collector collector; /* exports the lag */
+    pthread_mutex_t lags_mu;        /* not `mu`: calls must not wait while the metrics are read */
+    struct grp_lags *lags[BRK_OFFSETS_PARTITIONS_MAX]; /* of each shard, or NULL. @locks lags_mu */
     struct sti_metric *rebalances, *commits, *skipped;
     struct sti_histogram *rebalance_us;
 };

@@ -22,10 +22,10 @@ void grp_lags_set(struct grp_shard *shard, struct grp_lags *lags)
 {
     STI_ASSERT_ON_STRAND(&shard->strand);
     struct brk_groups *groups = shard->broker->groups;
-    pthread_mutex_lock(&groups->mu);
-    struct grp_lags *old = shard->lags;
-    shard->lags = lags;
-    pthread_mutex_unlock(&groups->mu);
+    pthread_mutex_lock(&groups->lags_mu);
+    struct grp_lags *old = groups->lags[shard->index];
+    groups->lags[shard->index] = lags;
+    pthread_mutex_unlock(&groups->lags_mu);
     free(old);
 }
 
@@ -200,17 +200,17 @@ static char *label(char *at, const char *name, const char *value)
     return at;
 }
 
-/* Export one field of struct grp_lag for all rows. @locks groups->mu held */
+/* Export one field of struct grp_lag for all rows. @locks groups->lags_mu held */
 static void report_gauge(const struct brk_groups *groups, size_t field, bool sum, double scale,
                          const char *name, const char *help,
                          const struct sti_metrics_visitor *visitor, void *arg)
 {
-    STI_ASSERT_LOCKED(&groups->mu);
+    STI_ASSERT_LOCKED(&groups->lags_mu);
     int64_t left = groups->broker->topics->conf->metrics_topics_max, rest = 0, value;
     char labels[LABELS_MAX];
     bool others = false;
     for (int i = 0; i < BRK_OFFSETS_PARTITIONS_MAX; i++) {
-        const struct grp_lags *lags = groups->shards[i] == NULL ? NULL : groups->shards[i]->lags;
+        const struct grp_lags *lags = groups->lags[i];
         for (uint32_t k = 0; lags != NULL && k < lags->count; k++) {
             memcpy(&value, (const char *)&lags->rows[k] + field, sizeof value);
             if (left-- > 0) {
@@ -238,9 +238,9 @@ static void collect(struct sti_collector *collector, const struct sti_metrics_vi
     if (visitor->value == NULL) {
         return;
     }
-    pthread_mutex_lock(&groups->mu);
+    pthread_mutex_lock(&groups->lags_mu);
     for (int i = 0; i < BRK_OFFSETS_PARTITIONS_MAX; i++) {
-        const struct grp_lags *lags = groups->shards[i] == NULL ? NULL : groups->shards[i]->lags;
+        const struct grp_lags *lags = groups->lags[i];
         count += lags == NULL ? 0 : lags->groups;
         members += lags == NULL ? 0 : lags->members;
     }
@@ -260,7 +260,7 @@ static void collect(struct sti_collector *collector, const struct sti_metrics_vi
         "Lag of a consumer group in time: age of the oldest record of a topic that it has not "
         "committed yet",
         visitor, arg);
-    pthread_mutex_unlock(&groups->mu);
+    pthread_mutex_unlock(&groups->lags_mu);
 }
 
 void grp_metrics_start(struct broker *broker)

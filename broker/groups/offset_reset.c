@@ -302,6 +302,10 @@ void grp_reset(struct grp_shard *shard, struct sti_group_call *call)
         rc = sti_err_set(&err, STI_E_INVALID_ARGUMENT, "the request names partitions repeatedly");
     }
     if (rc == STI_OK) {
+        rc = grp_bulk_admit(shard->broker, call->request, rows * GRP_ROW_STEPS,
+                            &call->retry_after_ms, &err);
+    }
+    if (rc == STI_OK) {
         rc = grp_query_for(shard, call, rows, text, reset_resolved, &query, &err);
     }
     for (uint32_t i = 0; query != NULL && i < call->row_count; i++) {

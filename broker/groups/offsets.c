@@ -157,7 +157,8 @@ static void rows_find(const struct grp_group *group, const struct cat_image *ima
     }
 }
 
-/* Complete the call with all offsets that the caller may see. @return STI_OK, STI_E_UNAVAILABLE */
+/* Complete the call with all offsets that the caller may see.
+ * @return STI_OK, STI_E_THROTTLED, STI_E_UNAVAILABLE */
 static int send_all(struct broker *broker, const struct grp_group *group,
                     const struct cat_image *image, struct sti_group_call *call, bool strict,
                     struct sti_err *err)
@@ -165,6 +166,10 @@ static int send_all(struct broker *broker, const struct grp_group *group,
     size_t max = 1;
     for (uint32_t t = 0; group != NULL && t < group->topic_count; t++) {
         max += (size_t)group->topics[t]->count;
+    }
+    int rc = grp_bulk_check(broker, call->request, max * GRP_ROW_STEPS, &call->retry_after_ms, err);
+    if (rc != STI_OK) {
+        return rc;
     }
     struct sti_group_row *rows = calloc(max, sizeof *rows + sizeof(void *));
     if (rows == NULL) {
@@ -189,11 +194,16 @@ static int send_all(struct broker *broker, const struct grp_group *group,
         }
     }
     const struct sti_group_info *const groups[] = {&info};
-    call->groups = groups;
-    call->group_count = 1;
-    grp_call_end(call, STI_OK, -1, NULL);
+    uint64_t steps =
+        grp_rows_steps(pointers, info.row_count) + (max - info.row_count) * GRP_ROW_STEPS;
+    rc = grp_bulk_admit(broker, call->request, steps, &call->retry_after_ms, err);
+    if (rc == STI_OK) {
+        call->groups = groups;
+        call->group_count = 1;
+        grp_call_end(call, STI_OK, -1, NULL);
+    }
     free(rows);
-    return STI_OK;
+    return rc;
 }
 
 int grp_fetch_offsets(struct grp_shard *shard, struct sti_group_call *call, bool stable,
@@ -209,7 +219,12 @@ int grp_fetch_offsets(struct grp_shard *shard, struct sti_group_call *call, bool
         rc = send_all(shard->broker, group, image, call, strict, err);
     } else if (rc == STI_OK) {
         rows_find(group, image, call, strict);
-        grp_call_end(call, STI_OK, -1, NULL);
+        uint64_t steps =
+            grp_rows_steps((const struct sti_group_row *const *)call->rows, call->row_count);
+        rc = grp_bulk_admit(shard->broker, call->request, steps, &call->retry_after_ms, err);
+        if (rc == STI_OK) {
+            grp_call_end(call, STI_OK, -1, NULL);
+        }
     }
     cat_unref(image);
     return rc;
@@ -232,6 +247,7 @@ int grp_delete_partitions(struct grp_shard *shard, struct sti_group_call *call, 
     if (rc != STI_OK) {
         return rc;
     }
+    grp_bulk_charge(shard->broker, call->request, (uint64_t)call->row_count * GRP_ROW_STEPS);
     bool refreshed = grp_refresh(shard, group);
     grp_mark_dirty(shard, group);
     if (!refreshed) {

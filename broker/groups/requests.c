@@ -125,6 +125,15 @@ static void keep_session(struct grp_shard *shard, struct sti_group_poll *call, u
     }
 }
 
+/* True if a member asks for an assignment that it has got before. */
+static bool asks_again(const struct grp_group *group, const struct sti_group_poll *call)
+{
+    const struct grp_member *member = grp_find_caller(group, call);
+    return member != NULL && call->member_epoch >= 0 &&
+           (call->member_epoch < member->notified_epoch ||
+            (grp_is_heartbeat(call) && call->rebalance_timeout_ms != 0));
+}
+
 /* Apply a poll to its group. After STI_OK it is answered or waits. */
 static int poll_apply(struct grp_shard *shard, struct grp_group *group, struct sti_group_poll *call,
                       const struct grp_times *times, struct ledger_account *payer,
@@ -132,6 +141,10 @@ static int poll_apply(struct grp_shard *shard, struct grp_group *group, struct s
 {
     struct grp_member *member = NULL;
     char id[33];
+    if (asks_again(group, call) && grp_bulk_check(shard->broker, call->request, UINT64_MAX,
+                                                  &call->retry_after_ms, err) != STI_OK) {
+        return STI_E_THROTTLED;
+    }
     new_id(shard->broker, id);
     if (grp_is_heartbeat(call)) {
         return grp_heartbeat(shard, group, call, times, id, payer, err);
@@ -472,6 +485,11 @@ static int commit_begin(struct grp_shard *shard, struct sti_group_call *call, in
         rc = grp_quota_check(shard->broker, call->request, &call->retry_after_ms, err);
     }
     if (rc == STI_OK) {
+        uint64_t steps =
+            grp_rows_steps((const struct sti_group_row *const *)call->rows, call->row_count);
+        rc = grp_bulk_admit(shard->broker, call->request, steps, &call->retry_after_ms, err);
+    }
+    if (rc == STI_OK) {
         rc = grp_payer_open(shard->broker, call->request, &payer, err);
     }
     if (rc == STI_OK) {
@@ -615,6 +633,10 @@ static void call_execute(struct grp_shard *shard, struct sti_group_call *call, b
     int rc = grp_check_serving(shard, &leader, &err);
     if (shard->state == GRP_LOADING && is_kafka(call)) {
         leader = shard->broker->host->node->node_id;
+    }
+    if (rc == STI_OK) { /* before any row is visited; the operations charge what they do */
+        rc = grp_bulk_check(shard->broker, call->request, (uint64_t)call->row_count * GRP_ROW_STEPS,
+                            &call->retry_after_ms, &err);
     }
     int operation = rc == STI_OK ? call->operation : 0;
     bool ends = operation == 0; /* otherwise a successful operation completes the call itself */

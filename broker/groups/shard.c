@@ -16,9 +16,10 @@
 #include "broker/users/users.h"
 
 enum {
-    LATE_US = 500000, /* a timer that is this late indicates a pause of the process */
-    VISIT_US = 2,     /* the pause after a tick, for each group and member that it has visited */
-    REST_FACTOR = 3,  /* the pause is also at least this many times as long as the tick */
+    LATE_US = 500000,  /* a timer that is this late indicates a pause of the process */
+    VISIT_US = 2,      /* the pause after a tick, for each group and member that it has visited */
+    REST_FACTOR = 3,   /* the pause is also at least this many times as long as the tick */
+    SEARCH_FREE = 256, /* a search for cancelled polls that visits no more needs no pause */
     DAY_MS = 86400000,
     /* The work of matching, in steps of a pattern: to visit a topic, and to find one by name. */
     VISIT_STEPS = 8,
@@ -622,6 +623,9 @@ static void tick(struct grp_shard *shard)
     bool expires = now >= shard->expire_us;
     bool retries = now >= shard->moving_us;
     uint64_t visited = 0;
+    if (atomic_exchange(&shard->cancels, false)) {
+        grp_end_cancelled_polls(shard);
+    }
     grp_settle(shard, true);
     GRP_FOR_EACH (group, &shard->groups) {
         visited += 1u + group->member_count;
@@ -679,9 +683,15 @@ void grp_end_cancelled_polls(struct grp_shard *shard)
 {
     STI_ASSERT_ON_STRAND(&shard->strand);
     struct sti_err err;
-    uint64_t soon = sti_now_us(shard->broker->host) + GRP_RECONNECT_US;
+    uint64_t now = sti_now_us(shard->broker->host), soon = now + GRP_RECONNECT_US, visited = 0;
+    if (now < shard->cancels_us) {
+        atomic_store(&shard->cancels, true);
+        grp_shard_schedule(shard, shard->cancels_us);
+        return;
+    }
     sti_err_set(&err, STI_E_CANCELLED, "the call was cancelled");
     GRP_FOR_EACH (group, &shard->groups) {
+        visited += 1u + group->member_count;
         if (group->classic != NULL) {
             grp_classic_end_cancelled(shard, group, &err);
         }
@@ -695,6 +705,9 @@ void grp_end_cancelled_polls(struct grp_shard *shard)
             }
             grp_poll_end(shard, member, STI_E_CANCELLED, &err);
         }
+    }
+    if (visited > SEARCH_FREE) {
+        shard->cancels_us = now + MIN(visited * VISIT_US, (uint64_t)GRP_RETRY_US);
     }
     grp_shard_schedule(shard, soon);
 }
@@ -803,7 +816,6 @@ void grp_shard_free(struct grp_shard *shard)
         grp_clear(&shard->groups);
         ledger_fini(&shard->queued);
         brk_journal_writer_fini(&shard->writer);
-        free(shard->lags);
         free(shard);
     }
 }

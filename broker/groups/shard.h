@@ -23,6 +23,7 @@ enum {
     GRP_TICK_US = 1000000,      /* longest timer period while there are groups */
     GRP_RECONNECT_US = 1000000, /* time for a disconnected member to poll again */
     GRP_RETRY_US = 100000,      /* delay after a failure */
+    GRP_ROW_STEPS = 256,        /* the work for one row, member or group: see grp_bulk_admit */
     GRP_METADATA_MAX = 4096,    /* bytes of metadata for one committed offset */
     /* Bytes of subscriptions that a group writes at once, and of the offsets of one commit. A batch
      * must fit into one message between nodes, or replication of its partition stops. */
@@ -85,8 +86,6 @@ struct grp_work {
     char owner[LEDGER_OWNER_SIZE];
 };
 
-struct grp_lags;
-
 enum { GRP_ENDED_MAX = 64 };
 
 /* The producers whose transactions may have ended. */
@@ -107,9 +106,10 @@ struct grp_shard {
     struct sti_timer timer;
     uint64_t timer_us; /* due time of the timer until its task runs, else GRP_NEVER */
     uint64_t tick_due_us;
-    uint64_t rest_us;   /* no tick begins before this time */
-    uint64_t moving_us; /* no tick refreshes a group before this time only because it is moving */
-    uint64_t expire_us; /* time of the next search for expired groups and lost permissions */
+    uint64_t rest_us;    /* no tick begins before this time */
+    uint64_t moving_us;  /* no tick refreshes a group before this time only because it is moving */
+    uint64_t cancels_us; /* no search for cancelled polls begins before this time */
+    uint64_t expire_us;  /* time of the next search for expired groups and lost permissions */
     enum grp_shard_state state;
     bool draining, ending;
     bool on_executor;           /* the running task is known not to be on a network thread */
@@ -123,7 +123,6 @@ struct grp_shard {
     uint32_t queries; /* number of offset queries in progress */
     uint64_t lag_us;  /* time of the next lag query */
     bool lag_querying;
-    struct grp_lags *lags; /* @locks groups->mu */
     struct brk_journal_load load;
     /* writer.c */
     struct sti_group_call *commits, **commits_end; /* calls for the next batch */
@@ -143,6 +142,7 @@ struct grp_shard {
     uint64_t staged_serial;         /* counts these commits */
     struct grp_ended ended;         /* since the last check. @locks groups->mu */
     struct list waiters;            /* calls that wait for the end of transactions */
+    struct list woken; /* those whose group has had such an end since their last check */
 };
 
 /* ---- state.c ---- */
@@ -209,6 +209,17 @@ int grp_work_admit(struct broker *broker, const struct sti_request *request, con
                    struct grp_work *work, uint32_t *retry_after_ms, struct sti_err *err);
 /* Charge the time since either of them, on the same thread. */
 void grp_work_end(struct broker *broker, const struct grp_work *work);
+/* Limit the time that the large calls of a client take. A call has GRP_ROW_STEPS for each row, and
+ * a step for each byte. Small calls are free. The rate is that of matching, but is counted separately.
+ * @return STI_OK, STI_E_THROTTLED @thread any */
+int grp_bulk_admit(struct broker *broker, const struct sti_request *request, uint64_t steps,
+                   uint32_t *retry_after_ms, struct sti_err *err);
+/* The two halves of grp_bulk_admit. UINT64_MAX checks a call whose size is not known yet. */
+int grp_bulk_check(struct broker *broker, const struct sti_request *request, uint64_t steps,
+                   uint32_t *retry_after_ms, struct sti_err *err);
+void grp_bulk_charge(struct broker *broker, const struct sti_request *request, uint64_t steps);
+/* The steps for the rows of a call, with their metadata. */
+uint64_t grp_rows_steps(const struct sti_group_row *const *rows, uint32_t count);
 /* Check that the client has at most GRP_WRITE_MAX bytes in the queue of commits.
  * @return STI_OK, STI_E_THROTTLED, STI_E_UNAVAILABLE */
 int grp_admit_commit(struct grp_shard *shard, struct sti_group_call *call, struct sti_err *err);
@@ -266,7 +277,8 @@ void grp_shard_free(struct grp_shard *shard);
 /* Post a task that checks leadership, cancelled polls and the outcomes of transactions.
  * @thread any @locks groups->mu held */
 void grp_shard_post_check(struct grp_shard *shard);
-/* Answer the cancelled polls. Their members, unless static, must poll again within a second. */
+/* Answer the cancelled polls. Their members, unless static, must poll again within a second.
+ * In a large shard, this is left to the timer if it has just been done. */
 void grp_end_cancelled_polls(struct grp_shard *shard);
 /* Remove a member, and log it. @param reason  NULL if the member has asked to leave */
 void grp_evict(struct grp_shard *shard, struct grp_group *group, struct grp_member *member,
@@ -373,7 +385,7 @@ void grp_await_stable(struct grp_shard *shard, struct sti_group_call *call, grp_
  * @return STI_OK, STI_E_UNSTABLE_OFFSET */
 int grp_check_stable(const struct grp_group *group, struct sti_err *err);
 /* Apply the outcomes of transactions, and end the waits that are over. It may read the log.
- * @param all  false: only for shard->ended */
+ * @param all  false: only for shard->ended and shard->woken */
 void grp_settle(struct grp_shard *shard, bool all);
 /* Discard the staged commits of a shard that is being unloaded, and fail the waiting calls. */
 void grp_staged_clear(struct grp_shard *shard);
@@ -461,14 +473,14 @@ struct grp_lag {
     int64_t ms;                   /* age of the oldest record that is not committed */
 };
 
-/* The values that a shard exports as metrics. Replaced as a whole, under groups->mu. */
+/* The values that a shard exports as metrics. Replaced as a whole, under groups->lags_mu. */
 struct grp_lags {
     uint32_t groups, members, count;
     struct grp_lag rows[];
 };
 /* Start a query for the lag of all groups, if one is due. */
 void grp_lag_refresh(struct grp_shard *shard, uint64_t now_us);
-/* Replace the exported values. The shard takes ownership of `lags`, which may be NULL. */
+/* Replace the exported values. `lags` is given, and may be NULL. */
 void grp_lags_set(struct grp_shard *shard, struct grp_lags *lags);
 /* Return the lag of a partition in records or in milliseconds; -1 if it is not known. */
 int64_t grp_lag_records(const struct grp_log_offset *row);

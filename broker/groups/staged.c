@@ -19,7 +19,8 @@
 
 enum {
     WAIT_US = 5000000,   /* the longest wait for a write, and for the end of transactions */
-    WAITER_BYTES = 4096, /* more than its memory: the end of each transaction visits it */
+    WAITER_BYTES = 4096, /* more than its memory: each tick visits it */
+    WAKE_MAX = 64,       /* if more calls wait in a group, the timer checks them */
     CALLERS_MAX = 4096,  /* in a group */
     CALLER_IDLE_S = 3600
 };
@@ -50,8 +51,26 @@ static size_t cost_of(uint32_t rows, size_t len)
     return GRP_STAGED_BYTES + rows * (sizeof(struct sti_group_row) + sizeof(void *)) + 2 * len;
 }
 
+/* Have the waiting calls of a group checked. The timer limits its own time, so it gets long lists. */
+static void wake_waiters(struct grp_shard *shard, struct grp_group *group)
+{
+    const struct list_node *node = list_first(&group->waiters);
+    for (int i = 0; node != NULL && i < WAKE_MAX; i++) {
+        node = list_next(&group->waiters, node);
+    }
+    if (node == NULL) {
+        list_move_all(&shard->woken, &group->waiters);
+    } else {
+        grp_shard_schedule(shard, sti_now_us(shard->broker->host));
+    }
+}
+
 static void staged_free(struct grp_staged *staged)
 {
+    struct grp_group *group = grp_find(&staged->shard->groups, staged->copy->group);
+    if (group != NULL) {
+        wake_waiters(staged->shard, group);
+    }
     list_remove(&staged->node);
     list_remove(&staged->in_group);
     grp_charge_end(&staged->charge);
@@ -330,7 +349,8 @@ int grp_replay(struct brk_journal_load *load, const struct sti_batch_header *hea
 
 /* A call that waits for the commits that were staged before it. Later ones could starve it. */
 struct waiter {
-    struct list_node node;
+    struct list_node node;     /* in shard->waiters */
+    struct list_node in_group; /* in group->waiters or shard->woken */
     struct sti_group_call *call;
     grp_resume_fn *resume;
     uint64_t serial, due_us;
@@ -345,10 +365,10 @@ static bool is_pending(const struct grp_group *group, const struct sti_group_row
            row->partition < topic->count && topic->partitions[row->partition].staged > 0;
 }
 
-static bool must_wait(const struct grp_shard *shard, struct waiter *w)
+/* @param group  of the call; may be NULL */
+static bool must_wait(const struct grp_group *group, struct waiter *w)
 {
     const struct sti_group_call *call = w->call;
-    const struct grp_group *group = grp_find(&shard->groups, call->group);
     const struct grp_staged *oldest =
         group == NULL ? NULL : LIST_OBJECT(list_first(&group->staged), struct grp_staged, in_group);
     if (oldest == NULL || oldest->serial > w->serial) {
@@ -367,8 +387,9 @@ static bool must_wait(const struct grp_shard *shard, struct waiter *w)
 void grp_await_stable(struct grp_shard *shard, struct sti_group_call *call, grp_resume_fn *resume)
 {
     struct waiter wanted = {.call = call, .resume = resume, .serial = shard->staged_serial};
+    struct grp_group *group = grp_find(&shard->groups, call->group);
     struct sti_err err;
-    if (!must_wait(shard, &wanted)) {
+    if (!must_wait(group, &wanted)) {
         resume(shard, call, true);
         return;
     }
@@ -385,22 +406,38 @@ void grp_await_stable(struct grp_shard *shard, struct sti_group_call *call, grp_
     *w = wanted;
     w->due_us = grp_answer_due(call->request, sti_now_us(shard->broker->host), WAIT_US);
     list_push_back(&shard->waiters, &w->node);
+    list_push_back(&group->waiters, &w->in_group);
     grp_shard_schedule(shard, w->due_us);
 }
 
-static void resume_waiters(struct grp_shard *shard, uint64_t now)
+/* Resume a call and free its waiter, or let it wait for the next end in its group. */
+static void waiter_check(struct grp_shard *shard, struct waiter *w, uint64_t now)
 {
-    LIST_FOR_EACH_SAFE (w, &shard->waiters, struct waiter, node) {
-        bool stable = !must_wait(shard, w);
-        if (!stable && now < w->due_us &&
-            brk_request_check_alive(shard->broker, w->call->request) == STI_OK) {
-            grp_shard_schedule(shard, w->due_us);
-            continue;
+    struct grp_group *group = grp_find(&shard->groups, w->call->group);
+    bool stable = !must_wait(group, w);
+    list_remove(&w->in_group);
+    if (!stable && now < w->due_us &&
+        brk_request_check_alive(shard->broker, w->call->request) == STI_OK) {
+        list_push_back(&group->waiters, &w->in_group);
+        grp_shard_schedule(shard, w->due_us);
+        return;
+    }
+    list_remove(&w->node);
+    grp_charge_end(&w->charge);
+    w->resume(shard, w->call, stable);
+    free(w);
+}
+
+/* @param all  false: only those in shard->woken */
+static void resume_waiters(struct grp_shard *shard, bool all, uint64_t now)
+{
+    if (all) {
+        LIST_FOR_EACH_SAFE (w, &shard->waiters, struct waiter, node) {
+            waiter_check(shard, w, now);
         }
-        list_remove(&w->node);
-        grp_charge_end(&w->charge);
-        w->resume(shard, w->call, stable);
-        free(w);
+    }
+    for (struct list_node *node; (node = list_pop_front(&shard->woken)) != NULL;) {
+        waiter_check(shard, STI_CONTAINER_OF(node, struct waiter, in_group), now);
     }
 }
 
@@ -444,7 +481,7 @@ void grp_settle(struct grp_shard *shard, bool all)
     if (store != NULL) {
         brk_partition_read_end(shard->part);
     }
-    resume_waiters(shard, now);
+    resume_waiters(shard, all, now);
 }
 
 void grp_staged_clear(struct grp_shard *shard)
@@ -453,7 +490,7 @@ void grp_staged_clear(struct grp_shard *shard)
     for (struct list_node *node; (node = list_first(&shard->staged)) != NULL;) {
         (void)finish(STI_CONTAINER_OF(node, struct grp_staged, node), false, 0);
     }
-    resume_waiters(shard, GRP_NEVER);
+    resume_waiters(shard, true, GRP_NEVER);
 }
 
 /* ---- delayed commits ----------------------------------------------------------------------- */

@@ -651,6 +651,67 @@ static void a_commit_with_many_rows_leaves_the_callers_thread(void **state)
     assert_int_equal(o.call.status, STI_E_UNKNOWN_MEMBER);
 }
 
+static void large_calls_have_a_rate(void **state)
+{
+    enum { ROWS = 200 };
+    struct fixture *fix = *state;
+    struct sti_group_row *rows[ROWS];
+    struct reader member, late;
+    struct offsets o;
+    fix->conf.groups.match_steps_per_client_per_s = ROWS * GRP_ROW_STEPS / 3;
+    fix_restart(fix);
+    assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
+    assert_int_equal(join_as(fix, &member, &eve, "e", "t"), STI_OK);
+    reader_await(fix, &member, 1);
+    for (int i = 0; i < 4; i++) {
+        offsets_init(&o, i % 2 == 0 ? STI_GROUP_OFFSETS : STI_GROUP_COMMIT, "g", NULL);
+        offsets_add(&o, "t", 0, 1);
+        for (int k = 0; k < ROWS; k++) {
+            rows[k] = &o.rows[0];
+        }
+        o.call.rows = rows;
+        o.call.row_count = ROWS;
+        o.call.request = i == 3 ? &bob : &eve;
+        assert_int_equal(offsets_run(fix, &o), i == 0 || i == 3 ? STI_OK : STI_E_THROTTLED);
+        assert_true(o.call.status == STI_OK || o.call.retry_after_ms > 0);
+    }
+    assert_int_equal(run_as(fix, &eve, STI_GROUP_LIST, NULL, NULL), STI_E_THROTTLED);
+    assert_int_equal(join_as(fix, &late, &eve, "c", "t"), STI_E_THROTTLED);
+    member.epoch--;
+    assert_int_equal(reader_poll(fix, &member), STI_E_THROTTLED);
+    assert_int_equal(commit_as(fix, &eve, "g", 0, NULL), STI_OK); /* small calls are free */
+    assert_int_equal(run_as(fix, &eve, STI_GROUP_DESCRIBE, "g", NULL), STI_OK);
+    virtual_host_run(vh, 2 * TICK_US);
+    assert_int_equal(run_as(fix, &eve, STI_GROUP_LIST, NULL, NULL), STI_OK);
+    assert_int_equal(reader_poll(fix, &member), STI_OK);
+}
+
+static void a_large_shard_pauses_between_searches_for_cancelled_polls(void **state)
+{
+    struct fixture *fix = *state;
+    const struct broker *broker = fix->self;
+    struct reader r;
+    assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
+    assert_int_equal(join_as(fix, &r, &eve, "g", "t"), STI_OK);
+    reader_await(fix, &r, 1);
+    struct grp_shard *shard = broker->groups->shards['g' % 2];
+    for (int i = 0; i < 1000; i++) { /* empty groups, which must not expire meanwhile */
+        char name[16];
+        (void)snprintf(name, sizeof name, "%d", i);
+        assert_non_null(grp_get(&shard->groups, name, NULL));
+    }
+    shard->expire_us = GRP_NEVER;
+    for (unsigned i = 0; i < 2; i++) {
+        reader_send(fix, &r);
+        fix->vt->group_poll_cancel(fix->self, &r.call);
+        virtual_host_run(vh, 100);
+        assert_int_equal(flag_get(&r.done), r.polls - i);
+    }
+    virtual_host_run(vh, GRP_RETRY_US);
+    assert_int_equal(flag_get(&r.done), r.polls);
+    assert_int_equal(r.call.status, STI_E_CANCELLED);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -671,6 +732,8 @@ int main(void)
         TEST(a_topic_without_a_leader_leaves_the_lookups_to_others),
         TEST(a_search_takes_the_turns_of_its_client_until_its_deadline),
         TEST(clients_take_turns_at_a_shard),
+        TEST(large_calls_have_a_rate),
+        TEST(a_large_shard_pauses_between_searches_for_cancelled_polls),
         TEST(a_client_with_many_queued_commits_is_throttled),
         TEST_FIRST_LEVEL(a_large_group_that_keeps_changing_lets_commits_pass),
         TEST(a_poll_with_many_topics_leaves_the_callers_thread),

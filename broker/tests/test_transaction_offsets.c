@@ -227,6 +227,55 @@ static void later_transactions_do_not_starve_a_read(void **state)
     assert_true(o.rows[0].status == STI_OK && o.rows[0].offset == 1);
 }
 
+/* A check would find that the caller has gone. The timer is kept from running. */
+static void a_marker_checks_only_the_waiting_calls_of_its_group(void **state)
+{
+    struct fixture *fix = *state;
+    const struct broker *broker = fix->self;
+    struct producer p = start(fix, "a", 0), q = start(fix, "b", 0);
+    struct offsets o, other;
+    STAGE(&p, NULL, 0, 1);
+    stage_init(&other, &q, NULL, 0, 2);
+    other.call.group = "e"; /* in the same shard */
+    assert_int_equal(offsets_run(fix, &other), STI_OK);
+    struct grp_shard *shard = broker->groups->shards['g' % 2];
+    struct sti_request gone = p.request;
+    offsets_init(&o, STI_GROUP_OFFSETS, "g", NULL);
+    offsets_add(&o, "t", 0, 0);
+    o.call.flags = STI_GROUP_AWAIT_STABLE;
+    o.call.request = &gone;
+    send_call(fix, &o);
+    shard->rest_us = sti_now_us(broker->host) + 2 * TICK_US;
+    gone.cancelled = 1;
+    END(&q, true);
+    virtual_host_run(vh, MOMENT_US);
+    assert_true(list_is_empty(&grp_find(&shard->groups, "e")->staged));
+    assert_int_equal(flag_get(&o.done), 0);
+    END(&p, true);
+    virtual_host_run(vh, MOMENT_US);
+    assert_int_equal(flag_get(&o.done), 1);
+}
+
+static void many_waiting_calls_of_a_group_are_resumed(void **state)
+{
+    enum { CALLS = 70 };
+    static struct offsets o[CALLS];
+    struct fixture *fix = *state;
+    struct producer p = start(fix, "a", 0);
+    STAGE(&p, NULL, 0, 1);
+    for (int i = 0; i < CALLS; i++) {
+        offsets_init(&o[i], STI_GROUP_OFFSETS, "g", NULL);
+        offsets_add(&o[i], "t", 0, 0);
+        o[i].call.flags = STI_GROUP_AWAIT_STABLE;
+        assert_int_equal(fix->vt->group_call(fix->self, &o[i].call, NULL), STI_OK);
+    }
+    END(&p, true);
+    virtual_host_run(vh, MOMENT_US);
+    for (int i = 0; i < CALLS; i++) {
+        assert_true(flag_get(&o[i].done) == 1 && o[i].rows[0].offset == 1);
+    }
+}
+
 static void a_deleted_topic_takes_its_pending_offsets_along(void **state)
 {
     struct fixture *fix = *state;
@@ -339,6 +388,8 @@ int main(void)
         TEST(a_kafka_member_gets_a_pending_partition),
         TEST(reset_deletion_and_expiry_wait),
         TEST(later_transactions_do_not_starve_a_read),
+        TEST(a_marker_checks_only_the_waiting_calls_of_its_group),
+        TEST(many_waiting_calls_of_a_group_are_resumed),
         TEST(a_deleted_topic_takes_its_pending_offsets_along),
         TEST(a_batch_that_is_not_acknowledged_stays_pending),
         TEST(a_delayed_commit_is_refused),
