@@ -169,7 +169,8 @@ static int broker_bind(struct broker *broker, struct sti_err *err)
     }
     if (rc == STI_OK) {
         rc = brk_limits_start(broker, err);
-        broker->partitions->pauses.enabled = broker->limits->has_auth;
+        broker->partitions->pauses.enabled =
+            broker->limits->has_auth && broker->partitions->conf->pause_heavy_owners;
     }
     return rc;
 }

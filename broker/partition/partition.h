@@ -48,6 +48,7 @@ struct brk_partitions_conf {
     int64_t inline_append_bytes_max;
     int64_t producer_bytes_max, producer_bytes_per_client_max;
     int64_t transactions_open_max, transactions_aborted_max; /* in one partition */
+    bool pause_heavy_owners;
 };
 
 /* Traffic counters for the metrics of a topic. Any thread may read them. */
