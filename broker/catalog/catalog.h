@@ -27,6 +27,7 @@ enum {
     CAT_LEVEL_KAFKA_SETTINGS = 3,  /* the topic settings that only Kafka's tools need */
     CAT_LEVEL_KAFKA_ACCESS = 3,    /* SCRAM verifiers, more operations, quotas (decision 0079) */
     CAT_LEVEL_TRANSACTIONS = 3,    /* markers, and the topic of their coordinators */
+    CAT_LEVEL_FENCED_JOINS = 3,    /* new partitions do not keep a fenced node from registering */
     CAT_LEVEL = 3                  /* the highest level that this release supports */
 };
 

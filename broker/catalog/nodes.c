@@ -139,16 +139,23 @@ static bool handover_change(void *ctx, const struct cat_image *image, struct cat
     return false;
 }
 
-/* True if a partition with a replica on the node was added after the command of index `seen`. */
-static bool has_newer(const struct cat_image *image, int32_t node, uint64_t seen)
+/* True if the registered process may have stored records of a partition that was added after the
+ * command of index `seen`. The node must not have changed since that command.
+ *
+ * No acknowledgement has relied on a fenced node. So it need not know the newest partitions, and a
+ * client that keeps creating some cannot keep it out of the cluster. */
+static bool has_newer(const struct cat_image *image, const struct cat_node *node, uint64_t seen)
 {
+    if (node->fenced && cat_level_finalized(image, CAT_LEVEL_FENCED_JOINS)) {
+        return false;
+    }
     struct cat_cursor at = {0};
     const struct cat_topic *topic;
     bool newer = false;
     while (!newer && (topic = cat_next(image, &at)) != NULL) {
         for (int32_t i = 0; !newer && i < topic->partition_count; i++) {
             newer = topic->partitions[i].added > seen &&
-                    cat_replica_index(&topic->partitions[i], node) >= 0;
+                    cat_replica_index(&topic->partitions[i], node->id) >= 0;
         }
     }
     return newer;
@@ -176,7 +183,7 @@ static int register_check(const struct cat_image *image, const struct cat_node *
     /* A delayed registration may arrive after that of the next process. It may also fail to list a
      * newer topic whose records were lost with the previous process. */
     if (old != NULL && old->incarnation != m->incarnation &&
-        (old->changed > c->seen || has_newer(image, m->node_id, c->seen))) {
+        (old->changed > c->seen || has_newer(image, old, c->seen))) {
         return sti_err_set(
             err, STI_E_STALE_EPOCH,
             "the registration of node %d was based on outdated information; the node tries again",

@@ -412,6 +412,27 @@ static void test_forgotten(void **state_at)
     EXPECT(w, "3 isr 3 eligible doubtful 1");
 }
 
+/* Topics that are created all the time do not keep a fenced node from registering. */
+static void test_registration_behind_a_new_topic(void **state_at)
+{
+    struct world *w = *state_at;
+    size_t len;
+    for (int32_t i = 1; i <= 3; i++) {
+        restart(w, i, CAT_END_KILLED);
+    }
+    change(w, 3, CAT_FENCE);
+    uint64_t known = w->incarnations[3]++, seen = w->index;
+    create(w, 3, NULL, NULL);
+    /* A node of the last release refuses it, so all must. */
+    assert_int_equal(join(w, 3, CAT_END_KILLED, 1, known, seen), STI_E_STALE_EPOCH);
+    uint8_t *command = cat_encode_level(CAT_LEVEL, &len);
+    assert_int_equal(apply(w, command, len), STI_OK);
+    assert_int_equal(join(w, 3, CAT_END_KILLED, 1, known, seen), STI_OK);
+    EXPECT(w, "1 isr 1,2 eligible doubtful");
+    known = w->incarnations[2]++; /* this one was in sync, and may have lost records */
+    assert_int_equal(join(w, 2, CAT_END_KILLED, 1, known, seen), STI_E_STALE_EPOCH);
+}
+
 /* A standalone node becomes the first of a cluster: nobody has registered, and it has the data. */
 static void test_first_registration(void **state_at)
 {
@@ -809,6 +830,7 @@ int main(void)
         TEST(id_in_use),
         TEST(late_registration),
         TEST(forgotten),
+        TEST(registration_behind_a_new_topic),
         TEST(first_registration),
         TEST(joining_the_isr),
         TEST(lost_records),
