@@ -342,6 +342,15 @@ static bool is_near(const struct cat_page *page, uint32_t k, const struct cat_to
     return false;
 }
 
+/* Returns the version of a topic in another image, which may be NULL. The ID does not prove that it
+ * is the same topic: a client may choose an ID again once it has left image->deleted. */
+static const struct cat_topic *find_same(const struct cat_image *image,
+                                         const struct cat_topic *topic)
+{
+    const struct cat_topic *found = image == NULL ? NULL : cat_find_id(image, topic->id);
+    return found != NULL && cat_created_index(found) == cat_created_index(topic) ? found : NULL;
+}
+
 void cat_diff(const struct cat_image *before, const struct cat_image *after,
               void (*changed)(void *ctx, const struct cat_topic *before,
                               const struct cat_topic *after),
@@ -351,7 +360,7 @@ void cat_diff(const struct cat_image *before, const struct cat_image *after,
         const struct cat_page *page = before->listed[i];
         for (uint32_t k = 0; page != after->listed[i] && page != NULL && k < page->count; k++) {
             if (!is_near(after->listed[i], k, page->slots[k].topic) &&
-                cat_find_id(after, page->slots[k].topic->id) == NULL) {
+                find_same(after, page->slots[k].topic) == NULL) {
                 changed(ctx, page->slots[k].topic, NULL);
             }
         }
@@ -364,7 +373,7 @@ void cat_diff(const struct cat_image *before, const struct cat_image *after,
             if (before != NULL && is_near(before->listed[i], k, topic)) {
                 continue;
             }
-            const struct cat_topic *old = before == NULL ? NULL : cat_find_id(before, topic->id);
+            const struct cat_topic *old = find_same(before, topic);
             if (old != topic) {
                 changed(ctx, old, topic);
             }

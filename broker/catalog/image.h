@@ -188,6 +188,12 @@ void cat_unref(const struct cat_image *image);
 const struct cat_topic *cat_find(const struct cat_image *image, const char *name);
 const struct cat_topic *cat_find_id(const struct cat_image *image, const uint8_t id[16]);
 
+/* The index of the command that created a topic. */
+static inline uint64_t cat_created_index(const struct cat_topic *topic)
+{
+    return topic->partitions[0].added;
+}
+
 /* Returns the topic's value of a setting, else the cluster's default, else NULL.
  * @param own  out, may be NULL: whether a value that was found is the topic's own */
 const char *cat_setting(const struct cat_topic *topic, const char *key, bool *own);
@@ -207,7 +213,8 @@ struct cat_cursor {
 /* Iterate over the topics in no particular order. Start with a zeroed cursor. Returns NULL after
  * the last topic. */
 const struct cat_topic *cat_next(const struct cat_image *image, struct cat_cursor *at);
-/* Call `changed` for each topic that differs between two images, deleted topics first.
+/* Call `changed` for each topic that differs between two images, deleted topics first. A topic
+ * whose ID was used again counts as deleted, and its successor as new.
  * @param before   NULL stands for an empty image
  * @param changed  gets `before` NULL for a new topic, and `after` NULL for a deleted topic */
 void cat_diff(const struct cat_image *before, const struct cat_image *after,

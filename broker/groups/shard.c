@@ -143,19 +143,13 @@ static void load_ended(struct brk_journal_load *from, int status, const struct s
 
 /* ---- topics -------------------------------------------------------------------------------- */
 
-/* The metadata index at which a topic was created. */
-static uint64_t created_index(const struct cat_topic *cat)
-{
-    return cat->partitions[0].added;
-}
-
 /* The metadata index at which the newest topic was created. The result is cached for each image. */
 static uint64_t last_created_index(struct grp_shard *shard, const struct cat_image *image)
 {
     struct cat_cursor at = {0};
     for (const struct cat_topic *cat = NULL;
          shard->topics_index != image->index && (cat = cat_next(image, &at)) != NULL;) {
-        shard->topics_added = MAX(shard->topics_added, created_index(cat));
+        shard->topics_added = MAX(shard->topics_added, cat_created_index(cat));
     }
     shard->topics_index = image->index;
     return shard->topics_added;
@@ -189,7 +183,7 @@ static int find_regex_matches(struct grp_shard *shard, struct grp_group *group,
     while (rc == STI_OK && (cat = cat_next(image, &at)) != NULL) {
         bool matches = false;
         steps += VISIT_STEPS;
-        if (created_index(cat) > s->checked_index && !sti_topic_is_internal(cat->name)) {
+        if (cat_created_index(cat) > s->checked_index && !sti_topic_is_internal(cat->name)) {
             steps += FIND_STEPS;
             rc = brk_is_authorized(shard->broker, &request, STI_OP_DESCRIBE, STI_RESOURCE_TOPIC,
                                    cat->name)
@@ -237,7 +231,7 @@ static int find_matches(struct grp_shard *shard, struct grp_group *group,
     grp_patterns_init(&patterns, (const char *const *)s->topics, s->topic_count);
     while (patterns.word_count > 0 && rc == STI_OK && (cat = cat_next(image, &at)) != NULL) {
         steps += VISIT_STEPS;
-        if (created_index(cat) > s->checked_index && grp_patterns_match(&patterns, cat->name)) {
+        if (cat_created_index(cat) > s->checked_index && grp_patterns_match(&patterns, cat->name)) {
             steps += FIND_STEPS;
             rc = add_match(group, member, cat, err);
         }
@@ -347,7 +341,7 @@ static void init_offsets(struct grp_shard *shard, struct grp_group *group,
         const struct cat_topic *cat = starter == NULL ? NULL : cat_find(image, topic->name);
         if (cat != NULL && can_start(topic, cat)) {
             grp_init_offsets(shard, group, topic, starter,
-                             grp_subscribed_before(group, topic->name, created_index(cat)));
+                             grp_subscribed_before(group, topic->name, cat_created_index(cat)));
         }
     }
 }

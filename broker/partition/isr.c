@@ -49,7 +49,7 @@ static int change_status(const struct cat_image *image, const struct brk_isr_cha
                          int status)
 {
     const struct cat_topic *topic = cat_find_id(image, change->part->topic_id);
-    if (topic == NULL) {
+    if (topic == NULL || change->part->index >= topic->partition_count) {
         return STI_E_UNKNOWN_TOPIC;
     }
     if (topic->partitions[change->part->index].epoch != change->op->partition_epoch) {

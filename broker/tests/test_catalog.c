@@ -248,6 +248,30 @@ static void test_many_deletions(void **state)
     }
 }
 
+/* A node that lags gets a snapshot in which the ID of one of its topics belongs to another one. */
+static void test_id_used_again(void **state)
+{
+    struct machine *m = *state;
+    struct sti_err err;
+    assert_int_equal(create(m, "a", id_a, 3, &err), STI_OK);
+    assert_int_equal(create(m, "b", id_b, 1, &err), STI_OK);
+    const struct cat_image *lagging = cat_get(&m->catalog);
+    assert_int_equal(drop(m, id_a, &err), STI_OK);
+    for (int i = 0; i < CAT_DELETED_MAX; i++) {
+        uint8_t id[16] = {9, (uint8_t)(i >> 8), (uint8_t)i};
+        assert_int_equal(create(m, "d", id, 1, &err), STI_OK);
+        assert_int_equal(drop(m, id, &err), STI_OK);
+    }
+    assert_int_equal(create(m, "c", id_a, 1, &err), STI_OK);
+    assert_int_equal(alter(m, id_b, 0, 0, NULL, NULL, &err), STI_OK);
+    m->created = m->altered = m->gone = 0;
+    cat_diff(lagging, m->image, on_changed, m);
+    cat_unref(lagging);
+    assert_int_equal(m->gone, 1);
+    assert_int_equal(m->created, 1);
+    assert_int_equal(m->altered, 1);
+}
+
 static int take_ids(struct machine *m, int64_t first, int32_t count, struct sti_err *err)
 {
     size_t len = 0;
@@ -825,6 +849,7 @@ int main(void)
         TEST(raise),
         TEST(delete),
         TEST(many_deletions),
+        TEST(id_used_again),
         TEST(producer_ids),
         TEST(isr),
         TEST(isr_of_many),
