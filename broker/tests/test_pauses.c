@@ -216,6 +216,29 @@ static void a_stop_ends_the_pause(void **state)
     check_append_waits(*state, brk_pauses_stop);
 }
 
+/* The state stays OPENING while a reopen waits for its new leader epoch. */
+static void reopen_slowly(struct broker *broker)
+{
+    static const uint8_t no_id[16];
+    struct brk_partition *part;
+    assert_int_equal(brk_lookup(broker, "wide", no_id, WIDE, &part, NULL), STI_OK);
+    pthread_mutex_lock(&part->mu);
+    brk_partition_set_state(part, BRK_PART_OPENING, NULL);
+    pthread_mutex_unlock(&part->mu);
+    virtual_host_run(vh, PAUSE_US);
+    assert_int_equal(atomic_load(&part->offsets.written_end), 0);
+    pthread_mutex_lock(&part->mu);
+    brk_partition_set_state(part, BRK_PART_ONLINE, NULL);
+    brk_append_post(part);
+    pthread_mutex_unlock(&part->mu);
+    brk_partition_unref(part);
+}
+
+static void a_paused_append_waits_for_a_reopen(void **state)
+{
+    check_append_waits(*state, reopen_slowly);
+}
+
 static void a_topic_can_be_deleted_in_its_pause(void **state)
 {
     struct fixture *fix = *state;
@@ -273,6 +296,7 @@ int main(void)
         TEST_PAUSES(lone_and_equal_owners_are_not_paused),
         TEST_PAUSES(an_append_waits_for_the_end_of_the_pause),
         TEST_PAUSES(a_stop_ends_the_pause),
+        TEST_PAUSES(a_paused_append_waits_for_a_reopen),
         TEST_PAUSES(a_topic_can_be_deleted_in_its_pause),
         TEST_PAUSES(the_sync_of_a_transaction_waits),
     };
