@@ -28,7 +28,7 @@ enum {
     CHECK_BYTES_MIN = 64 * 1024,
     FAST_CHECKS = 4,
     RESERVE_FLOOR_MAX = 4 << 20, /* see brk_disk_has_reserve */
-    RESERVE_SHARE = 16, /* a client may write this part of a reserve after it has become low */
+    RESERVE_SHARE = 16,          /* each client may write at least this part of a low reserve */
     RESERVE_RETRY_MS = 1000,
     RETRY_MS_MIN = 20,
     RETRY_MS_MAX = 5000,
@@ -435,9 +435,12 @@ int brk_reserve_check(struct broker *broker, const struct sti_request *request,
 {
     struct brk_disk *disk = low_journal_disk(broker);
     char owner[LEDGER_OWNER_SIZE];
-    if (disk == NULL ||
-        atomic_load(&disk->reserve_used[ledger_owner_key(request) % BRK_RESERVE_SLOTS]) <=
-            atomic_load(&disk->refuse_below) / RESERVE_SHARE) {
+    if (disk == NULL || request == &brk_internal_request) {
+        return STI_OK;
+    }
+    uint64_t used = atomic_load(&disk->reserve_used[ledger_owner_key(request) % BRK_RESERVE_SLOTS]);
+    if (used <= atomic_load(&disk->refuse_below) / RESERVE_SHARE ||
+        brk_disk_has_reserve(disk, used)) {
         return STI_OK;
     }
     ledger_owner_of(request, owner);

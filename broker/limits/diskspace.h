@@ -110,7 +110,8 @@ bool brk_disk_has_reserve(const struct brk_disk *disk, uint64_t bytes);
 bool brk_disk_reserve_is_low(const struct brk_disk *disk);
 /* Count what a coordinator writes for a client, if the reserve of its disk is low. Any thread. */
 void brk_reserve_charge(struct broker *broker, const struct sti_request *request, uint64_t bytes);
-/* Check that a client has not used its share of that reserve. Any thread.
+/* Check that a client has not used its share of that reserve. The share is a 16th of the reserve, or
+ * as much as is still left for the others, whichever is more. Any thread.
  * @return STI_OK, STI_E_THROTTLED */
 int brk_reserve_check(struct broker *broker, const struct sti_request *request,
                       uint32_t *retry_after_ms, struct sti_err *err);

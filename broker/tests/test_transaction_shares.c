@@ -602,7 +602,7 @@ static void a_user_has_a_share_of_the_reserve_of_a_full_disk(void **state)
     while (count < 1000 && call(fix, &eve, STI_TRANSACTION_INIT, 0) == STI_OK) {
         count++;
     }
-    assert_in_range(count, 10, 100);
+    assert_in_range(count, 100, 500); /* more than a 16th, because nobody else needs the space */
     assert_int_equal(stage(fix, &eve, "g", &o), STI_E_THROTTLED);
     assert_int_equal(end(fix, &wide, true), STI_OK);
     assert_int_equal(end(fix, &bob, true), STI_OK);
