@@ -42,7 +42,7 @@ struct brk_groups {
     struct quota matching;
     struct quota_rule matching_rule;
     const void *matching_rules[1];
-    /* Protects `shards`, the flags, and the `waiting` of each shard. */
+    /* Protects `shards`, the flags, and the `waiting` and `ended` of each shard. */
     pthread_mutex_t mu;
     struct grp_shard *shards[BRK_OFFSETS_PARTITIONS_MAX]; /* created on first use */
     bool draining, stopping;

@@ -125,7 +125,7 @@ static void keep_session(struct grp_shard *shard, struct sti_group_poll *call, u
     }
 }
 
-/* True if a member asks for an assignment that it has got before. */
+/* True if a member asks for an assignment that it has already received. */
 static bool asks_again(const struct grp_group *group, const struct sti_group_poll *call)
 {
     const struct grp_member *member = grp_find_caller(group, call);

@@ -142,7 +142,7 @@ struct grp_shard {
     uint64_t staged_serial;         /* counts these commits */
     struct grp_ended ended;         /* since the last check. @locks groups->mu */
     struct list waiters;            /* calls that wait for the end of transactions */
-    struct list woken; /* those whose group has had such an end since their last check */
+    struct list woken; /* waiters in whose group a transaction has ended since their last check */
 };
 
 /* ---- state.c ---- */

@@ -51,7 +51,7 @@ static size_t cost_of(uint32_t rows, size_t len)
     return GRP_STAGED_BYTES + rows * (sizeof(struct sti_group_row) + sizeof(void *)) + 2 * len;
 }
 
-/* Have the waiting calls of a group checked. The timer limits its own time, so it gets long lists. */
+/* Queue the waiting calls of a group for a check. A long list is left to the timer, which rests. */
 static void wake_waiters(struct grp_shard *shard, struct grp_group *group)
 {
     const struct list_node *node = list_first(&group->waiters);

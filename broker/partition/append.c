@@ -640,8 +640,8 @@ int brk_log_append(struct brk_partition *part, struct brk_batch *batches, enum b
     return rc;
 }
 
-/* Remove a batch without a search, because a request can cancel thousands behind those of others.
- * `queue` matters only if the batch is at one of its ends. @locks part->mu held */
+/* Remove a batch without a search, because one request can cancel thousands in a long queue.
+ * `queue` is used only if the batch is its first or last one. @locks part->mu held */
 static void queue_remove(struct brk_batch_queue *queue, const struct brk_batch *batch)
 {
     struct brk_batch *before = queue->head == batch ? NULL : batch->prev;
@@ -655,8 +655,9 @@ static void queue_remove(struct brk_batch_queue *queue, const struct brk_batch *
     }
 }
 
-/* Remove a batch that is queued or parked. The queue matters only for its first and last batch. */
-static void queued_remove(struct brk_partition *part, const struct brk_batch *batch)
+/* Remove a batch in the state QUEUED. One in the middle of a parked queue need not be found, because
+ * queue_remove then changes only its neighbours. @locks part->mu held */
+static void remove_queued_or_parked(struct brk_partition *part, const struct brk_batch *batch)
 {
     LIST_FOR_EACH (parked, &part->transactions.parked, struct brk_parked, node) {
         if (parked->queue.head == batch || parked->queue.tail == batch) {
@@ -677,7 +678,7 @@ bool brk_batch_cancel(struct brk_partition *part, struct brk_batch *batch)
     if (batch->state == BRK_BATCH_APPENDING) {
         batch->timed_out = true;
     } else if (batch->state == BRK_BATCH_QUEUED) {
-        queued_remove(part, batch);
+        remove_queued_or_parked(part, batch);
     } else if (batch->state == BRK_BATCH_WAITING) {
         queue_remove(&part->acks.queue, batch);
         sti_metric_sub(part->broker->metrics.acks_waiting, 1);

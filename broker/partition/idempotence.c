@@ -281,8 +281,9 @@ int brk_producers_hold(struct brk_partition *part, struct sti_task *task, struct
     pthread_mutex_unlock(&part->mu);
     return rc == STI_OK ? rc
                         : sti_err_set(err, rc, "%.80s-%d %s", part->topic, part->index,
-                                      rc == STI_E_THROTTLED ? "is being described; try again"
-                                                            : "is not open");
+                                      rc == STI_E_THROTTLED
+                                          ? "has too many requests for its producers; try again"
+                                          : "is not open");
 }
 
 void brk_producers_release(struct brk_partition *part)

@@ -147,23 +147,25 @@ static void parked_release(struct brk_partition *part, struct join *join,
         if (meant && q->status == STI_E_THROTTLED && batch->row != NULL) {
             batch->row->retry_after_ms = RETRY_US / 1000;
         }
-        queue_push(meant || part->state != BRK_PART_ONLINE                            ? &refused
-                   : q->status == STI_OK || ledger_owner_key(batch->request) != owner ? &again
-                   : retried++ < RETRIED_MAX                                          ? &last
-                                                                                      : &excess,
-                   batch);
+        if (meant || part->state != BRK_PART_ONLINE) {
+            queue_push(&refused, batch);
+        } else if (q->status == STI_OK || ledger_owner_key(batch->request) != owner) {
+            queue_push(&again, batch);
+        } else {
+            queue_push(retried++ < RETRIED_MAX ? &last : &excess, batch);
+        }
     }
     queue_prepend(part, &last);
     queue_prepend(part, &again);
-    batch = brk_batches_take(part, &refused);
-    next = brk_batches_take(part, &excess);
+    struct brk_batch *failed = brk_batches_take(part, &refused);
+    struct brk_batch *dropped = brk_batches_take(part, &excess);
     pthread_mutex_unlock(&part->mu);
     if (q->status != STI_OK) {
-        brk_batches_complete(batch, q->status, &q->err);
+        brk_batches_complete(failed, q->status, &q->err);
     } else {
-        brk_batches_fail(part, batch, STI_E_UNAVAILABLE, "is not online");
+        brk_batches_fail(part, failed, STI_E_UNAVAILABLE, "is not online");
     }
-    brk_batches_fail(part, next, STI_E_UNAVAILABLE, "has refused an earlier batch; try again");
+    brk_batches_fail(part, dropped, STI_E_UNAVAILABLE, "has refused an earlier batch; try again");
 }
 
 /* ---- markers --------------------------------------------------------------------------------- */
@@ -467,7 +469,8 @@ static int check_marker(struct brk_partition *part, const struct brk_marker *mar
     /* A client can add thousands of empty partitions, and each would get its first files. */
     if (brk_disk_reserve_is_low(part->disk) &&
         part->append.next_offset == atomic_load(&part->offsets.log_start) && !is_open) {
-        return sti_err_set(err, STI_E_DISK_FULL, "the rest of the disk is for open transactions");
+        return sti_err_set(err, STI_E_DISK_FULL,
+                           "the disk is full, and its reserve is not used for empty partitions");
     }
     if (join == NULL) {
         return STI_OK;

@@ -166,7 +166,7 @@ struct brk_refusals {
     } slots[BRK_REFUSALS];
 };
 
-/* A period of pauses.c is no round number, so that the timers of clients do not keep step with it. */
+/* The period of pauses.c is not a round number, so that client timers do not align with it. */
 enum {
     BRK_SAMPLE_US = 9700,
     BRK_OPEN_TICKS = 5,
@@ -180,12 +180,12 @@ struct brk_load {
     _Atomic uint32_t appends[BRK_PERIOD_TICKS]; /* in each tick of this period */
     uint64_t open_sum, period_sum; /* of `busy` in each tick: in the open part, and in all */
     uint32_t misses;               /* pauses that did not help it, less a credit for the others */
-    bool asks;                     /* it may have a pause of others in this period */
+    bool asks;                     /* heavier owners may be paused for it in this period */
     _Atomic bool paused;           /* in the pause of this period */
 };
 
 struct brk_pauses {
-    bool enabled; /* clients are authenticated; otherwise topics tell nothing about their clients */
+    bool enabled; /* only with authentication: otherwise each topic is its own owner */
     struct brk_ticker ticker;
     _Atomic bool ticking;
     _Atomic bool shared;             /* several owners have appended since the ticker last ended */
@@ -503,7 +503,7 @@ struct brk_partition {
         bool posted;
         struct brk_timeout timeout; /* posts `task`; holds a reference while due_us is not 0 */
         uint64_t due_us;
-        uint32_t descriptions; /* of the producers, that hold the log */
+        uint32_t descriptions; /* descriptions of the producers that hold the log */
         struct list joins;     /* for the active append, or with the log held */
         uint64_t retry_us;     /* `task` loads nothing before this time. @thread strand */
     } transactions;

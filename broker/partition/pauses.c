@@ -73,7 +73,7 @@ void brk_load_append(struct brk_partition *part)
         struct brk_load *other =
             atomic_load(&pauses->last) == load ? NULL : atomic_exchange(&pauses->last, load);
         if (other != NULL) {
-            /* An owner that suffers may not append again in this period. */
+            /* Count this append, because a slowed owner might have no other in this period. */
             atomic_store(&load->appends[0], atomic_load(&other->busy) >= HEAVY_TIMES);
             atomic_store(&pauses->shared, true);
         }
@@ -152,8 +152,8 @@ static double open_load(const struct brk_load *load)
     return (double)load->open_sum / BRK_OPEN_TICKS;
 }
 
-/* Pause the owners with a load of `heavy` in this period, and resume what waits since the last. A
- * load varies, so half of that is enough for an owner that was paused. */
+/* Choose the owners that this period pauses: those with a load of at least `heavy`. Loads vary, so
+ * half of that keeps an owner paused. Then resume the tasks that waited in the last pause. */
 static void period_begin(struct brk_pauses *pauses, double heavy)
 {
     pauses->pausing = false;
@@ -191,7 +191,7 @@ static bool has_held_back(const struct brk_pauses *pauses)
 /* End a period, and begin the one of `tick`. @return false if owners no longer compete */
 static bool period_next(struct brk_pauses *pauses, uint64_t tick)
 {
-    /* If the ticker has missed the open part, the same work must not wait again. */
+    /* If the ticker is so late that the open part is over, do not pause the same work again. */
     bool missed = pauses->pausing && tick % BRK_PERIOD_TICKS >= BRK_OPEN_TICKS;
     bool had_pause = has_held_back(pauses);
     double heavy = DBL_MAX, peak = 0;

@@ -254,7 +254,7 @@ static void on_timeout(struct brk_timeout *timeout)
 /* Wait, unless enough records have arrived since the rows were read. All rows are linked before the
  * state becomes PARKED; records that arrive meanwhile are found by the check after it. From then on
  * another thread may own the call: only `f` itself may be used.
- * @param missing  bytes still needed; 0: any record is enough */
+ * @param bytes_needed  0: any record is enough */
 static void fetch_park(struct brk_fetch *f, uint64_t bytes_needed)
 {
     const struct sti_host *host = f->broker->host;
@@ -622,7 +622,7 @@ static void read_done(struct sti_storage_read *op, int status, const struct sti_
     } else if (status == STI_E_OFFSET_OUT_OF_RANGE) {
         row_fail_out_of_range(row, atomic_load(&row->part->offsets.log_start), op->end_offset);
     } else if (status == STI_E_THROTTLED && !sti_request_delays(f->call->request)) {
-        row_fail(row, status, &own); /* for other transports, the row just has no records */
+        row_fail(row, status, &own); /* a Kafka client gets the row without records instead */
     } else if (status != STI_E_WOULD_BLOCK && status != STI_E_THROTTLED) {
         if (status == STI_E_DATA_LOSS &&
             (status = corruption_status(row->part, op->offset, &own)) != STI_E_DATA_LOSS) {
