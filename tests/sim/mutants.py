@@ -151,7 +151,7 @@ MUTANTS = [
     # With several replicas, each answer follows a write to the journal.
     (74, SHARD, "if (replicated ||", "if ((replicated && !MUTANT(74)) ||"),
     # A marker cancels the question of its producer.
-    (75, JOINS, "if (waits) {", "if (waits && MUTANT(75)) { return STI_OK; } if (waits) {"),
+    (75, JOINS, "if (has_parked(part, join)) {", "if (has_parked(part, join) && MUTANT(75)) { return STI_OK; } if (has_parked(part, join)) {"),
     # A leader asks about the open transactions of its log.
     (76, JOINS, "if (join->question == NULL && join->due_us <= now) {", "if (MUTANT(76)) { return; } if (join->question == NULL && join->due_us <= now) {"),
     # While the ISR has one member, batches are synced. So are markers.
