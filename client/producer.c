@@ -16,7 +16,7 @@
 enum { TOO_LARGE_SLACK = 32768 };
 
 enum {
-    BACKLOG_PART = 8, /* a partition may always take this part of the window without a wait */
+    BACKLOG_PART = 8, /* a partition can always fill an eighth of the window without a wait */
     STALL_US = 50000  /* a server that stores no batch for this long has stalled */
 };
 
@@ -165,6 +165,7 @@ static void batch_account(struct batch *b)
     struct sti_producer *producer = b->part->topic->producer;
     list_remove(&b->node);
     b->part->load -= b->window_bytes;
+    b->part->backlog_due_us = 0;
     producer->window_used -= b->window_bytes;
     producer->window_count -= b->count;
     producer->outstanding--;
@@ -481,14 +482,17 @@ uint64_t producer_backlog_due_us(const struct partition *part, uint64_t batch_by
     return MAX(progress_us, oldest->first_us) + STALL_US;
 }
 
-/* Wait for a report before the next batch of a partition whose server is the limit. A longer queue
- * would only take new memory, which costs more than all other work of a send. The rest of the
- * window remains for a server that stalls (decision 0094).
+/* Wait before the next batch of a partition if the application is faster than the server. A longer
+ * queue would only take new memory, which costs more than all other work of a send. The rest of the
+ * window remains for a server or a partition that stalls (decision 0094).
  * @locks producer->mu held, released meanwhile */
 static void backlog_wait(struct partition *part, uint64_t batch_bytes)
 {
     struct sti_producer *producer = part->topic->producer;
-    uint64_t due_us = producer_backlog_due_us(part, batch_bytes);
+    if (part->backlog_due_us == 0) {
+        part->backlog_due_us = producer_backlog_due_us(part, batch_bytes);
+    }
+    uint64_t due_us = part->backlog_due_us;
     producer->waiting++;
     while (producer_backlog_due_us(part, batch_bytes) != 0 && cl_now_us() < due_us &&
            !producer->closing && !producer->stopped) {

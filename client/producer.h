@@ -74,6 +74,8 @@ struct partition {
     struct pace_spin spin;
     bool offline;  /* the latest lookup found no leader */
     uint64_t load; /* bytes without a report */
+    /* Until its next report, a send waits for the backlog only up to this time; 0: not set yet. */
+    uint64_t backlog_due_us;
     /* Retry state. */
     bool failed;      /* nothing is sent until every batch in flight has its response */
     bool backing_off; /* nothing is sent until `retry` has fired */

@@ -1,6 +1,7 @@
 /* test_wire.c -- tests the hand-written codecs against protobuf-c, the partitioner against Kafka's,
- * the traits of failures, the timers, and adaptive batching.
+ * the traits of failures, the timers, adaptive batching, and the wait for a backlog.
  */
+#include <sched.h>
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stdlib.h>
@@ -496,6 +497,147 @@ static void test_a_backlog_waits_only_for_a_server_that_stores(void **state)
     assert_int_equal(producer_backlog_due_us(&part, MIB), 0);
 }
 
+/* A producer with one partition that sends nothing. Each record fills a batch, and two records are a
+ * backlog. The server counts as active for an hour, so no wait ends by itself. */
+struct backlog {
+    struct sti_client client;
+    struct cl_topic cached;
+    struct sti_producer producer;
+    struct sti_producer_topic topic;
+    struct partition part, *parts;
+    struct pstream stream;
+    struct batch_list reported;
+    pthread_t sender;
+    uint32_t flags;
+    atomic_int status; /* of the send; SENDING until it has returned */
+};
+
+enum { SENDING = 1, RECORD_BYTES = 1000, HOUR_MS = 3600000 };
+
+static int backlog_setup(void **state)
+{
+    struct backlog *b = *state = calloc(1, sizeof *b);
+    assert_non_null(b);
+    b->producer = (struct sti_producer){.client = &b->client, .expiry_armed = true};
+    sti_producer_config_init(&b->producer.config);
+    b->producer.config.batch_bytes = 1;
+    b->producer.config.window_bytes = 12 * (uint64_t)RECORD_BYTES;
+    pthread_mutex_init(&b->producer.mu, NULL);
+    cl_cond_init(&b->producer.changed);
+    b->parts = &b->part;
+    b->topic.producer = &b->producer;
+    b->topic.topic = &b->cached;
+    b->topic.parts = &b->parts;
+    b->topic.usable = 1;
+    b->topic.sticky = -1;
+    b->topic.message_bytes_max = 1 << 20;
+    b->part = (struct partition){.topic = &b->topic, .stream = &b->stream, .backing_off = true};
+    b->stream.progress_us = cl_due_us(HOUR_MS);
+    return 0;
+}
+
+static void batches_free(struct batch *batch)
+{
+    for (struct batch *next; batch != NULL; batch = next) {
+        next = batch->next;
+        sti_batch_builder_free(batch->builder);
+        free(batch->opaques);
+        free(batch);
+    }
+}
+
+static int backlog_teardown(void **state)
+{
+    struct backlog *b = *state;
+    batches_free(b->part.open);
+    batches_free(b->part.queue.head);
+    batches_free(b->reported.head);
+    pthread_cond_destroy(&b->producer.changed);
+    pthread_mutex_destroy(&b->producer.mu);
+    free(b);
+    return 0;
+}
+
+static void *sender_main(void *arg)
+{
+    static const uint8_t value[RECORD_BYTES];
+    struct backlog *b = arg;
+    struct sti_producer_record record = {
+        .value = value, .value_len = sizeof value, .flags = b->flags};
+    atomic_store(&b->status, sti_producer_send(&b->topic, &record, NULL));
+    return NULL;
+}
+
+static void expect_send_returns(struct backlog *b, int status)
+{
+    assert_int_equal(pthread_join(b->sender, NULL), 0);
+    assert_int_equal(atomic_load(&b->status), status);
+}
+
+/* Send a record on another thread. If the send waits, expect_send_returns must follow. */
+static bool send_waits(struct backlog *b, uint32_t flags)
+{
+    b->flags = flags;
+    atomic_store(&b->status, SENDING);
+    assert_int_equal(pthread_create(&b->sender, NULL, sender_main, b), 0);
+    while (atomic_load(&b->status) == SENDING) {
+        pthread_mutex_lock(&b->producer.mu);
+        bool waits = b->producer.waiting > 0;
+        pthread_mutex_unlock(&b->producer.mu);
+        if (waits) {
+            return true;
+        }
+        (void)sched_yield();
+    }
+    expect_send_returns(b, STI_OK);
+    return false;
+}
+
+static void report_oldest(struct backlog *b)
+{
+    pthread_mutex_lock(&b->producer.mu);
+    struct batch *batch = producer_take(&b->part);
+    batch_list_push(&b->reported, batch);
+    producer_batch_report(batch, NULL, NULL);
+    pthread_mutex_unlock(&b->producer.mu);
+}
+
+static void test_a_send_waits_until_a_report_or_a_close(void **state)
+{
+    struct backlog *b = *state;
+    assert_false(send_waits(b, 0));
+    assert_false(send_waits(b, 0));
+    assert_true(send_waits(b, 0));
+    report_oldest(b);
+    expect_send_returns(b, STI_OK);
+
+    assert_false(send_waits(b, STI_SEND_NO_WAIT));
+    assert_true(send_waits(b, 0));
+    pthread_mutex_lock(&b->producer.mu);
+    b->producer.closing = true;
+    pthread_cond_broadcast(&b->producer.changed);
+    pthread_mutex_unlock(&b->producer.mu);
+    expect_send_returns(b, STI_E_CANCELLED);
+}
+
+static void test_a_partition_that_stalls_alone_delays_one_send(void **state)
+{
+    struct backlog *b = *state;
+    assert_false(send_waits(b, 0));
+    assert_false(send_waits(b, 0));
+    b->part.queue.head->first_us = b->stream.progress_us = 0; /* this wait has already ended */
+    assert_false(send_waits(b, 0));
+    b->stream.progress_us = cl_due_us(HOUR_MS); /* the server stores batches of other partitions */
+    assert_false(send_waits(b, 0));
+
+    report_oldest(b); /* the stall is over */
+    assert_true(send_waits(b, 0));
+    for (int i = 0; i < 2; i++) {
+        report_oldest(b);
+    }
+    expect_send_returns(b, STI_OK);
+}
+
 static void check_address(const char *in, const char *out)
 {
     char *got = cl_address_normalise(in, strlen(in));
@@ -540,6 +682,10 @@ int main(void)
         cmocka_unit_test(test_partial_batches_overlap_only_a_quick_sync),
         cmocka_unit_test(test_a_spin_in_vain_starts_a_pause),
         cmocka_unit_test(test_a_backlog_waits_only_for_a_server_that_stores),
+        cmocka_unit_test_setup_teardown(test_a_send_waits_until_a_report_or_a_close, backlog_setup,
+                                        backlog_teardown),
+        cmocka_unit_test_setup_teardown(test_a_partition_that_stalls_alone_delays_one_send,
+                                        backlog_setup, backlog_teardown),
         cmocka_unit_test(test_addresses),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
