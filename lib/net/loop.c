@@ -374,6 +374,7 @@ static void wait_for_gathering(struct net_loop *loop, int ms)
     }
 }
 
+/* Allow or forbid net_borrow. This waits for a thread that has borrowed the loop. */
 static void set_lendable(struct net_loop *loop, bool lendable)
 {
     pthread_mutex_lock(&loop->mu);

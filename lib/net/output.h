@@ -54,7 +54,7 @@ void net_out_mark(struct net_conn *conn, struct net_mark *mark,
 
 /* Take the place of the connection's loop while it sleeps, to send a short response without waking
  * it. The caller may then use the protocol's state of this connection, and queue bytes in the empty
- * output. It must not block, take a lock, set a mark, or call the functions of net.h but net_now_us.
+ * output. It must not block, take a lock or set a mark. Of net.h, it may call only net_now_us.
  * @return false if the loop is awake, has tasks, or was just borrowed, or if the connection is
  * closing or has unsent output; use net_post then
  * @thread any */

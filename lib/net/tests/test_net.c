@@ -179,11 +179,9 @@ static void borrow(struct net_conn *conn)
     }
 }
 
-static void test_another_thread_sends_while_the_loop_sleeps(void **state)
+/* Send to the client of the latest connection from this thread. That ends the connection. */
+static void check_borrowed_sends(const struct client *client)
 {
-    (void)state;
-    serve((struct net_conf){0});
-    struct client *client = connect_from(1);
     struct net_conn *conn = frames.opened;
     borrow(conn);
     net_out_copy(conn, "\0\0\0\5first", 9);
@@ -192,21 +190,17 @@ static void test_another_thread_sends_while_the_loop_sleeps(void **state)
     expect_text(client, "first");
     expect_text(client, "second");
 
-    /* The loop sends what a full socket does not take. */
-    size_t filled = 0;
+    /* The loop sends what a full socket does not take, and only then a later response. */
+    const struct sti_slice large = sti_slice_borrow(pattern, sizeof pattern);
     borrow(conn);
-    assert_int_equal(setsockopt(conn->fd, SOL_SOCKET, SO_SNDBUF, &(int){4096}, sizeof(int)), 0);
-    for (ssize_t n; (n = send(conn->fd, pattern, 4096, MSG_DONTWAIT)) > 0;) {
-        filled += (size_t)n;
-    }
-    net_out_copy(conn, pattern, NET_OUT_COPY_BYTES);
+    assert_int_equal(setsockopt(conn->fd, SOL_SOCKET, SO_SNDBUF, &(int){1 << 16}, sizeof(int)), 0);
+    assert_true(net_out_slice(conn, &large, 0, large.len));
     net_give_back(conn);
-    for (size_t n; filled > 0; filled -= n) {
-        n = MIN(filled, sizeof response);
-        receive(client, n);
-    }
-    receive(client, NET_OUT_COPY_BYTES);
-    assert_memory_equal(response, pattern, NET_OUT_COPY_BYTES);
+    assert_false(net_borrow(conn));
+    send_request(client, "third", 5);
+    receive(client, sizeof pattern);
+    assert_int_equal(memcmp(response, pattern, sizeof pattern), 0);
+    expect_text(client, "third");
 
     /* It also closes the connection after an error. */
     borrow(conn);
@@ -214,6 +208,13 @@ static void test_another_thread_sends_while_the_loop_sleeps(void **state)
     net_out_copy(conn, "lost", 4);
     net_give_back(conn);
     await_event(FRAMES_CLOSED);
+}
+
+static void test_another_thread_sends_while_the_loop_sleeps(void **state)
+{
+    (void)state;
+    serve((struct net_conf){0});
+    check_borrowed_sends(connect_from(1));
 }
 
 static void test_invalid_input_closes_the_connection(void **state)
@@ -449,20 +450,28 @@ static struct tls *tls_with_certificate(void)
     return tls;
 }
 
+/* @param credentials  out: the caller frees them after the session */
+static struct client *connect_tls(gnutls_certificate_credentials_t *credentials)
+{
+    struct client *client = connect_socket(1);
+    assert_true(gnutls_certificate_allocate_credentials(credentials) == 0 &&
+                gnutls_init(&client->tls, GNUTLS_CLIENT) == 0 &&
+                gnutls_set_default_priority(client->tls) == 0 &&
+                gnutls_credentials_set(client->tls, GNUTLS_CRD_CERTIFICATE, *credentials) == 0);
+    gnutls_transport_set_int(client->tls, client->fd);
+    gnutls_handshake_set_timeout(client->tls, 0);
+    assert_int_equal(gnutls_handshake(client->tls), 0);
+    await_event(FRAMES_OPENED);
+    return client;
+}
+
 static void test_tls(void **state)
 {
     static const uint8_t large[8000] = {'h'};
     gnutls_certificate_credentials_t credentials;
     struct tls *tls = tls_with_certificate();
     serve((struct net_conf){.tls = tls, .memory_bytes_max = 10000});
-    struct client *client = connect_socket(1);
-    assert_true(gnutls_certificate_allocate_credentials(&credentials) == 0 &&
-                gnutls_init(&client->tls, GNUTLS_CLIENT) == 0 &&
-                gnutls_set_default_priority(client->tls) == 0 &&
-                gnutls_credentials_set(client->tls, GNUTLS_CRD_CERTIFICATE, credentials) == 0);
-    gnutls_transport_set_int(client->tls, client->fd);
-    gnutls_handshake_set_timeout(client->tls, 0);
-    assert_int_equal(gnutls_handshake(client->tls), 0);
+    struct client *client = connect_tls(&credentials);
     send_request(client, "f", 1);
     expect_bytes(client, pattern, FRAMES_FILE_BYTES);
 
@@ -478,6 +487,17 @@ static void test_tls(void **state)
     send_request(plain, "x", 1);
     expect_text(plain, "TLS is required");
     expect_closed(plain);
+    (void)stop(state);
+    gnutls_certificate_free_credentials(credentials);
+    tls_free(tls);
+}
+
+static void test_another_thread_sends_with_tls(void **state)
+{
+    gnutls_certificate_credentials_t credentials;
+    struct tls *tls = tls_with_certificate();
+    serve((struct net_conf){.tls = tls});
+    check_borrowed_sends(connect_tls(&credentials));
     (void)stop(state);
     gnutls_certificate_free_credentials(credentials);
     tls_free(tls);
@@ -861,6 +881,7 @@ int main(void)
         cmocka_unit_test_teardown(test_connection_limit_holds_back_only_its_connection, stop),
         cmocka_unit_test_teardown(test_share_holds_back_only_its_client, stop),
         cmocka_unit_test_teardown(test_tls, stop),
+        cmocka_unit_test_teardown(test_another_thread_sends_with_tls, stop),
         cmocka_unit_test_teardown(test_refused_connections_get_few_bytes_and_little_time, stop),
         cmocka_unit_test(test_tls_refuses_expensive_certificates),
         cmocka_unit_test(test_tls_refuses_repeated_key_exchanges),
