@@ -294,6 +294,7 @@ bool gsv_rpc_send_now(struct gsv_rpc *rpc, const struct sti_slice *message)
     const struct gsv_wire *wire = rpc->gsv->wire;
     bool sent = wire->send_now != NULL && wire->send_now(rpc, message->data, (size_t)message->len);
     if (sent) {
+        net_share_touch(&rpc->share); /* as in gsv_sent */
         count_sent(rpc, message->len);
     }
     return sent;
