@@ -549,7 +549,7 @@ struct sti_client {
     grpc_completion_queue *queue;
     pthread_t thread;
     bool thread_started;
-    uint64_t spin_until_us;  /* the poll thread does not sleep before; only it uses this */
+    uint64_t spin_until_us;  /* the poll thread spins until then; no other thread uses it */
     pthread_mutex_t mu;      /* protects the lists */
     pthread_mutex_t call_mu; /* protects the gRPC handles of unary calls; the innermost lock */
     struct cl_conn *conns;   /* never empty */

@@ -23,7 +23,7 @@ enum {
     PACE_QUICK_SYNC_US = 750, /* the longest round trip that starts pace_overlaps */
     PACE_SLOW_SYNCS = 8,      /* this many longer ones in a row end it */
     PACE_SPIN_US = 350,
-    PACE_MISSED_US = 2000 /* spins in vain for this long start a pause */
+    PACE_MISSED_US = 2000 /* a pause starts when failed spins add up to this time */
 };
 
 /* All zero at the start. */
@@ -50,7 +50,7 @@ void pace_missed(struct pace *pace);
  * two syncs. */
 uint32_t pace_overlaps(uint32_t overlaps, int32_t replicas_synced, uint64_t round_trip_us);
 
-/* Whether a partition waits for its response actively (decision 0095). If the node is near and syncs
+/* Whether the poll thread spins for a partition (decision 0095). If the node is near and syncs
  * very quickly, waking threads takes longer than the sync. The partition then has only one partial
  * batch in flight, and the poll thread spins for up to PACE_SPIN_US instead of sleeping.
  * All zero at the start. */
@@ -60,8 +60,8 @@ struct pace_spin {
     bool active;
 };
 
-/* Update `active` after a response. Spins in vain cause a pause that is ten times as long, so a
- * slower node or a busy CPU costs little.
+/* Update `active` after a response. A spin fails if the round trip exceeds PACE_SPIN_US. Failed spins
+ * cause a pause of ten times their round trips, so a slower node or a busy CPU costs little.
  * @param wanted  the partition overlaps, and has records that leave now */
 void pace_spin_update(struct pace_spin *spin, uint64_t now_us, uint64_t round_trip_us, bool wanted);
 

@@ -4,10 +4,10 @@
  * calls are taken, a second one names the last stream, and the connection closes after the last
  * call. h2_conn_goaway sends one GOAWAY and closes at once. Or the socket fails.
  *
- * The *backlog* of a connection is the memory that no account pays for: the statuses of ended calls
- * and the refusals that its peer does not read, the input behind them, and an unfinished block of
- * headers. It can reach a megabyte. A small one is free. The others are summed, and while the sum
- * exceeds backlog_bytes_max, a connection that keeps such a backlog is closed.
+ * The *backlog* of a connection is memory that is not charged to any account: statuses and refusals
+ * that the peer has not read, the input that waits behind them, and an unfinished header block. It
+ * can reach a megabyte. A backlog of up to BACKLOG_FREE_BYTES is ignored. The larger ones are summed.
+ * While the sum exceeds backlog_bytes_max, a check closes each connection that has such a backlog.
  */
 #include <stdlib.h>
 
@@ -16,7 +16,7 @@
 enum {
     FINAL_GOAWAY_US = 200000, /* the longest time between the two GOAWAY frames of a drain */
     STATUS_BYTES = 1024,      /* an unsent frame, with its stream */
-    BLOCK_TIMES = 2,          /* the most that a header grows by when it is decoded */
+    BLOCK_TIMES = 2,          /* decoding makes a header at most this many times larger */
     BACKLOG_FREE_BYTES = BLOCK_TIMES * HEADER_BYTES_MAX,
     BACKLOG_CHECK_US = 20000,
     BACKLOG_RECHECK_US = 1000000
@@ -136,14 +136,16 @@ void h2_schedule_stall_check(struct conn *conn)
     }
 }
 
-/* Estimate the backlog of a connection; 0 if it is free.
- * @param stuck  count what is unsent; otherwise the next flush may send it */
-static uint64_t backlog_of(const struct conn *conn, bool stuck)
+/* Estimate the backlog of a connection. @return 0 if it is small enough to be ignored
+ * @param blocked  the socket is full; otherwise only headers count, because a flush sends the rest */
+static uint64_t backlog_of(const struct conn *conn, bool blocked)
 {
-    uint64_t unsent = conn->refused_calls + nghttp2_session_get_outbound_queue_size(conn->session);
-    uint64_t bytes =
-        (uint64_t)conn->block_bytes * BLOCK_TIMES +
-        (stuck ? unsent * STATUS_BYTES + (conn->in.rest != NULL ? conn->in.rest_len : 0) : 0);
+    uint64_t bytes = (uint64_t)conn->block_bytes * BLOCK_TIMES;
+    if (blocked) {
+        size_t frames = nghttp2_session_get_outbound_queue_size(conn->session);
+        bytes += (conn->refused_calls + frames) * STATUS_BYTES;
+        bytes += conn->in.rest != NULL ? conn->in.rest_len : 0;
+    }
     return bytes > BACKLOG_FREE_BYTES ? bytes : 0;
 }
 
@@ -154,7 +156,8 @@ void h2_schedule_backlog_check(struct conn *conn)
     }
 }
 
-/* Count the backlog. @return the time of the next check; 0 if there is no room for it */
+/* Update the sum of the backlogs.
+ * @return the time of the next check; 0 if the connection must be closed */
 static uint64_t check_backlog(struct conn *conn, uint64_t now_us)
 {
     uint64_t max = conn->h2->conf.backlog_bytes_max;
@@ -165,7 +168,10 @@ static uint64_t check_backlog(struct conn *conn, uint64_t now_us)
     uint64_t more = bytes - conn->backlog_bytes; /* wraps if the backlog has shrunk */
     uint64_t sum = atomic_fetch_add(&conn->h2->backlog_bytes, more) + more;
     conn->backlog_bytes = bytes;
-    return bytes == 0 ? now_us + BACKLOG_CHECK_US : sum > max ? 0 : now_us + BACKLOG_RECHECK_US;
+    if (bytes == 0) {
+        return now_us + BACKLOG_CHECK_US; /* the next flush may fill the socket */
+    }
+    return sum > max ? 0 : now_us + BACKLOG_RECHECK_US;
 }
 
 /* The time since which the peer has held up a message of the call, by not sending or not reading

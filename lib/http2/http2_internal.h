@@ -47,7 +47,7 @@ struct h2 {
     nghttp2_option *option;
     nghttp2_session_callbacks *callbacks;
     atomic_uint_fast64_t calls, abuse, stalled; /* for h2_stats */
-    atomic_uint_fast64_t backlog_bytes;         /* the sum of those of the connections */
+    atomic_uint_fast64_t backlog_bytes;         /* the sum over all connections */
     struct loop loops[];
 };
 

@@ -184,7 +184,7 @@ struct isr_fetcher {
 struct isr_queue {
     struct list replicas;
     struct list_node turn;          /* in `updates` or `paused`, unless `replicas` is empty */
-    _Atomic uint64_t lags_until_us; /* its reads wait for no pause before this time */
+    _Atomic uint64_t lags_until_us; /* until then, a pause does not delay its reads */
 };
 
 /* This node as a leader of another node, on one lane. */
@@ -195,7 +195,7 @@ struct isr_responder {
     uint64_t number;                   /* the follower's number for the session */
     uint64_t incarnation;              /* the follower's process */
     struct list updates;               /* the queues that are not empty; they take turns */
-    struct list paused;                /* more of them, which wait for `pause` */
+    struct list paused;                /* queues that wait for the timer `pause` */
     struct list watermarks;            /* replicas whose updates are not urgent */
     struct sti_peer_incoming *waiting; /* the parked fetch, answered by deadline_us */
     uint64_t deadline_us;

@@ -13,8 +13,10 @@
  *
  * An idle stream needs no input from its client, so it must not repeat quickly. After an empty
  * message, a stream with a short max_wait_ms waits IDLE_MS_MIN instead. That wait ends at the first
- * record, whatever min_bytes is, so it delays no record. Rounds after a pause, or without a message,
- * cost no time of a network thread either. So they begin in the turns of the client.
+ * record, whatever min_bytes is, so it delays no record.
+ *
+ * A round after a pause, or after a round without a message, does not begin on a network thread. The
+ * client's share of that thread cannot limit it, so it waits for a turn of the client instead.
  *
  * `round` counts the calls to the broker, so that a late event of one round cannot cancel the next.
  */
