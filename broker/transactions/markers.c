@@ -266,12 +266,12 @@ void txn_send_markers(struct txn_shard *shard, struct txn *txn)
         struct txn_row *row = &txn->rows[i];
         const struct cat_topic *topic = cat_find_id(image, row->joined.topic_id);
         bool due = row->marker == TXN_MARKER_DUE;
-        if (due && topic == NULL && image->index >= row->joined.added) {
-            row->marker = TXN_MARKER_WRITTEN; /* the topic was deleted, and is not just too new */
+        /* The ID of a deleted topic can return with fewer partitions. */
+        bool exists = topic != NULL && row->joined.partition < topic->partition_count;
+        if (due && !exists && image->index >= row->joined.added) {
+            row->marker = TXN_MARKER_WRITTEN; /* the partition was deleted, and is not too new */
         }
-        leaders[i] = due && topic != NULL && row->joined.partition < topic->partition_count
-                         ? topic->partitions[row->joined.partition].leader
-                         : -1;
+        leaders[i] = due && exists ? topic->partitions[row->joined.partition].leader : -1;
     }
     cat_unref(image);
     for (uint32_t i = 0; leaders != NULL && i < txn->row_count; i++) {
