@@ -1,6 +1,7 @@
 /* raw_paced.c -- the least that a log must do for records of 1 KB that arrive at a fixed rate.
  *
  *     raw_paced commit FOLDER RATE RECORDS             {"ack_us":H}
+ *     raw_paced onroll FOLDER RATE RECORDS REQUESTS    {"ack_us":H}
  *     raw_paced relay FOLDER RATE RECORDS REQUESTS     {"cpu_cores":N,"requests_per_s":N}
  *
  * `commit` writes all records that are due and calls fdatasync, in an open loop. The file is
@@ -9,11 +10,17 @@
  * `relay` is a server that reads a request, computes its CRC, writes it to a file, answers, and
  * sends it to a consumer. The producer sends at most REQUESTS requests per second. Both clients are
  * child processes, and their CPU time is not counted.
+ *
+ * `onroll` has the same producer and no consumer. As with flush.policy=onroll, a second thread syncs
+ * the file every 4 MiB, and no answer waits for that. The first 0.3 s are not measured.
  */
 #include <fcntl.h>
 #include <isa-l/crc.h>
 #include <netinet/in.h>
 #include <netinet/tcp.h>
+#include <pthread.h>
+#include <semaphore.h>
+#include <stdbool.h>
 #include <sys/epoll.h>
 #include <sys/prctl.h>
 #include <sys/socket.h>
@@ -24,14 +31,18 @@
 #include "raw.h"
 
 enum { SIZE = 1024, PAGE = 4096, BUFFER = 8 << 20, ACK = 16, COUNT_MAX = 10000000 };
+enum { SYNC_BYTES = 4 << 20, WARM_UP_MS = 300 };
 
 static const char usage[] =
-    "raw_paced commit FOLDER RATE RECORDS | relay FOLDER RATE RECORDS REQUESTS";
+    "raw_paced commit FOLDER RATE RECORDS | relay|onroll FOLDER RATE RECORDS REQUESTS";
 
 static struct {
     uint64_t rate, records;
     uint8_t *buffer;
     int file;
+    bool onroll;
+    sem_t sync_due;
+    struct histogram ack_us;
 } load;
 
 /* Wait until record `next` is due, and at least until `earliest`.
@@ -59,9 +70,25 @@ static void sync_file(void)
     }
 }
 
+/* Record the latencies of the records from `first` to before `end`, which are acknowledged now. */
+static void acknowledged(double begin, uint64_t first, uint64_t end)
+{
+    for (double now = raw_now_s(); first < end; first++) {
+        double took = now - begin - (double)first / (double)load.rate;
+        histogram_record(&load.ack_us, (uint64_t)(took * 1e6));
+    }
+}
+
+static void print_latencies(void)
+{
+    (void)fputs("{\"ack_us\":", stdout);
+    histogram_write_json(&load.ack_us, stdout);
+    (void)fputs("}\n", stdout);
+    (void)fflush(stdout);
+}
+
 static void commit(void)
 {
-    static struct histogram ack_us;
     /* Small writes make small pages in the cache. A large page would be written back as a whole. */
     for (uint64_t pos = 0; pos < load.records * SIZE; pos += PAGE) {
         store(PAGE, pos);
@@ -72,14 +99,10 @@ static void commit(void)
         size_t count = wait_due(begin, next, 0);
         store(count * SIZE, next * SIZE);
         sync_file();
-        for (double now = raw_now_s(); count-- > 0; next++) {
-            double took = now - begin - (double)next / (double)load.rate;
-            histogram_record(&ack_us, (uint64_t)(took * 1e6));
-        }
+        acknowledged(begin, next, next + count);
+        next += count;
     }
-    (void)fputs("{\"ack_us\":", stdout);
-    histogram_write_json(&ack_us, stdout);
-    (void)fputs("}\n", stdout);
+    print_latencies();
 }
 
 /* ---- relay --------------------------------------------------------------------------------- */
@@ -101,7 +124,13 @@ static void producer(int fd, uint64_t requests)
         if (read(fd, load.buffer, PAGE) <= 0) {
             raw_die("read");
         }
+        if (next >= load.rate * WARM_UP_MS / 1000) {
+            acknowledged(begin, next, next + count);
+        }
         next += count;
+    }
+    if (load.onroll) {
+        print_latencies();
     }
     (void)shutdown(fd, SHUT_WR);
 }
@@ -168,10 +197,46 @@ static void relay(uint64_t requests_max)
     }
 }
 
+/* ---- onroll -------------------------------------------------------------------------------- */
+
+static void *sync_main(void *unused)
+{
+    while (sem_wait(&load.sync_due) == 0) {
+        sync_file();
+    }
+    return unused;
+}
+
+static void onroll(uint64_t requests_max)
+{
+    load.onroll = true;
+    (void)fallocate(load.file, FALLOC_FL_KEEP_SIZE, 0, (off_t)(load.records * SIZE));
+    int in = start_client(requests_max);
+    pthread_t thread;
+    if (sem_init(&load.sync_due, 0, 0) != 0 ||
+        pthread_create(&thread, NULL, sync_main, NULL) != 0) {
+        raw_die("thread");
+    }
+    uint64_t pos = 0;
+    for (ssize_t n; (n = read(in, load.buffer, BUFFER)) > 0; pos += (uint64_t)n) {
+        (void)crc32_iscsi(load.buffer, (int)n, 0);
+        store((size_t)n, pos);
+        send_bytes(in, ACK);
+        if (pos % SYNC_BYTES + (uint64_t)n >= SYNC_BYTES) {
+            (void)sem_post(&load.sync_due);
+        }
+    }
+    if (pos != load.records * SIZE) {
+        raw_die("records are missing");
+    }
+    (void)shutdown(in, SHUT_WR);
+    (void)wait(NULL);
+}
+
 int main(int argc, char **argv)
 {
     if (!(argc == 5 && strcmp(argv[1], "commit") == 0) &&
-        !(argc == 6 && strcmp(argv[1], "relay") == 0)) {
+        !(argc == 6 && (strcmp(argv[1], "relay") == 0 || strcmp(argv[1], "onroll") == 0))) {
         raw_usage(usage);
     }
     load.rate = raw_number(argv[3], COUNT_MAX, usage);
@@ -181,6 +246,8 @@ int main(int argc, char **argv)
     (void)prctl(PR_SET_TIMERSLACK, 1UL);
     if (argc == 5) {
         commit();
+    } else if (strcmp(argv[1], "onroll") == 0) {
+        onroll(raw_number(argv[5], COUNT_MAX, usage));
     } else {
         relay(raw_number(argv[5], COUNT_MAX, usage));
     }

@@ -1,6 +1,6 @@
 /* raw_replicas.c -- measures the limit of replication: three processes each store every byte.
  *
- *     raw_replicas FOLDER BYTES keep|leader|drop|direct|discard
+ *     raw_replicas FOLDER BYTES keep|leader|drop|direct|discard [NODES]
  *
  *     {"bytes":N,"seconds":S,"mb_per_s":N,"cpu_s_per_gb":N}
  *
@@ -9,7 +9,8 @@
  * to a file, and sends it to the other two nodes, which check and write it too. One byte
  * acknowledges a block. The client keeps up to five batches for each node until all three have
  * written them. There are no requests or indexes. The time ends with the last acknowledgement.
- * `cpu_s_per_gb` is the CPU time of the nodes for each GB and replica.
+ * `cpu_s_per_gb` is the CPU time of the nodes for each GB and replica. NODES is 3 by default.
+ * With 1, this is the limit of a single node.
  *
  *     keep      a second thread syncs each file while it grows, as with flush.policy=onroll
  *     leader    the same, but followers drop synced pages from the page cache, which reuses them
@@ -29,13 +30,13 @@
 #include "raw.h"
 #include "streamit/record_batch.h"
 
-enum { NODES = 3, BLOCK = 1 << 20, PAGE = 4096, SYNC_BYTES = 4 << 20, SYNC_POLL_US = 2000 };
+enum { NODES_MAX = 3, BLOCK = 1 << 20, PAGE = 4096, SYNC_BYTES = 4 << 20, SYNC_POLL_US = 2000 };
 enum { SIZE = 1024, RECORDS = 1014, POOL = 4 << 20 }; /* a block has room for RECORDS records */
-enum { IN_FLIGHT = 5, KEPT = NODES * IN_FLIGHT };
+enum { IN_FLIGHT = 5, KEPT_MAX = NODES_MAX * IN_FLIGHT };
 enum { TIMEOUT_S = 120 }; /* ends the processes that wait for a failed one */
 enum mode { KEEP, LEADER, DROP, DIRECT, DISCARD, MODES };
 
-static const char usage[] = "raw_replicas FOLDER BYTES keep|leader|drop|direct|discard";
+static const char usage[] = "raw_replicas FOLDER BYTES keep|leader|drop|direct|discard [NODES]";
 static const char *const mode_names[MODES] = {"keep", "leader", "drop", "direct", "discard"};
 
 /* The ends of a TCP connection. */
@@ -47,7 +48,7 @@ struct connection {
 struct replica {
     enum mode mode;
     int file, from;
-    int followers[NODES - 1], follower_count;
+    int followers[NODES_MAX - 1], follower_count;
     uint64_t bytes; /* the length of the file at the end */
     _Atomic uint64_t written;
 };
@@ -55,8 +56,10 @@ struct replica {
 struct run {
     const char *folder;
     enum mode mode;
+    int nodes;
     uint64_t leader_bytes;
-    struct connection to[NODES][NODES]; /* [node][leader]; from the producer if they are equal */
+    /* [node][leader]; from the producer if they are equal */
+    struct connection to[NODES_MAX][NODES_MAX];
     struct connection results; /* each node sends its CPU seconds when it has written all */
 };
 
@@ -202,7 +205,7 @@ static void replica_open(struct replica *r, const struct run *run, int node, int
         raw_die(run->folder);
     }
     (void)fallocate(r->file, FALLOC_FL_KEEP_SIZE, 0, (off_t)r->bytes);
-    for (int other = 0; other < NODES && node == leader; other++) {
+    for (int other = 0; other < run->nodes && node == leader; other++) {
         if (other != node) {
             r->followers[r->follower_count++] = run->to[other][leader].out;
         }
@@ -211,17 +214,19 @@ static void replica_open(struct replica *r, const struct run *run, int node, int
 
 static _Noreturn void node_main(const struct run *run, int node)
 {
-    struct replica replicas[NODES];
-    pthread_t writers[NODES];
+    struct replica replicas[NODES_MAX];
+    pthread_t writers[NODES_MAX];
     struct timespec cpu;
     (void)alarm(TIMEOUT_S);
-    for (int leader = 0; leader < NODES; leader++) {
+    for (int leader = 0; leader < run->nodes; leader++) {
         replica_open(&replicas[leader], run, node, leader);
         writers[leader] = thread_start(write_main, &replicas[leader]);
         (void)pthread_detach(thread_start(sync_main, &replicas[leader]));
     }
-    acknowledge_all(&replicas[node]);
-    for (int leader = 0; leader < NODES; leader++) {
+    if (run->nodes > 1) {
+        acknowledge_all(&replicas[node]);
+    }
+    for (int leader = 0; leader < run->nodes; leader++) {
         (void)pthread_join(writers[leader], NULL);
     }
     (void)clock_gettime(CLOCK_PROCESS_CPUTIME_ID, &cpu);
@@ -233,10 +238,10 @@ static _Noreturn void node_main(const struct run *run, int node)
 static void nodes_start(struct run *run)
 {
     run->results = connection_open();
-    for (int i = 0; i < NODES * NODES; i++) {
-        run->to[i / NODES][i % NODES] = connection_open();
+    for (int i = 0; i < run->nodes * run->nodes; i++) {
+        run->to[i / run->nodes][i % run->nodes] = connection_open();
     }
-    for (int node = 0; node < NODES; node++) {
+    for (int node = 0; node < run->nodes; node++) {
         pid_t pid = fork();
         if (pid < 0) {
             raw_die("fork");
@@ -250,26 +255,27 @@ static void nodes_start(struct run *run)
 /* Send all batches, and wait for their acknowledgements. @return the seconds that this took */
 static double produce_all(const struct run *run)
 {
-    uint64_t count = run->leader_bytes / BLOCK * NODES;
+    uint64_t nodes = (uint64_t)run->nodes, kept = nodes * IN_FLIGHT;
+    uint64_t count = run->leader_bytes / BLOCK * nodes;
     uint8_t *pool = raw_buffer(POOL);
-    struct sti_batch_builder *builders[KEPT];
-    for (int i = 0; i < KEPT; i++) {
+    struct sti_batch_builder *builders[KEPT_MAX];
+    for (int i = 0; i < KEPT_MAX; i++) {
         if (sti_batch_builder_new(&builders[i], STI_CODEC_NONE, 0, NULL) != STI_OK) {
             raw_die("memory");
         }
     }
     double begin = raw_now_s();
-    for (uint64_t i = 0; i < count + KEPT; i++) {
-        int fd = run->to[i % NODES][i % NODES].out;
-        if (i >= KEPT) {
+    for (uint64_t i = 0; i < count + kept; i++) {
+        int fd = run->to[i % nodes][i % nodes].out;
+        if (i >= kept) {
             receive_ack(fd);
         }
         if (i < count) {
-            produce(fd, builders[i % KEPT], pool + i * BLOCK % POOL);
+            produce(fd, builders[i % kept], pool + i * BLOCK % POOL);
         }
     }
     double seconds = raw_now_s() - begin;
-    for (int i = 0; i < KEPT; i++) {
+    for (int i = 0; i < KEPT_MAX; i++) {
         sti_batch_builder_free(builders[i]);
     }
     free(pool);
@@ -278,22 +284,23 @@ static double produce_all(const struct run *run)
 
 int main(int argc, char **argv)
 {
-    if (argc != 4) {
+    if (argc != 4 && argc != 5) {
         raw_usage(usage);
     }
-    struct run run = {.folder = argv[1]};
+    uint64_t nodes = argc == 5 ? raw_number(argv[4], NODES_MAX, usage) : NODES_MAX;
+    struct run run = {.folder = argv[1], .nodes = (int)nodes};
     while (run.mode < MODES && strcmp(argv[3], mode_names[run.mode]) != 0) {
         run.mode++;
     }
     if (run.mode == MODES) {
         raw_usage(usage);
     }
-    uint64_t rounds = raw_number(argv[2], UINT64_C(1) << 40, usage) / BLOCK / NODES + 1;
+    uint64_t rounds = raw_number(argv[2], UINT64_C(1) << 40, usage) / BLOCK / nodes + 1;
     run.leader_bytes = rounds * BLOCK;
     nodes_start(&run);
     (void)alarm(TIMEOUT_S);
-    double seconds = produce_all(&run), bytes = (double)(run.leader_bytes * NODES), cpu_s = 0;
-    for (int node = 0; node < NODES; node++) {
+    double seconds = produce_all(&run), bytes = (double)(run.leader_bytes * nodes), cpu_s = 0;
+    for (int node = 0; node < run.nodes; node++) {
         double node_s;
         receive_all(run.results.in, &node_s, sizeof node_s);
         cpu_s += node_s;
@@ -301,6 +308,6 @@ int main(int argc, char **argv)
     while (wait(NULL) > 0) {
     }
     (void)printf("{\"bytes\":%.0f,\"seconds\":%.6f,\"mb_per_s\":%.1f,\"cpu_s_per_gb\":%.3f}\n",
-                 bytes, seconds, bytes / seconds / 1e6, cpu_s / (bytes * NODES / 1e9));
+                 bytes, seconds, bytes / seconds / 1e6, cpu_s / (bytes * run.nodes / 1e9));
     return EXIT_SUCCESS;
 }

@@ -170,11 +170,13 @@ class Limits(unittest.TestCase):
         self.assertEqual(measure.raw("raw_write", self.folder, 3 * MIB)["bytes"], 3 * MIB)
         self.assertEqual(measure.raw("raw_write", self.folder, 5 * MIB, 2 * MIB)["bytes"], 5 * MIB)
         self.assertEqual(measure.raw("raw_replicas", self.folder, 5 * MIB, "leader")["bytes"], 6 * MIB)
+        self.assertEqual(measure.raw("raw_replicas", self.folder, 3 * MIB, "keep", 1)["bytes"], 4 * MIB)
         for options in ((), ("grpc", "loop", "padded", "two")):
             self.assertGreater(measure.raw("raw_ack", self.folder, 20000, 100, *options)["requests"], 0)
         sync = measure.raw("raw_disk", "sync", self.folder, 20, 1024)
         self.assertGreaterEqual(sync["write_sync_p50_us"], sync["sync_p50_us"])
         self.assertEqual(measure.raw("raw_paced", "commit", self.folder, 20000, 100)["ack_us"]["count"], 100)
+        self.assertIn("ack_us", measure.raw("raw_paced", "onroll", self.folder, 20000, 100, 2000))
         self.assertIn("cpu_cores", measure.raw("raw_paced", "relay", self.folder, 20000, 100, 2000))
         self.assertEqual(os.listdir(self.folder), [])
 
