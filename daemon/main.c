@@ -156,14 +156,20 @@ static void block_signals(sigset_t *waited)
 static void tune_process(void)
 {
     struct rlimit files;
-    (void)mallopt(M_MMAP_THRESHOLD, MALLOC_MMAP_BYTES);
-    (void)mallopt(M_TRIM_THRESHOLD, MALLOC_TRIM_BYTES);
-    (void)mallopt(M_TOP_PAD, MALLOC_TOP_PAD_BYTES);
     (void)mallopt(M_ARENA_MAX, MALLOC_ARENAS);
     if (getrlimit(RLIMIT_NOFILE, &files) == 0 && files.rlim_cur < files.rlim_max) {
         files.rlim_cur = files.rlim_max;
         (void)setrlimit(RLIMIT_NOFILE, &files);
     }
+}
+
+/* Let malloc keep free memory. Call this only after the start: calloc clears memory that was kept,
+ * which would make the large, empty tables of an idle node resident. */
+static void keep_free_memory(void)
+{
+    (void)mallopt(M_MMAP_THRESHOLD, MALLOC_MMAP_BYTES);
+    (void)mallopt(M_TRIM_THRESHOLD, MALLOC_TRIM_BYTES);
+    (void)mallopt(M_TOP_PAD, MALLOC_TOP_PAD_BYTES);
 }
 
 /* Return free memory to the system if few tasks have run since the last call. */
@@ -280,6 +286,7 @@ static int run(struct krn_node *node, const struct args *args, struct krn_log *l
     if (status != STI_OK) {
         return status;
     }
+    keep_free_memory();
     notify("READY=1");
     if (args->first_steps) {
         print_first_steps(node, args->program);
