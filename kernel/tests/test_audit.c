@@ -134,7 +134,10 @@ static void test_floods_are_counted_and_leave_room(void **state)
     allowed += add(true, "User:c", "h:1", "t") == STI_OK;
     assert_true(allowed >= ENTRIES_MAX / 2);
     krn_audit_flush(audit);
-    assert_int_equal(sum_of("result", "allowed").lines, allowed + 1);
+    /* The entry of the address has two lines if the writer has run between its events. */
+    int address_lines = sum_of("reason", "the names are in the lines with the address *").lines;
+    assert_true(address_lines >= 1);
+    assert_int_equal(sum_of("result", "allowed").lines, allowed + address_lines);
     assert_int_equal(sum_of("result", "denied").events, 6002 - allowed);
     assert_true(sum_of("result", "denied").lines < 300);
 }
@@ -153,7 +156,10 @@ static void test_long_names_have_a_share_of_the_file(void **state)
     krn_audit_flush(audit);
     assert_int_equal(stat(path, &st), 0);
     assert_in_range(st.st_size, BYTES_MAX / 2, BYTES_MAX);
-    assert_int_equal(sum_of("result", "allowed").lines, allowed + 1);
+    /* The entry of the address has two lines if the writer has run between its events. */
+    int address_lines = sum_of("reason", "the names are in the lines with the address *").lines;
+    assert_true(address_lines >= 1);
+    assert_int_equal(sum_of("result", "allowed").lines, allowed + address_lines);
     assert_int_equal(sum_of("result", "denied").events, 2000 - allowed);
 }
 
