@@ -383,6 +383,10 @@ static void open_link(struct pco_link *base)
     struct psi_link *link = link_of(base);
     struct psi_network *net = net_of(link);
     pthread_mutex_lock(&net->mu);
+    if (link->broken != NULL) { /* it was closed first, so nothing would release the other end */
+        pthread_mutex_unlock(&net->mu);
+        return;
+    }
     struct psi_node *target = net->nodes;
     while (target != NULL && strcmp(target->address, link->to) != 0) {
         target = target->next;

@@ -319,6 +319,24 @@ static void a_closed_link_does_not_wait_for_a_slow_message(void **state)
     world_free(w);
 }
 
+/* Another thread can hang up between the creation of a link and its opening. */
+static void a_link_that_was_closed_does_not_connect(void **state)
+{
+    (void)state;
+    struct world *w = world_new(7, 0);
+    struct psi_node *node = w->nodes[0], *target = w->nodes[1];
+    virtual_host_run(w->vh, 100000);
+    unsigned before = target->live;
+    struct pco_link *link = node->core.ops->new_link(node, addresses[1]);
+    pco_link_ref(link);
+    node->core.ops->close(link);
+    virtual_host_run(w->vh, 1000);
+    node->core.ops->open(link);
+    pco_link_unref(link);
+    assert_int_equal(target->live, before);
+    world_free(w);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -328,6 +346,7 @@ int main(void)
         cmocka_unit_test(a_one_way_cut_loses_the_answer),
         cmocka_unit_test(nobody_behind_a_cut_is_not_gone),
         cmocka_unit_test(a_closed_link_does_not_wait_for_a_slow_message),
+        cmocka_unit_test(a_link_that_was_closed_does_not_connect),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
