@@ -69,6 +69,7 @@ struct brk_membership {
     struct brk_proposal proposal; /* the command in flight, while `proposing` */
     pthread_mutex_t mu;           /* a leaf lock for the fields below */
     bool proposing;
+    uint32_t outdated;              /* consecutive commands that were refused as outdated */
     uint64_t retry_us;              /* the earliest time for the next command */
     struct sti_err last_error;      /* the result of the last command */
     struct cat_listener *listeners; /* owned, with their strings */

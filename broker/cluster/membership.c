@@ -8,6 +8,10 @@
  * registration is applied. If the cluster knows none of them, the data folder is new or a restored
  * copy, and its replicas count as lost (catalog/nodes.c).
  *
+ * A registration is refused as outdated if the previous process has got a new partition meanwhile,
+ * unless that process is fenced. A controller does not detect its own restart. So after
+ * repeated refusals, the node proposes to fence its previous process.
+ *
  * A new cluster has no older version to go back to. When all nodes of node.cluster have registered,
  * it finalizes the highest feature level that they all support. The last node joins after that. A
  * new standalone node finalizes its level at its first start.
@@ -32,6 +36,7 @@ enum {
     RETRY_US = 250000,
     RESIGN_US = 500000,  /* the time allowed for one attempt to resign as metadata leader */
     FINALIZE_MS = 10000, /* how long the first start of a standalone node waits for its level */
+    OUTDATED_MAX = 2,    /* one outdated registration is normal while the metadata catches up */
     KNOWN_MAX = 1000     /* the most incarnations in the note */
 };
 
@@ -110,6 +115,7 @@ static void command_done(struct brk_proposal *proposal, int status, const struct
                  brk_is_leaving(broker); /* brk_cluster_leave logs the outcome */
     STI_ASSERT(m->proposing);
     m->proposing = false;
+    m->outdated = stale ? m->outdated + 1 : 0;
     m->retry_us = status == STI_OK || stale ? now : now + RETRY_US;
     if (status == STI_OK) {
         m->registered_version = m->proposed_version;
@@ -181,12 +187,43 @@ static uint8_t *registration_encode(struct broker *broker, const struct cat_imag
     return command;
 }
 
+/* Propose to fence the process that is registered as `node`. m->proposal must be reserved. */
+static void propose_fence(struct broker *broker, const struct cat_node *node)
+{
+    struct brk_membership *m = &broker->cluster->membership;
+    size_t len = 0;
+    m->proposal.broker = broker;
+    m->proposal.done = command_done;
+    uint8_t *command = cat_encode_node(node->id, node->incarnation, CAT_FENCE, 0, &len);
+    brk_propose(broker, &m->proposal, STI_PROPOSAL_FREES_SPACE, command, len);
+}
+
+/* True if `node` is an unfenced earlier process on this data folder, and registrations keep being
+ * refused as outdated. */
+static bool blocks_registration(struct broker *broker, const struct cat_node *node)
+{
+    struct brk_membership *m = &broker->cluster->membership;
+    uint8_t disk_id[16];
+    brk_disk_id(broker, disk_id);
+    pthread_mutex_lock(&m->mu);
+    bool refused = m->outdated >= OUTDATED_MAX;
+    pthread_mutex_unlock(&m->mu);
+    return refused && node != NULL && !node->fenced &&
+           node->incarnation != broker->host->node->incarnation &&
+           memcmp(node->disk_id, disk_id, sizeof disk_id) == 0;
+}
+
 static void node_register(struct broker *broker, const struct cat_image *image, uint64_t now)
 {
     struct brk_membership *m = &broker->cluster->membership;
+    const struct cat_node *node = cat_node(image, broker->host->node->node_id);
     struct sti_err err;
     size_t len = 0;
     if (!command_begin(m, now)) {
+        return;
+    }
+    if (blocks_registration(broker, node)) {
+        propose_fence(broker, node);
         return;
     }
     m->proposal.broker = broker;
@@ -319,12 +356,7 @@ static void leave_run(struct broker *broker, const struct cat_image *image, uint
         leave_end(m); /* no other node can take over */
     } else if (!node->fenced) {
         if (command_begin(m, now)) {
-            size_t len = 0;
-            m->proposal.broker = broker;
-            m->proposal.done = command_done;
-            uint8_t *command =
-                cat_encode_node(self->node_id, self->incarnation, CAT_FENCE, 0, &len);
-            brk_propose(broker, &m->proposal, STI_PROPOSAL_FREES_SPACE, command, len);
+            propose_fence(broker, node);
         }
     } else if (metadata->is_leader(broker->metadata.self, &term, &leader) &&
                STI_IFACE_HAS(metadata, resign)) {

@@ -1,4 +1,7 @@
-/* test_membership.c -- the feature level of a new cluster, and the contact of a controller. */
+/* test_membership.c -- the feature level of a new cluster, the contact of a controller, and the
+ * registration after a restart. */
+#include <stdio.h>
+#include <stdlib.h>
 #include <time.h>
 
 #include "broker/cluster/cluster.h"
@@ -100,12 +103,51 @@ static void test_a_deposed_controller_has_no_contact(void **state)
     fix_free(fix);
 }
 
+enum { OVERTAKEN_MAX = 30 };
+static int (*fake_propose)(void *, struct sti_proposal *, struct sti_err *);
+static _Atomic uint8_t overtaken; /* the number of proposals that a new topic has overtaken */
+
+/* Commit a new topic on this node just before each of the first proposals. */
+static int propose_late(void *self, struct sti_proposal *proposal, struct sti_err *err)
+{
+    if (overtaken < OVERTAKEN_MAX) {
+        const uint8_t id[16] = {++overtaken};
+        char name[8];
+        snprintf(name, sizeof name, "t%d", id[0]);
+        const struct cat_create create = {
+            .name = name, .id = id, .partitions = 1, .replication = 1, .replicas = cl_self};
+        size_t len = 0;
+        uint64_t index;
+        uint8_t *command = cat_encode_create(&create, &len);
+        (void)fm_commit(self, command, len, &index, err);
+        free(command);
+    }
+    return fake_propose(self, proposal, err);
+}
+
+/* No other controller fences the previous process of a node that is the controller itself. */
+static void test_new_topics_do_not_keep_a_restarted_controller_out(void **state)
+{
+    struct fixture *fix = first_of(1);
+    (void)state;
+    fix_stop(fix);
+    fake_propose = fix->fm->vtable.propose;
+    fix->fm->vtable.propose = propose_late;
+    fix->node.incarnation++;
+    fix_start(fix);
+    fix->fm->fsm->leadership(fix->fm->fsm_ctx, true, 5);
+    fix_wait_serving(fix);
+    fix_free(fix);
+    assert_in_range(overtaken, 1, OVERTAKEN_MAX - 1);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_a_new_cluster_finalizes_its_level),
         cmocka_unit_test(test_the_last_node_serves_after_that),
         cmocka_unit_test(test_a_deposed_controller_has_no_contact),
+        cmocka_unit_test(test_new_topics_do_not_keep_a_restarted_controller_out),
     };
     return cmocka_run_group_tests_name("broker_membership", tests, NULL, NULL);
 }
