@@ -569,6 +569,7 @@ static bool queue_add(struct brk_partition *part, struct brk_batch *batches,
     for (struct brk_batch *batch = batches; batch != NULL; batch = batch->next) {
         batch->state = BRK_BATCH_QUEUED;
         batch->replicated = (mode & BRK_APPEND_REPLICATED) != 0;
+        batch->parked = NULL;
         batch->prev = part->append.queue.tail;
         part->append.queue.tail = batch;
     }
@@ -641,7 +642,7 @@ int brk_log_append(struct brk_partition *part, struct brk_batch *batches, enum b
 }
 
 /* Remove a batch without a search, because one request can cancel thousands in a long queue.
- * `queue` is used only if the batch is its first or last one. @locks part->mu held */
+ * @locks part->mu held */
 static void queue_remove(struct brk_batch_queue *queue, const struct brk_batch *batch)
 {
     struct brk_batch *before = queue->head == batch ? NULL : batch->prev;
@@ -655,30 +656,19 @@ static void queue_remove(struct brk_batch_queue *queue, const struct brk_batch *
     }
 }
 
-/* Remove a batch in the state QUEUED. One in the middle of a parked queue need not be found, because
- * queue_remove then changes only its neighbours. @locks part->mu held */
-static void remove_queued_or_parked(struct brk_partition *part, const struct brk_batch *batch)
-{
-    LIST_FOR_EACH (parked, &part->transactions.parked, struct brk_parked, node) {
-        if (parked->queue.head == batch || parked->queue.tail == batch) {
-            queue_remove(&parked->queue, batch);
-            if (parked->queue.head == NULL) {
-                list_remove(&parked->node);
-            }
-            return;
-        }
-    }
-    queue_remove(&part->append.queue, batch);
-}
-
 bool brk_batch_cancel(struct brk_partition *part, struct brk_batch *batch)
 {
     pthread_mutex_lock(&part->mu);
     bool out = batch->state == BRK_BATCH_QUEUED || batch->state == BRK_BATCH_WAITING;
     if (batch->state == BRK_BATCH_APPENDING) {
         batch->timed_out = true;
+    } else if (batch->state == BRK_BATCH_QUEUED && batch->parked != NULL) {
+        queue_remove(&batch->parked->queue, batch);
+        if (batch->parked->queue.head == NULL) {
+            list_remove(&batch->parked->node);
+        }
     } else if (batch->state == BRK_BATCH_QUEUED) {
-        remove_queued_or_parked(part, batch);
+        queue_remove(&part->append.queue, batch);
     } else if (batch->state == BRK_BATCH_WAITING) {
         queue_remove(&part->acks.queue, batch);
         sti_metric_sub(part->broker->metrics.acks_waiting, 1);

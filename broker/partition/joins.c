@@ -12,6 +12,7 @@
  *
  * Threads. Joins belong to the active append, or to a task that holds the log.
  */
+#include <search.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -41,14 +42,18 @@ struct join {
     char id[STI_TRANSACTIONAL_ID_MAX + 1];
 };
 
+static int compare_ids(const void *a, const void *b)
+{
+    int64_t left = *(const int64_t *)a, right = *(const int64_t *)b;
+    return (left > right) - (left < right);
+}
+
+/* Each transactional batch looks for its join. Clients choose the IDs, so they could make them
+ * collide in a hash table. */
 static struct join *join_find(const struct brk_partition *part, int64_t producer_id)
 {
-    LIST_FOR_EACH (join, &part->transactions.joins, struct join, node) {
-        if (join->producer_id == producer_id) {
-            return join;
-        }
-    }
-    return NULL;
+    int64_t **found = tfind(&producer_id, &part->transactions.joins_by_id, compare_ids);
+    return found == NULL ? NULL : STI_CONTAINER_OF(*found, struct join, producer_id);
 }
 
 /* Find or add a join. Returns NULL if memory has run out. */
@@ -57,14 +62,21 @@ static struct join *join_get(struct brk_partition *part, int64_t producer_id)
     struct join *join = join_find(part, producer_id);
     if (join == NULL && (join = calloc(1, sizeof *join)) != NULL) {
         join->producer_id = producer_id;
+        if (tsearch(&join->producer_id, &part->transactions.joins_by_id, compare_ids) == NULL) {
+            free(join);
+            return NULL;
+        }
         list_push_back(&part->transactions.joins, &join->node);
+        part->transactions.join_count++;
     }
     return join;
 }
 
-static void join_free(struct join *join)
+static void join_free(struct brk_partition *part, struct join *join)
 {
     STI_ASSERT(join->parked.queue.head == NULL);
+    (void)tdelete(&join->producer_id, &part->transactions.joins_by_id, compare_ids);
+    part->transactions.join_count--;
     list_remove(&join->node);
     free(join);
 }
@@ -118,8 +130,12 @@ void brk_joins_unpark(struct brk_partition *part)
 {
     STI_ASSERT_LOCKED(&part->mu);
     for (struct list_node *node; (node = list_last(&part->transactions.parked)) != NULL;) {
+        struct brk_batch_queue *queue = &STI_CONTAINER_OF(node, struct brk_parked, node)->queue;
         list_remove(node);
-        queue_prepend(part, &STI_CONTAINER_OF(node, struct brk_parked, node)->queue);
+        for (struct brk_batch *batch = queue->head; batch != NULL; batch = batch->next) {
+            batch->parked = NULL;
+        }
+        queue_prepend(part, queue);
     }
 }
 
@@ -140,6 +156,7 @@ static void parked_release(struct brk_partition *part, struct join *join,
     list_remove(&join->parked.node);
     for (; batch != NULL; batch = next) {
         next = batch->next;
+        batch->parked = NULL;
         bool foreign = q->status == STI_E_UNKNOWN_PRODUCER;
         bool named = (foreign || batch->header.producer_epoch == q->epoch) &&
                      strcmp(batch->transaction->id, q->id) == 0;
@@ -276,7 +293,7 @@ static void apply_answer(struct brk_partition *part, struct join *join,
             memcpy(join->id, q->id, sizeof join->id);
         }
     } else if (open == NULL && (q->status == STI_OK || !join->confirmed)) {
-        join_free(join);
+        join_free(part, join);
     } else {
         join_schedule(part, join, RETRY_US);
     }
@@ -419,7 +436,7 @@ void brk_joins_clear(struct brk_partition *part)
     brk_joins_unpark(part);
     pthread_mutex_unlock(&part->mu);
     LIST_FOR_EACH_SAFE (join, &part->transactions.joins, struct join, node) {
-        join_free(join);
+        join_free(part, join);
     }
     if (brk_timeout_cancel(&part->broker->timeouts, &part->transactions.timeout)) {
         pthread_mutex_lock(&part->mu);
@@ -481,21 +498,29 @@ static int check_marker(struct brk_partition *part, const struct brk_marker *mar
         join->confirmed = false;
         join->number = 0;
     } else {
-        join_free(join);
+        join_free(part, join);
     }
     return STI_OK;
+}
+
+/* True if a client has more than `limit` joins. */
+static bool has_more(const struct brk_partition *part, uint64_t owner, int64_t limit)
+{
+    LIST_FOR_EACH (join, &part->transactions.joins, struct join, node) {
+        if (join->owner == owner && limit-- == 0) {
+            return true;
+        }
+    }
+    return false;
 }
 
 /* Check that a client may have one more join. The last eighth is for clients that have few. */
 static int check_room(const struct brk_partition *part, uint64_t owner, struct sti_err *err)
 {
-    int64_t max = part->broker->partitions->conf->transactions_open_max, count = 0, own = 0;
-    LIST_FOR_EACH (join, &part->transactions.joins, struct join, node) {
-        count++;
-        own += join->owner == owner;
-    }
+    int64_t max = part->broker->partitions->conf->transactions_open_max;
+    int64_t count = part->transactions.join_count;
     if (count < max - max / LEDGER_RESERVE_PART ||
-        (count < max && own <= max / LEDGER_SMALL_PART)) {
+        (count < max && !has_more(part, owner, max / LEDGER_SMALL_PART))) {
         return STI_OK;
     }
     return sti_err_set(err, STI_E_THROTTLED,
@@ -548,6 +573,7 @@ void brk_join_park(struct brk_partition *part, struct brk_batch *batch)
             list_push_back(&part->transactions.parked, &join->parked.node);
         }
         queue_push(&join->parked.queue, batch);
+        batch->parked = &join->parked;
     }
     pthread_mutex_unlock(&part->mu);
     if (late) {

@@ -258,6 +258,7 @@ enum brk_append_mode {
 struct brk_batch {
     struct brk_batch *next;
     struct brk_batch *prev;                    /* valid in a queue, except at its head */
+    struct brk_parked *parked;                 /* the parked queue that it is in, or NULL */
     struct brk_partition *part;                /* the caller holds a reference */
     struct sti_produce_row *row;               /* receives the results; may be NULL */
     const struct sti_request *request;         /* the sender; NULL unless it is a client */
@@ -505,7 +506,9 @@ struct brk_partition {
         uint64_t due_us;
         uint32_t descriptions; /* descriptions of the producers that hold the log */
         struct list joins;     /* for the active append, or with the log held */
-        uint64_t retry_us;     /* `task` loads nothing before this time. @thread strand */
+        void *joins_by_id;     /* the same joins, in a tree of tsearch */
+        uint32_t join_count;
+        uint64_t retry_us; /* `task` loads nothing before this time. @thread strand */
     } transactions;
 
     struct {

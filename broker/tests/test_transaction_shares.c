@@ -1,8 +1,10 @@
 /* test_transaction_shares.c -- the rights of transactions, and what one user may hold and write. */
 #include <stdio.h>
 #include <string.h>
+#include <time.h>
 
 #include "broker/groups/groups.h"
+#include "broker/partition/internal.h"
 #include "broker/requests/requests.h"
 #include "broker/transactions/shard.h"
 #include "transaction_fixture.h"
@@ -506,6 +508,43 @@ static void each_producer_has_its_own_parked_batches(void **state)
     brk_partition_unref(part);
 }
 
+/* Check a batch of one producer `times` times. @return the CPU time, in units of clock() */
+static int64_t check_join(struct brk_partition *part, int64_t producer_id, int times)
+{
+    struct brk_batch batch = {.request = &brk_internal_request, .header.producer_id = producer_id};
+    clock_t began = clock(); /* clock_gettime is virtual here */
+    for (int i = 0; i < times; i++) {
+        assert_int_equal(brk_join_check(part, &batch, NULL), BRK_MUST_PARK);
+    }
+    return clock() - began;
+}
+
+/* A linear search makes the newest producer hundreds of times as expensive as the oldest. The test
+ * compares CPU times, and only the most favourable round counts, so a busy machine does not affect it. */
+static void a_batch_does_not_pay_for_the_transactions_of_others(void **state)
+{
+    enum { JOINS = 5000, TIMES = 500, ROUNDS = 9, FACTOR = 25 };
+    struct fixture *fix = *state;
+    int64_t oldest = 0, newest = INT64_MAX;
+    fix->conf.partitions.transactions_open_max = 2 * JOINS;
+    struct producer p = start(fix, "a", 0);
+    SEND(&p, 0);
+    assert_int_equal(end(fix, &p, true), STI_OK);
+    virtual_host_run(vh, MOMENT_US);
+    struct brk_partition *part = partition_of(fix, 0);
+    for (int64_t id = 1; id <= JOINS; id++) {
+        (void)check_join(part, id, 1);
+    }
+    for (int i = 0; i < ROUNDS; i++) {
+        int64_t first = check_join(part, 1, TIMES), last = check_join(part, JOINS, TIMES);
+        oldest = MAX(oldest, first);
+        newest = MIN(newest, last);
+    }
+    brk_joins_clear(part);
+    brk_partition_unref(part);
+    assert_true(newest <= oldest * FACTOR);
+}
+
 static void descriptions_of_producers_do_not_keep_appends_waiting(void **state)
 {
     struct fixture *fix = *state;
@@ -635,6 +674,7 @@ int main(void)
         TEST(scans_for_aborted_transactions_wait_for_their_turn),
         TEST(a_stolen_producer_id_with_many_epochs_does_not_delay_its_owner),
         TEST(each_producer_has_its_own_parked_batches),
+        TEST(a_batch_does_not_pay_for_the_transactions_of_others),
         TEST(descriptions_of_producers_do_not_keep_appends_waiting),
         TEST(aborted_transactions_have_a_share_and_give_it_back),
         TEST(a_long_transaction_needs_no_scan_of_merged_aborts),
