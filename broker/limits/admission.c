@@ -103,15 +103,17 @@ static int refuse(const struct brk_budget *budget, const struct sti_request *req
                        budget->what, owner, budget->option);
 }
 
+static void add_to(struct brk_sketch *sketch, uint64_t key, uint64_t amount)
+{
+    atomic_fetch_add_explicit(counter(sketch, key, 0), amount, memory_order_relaxed);
+    atomic_fetch_add_explicit(counter(sketch, key, 1), amount, memory_order_relaxed);
+}
+
 /* Add `amount` to the counters of a claim. The addition wraps, so it can also subtract. */
 static void count(struct brk_budget *budget, const struct brk_claim *claim, uint64_t amount)
 {
-    for (int row = 0; row < BRK_SHARE_ROWS; row++) {
-        atomic_fetch_add_explicit(counter(&budget->connections, claim->connection, row), amount,
-                                  memory_order_relaxed);
-        atomic_fetch_add_explicit(counter(&budget->owners, claim->owner, row), amount,
-                                  memory_order_relaxed);
-    }
+    add_to(&budget->connections, claim->connection, amount);
+    add_to(&budget->owners, claim->owner, amount);
 }
 
 int brk_budget_enter(struct broker *broker, struct brk_budget *budget,

@@ -24,16 +24,16 @@ void ledger_fini(struct ledger *ledger)
 }
 
 /* @param out_len  the length of the owner, which has no terminating zero */
-static const char *owner_of(const struct sti_request *request, size_t *out_len)
+static inline const char *owner_of(const struct sti_request *request, size_t *out_len)
 {
     const char *name = request == NULL || request->principal == NULL ? "" : request->principal;
-    size_t len = strlen(name);
-    bool anonymous = len == 0 || strcmp(name, STI_PRINCIPAL_ANONYMOUS) == 0;
+    const char *port = NULL;
+    bool anonymous = name[0] == '\0' || strcmp(name, STI_PRINCIPAL_ANONYMOUS) == 0;
     if (anonymous && request != NULL && request->peer != NULL && request->peer[0] != '\0') {
         name = request->peer;
-        const char *port = strrchr(name, ':');
-        len = port == NULL ? strlen(name) : (size_t)(port - name);
+        port = strrchr(name, ':');
     }
+    size_t len = port == NULL ? strlen(name) : (size_t)(port - name);
     *out_len = len < LEDGER_OWNER_SIZE ? len : LEDGER_OWNER_SIZE - 1;
     return name;
 }
@@ -86,17 +86,9 @@ struct ledger_account *ledger_ref(struct ledger_account *account)
     return account;
 }
 
-void ledger_close(struct ledger_account *account)
+/* Drop what may be the last reference. This is not inlined, so that the others need no stack frame. */
+__attribute__((noinline)) static void close_last(struct ledger_account *account)
 {
-    if (account == NULL) {
-        return;
-    }
-    uint32_t refs = atomic_load(&account->refs);
-    while (refs > 1) {
-        if (atomic_compare_exchange_weak(&account->refs, &refs, refs - 1)) {
-            return;
-        }
-    }
     struct ledger *ledger = account->ledger;
     pthread_mutex_lock(&ledger->mu);
     bool last = atomic_fetch_sub(&account->refs, 1) == 1;
@@ -108,6 +100,20 @@ void ledger_close(struct ledger_account *account)
         STI_ASSERT(ledger_held(account) == 0);
         free(account);
     }
+}
+
+void ledger_close(struct ledger_account *account)
+{
+    if (account == NULL) {
+        return;
+    }
+    uint32_t refs = atomic_load(&account->refs);
+    while (refs > 1) {
+        if (atomic_compare_exchange_weak(&account->refs, &refs, refs - 1)) {
+            return;
+        }
+    }
+    close_last(account);
 }
 
 /* Add `amount` to a counter, unless it would exceed `limit`. A limit of 0 is no limit. */
