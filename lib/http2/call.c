@@ -73,19 +73,20 @@ void h2_call_count_request(struct h2_call *call)
     net_conn_count_request(&call->conn->base);
 }
 
-void h2_call_set_account(struct h2_call *call, struct ledger_account *account)
+void h2_call_set_account(struct h2_call *call, struct ledger_account *account, uint64_t key)
 {
     struct conn *conn = call->conn;
     call->account = ledger_ref(account);
+    conn->last_key = key;
     if (conn->last_account != account) {
         ledger_close(conn->last_account);
         conn->last_account = ledger_ref(account);
     }
 }
 
-struct ledger_account *h2_call_last_account(const struct h2_call *call)
+struct ledger_account *h2_call_last_account(const struct h2_call *call, uint64_t key)
 {
-    return call->conn->last_account;
+    return call->conn->last_key == key ? call->conn->last_account : NULL;
 }
 
 static void run_requests(struct net_task *task);

@@ -162,11 +162,12 @@ void h2_call_set_message_max(struct h2_call *call, uint64_t bytes);
 /* Charge the call's incoming messages to a client, and also outgoing ones that outlast the call.
  * The call takes a reference; the ledger must outlive the call, the slices that it delivers, and
  * its connection.
+ * @param key  identifies the account for h2_call_last_account
  * @thread the loop of the call, in `begin` */
-void h2_call_set_account(struct h2_call *call, struct ledger_account *account);
-/* The account that was last set for a call of this connection, or NULL. It is borrowed until the
- * next h2_call_set_account. @thread the loop of the call, in `begin` */
-struct ledger_account *h2_call_last_account(const struct h2_call *call);
+void h2_call_set_account(struct h2_call *call, struct ledger_account *account, uint64_t key);
+/* The account that was last set for a call of this connection if it has this key, or else NULL. It
+ * is borrowed until the next h2_call_set_account. @thread the loop of the call, in `begin` */
+struct ledger_account *h2_call_last_account(const struct h2_call *call, uint64_t key);
 /* The node ID in the peer's certificate, or -1 if there is none.
  * @thread the loop of the call, in `begin` or `received` */
 int32_t h2_call_node(const struct h2_call *call);

@@ -183,14 +183,22 @@ int net_share_enter_common(struct net_shares *shares, struct net_share *share,
                  displaced);
 }
 
-void net_share_close(struct net_share *share)
+/* Remove an open request and its charges from its client. @locks client->shard->mu held */
+static void remove_open(struct net_client *client, struct net_share *share)
 {
-    struct net_client *client = share->client;
-    (void)net_share_release(share, 0);
-    pthread_mutex_lock(&client->shard->mu);
     list_remove(&share->node);
     client->request_count--;
     client->waiting_count -= share->waiting ? 1 : 0;
+    client->unread_bytes -= share->unread_bytes;
+    share->unread_bytes = 0;
+}
+
+void net_share_close(struct net_share *share)
+{
+    struct net_client *client = share->client;
+    pthread_mutex_lock(&client->shard->mu);
+    remove_open(client, share);
+    share->closed = true;
     list_push_back(&client->closed, &share->node);
     client->closed_count++;
     pthread_mutex_unlock(&client->shard->mu);
@@ -200,8 +208,13 @@ void net_share_leave(struct net_share *share)
 {
     struct net_client *client = share->client;
     pthread_mutex_lock(&client->shard->mu);
-    list_remove(&share->node);
-    client->closed_count--;
+    if (share->closed) {
+        list_remove(&share->node);
+        client->closed_count--;
+    } else {
+        remove_open(client, share);
+    }
+    share->client = NULL;
     pthread_mutex_unlock(&client->shard->mu);
 }
 

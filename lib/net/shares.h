@@ -34,12 +34,13 @@ struct net_shares {
 /* The part that one request has in its client's share. It is a member of the request, and starts as
  * all zero. The caller may read the fields. */
 struct net_share {
-    struct net_client *client; /* NULL until net_share_enter has succeeded */
+    struct net_client *client; /* NULL before net_share_enter and after net_share_leave */
     struct list_node node;     /* in the client's requests */
     atomic_bool progressed;    /* see net_share_touch */
     atomic_bool pinned;        /* see net_share_pin */
     bool displaced;            /* guarded by the lock of the table */
     bool waiting;              /* see net_share_wait */
+    bool closed;               /* see net_share_close */
     uint64_t unread_bytes;     /* see net_share_charge */
 };
 
@@ -75,7 +76,7 @@ int net_share_enter_common(struct net_shares *shares, struct net_share *share,
  * net_share_touch, net_share_pin and net_share_release have no effect. */
 void net_share_close(struct net_share *share);
 
-/* Remove a closed request, before it is freed. */
+/* Remove a request that has entered, before it is freed. This includes net_share_close. */
 void net_share_leave(struct net_share *share);
 
 /* Count the request as one that waits for data, until it is closed. Call this at most once.

@@ -88,7 +88,6 @@ static void destroy(struct kfk_request *request)
         (void)atomic_fetch_sub(orphans_of(request), 1);
     }
     if (request->share.client != NULL) {
-        net_share_close(&request->share);
         net_share_leave(&request->share);
     }
     release_frame(request);

@@ -113,7 +113,7 @@ static void on_begin(void *ctx, struct h2_call *call, const struct h2_request *r
     rpc->service->last_call = call;
     struct ledger_account *account = atomic_load(&rpc->service->account);
     if (account != NULL) {
-        h2_call_set_account(call, account);
+        h2_call_set_account(call, account, 0);
     }
     unsigned open = atomic_fetch_add(&rpc->service->begun, 1) + 1;
     open -= atomic_load(&rpc->service->closed);

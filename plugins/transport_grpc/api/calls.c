@@ -309,8 +309,8 @@ void gsv_closed(struct gsv_rpc *rpc)
         sti_histogram_record(gsv_metrics_of(rpc)->send_us,
                              sti_now_us(rpc->gsv->host) - rpc->answered_us);
     }
-    pthread_mutex_unlock(&rpc->mu);
     gsv_client_close(rpc);
+    pthread_mutex_unlock(&rpc->mu);
     if (method->closed != NULL && (rpc->handled || !method->payload)) {
         method->closed(rpc);
     }

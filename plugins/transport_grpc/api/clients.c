@@ -14,7 +14,6 @@
  * Their number also bounds their memory, so no login or health check is refused for lack of it.
  */
 #include <stdio.h>
-#include <string.h>
 
 #include "rpc.h"
 
@@ -75,18 +74,27 @@ void gsv_clients_unpublish(struct gsv *gsv)
     }
 }
 
+/* Take a reference to the account of a call's client. The calls of a connection rarely differ in
+ * their client, so most need no name and no lookup. @return NULL if memory has run out */
+static struct ledger_account *account_of(struct gsv_rpc *rpc, uint64_t key)
+{
+    struct gsv *gsv = rpc->gsv;
+    struct ledger_account *last =
+        gsv->wire->last_account != NULL ? gsv->wire->last_account(rpc, key) : NULL;
+    if (last != NULL) {
+        return ledger_ref(last);
+    }
+    char owner[LEDGER_OWNER_SIZE];
+    ledger_owner_of(&rpc->request, owner);
+    return ledger_open(&gsv->memory, gsv_is_public(rpc) ? "unauthenticated" : owner);
+}
+
 /* Charge a new call to its client. @return STI_OK, STI_E_THROTTLED, STI_E_NO_MEMORY */
 static int open_account(struct gsv_rpc *rpc, struct sti_err *err)
 {
     struct gsv *gsv = rpc->gsv;
-    char owner[LEDGER_OWNER_SIZE];
-    ledger_owner_of(&rpc->request, owner);
-    const char *name = gsv_is_public(rpc) ? "unauthenticated" : owner;
-    struct ledger_account *last =
-        gsv->wire->last_account != NULL ? gsv->wire->last_account(rpc) : NULL;
-    struct ledger_account *account = last != NULL && strcmp(last->owner, name) == 0
-                                         ? ledger_ref(last)
-                                         : ledger_open(&gsv->memory, name);
+    uint64_t key = gsv_is_public(rpc) ? ~rpc->client_key : rpc->client_key; /* two accounts */
+    struct ledger_account *account = account_of(rpc, key);
     if (account == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory for a call");
     }
@@ -101,7 +109,7 @@ static int open_account(struct gsv_rpc *rpc, struct sti_err *err)
     net_arena_set_account(&rpc->arena, account, gsv->wire->call_bytes);
     rpc->admitted = net_arena_mark(&rpc->arena);
     if (gsv->wire->charge != NULL) {
-        gsv->wire->charge(rpc, account);
+        gsv->wire->charge(rpc, account, key);
     }
     return STI_OK;
 }
@@ -145,15 +153,15 @@ int gsv_client_enter(struct gsv_rpc *rpc, uint64_t address, struct sti_err *err)
 {
     struct gsv *gsv = rpc->gsv;
     bool unauthenticated = gsv->auth && gsv_is_public(rpc);
-    uint64_t key = unauthenticated ? address : net_share_key(rpc->request.principal, address);
     int64_t limit = unauthenticated ? public_calls_max(gsv) : gsv->conf->calls_per_client_max;
     struct net_share *displaced;
+    rpc->client_key = net_share_key(rpc->request.principal, address);
     int rc = open_account(rpc, err);
     if (rc != STI_OK) {
         return rc;
     }
     rc = (unauthenticated ? net_share_enter_common : net_share_enter)(
-        &gsv->shares, &rpc->share, key, (uint64_t)limit, ref_displaced, &displaced);
+        &gsv->shares, &rpc->share, rpc->client_key, (uint64_t)limit, ref_displaced, &displaced);
     if (rc == STI_E_NO_MEMORY) {
         return sti_err_set(err, rc, "no memory for a call");
     }
@@ -169,10 +177,26 @@ int gsv_client_enter(struct gsv_rpc *rpc, uint64_t address, struct sti_err *err)
     return rc;
 }
 
+/* Undo the other charges for `bytes` of a response that have left the share. @locks rpc->mu held */
+static void uncharge(struct gsv_rpc *rpc, uint64_t bytes)
+{
+    if (bytes > 0) {
+        sti_metric_sub(rpc->gsv->unread_bytes, bytes);
+        if (rpc->made) {
+            ledger_give(rpc->arena.account, bytes);
+        }
+    }
+}
+
 void gsv_client_close(struct gsv_rpc *rpc)
 {
-    if (rpc->share.client != NULL) {
-        gsv_client_reduce_charge(rpc, 0);
+    if (rpc->share.client == NULL) {
+        return;
+    }
+    uncharge(rpc, rpc->share.unread_bytes);
+    if (rpc->method->kind == GSV_UNARY && atomic_load(&rpc->refs) == 1) {
+        net_share_leave(&rpc->share); /* nothing works on the call any more */
+    } else {
         net_share_close(&rpc->share);
     }
 }
@@ -239,12 +263,6 @@ int gsv_client_charge(struct gsv_rpc *rpc, uint64_t bytes, bool made, struct sti
 void gsv_client_reduce_charge(struct gsv_rpc *rpc, uint64_t left)
 {
     pthread_mutex_lock(&rpc->mu);
-    uint64_t bytes = net_share_release(&rpc->share, left);
-    if (bytes > 0) {
-        sti_metric_sub(rpc->gsv->unread_bytes, bytes);
-        if (rpc->made) {
-            ledger_give(rpc->arena.account, bytes);
-        }
-    }
+    uncharge(rpc, net_share_release(&rpc->share, left));
     pthread_mutex_unlock(&rpc->mu);
 }

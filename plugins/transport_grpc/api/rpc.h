@@ -230,7 +230,8 @@ void gsv_clients_unpublish(struct gsv *gsv);
  * @return STI_OK; STI_E_THROTTLED (the client has no memory left, or has too many calls and none
  * can be cancelled) */
 int gsv_client_enter(struct gsv_rpc *rpc, uint64_t address, struct sti_err *err);
-/* Release the charges of a closed call, if it was counted. It keeps its place until it is freed. */
+/* Release the charges of a closed call, if it was counted. It keeps its place while the node still
+ * works on it. @locks rpc->mu held */
 void gsv_client_close(struct gsv_rpc *rpc);
 /* Count the call as a waiting fetch until it is closed. @return STI_OK, STI_E_THROTTLED */
 int gsv_client_wait(struct gsv_rpc *rpc, struct sti_err *err);

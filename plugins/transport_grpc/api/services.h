@@ -63,10 +63,11 @@ struct gsv_wire {
     /* Charge the messages of this call to an account, from their first byte on. NULL if the
      * transport cannot; the services then charge a message when it is complete.
      * @thread within gsv_begin */
-    void (*charge)(struct gsv_rpc *rpc, struct ledger_account *account);
-    /* The account that `charge` last got on the connection of this call, borrowed, or NULL. It
-     * saves a lookup. The function is NULL if the transport keeps none. @thread within gsv_begin */
-    struct ledger_account *(*last_account)(struct gsv_rpc *rpc);
+    void (*charge)(struct gsv_rpc *rpc, struct ledger_account *account, uint64_t key);
+    /* The account that `charge` last got on the connection of this call, borrowed; NULL if it came
+     * with another key. It saves a lookup. The function is NULL if the transport keeps none.
+     * @thread within gsv_begin */
+    struct ledger_account *(*last_account)(struct gsv_rpc *rpc, uint64_t key);
     /* Free the call. Its last reference is gone. */
     void (*free)(struct gsv_rpc *rpc);
     size_t call_bytes;       /* about what the transport allocates for a call, with the gsv_rpc */
@@ -158,6 +159,7 @@ struct gsv_rpc {
     bool order_holds;
     bool order_suspended; /* @thread the handler's */
 
+    uint64_t client_key;    /* net_share_key of an admitted call */
     struct net_share share; /* see clients.c; guarded by mu */
     bool has_place;         /* counted in gsv->places */
     bool made;              /* the unread bytes are also charged to the client's memory */

@@ -96,14 +96,14 @@ static bool wire_later(struct gsv_rpc *rpc)
     return h2_call_defer(h2_of(rpc), on_deferred);
 }
 
-static void wire_charge(struct gsv_rpc *rpc, struct ledger_account *account)
+static void wire_charge(struct gsv_rpc *rpc, struct ledger_account *account, uint64_t key)
 {
-    h2_call_set_account(h2_of(rpc), account);
+    h2_call_set_account(h2_of(rpc), account, key);
 }
 
-static struct ledger_account *wire_last_account(struct gsv_rpc *rpc)
+static struct ledger_account *wire_last_account(struct gsv_rpc *rpc, uint64_t key)
 {
-    return h2_call_last_account(h2_of(rpc));
+    return h2_call_last_account(h2_of(rpc), key);
 }
 
 static void wire_free(struct gsv_rpc *rpc)
@@ -145,7 +145,7 @@ static void on_begin(void *ctx, struct h2_call *h2, const struct h2_request *req
     gsv_begin(listener->gsv, &call->rpc, request);
     const char *principal = call->rpc.request.principal;
     if (principal != NULL && principal[0] != '\0') {
-        h2_call_set_client(h2, net_share_key(principal, request->address));
+        h2_call_set_client(h2, call->rpc.client_key);
     }
 }
 

@@ -275,6 +275,37 @@ static void test_largest_address_loses_its_calls_without_credentials(void **stat
     assert_int_equal(open, LIMIT);
 }
 
+static struct ledger_account *last_account; /* borrowed from a call */
+static uint64_t last_key;
+
+static void wire_charge(struct gsv_rpc *rpc, struct ledger_account *account, uint64_t key)
+{
+    (void)rpc;
+    last_account = account;
+    last_key = key;
+}
+
+static struct ledger_account *wire_last_account(struct gsv_rpc *rpc, uint64_t key)
+{
+    (void)rpc;
+    return key == last_key ? last_account : NULL;
+}
+
+static void test_last_account_serves_only_its_client(void **state)
+{
+    static struct gsv_wire keeping;
+    (void)state;
+    keeping = wire;
+    keeping.charge = wire_charge;
+    keeping.last_account = wire_last_account;
+    gsv->wire = &keeping;
+    ADD(ACKS_LEADER "\x7a\x06\x0a\x01u\x7a\x01x", 1);
+    assert_string_equal(start("10.0.0.1:1", "Produce")->rpc.arena.account->owner, "10.0.0.1");
+    assert_string_equal(watch("10.0.0.1:1", '1')->rpc.arena.account->owner, "unauthenticated");
+    assert_string_equal(start("10.0.0.1:1", "Produce")->rpc.arena.account->owner, "10.0.0.1");
+    assert_string_equal(start("10.0.0.2:1", "Produce")->rpc.arena.account->owner, "10.0.0.2");
+}
+
 static void test_rows_of_offsets_are_charged_as_time(void **state)
 {
     (void)state;
@@ -436,6 +467,7 @@ int main(void)
         TEST(test_unread_refusals_take_no_place),
         TEST(test_cancelled_calls_stay_in_the_share),
         TEST(test_largest_address_loses_its_calls_without_credentials),
+        TEST(test_last_account_serves_only_its_client),
         TEST(test_rows_of_offsets_are_charged_as_time),
         TEST(test_waiting_fetches),
         TEST(test_waiting_fetch_gives_back_its_message),
