@@ -6,6 +6,8 @@ at a time. A batch has ten records of 100 bytes. The counts hardly depend on oth
 a timing cannot. Only instructions in user space are counted. Needs valgrind.
 
 NEW runs twice. The second time, its partition has had a transaction before the count begins.
+
+The accounting is the cost of the functions in ACCOUNTING, with all that they call. Code that is inlined elsewhere is not included.
 """
 
 import glob
@@ -22,6 +24,8 @@ import record_batch  # noqa: E402
 
 COUNT, RECORDS = 2000, 10
 BATCH = record_batch.encode([b"x" * 100] * RECORDS)
+ACCOUNTING = re.compile(r"ledger_|net_share|net_fair_|turn_(begin|end)|net_arena_(check|reserve|cover|set_account)|h2_call_set_client|"
+                        r"gsv_client_|gsv_fetch_(reduce_)?charge|answer_charge|brk_(budget|admission|load|pause)_|append_pause")
 
 
 def produce(client):
@@ -34,14 +38,26 @@ def fetch(client):
         assert len(client.fetch("t", 0, i * RECORDS, max_bytes=1).batches) == len(BATCH)
 
 
+def accounting(dump):
+    """The instructions of the calls that enter ACCOUNTING. A function that is called only from there belongs to it."""
+    names = dict(re.findall(r"^c?fn=(\(\d+\)) (.*)", dump, re.M))
+    calls = [(caller, callee, int(cost)) for caller, body in re.findall(r"^fn=(\(\d+\))(.*?)(?=^fn=|\Z)", dump, re.M | re.S)
+             for callee, cost in re.findall(r"^cfn=(\(\d+\)).*\ncalls=.*\n\S+ (\d+)", body, re.M)]
+    inside = {key for key, name in names.items() if ACCOUNTING.match(name)}
+    while more := {callee for _, callee, _ in calls} - {callee for caller, callee, _ in calls if caller not in inside} - inside:
+        inside |= more
+    return sum(cost for caller, callee, cost in calls if caller not in inside and callee in inside)
+
+
 def instructions(node, folder, work, client):
-    """Run `work` between a reset and a dump of callgrind's counters."""
+    """Run `work` between a reset and a dump of callgrind's counters. Returns all instructions of a request, and those of the accounting."""
     subprocess.run(["callgrind_control", "--zero", str(node.pid)], check=True, capture_output=True)
     work(client)
     subprocess.run(["callgrind_control", "--dump", str(node.pid)], check=True, capture_output=True)
     dump = max(name for name in os.listdir(folder) if name.startswith("counts."))
     with open(os.path.join(folder, dump), encoding="utf-8") as file:
-        return int(re.search(r"^summary: (\d+)", file.read(), re.M).group(1)) / COUNT
+        text = file.read()
+    return int(re.search(r"^summary: (\d+)", text, re.M).group(1)) / COUNT, accounting(text) / COUNT
 
 
 def config_for(build, folder):
@@ -80,8 +96,10 @@ def main():
         sys.exit(__doc__)
     old, new, after = measure(sys.argv[1]), measure(sys.argv[2]), measure(sys.argv[2], transaction=True)
     for kind in old:
-        print(f"{kind}: {old[kind]:,.0f} -> {new[kind]:,.0f} instructions for a batch, ratio {new[kind] / old[kind]:.3f}; "
-              f"after a transaction {after[kind]:,.0f}, ratio {after[kind] / old[kind]:.3f}")
+        (was, was_part), (now, part), (then, _) = old[kind], new[kind], after[kind]
+        print(f"{kind}: {was:,.0f} -> {now:,.0f} instructions for a batch, ratio {now / was:.3f}; "
+              f"after a transaction {then:,.0f}, ratio {then / was:.3f}")
+        print(f"  accounting: {was_part:,.0f} -> {part:,.0f}, which is {part / now:.1%}; the difference is {(part - was_part) / now:.1%}")
 
 
 if __name__ == "__main__":
