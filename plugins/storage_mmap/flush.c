@@ -11,8 +11,7 @@
  *
  * With `interval` and `onroll`, an append also raises the target once a few MB are unsynced.
  * Syncing a whole segment at once would keep the disk and the journal so busy that appends to the
- * next segment would wait. Small logs are exempt. With `onroll`, such a sync first writes the data
- * in pieces, because one long call keeps other threads from its CPU (decision 0096).
+ * next segment would wait. Small logs are exempt.
  *
  * A log without readers (STI_APPEND_NO_READERS) drops a closed segment from the page cache once it
  * is synced, so that the next writes reuse its pages (decision 0085). The active segment stays
@@ -33,8 +32,6 @@ enum {
     ROUNDS_MAX = 16,              /* syncs before the job yields its thread */
     UNSYNCED_BYTES_MAX = 4 << 20, /* in the active segment, before an early sync */
     SMALL_LOG_BYTES = 16 << 20,   /* a smaller log of one segment is not synced early */
-    PIECE_BYTES = 256 << 10,      /* written by one call of write_pieces */
-    PIECES_BYTES_MAX = 5 << 20,   /* more unsynced data is written at once */
     RETRY_US = 100000             /* delay after a lack of descriptors or memory */
 };
 
@@ -146,7 +143,7 @@ void smm_flush_tick(struct smm_job *job)
 struct target {
     int64_t base_offset, end_offset;
     uint64_t serial;
-    uint32_t synced_size, size;
+    uint32_t size;
     bool closed;
 };
 
@@ -175,48 +172,15 @@ static bool next_target(const struct sti_storage_partition *part, int64_t until,
     *out = (struct target){.base_offset = seg->base_offset,
                            .end_offset = MIN(smm_segment_end(part, i), part->written_end),
                            .serial = seg->serial,
-                           .synced_size = seg->synced_size,
                            .size = seg->size,
                            .closed = i + 1 < part->seg_count};
     return true;
 }
 
-/* True if a sync may take its time: nobody waits for it, and it keeps up with the writer. */
-static bool has_time(struct sti_storage_partition *part, const struct target *target)
-{
-    pthread_mutex_lock(&part->mu);
-    const struct smm_segment *seg = smm_segment_active(part);
-    bool has = part->settings.flush_policy == STI_FLUSH_ONROLL && part->waiters == NULL &&
-               !part->sync_paused && seg->serial == target->serial &&
-               seg->size - seg->synced_size < PIECES_BYTES_MAX;
-    pthread_mutex_unlock(&part->mu);
-    return has;
-}
-
-/* Write unsynced data to the disk in pieces, and sleep after each one. This makes nothing durable;
- * it only leaves less work for the sync. @return 0, or the errno of a failed write */
-static int write_pieces(struct sti_storage_partition *part, int fd, const struct target *target)
-{
-    for (off_t at = target->synced_size - target->synced_size % PIECE_BYTES;
-         at + PIECE_BYTES <= target->size && has_time(part, target); at += PIECE_BYTES) {
-        if (sync_file_range(fd, at, PIECE_BYTES, SYNC_FILE_RANGE_WRITE) != 0) {
-            break; /* the call may be unsupported; the sync still reports any lost write */
-        }
-        if (sync_file_range(fd, at, PIECE_BYTES, SYNC_FILE_RANGE_WAIT_AFTER) != 0) {
-            return errno; /* Linux reports it only once, so the sync would succeed */
-        }
-    }
-    return 0;
-}
-
-static int sync_fd(struct sti_storage_partition *part, int fd, const struct target *target,
-                   bool awaited)
+static int sync_fd(struct sti_storage_partition *part, int fd)
 {
     uint64_t begin = sti_now_us(part->store->host);
     int rc = STI_FAULT("flush.before_sync");
-    if (rc == 0 && !awaited) {
-        rc = write_pieces(part, fd, target);
-    }
     if (rc == 0 && fdatasync(fd) != 0) {
         rc = errno;
     }
@@ -227,7 +191,7 @@ static int sync_fd(struct sti_storage_partition *part, int fd, const struct targ
 }
 
 static int sync_segment(struct sti_storage_partition *part, const struct target *target,
-                        bool awaited, struct sti_err *err)
+                        struct sti_err *err)
 {
     struct smm_file *file;
     int rc = smm_file_acquire(part, target->base_offset, target->serial, &file, err);
@@ -246,7 +210,7 @@ static int sync_segment(struct sti_storage_partition *part, const struct target 
     bool drops = target->closed && atomic_load(&part->no_readers) &&
                  part->settings.flush_policy != STI_FLUSH_COMMIT; /* writers wait for that sync */
     pthread_mutex_unlock(&part->mu);
-    rc = sync_fd(part, file->log_fd, target, awaited);
+    rc = sync_fd(part, file->log_fd);
     if (rc == 0 && drops) {
         (void)posix_fadvise(file->log_fd, 0, 0, POSIX_FADV_DONTNEED);
     }
@@ -292,9 +256,7 @@ static int sync_folder(struct sti_storage_partition *part, struct sti_err *err)
                        strerror(rc));
 }
 
-/* Like smm_flush_now. @param awaited  false: the sync may take longer, to disturb others less */
-static int flush_until(struct sti_storage_partition *part, int64_t until, bool awaited,
-                       struct sti_err *err)
+int smm_flush_now(struct sti_storage_partition *part, int64_t until, struct sti_err *err)
 {
     struct target target;
     int rc = STI_OK;
@@ -304,7 +266,7 @@ static int flush_until(struct sti_storage_partition *part, int64_t until, bool a
         more = next_target(part, until, &target);
         pthread_mutex_unlock(&part->mu);
         if (more) {
-            rc = sync_segment(part, &target, awaited, err);
+            rc = sync_segment(part, &target, err);
         }
         /* The segment after a closed one may have been truncated at `until`. */
     } while (more && rc == STI_OK && (target.end_offset < until || target.closed));
@@ -320,11 +282,6 @@ static int flush_until(struct sti_storage_partition *part, int64_t until, bool a
     }
     pthread_mutex_unlock(&part->mu);
     return rc;
-}
-
-int smm_flush_now(struct sti_storage_partition *part, int64_t until, struct sti_err *err)
-{
-    return flush_until(part, until, true, err);
 }
 
 /* Move the recovery point to the start of the segment that holds the synced end. */
@@ -481,7 +438,7 @@ static int run_round(struct sti_storage_partition *part, int64_t until, struct s
     bool poisoned = part->poisoned;
     pthread_mutex_unlock(&part->mu);
     int rc = poisoned ? sti_err_set(&err, STI_E_POISONED, "%s: poisoned", part->name)
-                      : flush_until(part, until, waiters != NULL, &err);
+                      : smm_flush_now(part, until, &err);
     if (rc == STI_E_RESOURCE_EXHAUSTED || rc == STI_E_NO_MEMORY) {
         schedule_retry(part, waiters, &err);
         return STI_E_RESOURCE_EXHAUSTED;

@@ -606,62 +606,6 @@ static void test_a_commit_does_not_wait_for_background_syncs(void **state)
     turns_leave(background, 0);
 }
 
-/* ---- writing in pieces --------------------------------------------------------------------- */
-
-static struct {
-    atomic_uint written;
-    atomic_uint failing_flags;
-} pieces;
-
-/* Replaces the function of libc. */
-int sync_file_range(int fd, off_t offset, off_t count, unsigned flags)
-{
-    (void)fd, (void)offset, (void)count;
-    if (flags == pieces.failing_flags) {
-        errno = flags == SYNC_FILE_RANGE_WRITE ? ENOSYS : EIO;
-        return -1;
-    }
-    pieces.written += flags == SYNC_FILE_RANGE_WAIT_AFTER ? 1u : 0u;
-    return 0;
-}
-
-/* Append 600 KB, and sync them. @return the number of pieces */
-static unsigned append_and_sync(bool awaited, unsigned failing_flags)
-{
-    pieces.written = 0;
-    pieces.failing_flags = failing_flags;
-    for (int i = 0; i < 60; i++) {
-        append(part->written_end, 10);
-    }
-    if (awaited) {
-        assert_int_equal(fx_sync(&fx, part, NULL), STI_OK);
-    } else {
-        smm_flush_request(part, INT64_MAX);
-    }
-    pthread_mutex_lock(&part->mu);
-    while (part->sync_job->state != SMM_JOB_IDLE) {
-        pthread_cond_wait(&part->changed, &part->mu);
-    }
-    pthread_mutex_unlock(&part->mu);
-    return pieces.written;
-}
-
-static void test_a_background_sync_writes_in_pieces(void **state)
-{
-    (void)state;
-    struct sti_storage_state opened;
-    assert_int_equal(fx.api->close(part, NULL), STI_OK);
-    fx.settings.segment_bytes = 1 << 24;
-    assert_int_equal(fx_open(&fx, "large", STI_STORAGE_CREATE, &part, &opened), STI_OK);
-    assert_int_equal(append_and_sync(false, 0), 2);
-    assert_int_equal(append_and_sync(true, 0), 0);
-    assert_int_equal(append_and_sync(false, SYNC_FILE_RANGE_WRITE), 0);
-    assert_int_equal(check_truth(), 1800);
-    assert_int_equal(append_and_sync(false, SYNC_FILE_RANGE_WAIT_AFTER), 0);
-    assert_int_equal(check_truth(), 1800);
-    assert_true(part->poisoned);
-}
-
 #define CASE(f, s) cmocka_unit_test_setup_teardown(f, s, teardown)
 int main(void)
 {
@@ -683,7 +627,6 @@ int main(void)
         CASE(test_only_closed_segments_without_readers_leave_the_cache, setup),
         CASE(test_background_syncs_leave_a_thread_free, setup),
         CASE(test_a_commit_does_not_wait_for_background_syncs, setup),
-        CASE(test_a_background_sync_writes_in_pieces, setup),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
