@@ -168,9 +168,11 @@ const struct sti_option *const brk_options[] = {
     OPTION_INT(CONF, "inflate_bytes_max", requests.inflate_bytes_max, "256M", 1, INT64_MAX, "bytes",
                "When the batches of one produce request have decompressed to this many bytes, its "
                "remaining batches fail with THROTTLED."),
-    OPTION_INT(CONF, "inflate_threads_max", requests.inflate_threads_max, "4", 1, TURNS_MAX, NULL,
-               "Limit on the threads that decompress produced batches, each with up to 128 MiB of "
-               "memory. Clients take turns. One client leaves a thread and a core for the others."),
+    OPTION_INT(
+        CONF, "inflate_threads_max", requests.inflate_threads_max, "4", 1, TURNS_MAX, NULL,
+        "Limit on the threads that decompress produced batches, each to 16 MiB. One batch at a "
+        "time may take up to 128 MiB. Clients take turns. One client leaves a thread and a core "
+        "for the others."),
     OPTION_INT(
         CONF, "inflight_bytes_max", limits.inflight_bytes_max, "64M", 1, INT64_MAX, "bytes",
         "Limit on the bytes of produce requests in flight; further requests fail with THROTTLED."),

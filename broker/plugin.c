@@ -326,7 +326,10 @@ static const struct sti_broker vtable = {
     .watch_close = brk_watch_close,
     .transaction = brk_transaction,
 };
-static const struct sti_iface *const provides[] = {&vtable.iface, NULL};
+static const struct gate_provider gate_vtable = {
+    .iface = {.struct_size = sizeof gate_vtable, .major = GATE_MAJOR, .id = GATE_ID},
+    .gate = brk_requests_gate};
+static const struct sti_iface *const provides[] = {&vtable.iface, &gate_vtable.iface, NULL};
 
 #define NEED(name, id, prefix, how)                                                                \
     static const struct sti_requirement need_##name = {.struct_size =                              \

@@ -27,10 +27,10 @@
 enum { EXIT_STOPPED = 0, EXIT_OTHER = 1, EXIT_REFUSED = 2 };
 
 /* gRPC takes its read blocks from malloc; without these thresholds each block of more than 128 KB
- * costs page faults. malloc_trim returns memory while the node is idle. 32 MB is the largest
- * threshold that glibc accepts. */
+ * costs page faults. malloc_trim returns memory while the node is idle. Blocks from 8 MB on return
+ * to the system at once: otherwise each arena would keep the buffers of a decompressed batch. */
 enum {
-    MALLOC_MMAP_BYTES = 32 << 20,
+    MALLOC_MMAP_BYTES = 8 << 20,
     MALLOC_TRIM_BYTES = 512 << 20,
     MALLOC_TOP_PAD_BYTES = 1 << 20,
     MALLOC_ARENAS = 4,

@@ -213,6 +213,7 @@ static int each_batch(struct run *run, int (*visit)(struct run *run, const uint8
         }
         if (rc == STI_OK) {
             rc = visit(run, data, &header);
+            filter_end_batch(&run->filter);
             pos += header.total_len;
         }
     }
@@ -638,6 +639,7 @@ bool brk_compact_begin(const struct brk_compact_plan *plan)
     run->vt = sti_storage_of(&part->storage);
     run->store = plan->store;
     run->started_us = sti_now_us(broker->host);
+    run->filter.pass.gate = &broker->compaction->gate;
     run->filter.end = plan->end;
     run->filter.now_ms = plan->now_ms;
     run->filter.delete_retention_ms = MIN(plan->delete_retention_ms, INT64_MAX - plan->now_ms);

@@ -248,6 +248,7 @@ static uint64_t tick(void *ctx)
 void brk_compaction_init(struct broker *broker, const struct brk_compaction_conf *conf)
 {
     broker->compaction->conf = conf;
+    gate_init(&broker->compaction->gate);
     brk_ticker_init(&broker->compaction->ticker, broker->host, tick, broker);
     brk_ticker_init(&broker->compaction->stale, broker->host, brk_stale_run, broker);
 }
@@ -256,6 +257,7 @@ void brk_compaction_fini(struct broker *broker)
 {
     brk_ticker_fini(&broker->compaction->ticker);
     brk_ticker_fini(&broker->compaction->stale);
+    gate_fini(&broker->compaction->gate);
 }
 
 void brk_compaction_start(struct broker *broker)

@@ -16,11 +16,21 @@ void filter_fini(struct filter *filter)
     sti_batch_builder_free(filter->builder);
 }
 
+void filter_end_batch(struct filter *filter)
+{
+    if (filter->pass.inside) {
+        sti_batch_builder_free(filter->builder);
+        filter->builder = NULL;
+    }
+    gate_iter_end(&filter->pass, &filter->iter);
+}
+
 /* Begin to read the records of a batch, and count what that has decompressed. */
 static int open_batch(struct filter *filter, const uint8_t *data, size_t len, struct sti_err *err)
 {
     struct sti_batch_iter *iter = &filter->iter;
-    int rc = sti_batch_iter_init(iter, data, len, FILTER_INFLATED_MAX, err);
+    const struct sti_slice batch = sti_slice_borrow(data, len);
+    int rc = gate_iter_begin(&filter->pass, iter, &batch, 1, err);
     if (rc == STI_OK && (iter->header.attributes & STI_BATCH_CODEC_MASK) != STI_CODEC_NONE) {
         filter->inflated += (uintptr_t)iter->end - (uintptr_t)iter->pos;
     }
@@ -123,6 +133,9 @@ static int rewrite(struct filter *filter, const struct sti_batch_header *header,
         if (is_kept(filter, header, &record)) {
             rc = sti_batch_builder_keep(filter->builder, &record, err);
         }
+    }
+    if (filter->pass.inside) { /* make room for the compressor's output */
+        sti_batch_iter_fini(&filter->iter);
     }
     return rc == STI_E_END ? sti_batch_builder_finish(filter->builder, out, out_len, err) : rc;
 }

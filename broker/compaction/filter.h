@@ -9,8 +9,8 @@
  * Aborted records are removed, and replace no other record. The batches that stay lose
  * STI_BATCH_TRANSACTIONAL, so that they no longer need their marker.
  *
- * A rewritten batch keeps its offsets and the rest of its header. The filter uses no I/O, clock or
- * lock; the caller serializes all calls.
+ * A rewritten batch keeps its offsets and the rest of its header. The filter uses no I/O or
+ * clock, but a large batch waits at a gate. The caller serializes all calls.
  */
 #ifndef STREAMIT_BROKER_COMPACTION_FILTER_H
 #define STREAMIT_BROKER_COMPACTION_FILTER_H
@@ -18,9 +18,8 @@
 #include "broker/compaction/offset_map.h"
 #include "broker/partition/producer_state.h"
 #include "lib/base/buffer.h"
+#include "lib/base/gate.h"
 #include "streamit/record_batch.h"
-
-enum { FILTER_INFLATED_MAX = STI_BATCH_INFLATED_MAX };
 
 struct filter {
     struct offset_map map;               /* the last offset of each key below `end` */
@@ -30,6 +29,7 @@ struct filter {
     int64_t markers_end;                 /* likewise for markers; at most `safe_end` */
     struct buffer aborted;               /* struct sti_aborted, for the next batches below `end` */
     int64_t now_ms, delete_retention_ms; /* their sum does not overflow */
+    struct gate_pass pass;
     int64_t horizon_ms; /* out: earliest time to remove a kept tombstone; 0: none */
     uint64_t removed;   /* out: number of records removed */
     uint64_t inflated;  /* out: bytes that were decompressed */
@@ -39,6 +39,8 @@ struct filter {
 
 /* Free the memory of a filter. A new filter is all zero, except for the inputs above. */
 void filter_fini(struct filter *filter);
+/* Call this after each batch, in the same task. It frees the buffers of a large one. */
+void filter_end_batch(struct filter *filter);
 /* Add the keys of the next batch to the offset map.
  * @return STI_OK, STI_E_RESOURCE_EXHAUSTED (the map is full), STI_E_CORRUPT_BATCH, or another error
  * of sti_batch_iter_init */

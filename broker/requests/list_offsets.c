@@ -220,9 +220,12 @@ static bool search_read(struct brk_list_offsets *o)
 
 /* Find the first record in the batch with that timestamp or a later one.
  * @return STI_OK, STI_E_END (there is none), STI_E_DATA_LOSS, STI_E_NO_MEMORY */
-static int batch_find(const struct sti_storage_read *read, int64_t timestamp_ms, bool markers,
-                      struct sti_record *record, int64_t *next_offset, struct sti_err *err)
+static int batch_find(const struct brk_list_offsets *o, bool markers, struct sti_record *record,
+                      int64_t *next_offset, struct sti_err *err)
 {
+    const struct sti_storage_read *read = &o->read;
+    int64_t timestamp_ms = o->timestamp_ms;
+    struct gate_pass pass = {.gate = &o->broker->requests->gate, .owner = o->turn.owner};
     struct sti_batch_iter iter = {.pos = NULL};
     struct sti_batch_header header;
     int rc = sti_batch_check(read->slices, read->slice_count, 0, read->bytes, &header, err);
@@ -236,13 +239,13 @@ static int batch_find(const struct sti_storage_read *read, int64_t timestamp_ms,
                              err);
     }
     if (rc == STI_OK) {
-        rc = sti_batch_iter_init_slices(&iter, read->slices, read->slice_count,
-                                        STI_BATCH_INFLATED_MAX, err);
+        rc = gate_iter_begin(&pass, &iter, read->slices, read->slice_count, err);
     }
     while (rc == STI_OK && (rc = sti_batch_iter_next(&iter, record, err)) == STI_OK &&
            (record->offset < read->offset || record->timestamp < timestamp_ms)) {
     }
     sti_batch_iter_fini(&iter);
+    gate_leave(&pass);
     return rc == STI_OK || rc == STI_E_END || rc == STI_E_NO_MEMORY ? rc : STI_E_DATA_LOSS;
 }
 
@@ -280,8 +283,7 @@ static void search_batch(struct brk_list_offsets *o)
         return;
     }
     int rc = o->read.bytes == 0 ? STI_E_END
-                                : batch_find(&o->read, o->timestamp_ms, row->timestamp_ms < 0,
-                                             &record, &next, &cause);
+                                : batch_find(o, row->timestamp_ms < 0, &record, &next, &cause);
     for (uint32_t i = 0; i < o->read.slice_count; i++) {
         sti_slice_release(&o->slices[i]);
     }

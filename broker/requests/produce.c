@@ -133,6 +133,19 @@ static void row_clear(struct sti_produce_row *row)
     sti_err_clear(&row->err);
 }
 
+/* Check a batch again that has decompressed to more than GATE_FREE_BYTES. @thread executor */
+__attribute__((noinline)) static int large_check(struct brk_produce *p, struct brk_batch *batch,
+                                                 uint32_t checks, uint64_t max, struct sti_err *err)
+{
+    struct gate_pass pass = {.gate = &p->broker->requests->gate, .owner = p->turn.owner};
+    sti_err_clear(err);
+    gate_enter(&pass);
+    int rc = sti_batch_check_counted(batch->row->slices, batch->row->slice_count, checks, max,
+                                     &batch->header, &p->inflated, err);
+    gate_leave(&pass);
+    return rc;
+}
+
 static int batch_check(struct brk_produce *p, struct brk_batch *batch, struct sti_err *err)
 {
     const struct sti_produce_row *in = batch->row;
@@ -160,8 +173,13 @@ static int batch_check(struct brk_produce *p, struct brk_batch *batch, struct st
     if (atomic_load_explicit(&part->config.keyed, memory_order_relaxed)) {
         checks |= STI_CHECK_KEYS;
     }
-    int rc = sti_batch_check_counted(in->slices, in->slice_count, checks, max, &batch->header,
-                                     &p->inflated, err);
+    uint64_t inflated = p->inflated;
+    int rc = sti_batch_check_counted(in->slices, in->slice_count, checks | GATE_CHECK_FREE, max,
+                                     &batch->header, &p->inflated, err);
+    if (rc == STI_E_MESSAGE_TOO_LARGE) {
+        p->inflated = inflated;
+        rc = large_check(p, batch, checks, max, err);
+    }
     if (rc != STI_OK) {
         return sti_err_wrap(err, rc, "%s-%d", part->topic, part->index);
     }

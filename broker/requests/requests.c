@@ -24,6 +24,7 @@ void brk_requests_init(struct broker *broker, const struct brk_requests_conf *co
     /* Three quarters of the executor's default size. */
     uint32_t reads = (uint32_t)MIN(MAX(cores * 3 / 2, READS_MIN), TURNS_MAX);
     turns_init(&requests->reading, broker->host, reads, reads - 1);
+    gate_init(&requests->gate);
     ledger_init(&requests->copies,
                 &(struct ledger_limits){.resource = "fetch_copy_bytes",
                                         .what = "bytes that fetches have copied",
@@ -37,6 +38,12 @@ void brk_requests_init(struct broker *broker, const struct brk_requests_conf *co
     }
 }
 
+struct gate *brk_requests_gate(void *self)
+{
+    struct broker *broker = self;
+    return &broker->requests->gate;
+}
+
 void brk_requests_fini(struct broker *broker)
 {
     struct brk_requests *requests = broker->requests;
@@ -46,6 +53,7 @@ void brk_requests_fini(struct broker *broker)
     turns_fini(&requests->deleting);
     turns_fini(&requests->fetching);
     turns_fini(&requests->reading);
+    gate_fini(&requests->gate);
     ledger_fini(&requests->copies);
     for (int i = 0; i < BRK_SHARDS; i++) {
         pthread_mutex_destroy(&requests->parked_mu[i]);

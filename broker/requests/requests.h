@@ -4,6 +4,7 @@
 
 #include "broker/partition/partition.h"
 #include "broker/topics/topics.h"
+#include "lib/base/gate.h"
 #include "lib/base/ledger.h"
 #include "lib/base/turns.h"
 
@@ -37,10 +38,13 @@ struct brk_requests {
     struct brk_produce_queue queues[BRK_SHARDS];
     struct turns inflating, searching, scanning, deleting, fetching, reading;
     struct ledger copies; /* fetch_compacted.c */
+    struct gate gate;     /* for the large batches of all requests */
 };
 
 void brk_requests_init(struct broker *broker, const struct brk_requests_conf *conf);
 void brk_requests_fini(struct broker *broker);
+/* The function of struct gate_provider. */
+struct gate *brk_requests_gate(void *self);
 /* Wake the fetches that are parked at a partition. This is a callback of broker/partition. */
 void brk_fetch_wake(struct brk_partition *part, enum brk_wake reason);
 

@@ -1,4 +1,5 @@
 /* test_inflate.c -- produce requests with compressed batches: turns, order, limit, cancellation. */
+#include <sched.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -19,16 +20,17 @@ static struct sti_request from(const char *principal, uint64_t connection)
 }
 
 /* Send `rows` batches of one record to partition 0 of "t". */
-static void send_rows(struct fixture *fix, struct produce_call *p, const struct sti_request *r,
-                      int codec, int rows)
+static void send_zeros(struct fixture *fix, struct produce_call *p, const struct sti_request *r,
+                       int codec, int rows, size_t value_len)
 {
-    static const char value[VALUE_LEN];
+    void *value = calloc(1, value_len);
     struct sti_batch_builder *builder = NULL;
     const uint8_t *data = NULL;
     size_t len = 0;
     assert_int_equal(sti_batch_builder_new(&builder, codec, 0, NULL), STI_OK);
-    assert_int_equal(
-        sti_batch_builder_append(builder, -1, NULL, 0, value, sizeof value, NULL, 0, NULL), STI_OK);
+    assert_int_equal(sti_batch_builder_append(builder, sti_now_ms(&fix->host), NULL, 0, value,
+                                              value_len, NULL, 0, NULL),
+                     STI_OK);
     assert_int_equal(sti_batch_builder_finish(builder, &data, &len, NULL), STI_OK);
     produce_init(p, STI_ACKS_LEADER);
     for (int i = 0; i < rows; i++) {
@@ -38,8 +40,15 @@ static void send_rows(struct fixture *fix, struct produce_call *p, const struct 
         p->slices[i].len = len;
     }
     sti_batch_builder_free(builder);
+    free(value);
     p->call.request = r;
     produce_send(fix, p);
+}
+
+static void send_rows(struct fixture *fix, struct produce_call *p, const struct sti_request *r,
+                      int codec, int rows)
+{
+    send_zeros(fix, p, r, codec, rows, VALUE_LEN);
 }
 
 /* Turns of a client that last until the test ends them. */
@@ -110,11 +119,98 @@ static void test_a_request_has_a_limit(void **state)
                         "(broker.inflate_bytes_max = 20000); send the batch again");
 }
 
+static void wait_for_waiters(struct gate *gate, size_t count)
+{
+    for (size_t found = 0; found < count; (void)sched_yield()) {
+        found = 0;
+        pthread_mutex_lock(&gate->mu);
+        for (struct list_node *node = list_first(&gate->waiting); node != NULL;
+             node = list_next(&gate->waiting, node)) {
+            found++;
+        }
+        pthread_mutex_unlock(&gate->mu);
+    }
+}
+
+static void on_found(struct sti_list_offsets *call)
+{
+    flag_raise(call->user);
+}
+
+static void test_only_large_batches_wait_at_the_gate(void **state)
+{
+    struct fixture *fix = *state;
+    struct gate_pass pass = {.gate = brk_requests_gate(fix->self)};
+    struct sti_request heavy = from("User:heavy", 1), other = from("User:other", 2);
+    static struct produce_call large, small;
+    static struct flag found;
+    struct sti_list_offsets_row row = {.struct_size = sizeof row, .topic = "t", .timestamp_ms = 1};
+    struct sti_list_offsets_row *rows[] = {&row};
+    struct sti_list_offsets search = {.struct_size = sizeof search,
+                                      .request = &other,
+                                      .rows = rows,
+                                      .row_count = 1,
+                                      .done = on_found,
+                                      .user = &found};
+    assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
+    send_zeros(fix, &large, &heavy, STI_CODEC_ZSTD, 1, GATE_FREE_BYTES);
+    produce_fini(&large);
+    gate_enter(&pass);
+    send_zeros(fix, &large, &heavy, STI_CODEC_ZSTD, 1, GATE_FREE_BYTES);
+    assert_int_equal(brk_list_offsets(fix->self, &search, NULL), STI_OK);
+    wait_for_waiters(pass.gate, 2);
+    send_rows(fix, &small, &other, STI_CODEC_ZSTD, 1);
+    produce_fini(&small);
+    gate_leave(&pass);
+    produce_fini(&large);
+    flag_wait(&found, 1);
+    assert_int_equal(small.rows[0].base_offset, 1);
+    assert_int_equal(large.rows[0].base_offset, 2);
+    assert_int_equal(row.status, STI_OK);
+    assert_int_equal(row.offset, 0);
+}
+
+struct visitor {
+    struct gate_pass pass;
+    pthread_t thread;
+    int *passed, place;
+};
+
+static void *visit(void *arg)
+{
+    struct visitor *v = arg;
+    gate_enter(&v->pass);
+    v->place = (*v->passed)++;
+    gate_leave(&v->pass);
+    return NULL;
+}
+
+static void test_owners_take_turns_at_the_gate(void **state)
+{
+    struct gate_pass pass = {.gate = brk_requests_gate(((struct fixture *)*state)->self),
+                             .owner = 1};
+    struct visitor visitors[3];
+    int passed = 0;
+    gate_enter(&pass);
+    for (size_t i = 0; i < 3; i++) {
+        visitors[i] = (struct visitor){.pass = {.gate = pass.gate, .owner = i < 2 ? 1 : 2},
+                                       .passed = &passed};
+        assert_int_equal(pthread_create(&visitors[i].thread, NULL, visit, &visitors[i]), 0);
+        wait_for_waiters(pass.gate, i + 1);
+    }
+    gate_leave(&pass);
+    for (size_t i = 0; i < 3; i++) {
+        pthread_join(visitors[i].thread, NULL);
+        assert_int_equal(visitors[i].place, (i + 1) % 3);
+    }
+}
+
 #define TEST(name) cmocka_unit_test_setup_teardown(test_##name, fix_setup, fix_teardown)
 
 int main(void)
 {
-    const struct CMUnitTest tests[] = {TEST(a_busy_client_delays_only_its_connection),
-                                       TEST(a_request_has_a_limit)};
+    const struct CMUnitTest tests[] = {
+        TEST(a_busy_client_delays_only_its_connection), TEST(a_request_has_a_limit),
+        TEST(only_large_batches_wait_at_the_gate), TEST(owners_take_turns_at_the_gate)};
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -13,13 +13,14 @@
 #include <string.h>
 
 #include "lib/base/cursor.h"
+#include "lib/base/gate.h"
 #include "streamit/record_batch.h"
 
 enum {
     RECORDS_MAX = 50,
-    FETCH_BYTES = 1 << 20,     /* one batch may be larger, up to the topic's limit */
-    INFLATED_BYTES = 16 << 20, /* a batch that decompresses to more is not shown */
-    SHOWN_BYTES = 1024,        /* shown of a key or a value */
+    FETCH_BYTES = 1 << 20,            /* one batch may be larger, up to the topic's limit */
+    INFLATED_BYTES = GATE_FREE_BYTES, /* a batch that decompresses to more is not shown */
+    SHOWN_BYTES = 1024,               /* shown of a key or a value */
     HEADERS_MAX = 20,
     HEADER_BYTES = 256 /* shown of a header's name or value */
 };

@@ -169,8 +169,10 @@ static int decode_batch(struct gsv_decoding *d, struct writer *w, struct sti_bat
                         const uint8_t *data, size_t len, struct sti_err *err)
 {
     struct sti_record record;
-    int rc = sti_batch_iter_init(iter, data, len, STI_BATCH_INFLATED_MAX, err);
-    if ((iter->header.attributes & STI_BATCH_CODEC_MASK) != STI_CODEC_NONE) {
+    const struct sti_slice batch = sti_slice_borrow(data, len);
+    int rc = gate_iter_begin(&d->pass, iter, &batch, 1, err);
+    bool compressed = (iter->header.attributes & STI_BATCH_CODEC_MASK) != STI_CODEC_NONE;
+    if (compressed) {
         d->inflated += rc == STI_OK ? (size_t)(iter->end - iter->pos) : iter->inflated_capacity;
     }
     while (rc == STI_OK && (rc = sti_batch_iter_next(iter, &record, err)) == STI_OK) {
@@ -183,6 +185,10 @@ static int decode_batch(struct gsv_decoding *d, struct writer *w, struct sti_bat
         if (!must && w->len + whole > d->bytes_max) {
             d->next_offset = record.offset;
             return STI_E_END;
+        }
+        if (compressed && whole > d->bytes_max && d->admit != NULL &&
+            (rc = d->admit(d->arg, whole, err)) != STI_OK) {
+            return rc;
         }
         if (!reserve(w, whole)) {
             return sti_err_set(err, STI_E_NO_MEMORY, "no memory for a record of %zu bytes", whole);
@@ -244,14 +250,16 @@ static int next_batch(struct gsv_decoding *d, struct writer *w, struct sti_batch
     }
     if (rc == STI_OK && sti_batch_is_visible(&header, d->aborted, d->aborted_count)) {
         rc = decode_batch(d, w, iter, data, (size_t)header.total_len, err);
+        gate_iter_end(&d->pass, iter);
     } else if (rc == STI_OK) { /* with an older epoch, the next fetch would seem to diverge */
         d->last_epoch = header.leader_epoch;
     }
     free(owned);
     /* After a checksum error, use the header only if its fields are consistent. */
     bool plausible = rc != STI_E_DATA_LOSS || consistent;
-    bool passed =
-        rc == STI_OK || (w->len == 0 && rc != STI_E_END && rc != STI_E_NO_MEMORY && plausible);
+    bool again =
+        rc == STI_E_END || rc == STI_E_NO_MEMORY || rc == STI_E_THROTTLED || rc == STI_E_CANCELLED;
+    bool passed = rc == STI_OK || (w->len == 0 && !again && plausible);
     if (passed) {
         d->next_offset = after > begin ? after : begin;
     }

@@ -7,6 +7,7 @@
 
 #include <stdbool.h>
 
+#include "lib/base/gate.h"
 #include "streamit/record_batch.h"
 
 /* True if one of the batches is compressed. It reads only headers, and stops at an invalid one. */
@@ -21,6 +22,10 @@ struct gsv_decoding {
     bool allow_oversized;              /* return the first record even if it is larger */
     const struct sti_aborted *aborted; /* their batches are left out; decoding moves it on */
     size_t aborted_count;
+    struct gate_pass pass; /* for large batches */
+    /* Optional. Decides on an oversized record of a compressed batch before it is copied. */
+    int (*admit)(void *arg, uint64_t bytes, struct sti_err *err);
+    void *arg;
     /* out */
     /* Field 14 of a FetchResult, which the caller releases; empty on failure. */
     struct sti_slice records;
@@ -37,7 +42,7 @@ struct gsv_decoding {
  * returned, and the next call reports the error.
  * @return STI_OK; STI_E_DATA_LOSS (checksum or header); STI_E_CORRUPT_BATCH (the checksum is right,
  * but the records are malformed); STI_E_MESSAGE_TOO_LARGE (it decompresses to more than
- * STI_BATCH_INFLATED_MAX); STI_E_UNSUPPORTED; STI_E_NO_MEMORY */
+ * STI_BATCH_INFLATED_MAX); STI_E_UNSUPPORTED; STI_E_NO_MEMORY; an error of `admit` */
 int gsv_batches_decode(struct gsv_decoding *d, struct sti_err *err);
 
 #endif /* STREAMIT_TRANSPORT_GRPC_API_BATCHES_H */

@@ -257,6 +257,22 @@ static void row_check(const struct gsv_fetch *fetch, struct sti_fetch_row *row)
     sti_metric_add(fetch->rpc->gsv->copied_bytes, copied);
 }
 
+/* Charge the first record of a message, which has decompressed to more than max_bytes. One request
+ * may exceed the client's share, so the record must fit into what the ledger then has free. */
+static int admit_record(void *arg, uint64_t bytes, struct sti_err *err)
+{
+    struct gsv_rpc *rpc = arg;
+    const struct gsv_conf *conf = rpc->gsv->conf;
+    int64_t max = MAX(conf->memory_bytes_max / 4, 2 * conf->max_message_bytes);
+    if (conf->memory_bytes_max > 0 && bytes > (uint64_t)max) {
+        return sti_err_set(err, STI_E_MESSAGE_TOO_LARGE,
+                           "a record decompresses to %llu bytes, the limit is %lld: fetch without "
+                           "decode, or raise memory_bytes_max",
+                           (unsigned long long)bytes, (long long)max);
+    }
+    return gsv_client_charge(rpc, bytes, true, err);
+}
+
 /* A row decompresses a batch even if none of its records fit. So after STI_BATCH_INFLATED_MAX bytes
  * the remaining rows stay empty, as if the message were full. */
 static void row_decode(struct gsv_fetch *fetch, struct sti_fetch_row *row, uint64_t left,
@@ -266,14 +282,19 @@ static void row_decode(struct gsv_fetch *fetch, struct sti_fetch_row *row, uint6
         row_release(row);
         return;
     }
-    struct gsv_decoding d = {.slices = row->slices,
-                             .slice_count = row->slice_count,
-                             .offset = row->offset,
-                             .bytes_max = row->max_bytes < left ? row->max_bytes : left,
-                             .allow_oversized = first};
+    struct gsv_decoding d = {
+        .slices = row->slices,
+        .slice_count = row->slice_count,
+        .offset = row->offset,
+        .bytes_max = row->max_bytes < left ? row->max_bytes : left,
+        .allow_oversized = first,
+        .pass = {.gate = fetch->rpc->gsv->gate, .owner = fetch->rpc->turn.owner},
+        .admit = admit_record,
+        .arg = fetch->rpc};
     d.aborted = sti_fetch_aborted(row, &d.aborted_count);
     int rc = gsv_batches_decode(&d, &row->err);
-    if (rc != STI_OK) {
+    bool refused = rc == STI_E_THROTTLED || rc == STI_E_CANCELLED;
+    if (rc != STI_OK && !refused) {
         row->status =
             sti_err_wrap(&row->err, rc, "topic %s, partition %d", row->topic, (int)row->partition);
     }
@@ -282,8 +303,8 @@ static void row_decode(struct gsv_fetch *fetch, struct sti_fetch_row *row, uint6
     row_release(row);
     /* The records can exceed what was charged in advance. The first one can exceed max_bytes. */
     uint64_t bytes = fetch->call.max_bytes - left + d.records.len;
-    if (d.records.len > 0 &&
-        (rc = gsv_client_charge(fetch->rpc, bytes, true, &row->err)) != STI_OK) {
+    if (refused || (d.records.len > 0 &&
+                    (rc = gsv_client_charge(fetch->rpc, bytes, true, &row->err)) != STI_OK)) {
         sti_slice_release(&d.records);
         row->status = fetch->streamed ? STI_OK : rc; /* a stream tries again by itself */
         fetch->pause_ms = MAX(fetch->pause_ms, GSV_RETRY_AFTER_MS);

@@ -27,7 +27,7 @@
 /* Records of more bytes than this are encoded and decoded on the executor, not on a network thread.
  * Compressed records are always decoded there. */
 #define GSV_INLINE_BYTES (32u << 10)
-/* Threads that encode and decode records at a time. Each may need STI_BATCH_INFLATED_MAX bytes. */
+/* Threads that encode and decode records at a time. Each may decompress GATE_FREE_BYTES. */
 #define GSV_TURNS_MAX 4u
 
 /* Limits for calls that need no credentials: the bytes and fields of a message, and, on a node with
@@ -111,6 +111,7 @@ struct gsv {
     atomic_uint streams;  /* health watches and reflection streams among them */
     atomic_uint places;   /* calls that count for calls_in_flight_max: all but the refused ones */
     struct turns turns;   /* see gsv_rpc_post */
+    struct gate *gate;    /* the broker's, or NULL. Constant from gsv_start on */
     pthread_mutex_t wait_mu;
     pthread_cond_t wait_cond; /* signalled when `active` falls */
     atomic_bool waiting;      /* a thread waits on wait_cond */

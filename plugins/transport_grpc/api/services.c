@@ -5,6 +5,7 @@
 #include <time.h>
 
 #include "lib/base/address.h"
+#include "lib/base/gate.h"
 #include "lib/base/timespec.h"
 #include "plugin.h"
 #include "rpc.h"
@@ -106,6 +107,10 @@ int gsv_start(struct gsv *gsv, struct sti_err *err)
     const struct sti_host *host = gsv->host;
     int rc = host->bind(host->ctx, STI_BROKER_ID, NULL, STI_BROKER_MAJOR, STI_BROKER_MINOR,
                         &gsv->broker, err);
+    struct sti_binding provider;
+    if (host->bind(host->ctx, GATE_ID, NULL, GATE_MAJOR, 0, &provider, NULL) == STI_OK) {
+        gsv->gate = ((const struct gate_provider *)provider.vtable)->gate(provider.self);
+    }
     host->each(host->ctx, STI_AUTH_ID, on_auth, gsv);
     gsv->sweep.task.run = sweep_run;
     if (rc == STI_OK && gsv->auth) {

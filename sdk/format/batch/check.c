@@ -109,15 +109,22 @@ static int check_producer(const struct sti_batch_header *header, struct sti_err 
     return check_identity(header, err);
 }
 
+/* The top byte of `checks` can lower the limit on the output, in MiB. Only the broker sets it. */
+static size_t inflated_max_of(uint32_t checks)
+{
+    size_t max = (size_t)(checks >> 24) << 20;
+    return max > 0 && max < STI_BATCH_INFLATED_MAX ? max : STI_BATCH_INFLATED_MAX;
+}
+
 /* Decode every record, and replace the header's max timestamp by the largest one found. */
-static int check_records(const struct sti_slice *slices, size_t count, bool keyed,
+static int check_records(const struct sti_slice *slices, size_t count, uint32_t checks,
                          struct sti_batch_header *header, uint64_t *inflated, struct sti_err *err)
 {
     struct sti_batch_iter iter;
     int64_t newest = header->max_timestamp;
     int rc;
     memset(&iter, 0, sizeof iter);
-    rc = sti_batch_iter_init_slices(&iter, slices, count, STI_BATCH_INFLATED_MAX, err);
+    rc = sti_batch_iter_init_slices(&iter, slices, count, inflated_max_of(checks), err);
     if (iter.inflated != NULL) { /* after a failure, only the size of the buffer is known */
         *inflated += rc == STI_OK ? (size_t)(iter.end - iter.pos) : iter.inflated_capacity;
     }
@@ -127,7 +134,7 @@ static int check_records(const struct sti_slice *slices, size_t count, bool keye
                          "the records are compressed as several frames, expected one");
     }
     if (rc == STI_OK) {
-        rc = batch_iter_walk(&iter, keyed, &newest, err);
+        rc = batch_iter_walk(&iter, (checks & STI_CHECK_KEYS) != 0, &newest, err);
     }
     if (rc == STI_E_END && header->record_count > 0 && newest != header->max_timestamp) {
         header->max_timestamp = newest;
@@ -181,7 +188,7 @@ int sti_batch_check_counted(const struct sti_slice *slices, size_t count, uint32
         }
     }
     if (rc == STI_OK && (checks & STI_CHECK_RECORDS) != 0) {
-        rc = check_records(slices, count, (checks & STI_CHECK_KEYS) != 0, &header, inflated, err);
+        rc = check_records(slices, count, checks, &header, inflated, err);
     }
     if (rc == STI_OK) {
         *out = header;
