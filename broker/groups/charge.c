@@ -3,6 +3,7 @@
 
 #include <string.h>
 
+#include "broker/journal/share.h"
 #include "streamit/status.h"
 
 /* Metadata is charged in steps, so that a client at its share can commit a slightly longer text. */
@@ -15,7 +16,7 @@ int grp_check_room(const struct grp_charge *charge, struct ledger_account *accou
     if (account == NULL || bytes <= paid) {
         return STI_OK;
     }
-    enum ledger_verdict verdict = ledger_take(account, bytes - paid);
+    enum ledger_verdict verdict = brk_journal_charge(account, bytes - paid);
     if (verdict != LEDGER_OK) {
         return ledger_refusal(account, verdict, STI_E_RESOURCE_EXHAUSTED, err);
     }

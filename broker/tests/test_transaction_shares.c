@@ -162,6 +162,22 @@ static void ids_and_questions_have_shares(void **state)
     ledger_close(asked);
 }
 
+/* The restart with lower limits stands for a failover. */
+static void several_loaded_shares_do_not_stop_another_client(void **state)
+{
+    struct fixture *fix = *state;
+    for (char id[] = "a"; id[0] <= 'j'; id[0]++) {
+        (void)start_as(fix, "User:eve", id);
+    }
+    fix->conf.transactions.bytes_per_client_max = 1600;
+    fix->conf.transactions.bytes_max = 4000;
+    fix_restart(fix);
+    virtual_host_run(vh, TICK_US);
+    struct producer eve = user("User:eve", "x"), bob = start_as(fix, "User:bob", "y");
+    assert_int_equal(call(fix, &eve, STI_TRANSACTION_INIT, 0), STI_E_RESOURCE_EXHAUSTED);
+    SEND(&bob, 0);
+}
+
 static void open_transactions_keep_their_owner_after_a_restart(void **state)
 {
     struct fixture *fix = *state;
@@ -661,6 +677,7 @@ int main(void)
         TEST(each_call_needs_its_right),
         TEST(a_user_neither_uses_up_nor_replaces_the_ids_of_others),
         TEST(ids_and_questions_have_shares),
+        TEST(several_loaded_shares_do_not_stop_another_client),
         TEST(open_transactions_keep_their_owner_after_a_restart),
         TEST(writes_count_against_the_quota),
         TEST(clients_take_turns),

@@ -3,6 +3,7 @@
 #include <string.h>
 
 #include "broker/cluster/cluster.h"
+#include "broker/journal/share.h"
 #include "broker/transactions/shard.h"
 #include "lib/base/siphash.h"
 
@@ -296,11 +297,11 @@ static int charge(struct txn_shard *shard, const struct txn_owner *owner, uint64
                   struct sti_err *err)
 {
     struct ledger_account *account = owner->account;
-    enum ledger_verdict verdict = ledger_take(account, bytes);
+    enum ledger_verdict verdict = brk_journal_charge(account, bytes);
     /* A client with many ids keeps half of its share free for the partitions of its transactions. */
     if (shard != NULL && (verdict != LEDGER_OK || ledger_is_tight(account)) &&
         drop_oldest(shard, owner, REPLACE_AFTER_MS) && verdict != LEDGER_OK) {
-        verdict = ledger_take(account, bytes);
+        verdict = brk_journal_charge(account, bytes);
     }
     return verdict == LEDGER_OK ? STI_OK
                                 : ledger_refusal(account, verdict, STI_E_RESOURCE_EXHAUSTED, err);
