@@ -1,7 +1,7 @@
 # What a commit log means; to the kernel a built-in plugin.
 add_library(streamit_broker STATIC plugin.c options.c
   common/broker.c common/metrics.c common/propose.c common/ticker.c common/timeouts.c
-  catalog/image.c catalog/access.c catalog/catalog.c catalog/draft.c catalog/elections.c catalog/nodes.c catalog/placement.c catalog/command.c catalog/topic_config.c
+  catalog/image.c catalog/access.c catalog/catalog.c catalog/draft.c catalog/elections.c catalog/nodes.c catalog/placement.c catalog/room.c catalog/command.c catalog/topic_config.c
   limits/limits.c limits/admission.c limits/request_context.c limits/authorize.c limits/diskspace.c limits/quota.c
   partition/manager.c partition/partition.c partition/pauses.c partition/state.c partition/append.c partition/acks.c partition/role.c partition/replica.c partition/isr.c partition/replica_failure.c partition/watermark_checkpoint.c partition/table.c partition/open_queue.c partition/open.c partition/reopen.c partition/repair.c partition/replica_verify.c partition/stall.c
   partition/producer_id.c partition/producer_state.c partition/transaction_log.c partition/stable.c partition/idempotence.c partition/joins.c partition/refusals.c partition/epochs.c partition/epoch_bump.c partition/discarded.c partition/retention.c partition/cleaner_checkpoint.c partition/timestamp.c

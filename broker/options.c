@@ -45,8 +45,8 @@ const struct sti_option *const brk_options[] = {
                "Limit on logins that wait for their password to be checked. Beyond it, a login of "
                "the client with the most failed and waiting ones gets THROTTLED."),
     OPTION_INT(CONF, "auto_create_parallel", topics.auto_create_parallel, "64", 1, 10000, NULL,
-               "Limit on the topics that are created on first use at the same time. Further "
-               "requests fail and can be retried."),
+               "Limit on the topics that are created on first use at the same time. A client that "
+               "may not alter the cluster gets half. Further requests fail and can be retried."),
     OPTION_BOOL(CONF, "auto_create_topics", topics.auto_create_topics, "false",
                 "Create a missing topic, with default settings, when a client produces to it or "
                 "asks for its leader."),

@@ -54,7 +54,7 @@ FOLDER_ORDER = {
 # The order of the C files inside a folder. A file may use the functions of the files before it. Names in one string
 # may use each other: they form one state machine. Every C file of the folder must be listed.
 FILE_ORDER = {
-    "broker/catalog": ["image", "command", "draft", "access", "elections", "nodes", "placement", "topic_config", "catalog"],
+    "broker/catalog": ["image", "command", "draft", "access", "elections", "nodes", "placement", "room", "topic_config", "catalog"],
 
     "broker/partition": ["pauses", "state", "table", "epochs", "cleaner_checkpoint", "watermark_checkpoint", "timestamp",
                          "producer_id", "producer_state", "transaction_log", "stable", "refusals", "idempotence", "joins",

@@ -87,6 +87,21 @@ static int replicas_check(const struct cat_image *image, const int32_t *replicas
     return STI_OK;
 }
 
+/* Check the limits that a command carries. `m` may be NULL. */
+static int limits_check(const struct cat_image *image, const Streamit__Internal__TopicLimits *m,
+                        const char *name, const char *owner, uint32_t topics, int32_t partitions,
+                        struct sti_err *err)
+{
+    if (m == NULL) {
+        return STI_OK;
+    }
+    const struct cat_limits limits = {.topics = m->topics,
+                                      .partitions = m->partitions,
+                                      .topics_share = m->topics_share,
+                                      .partitions_share = m->partitions_share};
+    return cat_check_limits(image, &limits, name, owner, topics, (uint32_t)partitions, err);
+}
+
 static int apply_create(struct cat_image *next, const Streamit__Internal__CreateTopic *c,
                         struct sti_err *err)
 {
@@ -108,6 +123,9 @@ static int apply_create(struct cat_image *next, const Streamit__Internal__Create
                            c->name);
     }
     int rc = replicas_check(next, c->replicas, c->n_replicas, err);
+    if (rc == STI_OK) {
+        rc = limits_check(next, c->limits, c->name, c->owner, 1, c->partitions, err);
+    }
     if (rc != STI_OK) {
         return rc;
     }
@@ -215,6 +233,9 @@ static int apply_alter(struct cat_image *next, const Streamit__Internal__AlterTo
     int rc = replicas_check(next, c->replicas, c->n_replicas, err);
     if (rc == STI_OK) {
         rc = expected_check(topic, c, err);
+    }
+    if (rc == STI_OK && more > 0) {
+        rc = limits_check(next, c->limits, topic->name, topic->owner, 0, more, err);
     }
     return rc != STI_OK ? rc : topic_alter(next, topic, c, more) ? STI_OK : cat_no_memory(err);
 }

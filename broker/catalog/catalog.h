@@ -21,6 +21,7 @@ enum {
     CAT_LEVEL_COMPARE_LOGS = 3,    /* rules for data folders that may be copies (decision 0063) */
     CAT_LEVEL_SPREAD_FAILOVER = 3, /* elections even out the leaders of a topic (decision 0068) */
     CAT_LEVEL_TOPIC_OWNERS = 3,    /* a topic stores the client that created it */
+    CAT_LEVEL_TOPIC_LIMITS = 3,    /* commands that add partitions carry their limits */
     CAT_LEVEL_SPLIT_GROUPS = 3,    /* a member of a group has its own records (groups/records.h) */
     CAT_LEVEL_CLASSIC_GROUPS = 3,  /* groups whose members compute the assignment */
     CAT_LEVEL_PRODUCER_KEY = 3,    /* producer IDs have owners (decision 0071) */
@@ -52,6 +53,7 @@ uint32_t cat_level(void);
  * @param verdict  out: the result of the command, which is the same on every node:
  *     STI_OK, STI_E_ALREADY_EXISTS, STI_E_UNKNOWN_TOPIC, STI_E_UNKNOWN_PARTITION
  *     STI_E_INVALID_ARGUMENT  malformed, fewer partitions than before, or an invalid ISR
+ *     STI_E_RESOURCE_EXHAUSTED  the command would exceed a limit that it carries
  *     STI_E_PRECONDITION      the state is not what the command expects
  *     STI_E_STALE_EPOCH       the command names an old epoch, incarnation or version
  *     STI_E_UNSUPPORTED       its feature level is not finalized, or a node is too old
@@ -73,6 +75,13 @@ int cat_restore(uint64_t index, const void *data, size_t len, struct cat_image *
 
 /* ---- command.c: each encoder returns bytes that the caller frees, or NULL if out of memory -- */
 
+/* The limits that apply to a command which adds partitions. 0: no limit. Options can differ between
+ * nodes, so the command carries them. Any other value than 0 needs CAT_LEVEL_TOPIC_LIMITS. */
+struct cat_limits {
+    uint32_t topics, partitions;             /* of the cluster */
+    uint32_t topics_share, partitions_share; /* of the topic's owner */
+};
+
 struct cat_create {
     const char *name;
     const uint8_t *id;
@@ -81,6 +90,7 @@ struct cat_create {
     const struct cat_setting *settings;
     uint32_t setting_count;
     const char *owner; /* NULL or "": none. It needs CAT_LEVEL_TOPIC_OWNERS */
+    struct cat_limits limits;
 };
 
 /* Create a topic. */
@@ -96,6 +106,7 @@ struct cat_alter {
     /* The verdict is STI_E_STALE_EPOCH unless cat_setting still gives these values. */
     const struct cat_setting *expected;
     uint32_t expected_count;
+    struct cat_limits limits;
 };
 
 /* Add partitions to a topic, or change settings. */
@@ -239,6 +250,13 @@ int32_t cat_default_replication(const struct cat_image *image, uint32_t expected
  * @return STI_OK, STI_E_INVALID_ARGUMENT */
 int cat_check_replication(const struct cat_image *image, uint32_t expected, int32_t replication,
                           struct sti_err *err);
+/* Check that there is room for more topics and partitions. With a share, the last eighth of a total
+ * is only for owners that would then have at most a sixteenth of that share.
+ * @param name, owner  of the topic. The owner "" has no share, and is never that small
+ * @return STI_OK, STI_E_RESOURCE_EXHAUSTED */
+int cat_check_limits(const struct cat_image *image, const struct cat_limits *limits,
+                     const char *name, const char *owner, uint32_t topics, uint32_t partitions,
+                     struct sti_err *err);
 /* Choose nodes for new partitions.
  * @param name  their topic; it need not exist yet
  * @param self  the node to use if none has registered, as on a standalone node

@@ -92,9 +92,22 @@ static int32_t *numbers(const int32_t *from)
     return (int32_t *)(uintptr_t)from;
 }
 
+/* Fill `m` and return it. Returns NULL if there are no limits. */
+static Streamit__Internal__TopicLimits *limits_message(const struct cat_limits *limits,
+                                                       Streamit__Internal__TopicLimits *m)
+{
+    streamit__internal__topic_limits__init(m);
+    m->topics = limits->topics;
+    m->partitions = limits->partitions;
+    m->topics_share = limits->topics_share;
+    m->partitions_share = limits->partitions_share;
+    return (m->topics | m->partitions | m->topics_share | m->partitions_share) != 0 ? m : NULL;
+}
+
 uint8_t *cat_encode_create(const struct cat_create *create, size_t *len)
 {
     Streamit__Internal__CreateTopic topic = STREAMIT__INTERNAL__CREATE_TOPIC__INIT;
+    Streamit__Internal__TopicLimits limits;
     Streamit__Internal__Setting **rows = cat_setting_rows(create->settings, create->setting_count);
     topic.name = (char *)(uintptr_t)create->name;
     topic.owner = (char *)(uintptr_t)(create->owner == NULL ? "" : create->owner);
@@ -105,6 +118,7 @@ uint8_t *cat_encode_create(const struct cat_create *create, size_t *len)
     topic.settings = rows;
     topic.n_replicas = (size_t)create->partitions * (size_t)create->replication;
     topic.replicas = numbers(create->replicas);
+    topic.limits = limits_message(&create->limits, &limits);
     uint8_t *data = rows == NULL ? NULL : pack(KIND(CREATE_TOPIC), &topic, 0, len);
     free(rows);
     return data;
@@ -113,6 +127,7 @@ uint8_t *cat_encode_create(const struct cat_create *create, size_t *len)
 uint8_t *cat_encode_alter(const struct cat_alter *alter, size_t *len)
 {
     Streamit__Internal__AlterTopic m = STREAMIT__INTERNAL__ALTER_TOPIC__INIT;
+    Streamit__Internal__TopicLimits limits;
     Streamit__Internal__Setting **rows = cat_setting_rows(alter->settings, alter->setting_count);
     if (alter->id != NULL) {
         m.topic_id = id_bytes(alter->id);
@@ -122,6 +137,7 @@ uint8_t *cat_encode_alter(const struct cat_alter *alter, size_t *len)
     m.settings = rows;
     m.n_replicas = alter->replica_count;
     m.replicas = numbers(alter->replicas);
+    m.limits = limits_message(&alter->limits, &limits);
     m.n_expected = alter->expected_count;
     m.expected = cat_setting_rows(alter->expected, alter->expected_count);
     uint8_t *data =

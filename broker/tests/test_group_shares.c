@@ -149,6 +149,33 @@ static void one_client_cannot_use_up_the_groups_or_members(void **state)
     assert_int_equal(commit_as(fix, &bob, "c", 0, NULL), STI_OK);
 }
 
+static void the_offsets_topic_is_created_beyond_the_limits(void **state)
+{
+    struct fixture *fix = *state;
+    fix->conf.topics.topics_max = fix->conf.topics.partitions_max = 1;
+    fix->conf.topics.partitions_per_topic_max = 1;
+    assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
+    assert_int_equal(commit_as(fix, &bob, "g", 0, NULL), STI_OK);
+}
+
+/* The restart with lower limits stands for a failover. */
+static void several_loaded_shares_do_not_stop_another_client(void **state)
+{
+    struct fixture *fix = *state;
+    assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
+    for (char name[] = "a"; name[0] <= 'f'; name[0]++) {
+        assert_int_equal(commit_as(fix, &eve, name, 0, NULL), STI_OK);
+    }
+    int64_t group_bytes = (int64_t)held(fix, &eve) / 6;
+    fix->conf.groups.bytes_per_client_max = 2 * group_bytes;
+    fix->conf.groups.bytes_max = 4 * group_bytes;
+    fix_restart(fix);
+    virtual_host_run(vh, TICK_US);
+    assert_int_equal(commit_as(fix, &eve, "x", 0, NULL), STI_E_RESOURCE_EXHAUSTED);
+    assert_int_equal(commit_as(fix, &bob, "y", 0, NULL), STI_OK);
+    assert_int_equal(commit_as(fix, &bob, "z", 0, NULL), STI_E_RESOURCE_EXHAUSTED); /* reserve */
+}
+
 static void a_join_writes_what_has_changed_and_counts_against_the_quota(void **state)
 {
     enum { NAMES = 20000 };
@@ -719,6 +746,8 @@ int main(void)
         TEST_FIRST_LEVEL(a_client_at_its_share_adds_nothing_and_can_free_state),
         TEST(new_partitions_do_not_take_a_member_beyond_its_share),
         TEST(one_client_cannot_use_up_the_groups_or_members),
+        TEST(the_offsets_topic_is_created_beyond_the_limits),
+        TEST(several_loaded_shares_do_not_stop_another_client),
         TEST(the_assignment_after_a_departure_needs_quota),
         TEST(the_assignment_of_a_large_group_needs_time),
         TEST(a_release_in_parts_needs_quota),

@@ -1,7 +1,9 @@
 /* test_owners.c -- what limits a client that may change topics, but may not alter the cluster. */
+#include <stdlib.h>
 #include <string.h>
 
-#include "fixture.h"
+#include "cluster_fixture.h"
+#include "streamit/internal/cluster.pb-c.h"
 
 /* Allows everything on topics. Only "User:root" may alter the cluster. */
 static int authorize(void *self, const struct sti_request *request, int operation, int resource,
@@ -109,12 +111,119 @@ static void test_proposed_changes_count(void **state)
             t[i].call.request = &eve;
             topic_call_send(fix, fix->vt->create_topic, &t[i]);
         }
-        assert_int_equal(fm_release(fix->fm), 2);
+        assert_int_equal(fm_release(fix->fm), 3);
         for (int i = 0; i < 3; i++) {
             flag_wait(&t[i].done, 1);
         }
-        assert_int_equal(t[2].call.status, STI_E_RESOURCE_EXHAUSTED);
+        assert_int_equal(t[2].call.status, round == 0 ? STI_E_IO : STI_E_RESOURCE_EXHAUSTED);
     }
+    fix_free(fix);
+}
+
+/* Commit a topic of one replica that another node has proposed, with the shares of node_new. */
+static int create_elsewhere(struct fixture *fix, const char *owner, const char *name,
+                            int32_t partitions)
+{
+    static const int32_t replicas[] = {1, 1, 1, 1, 1};
+    const uint8_t id[16] = {(uint8_t)name[0]};
+    const struct cat_create command = {.name = name,
+                                       .id = id,
+                                       .partitions = partitions,
+                                       .replication = 1,
+                                       .replicas = replicas,
+                                       .owner = owner,
+                                       .limits = {.topics_share = 2, .partitions_share = 5}};
+    struct sti_err err;
+    uint64_t index;
+    size_t len;
+    uint8_t *bytes = cat_encode_create(&command, &len);
+    int rc = fm_commit(fix->fm, bytes, len, &index, &err);
+    free(bytes);
+    return rc;
+}
+
+static void send_held(struct fixture *fix, fix_topic_fn *fn, struct topic_call *t,
+                      const struct sti_request *client, const char *name, int32_t partitions)
+{
+    FAKE_SET(fix->fm, hold, true);
+    topic_call_init(t, name, partitions);
+    t->call.request = client;
+    topic_call_send(fix, fn, t);
+}
+
+static void test_nodes_cannot_exceed_a_limit_together(void **state)
+{
+    static const int expected[] = {STI_E_RESOURCE_EXHAUSTED, STI_E_RESOURCE_EXHAUSTED, STI_OK,
+                                   STI_E_RESOURCE_EXHAUSTED};
+    struct fixture *fix = node_new();
+    struct topic_call t[4];
+    (void)state;
+    fix->conf.topics.partitions_max = 12;
+    fix->conf.topics.topics_per_client_max = 3;
+    fix_start(fix);
+    assert_int_equal(create(fix, &eve, "a", 1), STI_OK);
+    send_held(fix, fix->vt->create_topic, &t[0], &eve, "b", 4);
+    send_held(fix, fix->vt->alter_topic, &t[1], &eve, "a", 5);
+    assert_int_equal(create_elsewhere(fix, eve.principal, "c", 4), STI_OK);
+    assert_int_equal(create_elsewhere(fix, eve.principal, "d", 4), STI_E_RESOURCE_EXHAUSTED);
+    send_held(fix, fix->vt->create_topic, &t[2], &bob, "e", 5); /* eve's proposals take no room */
+    send_held(fix, fix->vt->create_topic, &t[3], &root, "f", 3);
+    assert_int_equal(fm_release(fix->fm), 4);
+    for (int i = 0; i < 4; i++) {
+        flag_wait(&t[i].done, 1);
+        assert_int_equal(t[i].call.status, expected[i]);
+    }
+    assert_string_equal(t[1].call.err.msg, "User:eve would exceed its share of partitions "
+                                           "(broker.partitions_per_client_max = 5)");
+    assert_string_equal(t[3].call.err.msg, "topic f would exceed broker.partitions_max = 12");
+    fix->conf.topics.partitions_max = 100; /* a replay uses the limits in the commands */
+    fix->node.last_end = STI_END_ORDERLY;
+    fix_restart(fix);
+    assert_int_equal(test_host_metric(fix->th, "streamit_partitions", NULL), 10);
+    fix_free(fix);
+}
+
+static void test_the_reserve_is_for_small_owners(void **state)
+{
+    struct fixture *fix = node_new();
+    struct topic_call t[2];
+    (void)state;
+    fix->conf.topics.partitions_max = 24;
+    fix->conf.topics.partitions_per_client_max = 16;
+    fix_start(fix);
+    assert_int_equal(create(fix, &root, "a", 19), STI_OK);
+    assert_int_equal(grow(fix, &eve, "a", 22), STI_E_RESOURCE_EXHAUSTED);
+    send_held(fix, fix->vt->alter_topic, &t[0], &eve, "a", 21);
+    send_held(fix, fix->vt->create_topic, &t[1], &eve, "b", 2);
+    assert_int_equal(fm_release(fix->fm), 2);
+    for (int i = 0; i < 2; i++) {
+        flag_wait(&t[i].done, 1);
+        assert_int_equal(t[i].call.status, i == 0 ? STI_OK : STI_E_RESOURCE_EXHAUSTED);
+    }
+    assert_int_equal(create(fix, &bob, "c", 1), STI_OK);
+    assert_int_equal(grow(fix, &root, "a", 23), STI_OK);
+    fix_free(fix);
+}
+
+static void test_automatic_creations_have_a_share(void **state)
+{
+    struct fixture *fix = node_new();
+    struct sti_node_info leader;
+    struct sti_err err;
+    (void)state;
+    fix->conf.topics.auto_create_topics = true;
+    fix->conf.topics.auto_create_parallel = 2;
+    fix_start(fix);
+    FAKE_SET(fix->fm, hold, true);
+    assert_int_equal(fix->vt->find_leader(fix->self, &eve, "a", 0, &leader, &err),
+                     STI_E_UNAVAILABLE);
+    assert_int_equal(fix->vt->find_leader(fix->self, &eve, "b", 0, &leader, &err),
+                     STI_E_UNAVAILABLE);
+    assert_int_equal(fix->vt->find_leader(fix->self, &bob, "c", 0, &leader, &err),
+                     STI_E_UNAVAILABLE);
+    assert_string_equal(err.msg, "topic c is being created; try again");
+    assert_int_equal(fm_release(fix->fm), 2);
+    fix_wait_metric(fix, "streamit_topics_auto_created_total", 2);
     fix_free(fix);
 }
 
@@ -181,6 +290,43 @@ static void test_rate(void **state)
     for (int i = 0; i < 31; i++) {
         assert_int_equal(grow(fix, &root, "a", 10), STI_OK);
     }
+    fix_clock_resume();
+    fix_free(fix);
+}
+
+/* Commit a deletion that another node has proposed for eve. It costs the changes of two minutes. */
+static void delete_elsewhere(struct fixture *fix, int64_t age_ms)
+{
+    static char client[] = "User:eve";
+    const uint8_t id[16] = {1};
+    Streamit__Internal__Bill bill = STREAMIT__INTERNAL__BILL__INIT;
+    uint8_t bytes[128];
+    struct sti_err err;
+    uint64_t index;
+    size_t len;
+    bill.client = client;
+    bill.cost = 1200;
+    bill.node_id = SECOND;
+    bill.time_ms = sti_now_ms(&fix->host) - age_ms;
+    uint8_t *command = cat_encode_delete(id, &len);
+    memcpy(bytes, command, len);
+    free(command);
+    len += streamit__internal__bill__pack(&bill, bytes + len);
+    assert_int_equal(fm_commit(fix->fm, bytes, len, &index, &err), STI_E_UNKNOWN_TOPIC);
+}
+
+static void test_rate_counts_other_nodes(void **state)
+{
+    struct fixture *fix = node_new();
+    (void)state;
+    fix->conf.topics.changes_per_client_per_s = 1;
+    fix_start(fix);
+    fix_clock_stop();
+    delete_elsewhere(fix, 60000);
+    assert_int_equal(create(fix, &eve, "a", 1), STI_OK);
+    delete_elsewhere(fix, -60000); /* a stall of the test cannot make it old */
+    assert_int_equal(create(fix, &eve, "b", 1), STI_E_THROTTLED);
+    assert_int_equal(create(fix, &bob, "b", 1), STI_OK);
     fix_clock_resume();
     fix_free(fix);
 }
@@ -273,10 +419,14 @@ int main(void)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_shares),
         cmocka_unit_test(test_proposed_changes_count),
+        cmocka_unit_test(test_nodes_cannot_exceed_a_limit_together),
+        cmocka_unit_test(test_the_reserve_is_for_small_owners),
+        cmocka_unit_test(test_automatic_creations_have_a_share),
         cmocka_unit_test(test_automatic_topics_count),
         cmocka_unit_test(test_no_owner_before_the_level),
         cmocka_unit_test(test_a_repeat_cannot_be_larger),
         cmocka_unit_test(test_rate),
+        cmocka_unit_test(test_rate_counts_other_nodes),
         cmocka_unit_test(test_partitions_and_settings_have_separate_rights),
         cmocka_unit_test(test_no_kafka_settings_before_the_level),
         cmocka_unit_test(test_settings)};

@@ -11,7 +11,6 @@
  * created before the node is serving stays, and its partitions are reopened later
  * (partition/reopen.c).
  */
-#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -31,9 +30,8 @@ struct brk_change {
     bool creation, deletion;
     struct list_node node; /* in topics->reserved or topics->deletions. @locks admin_mu */
     int32_t reserved_topics, reserved_partitions;
-    int32_t reserved_until;        /* the topic's partition count after the change */
-    bool committed, purged;        /* a deletion is answered when both are true. @locks admin_mu */
-    char owner[LEDGER_OWNER_SIZE]; /* the reservation counts for this owner */
+    int32_t reserved_until; /* the topic's partition count after the change */
+    bool committed, purged; /* a deletion is answered when both are true. @locks admin_mu */
 };
 
 /* The broker's use of sti_topic_change.state. */
@@ -59,7 +57,6 @@ static void change_unlink(struct broker *broker, struct brk_change *change)
     list_remove(&change->node);
     broker->topics->reserved_topics -= change->reserved_topics;
     broker->topics->reserved_partitions -= change->reserved_partitions;
-    brk_owner_charge(broker, change->owner, -change->reserved_topics, -change->reserved_partitions);
     change->reserved_topics = change->reserved_partitions = 0;
     STI_ASSERT(broker->topics->reserved_partitions >= 0);
 }
@@ -301,14 +298,14 @@ void brk_topic_call_init(struct broker *broker, struct sti_topic_change *call, i
 }
 
 /* Check the limits again, and reserve the topic and its `more` new partitions until the change is
- * applied. Concurrent changes therefore cannot exceed a limit together. */
+ * applied. So the changes of one node cannot exceed a limit together, even before
+ * CAT_LEVEL_TOPIC_LIMITS. */
 static int change_reserve(struct broker *broker, struct brk_change *change, int32_t more,
                           struct sti_err *err)
 {
     struct sti_topic_change *call = change->call;
     pthread_mutex_lock(&broker->admin_mu);
-    int rc = brk_topic_limits_check(broker, call->name, change->owner, call->partitions, more,
-                                    change->creation, err);
+    int rc = brk_topic_limits_check(broker, call, "", more, change->creation, err);
     if (rc == STI_OK) {
         change->reserved_topics = change->creation ? 1 : 0;
         change->reserved_partitions = more;
@@ -316,7 +313,6 @@ static int change_reserve(struct broker *broker, struct brk_change *change, int3
         list_push_front(&broker->topics->reserved, &change->node);
         broker->topics->reserved_topics += change->reserved_topics;
         broker->topics->reserved_partitions += more;
-        brk_owner_charge(broker, change->owner, change->reserved_topics, more);
     }
     pthread_mutex_unlock(&broker->admin_mu);
     return rc;
@@ -370,16 +366,15 @@ static int change_send(struct brk_change *change, int32_t more, struct sti_err *
 }
 
 int brk_change_propose(struct broker *broker, struct sti_topic_change *call, const uint8_t id[16],
-                       uint8_t *command, size_t len, enum brk_change_kind kind, int32_t more,
-                       const char *owner, struct sti_err *err)
+                       uint8_t *command, size_t len, enum brk_change_kind kind, int32_t reserve,
+                       struct sti_err *err)
 {
     struct brk_change *change = change_new(broker, id, command, len, kind);
     if (change == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "topic %s: out of memory", call->name);
     }
     change->call = call;
-    (void)snprintf(change->owner, sizeof change->owner, "%s", owner);
-    return change_send(change, more, err);
+    return change_send(change, reserve, err);
 }
 
 /* If `waiting` contains the creation of the topic, delete the topic and answer the calls

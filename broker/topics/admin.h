@@ -68,13 +68,18 @@ int brk_topic_storage_check(const struct sti_host *host, const struct topic_conf
 int brk_topic_replicas_check(const struct broker *broker, const struct cat_image *image,
                              struct sti_topic_change *call, int32_t more, int32_t replication,
                              struct sti_err *err);
-/* Check the limits on topics and partitions. Changes that are proposed but not applied count too.
- * @param owner       of the topic
- * @param partitions  the number that the topic will have; `more` of them are new
+/* Check the limits on topics and partitions before a proposal. Reserved changes count too. An
+ * internal topic has no limits.
+ * @param owner  of the topic
+ * @param more   the number of new partitions
  * @return STI_OK, STI_E_RESOURCE_EXHAUSTED
  * @locks admin_mu held */
-int brk_topic_limits_check(struct broker *broker, const char *name, const char *owner,
-                           int32_t partitions, int32_t more, bool new_topic, struct sti_err *err);
+int brk_topic_limits_check(struct broker *broker, const struct sti_topic_change *call,
+                           const char *owner, int32_t more, bool new_topic, struct sti_err *err);
+/* The limits that the command of a call carries, so that they are checked again when it is applied.
+ * @param shares  the topic has an owner, or the caller may not alter the cluster */
+struct cat_limits brk_topic_limits(const struct broker *broker, const struct cat_image *image,
+                                   const struct sti_topic_change *call, bool shares);
 
 /* ---- owners.c: the owner "" is not limited -------------------------------------------------- */
 
@@ -84,8 +89,6 @@ void brk_owners_fini(struct broker *broker);
 /* Write the owner of a request, or "" if its client may alter the cluster. */
 void brk_owner_of(struct broker *broker, const struct sti_request *request,
                   char owner[LEDGER_OWNER_SIZE]);
-/* Add to what an owner holds, without a check. Negative numbers subtract. @locks admin_mu held */
-void brk_owner_charge(struct broker *broker, const char *owner, int32_t topics, int32_t partitions);
 /* Callback of cat_diff that charges the change of a topic. `ctx` is the broker.
  * @locks admin_mu held */
 void brk_owner_recount(void *ctx, const struct cat_topic *before, const struct cat_topic *after);
@@ -98,6 +101,13 @@ int brk_owner_shares_check(struct broker *broker, const char *owner, int32_t top
  * @return STI_OK, STI_E_THROTTLED (call->retry_after_ms is set) */
 int brk_owner_rate_take(struct broker *broker, struct sti_topic_change *call, const char *owner,
                         int32_t partitions, struct sti_err *err);
+/* Append the cost of a change to its command, with the arguments of brk_owner_rate_take.
+ * @param command  given; may be NULL
+ * @return the new command, or NULL if out of memory */
+uint8_t *brk_owner_bill(const struct broker *broker, const char *owner, int32_t partitions,
+                        uint8_t *command, size_t *len);
+/* Count a committed command of another node against the rate of its caller, if it has a bill. */
+void brk_owner_pay(struct broker *broker, const void *command, size_t len);
 /* Check that a caller may use settings in their stored form.
  * @return STI_OK, STI_E_PERMISSION_DENIED */
 int brk_owner_settings_check(const struct broker *broker, const char *owner,
@@ -129,12 +139,12 @@ int brk_topic_call_run(struct broker *broker, struct sti_topic_change *call, int
                        brk_topic_call_fn *run, struct sti_err *err);
 /* Propose the command of a call. After STI_OK, the call is answered when the change is complete.
  * @param command  given; NULL means that the caller ran out of memory while encoding it
- * @param more     the number of partitions that the command adds
- * @param owner    of the topic; only used if `more` is not 0
+ * @param reserve  the new partitions that count on this node until the command is applied. It is 0
+ *                 for a command with shares: that may be refused, and must not displace others
  * @return STI_OK, STI_E_RESOURCE_EXHAUSTED, STI_E_NO_MEMORY, or an error of the metadata plugin */
 int brk_change_propose(struct broker *broker, struct sti_topic_change *call, const uint8_t id[16],
-                       uint8_t *command, size_t len, enum brk_change_kind kind, int32_t more,
-                       const char *owner, struct sti_err *err);
+                       uint8_t *command, size_t len, enum brk_change_kind kind, int32_t reserve,
+                       struct sti_err *err);
 /* Choose the nodes for new partitions, unless the call has replica lists. At least `min_insync` of
  * the chosen nodes of each partition are up.
  * @return node IDs, which the caller frees; NULL with STI_E_UNAVAILABLE or STI_E_NO_MEMORY in `err`

@@ -1,5 +1,4 @@
 /* alter.c -- checks and proposes new partitions, changed settings, and the cluster's defaults. */
-#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -11,7 +10,7 @@ struct target {
     int32_t partitions, more; /* it has these partitions, and gets `more` */
     int32_t replication;
     uint32_t min_insync;
-    char owner[LEDGER_OWNER_SIZE];
+    struct cat_limits limits;
 };
 
 /* Returns the settings that a topic would have after `changes`, or NULL if out of memory. The
@@ -129,8 +128,24 @@ static int partitions_check(struct broker *broker, struct sti_topic_change *call
                                     cat->replication, err);
 }
 
+/* Check that there is room for the new partitions. They count for the owner of the topic. If it has
+ * none, a limited caller still cannot use the reserve.
+ * @locks admin_mu held */
+static int growth_check(struct broker *broker, const struct sti_topic_change *call,
+                        const char *caller, const struct cat_topic *cat, struct target *target,
+                        struct sti_err *err)
+{
+    const struct cat_image *image = broker->catalog->image;
+    bool owned = cat->owner[0] != '\0';
+    target->limits = brk_topic_limits(broker, image, call, owned || caller[0] != '\0');
+    int rc = brk_topic_limits_check(broker, call, cat->owner, target->more, false, err);
+    return rc != STI_OK || owned ? rc
+                                 : cat_check_limits(image, &target->limits, cat->name, "", 0,
+                                                    (uint32_t)target->more, err);
+}
+
 /* Check an alteration against the current state of the topic. */
-static int alter_check(struct broker *broker, struct sti_topic_change *call,
+static int alter_check(struct broker *broker, struct sti_topic_change *call, const char *caller,
                        const struct brk_settings *settings, struct target *target,
                        struct sti_err *err)
 {
@@ -148,11 +163,9 @@ static int alter_check(struct broker *broker, struct sti_topic_change *call,
         target->replication = cat->replication;
         target->min_insync = cat_min_insync(cat, (uint32_t)cat->replication);
         memcpy(target->id, cat->id, sizeof target->id);
-        (void)snprintf(target->owner, sizeof target->owner, "%s", cat->owner);
         /* A limit that was lowered must not block changes that add no partitions. */
         if (target->more > 0) {
-            rc = brk_topic_limits_check(broker, call->name, cat->owner, call->partitions,
-                                        target->more, false, err);
+            rc = growth_check(broker, call, caller, cat, target, err);
         }
         if (rc == STI_OK) {
             rc = alter_check_storage(broker, call, settings, cat, err);
@@ -162,7 +175,7 @@ static int alter_check(struct broker *broker, struct sti_topic_change *call,
     return rc;
 }
 
-static int alter_propose(struct broker *broker, struct sti_topic_change *call,
+static int alter_propose(struct broker *broker, struct sti_topic_change *call, const char *caller,
                          const struct brk_settings *settings, const struct target *target,
                          struct sti_err *err)
 {
@@ -180,12 +193,14 @@ static int alter_propose(struct broker *broker, struct sti_topic_change *call,
                               .settings = settings->rows,
                               .setting_count = settings->count,
                               .expected = settings->bases,
-                              .expected_count = settings->base_count};
+                              .expected_count = settings->base_count,
+                              .limits = target->limits};
     uint8_t *command = cat_encode_alter(&alter, &len);
+    command = brk_owner_bill(broker, caller, target->partitions + more, command, &len);
     free(replicas);
     return brk_change_propose(broker, call, id, command, len,
-                              more > 0 ? BRK_CHANGE_ADD_PARTITIONS : BRK_CHANGE_SETTINGS, more,
-                              target->owner, err);
+                              more > 0 ? BRK_CHANGE_ADD_PARTITIONS : BRK_CHANGE_SETTINGS,
+                              target->limits.partitions_share != 0 ? 0 : more, err);
 }
 
 /* True if a call changes only lists of throttled replicas. That is allowed for internal topics too,
@@ -210,7 +225,7 @@ static int alter_run(struct broker *broker, struct sti_topic_change *call, const
         rc = brk_topic_settings_prepare(broker, image, call, true, caller, &settings, err);
     }
     if (rc == STI_OK) {
-        rc = alter_check(broker, call, settings, &target, err);
+        rc = alter_check(broker, call, caller, settings, &target, err);
     }
     bool dry_run = (call->flags & STI_TOPIC_VALIDATE_ONLY) != 0;
     if (rc == STI_OK && !dry_run) {
@@ -219,7 +234,7 @@ static int alter_run(struct broker *broker, struct sti_topic_change *call, const
     if (rc == STI_OK && dry_run) {
         brk_topic_call_answer(call, STI_OK, NULL);
     } else if (rc == STI_OK) {
-        rc = alter_propose(broker, call, settings, &target, err);
+        rc = alter_propose(broker, call, caller, settings, &target, err);
     }
     cat_unref(image);
     free(settings);

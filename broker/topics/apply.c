@@ -425,6 +425,7 @@ static int fsm_apply(void *ctx, uint64_t index, const void *command, size_t len,
     /* Only this thread replaces the current image. */
     int rc = cat_apply(broker->catalog->image, index, command, len, &next, verdict, err);
     if (rc == STI_OK) {
+        brk_owner_pay(broker, command, len);
         image_install(broker, next);
     } else if (broker->topics->booted || broker->clustered) {
         brk_fatal(broker, err->msg);

@@ -5,8 +5,8 @@
  * retry finds the topic. Describing, listing, fetching and listing offsets never create a topic.
  *
  * Concurrent requests for a topic create it once. At most broker.auto_create_parallel topics are
- * created at a time, and the usual limits on topics and partitions apply. Internal topics are never
- * created here.
+ * created at a time, and half as many for a limited client (owners.c). The usual limits on topics
+ * and partitions apply. Internal topics are never created here.
  */
 #include <stdlib.h>
 #include <string.h>
@@ -21,6 +21,7 @@ struct brk_auto_creation {
     struct broker *broker;
     bool ended; /* the creation or the request has ended. @locks admin_mu */
     char name[STI_TOPIC_NAME_MAX + 1];
+    char owner[LEDGER_OWNER_SIZE];
 };
 
 static struct brk_auto_creation *auto_find(struct broker *broker, const char *name)
@@ -32,6 +33,17 @@ static struct brk_auto_creation *auto_find(struct broker *broker, const char *na
         }
     }
     return NULL;
+}
+
+/* True if one more creation fits into broker.auto_create_parallel, and into the owner's half. */
+static bool auto_has_room(struct broker *broker, const char *owner)
+{
+    STI_ASSERT_LOCKED(&broker->admin_mu);
+    int64_t max = broker->topics->conf->auto_create_parallel, own = 0;
+    LIST_FOR_EACH (entry, &broker->topics->auto_creations, struct brk_auto_creation, node) {
+        own += owner[0] != '\0' && strcmp(entry->owner, owner) == 0;
+    }
+    return broker->topics->auto_count < max && own < max - max / 2;
 }
 
 static void auto_done(struct sti_topic_change *call)
@@ -62,24 +74,25 @@ static void auto_done(struct sti_topic_change *call)
 
 /* Register a creation. Returns NULL and sets *rc if the topic exists or is being created or
  * deleted, if too many creations are in progress, or if out of memory. */
-static struct brk_auto_creation *auto_begin(struct broker *broker, const char *name, int *rc,
-                                            struct sti_err *err)
+static struct brk_auto_creation *auto_begin(struct broker *broker, const char *name,
+                                            const char *owner, int *rc, struct sti_err *err)
 {
     struct brk_auto_creation *entry = NULL;
     pthread_mutex_lock(&broker->admin_mu);
     if (auto_find(broker, name) != NULL || cat_find(broker->catalog->image, name) != NULL ||
         brk_is_being_deleted(broker, name)) {
         *rc = sti_err_set(err, STI_E_UNAVAILABLE, "topic %s is being created; try again", name);
-    } else if (broker->topics->auto_count >= broker->topics->conf->auto_create_parallel) {
+    } else if (!auto_has_room(broker, owner)) {
         *rc = sti_err_set(err, STI_E_UNAVAILABLE,
-                          "topic %s: %lld topics are being created at the moment, as many as "
+                          "topic %s: other topics are being created at the moment, as many as "
                           "broker.auto_create_parallel allows; try again",
-                          name, (long long)broker->topics->auto_count);
+                          name);
     } else if ((entry = calloc(1, sizeof *entry)) == NULL) {
         *rc = sti_err_set(err, STI_E_NO_MEMORY, "topic %s: out of memory", name);
     } else {
         entry->broker = broker;
         memcpy(entry->name, name, strlen(name) + 1);
+        memcpy(entry->owner, owner, strlen(owner) + 1);
         entry->call = (struct sti_topic_change){.struct_size = sizeof entry->call,
                                                 .partitions = -1,
                                                 .replication = -1,
@@ -111,7 +124,9 @@ int brk_auto_create(struct broker *broker, const struct sti_request *request, co
     if (rc != STI_OK) {
         return rc;
     }
-    struct brk_auto_creation *entry = auto_begin(broker, name, &rc, err);
+    char owner[LEDGER_OWNER_SIZE];
+    brk_owner_of(broker, request, owner);
+    struct brk_auto_creation *entry = auto_begin(broker, name, owner, &rc, err);
     if (entry == NULL) {
         return rc;
     }
@@ -122,8 +137,6 @@ int brk_auto_create(struct broker *broker, const struct sti_request *request, co
                 STI_F_STR("client_id", request->client_id), STI_F_STR("peer", request->peer),
                 STI_F_STR("trace_id", request->trace_id));
     }
-    char owner[LEDGER_OWNER_SIZE];
-    brk_owner_of(broker, request, owner);
     brk_topic_create_for(broker, &entry->call, owner);
     rc = sti_err_set(err, STI_E_UNAVAILABLE, "topic %s is being created; try again", name);
     pthread_mutex_lock(&broker->admin_mu);

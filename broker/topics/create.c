@@ -116,8 +116,7 @@ static int create_check(struct broker *broker, struct sti_topic_change *call, co
                 "topic %s: the deleted topic of this name is still being removed; try again",
                 call->name);
         } else {
-            rc = brk_topic_limits_check(broker, call->name, owner, call->partitions,
-                                        call->partitions, true, err);
+            rc = brk_topic_limits_check(broker, call, owner, call->partitions, true, err);
         }
         pthread_mutex_unlock(&broker->admin_mu);
     }
@@ -125,13 +124,14 @@ static int create_check(struct broker *broker, struct sti_topic_change *call, co
 }
 
 static int create_propose(struct broker *broker, struct sti_topic_change *call, const char *owner,
-                          const struct cat_topic *defaults, const struct cat_setting *settings,
+                          const struct cat_image *image, const struct cat_setting *settings,
                           uint32_t count, int32_t more, struct sti_err *err)
 {
     uint8_t id[16];
     size_t len = 0;
+    bool shares = owner[0] != '\0';
     const struct cat_topic draft = {
-        .setting_count = count, .settings = settings, .defaults = defaults};
+        .setting_count = count, .settings = settings, .defaults = image->defaults};
     int32_t *replicas = brk_topic_place(broker, call, call->partitions, call->replication,
                                         cat_min_insync(&draft, (uint32_t)call->replication), err);
     if (replicas == NULL) {
@@ -150,10 +150,13 @@ static int create_propose(struct broker *broker, struct sti_topic_change *call, 
                                 .replicas = replicas,
                                 .settings = settings,
                                 .setting_count = count,
-                                .owner = owner};
+                                .owner = owner,
+                                .limits = brk_topic_limits(broker, image, call, shares)};
     uint8_t *command = cat_encode_create(&create, &len);
+    command = brk_owner_bill(broker, owner, call->partitions, command, &len);
     free(replicas);
-    return brk_change_propose(broker, call, id, command, len, BRK_CHANGE_CREATE, more, owner, err);
+    return brk_change_propose(broker, call, id, command, len, BRK_CHANGE_CREATE, shares ? 0 : more,
+                              err);
 }
 
 /* Check that a creation may use its name. */
@@ -218,8 +221,7 @@ static int create_run(struct broker *broker, struct sti_topic_change *call, cons
         call->replication_factor = call->replication;
         brk_topic_call_answer(call, STI_OK, NULL);
     } else if (rc == STI_OK) {
-        rc = create_propose(broker, call, owner, image->defaults, settings->rows, settings->count,
-                            more, err);
+        rc = create_propose(broker, call, owner, image, settings->rows, settings->count, more, err);
     }
     cat_unref(image);
     free(settings);

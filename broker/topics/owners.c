@@ -4,21 +4,24 @@
  * authentication that is every client. Any other client has
  *   - a share of the topics and of the partitions. A topic counts for its creator, which the
  *     cluster state stores from CAT_LEVEL_TOPIC_OWNERS on. Added partitions count too;
- *   - a rate of changes, because each is synced to the metadata log of every node;
+ *   - a rate of changes, because every node syncs and applies each. A command carries a bill, so
+ *     that all nodes count it;
  *   - a smaller range for the settings that cost files, memory or time.
  *
- * Shares are checked by the node that proposes a change, like the limits in validate.c. So nodes
- * that propose at the same moment can exceed them together.
+ * The ledgers count the applied topics, for the metrics and for a check before a proposal. The
+ * check that decides is made when the command is applied (catalog/room.c).
  */
 #include <stdlib.h>
 #include <string.h>
 
 #include "broker/topics/admin.h"
+#include "streamit/internal/cluster.pb-c.h"
 
 enum {
     PARTITIONS_PER_CHANGE = 10, /* this many partitions of a topic cost as much as one change */
     BURST_MS = 60000,
-    CLIENTS_MAX = 10000 /* the clients whose rate is tracked */
+    BILL_AGE_MAX_MS = 10000, /* a node that catches up does not count older changes */
+    CLIENTS_MAX = 10000      /* the clients whose rate is tracked */
 };
 
 /* ---- lifecycle ------------------------------------------------------------------------------ */
@@ -102,7 +105,8 @@ static void ledger_adjust(const struct broker *broker, struct ledger *ledger, co
     }
 }
 
-void brk_owner_charge(struct broker *broker, const char *owner, int32_t topics, int32_t partitions)
+static void owner_charge(struct broker *broker, const char *owner, int32_t topics,
+                         int32_t partitions)
 {
     STI_ASSERT_LOCKED(&broker->admin_mu);
     ledger_adjust(broker, &broker->topics->owners.topics, owner, topics);
@@ -112,10 +116,10 @@ void brk_owner_charge(struct broker *broker, const char *owner, int32_t topics, 
 void brk_owner_recount(void *ctx, const struct cat_topic *before, const struct cat_topic *after)
 {
     if (after != NULL) {
-        brk_owner_charge(ctx, after->owner, 1, after->partition_count);
+        owner_charge(ctx, after->owner, 1, after->partition_count);
     }
     if (before != NULL) {
-        brk_owner_charge(ctx, before->owner, -1, -before->partition_count);
+        owner_charge(ctx, before->owner, -1, -before->partition_count);
     }
 }
 
@@ -165,6 +169,41 @@ int brk_owner_rate_take(struct broker *broker, struct sti_topic_change *call, co
                        "%.80s changes topics too often (broker.topic_changes_per_client_per_s = "
                        "%lld)",
                        owner, (long long)broker->topics->conf->changes_per_client_per_s);
+}
+
+uint8_t *brk_owner_bill(const struct broker *broker, const char *owner, int32_t partitions,
+                        uint8_t *command, size_t *len)
+{
+    if (command == NULL || owner[0] == '\0' || !broker->clustered) {
+        return command;
+    }
+    Streamit__Internal__Bill bill = STREAMIT__INTERNAL__BILL__INIT;
+    bill.client = (char *)(uintptr_t)owner;
+    bill.cost = PARTITIONS_PER_CHANGE + (uint64_t)partitions;
+    bill.node_id = broker->host->node->node_id;
+    bill.time_ms = sti_now_ms(broker->host);
+    uint8_t *billed = realloc(command, *len + streamit__internal__bill__get_packed_size(&bill));
+    if (billed == NULL) {
+        free(command);
+        return NULL;
+    }
+    *len += streamit__internal__bill__pack(&bill, billed + *len);
+    return billed;
+}
+
+void brk_owner_pay(struct broker *broker, const void *command, size_t len)
+{
+    Streamit__Internal__Bill *bill = streamit__internal__bill__unpack(NULL, len, command);
+    if (bill == NULL) {
+        return;
+    }
+    if (bill->cost > 0 && bill->node_id != broker->host->node->node_id &&
+        bill->time_ms > sti_now_ms(broker->host) - BILL_AGE_MAX_MS) {
+        const struct sti_request client = {.struct_size = sizeof client, .principal = bill->client};
+        quota_charge(&broker->topics->owners.changes, &client, QUOTA_REQUESTS, bill->cost,
+                     sti_now_us(broker->host));
+    }
+    streamit__internal__bill__free_unpacked(bill, NULL);
 }
 
 /* ---- settings ------------------------------------------------------------------------------- */

@@ -32,7 +32,7 @@ struct brk_topics_conf {
 
 /* What each client has created, and how often it changes topics (owners.c). */
 struct brk_owners {
-    struct ledger topics, partitions; /* reserved changes count too. Charged under admin_mu */
+    struct ledger topics, partitions; /* charged under admin_mu */
     struct quota changes;
     struct quota_rule rule; /* the only rule of `changes` */
     const void *rules[1];

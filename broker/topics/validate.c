@@ -116,10 +116,30 @@ int brk_topic_replicas_check(const struct broker *broker, const struct cat_image
     return brk_topic_blame(call, STI_TOPIC_PART_REPLICAS, rc);
 }
 
-int brk_topic_limits_check(struct broker *broker, const char *name, const char *owner,
-                           int32_t partitions, int32_t more, bool new_topic, struct sti_err *err)
+struct cat_limits brk_topic_limits(const struct broker *broker, const struct cat_image *image,
+                                   const struct sti_topic_change *call, bool shares)
+{
+    const struct brk_topics_conf *conf = broker->topics->conf;
+    if ((call->flags & BRK_TOPIC_INTERNAL) != 0 ||
+        !cat_level_finalized(image, CAT_LEVEL_TOPIC_LIMITS)) {
+        return (struct cat_limits){0};
+    }
+    return (struct cat_limits){.topics = (uint32_t)conf->topics_max,
+                               .partitions = (uint32_t)conf->partitions_max,
+                               .topics_share = shares ? (uint32_t)conf->topics_per_client_max : 0,
+                               .partitions_share =
+                                   shares ? (uint32_t)conf->partitions_per_client_max : 0};
+}
+
+int brk_topic_limits_check(struct broker *broker, const struct sti_topic_change *call,
+                           const char *owner, int32_t more, bool new_topic, struct sti_err *err)
 {
     STI_ASSERT_LOCKED(&broker->admin_mu);
+    if ((call->flags & BRK_TOPIC_INTERNAL) != 0) {
+        return STI_OK;
+    }
+    const char *name = call->name;
+    int32_t partitions = call->partitions;
     const struct brk_topics_conf *conf = broker->topics->conf;
     int64_t existing =
         (int64_t)broker->catalog->image->partition_count + broker->topics->reserved_partitions;
