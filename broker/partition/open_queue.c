@@ -9,7 +9,8 @@
  *     BACKGROUND --request--> URGENT --free slot--> POSTED to the strand --> online or offline
  *
  * At most `parallel` partitions are opened at a time. That limits the memory and the executor
- * threads that recovery uses.
+ * threads that recovery uses. Creating files keeps the cores and the disk busy. So on a node where
+ * others write too, the new partitions of one owner get half of the slots.
  *
  * Progress is logged at most once per second (recovery_progress), and once at the end
  * (recovery_done). /ready shows how many partitions are left.
@@ -38,12 +39,21 @@ void brk_open_queue_fini(struct broker *broker)
     pthread_mutex_destroy(&broker->partitions->open_queue.mu);
 }
 
+/* True if the open counts in load->creating. */
+static bool is_creation(const struct brk_partition *part)
+{
+    return part->load != NULL && !part->open.at_startup;
+}
+
 static void start_open(struct brk_open_queue *queue, struct brk_partition *part)
 {
     STI_ASSERT_LOCKED(&queue->mu);
     list_remove(&part->open.node);
     part->open.queue_state = BRK_OPEN_POSTED;
     queue->running++;
+    if (is_creation(part)) {
+        part->load->creating++;
+    }
     brk_strand_post(part, &part->open.task);
 }
 
@@ -52,16 +62,22 @@ static struct list *urgent_lane(struct brk_open_queue *queue, const struct brk_p
     return &queue->urgent[strand_owner(&part->strand) % BRK_OPEN_LANES];
 }
 
-/* Return the first urgent partition of the next owner, or NULL. @locks queue->mu held */
+/* Return the first urgent partition of the next owner that is below its share, or NULL.
+ * @locks queue->mu held */
 static struct brk_partition *next_urgent(struct brk_open_queue *queue)
 {
     STI_ASSERT_LOCKED(&queue->mu);
-    struct list_node *node = NULL;
-    for (int i = 0; i < BRK_OPEN_LANES && node == NULL; i++) {
+    uint32_t share = MAX(queue->parallel / 2, 1);
+    for (int i = 0; i < BRK_OPEN_LANES; i++) {
         queue->lane = (queue->lane + 1) % BRK_OPEN_LANES;
-        node = list_first(&queue->urgent[queue->lane]);
+        struct list_node *node = list_first(&queue->urgent[queue->lane]);
+        struct brk_partition *part = LIST_OBJECT(node, struct brk_partition, open.node);
+        if (part != NULL &&
+            (!is_creation(part) || part->load->creating < share || !brk_load_is_shared(part))) {
+            return part;
+        }
     }
-    return LIST_OBJECT(node, struct brk_partition, open.node);
+    return NULL;
 }
 
 /* Start to open as many partitions as there are free slots. @locks queue->mu held */
@@ -209,6 +225,9 @@ void brk_open_queue_finish(struct brk_partition *part, bool failed, uint64_t cut
     STI_ASSERT(part->open.queue_state == BRK_OPEN_POSTED && queue->running > 0);
     part->open.queue_state = BRK_OPEN_NONE;
     queue->running--;
+    if (is_creation(part)) {
+        part->load->creating--;
+    }
     start_next(queue);
     pthread_mutex_unlock(&queue->mu);
     if (!at_startup) {

@@ -179,6 +179,7 @@ struct brk_load {
     _Atomic uint32_t busy;                      /* partitions, and calls at coordinators */
     _Atomic uint32_t appends[BRK_PERIOD_TICKS]; /* in each tick of this period */
     uint64_t open_sum, period_sum; /* of `busy` in each tick: in the open part, and in all */
+    uint32_t creating;             /* new partitions that are being opened. @locks open_queue.mu */
     uint32_t misses;               /* pauses that did not help it, less a credit for the others */
     bool asks;                     /* heavier owners may be paused for it in this period */
     _Atomic bool paused;           /* in the pause of this period */

@@ -83,6 +83,13 @@ void brk_load_append(struct brk_partition *part)
     }
 }
 
+bool brk_load_is_shared(const struct brk_partition *part)
+{
+    struct brk_pauses *pauses = &part->broker->partitions->pauses;
+    const struct brk_load *last = atomic_load(&pauses->last);
+    return atomic_load(&pauses->shared) || (last != NULL && last != part->load);
+}
+
 uint32_t brk_pause_left_us(const struct brk_partition *part)
 {
     if (part->load == NULL || !atomic_load(&part->load->paused)) {
