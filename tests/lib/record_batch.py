@@ -115,7 +115,7 @@ def compress(codec: int, data: bytes) -> bytes:
     if codec == LZ4:
         import lz4.frame
 
-        return lz4.frame.compress(data)
+        return lz4.frame.compress(data, block_linked=False)
     if codec == ZSTD:
         import zstandard
 

@@ -4,7 +4,7 @@
  * iterator copies if records are checked. The cheapest checks come first: size, header, length,
  * producer rules, CRC, records. The first failure is reported.
  */
-#include "batch.h"
+#include "strict.h"
 
 void batch_slices_copy(const struct sti_slice *slices, uint8_t *out, size_t len)
 {
@@ -124,6 +124,11 @@ static int check_records(const struct sti_slice *slices, size_t count, uint32_t 
     int64_t newest = header->max_timestamp;
     int rc;
     memset(&iter, 0, sizeof iter);
+    if ((header->attributes & STI_BATCH_CODEC_MASK) != STI_CODEC_NONE &&
+        (checks & STI_CHECK_PRODUCER) != 0 &&
+        (iter.inflater = batch_inflater_new_strict()) == NULL) {
+        return sti_err_set(err, STI_E_NO_MEMORY, "no memory for the decompressor");
+    }
     rc = sti_batch_iter_init_slices(&iter, slices, count, inflated_max_of(checks), err);
     if (iter.inflated != NULL) { /* after a failure, only the size of the buffer is known */
         *inflated += rc == STI_OK ? (size_t)(iter.end - iter.pos) : iter.inflated_capacity;

@@ -9,8 +9,17 @@
  * up to the caller's limit. A stated size is used only if the format could compress that much. The
  * window of lz4 is at most 4 MiB; zstd decodes directly into the output and needs none. Trailing
  * bytes that are not another frame are corruption.
+ *
+ * One batch that a consumer cannot read stops it for good. So produced batches are decompressed
+ * *strictly*, which also refuses what the readers of Kafka's clients refuse:
+ *
+ *   snappy  other versions of the framing than 1
+ *   lz4     blocks that depend on each other, a dictionary, data after an empty block
+ *   zstd    whatever the streaming decoder refuses: a window over 128 MiB, blocks over 128 KiB or
+ *           the window, matches from beyond the window, the formats before version 0.8
  */
 #include <stdlib.h>
+#include <sys/param.h>
 
 #include <lz4frame.h>
 #include <snappy-c.h>
@@ -18,7 +27,7 @@
 #include <zstd.h>
 #include <zstd_errors.h>
 
-#include "batch.h"
+#include "strict.h"
 
 #define INFLATE_CAPACITY_MIN ((size_t)16384)
 #define GZIP_WINDOW_BITS     (15 + 16)
@@ -26,7 +35,14 @@
 /* Snappy expands 2 or 3 bytes of input to at most 64 bytes. */
 #define SNAPPY_RATIO_MAX 64u
 
+/* The streaming decoder of zstd keeps a copy of the window. To limit that memory, a frame with a
+ * larger window than RFC 8878 recommends may decompress to only this much. */
+#define ZSTD_USUAL_WINDOW ((uint64_t)8 << 20)
+#define ZSTD_UNUSUAL_MAX  ((size_t)16 << 20)
+#define ZSTD_WINDOW_MAX   ((uint64_t)128 << 20)
+
 struct sti_batch_inflater {
+    bool strict;
     uint32_t frames; /* frames or gzip members of the last batch */
     z_stream gzip;
     bool gzip_ready;
@@ -49,6 +65,16 @@ static int too_large(const struct inflation *inf)
 {
     return sti_err_set(inf->err, STI_E_MESSAGE_TOO_LARGE,
                        "the records decompress to more than the limit of %zu bytes", inf->max);
+}
+
+static int not_portable(const struct inflation *inf, const char *what)
+{
+    return sti_err_set(inf->err, STI_E_CORRUPT_BATCH, "%s, which not all consumers can read", what);
+}
+
+static uint32_t load_le32(const uint8_t *p)
+{
+    return __builtin_bswap32(batch_load32(p));
 }
 
 /* Grow the output buffer by at least one byte; usually it doubles.
@@ -197,7 +223,10 @@ static int snappy_inflate(struct inflation *inf)
         memcmp(pos, BATCH_XERIAL_MAGIC, BATCH_XERIAL_MAGIC_LEN) != 0) {
         return snappy_block(inf, pos, inf->len);
     }
-    pos += BATCH_XERIAL_HEAD_LEN; /* readers ignore the versions */
+    if (inf->state->strict && (batch_load32(pos + 8) != 1 || batch_load32(pos + 12) != 1)) {
+        return not_portable(inf, "snappy: the framing has another version than 1");
+    }
+    pos += BATCH_XERIAL_HEAD_LEN;
     while (pos < end) {
         uint32_t len;
         int rc;
@@ -234,6 +263,32 @@ static int lz4_begin(struct inflation *inf)
     return inf->len == 0 ? sti_err_set(inf->err, STI_E_CORRUPT_BATCH, "lz4: no data") : STI_OK;
 }
 
+/* Check the flags and the block sizes of the first frame, which the library has accepted. */
+static int lz4_check_strictly(const struct inflation *inf)
+{
+    enum { MAGIC = 0x184d2204, HEAD_LEN = 7, SIZE_LEN = 8, STORED_BIT = 31 };
+    enum { DICTIONARY = 0x01, HAS_SIZE = 0x08, BLOCK_CHECKSUM = 0x10, INDEPENDENT = 0x20 };
+    if (inf->len < HEAD_LEN || load_le32(inf->in) != MAGIC) {
+        return not_portable(inf, "lz4: the first frame has no data");
+    }
+    const uint8_t flags = inf->in[4];
+    if ((flags & (INDEPENDENT | DICTIONARY)) != INDEPENDENT) {
+        return not_portable(inf, "lz4: the blocks depend on each other or on a dictionary");
+    }
+    uint64_t pos = HEAD_LEN + ((flags & HAS_SIZE) != 0 ? SIZE_LEN : 0);
+    bool ended = false; /* Java's reader ends at a block without output */
+    for (uint32_t word; pos + 4 <= inf->len && (word = load_le32(inf->in + pos)) != 0;) {
+        uint32_t len = word & ~(1u << STORED_BIT);
+        bool empty = len == 0 || word == 1; /* one compressed byte is a token without literals */
+        if (ended && !empty) {
+            return not_portable(inf, "lz4: data follow an empty block");
+        }
+        ended = empty;
+        pos += 4u + (uint64_t)len + ((flags & BLOCK_CHECKSUM) != 0 ? 4u : 0u);
+    }
+    return STI_OK;
+}
+
 static int lz4_inflate(struct inflation *inf)
 {
     const uint8_t *pos = inf->in;
@@ -268,7 +323,7 @@ static int lz4_inflate(struct inflation *inf)
         inf->out_len += produced;
         inf->state->frames += hint == 0;
     }
-    return rc;
+    return rc == STI_OK && inf->state->strict ? lz4_check_strictly(inf) : rc;
 }
 
 /* The first output size for zstd: the size that the frame states, unless that is implausible. */
@@ -283,15 +338,78 @@ static size_t zstd_guess(const struct inflation *inf)
     return guess < inf->max ? guess : inf->max;
 }
 
+/* The window of the first frame in bytes (RFC 8878 section 3.1.1.1); UINT64_MAX if it has none. */
+static uint64_t zstd_window(const struct inflation *inf)
+{
+    enum { SINGLE_SEGMENT = 0x20 };
+    if (inf->len < 6 || load_le32(inf->in) != ZSTD_MAGICNUMBER) {
+        return UINT64_MAX;
+    }
+    if ((inf->in[4] & SINGLE_SEGMENT) != 0) {
+        return ZSTD_getFrameContentSize(inf->in, inf->len);
+    }
+    return (UINT64_C(128) << (inf->in[5] >> 3)) * (8u + (inf->in[5] & 7u));
+}
+
+/* Decompress the first frame as consumers do, through a window. */
+static int zstd_stream(struct inflation *inf)
+{
+    /* If the first call has the whole frame, the library may bypass the window. */
+    ZSTD_inBuffer in = {inf->in, inf->len - 1, 0};
+    size_t hint = 1;
+    (void)ZSTD_DCtx_reset(inf->state->zstd, ZSTD_reset_session_only);
+    for (; hint != 0; in.size = inf->len) {
+        uint8_t beyond;
+        int rc = inf->out_len < inf->max ? output_grow(inf) : STI_OK;
+        if (rc != STI_OK) {
+            return rc;
+        }
+        size_t room = output_room(inf), before = in.pos;
+        ZSTD_outBuffer out = {room == 0 ? &beyond : inf->out->data + inf->out_len, MAX(room, 1), 0};
+        hint = ZSTD_decompressStream(inf->state->zstd, &out, &in);
+        if (ZSTD_isError(hint)) {
+            return sti_err_set(inf->err, STI_E_CORRUPT_BATCH, "zstd: %s", ZSTD_getErrorName(hint));
+        }
+        if (out.pos > room) {
+            return too_large(inf);
+        }
+        if (hint != 0 && in.pos == before && out.pos == 0) {
+            return sti_err_set(inf->err, STI_E_CORRUPT_BATCH, "zstd: the data are cut");
+        }
+        inf->out_len += out.pos;
+    }
+    inf->state->frames = in.pos < inf->len ? 2 : 1;
+    return STI_OK;
+}
+
+/* Check the window of a produced frame, and lower the limit if it is unusual.
+ * @param direct_max  out: up to this size, a frame cannot exceed its window or a block */
+static int zstd_check_window(struct inflation *inf, size_t *direct_max)
+{
+    uint64_t window = zstd_window(inf);
+    if (window > ZSTD_WINDOW_MAX) {
+        return not_portable(inf, "zstd: no standard frame with a window of at most 128 MiB");
+    }
+    if (window > ZSTD_USUAL_WINDOW) {
+        inf->max = MIN(inf->max, ZSTD_UNUSUAL_MAX);
+    }
+    *direct_max = (size_t)MIN(window, ZSTD_BLOCKSIZE_MAX);
+    return STI_OK;
+}
+
 static int zstd_inflate(struct inflation *inf)
 {
-    size_t capacity = zstd_guess(inf);
+    size_t capacity = zstd_guess(inf), direct_max = SIZE_MAX;
     if (inf->len == 0) {
         return sti_err_set(inf->err, STI_E_CORRUPT_BATCH, "zstd: no data");
     }
     unsigned long long stated = ZSTD_getFrameContentSize(inf->in, inf->len);
     if (stated < ZSTD_CONTENTSIZE_ERROR && stated > inf->max) { /* too large, or an invalid frame */
         return too_large(inf);
+    }
+    int rc = inf->state->strict ? zstd_check_window(inf, &direct_max) : STI_OK;
+    if (rc != STI_OK) {
+        return rc;
     }
     if (inf->state->zstd == NULL) {
         inf->state->zstd = ZSTD_createDCtx();
@@ -301,11 +419,14 @@ static int zstd_inflate(struct inflation *inf)
     }
     for (;;) {
         size_t room, n;
-        int rc = batch_buf_reserve(inf->out, capacity, 0, inf->err);
+        rc = batch_buf_reserve(inf->out, capacity, 0, inf->err);
         if (rc != STI_OK) {
             return rc;
         }
         room = inf->out->capacity < inf->max ? inf->out->capacity : inf->max;
+        if (MAX(room, inf->len) > direct_max) {
+            return zstd_stream(inf);
+        }
         n = ZSTD_decompressDCtx(inf->state->zstd, inf->out->data, room, inf->in, inf->len);
         if (!ZSTD_isError(n)) {
             inf->state->frames = ZSTD_findFrameCompressedSize(inf->in, inf->len) < inf->len ? 2 : 1;
@@ -320,6 +441,15 @@ static int zstd_inflate(struct inflation *inf)
         }
         capacity = room > inf->max / 4u ? inf->max : room * 4u;
     }
+}
+
+struct sti_batch_inflater *batch_inflater_new_strict(void)
+{
+    struct sti_batch_inflater *state = calloc(1, sizeof *state);
+    if (state != NULL) {
+        state->strict = true;
+    }
+    return state;
 }
 
 bool batch_inflater_joined(const struct sti_batch_inflater *state)

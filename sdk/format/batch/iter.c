@@ -8,6 +8,9 @@
  * Every length is checked before use, so any input is safe: the result is records or
  * STI_E_CORRUPT_BATCH, and further calls repeat the error.
  *
+ * Not all consumers can read a number of 32 bits that is padded to more than five bytes, or record
+ * attributes with the highest bit set. So neither is valid.
+ *
  * Offset deltas must increase. Compaction can leave gaps in them. If a batch has as many records as
  * offsets, the deltas can only be 0, 1, 2 and so on.
  */
@@ -24,7 +27,8 @@ struct cursor {
     int64_t found; /* NO_NUMBER: it cannot be decoded */
 };
 
-#define NO_NUMBER INT64_MIN
+#define NO_NUMBER        INT64_MIN
+#define VARINT32_LEN_MAX 5
 
 /* Set an error that names the invalid field and record. It is kept out of the hot function.
  * @param behind  the bytes that remain after cur->end */
@@ -42,17 +46,23 @@ __attribute__((noinline, cold)) static int record_error(const struct sti_batch_i
                        (long long)(cur->end - cur->pos) + (long long)behind);
 }
 
-/* Read one varint. Returns false if it is truncated. */
-static inline bool cursor_number(struct cursor *cur, const char *field, int64_t *out)
+/* Read one varint. Returns false if it is truncated, or longer than `len_max` bytes. */
+static inline bool cursor_varint(struct cursor *cur, const char *field, int len_max, int64_t *out)
 {
     const uint8_t *next = batch_varint_get(cur->pos, cur->end, out);
-    if (__builtin_expect(next == NULL, 0)) {
+    if (__builtin_expect(next == NULL || next - cur->pos > len_max, 0)) {
         cur->field = field;
         cur->found = NO_NUMBER;
         return false;
     }
     cur->pos = next;
     return true;
+}
+
+/* Read a length, a count or an offset delta. */
+static inline bool cursor_number(struct cursor *cur, const char *field, int64_t *out)
+{
+    return cursor_varint(cur, field, VARINT32_LEN_MAX, out);
 }
 
 /* Read a length and skip that many bytes; -1 means null. Returns false if bytes are missing. */
@@ -131,8 +141,13 @@ static inline bool record_decode(struct sti_batch_iter *iter, struct cursor *cur
         cur->found = 0;
         return false;
     }
-    cur->pos++; /* attributes of a record: unused by the format */
-    if (!cursor_number(cur, "timestamp delta", &timestamp_delta) ||
+    if (__builtin_expect(*cur->pos >= 0x80u, 0)) { /* the other bits are unused by the format */
+        cur->field = "attributes";
+        cur->found = *cur->pos;
+        return false;
+    }
+    cur->pos++;
+    if (!cursor_varint(cur, "timestamp delta", BATCH_VARINT_LEN_MAX, &timestamp_delta) ||
         !cursor_number(cur, "offset delta", &offset_delta)) {
         return false;
     }

@@ -147,8 +147,8 @@ static inline const uint8_t *record_skip(const uint8_t *pos, const uint8_t *end,
         return NULL;
     }
     const uint8_t *next = p + len;
-    p++; /* attributes */
-    if (!short_zigzag(&p, &z)) {
+    const uint8_t attributes = *p++;
+    if (attributes >= 0x80u || !short_zigzag(&p, &z)) {
         return NULL;
     }
     *time = (int32_t)(z >> 1) ^ -(int32_t)(z & 1u);

@@ -302,6 +302,101 @@ static void zstd_frames(void **state)
     free(records);
 }
 
+/* ---- what not all consumers can read */
+
+/* Assert the status of a produced batch of one record. A stored one stays readable. */
+static void produced_is(int status, int codec, const void *packed, size_t packed_len)
+{
+    struct sti_err err;
+    size_t len;
+    uint8_t *batch = test_batch(codec, 1, packed, packed_len, &len);
+    assert_int_equal(test_check(batch, len, STI_CHECK_PRODUCER | STI_CHECK_RECORDS, &err), status);
+    if (codec != STI_CODEC_ZSTD || status != STI_E_CORRUPT_BATCH) { /* else the library decides */
+        assert_int_equal(test_check(batch, len, STI_CHECK_RECORDS, &err), STI_OK);
+    }
+    free(batch);
+}
+
+/* One record whose value has the same 4,000 random bytes at both ends. The caller frees it. */
+static uint8_t *long_record(size_t value_len, size_t *len)
+{
+    struct sti_batch_builder *builder;
+    const uint8_t *data;
+    uint8_t *bytes = calloc(1, value_len + 100);
+    uint64_t seed = 1;
+    for (size_t i = 0; i < 4000; i++) {
+        bytes[i] = bytes[value_len - 4000 + i] = (uint8_t)test_random(&seed);
+    }
+    assert_int_equal(sti_batch_builder_new(&builder, STI_CODEC_NONE, 0, NULL), STI_OK);
+    assert_int_equal(sti_batch_builder_append(builder, 0, NULL, 0, bytes, value_len, NULL, 0, NULL),
+                     STI_OK);
+    assert_int_equal(sti_batch_builder_finish(builder, &data, len, NULL), STI_OK);
+    *len -= STI_BATCH_HEADER_LEN;
+    memcpy(bytes, data + STI_BATCH_HEADER_LEN, *len);
+    sti_batch_builder_free(builder);
+    return bytes;
+}
+
+static void strict_snappy_and_lz4(void **state)
+{
+    enum { ROOM = 200000, LZ4_HEAD_LEN = 7 };
+    LZ4F_preferences_t prefs = {.frameInfo.blockMode = LZ4F_blockLinked};
+    size_t len, n;
+    uint8_t *record = long_record(100000, &len), *packed = xerial(record, len, 32768, &n);
+    (void)state;
+    produced_is(STI_E_CORRUPT_BATCH, STI_CODEC_SNAPPY, packed, n);
+    packed[11] = packed[15] = 1;
+    produced_is(STI_OK, STI_CODEC_SNAPPY, packed, n);
+    free(packed);
+    packed = malloc(ROOM + 4);
+    n = LZ4F_compressFrame(packed, ROOM, record, len, &prefs);
+    produced_is(STI_E_CORRUPT_BATCH, STI_CODEC_LZ4, packed, n);
+    prefs.frameInfo.blockMode = LZ4F_blockIndependent;
+    n = LZ4F_compressFrame(packed, ROOM, record, len, &prefs);
+    produced_is(STI_OK, STI_CODEC_LZ4, packed, n);
+    memmove(packed + LZ4_HEAD_LEN + 4, packed + LZ4_HEAD_LEN, n - LZ4_HEAD_LEN);
+    test_store32(packed + LZ4_HEAD_LEN, 0x80); /* a stored block without bytes */
+    produced_is(STI_E_CORRUPT_BATCH, STI_CODEC_LZ4, packed, n + 4);
+    free(packed);
+    free(record);
+}
+
+static void strict_zstd(void **state)
+{
+    enum { ROOM = 20000, WINDOW_POS = 5 };
+    static const struct {
+        uint32_t value_len, window_log;
+        int status;
+    } rows[] = {{9000, 21, STI_OK},
+                {9000, 27, STI_OK},
+                {9000, 28, STI_E_CORRUPT_BATCH},
+                {9000, 10, STI_E_CORRUPT_BATCH}, /* the block is larger than the window */
+                {900000, 21, STI_OK},
+                {900000, 17, STI_E_CORRUPT_BATCH}, /* a match is further away */
+                {17 << 20, 23, STI_OK},
+                {17 << 20, 24, STI_E_MESSAGE_TOO_LARGE}};
+    ZSTD_CCtx *zstd = ZSTD_createCCtx();
+    uint8_t *packed = malloc(ROOM);
+    (void)state;
+    ZSTD_CCtx_setParameter(zstd, ZSTD_c_contentSizeFlag, 0);
+    for (size_t i = 0; i < sizeof rows / sizeof rows[0]; i++) {
+        size_t len;
+        uint8_t *record = long_record(rows[i].value_len, &len);
+        size_t n = ZSTD_compress2(zstd, packed, ROOM, record, len);
+        assert_false(ZSTD_isError(n));
+        packed[WINDOW_POS] = (uint8_t)((rows[i].window_log - 10) << 3);
+        produced_is(rows[i].status, STI_CODEC_ZSTD, packed, n);
+        uint8_t *cut = test_batch(STI_CODEC_ZSTD, 1, packed, n - 1, &len);
+        assert_int_not_equal(
+            test_check(cut, len, STI_CHECK_PRODUCER | STI_CHECK_RECORDS, &(struct sti_err){0}),
+            STI_OK);
+        free(cut);
+        free(record);
+    }
+    ZSTD_freeCCtx(zstd);
+    free(packed);
+}
+
 /* ---- bounds */
 
 /* A value of `size` equal bytes under a codec. */
@@ -510,6 +605,8 @@ int main(void)
         cmocka_unit_test(lz4_frames),
         cmocka_unit_test(gzip_members),
         cmocka_unit_test(zstd_frames),
+        cmocka_unit_test(strict_snappy_and_lz4),
+        cmocka_unit_test(strict_zstd),
         cmocka_unit_test(bombs_stay_below_the_limit),
         cmocka_unit_test(the_limit_is_exact),
         cmocka_unit_test(lying_sizes),
