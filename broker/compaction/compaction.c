@@ -272,3 +272,40 @@ void brk_compaction_stop(struct broker *broker)
     brk_ticker_stop(&broker->compaction->ticker);
     brk_ticker_stop(&broker->compaction->stale);
 }
+
+/* ---- produced batches ---------------------------------------------------------------------- */
+
+/* A rewritten batch can be far larger than the original. Its timestamps become relative to the
+ * delete horizon, and the node may not compress as well as the producer. */
+int brk_compaction_check_batch(const struct brk_partition *part,
+                               const struct sti_batch_header *header, uint64_t inflated,
+                               struct sti_err *err)
+{
+    enum { RECORD_GROWTH = 10, REWRITTEN_MIN = 16 << 20, REWRITTEN_TIMES = 8 };
+    uint64_t count = (uint64_t)header->record_count;
+    uint64_t keys = offset_map_keys_max(brk_compaction_map_bytes(part->broker->compaction->conf));
+    if (count > keys) {
+        return sti_err_set(err, STI_E_MESSAGE_TOO_LARGE,
+                           "%.80s-%d: a batch of %llu records cannot be compacted, the limit is "
+                           "%llu (broker.compaction_memory_bytes)",
+                           part->topic, part->index, (unsigned long long)count,
+                           (unsigned long long)keys);
+    }
+    uint64_t message_max = (uint64_t)atomic_load(&part->config.max_message_bytes);
+    uint64_t max = MAX(message_max * REWRITTEN_TIMES, REWRITTEN_MIN);
+    uint64_t replicable = brk_replicable_bytes_max(part->broker);
+    uint64_t len = header->total_len;
+    if (inflated > 0) {
+        len = STI_BATCH_HEADER_LEN + inflated;
+        max = MIN(max, STI_BATCH_INFLATED_MAX);
+        replicable = replicable / 7 * 6; /* snappy can add a sixth */
+    }
+    len += count * RECORD_GROWTH;
+    max = MIN(max, replicable);
+    return len <= max ? STI_OK
+                      : sti_err_set(err, STI_E_MESSAGE_TOO_LARGE,
+                                    "%.80s-%d: compaction could make this batch %llu bytes long, "
+                                    "the limit is %llu: send smaller batches",
+                                    part->topic, part->index, (unsigned long long)len,
+                                    (unsigned long long)max);
+}

@@ -14,6 +14,12 @@ struct brk_compaction_conf {
     int64_t bytes_per_s, interval_ms, memory_bytes, parallel;
 };
 
+/* The memory for the offset map of one run. */
+static inline size_t brk_compaction_map_bytes(const struct brk_compaction_conf *conf)
+{
+    return (size_t)(conf->memory_bytes / (conf->parallel + 1));
+}
+
 enum { BRK_COMPACTION_PARALLEL_MAX = 64 };
 
 /* The place of one run. The ticker takes it, and the run clears `taken` when it ends. */
@@ -43,6 +49,13 @@ void brk_compaction_fini(struct broker *broker);
 void brk_compaction_start(struct broker *broker);
 /* Start no more runs. A run in progress ends before its partition is closed. */
 void brk_compaction_stop(struct broker *broker);
+/* Check that a produced batch can be compacted, and can still be read and replicated afterwards.
+ * @param inflated  the bytes to which its records decompress; 0 if it has no codec
+ * @return STI_OK, STI_E_MESSAGE_TOO_LARGE
+ * @thread any */
+int brk_compaction_check_batch(const struct brk_partition *part,
+                               const struct sti_batch_header *header, uint64_t inflated,
+                               struct sti_err *err);
 
 /* ---- tombstone_horizon.c -------------------------------------------------------------------- */
 

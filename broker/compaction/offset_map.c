@@ -22,6 +22,11 @@ bool offset_map_init(struct offset_map *map, size_t bytes, int64_t base, const u
     return map->slots != NULL;
 }
 
+uint64_t offset_map_keys_max(size_t bytes)
+{
+    return bytes / sizeof(struct offset_map_slot) * LOAD_MAX_PERMILLE / 1000;
+}
+
 void offset_map_fini(struct offset_map *map)
 {
     free(map->slots);

@@ -22,6 +22,8 @@ struct offset_map {
 
 /* Allocate a map of `bytes` for offsets from `base` on. @return false if memory has run out */
 bool offset_map_init(struct offset_map *map, size_t bytes, int64_t base, const uint64_t secret[2]);
+/* Return the number of keys that a map of `bytes` can hold. */
+uint64_t offset_map_keys_max(size_t bytes);
 /* Free the memory of the map. */
 void offset_map_fini(struct offset_map *map);
 /* Set the last offset of a key. The offsets of a key must ascend.

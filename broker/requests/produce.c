@@ -21,6 +21,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "broker/compaction/compaction.h"
 #include "broker/requests/produce.h"
 #include "broker/requests/timings.h"
 #include "lib/base/ledger.h"
@@ -182,6 +183,12 @@ static int batch_check(struct brk_produce *p, struct brk_batch *batch, struct st
     }
     if (rc != STI_OK) {
         return sti_err_wrap(err, rc, "%s-%d", part->topic, part->index);
+    }
+    if ((checks & STI_CHECK_KEYS) != 0 &&
+        (rc = brk_compaction_check_batch(part, &batch->header, p->inflated - inflated, err)) !=
+            STI_OK) {
+        sti_metric_add(part->broker->metrics.refused_message_bytes, 1);
+        return rc;
     }
     if ((batch->transaction != NULL || batch->header.producer_id >= 0 ||
          (batch->header.attributes & STI_BATCH_TRANSACTIONAL) != 0) &&

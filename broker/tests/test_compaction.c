@@ -371,22 +371,40 @@ static void test_little_memory(void **state)
 
 /* ---- fairness ------------------------------------------------------------------------------ */
 
-static void write_zeros(struct world *w, int codec, size_t len)
+/* Send a batch of `count` records with the same key. @return the status */
+static int send_zeros(struct world *w, int codec, size_t len, int count)
 {
     struct sti_batch_builder *builder;
     const uint8_t *data;
     struct sent sent;
     void *zeros = calloc(1, len);
     assert_int_equal(sti_batch_builder_new(&builder, codec, 0, NULL), STI_OK);
-    assert_int_equal(sti_batch_builder_append(builder, sti_now_ms(&w->fix->host), &w->end,
-                                              sizeof w->end, zeros, len, NULL, 0, NULL),
-                     STI_OK);
+    for (int i = 0; i < count; i++) {
+        assert_int_equal(sti_batch_builder_append(builder, sti_now_ms(&w->fix->host), &w->end,
+                                                  sizeof w->end, zeros, len, NULL, 0, NULL),
+                         STI_OK);
+    }
     assert_int_equal(sti_batch_builder_finish(builder, &data, &sent.len, NULL), STI_OK);
     sent.data = (uint8_t *)(uintptr_t)data;
-    assert_int_equal(send_record(w, &sent, &sent.offset), STI_OK);
-    w->end++;
+    int rc = send_record(w, &sent, &sent.offset);
+    w->end += rc == STI_OK ? count : 0;
     sti_batch_builder_free(builder);
     free(zeros);
+    return rc;
+}
+
+static void test_a_batch_that_cannot_be_compacted_is_refused(void **state)
+{
+    struct fixture *fix = *state;
+    struct world w = {.fix = fix, .topic = "a"};
+    fix_stop(fix);
+    fix->conf.compaction.memory_bytes = 2 * 25 * 100;
+    fix_start(fix);
+    assert_int_equal(fix_create(fix, "a", 1, NULL, NULL), STI_OK);
+    assert_int_equal(send_zeros(&w, STI_CODEC_NONE, 1, 100), STI_OK);
+    assert_int_equal(send_zeros(&w, STI_CODEC_NONE, 1, 101), STI_E_MESSAGE_TOO_LARGE);
+    assert_int_equal(send_zeros(&w, STI_CODEC_ZSTD, 1 << 20, 15), STI_OK);
+    assert_int_equal(send_zeros(&w, STI_CODEC_ZSTD, 1 << 20, 16), STI_E_MESSAGE_TOO_LARGE);
 }
 
 /* Create a topic with a segment of 3 KB that decompresses to 48 MB. Its compaction starts, and
@@ -397,10 +415,10 @@ static void begin_long_run(struct fixture *fix, const char *topic)
     unsigned before = flag_get(&held.count);
     assert_int_equal(fix_create(fix, topic, 1, NULL, NULL), STI_OK);
     for (int i = 0; i < 12; i++) {
-        write_zeros(&w, STI_CODEC_ZSTD, 4 << 20);
+        assert_int_equal(send_zeros(&w, STI_CODEC_ZSTD, 4 << 20, 1), STI_OK);
     }
     held.wanted = true;
-    write_zeros(&w, STI_CODEC_NONE, 16000); /* closes the segment */
+    assert_int_equal(send_zeros(&w, STI_CODEC_NONE, 16000, 1), STI_OK); /* closes the segment */
     flag_wait(&held.count, before + 1);
 }
 
@@ -483,6 +501,8 @@ int main(void)
         cmocka_unit_test_setup_teardown(test_model, setup, teardown),
         cmocka_unit_test_setup_teardown(test_idle_log, setup, teardown),
         cmocka_unit_test_setup_teardown(test_little_memory, setup, teardown),
+        cmocka_unit_test_setup_teardown(test_a_batch_that_cannot_be_compacted_is_refused, setup,
+                                        teardown),
         cmocka_unit_test_setup_teardown(test_a_long_run_does_not_block_another_topic, setup,
                                         teardown),
         cmocka_unit_test_setup_teardown(test_a_run_that_inflates_much_gives_way, setup, teardown),
