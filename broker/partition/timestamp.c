@@ -59,6 +59,9 @@ int brk_timestamp_check(struct brk_partition *part, const struct sti_request *re
     }
     int64_t now = sti_now_ms(part->broker->host);
     int64_t newest = header->max_timestamp, first = header->base_timestamp;
+    if (newest != -1 && (first == -1 || newest < first)) { /* no record has the base timestamp */
+        first = newest;
+    }
     bool late = newest > now && (uint64_t)newest - (uint64_t)now > (uint64_t)after;
     bool early = first != -1 && first < now && (uint64_t)now - (uint64_t)first > (uint64_t)before;
     if (!late && !early) {

@@ -145,15 +145,46 @@ static void test_bounds(void **state)
                      4);
 }
 
+/* Retention uses the newest record, whatever the header gives as the first timestamp. */
+static void test_bounds_with_a_false_base(void **state)
+{
+    struct fixture *fix = *state;
+    int64_t now = sti_now_ms(&fix->host);
+    struct sti_batch_builder *builder;
+    struct produce_call p;
+    const uint8_t *data;
+    size_t len;
+    assert_int_equal(fix_create(fix, "t", 1, "message.timestamp.before.max.ms", "600000"), STI_OK);
+    assert_int_equal(sti_batch_builder_new(&builder, STI_CODEC_NONE, 0, NULL), STI_OK);
+    for (int i = 0; i < 2; i++) {
+        sti_batch_builder_rewrite(builder,
+                                  &(struct sti_batch_header){.total_len = STI_BATCH_HEADER_LEN,
+                                                             .producer_id = -1,
+                                                             .base_timestamp = i == 0 ? now : -1});
+        assert_int_equal(
+            sti_batch_builder_keep(builder, &(struct sti_record){.timestamp = now / 2}, NULL),
+            STI_OK);
+        assert_int_equal(sti_batch_builder_finish(builder, &data, &len, NULL), STI_OK);
+        produce_init(&p, STI_ACKS_LEADER);
+        produce_add(&p, "t", 0, 1, 1, now);
+        const struct sti_slice slice = sti_slice_borrow(data, len);
+        p.rows[0].slices = &slice;
+        produce_send(fix, &p);
+        produce_wait(&p);
+        assert_int_equal(p.rows[0].status, STI_E_INVALID_TIMESTAMP);
+        produce_fini(&p);
+    }
+    sti_batch_builder_free(builder);
+}
+
 #define TEST(name) cmocka_unit_test_setup_teardown(test_##name, fix_setup, fix_teardown)
 
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        TEST(log_append_time),
-        TEST(scattered),
-        TEST(altered_while_it_serves),
-        TEST(bounds),
+        TEST(log_append_time),          TEST(scattered),
+        TEST(altered_while_it_serves),  TEST(bounds),
+        TEST(bounds_with_a_false_base),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
