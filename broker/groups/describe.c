@@ -47,9 +47,7 @@ static struct sti_group_member member_of(const struct grp_group *group,
                                     .client_id = member->client_id,
                                     .host = member->host};
     if (group->classic == NULL) {
-        info.topics = (const char *const *)member->subscription->topics;
         info.regex = grp_regex_of(member->subscription);
-        info.topic_count = member->subscription->topic_count - (info.regex != NULL);
         info.rack = member->rack;
         return info;
     }
@@ -66,6 +64,46 @@ static struct sti_group_member member_of(const struct grp_group *group,
 }
 
 /* ---- one group ----------------------------------------------------------------------------- */
+
+/* True if a member has the subscription of the one before it, which is then checked only once. */
+static bool is_repeated(const struct grp_group *group, uint32_t i)
+{
+    return i > 0 && group->members[i]->subscription == group->members[i - 1]->subscription;
+}
+
+/* The number of subscribed topics that a description checks. `group` may be NULL. */
+static size_t subscribed_count(const struct grp_group *group)
+{
+    size_t count = 0;
+    for (uint32_t i = 0; group != NULL && group->classic == NULL && i < group->member_count; i++) {
+        count += is_repeated(group, i) ? 0 : group->members[i]->subscription->topic_count;
+    }
+    return count;
+}
+
+/* Give the members those of their subscribed topics that the caller may describe.
+ * @param names  room for subscribed_count pointers */
+static void subscriptions_fill(struct broker *broker, const struct sti_request *request,
+                               const struct grp_group *group, struct sti_group_member *infos,
+                               const char **names)
+{
+    for (uint32_t i = 0; group->classic == NULL && i < group->member_count; i++) {
+        const struct grp_subscription *s = group->members[i]->subscription;
+        if (is_repeated(group, i)) {
+            infos[i].topics = infos[i - 1].topics;
+            infos[i].topic_count = infos[i - 1].topic_count;
+            continue;
+        }
+        infos[i].topics = names;
+        for (uint32_t t = 0; t < s->topic_count - (infos[i].regex != NULL); t++) {
+            if (brk_is_authorized(broker, request, STI_OP_DESCRIBE, STI_RESOURCE_TOPIC,
+                                  s->topics[t])) {
+                *names++ = s->topics[t];
+                infos[i].topic_count++;
+            }
+        }
+    }
+}
 
 static uint32_t rows_fill(const struct grp_offset_query *query, const struct grp_group *group,
                           struct sti_group_row *rows, const struct sti_group_row **pointers)
@@ -131,16 +169,18 @@ static void describe_resolved(struct grp_offset_query *query)
     uint32_t members = group == NULL ? 0 : group->member_count;
     struct sti_group_row *rows = calloc(query->count + 1u, sizeof *rows + sizeof(void *));
     struct sti_group_member *infos = calloc(members + 1u, sizeof *infos + sizeof(void *));
-    if (rc == STI_OK && (rows == NULL || infos == NULL)) {
+    const char **names = calloc(subscribed_count(group) + 1, sizeof *names);
+    if (rc == STI_OK && (rows == NULL || infos == NULL || names == NULL)) {
         rc = sti_err_set(&err, STI_E_UNAVAILABLE, "out of memory");
     }
-    if (group != NULL && rows != NULL && infos != NULL) {
+    if (group != NULL && rows != NULL && infos != NULL && names != NULL) {
         const struct sti_group_row **row_ptrs = (void *)(rows + query->count + 1);
         const struct sti_group_member **member_ptrs = (void *)(infos + members + 1);
         for (uint32_t i = 0; i < members; i++) {
             infos[i] = member_of(group, group->members[i]);
             member_ptrs[i] = &infos[i];
         }
+        subscriptions_fill(shard->broker, call->request, group, infos, names);
         struct sti_group_info info = info_of(group);
         info.row_count = rows_fill(query, group, rows, row_ptrs);
         info.assignor = assignor_name(shard->broker->groups, group);
@@ -155,13 +195,14 @@ static void describe_resolved(struct grp_offset_query *query)
     }
     free(rows);
     free(infos);
+    free((void *)names);
     grp_query_free(query);
 }
 
 /* The work of a description, as for grp_bulk_admit. `group` may be NULL. */
 static uint64_t description_steps(const struct grp_group *group, bool with_rows)
 {
-    uint64_t steps = 0;
+    uint64_t steps = (uint64_t)subscribed_count(group) * GRP_ROW_STEPS;
     for (uint32_t i = 0; group != NULL && i < group->member_count; i++) {
         const struct grp_member *member = group->members[i];
         steps += GRP_ROW_STEPS + (member->classic == NULL

@@ -151,6 +151,11 @@ class ConsumerGroups(Case):
         m.wait(1)
         self.assertEqual((self.describe()["authorized_operations"], self.describe("theirs")["error_code"]), (264, 30))
         self.assertNotIn("secret", self.cli_admin("describe-group", "g").out)
+        self.allow(("describe", "topic", "secret"))
+        self.assertEqual(m.beat(subscribed_topic_names=["secret", "t"]), 0)
+        self.cli_admin("acl", "add", "--principal", "User:anonymous", "--deny", "describe", "--topic", "secret")
+        self.assertEqual(self.describe()["members"][0]["subscribed_topic_names"], ["t"])
+        self.assertNotIn(b"secret", self.wire.call("DescribeGroups", 5, groups=["g"])["groups"][0]["members"][0]["member_metadata"])
 
 
 class ThreeNodes(Case, cluster.ClusterCase):
