@@ -10,6 +10,7 @@
 
 #include "connection.h"
 #include "lib/base/encoding.h"
+#include "lib/base/escape.h"
 
 enum {
     CLIENT_ID_MAX = 255,
@@ -742,4 +743,20 @@ void kfk_request_begin(struct kfk_conn *conn, struct net_buffer *frame)
     sti_metric_add(metrics_of(request)->requests, 1);
     sti_metric_add(metrics_of(request)->received_bytes, KFK_SIZE_BYTES + frame->len);
     advance(request);
+}
+
+const char *kfk_shown(struct kfk_request *request, const char *text)
+{
+    size_t len = strlen(text);
+    uint8_t *copy = (uint8_t *)net_arena_strndup(&request->arena, text, len);
+    for (size_t at = 0, step; copy != NULL && at < len; at += step) {
+        uint32_t point;
+        bool zero = copy[at] == KFK_ZERO_FIRST && copy[at + 1] == KFK_ZERO_SECOND;
+        step = zero ? 2 : utf8_decode(copy + at, len - at, &point);
+        if (step == 0) {
+            copy[at] = '?';
+            step = 1;
+        }
+    }
+    return (const char *)copy;
 }

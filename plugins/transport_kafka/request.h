@@ -123,6 +123,11 @@ static inline const char *kfk_strdup(struct kfk_request *request, const char *te
     return net_arena_strndup(&request->arena, text, strlen(text));
 }
 
+/* Copy a text that another client has chosen, with a question mark for each byte that is not UTF-8.
+ * Some clients fail on a whole response that has such a byte.
+ * @return NULL if memory has run out */
+const char *kfk_shown(struct kfk_request *request, const char *text);
+
 /* Charge the client for `bytes` before allocating them. Call this for each size that the client
  * controls, and before the request has an effect.
  * @return false if the client has used up its share. The step has then ended: `again` is the next

@@ -78,7 +78,7 @@ class Offsets(Case):
         topics = self.wire.call("ListOffsets", 1, topics=[{"name": name, "partitions": [{"timestamp": -1}]} for name in (one, other)])["topics"]
         self.assertEqual([(t["name"], t["partitions"][0]["error_code"]) for t in topics], [(one, 42), (other, 42)])
 
-    def test_grpc_shows_names_that_are_not_utf8(self):
+    def test_names_that_are_not_utf8_are_shown(self):
         self.start("broker.group_initial_rebalance_delay_ms=0", t=1)
         self.assertEqual(self.commit(("t", 0, 1), group=b"a\xff"), [0])
         self.wire.call("JoinGroup", 5, group_id="b", session_timeout_ms=600000, rebalance_timeout_ms=600000, group_instance_id=b"i\xff",
@@ -88,6 +88,8 @@ class Offsets(Case):
             self.assertEqual(sorted(group.group for group in groups), ["a?", "b"])
             members = client.api.DescribeGroup(grpc_client.pb.DescribeGroupRequest(group="b"), timeout=harness.WAIT_S).members
             self.assertEqual([member.instance_id for member in members], ["i?"])
+        self.assertEqual(sorted(group["group_id"] for group in self.wire.call("ListGroups", 4)["groups"]), ["a?", "b"])
+        self.assertEqual(self.wire.call("DescribeGroups", 5, groups=["b"])["groups"][0]["members"][0]["group_instance_id"], "i?")
 
     def test_rights(self):
         self.start_secured(("read", "group", "g"), ("read", "topic", "t"), ("describe", "topic", "seen"), t=1, seen=1, secret=1)

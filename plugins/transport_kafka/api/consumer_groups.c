@@ -207,7 +207,7 @@ enum { MEMBER_TYPE_CONSUMER = 1 };
 /* Copy a string of the broker; NULL stays NULL. @param ok  cleared if memory has run out */
 static const char *copy(struct kfk_request *request, const char *text, bool *ok)
 {
-    const char *result = text == NULL ? NULL : kfk_strdup(request, text);
+    const char *result = text == NULL ? NULL : kfk_shown(request, text);
     *ok = *ok && (text == NULL || result != NULL);
     return result;
 }

@@ -166,9 +166,9 @@ static bool member_copy(struct kfk_request *request, const struct sti_group_memb
     }
     free(bytes.data);
     bool is_static = member->instance_id[0] != '\0';
-    out->member_id = kfk_strdup(request, member->id);
-    out->group_instance_id = is_static ? kfk_strdup(request, member->instance_id) : NULL;
-    out->client_id = kfk_strdup(request, member->client_id);
+    out->member_id = kfk_shown(request, member->id);
+    out->group_instance_id = is_static ? kfk_shown(request, member->instance_id) : NULL;
+    out->client_id = kfk_shown(request, member->client_id);
     out->client_host = kfk_client_host(request, member->host);
     return copy != NULL && out->member_id != NULL && out->client_id != NULL &&
            out->client_host != NULL && is_static == (out->group_instance_id != NULL);
@@ -181,10 +181,10 @@ static bool group_copy(struct kfk_request *request, const struct sti_group_info 
     const struct sti_group_row **rows = NULL;
     bool classic = group->kind == STI_GROUP_CLASSIC;
     out->group_state = state_name(group, true);
-    out->protocol_type = kfk_strdup(request, protocol_type(group));
-    out->protocol_data = kfk_strdup(request, strcmp(out->group_state, "Stable") != 0 ? ""
-                                             : classic ? group->protocol
-                                                       : "server");
+    out->protocol_type = kfk_shown(request, protocol_type(group));
+    out->protocol_data = kfk_shown(request, strcmp(out->group_state, "Stable") != 0 ? ""
+                                            : classic ? group->protocol
+                                                      : "server");
     out->members = KFK_NEW(request, kfk_describe_groups_response_members, group->member_count);
     out->members_count = group->member_count;
     bool ok = out->protocol_type != NULL && out->protocol_data != NULL && out->members != NULL &&
@@ -284,7 +284,11 @@ static void list_answer(struct kfk_request *request)
     struct filter states = {.names = body->states_filter, .count = body->states_filter_count};
     struct filter types = {.names = body->types_filter, .count = body->types_filter_count};
     uint32_t count = call->status == STI_OK ? call->group_count : 0;
-    if (!kfk_reserve(request, count * sizeof *response->groups, kfk_group_call_run)) {
+    uint64_t bytes = count * sizeof *response->groups;
+    for (uint32_t i = 0; i < count; i++) {
+        bytes += strlen(call->groups[i]->name) + strlen(protocol_type(call->groups[i])) + 2;
+    }
+    if (!kfk_reserve(request, bytes, kfk_group_call_run)) {
         return;
     }
     response->error_code = kfk_group_call_error(call);
@@ -296,8 +300,12 @@ static void list_answer(struct kfk_request *request)
     for (uint32_t i = 0; i < count; i++) {
         const struct sti_group_info *group = call->groups[i];
         struct kfk_list_groups_response_groups *out = &response->groups[response->groups_count];
-        out->group_id = group->name;
-        out->protocol_type = protocol_type(group);
+        out->group_id = kfk_shown(request, group->name);
+        out->protocol_type = kfk_shown(request, protocol_type(group));
+        if (out->group_id == NULL || out->protocol_type == NULL) {
+            kfk_disconnect(request, "out of memory");
+            return;
+        }
         out->group_state = state_name(group, false);
         out->group_type = group->kind == STI_GROUP_CLASSIC ? "classic" : CONSUMER;
         response->groups_count +=

@@ -55,7 +55,7 @@ static void list_visit(struct sti_transaction_call *call, const struct sti_trans
     struct kfk_list_transactions_response_transaction_states *out =
         kfk_transaction_call_row(state, text_bytes(info->id));
     if (out != NULL) {
-        out->transactional_id = kfk_strdup(request, info->id);
+        out->transactional_id = kfk_shown(request, info->id);
         out->producer_id = info->producer_id;
         out->transaction_state = state_names[state_of(info)];
         state->no_memory |= out->transactional_id == NULL;
