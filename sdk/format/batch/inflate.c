@@ -36,9 +36,8 @@
 #define SNAPPY_RATIO_MAX 64u
 
 /* The streaming decoder of zstd keeps a copy of the window. To limit that memory, a frame with a
- * larger window than RFC 8878 recommends may decompress to only this much. */
+ * larger window than RFC 8878 recommends may decompress to only that size. */
 #define ZSTD_USUAL_WINDOW ((uint64_t)8 << 20)
-#define ZSTD_UNUSUAL_MAX  ((size_t)16 << 20)
 #define ZSTD_WINDOW_MAX   ((uint64_t)128 << 20)
 
 struct sti_batch_inflater {
@@ -391,7 +390,7 @@ static int zstd_check_window(struct inflation *inf, size_t *direct_max)
         return not_portable(inf, "zstd: no standard frame with a window of at most 128 MiB");
     }
     if (window > ZSTD_USUAL_WINDOW) {
-        inf->max = MIN(inf->max, ZSTD_UNUSUAL_MAX);
+        inf->max = MIN(inf->max, (size_t)ZSTD_USUAL_WINDOW);
     }
     *direct_max = (size_t)MIN(window, ZSTD_BLOCKSIZE_MAX);
     return STI_OK;
