@@ -414,6 +414,61 @@ static void test_no_kafka_settings_before_the_level(void **state)
     fix_free(fix);
 }
 
+/* The series of produced records: a bit for the first letter of each topic, and the count of the row "*". */
+struct series {
+    unsigned topics;
+    double others;
+};
+
+static void on_series(void *arg, int type, const char *name, const char *labels, const char *help,
+                      double value)
+{
+    struct series *series = arg;
+    (void)type;
+    (void)help;
+    if (strcmp(name, "streamit_topic_produced_records_total") == 0) {
+        char letter = labels[strlen("topic=\"")];
+        series->topics |= letter == '*' ? 0 : 1u << (letter - 'a');
+        series->others += letter == '*' ? value : 0;
+    }
+}
+
+static void expect_series(struct fixture *fix, const char *letters, double others)
+{
+    const struct sti_metrics_visitor visitor = {.struct_size = sizeof visitor, .value = on_series};
+    struct series series = {.topics = 0};
+    test_host_collect(fix->th, &visitor, &series);
+    for (; *letters != '\0'; letters++) {
+        series.topics ^= 1u << (*letters - 'a');
+    }
+    assert_int_equal(series.topics, 0);
+    assert_true(series.others == others);
+}
+
+static void test_clients_share_the_series_of_topics(void **state)
+{
+    struct fixture *fix = node_new();
+    (void)state;
+    fix->conf.topics.topics_per_client_max = 5;
+    fix->conf.topics.metrics_topics_max = 4;
+    fix_start(fix);
+    for (char name[] = "a"; name[0] <= 'e'; name[0]++) {
+        assert_int_equal(create(fix, &eve, name, 1), STI_OK);
+    }
+    fix_produce(fix, "d", 0, 5);
+    expect_series(fix, "abcd", 0);
+    for (char name[] = "k"; name[0] <= 'm'; name[0]++) {
+        assert_int_equal(create(fix, &bob, name, 1), STI_OK);
+    }
+    expect_series(fix, "abkl", 0); /* "*" does not jump */
+    fix_produce(fix, "d", 0, 2);
+    assert_int_equal(change(fix, fix->vt->delete_topic, &eve, "d", 0, NULL, NULL), STI_OK);
+    assert_int_equal(change(fix, fix->vt->delete_topic, &eve, "a", 0, NULL, NULL), STI_OK);
+    assert_int_equal(create(fix, &root, "r", 1), STI_OK);
+    expect_series(fix, "bklr", 2);
+    fix_free(fix);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -427,6 +482,7 @@ int main(void)
         cmocka_unit_test(test_a_repeat_cannot_be_larger),
         cmocka_unit_test(test_rate),
         cmocka_unit_test(test_rate_counts_other_nodes),
+        cmocka_unit_test(test_clients_share_the_series_of_topics),
         cmocka_unit_test(test_partitions_and_settings_have_separate_rights),
         cmocka_unit_test(test_no_kafka_settings_before_the_level),
         cmocka_unit_test(test_settings)};

@@ -202,8 +202,11 @@ uint64_t brk_orphans_run(void *ctx);
  * @locks none */
 void brk_purge_moved_replica(struct broker *broker, const struct sti_partition_id *id);
 
-/* Add a topic to the topic table or remove it, and update its row of metrics (metrics.c). */
-void brk_topic_metrics_add(struct broker *broker, struct brk_topic *topic);
+void brk_topic_metrics_init(struct brk_topic_series *series);
+void brk_topic_metrics_fini(struct brk_topic_series *series);
+/* Add a topic to the topic table or remove it, and update its row of metrics (metrics.c).
+ * @param owner  the client that the topic counts for, or "" */
+void brk_topic_metrics_add(struct broker *broker, struct brk_topic *topic, const char *owner);
 void brk_topic_metrics_remove(struct broker *broker, struct brk_topic *topic);
 /* Remove a partition from the topic table, and add its counters to those of its topic. */
 void brk_topic_metrics_leave(struct brk_topic *topic, const struct brk_partition *part);

@@ -265,7 +265,7 @@ static void topic_add_local(struct broker *broker, const struct cat_topic *from,
             brk_applied_index_track(topic);
         }
     }
-    brk_topic_metrics_add(broker, topic);
+    brk_topic_metrics_add(broker, topic, from->owner);
     topic_open(topic, 0, urgent);
 }
 
@@ -623,7 +623,7 @@ bool brk_topics_init(struct broker *broker, const struct brk_topics_conf *conf)
 {
     struct brk_topics *topics = broker->topics;
     topics->conf = conf;
-    pthread_mutex_init(&topics->series.mu, NULL);
+    brk_topic_metrics_init(&topics->series);
     brk_ticker_init(&topics->orphans.ticker, broker->host, brk_orphans_run, broker);
     brk_ticker_init(&topics->declared_ticker, broker->host, brk_declared_run, broker);
     brk_ticker_init(&topics->recheck, broker->host, recheck_run, broker);
@@ -637,6 +637,6 @@ void brk_topics_fini(struct broker *broker)
     brk_ticker_fini(&broker->topics->declared_ticker);
     brk_ticker_fini(&broker->topics->recheck);
     brk_ticker_fini(&broker->topics->note_ticker);
-    pthread_mutex_destroy(&broker->topics->series.mu);
+    brk_topic_metrics_fini(&broker->topics->series);
     brk_owners_fini(broker);
 }

@@ -1,9 +1,13 @@
 /* metrics.c -- metrics per topic.
  *
- * Each partition keeps its own counters, and a collection adds them up per topic. The first
+ * Each partition keeps its own counters, and a collection adds them up per topic. At most
  * broker.metrics_topics_max topics have their own series. The others share the row topic="*", which
- * is not a valid topic name. A topic keeps its row as long as it exists. Counts of deleted topics
- * stay in the row "*", so no counter decreases. Topic names need no escaping in labels.
+ * is not a valid topic name. Counts of deleted topics stay in the row "*", so no counter decreases.
+ * Topic names need no escaping in labels.
+ *
+ * Fairness. If no row is free, a new topic takes the newest row of the client that has most, unless
+ * that leaves it with fewer than the creator of the new topic. The topics that count for no client
+ * have one creator together, and never lose their rows.
  *
  * Cost. A collection locks each partition once. Appends and fetches do no extra work.
  */
@@ -53,27 +57,74 @@ static void topic_add(struct sums *to, struct brk_topic *topic)
     }
 }
 
-void brk_topic_metrics_add(struct broker *broker, struct brk_topic *topic)
+/* Take the row from the topic at `index` of series->own. @locks series->mu held */
+static void row_remove(struct brk_topic_series *series, size_t index)
+{
+    struct brk_own_series *row = &series->own[index];
+    row->topic->own_series = false;
+    ledger_give(row->account, 1);
+    ledger_close(row->account);
+    memmove(row, row + 1, (--series->own_count - index) * sizeof *row);
+}
+
+/* Free a row for a client that has `held` rows, if another one has at least two more.
+ * @locks series->mu held */
+static void make_room(struct brk_topic_series *series, uint64_t held)
+{
+    struct ledger_usage usage;
+    ledger_usage(&series->owners, &usage);
+    for (size_t i = series->own_count; usage.top_used >= held + 2 && i-- > 0;) {
+        if (strcmp(series->own[i].account->owner, usage.top_owner) == 0) {
+            /* The row "*" gets only what the topic counts from now on. `gone` may wrap around. */
+            struct sums past = {.partitions = 0};
+            topic_add(&past, series->own[i].topic);
+            series->gone.records -= past.counts.records;
+            series->gone.bytes -= past.counts.bytes;
+            series->gone.fetched -= past.counts.fetched;
+            row_remove(series, i);
+            return;
+        }
+    }
+}
+
+void brk_topic_metrics_add(struct broker *broker, struct brk_topic *topic, const char *owner)
 {
     struct brk_topic_series *series = &broker->topics->series;
+    size_t max = (size_t)broker->topics->conf->metrics_topics_max;
+    struct ledger_account *account = ledger_open(&series->owners, owner);
     pthread_mutex_lock(&series->mu);
-    topic->own_series = series->own < broker->topics->conf->metrics_topics_max;
-    series->own += topic->own_series ? 1 : 0;
+    if (series->own == NULL) {
+        series->own = calloc(max + 1, sizeof *series->own);
+    }
+    bool possible = account != NULL && series->own != NULL;
+    if (possible && series->own_count == max) {
+        make_room(series, ledger_held(account));
+    }
+    topic->own_series = possible && series->own_count < max;
+    if (topic->own_series) {
+        ledger_force(account, 1);
+        series->own[series->own_count++] = (struct brk_own_series){topic, ledger_ref(account)};
+    }
     brk_table_add(broker, topic);
     pthread_mutex_unlock(&series->mu);
+    ledger_close(account);
 }
 
 void brk_topic_metrics_remove(struct broker *broker, struct brk_topic *topic)
 {
     struct brk_topic_series *series = &broker->topics->series;
     pthread_mutex_lock(&series->mu);
-    series->own -= topic->own_series ? 1 : 0;
     if (!topic->own_series) {
         counts_add(&series->gone, &topic->moved);
     }
     for (int32_t i = 0; !topic->own_series && i < topic->partition_count; i++) {
         if (topic->partitions[i] != NULL) {
             counts_add(&series->gone, &topic->partitions[i]->counts);
+        }
+    }
+    for (size_t i = 0; topic->own_series; i++) {
+        if (series->own[i].topic == topic) {
+            row_remove(series, i);
         }
     }
     brk_table_remove(broker, topic);
@@ -127,7 +178,7 @@ static void collect_topics(struct broker *broker, struct brk_topic **topics, int
                            const struct sti_metrics_visitor *visitor, void *arg)
 {
     STI_ASSERT_LOCKED(&broker->topics->series.mu);
-    struct sums *rows = calloc((size_t)topic_count + 1, sizeof *rows);
+    struct sums *rows = calloc(broker->topics->series.own_count + 1, sizeof *rows);
     size_t count = 1;
     if (rows == NULL) {
         return; /* out of memory: skip this collection */
@@ -171,6 +222,23 @@ static void collect(struct sti_collector *collector, const struct sti_metrics_vi
         brk_topic_unref(topics[i]);
     }
     free(topics);
+}
+
+void brk_topic_metrics_init(struct brk_topic_series *series)
+{
+    pthread_mutex_init(&series->mu, NULL);
+    ledger_init(&series->owners, &(struct ledger_limits){.resource = "topic_series"});
+}
+
+void brk_topic_metrics_fini(struct brk_topic_series *series)
+{
+    for (size_t i = 0; i < series->own_count; i++) { /* the topics may be freed already */
+        ledger_give(series->own[i].account, 1);
+        ledger_close(series->own[i].account);
+    }
+    free(series->own);
+    ledger_fini(&series->owners);
+    pthread_mutex_destroy(&series->mu);
 }
 
 void brk_topic_metrics_start(struct broker *broker)

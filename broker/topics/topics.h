@@ -38,13 +38,21 @@ struct brk_owners {
     const void *rules[1];
 };
 
+/* A topic with its own row of metrics. */
+struct brk_own_series {
+    struct brk_topic *topic;
+    struct ledger_account *account; /* of its creator */
+};
+
 /* The state of the per-topic metrics (metrics.c). */
 struct brk_topic_series {
     struct broker *broker;
     struct sti_collector collector;
     pthread_mutex_t mu;
-    struct brk_counts gone; /* counters of deleted topics that had no row. @locks mu */
-    int64_t own;            /* the number of topics with their own row. @locks mu */
+    struct brk_counts gone;     /* counters of deleted topics that had no row. @locks mu */
+    struct ledger owners;       /* counts the rows of each creator */
+    struct brk_own_series *own; /* the oldest first. @locks mu */
+    size_t own_count;
 };
 
 struct brk_topics {
