@@ -198,8 +198,10 @@ const struct sti_option *const brk_options[] = {
     OPTION_STRING(CONF, "metadata", metadata, NULL, 1, TOPIC_CONFIG_STORAGE_MAX,
                   "Metadata instance to use; needed only if several are configured.",
                   .iface = STI_METADATA_ID),
-    OPTION_INT(CONF, "metrics_topics_max", topics.metrics_topics_max, "200", 0, 100000, NULL,
-               "Topics with metrics of their own; all others are summed under topic=\"*\"."),
+    OPTION_INT(
+        CONF, "metrics_topics_max", topics.metrics_topics_max, "200", 0, 100000, NULL,
+        "Topics with metrics of their own; all others are summed under topic=\"*\". The same "
+        "number limits the pairs of group and topic. Clients get equal shares."),
     OPTION_INT(CONF, "offsets_partitions", groups.partitions, "16", 1, BRK_OFFSETS_PARTITIONS_MAX,
                NULL,
                "Partitions of the internal topic __consumer_offsets. Only used when the topic is "

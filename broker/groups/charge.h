@@ -7,6 +7,7 @@
  * | the assignments of a classic group | the leader that has sent them |
  * | a past subscription | the owner of its last member |
  * | a topic of a group, with its offsets | the client that has added it, or its last partitions |
+ * | the tombstones of a deleted topic, while they wait | the owner of that topic of the group |
  * | the metadata of an offset | the client that has committed it |
  * | a commit in a transaction, until that ends | its client; after a load, the owner of an offset |
  * | the connections of transactional producers | the client that has added the last one |
@@ -21,7 +22,7 @@
 
 #include "lib/base/ledger.h"
 
-/* The costs in bytes. They include the working memory of the assignment and of the lag query. Each
+/* The costs in bytes. They include the working memory of the assignment and the exported lag. Each
  * member pays for its subscription even if others share it: its record repeats the names, and the
  * time of an assignment grows with members x topics. */
 enum {

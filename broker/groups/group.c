@@ -191,6 +191,7 @@ void grp_drop(struct grp_table *table, struct grp_group *group)
     }
     *at = group->next;
     list_remove(&group->node);
+    list_remove(&group->lag_node);
     table->count--;
     for (uint32_t i = 0; i < group->member_count; i++) {
         member_free(group->members[i]);
@@ -802,7 +803,6 @@ struct grp_topic *grp_topic_put(struct grp_group *group, const char *name, const
 void grp_topics_trim(struct grp_group *group)
 {
     uint32_t kept = 0;
-    STI_ASSERT(!group->stale);
     for (uint32_t t = 0; t < group->topic_count; t++) {
         struct grp_topic *topic = group->topics[t];
         bool used = topic->subscribed || topic->initializing;

@@ -118,6 +118,13 @@ struct grp_partition {
     bool reported;            /* the poll that is being processed lists it as owned */
 };
 
+/* The lag of a group in one topic. */
+struct grp_lag {
+    int64_t records, records_max; /* the sum and the maximum over the partitions */
+    int64_t ms;                   /* age of the oldest record that is not committed */
+    bool known;
+};
+
 struct grp_topic {
     char *name;
     uint8_t id[16];
@@ -135,6 +142,7 @@ struct grp_topic {
     int64_t used_ms;   /* wall-clock time of the last commit, or when it was last subscribed to */
     struct grp_partition *partitions;
     struct grp_charge charge;
+    struct grp_lag lag; /* see lag.c */
 };
 
 struct grp_group {
@@ -164,7 +172,11 @@ struct grp_group {
     bool shrunk;        /* the last change since grp_assign has removed a member */
     int32_t sent_epoch; /* the epoch that is being written */
     uint64_t rebalance_start_us; /* 0: no rebalance is in progress */
-    bool deleting;               /* the tombstone of the group is queued or being written */
+    uint64_t slow_serial; /* if it equals that of the shard, its calls overtake no tombstones */
+    bool deleting;        /* the tombstone of the group is queued or being written */
+    /* lag.c */
+    struct list_node lag_node; /* in a list of its owner */
+    uint32_t lag_topic;        /* the index of the next topic to query */
     /* staged.c */
     struct list staged;         /* commits in transactions that have not ended, the oldest first */
     struct list waiters;        /* calls that wait for the end of one of them */
@@ -180,6 +192,7 @@ struct grp_table {
     uint32_t size, count;
     struct ledger *ledger;  /* for the owners in records; NULL: nothing is charged */
     int32_t partitions_max; /* limit on partition numbers in records; 0: the default */
+    size_t kept, added;     /* partitions at and since the last trim of a load: see records.c */
 };
 
 /* Visit all groups of a table, as `struct grp_group *var`. The body must not add or delete any. */
@@ -297,7 +310,8 @@ int grp_topic_check(const struct grp_group *group, const char *name, int32_t cou
  * @return NULL if memory has run out */
 struct grp_topic *grp_topic_put(struct grp_group *group, const char *name, const uint8_t id[16],
                                 int32_t count, struct ledger_account *payer);
-/* Free the topics that are not read and have no offsets. The group must not be `stale`. */
+/* Free the topics that are not read and have no offsets. The group must not be `stale`, unless it is
+ * being loaded: its subscriptions have no matches then. */
 void grp_topics_trim(struct grp_group *group);
 /* Free a deleted topic with its offsets, and take its partitions from their assignees. */
 void grp_topic_drop(struct grp_group *group, struct grp_topic *topic);

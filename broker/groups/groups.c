@@ -58,7 +58,6 @@ void brk_groups_fini(struct broker *broker)
     struct brk_groups *groups = broker->groups;
     for (int i = 0; i < BRK_OFFSETS_PARTITIONS_MAX; i++) {
         grp_shard_free(groups->shards[i]);
-        free(groups->lags[i]);
     }
     ledger_fini(&groups->state);
     ledger_fini(&groups->queries);

@@ -51,7 +51,7 @@ struct brk_groups {
     struct broker *broker;
     struct sti_collector collector; /* exports the lag */
     pthread_mutex_t lags_mu;        /* not `mu`: calls must not wait while the metrics are read */
-    struct grp_lags *lags[BRK_OFFSETS_PARTITIONS_MAX]; /* of each shard, or NULL. @locks lags_mu */
+    struct list lags; /* see lag.c. The entries of one client are adjacent. @locks lags_mu */
     struct sti_metric *rebalances, *commits, *skipped;
     struct sti_histogram *rebalance_us;
 };

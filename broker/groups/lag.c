@@ -1,10 +1,15 @@
 /* lag.c -- the metrics of groups: lag, rebalances and skipped records.
  *
- * Every five seconds a shard queries the leaders of all partitions with committed offsets. The
- * result replaces the previous one. An unknown lag has no series, because 0 would be wrong.
+ * Every five seconds a shard makes a round over the groups of each owner. It queries the leaders of
+ * all partitions with committed offsets, and the result replaces the previous one. An unknown lag
+ * has no series, because 0 would be wrong.
  *
- * At most broker.metrics_topics_max pairs of group and topic have their own series. The others are
- * combined under group="*", topic="*".
+ * Fairness. A shard has one small query at a time, and owners take turns to add a topic to it. So
+ * the memory does not grow with the offsets, and no round waits for that of another owner. An owner
+ * with many offsets rests longer between its rounds.
+ *
+ * At most broker.metrics_topics_max pairs of group and topic have their own series, in equal shares
+ * for the owners that need them. The others are combined under group="*", topic="*".
  */
 #include "broker/groups/shard.h"
 
@@ -14,20 +19,35 @@
 
 enum {
     REFRESH_US = 5000000,
-    ROW_US = 250, /* a shard with many offsets waits this long for each of them instead */
+    ROW_US = 100,     /* the least rest of an owner, for each offset that it has on this node */
+    QUERY_ROWS = 512, /* a query ends with the topic that reaches this many partitions */
     LABELS_MAX = 1200
 };
 
-void grp_lags_set(struct grp_shard *shard, struct grp_lags *lags)
-{
-    STI_ASSERT_ON_STRAND(&shard->strand);
-    struct brk_groups *groups = shard->broker->groups;
-    pthread_mutex_lock(&groups->lags_mu);
-    struct grp_lags *old = groups->lags[shard->index];
-    groups->lags[shard->index] = lags;
-    pthread_mutex_unlock(&groups->lags_mu);
-    free(old);
-}
+/* A pair of group and topic that can get its own series. */
+struct lag_row {
+    const char *group, *topic;
+    struct grp_lag lag;
+};
+
+/* The result of a round. The names follow the rows. */
+struct lag_result {
+    uint32_t groups, members, count;
+    struct grp_lag rest; /* of the pairs beyond broker.metrics_topics_max */
+    struct lag_row rows[];
+};
+
+/* The groups that one client has created in one shard. */
+struct lag_owner {
+    struct list_node in_node;       /* in groups->lags. @locks lags_mu */
+    struct list_node in_shard;      /* in shard->lag_owners */
+    struct list_node turn;          /* in shard->lag_turns */
+    struct ledger_account *account; /* holds a reference; may be NULL */
+    struct list unvisited, visited; /* of struct grp_group */
+    bool in_round;
+    uint64_t due_us;           /* the time of the next round */
+    struct lag_result *result; /* or NULL. @locks lags_mu */
+};
 
 int64_t grp_lag_records(const struct grp_log_offset *row)
 {
@@ -44,15 +64,132 @@ int64_t grp_lag_ms(const struct grp_log_offset *row, int64_t now_ms)
     return row->time_ms < 0 ? -1 : now_ms > row->time_ms ? now_ms - row->time_ms : 0;
 }
 
-/* Count and log the records that retention has deleted before the group committed them. */
-static void report_skipped(struct grp_shard *shard, const struct grp_log_offset *row)
+static void lag_add(struct grp_lag *to, const struct grp_lag *from)
 {
-    const struct grp_group *group = grp_find(&shard->groups, row->group);
-    struct grp_topic *topic = group == NULL ? NULL : grp_find_topic(group, row->topic);
-    struct grp_partition *p =
-        topic == NULL || row->partition >= topic->count ? NULL : &topic->partitions[row->partition];
+    to->records += from->records;
+    to->records_max = MAX(to->records_max, from->records_max);
+    to->ms = MAX(to->ms, from->ms);
+}
+
+/* ---- owners -------------------------------------------------------------------------------- */
+
+/* Find or add the owner of an account. @return NULL if memory has run out */
+static struct lag_owner *owner_get(struct grp_shard *shard, struct ledger_account *account)
+{
+    struct brk_groups *groups = shard->broker->groups;
+    LIST_FOR_EACH (owner, &shard->lag_owners, struct lag_owner, in_shard) {
+        if (owner->account == account) {
+            return owner;
+        }
+    }
+    struct lag_owner *owner = calloc(1, sizeof *owner), *sibling = NULL;
+    if (owner == NULL) {
+        return NULL;
+    }
+    owner->account = account == NULL ? NULL : ledger_ref(account);
+    list_push_back(&shard->lag_owners, &owner->in_shard);
+    pthread_mutex_lock(&groups->lags_mu);
+    LIST_FOR_EACH (other, &groups->lags, struct lag_owner, in_node) {
+        sibling = other->account == account ? other : sibling;
+    }
+    if (sibling != NULL) {
+        list_insert_after(&sibling->in_node, &owner->in_node);
+    } else {
+        list_push_back(&groups->lags, &owner->in_node);
+    }
+    pthread_mutex_unlock(&groups->lags_mu);
+    return owner;
+}
+
+static bool has_groups(const struct lag_owner *owner)
+{
+    return !list_is_empty(&owner->unvisited) || !list_is_empty(&owner->visited);
+}
+
+static void owner_free(struct brk_groups *groups, struct lag_owner *owner)
+{
+    STI_ASSERT(!has_groups(owner));
+    pthread_mutex_lock(&groups->lags_mu);
+    list_remove(&owner->in_node);
+    pthread_mutex_unlock(&groups->lags_mu);
+    list_remove(&owner->in_shard);
+    list_remove(&owner->turn);
+    ledger_close(owner->account);
+    free(owner->result);
+    free(owner);
+}
+
+void grp_lags_clear(struct grp_shard *shard)
+{
+    LIST_FOR_EACH_SAFE (owner, &shard->lag_owners, struct lag_owner, in_shard) {
+        owner_free(shard->broker->groups, owner);
+    }
+}
+
+/* ---- rounds -------------------------------------------------------------------------------- */
+
+/* Copy the known lags of the visited groups. @return NULL if memory has run out */
+static struct lag_result *result_new(const struct lag_owner *owner, uint32_t rows_max)
+{
+    size_t count = 0, text = 0;
+    LIST_FOR_EACH (group, &owner->visited, struct grp_group, lag_node) {
+        for (uint32_t t = 0; t < group->topic_count && count < rows_max; t++) {
+            if (group->topics[t]->lag.known) {
+                count++;
+                text += strlen(group->name) + strlen(group->topics[t]->name) + 2;
+            }
+        }
+    }
+    struct lag_result *result = calloc(1, sizeof *result + count * sizeof *result->rows + text);
+    if (result == NULL) {
+        return NULL;
+    }
+    char *at = (char *)(result->rows + count);
+    LIST_FOR_EACH (group, &owner->visited, struct grp_group, lag_node) {
+        result->groups++;
+        result->members += group->member_count;
+        for (uint32_t t = 0; t < group->topic_count; t++) {
+            const struct grp_topic *topic = group->topics[t];
+            if (topic->lag.known && result->count < count) {
+                char *name = stpcpy(at, group->name) + 1;
+                result->rows[result->count++] = (struct lag_row){at, name, topic->lag};
+                at = stpcpy(name, topic->name) + 1;
+            } else if (topic->lag.known) {
+                lag_add(&result->rest, &topic->lag);
+                result->rest.known = true;
+            }
+        }
+    }
+    return result;
+}
+
+/* Export the result of a round, and prepare the next one. */
+static void round_end(struct grp_shard *shard, struct lag_owner *owner)
+{
+    struct broker *broker = shard->broker;
+    struct lag_result *result =
+        result_new(owner, (uint32_t)broker->topics->conf->metrics_topics_max);
+    pthread_mutex_lock(&broker->groups->lags_mu);
+    struct lag_result *old = owner->result;
+    owner->result = result;
+    pthread_mutex_unlock(&broker->groups->lags_mu);
+    free(old);
+    /* The account covers all shards, so it is no use to spread the groups over them. */
+    const struct ledger_account *account = owner->account;
+    uint64_t offsets = account == NULL ? 0 : ledger_held(account) / GRP_PARTITION_BYTES;
+    owner->due_us = MAX(owner->due_us, sti_now_us(broker->host) + offsets * ROW_US);
+    owner->in_round = false;
+    list_move_all(&owner->visited, &owner->unvisited); /* new groups go last */
+    list_move_all(&owner->unvisited, &owner->visited);
+}
+
+/* Count and log the records that retention has deleted before the group committed them. */
+static void report_skipped(struct grp_shard *shard, struct grp_topic *topic,
+                           const struct grp_log_offset *row)
+{
+    struct grp_partition *p = &topic->partitions[row->partition];
     int64_t skipped = row->start - row->from.offset;
-    if (p == NULL || row->status != STI_OK || skipped <= 0 || p->skipped_to == row->start) {
+    if (row->status != STI_OK || skipped <= 0 || p->skipped_to == row->start) {
         return;
     }
     skipped -= p->skipped_to > row->from.offset ? p->skipped_to - row->from.offset : 0;
@@ -61,109 +198,134 @@ static void report_skipped(struct grp_shard *shard, const struct grp_log_offset 
     sti_log(shard->broker->host, STI_LOG_WARN, "group_records_skipped",
             "records were deleted before the group had read them", STI_F_STR("group", row->group),
             STI_F_STR("topic", row->topic), STI_F_INT("partition", row->partition),
-            STI_F_INT("records", skipped));
+            STI_F_INT("records", skipped), STI_F_STR("principal", grp_owner(&topic->charge)));
 }
 
-/* Add a partition to the row of its group and topic. The partitions of a row must be consecutive.
- * A row is dropped if the lag of one of its partitions is unknown; `known` tracks that. */
-static void add_partition(struct grp_lags *lags, const struct grp_log_offset *from, int64_t now_ms,
-                          bool *known)
-{
-    struct grp_lag *row = lags->count == 0 ? NULL : &lags->rows[lags->count - 1];
-    if (row == NULL || row->group != from->group || row->topic != from->topic) {
-        lags->count -= row != NULL && !*known;
-        row = &lags->rows[lags->count++];
-        *row = (struct grp_lag){.group = from->group, .topic = from->topic};
-        *known = true;
-    }
-    int64_t records = grp_lag_records(from), ms = grp_lag_ms(from, now_ms);
-    *known = *known && records >= 0 && ms >= 0;
-    row->records += records;
-    row->records_max = MAX(row->records_max, records);
-    row->ms = MAX(row->ms, ms);
-}
+static void query_next(struct grp_shard *shard);
 
+/* Add the partitions to their topics. The lag of a topic is unknown if that of a partition is. */
 static void lag_resolved(struct grp_offset_query *query)
 {
     struct grp_shard *shard = query->shard;
     int64_t now_ms = sti_now_ms(shard->broker->host);
-    size_t text = 0, pairs = 1;
-    bool known = true;
-    shard->lag_querying = false;
-    for (uint32_t i = 0; i < query->count; i++) {
-        if (i == 0 || query->rows[i].topic != query->rows[i - 1].topic) {
-            text += strlen(query->rows[i].group) + strlen(query->rows[i].topic) + 2;
-            pairs++;
+    struct grp_topic *topic = NULL;
+    for (uint32_t i = 0; query->generation == shard->generation && i < query->count; i++) {
+        const struct grp_log_offset *row = &query->rows[i];
+        if (i == 0 || row->topic != query->rows[i - 1].topic) {
+            const struct grp_group *group = grp_find(&shard->groups, row->group);
+            topic = group == NULL ? NULL : grp_find_topic(group, row->topic);
         }
-    }
-    struct grp_lags *lags = query->generation != shard->generation
-                                ? NULL
-                                : calloc(1, sizeof *lags + pairs * sizeof *lags->rows + text);
-    for (uint32_t i = 0; lags != NULL && i < query->count; i++) {
-        report_skipped(shard, &query->rows[i]);
-        add_partition(lags, &query->rows[i], now_ms, &known);
-    }
-    if (lags != NULL) {
-        lags->count -= lags->count > 0 && !known;
-        char *at = (char *)(lags->rows + pairs);
-        for (uint32_t i = 0; i < lags->count; i++) { /* copy the names out of the query */
-            size_t group_len = strlen(lags->rows[i].group) + 1;
-            size_t topic_len = strlen(lags->rows[i].topic) + 1;
-            lags->rows[i].group = memcpy(at, lags->rows[i].group, group_len);
-            lags->rows[i].topic = memcpy(at + group_len, lags->rows[i].topic, topic_len);
-            at += group_len + topic_len;
+        if (topic != NULL && row->partition < topic->count) {
+            int64_t records = grp_lag_records(row), ms = grp_lag_ms(row, now_ms);
+            report_skipped(shard, topic, row);
+            lag_add(&topic->lag, &(struct grp_lag){records, records, ms, true});
+            topic->lag.known = topic->lag.known && records >= 0 && ms >= 0;
         }
-        lags->groups = shard->groups.count;
-        GRP_FOR_EACH (g, &shard->groups) {
-            lags->members += g->member_count;
-        }
-        grp_lags_set(shard, lags);
     }
     free(query);
-}
-
-/* Count the partitions with an offset and the bytes of the names. Add them to `query`, if given. */
-static size_t gather(const struct grp_shard *shard, struct grp_offset_query *query, size_t *text)
-{
-    size_t rows = 0;
-    GRP_FOR_EACH (g, &shard->groups) {
-        const char *group = query == NULL ? NULL : grp_query_text(query, g->name);
-        *text += strlen(g->name) + 1;
-        for (uint32_t t = 0; t < g->topic_count; t++) {
-            const struct grp_topic *topic = g->topics[t];
-            const char *name = query == NULL ? NULL : grp_query_text(query, topic->name);
-            *text += strlen(topic->name) + 1;
-            for (int32_t i = 0; i < topic->count; i++) {
-                const struct sti_group_start from = {.offset = topic->partitions[i].offset};
-                rows += from.offset >= 0;
-                if (from.offset >= 0 && query != NULL) {
-                    struct grp_log_offset *row = grp_query_add(query, name, topic->id, i, from);
-                    row->group = group;
-                    row->with_time = true;
-                }
-            }
+    shard->lag_querying = false;
+    LIST_FOR_EACH (owner, &shard->lag_owners, struct lag_owner, in_shard) {
+        if (owner->in_round && !list_is_linked(&owner->turn)) {
+            round_end(shard, owner);
         }
     }
-    return rows;
+    query_next(shard);
+}
+
+/* A topic of a group. */
+struct pair {
+    const struct grp_group *group;
+    struct grp_topic *topic;
+};
+
+/* Take the next topic of the owner whose turn it is. The topic is NULL if its group has no more. */
+static struct pair take_turn(struct grp_shard *shard)
+{
+    struct lag_owner *owner =
+        LIST_OBJECT(list_pop_front(&shard->lag_turns), struct lag_owner, turn);
+    struct grp_group *group =
+        LIST_OBJECT(list_first(&owner->unvisited), struct grp_group, lag_node);
+    struct pair pair = {.group = group};
+    if (group != NULL && group->lag_topic < group->topic_count) {
+        pair.topic = group->topics[group->lag_topic++];
+    }
+    if (group != NULL && group->lag_topic >= group->topic_count) {
+        group->lag_topic = 0;
+        list_remove(&group->lag_node);
+        list_push_back(&owner->visited, &group->lag_node);
+    }
+    if (!list_is_empty(&owner->unvisited)) {
+        list_push_back(&shard->lag_turns, &owner->turn);
+    }
+    return pair;
+}
+
+/* Add a row for each partition that has an offset. */
+static void query_add(struct grp_offset_query *query, const struct pair *pair)
+{
+    struct grp_topic *topic = pair->topic;
+    const char *group = grp_query_text(query, pair->group->name);
+    const char *name = grp_query_text(query, topic->name);
+    for (int32_t i = 0; i < topic->count; i++) {
+        const struct sti_group_start from = {.offset = topic->partitions[i].offset};
+        if (from.offset >= 0) {
+            struct grp_log_offset *row = grp_query_add(query, name, topic->id, i, from);
+            row->group = group;
+            row->with_time = true;
+            topic->lag.known = true;
+        }
+    }
+}
+
+/* Send the next query, unless one is in progress or all rounds have ended. */
+static void query_next(struct grp_shard *shard)
+{
+    struct pair pairs[QUERY_ROWS];
+    size_t count = 0, rows = 0, text = 0;
+    if (shard->lag_querying || shard->ending || list_is_empty(&shard->lag_turns)) {
+        return;
+    }
+    while (MAX(rows, count) < QUERY_ROWS && !list_is_empty(&shard->lag_turns)) {
+        struct pair pair = take_turn(shard);
+        if (pair.topic != NULL) {
+            pair.topic->lag = (struct grp_lag){.known = false};
+            pairs[count++] = pair;
+            rows += (size_t)pair.topic->count;
+            text += strlen(pair.group->name) + strlen(pair.topic->name) + 2;
+        }
+    }
+    struct grp_offset_query *query = grp_query_new(shard, rows, text, lag_resolved);
+    for (size_t i = 0; query != NULL && i < count; i++) {
+        query_add(query, &pairs[i]);
+    }
+    if (query != NULL) {
+        shard->lag_querying = true;
+        grp_query_send(query);
+    }
 }
 
 void grp_lag_refresh(struct grp_shard *shard, uint64_t now_us)
 {
-    size_t text = 0;
-    if (shard->groups.count == 0) {
-        grp_lags_set(shard, NULL);
+    STI_ASSERT_ON_STRAND(&shard->strand);
+    GRP_FOR_EACH (group, &shard->groups) {
+        struct lag_owner *owner =
+            list_is_linked(&group->lag_node) ? NULL : owner_get(shard, group->charge.account);
+        if (owner != NULL) {
+            list_push_back(&owner->unvisited, &group->lag_node);
+        }
     }
-    if (shard->lag_querying || now_us < shard->lag_us || shard->groups.count == 0) {
-        return;
+    LIST_FOR_EACH_SAFE (owner, &shard->lag_owners, struct lag_owner, in_shard) {
+        /* Without a query, an owner is also in a round if memory has run out. */
+        bool is_idle = !owner->in_round || !shard->lag_querying;
+        if (!has_groups(owner)) {
+            owner_free(shard->broker->groups, owner);
+        } else if (is_idle && now_us >= owner->due_us && !list_is_linked(&owner->turn)) {
+            owner->in_round = true;
+            owner->due_us = now_us + REFRESH_US;
+            list_push_back(&shard->lag_turns, &owner->turn);
+        }
     }
-    size_t rows = gather(shard, NULL, &text);
-    shard->lag_us = now_us + MAX((uint64_t)REFRESH_US, (uint64_t)rows * ROW_US);
-    struct grp_offset_query *query = grp_query_new(shard, rows, text, lag_resolved);
-    if (query != NULL) {
-        shard->lag_querying = true;
-        (void)gather(shard, query, &text);
-        grp_query_send(query);
-    }
+    query_next(shard);
 }
 
 void grp_track_rebalance(struct grp_shard *shard, struct grp_group *group, uint64_t now_us)
@@ -200,33 +362,87 @@ static char *label(char *at, const char *name, const char *value)
     return at;
 }
 
+/* Count the series if each client gets at most `share`. @locks groups->lags_mu held */
+static uint64_t series_count(const struct brk_groups *groups, uint32_t share)
+{
+    STI_ASSERT_LOCKED(&groups->lags_mu);
+    const struct ledger_account *account = NULL;
+    uint64_t count = 0;
+    uint32_t left = share;
+    LIST_FOR_EACH (owner, &groups->lags, struct lag_owner, in_node) {
+        left = owner->account == account ? left : share;
+        account = owner->account;
+        uint32_t taken = owner->result == NULL ? 0 : MIN(owner->result->count, left);
+        count += taken;
+        left -= taken;
+    }
+    return count;
+}
+
+/* How the series are divided. */
+struct division {
+    uint32_t share; /* each client gets up to this many */
+    uint32_t spare; /* this many clients that need more get one more */
+};
+
+/* Find the largest share for which the series are within their limit. @locks groups->lags_mu held */
+static struct division divide(const struct brk_groups *groups)
+{
+    uint32_t max = (uint32_t)groups->broker->topics->conf->metrics_topics_max, low = 0, high = max;
+    while (low < high) {
+        uint32_t middle = high - (high - low) / 2;
+        if (series_count(groups, middle) <= max) {
+            low = middle;
+        } else {
+            high = middle - 1;
+        }
+    }
+    return (struct division){.share = low, .spare = max - (uint32_t)series_count(groups, low)};
+}
+
+static double field_of(const struct grp_lag *lag, size_t field)
+{
+    int64_t value;
+    memcpy(&value, (const char *)lag + field, sizeof value);
+    return (double)value;
+}
+
 /* Export one field of struct grp_lag for all rows. @locks groups->lags_mu held */
-static void report_gauge(const struct brk_groups *groups, size_t field, bool sum, double scale,
-                         const char *name, const char *help,
+static void report_gauge(const struct brk_groups *groups, struct division division, size_t field,
+                         double scale, const char *name, const char *help,
                          const struct sti_metrics_visitor *visitor, void *arg)
 {
     STI_ASSERT_LOCKED(&groups->lags_mu);
-    int64_t left = groups->broker->topics->conf->metrics_topics_max, rest = 0, value;
+    const struct ledger_account *account = NULL;
+    struct grp_lag rest = {.known = false};
     char labels[LABELS_MAX];
-    bool others = false;
-    for (int i = 0; i < BRK_OFFSETS_PARTITIONS_MAX; i++) {
-        const struct grp_lags *lags = groups->lags[i];
-        for (uint32_t k = 0; lags != NULL && k < lags->count; k++) {
-            memcpy(&value, (const char *)&lags->rows[k] + field, sizeof value);
-            if (left-- > 0) {
-                char *at = label(labels, "group", lags->rows[k].group);
+    uint32_t taken = 0;
+    LIST_FOR_EACH (owner, &groups->lags, struct lag_owner, in_node) {
+        const struct lag_result *result = owner->result;
+        taken = owner->account == account ? taken : 0;
+        account = owner->account;
+        for (uint32_t k = 0; result != NULL && k < result->count; k++, taken++) {
+            const struct lag_row *row = &result->rows[k];
+            if (taken < division.share + (division.spare > 0)) {
+                division.spare -= taken == division.share;
+                char *at = label(labels, "group", row->group);
                 *at++ = ',';
-                (void)label(at, "topic", lags->rows[k].topic);
-                visitor->value(arg, STI_METRIC_GAUGE, name, labels, help, (double)value * scale);
+                (void)label(at, "topic", row->topic);
+                visitor->value(arg, STI_METRIC_GAUGE, name, labels, help,
+                               field_of(&row->lag, field) * scale);
             } else {
-                rest = sum ? rest + value : MAX(rest, value);
-                others = true;
+                lag_add(&rest, &row->lag);
+                rest.known = true;
             }
         }
+        if (result != NULL && result->rest.known) {
+            lag_add(&rest, &result->rest);
+            rest.known = true;
+        }
     }
-    if (others) {
+    if (rest.known) {
         visitor->value(arg, STI_METRIC_GAUGE, name, "group=\"*\",topic=\"*\"", help,
-                       (double)rest * scale);
+                       field_of(&rest, field) * scale);
     }
 }
 
@@ -239,24 +455,25 @@ static void collect(struct sti_collector *collector, const struct sti_metrics_vi
         return;
     }
     pthread_mutex_lock(&groups->lags_mu);
-    for (int i = 0; i < BRK_OFFSETS_PARTITIONS_MAX; i++) {
-        const struct grp_lags *lags = groups->lags[i];
-        count += lags == NULL ? 0 : lags->groups;
-        members += lags == NULL ? 0 : lags->members;
+    const struct division division = divide(groups);
+    LIST_FOR_EACH (owner, &groups->lags, struct lag_owner, in_node) {
+        count += owner->result == NULL ? 0 : owner->result->groups;
+        members += owner->result == NULL ? 0 : owner->result->members;
     }
     visitor->value(arg, STI_METRIC_GAUGE, "streamit_groups", NULL,
                    "Consumer groups owned by this node", (double)count);
     visitor->value(arg, STI_METRIC_GAUGE, "streamit_group_members", NULL,
                    "Members of the consumer groups owned by this node", (double)members);
-    report_gauge(groups, offsetof(struct grp_lag, records), true, 1, "streamit_group_lag_records",
-                 "Lag of a consumer group: records of a topic that it has not committed yet",
-                 visitor, arg);
     report_gauge(
-        groups, offsetof(struct grp_lag, records_max), false, 1, "streamit_group_lag_records_max",
+        groups, division, offsetof(struct grp_lag, records), 1, "streamit_group_lag_records",
+        "Lag of a consumer group: records of a topic that it has not committed yet", visitor, arg);
+    report_gauge(
+        groups, division, offsetof(struct grp_lag, records_max), 1,
+        "streamit_group_lag_records_max",
         "Lag of a consumer group in the partition of a topic that is furthest behind, in records",
         visitor, arg);
     report_gauge(
-        groups, offsetof(struct grp_lag, ms), false, 0.001, "streamit_group_lag_seconds",
+        groups, division, offsetof(struct grp_lag, ms), 0.001, "streamit_group_lag_seconds",
         "Lag of a consumer group in time: age of the oldest record of a topic that it has not "
         "committed yet",
         visitor, arg);

@@ -366,9 +366,44 @@ static bool is_partition(const struct grp_table *table, int32_t i)
     return i >= 0 && i < (table->partitions_max == 0 ? PARTITIONS_MAX : table->partitions_max);
 }
 
+enum {
+    TRIM_PARTITIONS = 8192, /* a load adds at least this many partitions between two trims */
+    TOPIC_PARTITIONS = 4    /* a topic or a group counts like this many */
+};
+
+/* True if only offsets that are deleted now have created the group. */
+static bool is_left_over(const struct grp_group *group)
+{
+    return group->topic_count == 0 && group->member_count == 0 && group->epoch == 0 &&
+           !group->split && group->classic == NULL && group->subscriptions == NULL &&
+           list_is_empty(&group->staged);
+}
+
+/* Free the topics and groups that later records have emptied, when the table has grown by an eighth.
+ * Otherwise a load would hold all that were ever in the log, and one small record can add a thousand
+ * partitions. The result is the same as that of a compacted log. */
+static void trim(struct grp_table *table)
+{
+    if (table->added < MAX(table->kept / 8, (size_t)TRIM_PARTITIONS)) {
+        return;
+    }
+    table->added = table->kept = 0;
+    LIST_FOR_EACH_SAFE (group, &table->all, struct grp_group, node) {
+        grp_topics_trim(group);
+        table->kept += TOPIC_PARTITIONS;
+        for (uint32_t t = 0; t < group->topic_count; t++) {
+            table->kept += TOPIC_PARTITIONS + (size_t)group->topics[t]->count;
+        }
+        if (is_left_over(group)) {
+            grp_drop(table, group);
+        }
+    }
+}
+
 /* Find or create a topic with at least `count` partitions. A topic with another id is replaced. */
-static struct grp_topic *topic_of(struct grp_group *group, const char *name, const uint8_t id[16],
-                                  int32_t count, struct ledger_account *payer)
+static struct grp_topic *topic_of(struct grp_table *table, struct grp_group *group,
+                                  const char *name, const uint8_t id[16], int32_t count,
+                                  struct ledger_account *payer)
 {
     static const uint8_t any[16];
     struct grp_topic *topic = grp_find_topic(group, name);
@@ -378,8 +413,11 @@ static struct grp_topic *topic_of(struct grp_group *group, const char *name, con
             memcpy(topic->id, id, sizeof topic->id);
         } else {
             grp_topic_drop(group, topic);
+            topic = NULL;
         }
     }
+    table->added +=
+        (size_t)(topic == NULL ? TOPIC_PARTITIONS + count : MAX(count - topic->count, 0));
     return grp_topic_put(group, name, id, count, payer);
 }
 
@@ -413,7 +451,7 @@ static struct grp_topic *offset_topic(struct grp_table *table, const char *name,
     struct ledger_account *payer = account_of(table, tags->topic_owner);
     struct grp_group *group = grp_get(table, name, payer);
     struct grp_topic *topic =
-        group == NULL ? NULL : topic_of(group, topic_name, tags->id, count, payer);
+        group == NULL ? NULL : topic_of(table, group, topic_name, tags->id, count, payer);
     if (topic != NULL) {
         grp_charge_set(&topic->charge, payer, topic->charge.bytes);
     }
@@ -516,7 +554,7 @@ static void remove_member(struct grp_group *group, struct grp_member *member)
 }
 
 /* Read the assignment of a member: its partitions, and their epochs from the user data. */
-static int read_assignment(const struct grp_table *table, struct grp_group *group,
+static int read_assignment(struct grp_table *table, struct grp_group *group,
                            struct grp_member *member, struct cursor in, struct sti_err *err)
 {
     char name[GRP_NAME_MAX + 1];
@@ -551,7 +589,8 @@ static int read_assignment(const struct grp_table *table, struct grp_group *grou
             if (!is_partition(table, i) || data.failed) {
                 return malformed(err, "an assignment");
             }
-            struct grp_topic *topic = topic_of(group, name, id, i + 1, member->charge.account);
+            struct grp_topic *topic =
+                topic_of(table, group, name, id, i + 1, member->charge.account);
             if (topic == NULL) {
                 return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
             }
@@ -608,7 +647,7 @@ static int read_subscription(const struct grp_table *table, struct grp_group *gr
                                   : STI_OK;
 }
 
-static int read_member(const struct grp_table *table, struct grp_group *group, struct cursor *in,
+static int read_member(struct grp_table *table, struct grp_group *group, struct cursor *in,
                        struct sti_err *err)
 {
     char id[GRP_NAME_MAX + 1], instance_id[GRP_NAME_MAX + 1], client_id[GRP_NAME_MAX + 1],
@@ -696,7 +735,7 @@ static int read_classic(const struct grp_table *table, struct grp_group *group,
     return rc;
 }
 
-static int read_server_driven(const struct grp_table *table, struct grp_group *group,
+static int read_server_driven(struct grp_table *table, struct grp_group *group,
                               struct cursor *value, struct sti_err *err)
 {
     char ignored[GRP_NAME_MAX + 1];
@@ -811,7 +850,7 @@ static int read_split_member(const struct grp_table *table, struct grp_group *gr
     return rc;
 }
 
-static int read_assigned(const struct grp_table *table, struct grp_group *group,
+static int read_assigned(struct grp_table *table, struct grp_group *group,
                          struct grp_member *member, struct cursor *value, struct sti_err *err)
 {
     int64_t rebalance_ms = (int32_t)cursor_get32(value), session_ms = (int32_t)cursor_get32(value);
@@ -896,6 +935,7 @@ static int read_any(struct grp_table *table, const struct sti_record *record,
     if (key.failed || name[0] == '\0') {
         return malformed(err, "its key");
     }
+    trim(table);
     if (is_part) {
         return read_part(table, name, version, &key, &value, err);
     }

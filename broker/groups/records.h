@@ -71,6 +71,7 @@ int grp_write_group(struct sti_batch_builder *builder, const struct grp_group *g
 int grp_write_tombstone(struct sti_batch_builder *builder, const struct grp_group *group,
                         int64_t now_ms, struct sti_err *err);
 /* Apply a record to the table. Groups, topics and partitions are created as needed.
+ * Those that earlier records have emptied may be freed.
  * @return STI_OK; STI_E_UNSUPPORTED (unknown kind or version; nothing changes); STI_E_CORRUPT_BATCH
  * (an offset keeps its value, a group loses its members); STI_E_NO_MEMORY */
 int grp_read_record(struct grp_table *table, const struct sti_record *record, struct sti_err *err);

@@ -51,7 +51,7 @@ static void unload(struct grp_shard *shard)
     grp_staged_clear(shard);
     grp_clear(&shard->groups);
     shard->dirty = shard->left_groups = shard->sent_groups = NULL;
-    grp_lags_set(shard, NULL);
+    grp_lags_clear(shard);
     brk_partition_unref(shard->part);
     shard->part = NULL;
 }
@@ -414,12 +414,14 @@ void grp_evict(struct grp_shard *shard, struct grp_group *group, struct grp_memb
                const char *reason)
 {
     STI_ASSERT_ON_STRAND(&shard->strand);
+    const struct sti_request request = grp_member_request(member);
     struct sti_err err;
     sti_log(shard->broker->host, reason == NULL ? STI_LOG_INFO : STI_LOG_WARN,
             reason == NULL ? "group_member_left" : "group_member_removed",
             reason == NULL ? "a member has left its group" : reason,
             STI_F_STR("group", group->name), STI_F_STR("member", member->id),
-            STI_F_STR("client_id", member->client_id), STI_F_STR("host", member->host));
+            STI_F_STR("client_id", member->client_id), STI_F_STR("host", member->host),
+            STI_F_STR("principal", request.principal));
     sti_err_set(&err, STI_E_UNKNOWN_MEMBER, "group %s: %s", group->name,
                 reason == NULL ? "the member has left" : reason);
     grp_classic_fail(shard, member, -1, &err);
@@ -427,7 +429,6 @@ void grp_evict(struct grp_shard *shard, struct grp_group *group, struct grp_memb
         grp_poll_end(shard, member, STI_E_UNKNOWN_MEMBER, &err);
     }
     if (reason != NULL) {
-        const struct sti_request request = grp_member_request(member);
         grp_set_cause(group, &request);
     }
     if (group->classic != NULL) {
@@ -560,7 +561,7 @@ static void expire_topics(struct grp_shard *shard, struct grp_group *group)
                         "are deleted",
                         STI_F_STR("group", group->name), STI_F_STR("topic", topic->name));
                 topic->used_ms = now_ms; /* do not queue them again while they are written */
-                grp_commit(shard, call);
+                grp_commit_tombstones(shard, call);
             }
         }
     }
@@ -808,6 +809,7 @@ void grp_shard_free(struct grp_shard *shard)
 {
     if (shard != NULL) {
         grp_clear(&shard->groups);
+        grp_lags_clear(shard);
         ledger_fini(&shard->queued);
         brk_journal_writer_fini(&shard->writer);
         free(shard);

@@ -121,14 +121,18 @@ struct grp_shard {
     uint64_t topics_index, topics_added;
     struct grp_table groups;
     uint32_t queries; /* number of offset queries in progress */
-    uint64_t lag_us;  /* time of the next lag query */
-    bool lag_querying;
     struct brk_journal_load load;
+    /* lag.c */
+    struct list lag_owners; /* the clients that have created the groups */
+    struct list lag_turns;  /* those of them that have topics left to query */
+    bool lag_querying;
     /* writer.c */
     struct sti_group_call *commits, **commits_end; /* calls for the next batch */
-    struct sti_group_call *sent;                   /* calls in the batch being written */
-    struct grp_group *dirty;                       /* groups to reconcile and store */
-    struct grp_group *sent_groups;                 /* groups in the batch being written */
+    struct sti_group_call **slow;  /* the link to the slow part of `commits`; NULL: there is none */
+    uint64_t slow_serial;          /* counts the slow parts */
+    struct sti_group_call *sent;   /* calls in the batch being written */
+    struct grp_group *dirty;       /* groups to reconcile and store */
+    struct grp_group *sent_groups; /* groups in the batch being written */
     struct grp_group *left_groups; /* dirty groups that a full batch has left: see fill_batch */
     size_t left_commits;           /* how many of the first `commits` it has left */
     struct ledger queued;          /* the bytes that each client has in `commits` */
@@ -321,6 +325,9 @@ bool grp_classic_refresh(struct grp_shard *shard, struct grp_group *group,
 
 /* Queue a call for the next batch. Rows with status STI_OK are written; then `done` runs. */
 void grp_commit(struct grp_shard *shard, struct sti_group_call *call);
+/* Like grp_commit, for a call of grp_tombstones. One deleted topic can cause megabytes of them, so
+ * they wait in the slow part of the queue. The calls of groups without a slow call overtake it. */
+void grp_commit_tombstones(struct grp_shard *shard, struct sti_group_call *call);
 /* Count a pending commit in the partition of a row, if the row is valid. */
 void grp_hold_row(const struct grp_group *group, const struct sti_group_row *row, bool staged);
 /* Like grp_commit, for rows that a client has named. Their `len` bytes count while they wait. */
@@ -466,22 +473,10 @@ void grp_reset(struct grp_shard *shard, struct sti_group_call *call);
 
 /* ---- lag.c ---- */
 
-/* The lag of a group in one topic. */
-struct grp_lag {
-    const char *group, *topic;
-    int64_t records, records_max; /* the sum and the maximum over the partitions */
-    int64_t ms;                   /* age of the oldest record that is not committed */
-};
-
-/* The values that a shard exports as metrics. Replaced as a whole, under groups->lags_mu. */
-struct grp_lags {
-    uint32_t groups, members, count;
-    struct grp_lag rows[];
-};
-/* Start a query for the lag of all groups, if one is due. */
+/* Start to query the lag of those groups that are due. */
 void grp_lag_refresh(struct grp_shard *shard, uint64_t now_us);
-/* Replace the exported values. `lags` is given, and may be NULL. */
-void grp_lags_set(struct grp_shard *shard, struct grp_lags *lags);
+/* Remove the exported values, after grp_clear. */
+void grp_lags_clear(struct grp_shard *shard);
 /* Return the lag of a partition in records or in milliseconds; -1 if it is not known. */
 int64_t grp_lag_records(const struct grp_log_offset *row);
 int64_t grp_lag_ms(const struct grp_log_offset *row, int64_t now_ms);

@@ -6,8 +6,8 @@
  *
  *     shard->commits -> unwritten -> writing -> the client is answered -> staged -> the marker
  *
- * It passes through the queue of all commits, so that it overtakes none. Then it gets a batch and a
- * writer of its own, because that batch may wait for the coordinator of the transaction.
+ * It passes through the queue of all commits, so that it overtakes none of its group. Then it gets a
+ * batch and a writer of its own, because that batch may wait for the coordinator of the transaction.
  *
  * Nothing here depends on the last stable offset, which the transactions of other groups hold back.
  */

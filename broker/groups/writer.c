@@ -8,7 +8,10 @@
 #include <stdlib.h>
 #include <string.h>
 
-enum { BATCH_BYTES = 1 << 20 /* a batch is closed when it exceeds this size */ };
+enum {
+    BATCH_BYTES = 1 << 20, /* a batch is closed when it exceeds this size */
+    PROMOTED_ROWS = 1024   /* with each batch, this many rows leave the slow part of the queue */
+};
 
 /* The partition of a row. NULL if the row has failed, or if its topic was deleted. */
 static struct grp_partition *row_partition(const struct grp_group *group,
@@ -36,17 +39,43 @@ void grp_hold_row(const struct grp_group *group, const struct sti_group_row *row
     }
 }
 
+/* Note that a group has a call in the slow part of the queue, so its later calls must follow it. */
+static void mark_slow(const struct grp_shard *shard, struct grp_group *group)
+{
+    if (group != NULL) {
+        group->slow_serial = shard->slow_serial;
+    }
+}
+
 void grp_commit(struct grp_shard *shard, struct sti_group_call *call)
 {
     STI_ASSERT_ON_STRAND(&shard->strand);
-    const struct grp_group *group = grp_find(&shard->groups, call->group);
+    struct grp_group *group = grp_find(&shard->groups, call->group);
     for (uint32_t i = 0; i < call->row_count; i++) {
         grp_hold_row(group, call->rows[i], grp_transaction_of(call) != NULL);
     }
     grp_call_state(call)->queued = (struct grp_charge){.account = NULL};
-    enqueue(&shard->commits_end, call);
+    if (shard->slow != NULL && shard->left_commits == 0 && group != NULL &&
+        group->slow_serial != shard->slow_serial) {
+        grp_call_state(call)->next = *shard->slow;
+        *shard->slow = call;
+        shard->slow = &grp_call_state(call)->next;
+    } else {
+        enqueue(&shard->commits_end, call);
+        mark_slow(shard, group);
+    }
     /* The timer is not running yet if this is the first group of the shard and has no members. */
     grp_shard_schedule(shard, sti_now_us(shard->broker->host) + GRP_TICK_US);
+}
+
+void grp_commit_tombstones(struct grp_shard *shard, struct sti_group_call *call)
+{
+    if (shard->slow == NULL) {
+        shard->slow = shard->commits_end;
+        shard->slow_serial++;
+    }
+    mark_slow(shard, grp_find(&shard->groups, call->group));
+    grp_commit(shard, call);
 }
 
 void grp_commit_rows(struct grp_shard *shard, struct sti_group_call *call, size_t len)
@@ -66,6 +95,7 @@ static struct sti_group_call *take_commits(struct grp_shard *shard)
     struct sti_group_call *first = shard->commits;
     shard->commits = NULL;
     shard->commits_end = &shard->commits;
+    shard->slow = NULL;
     shard->left_commits = 0;
     return first;
 }
@@ -166,26 +196,38 @@ struct sti_group_call *grp_call_copy(const struct sti_group_call *call)
     return copy;
 }
 
+static bool needs_tombstone(const struct grp_partition *p)
+{
+    return p->offset >= 0 || p->commits_pending > 0;
+}
+
 struct sti_group_call *grp_tombstones(const struct grp_group *group, const struct grp_topic *topic,
                                       void (*done)(struct sti_group_call *call))
 {
+    int32_t count = 0;
+    for (int32_t i = 0; i < topic->count; i++) {
+        count += needs_tombstone(&topic->partitions[i]);
+    }
     struct sti_group_call *call =
-        grp_internal_call(group->name, topic->name, topic->id, topic->count, 0, done);
-    for (int32_t i = 0; call != NULL && i < topic->count; i++) {
-        const struct grp_partition *p = &topic->partitions[i];
-        call->rows[i]->status = p->offset >= 0 || p->commits_pending > 0 ? STI_OK : STI_E_NOT_FOUND;
+        grp_internal_call(group->name, topic->name, topic->id, count, 0, done);
+    for (int32_t i = 0, row = 0; call != NULL && i < topic->count; i++) {
+        if (needs_tombstone(&topic->partitions[i])) {
+            call->rows[row++]->partition = i;
+        }
     }
     return call;
 }
 
 /* Queue tombstones for the offsets of a topic. If memory runs out, the next load finds the offsets
- * again and deletes them. */
+ * again and deletes them. @param payer  is charged while they wait; may be NULL */
 static void delete_offsets(struct grp_shard *shard, const struct grp_group *group,
-                           const struct grp_topic *topic)
+                           const struct grp_topic *topic, struct ledger_account *payer)
 {
     struct sti_group_call *call = grp_tombstones(group, topic, NULL);
     if (call != NULL) {
-        grp_commit(shard, call);
+        grp_commit_tombstones(shard, call);
+        grp_charge_set(&grp_call_state(call)->queued, payer,
+                       grp_topic_cost(topic->name, (int32_t)call->row_count));
     }
 }
 
@@ -195,7 +237,7 @@ void grp_delete_topic(struct grp_shard *shard, struct grp_group *group, struct g
             "a topic was deleted, and with it the offsets of the group",
             STI_F_STR("group", group->name), STI_F_STR("topic", topic->name));
     grp_cancel_staged(shard, group); /* or its offsets could follow their tombstones */
-    delete_offsets(shard, group, topic);
+    delete_offsets(shard, group, topic, topic->charge.account);
     /* Keep a past subscription, so that a new topic with this name is read from its start. This
      * also covers a topic that the group only committed offsets for. */
     const char *name = topic->name;
@@ -215,7 +257,7 @@ void grp_delete(struct grp_shard *shard, struct grp_group *group, struct sti_gro
     STI_ASSERT(group->member_count == 0 && !group->deleting);
     group->deleting = true;
     for (uint32_t t = 0; t < group->topic_count; t++) {
-        delete_offsets(shard, group, group->topics[t]);
+        delete_offsets(shard, group, group->topics[t], NULL); /* the topic stays charged */
     }
     grp_commit(shard, call);
 }
@@ -290,17 +332,31 @@ static int fill_groups(struct grp_shard *shard, int64_t now_ms, struct sti_err *
     return rc;
 }
 
+/* Let no later call overtake the first slow ones, so that these cannot starve. */
+static void promote_slow(struct grp_shard *shard)
+{
+    for (size_t rows = 0; shard->slow != NULL && rows < PROMOTED_ROWS;) {
+        struct sti_group_call *call = *shard->slow;
+        rows += 1u + call->row_count;
+        shard->slow = grp_call_state(call)->next == NULL ? NULL : &grp_call_state(call)->next;
+    }
+}
+
 /* Add at most `max` calls to the batch. */
 static int fill_commits(struct grp_shard *shard, size_t max, int64_t now_ms, struct sti_err *err)
 {
     struct sti_group_call **end = &shard->sent;
     int rc = STI_OK;
+    promote_slow(shard);
     while (shard->commits != NULL && rc == STI_OK && max-- > 0 &&
            sti_batch_builder_len(shard->writer.builder) <= BATCH_BYTES) {
         struct sti_group_call *call = shard->commits;
         shard->commits = grp_call_state(call)->next;
         if (shard->commits == NULL) {
             shard->commits_end = &shard->commits;
+            shard->slow = NULL;
+        } else if (shard->slow == &grp_call_state(call)->next) {
+            shard->slow = &shard->commits;
         }
         grp_charge_end(&grp_call_state(call)->queued);
         if (grp_transaction_of(call) != NULL) {

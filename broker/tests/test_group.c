@@ -512,10 +512,47 @@ static void chosen_names_do_not_collide_and_groups_keep_their_order(void **state
     grp_clear(&table);
 }
 
+/* Write an offset of partition 999, or its tombstone, and load that record. */
+static void load_offset(struct grp_table *table, struct sti_batch_builder *builder,
+                        const char *group, int64_t offset)
+{
+    const struct sti_group_row row = {.partition = 999, .topic = "t", .offset = offset};
+    struct sti_batch_iter iter = {.pos = NULL};
+    struct sti_record record;
+    const uint8_t *data;
+    size_t len;
+    sti_batch_builder_reset(builder);
+    assert_int_equal(grp_write_offset(builder, group, NULL, &row, 1, NULL), STI_OK);
+    assert_int_equal(sti_batch_builder_finish(builder, &data, &len, NULL), STI_OK);
+    assert_int_equal(sti_batch_iter_init(&iter, data, len, STI_BATCH_INFLATED_MAX, NULL), STI_OK);
+    assert_int_equal(sti_batch_iter_next(&iter, &record, NULL), STI_OK);
+    assert_int_equal(grp_read_record(table, &record, NULL), STI_OK);
+    sti_batch_iter_fini(&iter);
+}
+
+static void a_load_does_not_keep_what_later_records_have_deleted(void **state)
+{
+    struct grp_table table = {.ledger = NULL};
+    struct sti_batch_builder *builder = batch_begin();
+    char name[16];
+    (void)state;
+    load_offset(&table, builder, "kept", 7);
+    for (int i = 0; i < 100; i++) {
+        snprintf(name, sizeof name, "g%d", i);
+        load_offset(&table, builder, name, 1);
+        load_offset(&table, builder, name, -1);
+        assert_in_range(table.count, 1, 12);
+    }
+    assert_int_equal(grp_find(&table, "kept")->topics[0]->partitions[999].offset, 7);
+    sti_batch_builder_free(builder);
+    grp_clear(&table);
+}
+
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(a_partition_has_one_reader_in_every_history),
+        cmocka_unit_test(a_load_does_not_keep_what_later_records_have_deleted),
         cmocka_unit_test(patterns_match_topic_names),
         cmocka_unit_test(patterns_match_like_fnmatch_and_read_a_name_once),
         cmocka_unit_test(chosen_names_do_not_collide_and_groups_keep_their_order),

@@ -739,6 +739,102 @@ static void a_large_shard_pauses_between_searches_for_cancelled_polls(void **sta
     assert_int_equal(r.call.status, STI_E_CANCELLED);
 }
 
+/* The series of streamit_group_lag_records, by the first letter of the group. */
+struct series {
+    unsigned count[128];
+    double records[128];
+};
+
+static void on_series(void *arg, int type, const char *name, const char *labels, const char *help,
+                      double value)
+{
+    struct series *series = arg;
+    (void)type;
+    (void)help;
+    if (strcmp(name, "streamit_group_lag_records") == 0) {
+        int letter = labels[strlen("group=\"")] & 127;
+        series->count[letter]++;
+        series->records[letter] += value;
+    }
+}
+
+static struct series lag_after_a_round(struct fixture *fix)
+{
+    const struct sti_metrics_visitor visitor = {.struct_size = sizeof visitor, .value = on_series};
+    struct sti_collector *collector = &((struct broker *)fix->self)->groups->collector;
+    struct series series = {.count = {0}};
+    virtual_host_run(vh, 6 * TICK_US);
+    collector->collect(collector, &visitor, &series);
+    return series;
+}
+
+static void clients_share_the_series_of_lag_and_only_a_large_one_waits(void **state)
+{
+    struct fixture *fix = *state;
+    char name[16];
+    fix->conf.topics.metrics_topics_max = 5;
+    assert_int_equal(fix_create(fix, "t", 100, NULL, NULL), STI_OK);
+    for (int i = 0; i < 3; i++) {
+        fix_produce(fix, "t", 99, 1);
+    }
+    for (int i = 0; i < 20; i++) { /* each shard needs several queries */
+        snprintf(name, sizeof name, "e%d", i);
+        assert_int_equal(commit_as(fix, &eve, name, 99, NULL), STI_OK);
+    }
+    struct series series = lag_after_a_round(fix);
+    assert_true(series.count['e'] == 5 && series.records['e'] == 10 && series.records['*'] == 30);
+    assert_int_equal(commit_as(fix, &bob, "b0", 99, NULL), STI_OK);
+    assert_int_equal(commit_as(fix, &bob, "b1", 99, NULL), STI_OK);
+    struct ledger_account *large =
+        ledger_open(&((struct broker *)fix->self)->groups->state, eve.principal);
+    ledger_force(large, 1 << 30);
+    series = lag_after_a_round(fix);
+    assert_true(series.count['e'] == 3 && series.count['b'] == 2 && series.records['*'] == 34);
+    fix_produce(fix, "t", 99, 1);
+    series = lag_after_a_round(fix);
+    assert_true(series.records['e'] == 6 && series.records['b'] == 6);
+    ledger_give(large, 1 << 30);
+    ledger_close(large);
+    assert_int_equal(run_as(fix, &bob, STI_GROUP_DELETE, "b0", NULL), STI_OK);
+    assert_int_equal(commit_as(fix, &bob, "b2", 99, NULL), STI_OK);
+    assert_int_equal(commit_as(fix, &bob, "b3", 99, NULL), STI_OK);
+    assert_int_equal(commit_as(fix, &bob, "b4", 99, NULL), STI_OK);
+    series = lag_after_a_round(fix);
+    assert_true(series.count['e'] == 3 && series.count['b'] == 2 && series.count['*'] == 1);
+}
+
+static void tombstones_count_while_they_wait_and_other_groups_overtake_them(void **state)
+{
+    struct fixture *fix = *state;
+    struct offsets o[3];
+    const char *names[] = {"g", "i", "k"}; /* of one shard */
+    assert_int_equal(fix_create(fix, "t", 8, NULL, NULL), STI_OK);
+    assert_int_equal(fix_create(fix, "u", 1, NULL, NULL), STI_OK);
+    assert_int_equal(commit_as(fix, &eve, "g", 7, NULL), STI_OK);
+    struct grp_shard *shard = ((struct broker *)fix->self)->groups->shards['g' % 2];
+    shard->retry_us = GRP_NEVER; /* no write begins */
+    assert_int_equal(fix_delete(fix, "t"), STI_OK);
+    virtual_host_run(vh, TICK_US);
+    uint64_t waiting = held(fix, &eve);
+    for (int i = 0; i < 3; i++) {
+        offsets_init(&o[i], STI_GROUP_COMMIT, names[i], NULL);
+        offsets_add(&o[i], "u", 0, 1);
+        o[i].call.request = &bob;
+        assert_int_equal(fix->vt->group_call(fix->self, &o[i].call, &o[i].call.err), STI_OK);
+        virtual_host_run(vh, RETRY_US);
+    }
+    assert_ptr_equal(shard->commits, &o[1].call);
+    assert_ptr_equal(grp_call_state(&o[1].call)->next, &o[2].call);
+    struct sti_group_call *tombstones = grp_call_state(&o[2].call)->next;
+    assert_true(tombstones->row_count == 1 && tombstones->rows[0]->partition == 7);
+    assert_ptr_equal(grp_call_state(tombstones)->next, &o[0].call);
+    shard->retry_us = 0;
+    virtual_host_run(vh, TICK_US);
+    assert_int_equal(flag_get(&o[0].done) + flag_get(&o[1].done) + flag_get(&o[2].done), 3);
+    assert_null(shard->slow);
+    assert_int_equal(waiting - held(fix, &eve), grp_topic_cost("t", 1));
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -761,6 +857,8 @@ int main(void)
         TEST(a_topic_without_a_leader_leaves_the_lookups_to_others),
         TEST(a_search_takes_the_turns_of_its_client_until_its_deadline),
         TEST(clients_take_turns_at_a_shard),
+        TEST(clients_share_the_series_of_lag_and_only_a_large_one_waits),
+        TEST(tombstones_count_while_they_wait_and_other_groups_overtake_them),
         TEST(large_calls_have_a_rate),
         TEST(a_large_shard_pauses_between_searches_for_cancelled_polls),
         TEST(a_client_with_many_queued_commits_is_throttled),
