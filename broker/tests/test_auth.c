@@ -406,15 +406,17 @@ static void test_login_counters(void **state)
                                       .done = on_login};
         assert_int_equal(fix->vt->login(broker, &calls[i], NULL), STI_OK);
     }
-    unsigned addresses = 0, connections = 0;
+    unsigned addresses = 0, connections = 0, networks = 0;
     pthread_mutex_lock(&logins->mu);
-    for (size_t i = 0; i < BRK_LOGIN_COUNTERS / 2; i++) {
+    for (size_t i = 0; i < BRK_LOGIN_COUNTERS / 3; i++) {
         addresses += logins->attempts[i] > 0;
-        connections += logins->attempts[BRK_LOGIN_COUNTERS / 2 + i] > 0;
+        connections += logins->attempts[BRK_LOGIN_COUNTERS / 3 + i] > 0;
+        networks += logins->attempts[BRK_LOGIN_COUNTERS / 3 * 2 + i] > 0;
     }
     pthread_mutex_unlock(&logins->mu);
     assert_int_equal(addresses, 1);
     assert_true(connections > 0);
+    assert_int_equal(networks, 1);
 }
 
 #define TEST(name) cmocka_unit_test_setup_teardown(test_##name, setup, fix_teardown)

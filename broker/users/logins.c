@@ -1,9 +1,9 @@
 /* logins.c -- checks passwords one at a time, because a check is slow and any client can cause one.
  *
  * The queue pauses after a wrong password, so guessing uses at most a fifth of a core. Waiting and
- * failed attempts are counted by address and by connection, and the counts decay. The login with
- * the lowest count runs next; a full queue rejects the one with the highest. So an attacker delays
- * only its own address. There is no count by user, which would let anybody lock a user out.
+ * failed attempts are counted by address, connection and network, and the counts decay. The login
+ * with the lowest sum runs next; a full queue rejects the one with the highest. So an attacker
+ * delays only its own addresses. There is no count by user, which would let anybody lock a user out.
  *
  * Each step of an exchange (SCRAM) takes a turn, and counts as a failure until the login is
  * complete. So a client that never finishes is treated like one that guesses.
@@ -13,10 +13,11 @@
 
 #include "broker/users/users.h"
 #include "lib/base/assert.h"
+#include "lib/base/network.h"
 #include "lib/base/siphash.h"
 
 enum {
-    KEYS = 2,
+    KEYS = 3,
     PAUSE_FACTOR = 4, /* the pause is this multiple of the duration of the failed check */
     PAUSE_MAX_US = 1000000,
     EXCHANGE_PAUSE_US = 10000, /* a wrong proof is cheap to check, but it is a guess too */
@@ -28,7 +29,7 @@ enum {
 /* What the broker keeps in the `state` of a login, so that a login needs no allocation. */
 struct login_state {
     struct sti_login *next;   /* in the queue */
-    uint32_t *attempts[KEYS]; /* the counters of its address and of its connection */
+    uint32_t *attempts[KEYS]; /* the counters of its address, its connection and its network */
 };
 
 static struct login_state *state_of(struct sti_login *call)
@@ -46,10 +47,10 @@ static struct sti_exchange *exchange_of(const struct sti_login *call)
 
 /* Each kind of key has its own counters, and the hash is secret. Otherwise a client could choose a
  * source port that shares the counter of another client's address. */
-static uint32_t *counter_of(struct brk_logins *logins, size_t kind, const char *text, size_t len)
+static uint32_t *counter_of(struct brk_logins *logins, size_t kind, const void *key, size_t len)
 {
     const size_t count = BRK_LOGIN_COUNTERS / KEYS;
-    return &logins->attempts[kind * count + siphash_slot(0, text, len) % count];
+    return &logins->attempts[kind * count + siphash_slot(0, key, len) % count];
 }
 
 /* Dequeue the oldest login with the fewest attempts or, with `worst`, the newest with the most.
@@ -169,9 +170,11 @@ static struct sti_login *enqueue(struct broker *broker, struct sti_login *call, 
     }
     logins->halved_us += halves * HALF_LIFE_US;
     state_of(call)->next = logins->waiting;
-    state_of(call)->attempts[0] =
-        counter_of(logins, 0, peer, port == NULL ? 0 : (size_t)(port - peer));
+    size_t address_len = port == NULL ? 0 : (size_t)(port - peer);
+    struct in6_addr network = network_of(peer, address_len);
+    state_of(call)->attempts[0] = counter_of(logins, 0, peer, address_len);
     state_of(call)->attempts[1] = counter_of(logins, 1, peer, strlen(peer));
+    state_of(call)->attempts[2] = counter_of(logins, 2, &network, sizeof network);
     for (int i = 0; i < KEYS; i++) {
         ++*state_of(call)->attempts[i];
     }

@@ -8,7 +8,7 @@
 
 struct cat_access;
 
-enum { BRK_LOGIN_COUNTERS = 2 * 4096 }; /* one half for addresses, one for connections */
+enum { BRK_LOGIN_COUNTERS = 3 * 4096 }; /* for addresses, connections and networks */
 
 /* The queue of logins. */
 struct brk_logins {

@@ -16,8 +16,8 @@
  * @thread strand
  */
 #include "internal.h"
+#include "lib/base/network.h"
 
-#include <arpa/inet.h>
 #include <nettle/hmac.h>
 #include <nettle/memops.h>
 #include <stdlib.h>
@@ -54,28 +54,12 @@ static uint64_t hash_more(struct hmac_sha256_ctx *hmac, const void *data, size_t
     return hash;
 }
 
-/* Write the /24 of an IPv4 address, or the /64 of an IPv6 address. */
-static void network_of(const char *address, struct in6_addr *network)
-{
-    char bare[INET6_ADDRSTRLEN];
-    *network = (struct in6_addr){0};
-    address += address[0] == '[';
-    (void)snprintf(bare, sizeof bare, "%.*s", (int)strcspn(address, "]"), address);
-    if (inet_pton(AF_INET, bare, &network->s6_addr[12]) == 1 ||
-        (inet_pton(AF_INET6, bare, network) == 1 && IN6_IS_ADDR_V4MAPPED(network))) {
-        network->s6_addr[15] = 0;
-    } else {
-        memset(&network->s6_addr[8], 0, 8);
-    }
-}
-
 static void identify(const struct con_query *q, struct login *login)
 {
     const char *address = q->place->owner;
     struct hmac_sha256_ctx hmac;
-    struct in6_addr network;
+    struct in6_addr network = network_of(address, strlen(address));
     (void)snprintf(login->from, sizeof login->from, "%s", address);
-    network_of(address, &network);
     hmac_sha256_set_key(&hmac, sizeof q->con->logins.key, q->con->logins.key);
     login->network = hash_more(&hmac, &network, sizeof network);
     login->address = hash_more(&hmac, address, strlen(address));
