@@ -108,21 +108,24 @@ static inline bool brk_journal_is_appended(const struct brk_journal_writer *writ
 
 /* ---- queue.c --------------------------------------------------------------------------------- */
 
-enum { BRK_JOURNAL_LANES = 61 /* a prime */ };
+enum { BRK_JOURNAL_LANES = 512 };
 
 /* The calls that wait for the strand of a coordinator. The caller sets the first four fields, and
  * zeroes the others. */
 struct brk_journal_queue {
     const struct sti_host *host;
     struct sti_strand *strand;
-    pthread_mutex_t *mu;                          /* protects `lanes`, `count` and `next` */
+    pthread_mutex_t *mu;                          /* protects `lanes`, `waiting` and `count` */
     void (*ran)(struct brk_journal_queue *queue); /* runs on the strand, after some calls */
-    struct {
+    _Atomic uint64_t owners[BRK_JOURNAL_LANES];   /* of the lanes: see owner_slot */
+    struct brk_journal_lane {
         struct sti_task *first, *last;
-    } lanes[BRK_JOURNAL_LANES]; /* by a hash of the owner */
-    uint32_t count, next;       /* the number of calls, and the lane whose turn is next */
-    struct sti_task task;       /* runs the calls */
-    _Atomic bool posted;        /* `task` is posted or running */
+        struct list_node node;
+    } lanes[BRK_JOURNAL_LANES];
+    struct list waiting;  /* the lanes that have calls, in the order of their turns */
+    uint32_t count;       /* the number of calls */
+    struct sti_task task; /* runs the calls */
+    _Atomic bool posted;  /* `task` is posted or running */
 };
 
 /* Run the task of a call on the strand. Clients take turns, and the calls of each keep their order.

@@ -1,17 +1,21 @@
 /* queue.c -- lets clients take turns on the strand of a coordinator. */
 #include "broker/journal/journal.h"
 
+#include "lib/base/owner_key.h"
+
 enum { SLICE_US = 5000 /* after this time, waiting calls let the strand's other tasks run */ };
 
 /* Take the first call of the next lane that has one. A call must be waiting. */
 static struct sti_task *pop(struct brk_journal_queue *queue)
 {
-    struct sti_task *task = NULL;
     pthread_mutex_lock(queue->mu);
     STI_ASSERT(queue->count > 0);
-    for (; task == NULL; queue->next = (queue->next + 1) % BRK_JOURNAL_LANES) {
-        task = queue->lanes[queue->next].first;
-        queue->lanes[queue->next].first = task == NULL ? NULL : task->next;
+    struct brk_journal_lane *lane =
+        STI_CONTAINER_OF(list_pop_front(&queue->waiting), struct brk_journal_lane, node);
+    struct sti_task *task = lane->first;
+    lane->first = task->next;
+    if (lane->first != NULL) {
+        list_push_back(&queue->waiting, &lane->node);
     }
     queue->count--;
     pthread_mutex_unlock(queue->mu);
@@ -45,10 +49,14 @@ void brk_journal_enqueue(struct brk_journal_queue *queue, const struct sti_reque
                          struct sti_task *task)
 {
     STI_ASSERT_LOCKED(queue->mu);
-    size_t i = (size_t)(ledger_owner_key(request) % BRK_JOURNAL_LANES);
+    struct brk_journal_lane *lane =
+        &queue->lanes[owner_slot(queue->owners, BRK_JOURNAL_LANES, ledger_owner_key(request))];
+    if (lane->first == NULL) {
+        list_push_back(&queue->waiting, &lane->node);
+    }
     task->next = NULL;
-    *(queue->lanes[i].first == NULL ? &queue->lanes[i].first : &queue->lanes[i].last->next) = task;
-    queue->lanes[i].last = task;
+    *(lane->first == NULL ? &lane->first : &lane->last->next) = task;
+    lane->last = task;
     queue->count++;
     if (!atomic_exchange(&queue->posted, true)) {
         queue->task.run = run;

@@ -23,6 +23,7 @@
 #include "broker/limits/limits.h"
 #include "lib/base/hash.h"
 #include "lib/base/ledger.h"
+#include "lib/base/owner_key.h"
 
 enum { OWNER_TIMES = 2, OWNER_TIMES_IDLE = 3, CLIENT_QUEUES = 16 };
 
@@ -31,6 +32,12 @@ static _Atomic uint64_t *counter(struct brk_sketch *sketch, uint64_t key, int ro
     static const uint64_t factors[BRK_SHARE_ROWS] = {UINT64_C(0x9e3779b97f4a7c15),
                                                      UINT64_C(0xc2b2ae3d27d4eb4f)};
     return &sketch->counters[row][((key + 1) * factors[row] >> 32) % BRK_SHARE_COUNTERS];
+}
+
+/* Addresses have their own sketch, so that none can share the counters of a principal. */
+static struct brk_sketch *owners_of(struct brk_budget *budget, const struct brk_claim *claim)
+{
+    return &budget->owners[owner_is_address(claim->owner)];
 }
 
 /* An upper estimate of what a connection or client has in flight. */
@@ -80,7 +87,7 @@ static enum brk_budget_verdict verdict_of(struct brk_budget *budget, uint64_t pe
     }
     uint64_t left = budget->limit - now - claim->amount;
     /* A connection holds no more than its client, whatever other connections share its counters. */
-    uint64_t of_client = held_by(&budget->owners, claim->owner);
+    uint64_t of_client = held_by(owners_of(budget, claim), claim->owner);
     uint64_t own = MIN(held_by(&budget->connections, claim->connection), of_client);
     bool within = within_share(own, claim->amount, left, percent) &&
                   within_share(of_client, claim->amount, left,
@@ -113,7 +120,7 @@ static void add_to(struct brk_sketch *sketch, uint64_t key, uint64_t amount)
 static void count(struct brk_budget *budget, const struct brk_claim *claim, uint64_t amount)
 {
     add_to(&budget->connections, claim->connection, amount);
-    add_to(&budget->owners, claim->owner, amount);
+    add_to(owners_of(budget, claim), claim->owner, amount);
 }
 
 int brk_budget_enter(struct broker *broker, struct brk_budget *budget,
@@ -147,7 +154,7 @@ bool brk_budget_others_exceed(struct brk_budget *budget, const struct brk_claim 
                               uint64_t amount)
 {
     return atomic_load_explicit(&budget->used, memory_order_relaxed) > amount &&
-           held_by(&budget->owners, claim->owner) > claim->amount + amount;
+           held_by(owners_of(budget, claim), claim->owner) > claim->amount + amount;
 }
 
 /* ---- transports that wait for the produce budget -------------------------------------------- */

@@ -22,6 +22,7 @@
 
 #include "broker/limits/limits.h"
 #include "lib/base/ledger.h"
+#include "lib/base/owner_key.h"
 
 enum {
     CHECK_SHARE = 8,
@@ -422,11 +423,17 @@ static struct brk_disk *low_journal_disk(struct broker *broker)
     return NULL;
 }
 
+static _Atomic uint64_t *reserve_used_by(struct brk_disk *disk, const struct sti_request *request)
+{
+    uint64_t owner = ledger_owner_key(request);
+    return &disk->reserve_used[owner_slot(disk->reserve_owners, BRK_RESERVE_SLOTS, owner)];
+}
+
 void brk_reserve_charge(struct broker *broker, const struct sti_request *request, uint64_t bytes)
 {
     struct brk_disk *disk = low_journal_disk(broker);
     if (disk != NULL && request != &brk_internal_request) {
-        atomic_fetch_add(&disk->reserve_used[ledger_owner_key(request) % BRK_RESERVE_SLOTS], bytes);
+        atomic_fetch_add(reserve_used_by(disk, request), bytes);
     }
 }
 
@@ -438,7 +445,7 @@ int brk_reserve_check(struct broker *broker, const struct sti_request *request,
     if (disk == NULL || request == &brk_internal_request) {
         return STI_OK;
     }
-    uint64_t used = atomic_load(&disk->reserve_used[ledger_owner_key(request) % BRK_RESERVE_SLOTS]);
+    uint64_t used = atomic_load(reserve_used_by(disk, request));
     if (used <= atomic_load(&disk->refuse_below) / RESERVE_SHARE ||
         brk_disk_has_reserve(disk, used)) {
         return STI_OK;

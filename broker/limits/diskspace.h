@@ -35,7 +35,7 @@ enum {
     BRK_INLINE_PAUSE_US = 200000 /* a slow disk gets no inline appends for this long */
 };
 
-enum { BRK_RESERVE_SLOTS = 1024 /* hash slots for the clients that use a reserve */ };
+enum { BRK_RESERVE_SLOTS = 2048 /* slots for the clients that use a reserve */ };
 
 enum brk_disk_level { BRK_DISK_NORMAL = 0, BRK_DISK_THROTTLED = 1, BRK_DISK_READ_ONLY = 2 };
 
@@ -70,7 +70,8 @@ struct brk_disk {
     uint64_t retention_due_us;
     _Atomic bool trim_failed; /* retention failed for lack of space, and must retry soon */
     _Atomic bool has_journal; /* an internal topic has used the reserve */
-    _Atomic uint64_t reserve_used[BRK_RESERVE_SLOTS]; /* bytes, since the reserve became low */
+    _Atomic uint64_t reserve_owners[BRK_RESERVE_SLOTS]; /* see owner_slot */
+    _Atomic uint64_t reserve_used[BRK_RESERVE_SLOTS];   /* bytes, since the reserve became low */
     struct sti_metric *level_metric, *free_metric, *total_metric, *refused, *throttled;
 };
 

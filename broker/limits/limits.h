@@ -35,8 +35,8 @@ struct brk_budget {
     uint64_t limit;
     const char *what, *option; /* for refusals */
     _Atomic uint64_t used;
-    struct brk_sketch connections, owners;
-    struct sti_metric *gauge, *refused[3]; /* indexed by enum brk_budget_verdict */
+    struct brk_sketch connections, owners[2]; /* principals, and addresses */
+    struct sti_metric *gauge, *refused[3];    /* indexed by enum brk_budget_verdict */
 };
 
 /* What one request has taken from a budget. */

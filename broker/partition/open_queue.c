@@ -19,6 +19,7 @@
 #include <unistd.h>
 
 #include "broker/partition/internal.h"
+#include "lib/base/owner_key.h"
 
 enum { PROGRESS_US = 1000000, HEALTH_US = 100000, PARALLEL_MIN = 2, PARALLEL_MAX = 64 };
 
@@ -59,7 +60,7 @@ static void start_open(struct brk_open_queue *queue, struct brk_partition *part)
 
 static struct list *urgent_lane(struct brk_open_queue *queue, const struct brk_partition *part)
 {
-    return &queue->urgent[strand_owner(&part->strand) % BRK_OPEN_LANES];
+    return &queue->urgent[owner_slot(queue->owners, BRK_OPEN_LANES, strand_owner(&part->strand))];
 }
 
 /* Return the first urgent partition of the next owner that is below its share, or NULL.

@@ -27,9 +27,9 @@
 enum {
     BRK_APPEND_FEW = 8,       /* an append with up to this many batches does not allocate */
     BRK_WARNED_CLIENTS = 256, /* hash slots for clients that were warned about timestamps */
-    BRK_LOADS = 1021,         /* hash slots for the owners of topics */
+    BRK_LOADS = 2048,         /* slots for the owners of topics */
     BRK_REFUSALS = 1024,      /* hash slots for refused sequences */
-    BRK_OPEN_LANES = 61,      /* hash slots for the owners of partitions that wait to be opened */
+    BRK_OPEN_LANES = 256,     /* slots for the owners of partitions that wait to be opened */
     BRK_STAMP_LEN = STI_BATCH_HEADER_LEN - STI_BATCH_PATCH_LEN,
     BRK_BATCH_COST = 16 << 10, /* the fixed cost of reading a batch, expressed in bytes */
     BRK_STORAGE_MINOR_MIN = 7  /* the oldest supported minor version of the storage interface */
@@ -99,6 +99,7 @@ struct brk_table_shard {
 /* Partitions that wait to be opened: open_queue.c. */
 struct brk_open_queue {
     pthread_mutex_t mu;
+    _Atomic uint64_t owners[BRK_OPEN_LANES];        /* of `urgent`: see owner_slot */
     struct list urgent[BRK_OPEN_LANES], background; /* @locks mu */
     uint32_t lane;     /* the index in `urgent` that was served last. @locks mu */
     uint32_t running;  /* opens in progress. @locks mu */
@@ -195,6 +196,7 @@ struct brk_pauses {
     uint64_t tick;                   /* of the last run; 0: it has ended. @thread ticker */
     pthread_mutex_t mu;              /* a leaf; protects the queue */
     struct sti_task *first, *newest; /* the queue of tasks that wait for the end of the pause */
+    _Atomic uint64_t owners[BRK_LOADS]; /* of `loads`: see owner_slot */
     struct brk_load loads[BRK_LOADS];
 };
 

@@ -21,6 +21,7 @@
 #include <float.h>
 
 #include "broker/partition/internal.h"
+#include "lib/base/owner_key.h"
 
 enum {
     PAUSE_TICKS = BRK_PERIOD_TICKS - BRK_OPEN_TICKS,
@@ -41,7 +42,7 @@ static uint64_t real_us(const struct broker *broker)
 struct brk_load *brk_load_of(struct broker *broker, uint64_t owner)
 {
     struct brk_pauses *pauses = &broker->partitions->pauses;
-    return pauses->enabled ? &pauses->loads[owner % BRK_LOADS] : NULL;
+    return pauses->enabled ? &pauses->loads[owner_slot(pauses->owners, BRK_LOADS, owner)] : NULL;
 }
 
 void brk_load_update(struct brk_partition *part)

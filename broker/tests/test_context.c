@@ -208,7 +208,8 @@ static void test_flood_leaves_room(void **state)
     for (int row = 0; row < BRK_SHARE_ROWS; row++) {
         for (int i = 0; i < BRK_SHARE_COUNTERS; i++) {
             assert_int_equal(broker->limits->produce_budget.connections.counters[row][i], 0);
-            assert_int_equal(broker->limits->produce_budget.owners.counters[row][i], 0);
+            assert_int_equal(broker->limits->produce_budget.owners[0].counters[row][i], 0);
+            assert_int_equal(broker->limits->produce_budget.owners[1].counters[row][i], 0);
         }
     }
 }

@@ -15,7 +15,7 @@
 #include "broker/cluster/cluster.h"
 #include "broker/topics/admin.h"
 #include "broker/users/users.h"
-#include "lib/base/hash.h"
+#include "lib/base/owner_key.h"
 
 /* ---- local topics --------------------------------------------------------------------------- */
 
@@ -36,7 +36,7 @@ static struct brk_topic *topic_new(struct broker *broker, const struct cat_topic
     topic->broker = broker;
     memcpy(topic->id, from->id, sizeof topic->id);
     const char *owner = from->owner[0] != '\0' ? from->owner : from->name;
-    topic->owner = hash64_text(HASH64_INIT, owner);
+    topic->owner = owner_key(owner, strlen(owner));
     topic->replication = from->replication;
     return topic;
 }

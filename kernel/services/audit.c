@@ -9,11 +9,12 @@
 #include <unistd.h>
 
 #include "kernel/services/host.h"
+#include "lib/base/owner_key.h"
 
 enum {
     SHARDS = 64,
     BUCKETS = 512,    /* in each shard */
-    CLIENTS = 4096,   /* counters; clients with the same hash share one */
+    CLIENTS = 4096,   /* counters, for each kind of event */
     FIELD_MAX = 600,  /* bytes; longer texts are cut */
     LINE_BYTES = 200, /* the longest line, without the texts of its fields */
     SOON_US = 20000,  /* delay from a new event to its line */
@@ -72,6 +73,7 @@ struct shard {
 /* The numbers of entries in use, and the bytes of one line of each. */
 struct usage {
     _Atomic int64_t all;
+    _Atomic uint64_t keys[CLIENTS]; /* of the clients: see owner_slot */
     _Atomic int32_t clients[CLIENTS];
     _Atomic int64_t client_bytes[CLIENTS];
 };
@@ -194,7 +196,8 @@ static bool has_room(const struct krn_audit *audit, enum kind kind, uint32_t cli
 static struct entry *entry_new(struct krn_audit *audit, const struct key *key, enum room room)
 {
     struct usage *usage = &audit->usage[key->kind];
-    uint32_t client = (uint32_t)(hash_of(audit->seed, key->text, key->client_len) % CLIENTS);
+    uint64_t hash = hash_of(audit->seed, key->text, key->client_len);
+    uint32_t client = (uint32_t)owner_slot(usage->keys, CLIENTS, hash);
     uint32_t line_len = line_len_of(key);
     struct entry *entry = has_room(audit, key->kind, client, line_len, room)
                               ? calloc(1, sizeof *entry + key->len)

@@ -10,12 +10,13 @@
 #include <time.h>
 
 #include "lib/base/list.h"
+#include "lib/base/owner_key.h"
 #include "lib/base/strand.h"
 
 enum {
     STRAND_BURST = 64,  /* tasks of one strand before others get their turn */
     PROBE_EVERY = 32,   /* one in this number of tasks is measured                 */
-    LANES = 1021,       /* owners whose hashes collide share a lane */
+    LANES = 2048,       /* for owners */
     RESERVE_DIVISOR = 8 /* this part of the threads is kept from owners that have one */
 };
 
@@ -49,7 +50,8 @@ struct krn_executor {
     bool timer_stopping, timer_started;
     pthread_t timer_thread;
 
-    struct lane lanes[LANES]; /* @locks mu */
+    _Atomic uint64_t owners[LANES]; /* of the lanes: see owner_slot */
+    struct lane lanes[LANES];       /* @locks mu */
 };
 
 /* The layout of the words of a struct sti_strand. */
@@ -115,7 +117,8 @@ static struct sti_task *lane_take(struct krn_executor *ex, struct lane *lane)
 static void lane_add(struct krn_executor *ex, uint64_t owner, struct sti_task *task)
 {
     STI_ASSERT_LOCKED(&ex->mu);
-    struct lane *lane = owner == 0 ? &ex->node_lane : &ex->lanes[owner % LANES];
+    struct lane *lane =
+        owner == 0 ? &ex->node_lane : &ex->lanes[owner_slot(ex->owners, LANES, owner)];
     if (lane->head == NULL && owner != 0) {
         list_push_back(&ex->waiting, &lane->node);
     }

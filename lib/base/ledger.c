@@ -7,6 +7,7 @@
 #include <string.h>
 
 #include "lib/base/hash.h"
+#include "lib/base/owner_key.h"
 
 void ledger_init(struct ledger *ledger, const struct ledger_limits *limits)
 {
@@ -42,7 +43,7 @@ uint64_t ledger_owner_key(const struct sti_request *request)
 {
     size_t len;
     const char *name = owner_of(request, &len);
-    return hash64_bytes(HASH64_INIT, name, len);
+    return owner_key(name, len);
 }
 
 void ledger_owner_of(const struct sti_request *request, char owner[LEDGER_OWNER_SIZE])

@@ -22,7 +22,7 @@
 
 enum {
     ISR_LAG_TICKS = 8, /* lag checks in replica_lag_max_ms */
-    ISR_QUEUES = 256,  /* queues of a responder; the owner of a topic selects one */
+    ISR_QUEUES = 512,  /* queues of a responder; the owner of a topic selects one */
     /* The bytes of a response that are not available for records. */
     ISR_HEADROOM = 4096 + ISR_ROWS_MAX * sizeof(struct isr_row)
 };
@@ -207,6 +207,7 @@ struct isr_responder {
     struct isr_response *response;
     struct sti_task task;
     struct sti_timer timer, pause;
+    _Atomic uint64_t owners[ISR_QUEUES]; /* of the queues: see owner_slot */
     struct isr_queue queues[ISR_QUEUES];
 };
 

@@ -21,6 +21,7 @@
 #include <string.h>
 
 #include "isr.h"
+#include "lib/base/owner_key.h"
 
 enum {
     INLINE_ROWS_MAX = 16,
@@ -58,7 +59,7 @@ static void response_send(struct isr_response *resp);
 
 static struct isr_queue *queue_of(struct isr_responder *responder, const struct isr_replica *r)
 {
-    return &responder->queues[r->part->owner % ISR_QUEUES];
+    return &responder->queues[owner_slot(responder->owners, ISR_QUEUES, r->part->owner)];
 }
 
 /* Remove a replica from its list, if it is in one. @locks responder->mu held */

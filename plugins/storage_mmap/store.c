@@ -20,6 +20,7 @@
 #include <unistd.h>
 
 #include "lib/base/hash.h"
+#include "lib/base/siphash.h"
 #include "storage_mmap.h"
 
 /* ---- jobs ---------------------------------------------------------------------------------- */
@@ -73,7 +74,7 @@ void smm_job_post(struct smm_job *job, struct turns *queue)
     STI_ASSERT(job->state == SMM_JOB_IDLE || job->state == SMM_JOB_RUNNING);
     sti_work_begin(job->store->work);
     atomic_store(&job->state, SMM_JOB_POSTED);
-    job->turn.owner = hash64_bytes(HASH64_INIT, job->part->topic_id, sizeof job->part->topic_id);
+    job->turn.owner = siphash_slot(0, job->part->topic_id, sizeof job->part->topic_id);
     job->queue = queue;
     turns_enter(queue, &job->turn);
 }

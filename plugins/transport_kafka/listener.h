@@ -58,7 +58,7 @@ struct kfk_metrics {
     _Atomic uint64_t unread_refusals;
 };
 
-enum { KFK_ORPHAN_SLOTS = 64 };
+enum { KFK_ORPHAN_SLOTS = 2048 };
 
 /* A handler may read the fields up to `advertised_port`. They are constant while the loops run. */
 struct kfk_listener {
@@ -74,10 +74,11 @@ struct kfk_listener {
     uint64_t connection_base; /* keeps sti_request.connection apart from other listeners */
     struct tls *tls;
     struct net *net;
-    uint8_t *read_areas;                   /* KFK_READ_BYTES for each loop */
-    struct sti_work *work;                 /* the connections that are open or have requests left */
-    struct turns turns;                    /* for kfk_offload */
-    atomic_uint orphans[KFK_ORPHAN_SLOTS]; /* requests of closed connections, by client hash */
+    uint8_t *read_areas;   /* KFK_READ_BYTES for each loop */
+    struct sti_work *work; /* the connections that are open or have requests left */
+    struct turns turns;    /* for kfk_offload */
+    _Atomic uint64_t orphan_owners[KFK_ORPHAN_SLOTS]; /* see owner_slot */
+    atomic_uint orphans[KFK_ORPHAN_SLOTS];            /* requests of closed connections */
     struct net_shares shares;
     struct ledger memory;
     char memory_options[2][NET_OPTION_NAME_SIZE];

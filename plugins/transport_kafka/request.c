@@ -11,6 +11,7 @@
 #include "connection.h"
 #include "lib/base/encoding.h"
 #include "lib/base/escape.h"
+#include "lib/base/owner_key.h"
 
 enum {
     CLIENT_ID_MAX = 255,
@@ -66,7 +67,9 @@ static uint64_t arena_bytes_max(const struct kfk_request *request)
 
 static atomic_uint *orphans_of(const struct kfk_request *request)
 {
-    return &request->listener->orphans[ledger_owner_key(&request->context) % KFK_ORPHAN_SLOTS];
+    struct kfk_listener *listener = request->listener;
+    uint64_t owner = ledger_owner_key(&request->context);
+    return &listener->orphans[owner_slot(listener->orphan_owners, KFK_ORPHAN_SLOTS, owner)];
 }
 
 static void release_frame(struct kfk_request *request)

@@ -7,6 +7,7 @@
 #include <cmocka.h>
 
 #include "lib/base/ledger.h"
+#include "lib/base/owner_key.h"
 
 static const struct ledger_limits limits = {.resource = "seats",
                                             .what = "seats",
@@ -111,6 +112,33 @@ static void test_owners(void **state)
     assert_string_equal(owner, "");
 }
 
+static size_t slot_of(_Atomic uint64_t *keys, size_t count, const char *principal, const char *peer)
+{
+    struct sti_request request = {.principal = principal, .peer = peer};
+    return owner_slot(keys, count, ledger_owner_key(&request));
+}
+
+static void test_users_have_their_own_slots_whatever_the_addresses(void **state)
+{
+    enum { SLOTS = 2 * OWNER_PROBES };
+    _Atomic uint64_t keys[SLOTS] = {0};
+    bool taken[SLOTS] = {0};
+    char name[32];
+    (void)state;
+    for (unsigned i = 0; i < 1000; i++) {
+        (void)snprintf(name, sizeof name, i % 2 == 0 ? "10.0.%u.%u:1" : "[::%x:%x]:1", i / 9,
+                       i % 9);
+        taken[slot_of(keys, SLOTS, "", name)] = true;
+    }
+    for (unsigned i = 0; i < OWNER_PROBES; i++) {
+        (void)snprintf(name, sizeof name, "User:%u", i);
+        size_t slot = slot_of(keys, SLOTS, name, "10.0.0.1:1");
+        assert_false(taken[slot]);
+        taken[slot] = true;
+        assert_int_equal(slot_of(keys, SLOTS, name, "10.0.0.2:1"), slot);
+    }
+}
+
 static void *open_charge_close(void *ledger)
 {
     for (int i = 0; i < 20000; i++) {
@@ -149,6 +177,7 @@ int main(void)
         cmocka_unit_test(test_request_above_a_share),
         cmocka_unit_test(test_reserve_is_for_small_owners),
         cmocka_unit_test(test_owners),
+        cmocka_unit_test(test_users_have_their_own_slots_whatever_the_addresses),
         cmocka_unit_test(test_threads),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
