@@ -33,7 +33,7 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
-#include "lib/base/hash.h"
+#include "lib/base/siphash.h"
 #include "net_internal.h"
 
 enum {
@@ -50,7 +50,7 @@ static bool address_enter(struct net_conn *conn)
 {
     struct net *net = conn->net;
     uint32_t limit = net->conf.connections_per_address_max, count = 0;
-    size_t size = sizeof(struct net_address) + net->conf.loops * sizeof(struct net_handshakes);
+    size_t size = sizeof(struct net_address) + net->conf.loops * sizeof(struct net_address_loop);
     pthread_mutex_lock(&net->mu);
     struct net_address **at = &net->addresses[conn->address_hash % ADDRESS_BUCKETS];
     while (*at != NULL && (*at)->hash != conn->address_hash) {
@@ -127,7 +127,7 @@ static void set_peer(struct net_conn *conn, const union net_sockaddr *from)
     (void)inet_ntop(family, ip, text, sizeof text);
     (void)snprintf(conn->peer, sizeof conn->peer, len == 16 ? "[%s]:%u" : "%s:%u", text,
                    (unsigned)ntohs(from->v4.sin_port));
-    conn->address_hash = hash64_bytes(HASH64_INIT, ip, len);
+    conn->address_hash = siphash_slot(0, ip, len);
 }
 
 /* ---- eviction -------------------------------------------------------------------------------- */
@@ -197,7 +197,8 @@ static bool evict_crowded(struct net_loop *loop, const struct net_address *addre
 static uint64_t user_of(const struct net_conn *conn, const struct net_address *address)
 {
     uint64_t client = atomic_load_explicit(&conn->client, memory_order_relaxed);
-    return conn->address == address && !conn->closing && client != conn->address_hash ? client : 0;
+    bool is_user = client != conn->address_hash && !net_fair_is_guest(client);
+    return conn->address == address && !conn->closing && is_user ? client : 0;
 }
 
 /* Close a connection of the user that has more than `most` on this loop, from `address`: an idle

@@ -85,7 +85,7 @@ void net_conn_open(struct net_conn *conn)
     bool watched = conn->dialed || conn->net->conf.tls != NULL;
     net_dial_free(conn);
     conn->open = true;
-    conn->client = conn->address_hash;
+    conn->client = conn->net->conf.authenticates ? NET_FAIR_NEW : conn->address_hash;
     conn->open_us = conn->read_us = conn->loop->now_us;
     conn->lacks_tls = conn->tls == NULL && tls_required(conn->net->conf.tls);
     (void)setsockopt(conn->fd, IPPROTO_TCP, TCP_NODELAY, &on, sizeof on);

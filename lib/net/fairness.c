@@ -9,12 +9,42 @@ enum {
     DEBT_MAX_US = 1000000,
     DEBT_KEPT_US = 50000, /* more is forgiven while no other client needs the loop */
     WAIT_MAX_US = 20000,  /* the longest wait for the next request of another client */
-    SHORT_US = 100 /* a shorter turn delays others too little to leave the loop idle for it */
+    SHORT_US = 100, /* a shorter turn delays others too little to leave the loop idle for it */
+    PROBES = 8,
+    LOGIN_US = 1000,        /* enough for the requests of a login */
+    LIGHT_PART = 100,       /* a light address uses at most this part of the time, */
+    LIGHT_BURST_US = 4000,  /* and this much more */
+    HEAVY_MAX_US = 10000000 /* an address is light again after this time without a turn */
 };
 
 static struct net_fair_slot *slot_of(struct net_fairness *fair, uint64_t client)
 {
-    return &fair->slots[(client * UINT64_C(0x9e3779b97f4a7c15) >> 32) % NET_FAIR_SLOTS];
+    if (net_fair_is_guest(client)) {
+        return &fair->guests[client - NET_FAIR_HEAVY];
+    }
+    struct net_fair_slot *spare = NULL;
+    for (uint64_t i = 0; i < PROBES; i++) {
+        struct net_fair_slot *slot = &fair->slots[(client + i) % NET_FAIR_SLOTS];
+        if (slot->client == client) {
+            return slot;
+        }
+        if (spare == NULL || slot->paid_us < spare->paid_us ||
+            (slot->paid_us == spare->paid_us && slot->round < spare->round)) {
+            spare = slot;
+        }
+    }
+    *spare = (struct net_fair_slot){.client = client};
+    return spare;
+}
+
+/* The number of clients among which the share of `client` is divided: the guests that are in debt. */
+static uint64_t sharers(const struct net_fairness *fair, uint64_t client, uint64_t now_us)
+{
+    uint64_t count = 1;
+    for (uint64_t i = 0; net_fair_is_guest(client) && i < NET_FAIR_GUESTS; i++) {
+        count += NET_FAIR_HEAVY + i != client && fair->guests[i].paid_us > now_us;
+    }
+    return count;
 }
 
 bool net_fair_is_shared(struct net_fairness *fair, uint64_t client, uint64_t now_us)
@@ -32,7 +62,8 @@ void net_fair_charge(struct net_fairness *fair, uint64_t client, uint64_t began_
     struct net_fair_slot *slot = slot_of(fair, client);
     uint64_t took_us = ended_us - began_us;
     uint64_t from_us = MAX(slot->paid_us, began_us - MIN(began_us, CREDIT_US));
-    slot->paid_us = MIN(from_us + took_us * 100 / fair->percent, ended_us + DEBT_MAX_US);
+    uint64_t cost_us = took_us * sharers(fair, client, began_us) * 100 / fair->percent;
+    slot->paid_us = MIN(from_us + cost_us, ended_us + DEBT_MAX_US);
     slot->spent_us += took_us;
     slot->turn_us = MAX(slot->turn_us, MIN(slot->spent_us, WAIT_MAX_US));
     int i = 0;
@@ -88,4 +119,18 @@ bool net_fair_step(struct net_fairness *fair, uint64_t client, uint64_t took_us)
     slot->steps_us = (slot->round == fair->round ? slot->steps_us : 0) + took_us;
     slot->round = fair->round;
     return slot->steps_us < NET_FAIR_ROUND_US;
+}
+
+void net_fair_charge_address(uint64_t *paid_us, uint64_t began_us, uint64_t ended_us)
+{
+    uint64_t cost_us = (ended_us - began_us) * LIGHT_PART;
+    *paid_us = MIN(MAX(*paid_us, began_us) + cost_us, ended_us + HEAVY_MAX_US);
+}
+
+uint64_t net_fair_guest_of(uint64_t used_us, uint64_t paid_us, uint64_t now_us)
+{
+    if (paid_us > now_us + (uint64_t)LIGHT_BURST_US * LIGHT_PART) {
+        return NET_FAIR_HEAVY;
+    }
+    return used_us > LOGIN_US ? NET_FAIR_LIGHT : NET_FAIR_NEW;
 }

@@ -8,7 +8,12 @@
  *   - Otherwise it goes on, but only at the start of a pass, so that others wait for one turn.
  * Work that needs no read is done in steps. In one round of the loop, a client's steps end after
  * NET_FAIR_ROUND_US. Its first step always runs, and the loop never idles for this limit.
- * A loop with one client measures only steps. Clients with the same hash slot have one share.
+ * A loop with one client measures only steps. No client pays the debt of another one: if the table
+ * is full, the client with the least debt is forgotten.
+ *
+ * Anybody can have many addresses, so work for clients that have not authenticated is charged to
+ * four guests, which have one share together. Each has its own queue, so that a login or a health
+ * check does not wait behind a flood.
  *
  * The functions read no clock. Times are monotonic, in microseconds.
  */
@@ -18,7 +23,20 @@
 #include <stdbool.h>
 #include <stdint.h>
 
-enum { NET_FAIR_SLOTS = 1024, NET_FAIR_RECENT = 4, NET_FAIR_ROUND_US = 5000 };
+enum { NET_FAIR_SLOTS = 1024, NET_FAIR_RECENT = 8, NET_FAIR_ROUND_US = 5000 };
+
+/* The guests, as values of `client`. */
+#define NET_FAIR_HEAVY (UINT64_MAX - 3) /* connections of addresses that have used much time */
+#define NET_FAIR_LIGHT                                                                             \
+    (UINT64_MAX - 2) /* other connections that have used more than a login needs */
+#define NET_FAIR_NEW        (UINT64_MAX - 1) /* the remaining connections */
+#define NET_FAIR_HANDSHAKES UINT64_MAX       /* all TLS handshakes */
+enum { NET_FAIR_GUESTS = 4 };
+
+static inline bool net_fair_is_guest(uint64_t client)
+{
+    return client >= NET_FAIR_HEAVY;
+}
 
 /* All zero at the start, except `percent`. */
 struct net_fairness {
@@ -29,11 +47,12 @@ struct net_fairness {
         uint64_t client, ended_us, paid_us;
     } recent[NET_FAIR_RECENT]; /* the last turns of different clients, the newest first */
     struct net_fair_slot {
+        uint64_t client;          /* 0: none */
         uint64_t paid_us;         /* the client is in debt until then */
         uint64_t spent_us;        /* the length of its current turn */
         uint64_t turn_us;         /* the length of its longest recent turn */
         uint64_t round, steps_us; /* the round of its last step, and its steps in that round */
-    } slots[NET_FAIR_SLOTS];
+    } slots[NET_FAIR_SLOTS], guests[NET_FAIR_GUESTS];
 };
 
 /* Note that a client wants a turn. @return true if the loop has had several clients lately */
@@ -51,5 +70,12 @@ uint64_t net_fair_ready_us(struct net_fairness *fair, uint64_t client, uint64_t 
 /* Count the time of a step, which may be 0.
  * @return true if the client may run another one in this round */
 bool net_fair_step(struct net_fairness *fair, uint64_t client, uint64_t took_us);
+
+/* Count the time of a guest's turn for its address too.
+ * @param paid_us  the state of the address; 0 at the start */
+void net_fair_charge_address(uint64_t *paid_us, uint64_t began_us, uint64_t ended_us);
+
+/* The guest for a connection that has used `used_us` in all, from an address with `paid_us`. */
+uint64_t net_fair_guest_of(uint64_t used_us, uint64_t paid_us, uint64_t now_us);
 
 #endif /* STREAMIT_LIB_NET_FAIRNESS_H */

@@ -2,7 +2,7 @@
  *
  * A step of a handshake can take a millisecond. So a ready socket only joins the queue of its
  * address, and is not watched meanwhile. Each pass runs a few steps, and the addresses take turns.
- * All handshakes together have the share of one client in the loop's time. So a thousand new
+ * All handshakes together are one guest in the loop's time (fairness.h). So a thousand new
  * connections delay each other, but hardly those of other addresses, or requests on open ones.
  */
 #include <errno.h>
@@ -57,7 +57,7 @@ static void run_step(struct net_conn *conn)
 
 static struct net_handshakes *queue_of(struct net_conn *conn)
 {
-    return conn->address != NULL ? &conn->address->handshakes[conn->loop_index]
+    return conn->address != NULL ? &conn->address->loops[conn->loop_index].handshakes
                                  : &conn->loop->refused_handshakes;
 }
 
@@ -102,19 +102,19 @@ void net_handshakes_run(struct net_loop *loop)
     if (list_is_empty(&loop->handshakes)) {
         return;
     }
-    if (fair->percent == 0 || !net_fair_is_shared(fair, NET_HANDSHAKE_CLIENT, loop->now_us)) {
+    if (fair->percent == 0 || !net_fair_is_shared(fair, NET_FAIR_HANDSHAKES, loop->now_us)) {
         run_steps(loop);
         return;
     }
     uint64_t began_us = sti_now_us(loop->net->host);
-    uint64_t ready_us = net_fair_ready_us(fair, NET_HANDSHAKE_CLIENT, loop->now_us, began_us);
+    uint64_t ready_us = net_fair_ready_us(fair, NET_FAIR_HANDSHAKES, loop->now_us, began_us);
     if (ready_us > began_us) {
         loop->handshakes_us = ready_us - 1;
         return;
     }
     loop->handshakes_us = 0;
     run_steps(loop);
-    net_fair_charge(fair, NET_HANDSHAKE_CLIENT, began_us, sti_now_us(loop->net->host));
+    net_fair_charge(fair, NET_FAIR_HANDSHAKES, began_us, sti_now_us(loop->net->host));
 }
 
 uint64_t net_handshake_check(struct net_conn *conn)

@@ -215,12 +215,43 @@ static bool try_finish(struct net_loop *loop)
 
 /* ---- turns of clients ------------------------------------------------------------------------ */
 
+/* The guest that pays for a connection without a client. */
+static uint64_t guest_of(const struct net_conn *conn, uint64_t now_us)
+{
+    if (conn->address == NULL) {
+        return NET_FAIR_HEAVY;
+    }
+    uint64_t paid_us = conn->address->loops[conn->loop_index].guest_paid_us;
+    return net_fair_guest_of(conn->guest_us, paid_us, now_us);
+}
+
+/* Charge a turn that the connection has begun as `client`. If it has another client now, both pay,
+ * so new connections are no way around a debt. @return as turn_end */
+static uint64_t conn_turn_end(struct net_conn *conn, uint64_t client, uint64_t began_us)
+{
+    uint64_t now_us = turn_end(conn->loop, client, began_us);
+    if (now_us == 0) {
+        return 0;
+    }
+    if (conn->client != client) {
+        net_fair_charge(&conn->loop->fair, conn->client, began_us, now_us);
+    }
+    if (net_fair_is_guest(client) && conn->address != NULL) {
+        conn->guest_us += now_us - began_us;
+        net_fair_charge_address(&conn->address->loops[conn->loop_index].guest_paid_us, began_us,
+                                now_us);
+    }
+    return now_us;
+}
+
 /* @return the time at which a turn of the connection begins; 0 if it is not measured */
 static uint64_t turn_begin(struct net_conn *conn)
 {
     struct net_loop *loop = conn->loop;
+    uint64_t client = conn->client;
+    uint64_t sender = net_fair_is_guest(client) ? conn->address_hash : client;
     bool measured = loop->fair.percent != 0 && conn->open && !conn->dialed &&
-                    net_fair_is_shared(&loop->fair, conn->client, loop->now_us);
+                    net_fair_is_shared(&loop->fair, sender, loop->now_us);
     return measured ? sti_now_us(loop->net->host) : 0;
 }
 
@@ -247,6 +278,9 @@ void net_conn_count_step(struct net_conn *conn, uint64_t took_us)
 static bool must_wait(struct net_conn *conn, uint64_t now_us)
 {
     struct net_loop *loop = conn->loop;
+    if (conn->client > NET_FAIR_HEAVY && guest_of(conn, now_us) == NET_FAIR_HEAVY) {
+        net_conn_set_client(conn, NET_FAIR_HEAVY); /* its address has become heavy meanwhile */
+    }
     uint64_t ready_us = net_fair_ready_us(&loop->fair, conn->client, loop->now_us, now_us);
     if (ready_us > now_us) {
         loop->held_until_us = MIN(loop->held_until_us, ready_us);
@@ -283,19 +317,20 @@ void net_hold(struct net_conn *conn, struct net_task *task)
 /* Handle the events of an open connection, but hold its input if it has no turn. */
 static void serve(struct net_conn *conn, uint32_t events)
 {
-    uint64_t client = conn->client, began_us = turn_begin(conn);
+    uint64_t began_us = turn_begin(conn);
+    if (began_us != 0 && net_fair_is_guest(conn->client)) {
+        net_conn_set_client(conn, guest_of(conn, began_us));
+    }
     if (began_us != 0 && (events & ~(uint32_t)EPOLLOUT) == EPOLLIN && must_wait(conn, began_us)) {
         hold(conn);
         net_conn_event(conn, events & EPOLLOUT);
         return;
     }
+    uint64_t client = conn->client;
     net_gather_turn_begin(conn);
     net_conn_event(conn, events);
     net_gather_turn_end(conn);
-    (void)turn_end(conn->loop, client, began_us);
-    if (conn->client != client) { /* both pay, so new connections are no way around a debt */
-        (void)turn_end(conn->loop, conn->client, began_us);
-    }
+    (void)conn_turn_end(conn, client, began_us);
 }
 
 /* Run the task of a held connection. Then let it read, unless the task has held it again. */
@@ -324,8 +359,9 @@ static void run_held(struct net_loop *loop)
     loop->held_until_us = UINT64_MAX;
     LIST_FOR_EACH_SAFE (conn, &loop->held, struct net_conn, held_node) {
         if (!must_wait(conn, now_us)) {
+            uint64_t client = conn->client;
             release(conn);
-            now_us = turn_end(loop, conn->client, now_us);
+            now_us = conn_turn_end(conn, client, now_us);
         }
         if (&conn->held_node == last) {
             break;
@@ -425,9 +461,9 @@ static void run_flushes(struct net_loop *loop)
     list_move_all(&due, &loop->flushes);
     while ((node = list_pop_front(&due)) != NULL) {
         struct net_conn *conn = STI_CONTAINER_OF(node, struct net_conn, flush_node);
-        uint64_t began_us = turn_begin(conn);
+        uint64_t client = conn->client, began_us = turn_begin(conn);
         net_conn_flush(conn);
-        (void)turn_end(loop, conn->client, began_us);
+        (void)conn_turn_end(conn, client, began_us);
     }
 }
 

@@ -57,7 +57,7 @@ struct net_conn {
     /* Any thread may read these fields. */
     void *ctx;             /* as passed to net_new */
     uint64_t id;           /* unique within the struct net */
-    uint64_t address_hash; /* of an accepted connection: a hash of its IP address */
+    uint64_t address_hash; /* of an accepted connection: a keyed hash of its IP address */
     unsigned loop_index;   /* below net_conf.loops; selects the protocol's state for the loop */
     bool dialed;           /* created by net_dial_new, not accepted */
     char peer[64];         /* "127.0.0.1:6083" or "[::1]:6083" */
@@ -82,6 +82,7 @@ struct net_conn {
     struct list_node held_node;  /* linked while the connection waits for its client's turn */
     struct net_task *held_task;  /* runs in that turn; see net_hold */
     _Atomic uint64_t client;     /* see net_conn_set_client */
+    uint64_t guest_us;           /* the time that it has used as a guest */
     struct net_address *address; /* where the connection is counted, or NULL */
     struct net_dial *dial;       /* NULL unless a dialed connection is being established */
     bool open;                   /* the callback `open` has been called */
@@ -173,6 +174,7 @@ struct net_conf {
      * does not send its first request within this time. */
     uint32_t stall_ms;
     uint32_t loop_share_percent; /* of a loop's time, for one client: see fairness.h */
+    bool authenticates;          /* see net_conn_set_client */
     uint32_t gather_us;          /* see net_conn_count_request */
     uint32_t handshake_ms;       /* timeout for the TLS handshake of an accepted connection */
     struct tls *tls; /* for accepted and dialed connections; NULL: plain connections only */
@@ -227,8 +229,8 @@ void net_conn_unref(struct net_conn *conn);
 void net_conn_set_busy(struct net_conn *conn);
 void net_conn_set_idle(struct net_conn *conn);
 
-/* Name the client that pays for the connection's time on the loop, by a hash. At first that is its
- * address. */
+/* Name the client that pays for the connection's time on the loop, by a hash. Until then the
+ * connection is a guest (fairness.h) if net_conf.authenticates is set; otherwise its address pays. */
 void net_conn_set_client(struct net_conn *conn, uint64_t client);
 
 /* Charge that client for work that other threads will do, as if the loop did it. */

@@ -17,21 +17,21 @@
 
 enum { POOL_CLASSES = 64, ADDRESS_BUCKETS = 256 };
 
-/* The client that pays for all TLS handshakes on a loop (fairness.h). */
-#define NET_HANDSHAKE_CLIENT UINT64_MAX
-
 /* The connections of one address, on one loop, whose TLS handshake can continue. */
 struct net_handshakes {
     struct list_node node; /* in loop->handshakes, while `conns` is not empty */
     struct list conns;
 };
 
-/* The connections from one IP address. Guarded by net->mu, except for `handshakes`. */
+/* The connections from one IP address. Guarded by net->mu, except for `loops`. */
 struct net_address {
     struct net_address *next; /* in its bucket */
     uint64_t hash;
     uint32_t count;
-    struct net_handshakes handshakes[]; /* one for each loop, which only that loop uses */
+    struct net_address_loop {
+        struct net_handshakes handshakes;
+        uint64_t guest_paid_us; /* see net_fair_guest_of */
+    } loops[];                  /* one for each loop, which only that loop uses */
 };
 
 union net_sockaddr {

@@ -18,7 +18,7 @@
 #include <unistd.h>
 
 #include "arena.h"
-#include "lib/base/hash.h"
+#include "lib/base/owner_key.h"
 #include "streamit/auth.h"
 #include "streamit/slice.h"
 
@@ -58,7 +58,7 @@ void net_shares_fini(struct net_shares *shares)
 uint64_t net_share_key(const char *principal, uint64_t address_hash)
 {
     bool anonymous = principal[0] == '\0' || strcmp(principal, STI_PRINCIPAL_ANONYMOUS) == 0;
-    return anonymous ? address_hash : hash64_text(HASH64_INIT, principal);
+    return anonymous ? address_hash : owner_key(principal, strlen(principal));
 }
 
 /* Find or add a client. @return NULL if memory has run out

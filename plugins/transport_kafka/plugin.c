@@ -124,6 +124,7 @@ static int listen_for_clients(struct kfk_listener *listener, int *port, struct s
         .stall_ms = (uint32_t)conf->stall_timeout_ms,
         .gather_us = (uint32_t)conf->gather_us,
         .loop_share_percent = (uint32_t)conf->loop_share_percent,
+        .authenticates = listener->auth,
         .handshake_ms = (uint32_t)conf->stall_timeout_ms,
         .tls = listener->tls};
     net_listener_limit(listener->host, conf->connections_max, &net);

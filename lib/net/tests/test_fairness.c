@@ -84,6 +84,35 @@ static void test_steps_of_a_client_end_until_the_next_round(void **state)
     assert_true(net_fair_step(&fair, FLOOD, 0));
 }
 
+static void test_no_client_pays_the_debt_of_another(void **state)
+{
+    struct net_fairness fair = {.percent = 50};
+    const uint64_t now = START_US + FLOOD_US;
+    (void)state;
+    for (uint64_t client = POLITE + 1; client < UINT64_C(16) * NET_FAIR_SLOTS; client++) {
+        net_fair_charge(&fair, client, START_US, now);
+    }
+    assert_int_equal(net_fair_ready_us(&fair, POLITE, START_US, now), now);
+}
+
+static void test_guests_have_one_share_together(void **state)
+{
+    struct net_fairness fair = {.percent = 40};
+    uint64_t guests_us = 0;
+    (void)state;
+    for (uint64_t now = START_US; now < START_US + RUN_US; now += 50) {
+        net_fair_charge(&fair, POLITE, now, now);
+        for (uint64_t i = 0; i < NET_FAIR_GUESTS; i++) {
+            if (net_fair_ready_us(&fair, NET_FAIR_HEAVY + i, now, now) == now) {
+                net_fair_charge(&fair, NET_FAIR_HEAVY + i, now, now + FLOOD_US);
+                now += FLOOD_US;
+                guests_us += FLOOD_US;
+            }
+        }
+    }
+    assert_in_range(guests_us, RUN_US * 35 / 100, RUN_US * 45 / 100);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -91,6 +120,8 @@ int main(void)
         cmocka_unit_test(test_a_flood_of_small_requests_leaves_half),
         cmocka_unit_test(test_a_rare_client_costs_little),
         cmocka_unit_test(test_steps_of_a_client_end_until_the_next_round),
+        cmocka_unit_test(test_no_client_pays_the_debt_of_another),
+        cmocka_unit_test(test_guests_have_one_share_together),
         cmocka_unit_test(test_one_client_is_not_measured)};
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

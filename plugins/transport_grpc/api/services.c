@@ -102,6 +102,11 @@ static uint32_t offers(void *self)
     return net_listener_offers(&(*(struct gsv **)self)->conf->tls);
 }
 
+bool gsv_authenticates(const struct gsv *gsv)
+{
+    return gsv->auth;
+}
+
 int gsv_start(struct gsv *gsv, struct sti_err *err)
 {
     const struct sti_host *host = gsv->host;

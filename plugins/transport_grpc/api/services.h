@@ -200,6 +200,8 @@ void gsv_free(struct gsv *gsv);
 /* Find the broker and register metrics. Call it before the transport listens.
  * @return as host->bind; STI_E_CONFIG: no administrator could log in */
 int gsv_start(struct gsv *gsv, struct sti_err *err);
+/* True if the node has an auth plugin. Valid after gsv_start. */
+bool gsv_authenticates(const struct gsv *gsv);
 /* Announce the port on which the transport now listens. */
 void gsv_listening(struct gsv *gsv, int port);
 /* Refuse new broker calls as UNAVAILABLE, report NOT_SERVING to health checks, cancel fetches that

@@ -5,6 +5,7 @@
 #include <string.h>
 
 #include "lib/base/hash.h"
+#include "lib/base/siphash.h"
 #include "transport.h"
 
 enum { HEADERS_MAX = 16, TEXT_MAX = 256 };
@@ -39,9 +40,7 @@ uint64_t tgr_connection_id(const struct tgr_transport *t, const char *peer)
 static uint64_t address_id(const char *peer)
 {
     const char *colon = strrchr(peer, ':');
-    uint64_t h =
-        hash64_bytes(HASH64_INIT, peer, colon == NULL ? strlen(peer) : (size_t)(colon - peer));
-    return h ^ (h >> 29);
+    return siphash_slot(0, peer, colon == NULL ? strlen(peer) : (size_t)(colon - peer));
 }
 
 static uint64_t deadline_us(const struct tgr_call *call)

@@ -348,6 +348,7 @@ static int start(void *self, struct sti_err *err)
     if (rc == STI_OK) {
         net_listener_limit(listener->host, listener->conf->gsv.connections_max,
                            &listener->h2_conf.net);
+        listener->h2_conf.net.authenticates = gsv_authenticates(listener->gsv);
         rc = h2_new(listener->host, &listener->h2_conf, &events, listener, &listener->h2, err);
     }
     if (rc == STI_OK) {
