@@ -23,6 +23,7 @@
 #include "lib/base/assert.h"
 #include "lib/base/escape.h"
 #include "lib/base/hash.h"
+#include "lib/base/owner_key.h"
 #include "lib/base/secret.h"
 #include "lib/base/timespec.h"
 #include "streamit/auth.h"
@@ -482,11 +483,9 @@ static bool rate_limit_allows(struct krn_log *log, const char *component, const 
     struct slot *own = NULL, *full = NULL;
     if (known || peer[0] != '\0') {
         const char *client = known ? name : peer, *port = known ? NULL : strrchr(peer, ':');
-        uint64_t own_key = key = hash64_step(key, 0xfe);
-        for (; *client != '\0' && client != port; client++) {
-            own_key = hash64_step(own_key, (uint8_t)*client);
-        }
-        own = slot_find(log->clients, own_key, now_us);
+        size_t len = port == NULL ? strlen(client) : (size_t)(port - client);
+        key = hash64_step(key, 0xfe);
+        own = slot_find(log->clients, hash64_step(key, owner_key(client, len)), now_us);
         bool over = every ? own->minute.count >= KRN_LOG_CHANGES_PER_MINUTE
                           : own->second.count >= KRN_LOG_BURST ||
                                 own->minute.count >= KRN_LOG_CLIENT_PER_MINUTE;
