@@ -46,7 +46,8 @@ struct brk_groups {
     pthread_mutex_t mu;
     struct grp_shard *shards[BRK_OFFSETS_PARTITIONS_MAX]; /* created on first use */
     bool draining, stopping;
-    struct sti_work *pending; /* running shards, listings and peer queries */
+    _Atomic(struct grp_shard *) overdrawing; /* the one whose load may exceed `state`, or NULL */
+    struct sti_work *pending;                /* running shards, listings and peer queries */
     struct brk_journal_topic topic;
     struct broker *broker;
     struct sti_collector collector; /* exports the lag */

@@ -20,6 +20,7 @@ enum {
     VISIT_US = 2,      /* the pause after a tick, for each group and member that it has visited */
     REST_FACTOR = 3,   /* the pause is also at least this many times as long as the tick */
     SEARCH_FREE = 256, /* a search for cancelled polls that visits no more needs no pause */
+    ROOM_RECORDS = 8,  /* a load checks the memory of the node after this many records */
     DAY_MS = 86400000,
     /* The work of matching, in steps of a pattern: to visit a topic, and to find one by name. */
     VISIT_STEPS = 8,
@@ -27,6 +28,38 @@ enum {
 };
 
 /* ---- roles --------------------------------------------------------------------------------- */
+
+/* A load passes through all earlier states of its partition, and a client can have filled its share
+ * in each partition at another time. So only one load at a time may exceed broker.group_bytes_max. */
+static bool load_has_room(struct grp_shard *shard)
+{
+    struct brk_groups *groups = shard->broker->groups;
+    struct grp_shard *none = NULL;
+    if (shard->load.records % ROOM_RECORDS != 0 || atomic_load(&groups->overdrawing) == shard) {
+        return true;
+    }
+    struct ledger_account *nobody = ledger_open(&groups->state, "");
+    bool fits = nobody != NULL && ledger_overdraw(nobody, 1) == LEDGER_OK;
+    if (fits) {
+        ledger_give(nobody, 1);
+    }
+    ledger_close(nobody);
+    return fits || atomic_compare_exchange_strong(&groups->overdrawing, &none, shard);
+}
+
+/* Let the next load exceed the limit, if this one has. */
+static void overdraft_end(struct grp_shard *shard)
+{
+    (void)atomic_compare_exchange_strong(&shard->broker->groups->overdrawing, &shard, NULL);
+}
+
+static int replay(struct brk_journal_load *load, const struct sti_batch_header *header,
+                  const struct sti_record *record, struct sti_err *err)
+{
+    return load_has_room(STI_CONTAINER_OF(load, struct grp_shard, load))
+               ? grp_replay(load, header, record, err)
+               : STI_E_THROTTLED;
+}
 
 /* Fail all waiting polls and queued commits, and free the groups. */
 static void unload(struct grp_shard *shard)
@@ -37,6 +70,7 @@ static void unload(struct grp_shard *shard)
     shard->state = GRP_UNLOADED;
     shard->generation++;
     brk_journal_load_cancel(&shard->load);
+    overdraft_end(shard);
     int rc = grp_check_serving(shard, &leader, &err);
     GRP_FOR_EACH (group, &shard->groups) {
         for (uint32_t k = 0; k < group->member_count; k++) {
@@ -60,6 +94,7 @@ static void unload(struct grp_shard *shard)
 static void load(struct grp_shard *shard)
 {
     if (shard->writer.busy || !list_is_empty(&shard->writing) ||
+        atomic_load(&shard->broker->groups->overdrawing) != NULL ||
         !brk_journal_load_start(&shard->load, shard->part)) {
         grp_shard_schedule(shard, sti_now_us(shard->broker->host) + BRK_JOURNAL_WAIT_US);
     }
@@ -93,6 +128,13 @@ static void loaded(struct grp_shard *shard, int status, const struct sti_err *er
 {
     STI_ASSERT(shard->state == GRP_LOADING);
     uint64_t now = sti_now_us(shard->broker->host);
+    overdraft_end(shard);
+    if (status == STI_E_THROTTLED) { /* see load_has_room; the timer starts it again */
+        grp_staged_clear(shard);
+        grp_clear(&shard->groups);
+        grp_shard_schedule(shard, now + BRK_JOURNAL_WAIT_US);
+        return;
+    }
     if (status != STI_OK) {
         sti_log(shard->broker->host, STI_LOG_ERROR, "groups_not_loaded", err->msg,
                 STI_F_INT("partition", shard->index), STI_F_STR("code", sti_status_name(status)));
@@ -777,8 +819,8 @@ static struct grp_shard *shard_new(struct broker *broker, int32_t index)
     shard->check_task.run = check_run;
     shard->drain_task.run = drain_run;
     shard->end_task.run = end_run;
-    shard->load = (struct brk_journal_load){
-        .strand = &shard->strand, .replay = grp_replay, .done = load_ended};
+    shard->load =
+        (struct brk_journal_load){.strand = &shard->strand, .replay = replay, .done = load_ended};
     shard->waiting = (struct brk_journal_queue){
         .host = host, .strand = &shard->strand, .mu = &broker->groups->mu, .ran = calls_ran};
     shard->timer.task.run = timer_run;

@@ -380,7 +380,7 @@ void grp_staged_dequeue(struct grp_shard *shard, struct sti_group_call *copy);
 void grp_write_staged(struct grp_shard *shard, int64_t now_ms);
 /* Fail the writes of a group, or with NULL of all. None of them follows a later write in the log. */
 void grp_cancel_staged(struct grp_shard *shard, const struct grp_group *group);
-/* The callback `replay` of the load. */
+/* Apply a record of the load. */
 int grp_replay(struct brk_journal_load *load, const struct sti_batch_header *header,
                const struct sti_record *record, struct sti_err *err);
 /* Continues a call. @param stable  false if it has not waited, or has waited for too long */

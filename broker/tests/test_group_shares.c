@@ -835,6 +835,31 @@ static void tombstones_count_while_they_wait_and_other_groups_overtake_them(void
     assert_int_equal(waiting - held(fix, &eve), grp_topic_cost("t", 1));
 }
 
+static void only_one_load_at_a_time_exceeds_the_limit(void **state)
+{
+    struct fixture *fix = *state;
+    struct grp_shard other;
+    assert_int_equal(fix_create(fix, "t", 20, NULL, NULL), STI_OK);
+    for (int32_t i = 0; i < 20; i++) {
+        assert_int_equal(commit_as(fix, &eve, "g", i, NULL), STI_OK);
+    }
+    fix->conf.groups.bytes_max = 1000;
+    fix_restart(fix);
+    assert_int_equal(committed(fix, 19), 1);
+    struct brk_groups *groups = ((struct broker *)fix->self)->groups;
+    atomic_store(&groups->overdrawing, &other);
+    struct grp_shard *shard = groups->shards['g' % 2];
+    shard->load.records = 0;
+    assert_int_equal(shard->load.replay(&shard->load, NULL, NULL, NULL), STI_E_THROTTLED);
+    shard->leader_epoch--; /* the next tick loads again */
+    virtual_host_run(vh, 2 * TICK_US);
+    assert_int_equal(shard->state, GRP_LOADING);
+    atomic_store(&groups->overdrawing, NULL);
+    virtual_host_run(vh, TICK_US);
+    assert_int_equal(committed(fix, 19), 1);
+    assert_null(atomic_load(&groups->overdrawing));
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -857,6 +882,7 @@ int main(void)
         TEST(a_topic_without_a_leader_leaves_the_lookups_to_others),
         TEST(a_search_takes_the_turns_of_its_client_until_its_deadline),
         TEST(clients_take_turns_at_a_shard),
+        TEST(only_one_load_at_a_time_exceeds_the_limit),
         TEST(clients_share_the_series_of_lag_and_only_a_large_one_waits),
         TEST(tombstones_count_while_they_wait_and_other_groups_overtake_them),
         TEST(large_calls_have_a_rate),
