@@ -88,8 +88,9 @@ uint32_t brk_pause_left_us(const struct brk_partition *part);
 void brk_load_append(struct brk_partition *part);
 /* Call this when the partition may no longer be busy. @locks part->mu held */
 void brk_load_update(struct brk_partition *part);
-/* True if an owner other than that of a partition has appended on this node. */
-bool brk_load_is_shared(const struct brk_partition *part);
+/* Count the creation or the removal of a partition's files as load, from its beginning to its end.
+ * @locks none */
+void brk_load_files(struct brk_partition *part, bool begins);
 /* If the owner is paused, run `resume` at the end of the pause, without locks. It must not block.
  * @return false if the owner is not paused; `resume` then does not run */
 bool brk_pause_wait(struct brk_partition *part, struct sti_task *resume);

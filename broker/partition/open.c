@@ -12,7 +12,8 @@
  * records, or the log is newer than the metadata.
  *
  * The close is the last task of the strand, and drops the strand's reference. It runs when no
- * append is active. If reads are still active, the last of them posts the task again.
+ * append is active. If reads are still active, the last of them posts the task again. So does the
+ * end of a pause that a removal waits for.
  */
 #include <stdlib.h>
 #include <string.h>
@@ -652,6 +653,9 @@ void brk_close_run(struct sti_task *task)
     if (!stop_reads(part)) {
         return; /* the last read posts this task again */
     }
+    if (part->close.remove && brk_pause_wait(part, &part->close.resume_task)) {
+        return;
+    }
     brk_joins_clear(part);
     brk_producers_close(part);
     if (part->close.store != NULL) {
@@ -682,6 +686,7 @@ void brk_close_run(struct sti_task *task)
         sti_err_clear(&err);
         rc = remove_storage(part, &err);
         log_close_result(part, rc, &err);
+        brk_load_files(part, false);
     }
     /* The broker may be freed after this call. */
     part->broker->partitions->callbacks->settled(part, true, rc, &err);

@@ -9,8 +9,7 @@
  *     BACKGROUND --request--> URGENT --free slot--> POSTED to the strand --> online or offline
  *
  * At most `parallel` partitions are opened at a time. That limits the memory and the executor
- * threads that recovery uses. Creating files keeps the cores and the disk busy. So on a node where
- * others write too, the new partitions of one owner get half of the slots.
+ * threads that recovery uses. New partitions do not start while their owner is paused (pauses.c).
  *
  * Progress is logged at most once per second (recovery_progress), and once at the end
  * (recovery_done). /ready shows how many partitions are left.
@@ -23,6 +22,8 @@
 
 enum { PROGRESS_US = 1000000, HEALTH_US = 100000, PARALLEL_MIN = 2, PARALLEL_MAX = 64 };
 
+static void resume_run(struct sti_task *task);
+
 void brk_open_queue_init(struct broker *broker)
 {
     struct brk_open_queue *queue = &broker->partitions->open_queue;
@@ -33,17 +34,12 @@ void brk_open_queue_init(struct broker *broker)
     }
     pthread_mutex_init(&queue->mu, NULL);
     queue->parallel = (uint32_t)parallel;
+    queue->resume.run = resume_run;
 }
 
 void brk_open_queue_fini(struct broker *broker)
 {
     pthread_mutex_destroy(&broker->partitions->open_queue.mu);
-}
-
-/* True if the open counts in load->creating. */
-static bool is_creation(const struct brk_partition *part)
-{
-    return part->load != NULL && !part->open.at_startup;
 }
 
 static void start_open(struct brk_open_queue *queue, struct brk_partition *part)
@@ -52,9 +48,6 @@ static void start_open(struct brk_open_queue *queue, struct brk_partition *part)
     list_remove(&part->open.node);
     part->open.queue_state = BRK_OPEN_POSTED;
     queue->running++;
-    if (is_creation(part)) {
-        part->load->creating++;
-    }
     brk_strand_post(part, &part->open.task);
 }
 
@@ -63,22 +56,30 @@ static struct list *urgent_lane(struct brk_open_queue *queue, const struct brk_p
     return &queue->urgent[owner_slot(queue->owners, BRK_OPEN_LANES, strand_owner(&part->strand))];
 }
 
-/* Return the first urgent partition of the next owner that is below its share, or NULL.
- * @locks queue->mu held */
+/* True if a partition must wait for the end of a pause. @locks queue->mu held */
+static bool is_paused(struct brk_open_queue *queue, struct brk_partition *part)
+{
+    if (part->open.at_startup || brk_pause_left_us(part) == 0) {
+        return false;
+    }
+    queue->waits = queue->waits || brk_pause_wait(part, &queue->resume);
+    return queue->waits;
+}
+
+/* Return the first urgent partition of the next owner, or NULL. @locks queue->mu held */
 static struct brk_partition *next_urgent(struct brk_open_queue *queue)
 {
     STI_ASSERT_LOCKED(&queue->mu);
-    uint32_t share = MAX(queue->parallel / 2, 1);
-    for (int i = 0; i < BRK_OPEN_LANES; i++) {
+    struct list_node *node = NULL;
+    for (int i = 0; i < BRK_OPEN_LANES && node == NULL; i++) {
         queue->lane = (queue->lane + 1) % BRK_OPEN_LANES;
-        struct list_node *node = list_first(&queue->urgent[queue->lane]);
-        struct brk_partition *part = LIST_OBJECT(node, struct brk_partition, open.node);
-        if (part != NULL &&
-            (!is_creation(part) || part->load->creating < share || !brk_load_is_shared(part))) {
-            return part;
+        node = list_first(&queue->urgent[queue->lane]);
+        if (node != NULL &&
+            is_paused(queue, STI_CONTAINER_OF(node, struct brk_partition, open.node))) {
+            node = NULL;
         }
     }
-    return NULL;
+    return LIST_OBJECT(node, struct brk_partition, open.node);
 }
 
 /* Start to open as many partitions as there are free slots. @locks queue->mu held */
@@ -96,6 +97,15 @@ static void start_next(struct brk_open_queue *queue)
         start_open(queue,
                    LIST_OBJECT(list_first(&queue->background), struct brk_partition, open.node));
     }
+}
+
+static void resume_run(struct sti_task *task)
+{
+    struct brk_open_queue *queue = STI_CONTAINER_OF(task, struct brk_open_queue, resume);
+    pthread_mutex_lock(&queue->mu);
+    queue->waits = false;
+    start_next(queue);
+    pthread_mutex_unlock(&queue->mu);
 }
 
 /* True if `period` has passed since *last. Only one of several concurrent callers gets true. */
@@ -170,6 +180,9 @@ void brk_open_queue_resume(struct broker *broker)
 void brk_open_queue_add(struct brk_partition *part, bool urgent)
 {
     struct brk_open_queue *queue = &part->broker->partitions->open_queue;
+    if (urgent) {
+        brk_load_files(part, true);
+    }
     pthread_mutex_lock(&queue->mu);
     part->open.queue_state = urgent ? BRK_OPEN_URGENT : BRK_OPEN_BACKGROUND;
     part->open.at_startup = !urgent;
@@ -226,12 +239,10 @@ void brk_open_queue_finish(struct brk_partition *part, bool failed, uint64_t cut
     STI_ASSERT(part->open.queue_state == BRK_OPEN_POSTED && queue->running > 0);
     part->open.queue_state = BRK_OPEN_NONE;
     queue->running--;
-    if (is_creation(part)) {
-        part->load->creating--;
-    }
     start_next(queue);
     pthread_mutex_unlock(&queue->mu);
     if (!at_startup) {
+        brk_load_files(part, false);
         return;
     }
     atomic_fetch_add(&queue->failed, failed ? 1 : 0);

@@ -29,6 +29,13 @@ void brk_partition_abandon_acks(struct brk_partition *part)
     }
 }
 
+/* Post the removal again after a pause. The strand still has its reference. @thread any */
+static void close_resume(struct sti_task *task)
+{
+    struct brk_partition *part = STI_CONTAINER_OF(task, struct brk_partition, close.resume_task);
+    brk_strand_post(part, &part->close.task);
+}
+
 static void fail_run(struct sti_task *task)
 {
     brk_partition_fail_all(STI_CONTAINER_OF(task, struct brk_partition, close.fail_task), false);
@@ -83,6 +90,7 @@ struct brk_partition *brk_partition_new(struct brk_topic *parent, int32_t index,
     part->config.task.run = brk_settings_run;
     part->retention.task.run = brk_retention_run;
     part->close.fail_task.run = fail_run;
+    part->close.resume_task.run = close_resume;
     part->close.task.run = brk_close_run;
     pthread_mutex_init(&part->mu, NULL);
     broker->host->strand_init(broker->host->ctx, &part->strand);
@@ -104,6 +112,9 @@ void brk_partition_open(struct brk_partition *part, bool urgent)
 
 void brk_partition_close(struct brk_partition *part, bool remove)
 {
+    if (remove) {
+        brk_load_files(part, true);
+    }
     pthread_mutex_lock(&part->mu);
     part->close.requested = true;
     part->close.remove = remove;

@@ -105,6 +105,8 @@ struct brk_open_queue {
     uint32_t running;  /* opens in progress. @locks mu */
     uint32_t parallel; /* the limit of `running` */
     uint32_t pauses;   /* no open starts while this is above 0. @locks mu */
+    bool waits;        /* `resume` waits for the end of an owner's pause. @locks mu */
+    struct sti_task resume;
     uint64_t started_us;
     _Atomic uint32_t total, pending, failed; /* counts of the partitions found at startup */
     _Atomic uint64_t bytes, cut_bytes;       /* bytes that recovery has read and truncated */
@@ -180,7 +182,6 @@ struct brk_load {
     _Atomic uint32_t busy;                      /* partitions, and calls at coordinators */
     _Atomic uint32_t appends[BRK_PERIOD_TICKS]; /* in each tick of this period */
     uint64_t open_sum, period_sum; /* of `busy` in each tick: in the open part, and in all */
-    uint32_t creating;             /* new partitions that are being opened. @locks open_queue.mu */
     uint32_t misses;               /* pauses that did not help it, less a credit for the others */
     bool asks;                     /* heavier owners may be paused for it in this period */
     _Atomic bool paused;           /* in the pause of this period */
@@ -567,12 +568,14 @@ struct brk_partition {
 
     struct {
         struct sti_storage_partition *store; /* the log while it is being closed. Strand writes */
-        struct sti_task task, fail_task;
+        struct sti_task task, fail_task, resume_task;
         bool requested;
         bool remove;          /* delete the log after the close */
         bool moved;           /* the log is deleted because the replica was reassigned */
         bool waits_for_reads; /* the last read posts `task` again */
     } close;
+
+    uint8_t file_jobs; /* its creation and its removal, while they count as load. @locks mu */
 };
 
 /* The role and the offsets of a partition at one moment. See the fields of struct brk_partition. */

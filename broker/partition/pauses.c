@@ -12,6 +12,8 @@
  * syncs of its transactions and the reads for its followers then wait. The appends of a follower
  * and internal topics never wait.
  *
+ * A partition is also busy while its files are created or removed, and that work waits too.
+ *
  * A pause must be useful. After FREE_MISSES pauses in which a light owner did not append clearly
  * faster, it gets half as many each time, down to one in 2^RARITY_MAX periods.
  *
@@ -52,7 +54,7 @@ void brk_load_update(struct brk_partition *part)
         part->leads && part->state == BRK_PART_ONLINE &&
         atomic_load(&part->offsets.high_watermark) < atomic_load(&part->offsets.written_end);
     bool busy = replicating || part->append.queue.head != NULL || part->append.active ||
-                part->acks.queue.head != NULL;
+                part->acks.queue.head != NULL || part->file_jobs > 0;
     if (part->load != NULL && busy != part->append.busy) {
         part->append.busy = busy;
         atomic_fetch_add_explicit(&part->load->busy, busy ? 1 : UINT32_MAX, memory_order_relaxed);
@@ -84,11 +86,12 @@ void brk_load_append(struct brk_partition *part)
     }
 }
 
-bool brk_load_is_shared(const struct brk_partition *part)
+void brk_load_files(struct brk_partition *part, bool begins)
 {
-    struct brk_pauses *pauses = &part->broker->partitions->pauses;
-    const struct brk_load *last = atomic_load(&pauses->last);
-    return atomic_load(&pauses->shared) || (last != NULL && last != part->load);
+    pthread_mutex_lock(&part->mu);
+    part->file_jobs = (uint8_t)(part->file_jobs + (begins ? 1 : -1));
+    brk_load_append(part); /* also at the end, because another owner may have begun to write */
+    pthread_mutex_unlock(&part->mu);
 }
 
 uint32_t brk_pause_left_us(const struct brk_partition *part)

@@ -174,27 +174,6 @@ static void test_owners_take_turns(void **state)
     assert_int_equal(position_of(fix, "narrow"), 1);
 }
 
-static void test_new_partitions_of_an_owner_get_half(void **state)
-{
-    struct fixture *fix = *state;
-    struct broker *broker = fix->self;
-    struct topic_call wide, narrow;
-    broker->partitions->pauses.enabled = true; /* the fixture has no auth plugin */
-    assert_int_equal(fix_create(fix, "a", 1, NULL, NULL), STI_OK);
-    fix_produce(fix, "a", 0, 1);
-    FAKE_SET(fix->fs, hold_opens, true);
-    topic_call_init(&wide, "wide", 4);
-    topic_call_init(&narrow, "narrow", 1);
-    topic_call_send(fix, fix->vt->create_topic, &wide);
-    fs_wait(fix->fs, &fix->fs->opens_begun, 2);
-    topic_call_send(fix, fix->vt->create_topic, &narrow);
-    fs_wait(fix->fs, &fix->fs->opens_begun, 3);
-    assert_int_equal(position_of(fix, "narrow"), 2);
-    release(fix);
-    flag_wait(&wide.done, 1);
-    flag_wait(&narrow.done, 1);
-}
-
 static void test_a_touch_goes_first(void **state)
 {
     struct fixture *fix = restarted(state, NULL, NULL, NULL);
@@ -539,7 +518,7 @@ int main(void)
         TEST(a_cancelled_fetch_leaves),   TEST(a_failure_is_its_own),
         TEST(deleted_while_it_waits),     TEST(altered_while_it_waits),
         TEST(stopped_while_they_wait),    TEST(the_timer_is_faster),
-        TEST(owners_take_turns),          TEST(new_partitions_of_an_owner_get_half),
+        TEST(owners_take_turns),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

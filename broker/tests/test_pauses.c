@@ -257,6 +257,39 @@ static void a_topic_can_be_deleted_in_its_pause(void **state)
     produce_fini(&backlog);
 }
 
+static void check_change_waits(struct fixture *fix, fix_topic_fn *fn, int32_t partitions)
+{
+    struct produce_call backlog;
+    struct topic_call change;
+    pause_begin(fix, &backlog);
+    struct brk_load *load = part_of(fix, "wide", 0)->load;
+    topic_call_init(&change, "wide", partitions);
+    topic_call_send(fix, fn, &change);
+    virtual_host_run(vh, PAUSE_US / 2);
+    assert_int_equal(flag_get(&change.done), 0);
+    assert_true(atomic_load(&load->busy) > WIDE);
+    flag_wait(&change.done, 1);
+    assert_int_equal(change.call.status, STI_OK);
+    assert_int_equal(atomic_load(&load->busy), partitions > 0 ? WIDE : 0);
+    if (partitions > 0) {
+        backlog_end(fix, &backlog, "wide");
+    } else {
+        produce_fini(&backlog);
+    }
+}
+
+static void new_partitions_wait(void **state)
+{
+    struct fixture *fix = *state;
+    check_change_waits(fix, fix->vt->alter_topic, WIDE + 2);
+}
+
+static void the_removal_of_partitions_waits(void **state)
+{
+    struct fixture *fix = *state;
+    check_change_waits(fix, fix->vt->delete_topic, -1);
+}
+
 /* The owner is paused between the append of its batch and the sync. */
 static void the_sync_of_a_transaction_waits(void **state)
 {
@@ -298,6 +331,8 @@ int main(void)
         TEST_PAUSES(a_stop_ends_the_pause),
         TEST_PAUSES(a_paused_append_waits_for_a_reopen),
         TEST_PAUSES(a_topic_can_be_deleted_in_its_pause),
+        TEST_PAUSES(new_partitions_wait),
+        TEST_PAUSES(the_removal_of_partitions_waits),
         TEST_PAUSES(the_sync_of_a_transaction_waits),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
