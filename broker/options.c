@@ -41,9 +41,10 @@ const struct sti_option *const brk_options[] = {
                   "Auth plugin that authenticates clients and authorizes requests. Without it, "
                   "everything is allowed.",
                   .iface = STI_AUTH_ID),
-    OPTION_INT(CONF, "logins_waiting_max", limits.logins_waiting_max, "2048", 1, 65536, NULL,
-               "Limit on logins that wait for their password to be checked. Beyond it, a login of "
-               "the client with the most failed and waiting ones gets THROTTLED."),
+    OPTION_INT(
+        CONF, "logins_waiting_max", limits.logins_waiting_max, "2048", 1, 65536, NULL,
+        "Limit on logins that wait for their password to be checked. Beyond it, a login whose "
+        "address, network and user name have the most failed and waiting ones gets THROTTLED."),
     OPTION_INT(CONF, "auto_create_parallel", topics.auto_create_parallel, "64", 1, 10000, NULL,
                "Limit on the topics that are created on first use at the same time. A client that "
                "may not alter the cluster gets half. Further requests fail and can be retried."),

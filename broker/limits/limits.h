@@ -158,6 +158,8 @@ static inline uint64_t brk_deadline_us(const struct sti_request *request)
 /* Fail if the client has cancelled the request, or if its deadline has passed.
  * @return STI_OK, STI_E_CANCELLED, STI_E_TIMED_OUT */
 int brk_request_check_alive(const struct broker *broker, const struct sti_request *request);
+/* The same, for a caller that has read the monotonic time. */
+int brk_request_status_at(const struct sti_request *request, uint64_t now_us);
 /* Set *request->retry_after_ms, if the transport has provided it. */
 void brk_retry_after(const struct sti_request *request, uint32_t retry_after_ms);
 /* Log and audit the result of a client's topic change. Dry runs are not logged. */

@@ -29,13 +29,18 @@ void brk_retry_after(const struct sti_request *request, uint32_t retry_after_ms)
     }
 }
 
-int brk_request_check_alive(const struct broker *broker, const struct sti_request *request)
+int brk_request_status_at(const struct sti_request *request, uint64_t now_us)
 {
     if (request != NULL && STI_REQUEST_HAS(request, cancelled) &&
         __atomic_load_n(&request->cancelled, __ATOMIC_RELAXED) != 0) {
         return STI_E_CANCELLED;
     }
-    return sti_now_us(broker->host) >= brk_deadline_us(request) ? STI_E_TIMED_OUT : STI_OK;
+    return now_us >= brk_deadline_us(request) ? STI_E_TIMED_OUT : STI_OK;
+}
+
+int brk_request_check_alive(const struct broker *broker, const struct sti_request *request)
+{
+    return brk_request_status_at(request, sti_now_us(broker->host));
 }
 
 int brk_request_enter(struct broker *broker, const struct sti_request *request, uint64_t now_us,

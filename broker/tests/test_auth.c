@@ -363,62 +363,166 @@ static int refuse_change(void *self, const struct sti_access_command *command,
     return sti_err_set(err, STI_E_UNAVAILABLE, "no users");
 }
 
-static int refuse_login(void *self, const struct sti_credentials *from, struct sti_token *token,
-                        struct sti_err *err)
+static const char *right_password;
+
+static int check_password(void *self, const struct sti_credentials *from, struct sti_token *token,
+                          struct sti_err *err)
 {
     (void)self;
-    (void)from;
-    (void)token;
-    return sti_err_set(err, STI_E_UNAUTHENTICATED, "wrong password");
+    *token = (struct sti_token){.principal = "User:bob"};
+    return strcmp(from->secret, right_password) == 0
+               ? STI_OK
+               : sti_err_set(err, STI_E_UNAUTHENTICATED, "wrong password");
 }
 
-static void on_login(struct sti_login *call)
+static int check_proof(void *self, const struct sti_credentials *from,
+                       struct sti_exchange *exchange, struct sti_token *token, struct sti_err *err)
 {
-    (void)call;
+    if (exchange->reply_len++ == 0) {
+        snprintf(exchange->identity, sizeof exchange->identity, "%s", from->identity);
+        return STI_OK;
+    }
+    int rc = check_password(self, from, token, err);
+    exchange->complete = rc == STI_OK;
+    return rc;
 }
 
-/* Whatever source ports a client chooses, it raises the counter of only one address. */
-static void test_login_counters(void **state)
+/* The test runs the ticker of the logins, and the clock stands still. */
+static int setup_logins(void **state)
 {
-    enum { PORTS = 32 };
-    static struct sti_login calls[PORTS];
-    static struct sti_request requests[PORTS];
-    static char peers[PORTS][32];
-    static const struct sti_credentials from = {.struct_size = sizeof from, .identity = "bob"};
     static struct sti_auth managed;
     managed = guard.vtable;
-    managed.iface.caps = STI_AUTH_MANAGED;
+    managed.iface.caps = STI_AUTH_MANAGED | STI_AUTH_SCRAM;
     managed.manage = refuse_change;
-    managed.login = refuse_login;
+    managed.login = check_password;
+    managed.exchange = check_proof;
+    right_password = "right";
     struct fixture *fix = *state = fix_new();
     test_host_provide(fix->th, "guard", &managed.iface, &guard);
     fix->conf.limits.auth = "guard";
+    fix->conf.limits.logins_waiting_max = 100;
     fix_start(fix);
     struct broker *broker = fix->self;
-    struct brk_logins *logins = &broker->users->logins;
-    for (int i = 0; i < PORTS; i++) {
-        snprintf(peers[i], sizeof peers[i], "10.0.0.1:%d", 1000 + i);
-        requests[i] = who(STI_PRINCIPAL_ANONYMOUS);
-        requests[i].peer = peers[i];
-        calls[i] = (struct sti_login){.struct_size = sizeof calls[i],
-                                      .request = &requests[i],
-                                      .credentials = &from,
-                                      .done = on_login};
-        assert_int_equal(fix->vt->login(broker, &calls[i], NULL), STI_OK);
-    }
-    unsigned addresses = 0, connections = 0, networks = 0;
-    pthread_mutex_lock(&logins->mu);
-    for (size_t i = 0; i < BRK_LOGIN_COUNTERS / 3; i++) {
-        addresses += logins->attempts[i] > 0;
-        connections += logins->attempts[BRK_LOGIN_COUNTERS / 3 + i] > 0;
-        networks += logins->attempts[BRK_LOGIN_COUNTERS / 3 * 2 + i] > 0;
-    }
-    pthread_mutex_unlock(&logins->mu);
-    assert_int_equal(addresses, 1);
-    assert_true(connections > 0);
-    assert_int_equal(networks, 1);
+    brk_ticker_stop(&broker->users->ticker);
+    brk_ticker_stop(&broker->users->logins.ticker);
+    brk_logins_pause(broker, 0);
+    fix_clock_stop();
+    return 0;
 }
 
+static int teardown_logins(void **state)
+{
+    fix_clock_resume();
+    return fix_teardown(state);
+}
+
+enum { WAITS = 1 };
+
+struct login {
+    struct sti_login call; /* first */
+    struct sti_request request;
+    struct sti_credentials from;
+    char peer[32], name[16];
+    int status; /* WAITS until it is done */
+};
+
+static void on_login(struct sti_login *call)
+{
+    ((struct login *)(void *)call)->status = call->status;
+}
+
+/* Queue a login from the IPv4 address with this number. */
+static void login_send(struct fixture *fix, struct login *login, uint32_t ip, const char *name,
+                       const char *password, struct sti_exchange *exchange)
+{
+    *login = (struct login){.call = {.struct_size = sizeof login->call,
+                                     .request = &login->request,
+                                     .credentials = &login->from,
+                                     .done = on_login,
+                                     .exchange = exchange},
+                            .request = who(""),
+                            .from = {.struct_size = sizeof login->from,
+                                     .identity = login->name,
+                                     .secret = password,
+                                     .secret_len = (uint32_t)strlen(password)},
+                            .status = WAITS};
+    snprintf(login->name, sizeof login->name, "%s", name);
+    snprintf(login->peer, sizeof login->peer, "%u.%u.%u.%u:1", ip >> 24, ip >> 16 & 255,
+             ip >> 8 & 255, ip & 255);
+    login->request.peer = login->peer;
+    assert_int_equal(fix->vt->login(fix->self, &login->call, NULL), STI_OK);
+}
+
+/* Send a login and run the ticker once. @return its status */
+static int login_try(struct fixture *fix, struct login *login, uint32_t ip, const char *password,
+                     struct sti_exchange *exchange)
+{
+    login_send(fix, login, ip, "bob", password, exchange);
+    (void)brk_logins_run(fix->self);
+    return login->status;
+}
+
+/* The floods differ from the user only in the name, or only in the network. They fill the queue. */
+static void test_a_first_login_passes_a_flood(void **state)
+{
+    enum { FLOOD = 150, ROUND = BRK_LOGIN_KEYS + 1 };
+    static struct login guesses[FLOOD], user;
+    struct fixture *fix = *state;
+    for (int kind = 0; kind < 2; kind++) {
+        const char *name = kind == 0 ? "alice" : "bob";
+        for (uint32_t i = 0; i < FLOOD; i++) {
+            if (i == FLOOD - 10) {
+                login_send(fix, &user, 0xc8000001, name, "right", NULL);
+            }
+            login_send(fix, &guesses[i], kind == 0 ? i << 24 : i << 8, "bob", "wrong", NULL);
+        }
+        for (int i = 0; i < 3 * ROUND; i++) { /* more than one, because counters can collide */
+            (void)brk_logins_run(fix->self);
+        }
+        assert_int_equal(user.status, STI_OK);
+        while (brk_logins_run(fix->self) != BRK_NEVER) {
+        }
+    }
+}
+
+static void test_a_known_user_needs_no_turn(void **state)
+{
+    static struct login user, guess, paused, old;
+    struct fixture *fix = *state;
+    assert_int_equal(login_try(fix, &user, 1, "right", NULL), STI_OK);
+    brk_logins_pause(fix->self, BRK_NEVER - 1);
+    assert_int_equal(login_try(fix, &user, 2, "right", NULL), STI_OK);
+    assert_int_equal(login_try(fix, &guess, 3, "wrong", NULL), WAITS);
+    assert_int_equal(login_try(fix, &paused, 4, "right", NULL), WAITS); /* it could be a guess */
+    assert_int_equal(login_try(fix, &user, 1, "right", NULL), STI_OK);
+    right_password = "changed";
+    assert_int_equal(login_try(fix, &old, 1, "right", NULL), WAITS);
+    paused.request.cancelled = 1;
+    (void)brk_logins_run(fix->self);
+    assert_int_equal(paused.status, STI_E_CANCELLED);
+    brk_logins_pause(fix->self, 0);
+    while (brk_logins_run(fix->self) != BRK_NEVER) {
+    }
+    assert_int_equal(guess.status, STI_E_UNAUTHENTICATED);
+    assert_int_equal(old.status, STI_E_UNAUTHENTICATED);
+}
+
+static void test_a_known_user_needs_no_turn_with_scram(void **state)
+{
+    static struct login logins[4];
+    static struct sti_exchange exchanges[4];
+    static const char *const proofs[] = {"right", "right", "wrong", "right"};
+    struct fixture *fix = *state;
+    for (uint32_t i = 0; i < 4; i++) {
+        assert_int_equal(login_try(fix, &logins[i], i, "", &exchanges[i]), STI_OK);
+        assert_int_equal(login_try(fix, &logins[i], i, proofs[i], &exchanges[i]),
+                         i < 2 ? STI_OK : WAITS);
+        brk_logins_pause(fix->self, BRK_NEVER - 1);
+    }
+}
+
+#define TEST_LOGINS(name)                                                                          \
+    cmocka_unit_test_setup_teardown(test_##name, setup_logins, teardown_logins)
 #define TEST(name) cmocka_unit_test_setup_teardown(test_##name, setup, fix_teardown)
 
 int main(void)
@@ -430,7 +534,9 @@ int main(void)
         TEST(looks),
         TEST(changes),
         TEST(authenticate),
-        cmocka_unit_test_teardown(test_login_counters, fix_teardown),
+        TEST_LOGINS(a_first_login_passes_a_flood),
+        TEST_LOGINS(a_known_user_needs_no_turn),
+        TEST_LOGINS(a_known_user_needs_no_turn_with_scram),
         cmocka_unit_test(test_binding),
         cmocka_unit_test(test_allow_all),
     };

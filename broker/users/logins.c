@@ -1,35 +1,48 @@
 /* logins.c -- checks passwords one at a time, because a check is slow and any client can cause one.
  *
- * The queue pauses after a wrong password, so guessing uses at most a fifth of a core. Waiting and
- * failed attempts are counted by address, connection and network, and the counts decay. The login
- * with the lowest sum runs next; a full queue rejects the one with the highest. So an attacker
- * delays only its own addresses. There is no count by user, which would let anybody lock a user out.
+ * Turns. The queue pauses after a wrong password, so guessing uses at most a fifth of a core.
+ * Waiting and failed logins are counted by several keys, and the failures decay. Each turn uses the
+ * next key, and goes to the login with the lowest count. So a login that differs from a flood in
+ * one key waits only a few turns, however high the attacker has raised its other counts.
  *
- * Each step of an exchange (SCRAM) takes a turn, and counts as a failure until the login is
- * complete. So a client that never finishes is treated like one that guesses.
+ * Early checks. A flood can look like a user in every key. So the login of a user that has logged
+ * in before gets a cheap check ahead of its turn: its password is compared with a keyed hash of the
+ * last right one, or its SCRAM proof is verified. The auth plugin still decides.
+ * - That is a guess too. After a wrong one, the next check for that user waits. Each address from
+ *   which the user has logged in has its own pause, and all other addresses have one together.
+ * - A login that fails this check keeps its place, and is refused in its turn. Otherwise the time
+ *   of the response would tell which users exist.
+ * The first step of SCRAM is cheap and no guess, so it never waits for a turn.
  */
 #include <string.h>
 #include <sys/param.h>
 
 #include "broker/users/users.h"
 #include "lib/base/assert.h"
-#include "lib/base/network.h"
 #include "lib/base/siphash.h"
 
 enum {
-    KEYS = 3,
     PAUSE_FACTOR = 4, /* the pause is this multiple of the duration of the failed check */
     PAUSE_MAX_US = 1000000,
-    EXCHANGE_PAUSE_US = 10000, /* a wrong proof is cheap to check, but it is a guess too */
-    EXCHANGE_STEPS = 2,
+    EXCHANGE_PAUSE_US = 20000, /* a wrong proof is cheap to check, but it is a guess too */
+    /* Shorter than a turn, so that clients which wait for their refusals cause no backlog. */
+    KNOWN_ADDRESS_PAUSE_US = 10000,
+    OTHER_ADDRESS_PAUSE_US = 100000,
+    CLEANUP_US = 2000, /* while logins arrive, cancelled ones end within this time */
+    SPARED_PART = 16,  /* a full queue keeps this fraction, the newest, for their early checks */
     HALF_LIFE_US = 10000000,
     OPEN_TOKEN_MS = 3600000
 };
 
+enum early { EARLY_UNTRIED, EARLY_MISSED, EARLY_REFUSED /* by the plugin; see call->err */ };
+
 /* What the broker keeps in the `state` of a login, so that a login needs no allocation. */
 struct login_state {
-    struct sti_login *next;   /* in the queue */
-    uint32_t *attempts[KEYS]; /* the counters of its address, its connection and its network */
+    struct sti_login *next;            /* in the queue */
+    uint64_t user;                     /* a hash of the name */
+    uint32_t address;                  /* of its origin */
+    uint16_t counters[BRK_LOGIN_KEYS]; /* indexes in logins->counters */
+    uint8_t early;                     /* enum early */
 };
 
 static struct login_state *state_of(struct sti_login *call)
@@ -45,41 +58,120 @@ static struct sti_exchange *exchange_of(const struct sti_login *call)
     return call->struct_size > offsetof(struct sti_login, exchange) ? call->exchange : NULL;
 }
 
-/* Each kind of key has its own counters, and the hash is secret. Otherwise a client could choose a
- * source port that shares the counter of another client's address. */
-static uint32_t *counter_of(struct brk_logins *logins, size_t kind, const void *key, size_t len)
+static bool is_first_step(const struct sti_login *call)
 {
-    const size_t count = BRK_LOGIN_COUNTERS / KEYS;
-    return &logins->attempts[kind * count + siphash_slot(0, key, len) % count];
+    return exchange_of(call) != NULL && call->exchange->reply_len == 0;
 }
 
-/* Dequeue the oldest login with the fewest attempts or, with `worst`, the newest with the most.
- * @locks logins->mu held */
-static struct sti_login *dequeue(struct brk_logins *logins, bool worst)
+static const char *name_of(const struct sti_login *call)
+{
+    return exchange_of(call) == NULL ? call->credentials->identity : call->exchange->identity;
+}
+
+/* Fill the state. The hashes are secret, so a client cannot choose the counter of another one. */
+static void identify(struct sti_login *call)
+{
+    const char *peer = call->request->peer, *name = name_of(call);
+    const struct origin origin = origin_of(peer);
+    uint64_t user = siphash_slot(0, name, strlen(name)) | UINT64_C(1) << 63;
+    const uint64_t keys[BRK_LOGIN_KEYS] = {origin.address, user, origin.subnet, origin.network,
+                                           siphash_slot(0, peer, strlen(peer))};
+    *state_of(call) = (struct login_state){.user = user, .address = origin.address};
+    for (int key = 0; key < BRK_LOGIN_KEYS; key++) {
+        state_of(call)->counters[key] = (uint16_t)(keys[key] % BRK_LOGIN_COUNTERS);
+    }
+}
+
+/* ---- the queue. @locks logins->mu held ------------------------------------------------------- */
+
+static struct brk_login_counter *counter_of(struct brk_logins *logins, struct sti_login *call,
+                                            int key)
+{
+    return &logins->counters[key][state_of(call)->counters[key]];
+}
+
+static uint32_t count_of(struct brk_logins *logins, struct sti_login *call, int key)
+{
+    const struct brk_login_counter *counter = counter_of(logins, call, key);
+    return counter->waiting + counter->failed;
+}
+
+/* All counts of a login in one number. In a sum, one high count would hide the others. */
+static double weight_of(struct brk_logins *logins, struct sti_login *call)
+{
+    double weight = 1;
+    for (int key = 0; key < BRK_LOGIN_KEYS; key++) {
+        weight *= count_of(logins, call, key);
+    }
+    return weight;
+}
+
+static void decay(struct brk_logins *logins, uint64_t now_us)
+{
+    uint64_t halves = (now_us - logins->halved_us) / HALF_LIFE_US;
+    for (int key = 0; halves > 0 && key < BRK_LOGIN_KEYS; key++) {
+        for (size_t i = 0; i < BRK_LOGIN_COUNTERS; i++) {
+            uint32_t *failed = &logins->counters[key][i].failed;
+            if (*failed > 0) { /* the pages of unused counters stay untouched */
+                *failed = halves < 32 ? *failed >> halves : 0;
+            }
+        }
+    }
+    logins->halved_us += halves * HALF_LIFE_US;
+}
+
+/* Remove the login that `link` points to. @return that login, or NULL if `link` is NULL */
+static struct sti_login *dequeue(struct brk_logins *logins, struct sti_login **link)
 {
     STI_ASSERT_LOCKED(&logins->mu);
-    struct sti_login *found = NULL, *before_found = NULL, *before = NULL;
-    uint64_t found_sum = 0;
-    for (struct sti_login *call = logins->waiting; call != NULL; call = state_of(call)->next) {
-        uint64_t sum = 0;
-        for (int i = 0; i < KEYS; i++) {
-            sum += *state_of(call)->attempts[i];
-        }
-        if (found == NULL || (sum > found_sum) == worst) {
-            found = call;
-            found_sum = sum;
-            before_found = before;
-        }
-        before = call;
+    if (link == NULL) {
+        return NULL;
     }
-    if (before_found != NULL) {
-        state_of(before_found)->next = state_of(found)->next;
-    } else if (found != NULL) {
-        logins->waiting = state_of(found)->next;
+    struct sti_login *call = *link;
+    *link = state_of(call)->next;
+    logins->count--;
+    for (int key = 0; key < BRK_LOGIN_KEYS; key++) {
+        counter_of(logins, call, key)->waiting--;
     }
-    logins->count -= found != NULL;
+    return call;
+}
+
+/* Find the login whose turn it is. After all keys, one turn goes to the oldest login. */
+static struct sti_login **find_next(struct brk_logins *logins)
+{
+    struct sti_login **found = NULL;
+    uint32_t lowest = UINT32_MAX;
+    double lightest = 0;
+    bool by_age = logins->turn == BRK_LOGIN_KEYS;
+    for (struct sti_login **at = &logins->waiting; *at != NULL; at = &state_of(*at)->next) {
+        uint32_t count = by_age ? 0 : count_of(logins, *at, logins->turn);
+        double weight = by_age ? 0 : weight_of(logins, *at);
+        if (count < lowest || (count == lowest && weight <= lightest)) {
+            found = at;
+            lowest = count;
+            lightest = weight;
+        }
+    }
     return found;
 }
+
+/* Find the login that a full queue rejects: the oldest of those with the highest counts. */
+static struct sti_login **find_worst(struct brk_logins *logins)
+{
+    struct sti_login **found = NULL;
+    double heaviest = 0;
+    int64_t spared = logins->count / SPARED_PART;
+    for (struct sti_login **at = &logins->waiting; *at != NULL; at = &state_of(*at)->next) {
+        double weight = weight_of(logins, *at);
+        if (spared-- <= 0 && *at != logins->early && weight >= heaviest) {
+            found = at;
+            heaviest = weight;
+        }
+    }
+    return found;
+}
+
+/* ---- checks ---------------------------------------------------------------------------------- */
 
 static void complete(struct broker *broker, struct sti_login *call, int status)
 {
@@ -93,7 +185,7 @@ static void complete(struct broker *broker, struct sti_login *call, int status)
     /* Cut the name at the first unusual character: it may be a token that was entered by
      * mistake. */
     char name[STI_PRINCIPAL_MAX + 1] = "";
-    const char *given = exchange == NULL ? call->credentials->identity : exchange->identity;
+    const char *given = name_of(call);
     for (size_t i = 0; i < STI_PRINCIPAL_MAX && given[i] > ' ' && given[i] < '~'; i++) {
         name[i] = given[i];
     }
@@ -115,72 +207,209 @@ static int check(struct broker *broker, struct sti_login *call)
 {
     const struct sti_auth *auth = brk_managed_auth(broker);
     void *self = broker->limits->auth.self;
-    int rc = brk_request_check_alive(broker, call->request);
-    if (rc != STI_OK) {
-        return sti_err_set(&call->err, rc, "the login waited too long");
+    if (state_of(call)->early == EARLY_REFUSED) {
+        return STI_E_UNAUTHENTICATED;
     }
     return exchange_of(call) == NULL
                ? auth->login(self, call->credentials, &call->token, &call->err)
                : auth->exchange(self, call->credentials, call->exchange, &call->token, &call->err);
 }
 
+static void digest_of(const struct brk_logins *logins, struct sti_login *call, uint64_t out[2])
+{
+    const struct sti_credentials *from = call->credentials;
+    const uint64_t secret[2] = {logins->secret[0], logins->secret[1] ^ state_of(call)->user};
+    siphash128(secret, from->secret_len == 0 ? "" : from->secret, from->secret_len, out);
+}
+
+/* Note the user, the address and the password of a login whose check has succeeded. */
+static void remember(struct brk_logins *logins, struct sti_login *call)
+{
+    if (exchange_of(call) != NULL && !call->exchange->complete) {
+        return;
+    }
+    pthread_mutex_lock(&logins->mu);
+    int index = known_add(&logins->known, state_of(call)->user, state_of(call)->address);
+    pthread_mutex_unlock(&logins->mu);
+    if (exchange_of(call) == NULL) {
+        digest_of(logins, call, logins->users[index].digest);
+    }
+}
+
+/* Check the next login in its turn. */
+static void run_turn(struct broker *broker)
+{
+    struct brk_logins *logins = &broker->users->logins;
+    uint64_t began_us = sti_now_us(broker->host);
+    pthread_mutex_lock(&logins->mu);
+    decay(logins, began_us);
+    struct sti_login *call =
+        began_us < logins->resume_us ? NULL : dequeue(logins, find_next(logins));
+    pthread_mutex_unlock(&logins->mu);
+    if (call == NULL) {
+        return;
+    }
+    int rc = check(broker, call);
+    if (rc == STI_OK) {
+        remember(logins, call);
+    } else if (rc == STI_E_UNAUTHENTICATED) {
+        uint64_t now_us = sti_now_us(broker->host), pause_us = (now_us - began_us) * PAUSE_FACTOR;
+        pause_us = MAX(pause_us, exchange_of(call) != NULL ? EXCHANGE_PAUSE_US : 0);
+        pthread_mutex_lock(&logins->mu);
+        for (int key = 0; key < BRK_LOGIN_KEYS; key++) {
+            counter_of(logins, call, key)->failed++;
+        }
+        logins->turn = (logins->turn + 1) % (BRK_LOGIN_KEYS + 1);
+        logins->resume_us = MAX(logins->resume_us, now_us + MIN(pause_us, PAUSE_MAX_US));
+        pthread_mutex_unlock(&logins->mu);
+    }
+    complete(broker, call, rc);
+}
+
+/* ---- early checks ---------------------------------------------------------------------------- */
+
+/* The end of the pause that applies to a login, or NULL if its user is not known.
+ * @param pause_us  out: the length of such a pause
+ * @locks logins->mu held */
+static uint64_t *pause_of(struct brk_logins *logins, struct sti_login *call, uint64_t *pause_us)
+{
+    int index = known_find_user(&logins->known, state_of(call)->user);
+    if (index == KNOWN_NONE) {
+        return NULL;
+    }
+    int address = known_find_address(&logins->known, index, state_of(call)->address);
+    *pause_us = address == KNOWN_NONE ? OTHER_ADDRESS_PAUSE_US : KNOWN_ADDRESS_PAUSE_US;
+    return &logins->users[index].resume_us[address == KNOWN_NONE ? KNOWN_ADDRESSES : address];
+}
+
+/* The time from which a login can be checked early, or BRK_NEVER. @locks logins->mu held */
+static uint64_t early_due_us(struct brk_logins *logins, struct sti_login *call)
+{
+    uint64_t pause_us;
+    if (state_of(call)->early != EARLY_UNTRIED || logins->resume_us == BRK_NEVER) {
+        return BRK_NEVER;
+    }
+    const uint64_t *resume_us = pause_of(logins, call, &pause_us);
+    return is_first_step(call) ? 0 : resume_us == NULL ? BRK_NEVER : *resume_us;
+}
+
+/* Only the ticker changes the known users, so it reads them without the lock.
+ * @return the status of the plugin, or STI_E_NOT_FOUND if the password is not the known one */
+static int check_early(struct broker *broker, struct sti_login *call)
+{
+    struct brk_logins *logins = &broker->users->logins;
+    if (exchange_of(call) != NULL) {
+        return check(broker, call);
+    }
+    uint64_t digest[2];
+    uint64_t *right = logins->users[known_find_user(&logins->known, state_of(call)->user)].digest;
+    digest_of(logins, call, digest);
+    if (((digest[0] ^ right[0]) | (digest[1] ^ right[1])) != 0) {
+        return STI_E_NOT_FOUND;
+    }
+    int rc = check(broker, call);
+    if (rc != STI_OK) { /* the password has changed */
+        explicit_bzero(right, sizeof digest);
+    }
+    return rc;
+}
+
+/* Check the oldest login whose early check is due. It stays in the queue meanwhile. */
+static void run_early(struct broker *broker, uint64_t now_us)
+{
+    struct brk_logins *logins = &broker->users->logins;
+    struct sti_login *call = NULL;
+    pthread_mutex_lock(&logins->mu);
+    for (struct sti_login *at = logins->waiting; at != NULL; at = state_of(at)->next) {
+        call = early_due_us(logins, at) <= now_us ? at : call;
+    }
+    logins->early = call;
+    pthread_mutex_unlock(&logins->mu);
+    if (call == NULL) {
+        return;
+    }
+    int rc = check_early(broker, call);
+    uint64_t pause_us = 0;
+    pthread_mutex_lock(&logins->mu);
+    logins->early = NULL;
+    uint64_t *resume_us = pause_of(logins, call, &pause_us);
+    if (rc == STI_OK) {
+        struct sti_login **link = &logins->waiting;
+        while (*link != call) {
+            link = &state_of(*link)->next;
+        }
+        (void)dequeue(logins, link);
+    } else {
+        state_of(call)->early = rc == STI_E_UNAUTHENTICATED ? EARLY_REFUSED : EARLY_MISSED;
+        if (resume_us != NULL) {
+            *resume_us = now_us + pause_us;
+        }
+    }
+    pthread_mutex_unlock(&logins->mu);
+    if (rc == STI_OK) {
+        remember(logins, call);
+        complete(broker, call, rc);
+    }
+}
+
+/* ---- the ticker and its callers -------------------------------------------------------------- */
+
+/* End the logins whose clients no longer wait. */
+static void end_abandoned(struct broker *broker, uint64_t now_us)
+{
+    struct brk_logins *logins = &broker->users->logins;
+    struct sti_login *next = NULL;
+    pthread_mutex_lock(&logins->mu);
+    for (struct sti_login **at = &logins->waiting; *at != NULL;) {
+        struct sti_login *call = *at;
+        call->status = brk_request_status_at(call->request, now_us);
+        if (call->status != STI_OK) {
+            state_of(dequeue(logins, at))->next = next;
+            next = call;
+        } else {
+            at = &state_of(call)->next;
+        }
+    }
+    pthread_mutex_unlock(&logins->mu);
+    for (struct sti_login *call = next; call != NULL; call = next) {
+        next = state_of(call)->next;
+        complete(broker, call,
+                 state_of(call)->early == EARLY_REFUSED
+                     ? STI_E_UNAUTHENTICATED
+                     : sti_err_set(&call->err, call->status, "the login waited too long"));
+    }
+}
+
 uint64_t brk_logins_run(void *ctx)
 {
     struct broker *broker = ctx;
     struct brk_logins *logins = &broker->users->logins;
-    uint64_t began_us = sti_now_us(broker->host);
+    uint64_t now_us = sti_now_us(broker->host), next_us = BRK_NEVER;
+    end_abandoned(broker, now_us);
+    run_early(broker, now_us);
+    run_turn(broker);
     pthread_mutex_lock(&logins->mu);
-    uint64_t next_us = logins->waiting == NULL ? BRK_NEVER : logins->resume_us;
-    struct sti_login *call = began_us < next_us ? NULL : dequeue(logins, false);
-    pthread_mutex_unlock(&logins->mu);
-    if (call == NULL) {
-        return next_us;
-    }
-    int rc = check(broker, call);
-    const struct sti_exchange *exchange = exchange_of(call);
-    uint64_t now_us = sti_now_us(broker->host), pause_us = (now_us - began_us) * PAUSE_FACTOR;
-    uint32_t forgiven = 1;
-    if (exchange != NULL) {
-        forgiven = exchange->complete ? EXCHANGE_STEPS : 0;
-        pause_us = MAX(pause_us, EXCHANGE_PAUSE_US);
-    }
-    pthread_mutex_lock(&logins->mu);
-    for (int i = 0; rc == STI_OK && i < KEYS; i++) {
-        uint32_t *attempts = state_of(call)->attempts[i];
-        *attempts -= MIN(*attempts, forgiven);
-    }
-    if (rc == STI_E_UNAUTHENTICATED) {
-        logins->resume_us = now_us + MIN(pause_us, PAUSE_MAX_US);
+    for (struct sti_login *call = logins->waiting; call != NULL; call = state_of(call)->next) {
+        uint64_t due_us = early_due_us(logins, call);
+        next_us = MIN(next_us, MIN(due_us, logins->resume_us));
     }
     pthread_mutex_unlock(&logins->mu);
-    complete(broker, call, rc);
-    return now_us;
+    return MAX(next_us, now_us);
 }
 
 /* Queue a login. @return the login to reject if the queue is full, else NULL
  * @locks logins->mu held */
-static struct sti_login *enqueue(struct broker *broker, struct sti_login *call, uint64_t now_us)
+static struct sti_login *enqueue(struct broker *broker, struct sti_login *call)
 {
-    STI_ASSERT_LOCKED(&broker->users->logins.mu);
     struct brk_logins *logins = &broker->users->logins;
-    const char *peer = call->request->peer, *port = strrchr(peer, ':');
-    uint64_t halves = (now_us - logins->halved_us) / HALF_LIFE_US;
-    for (size_t i = 0; halves > 0 && i < BRK_LOGIN_COUNTERS; i++) {
-        logins->attempts[i] = halves < 32 ? logins->attempts[i] >> halves : 0;
+    STI_ASSERT_LOCKED(&logins->mu);
+    for (int key = 0; key < BRK_LOGIN_KEYS; key++) {
+        counter_of(logins, call, key)->waiting++;
     }
-    logins->halved_us += halves * HALF_LIFE_US;
     state_of(call)->next = logins->waiting;
-    size_t address_len = port == NULL ? 0 : (size_t)(port - peer);
-    struct in6_addr network = network_of(peer, address_len);
-    state_of(call)->attempts[0] = counter_of(logins, 0, peer, address_len);
-    state_of(call)->attempts[1] = counter_of(logins, 1, peer, strlen(peer));
-    state_of(call)->attempts[2] = counter_of(logins, 2, &network, sizeof network);
-    for (int i = 0; i < KEYS; i++) {
-        ++*state_of(call)->attempts[i];
-    }
     logins->waiting = call;
-    return ++logins->count > broker->limits->conf->logins_waiting_max ? dequeue(logins, true)
-                                                                      : NULL;
+    bool full = ++logins->count > broker->limits->conf->logins_waiting_max;
+    return full ? dequeue(logins, find_worst(logins)) : NULL;
 }
 
 int brk_login(void *self, struct sti_login *call, struct sti_err *err)
@@ -205,12 +434,15 @@ int brk_login(void *self, struct sti_login *call, struct sti_err *err)
         return sti_err_set(err, STI_E_UNSUPPORTED, "%s does not support logins: use a token",
                            broker->limits->auth.name);
     }
+    identify(call);
     pthread_mutex_lock(&logins->mu);
+    uint64_t due_us = early_due_us(logins, call);
+    due_us = MIN(due_us, MIN(logins->resume_us, now_us + CLEANUP_US));
     /* Check under the lock, so that brk_logins_stop finds every queued login. */
     int rc = brk_check_serving(broker, err);
-    struct sti_login *refused = rc == STI_OK ? enqueue(broker, call, now_us) : NULL;
+    struct sti_login *refused = rc == STI_OK ? enqueue(broker, call) : NULL;
     pthread_mutex_unlock(&logins->mu);
-    brk_ticker_schedule(&logins->ticker, now_us);
+    brk_ticker_schedule(&logins->ticker, MAX(due_us, now_us));
     if (refused != NULL) {
         sti_metric_add(broker->metrics.logins_throttled, 1);
         complete(broker, refused,

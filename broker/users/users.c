@@ -437,6 +437,7 @@ void brk_users_init(struct broker *broker)
     broker->host->each(broker->host->ctx, STI_TRANSPORT_ID, count_one, &users->transports);
     pthread_mutex_init(&users->mu, NULL);
     pthread_mutex_init(&users->logins.mu, NULL);
+    broker->host->random(broker->host->ctx, users->logins.secret, sizeof users->logins.secret);
     brk_ticker_init(&users->ticker, broker->host, queue_run, broker);
     brk_ticker_init(&users->logins.ticker, broker->host, brk_logins_run, broker);
 }

@@ -5,20 +5,41 @@
 
 #include "broker/limits/limits.h"
 #include "broker/partition/partition.h"
+#include "lib/base/known.h"
 
 struct cat_access;
 
-enum { BRK_LOGIN_COUNTERS = 3 * 4096 }; /* for addresses, connections and networks */
+enum {
+    BRK_LOGIN_KEYS = 5, /* address, user name, subnet, network and connection */
+    BRK_LOGIN_COUNTERS = 4096
+};
+
+/* The logins whose keys have one hash. */
+struct brk_login_counter {
+    uint32_t waiting, failed;
+};
+
+/* A user that has logged in. */
+struct brk_login_user {
+    uint64_t digest[2]; /* of its last right password. @thread ticker */
+    /* No early check runs before this time: for each known address, and last for all others. */
+    uint64_t resume_us[KNOWN_ADDRESSES + 1];
+};
 
 /* The queue of logins. */
 struct brk_logins {
     struct brk_ticker ticker;
+    uint64_t secret[2];        /* random; the key of the digests */
     pthread_mutex_t mu;        /* a leaf; protects the fields below */
     struct sti_login *waiting; /* the queue, the newest login first */
+    struct sti_login *early;   /* is being checked, and must stay in the queue */
     int64_t count;
-    uint64_t resume_us;                    /* no password is checked before this time */
-    uint64_t halved_us;                    /* when `attempts` was last halved */
-    uint32_t attempts[BRK_LOGIN_COUNTERS]; /* waiting and failed logins, by hash of the peer */
+    int turn;           /* the key that chooses the next login */
+    uint64_t resume_us; /* no login has its turn before this time */
+    uint64_t halved_us; /* when the failures were last halved */
+    struct brk_login_counter counters[BRK_LOGIN_KEYS][BRK_LOGIN_COUNTERS];
+    struct known known;
+    struct brk_login_user users[KNOWN_USERS]; /* by their index in `known` */
 };
 
 /* Copies of the rules that the filters of the current command select. */
@@ -99,7 +120,7 @@ int brk_quotas_run(const struct cat_access *access, const struct sti_access_comm
 
 /* ---- logins.c ---- */
 
-/* The ticker that checks one login. @return the time of its next run */
+/* The ticker that checks logins. @return the time of its next run */
 uint64_t brk_logins_run(void *ctx);
 /* Check no login before `resume_us`. With BRK_NEVER, logins wait until the next call. */
 void brk_logins_pause(struct broker *broker, uint64_t resume_us);

@@ -392,7 +392,6 @@ struct con *con_new(const struct sti_host *host, uint64_t total, uint64_t share)
         con->host = host;
         con->auth = con_has_auth(host);
         con->turn.run = turn_run;
-        host->random(host->ctx, con->logins.key, sizeof con->logins.key);
         ledger_init(&con->places,
                     &(struct ledger_limits){.resource = "console_queries",
                                             .what = "queries of the console",
@@ -478,7 +477,6 @@ void con_free(struct con *con)
         pthread_mutex_destroy(&con->mu);
         turns_fini(&con->readers);
         ledger_fini(&con->places);
-        explicit_bzero(&con->logins, sizeof con->logins);
         free(con);
     }
 }

@@ -35,7 +35,7 @@
 #include "streamit/plugin.h"
 #include "streamit/request.h"
 
-enum { CON_LOGINS_MAX = 128 }; /* queries that wait for a login; they have no other place */
+enum { CON_LOGINS_MAX = 128 }; /* logins that still wait although their callers have gone */
 
 #define CON_FOREIGN_TEXT                                                                           \
     "without authentication, this port does not answer under the name in the Host header: use "    \

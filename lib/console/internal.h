@@ -18,35 +18,13 @@ enum {
     CON_TIMEOUT_MS = 3000 /* timeout of a query */
 };
 
-enum { CON_DIGEST_SIZE = 32, CON_KNOWN_MAX = 128, CON_SUSPECTS_MAX = 1024 };
-
-/* A password that is known to be right. `user` and `digest` are as in logins.c. */
-struct con_known {
-    uint64_t user, used_us, until_us;
-    uint64_t resume_us; /* no password is compared with this one before that time */
-    uint8_t digest[CON_DIGEST_SIZE];
-    char token[STI_TOKEN_MAX + 1];
-};
-
-/* An address that has sent a wrong password. */
-struct con_suspect {
-    uint64_t address, until_us;
-};
-
-struct con_logins {
-    uint8_t key[CON_DIGEST_SIZE]; /* random */
-    struct list paused;           /* wait for the comparison with a known password */
-    struct list waiting;          /* wait in the broker */
-    struct con_known known[CON_KNOWN_MAX];
-    struct con_suspect suspects[CON_SUSPECTS_MAX];
-};
-
 struct con {
     const struct sti_host *host;
     struct sti_binding broker; /* vtable NULL: not looked up yet. @thread strand */
     struct sti_binding peer;   /* vtable NULL: a standalone node */
     struct con_peer *peers;    /* @thread strand */
-    struct con_logins logins;  /* @thread strand */
+    struct list logins;        /* wait in the broker. @thread strand */
+    uint32_t cancelled_logins; /* wait there too, but are not in that list. @thread strand */
     struct ledger places;      /* of queries, except those that wait for a login */
     struct turns readers;      /* queries for records, which run beside the strand */
     struct list waiting;       /* queries that wait for their turn. @thread strand */

@@ -1,15 +1,18 @@
 /* accept.c -- accepts connections, assigns them to the loops in turn, and limits their number.
  *
  * When connections_max is reached, a connection of the same loop is evicted for the new one:
- * 1. The oldest connection that never sent a request; else the one idle for the longest time.
+ * 1. If over an eighth are strangers, which have not authenticated: an old one of them, even if it
+ *    is busy. Addresses with many go first, and known addresses (lib/base/known.h) last.
+ * 2. The oldest connection that never sent a request, unless its address is known; else the one
+ *    idle for the longest time.
  *    Those of the address with the most connections go first, if it has over a sixteenth of them.
  *    An address with over half of them evicts only its own.
  *    Several users can share that address. If one of them has over half of all connections, it
  *    loses one, even a busy one, before the idle ones of the others go. It also loses one before
  *    those that never sent a request, while these are few: their users may be logging in.
- * 2. If all are busy: the longest silent connection of the address with the most connections,
+ * 3. If all are busy: the longest silent connection of the address with the most connections,
  *    unless that is the address of the new connection.
- * If neither exists, or the address has connections_per_address_max connections, the new connection
+ * If none exists, or the address has connections_per_address_max connections, the new connection
  * is opened with `refusal` set, so that the protocol can send an error.
  *
  * The same happens when all listeners together have all_connections_max. A listener may always have
@@ -39,6 +42,7 @@
 enum {
     ACCEPTS_PER_PASS = 64,
     PAUSE_US = 50000,
+    STRANGERS_VISITED = 128, /* to choose the one to evict */
     FULL_QUEUES_MAX = 128,
     UNSENT_BYTES_MAX = 64 << 10
 };
@@ -63,6 +67,7 @@ static bool address_enter(struct net_conn *conn)
         conn->address = *at;
         count = ++conn->address->count;
     }
+    conn->known = known_has_address(&net->known, conn->origin);
     pthread_mutex_unlock(&net->mu);
     if (count > FULL_QUEUES_MAX) {
         const int bytes = UNSENT_BYTES_MAX;
@@ -128,6 +133,56 @@ static void set_peer(struct net_conn *conn, const union net_sockaddr *from)
     (void)snprintf(conn->peer, sizeof conn->peer, len == 16 ? "[%s]:%u" : "%s:%u", text,
                    (unsigned)ntohs(from->v4.sin_port));
     conn->address_hash = siphash_slot(0, ip, len);
+    const struct origin origin = origin_of(conn->peer);
+    conn->origin = origin.address;
+    conn->network = origin.network;
+}
+
+/* ---- strangers ------------------------------------------------------------------------------- */
+
+static void stranger_enter(struct net_conn *conn)
+{
+    list_push_back(&conn->loop->strangers, &conn->stranger_node);
+    conn->loop->stranger_count++;
+    net_handshakes_of(conn)->strangers++;
+}
+
+void net_stranger_leave(struct net_conn *conn, uint64_t user)
+{
+    if (!list_is_linked(&conn->stranger_node)) {
+        return;
+    }
+    list_remove(&conn->stranger_node);
+    conn->loop->stranger_count--;
+    net_handshakes_of(conn)->strangers--;
+    if (user != 0) {
+        pthread_mutex_lock(&conn->net->mu);
+        (void)known_add(&conn->net->known, user, conn->origin);
+        pthread_mutex_unlock(&conn->net->mu);
+    }
+}
+
+/* The stranger to evict, or NULL if there are only few. */
+static struct net_conn *find_stranger(struct net_loop *loop)
+{
+    uint64_t count = atomic_load(&loop->net->connections) / loop->net->conf.loops, highest = 0;
+    struct net_conn *found = NULL;
+    unsigned visited = 0;
+    if (loop->stranger_count <= count / 8 + 1) {
+        return NULL;
+    }
+    LIST_FOR_EACH (conn, &loop->strangers, struct net_conn, stranger_node) {
+        uint64_t of_address = net_handshakes_of(conn)->strangers;
+        uint64_t rank = of_address > count / 16 + 1 ? 2 + of_address : conn->known ? 1 : 2;
+        if (rank > highest) {
+            found = conn;
+            highest = rank;
+        }
+        if (++visited == STRANGERS_VISITED) {
+            break;
+        }
+    }
+    return found;
 }
 
 /* ---- eviction -------------------------------------------------------------------------------- */
@@ -163,7 +218,8 @@ static void evict_busy(struct net_conn *conn, const char *reason)
 static bool evict_idle_of(struct net_loop *loop, const struct net_address *address)
 {
     struct net_conn *conn = first_of(&loop->unused, address);
-    conn = conn != NULL ? conn : first_of(&loop->idle, address);
+    struct net_conn *idle = conn == NULL || conn->known ? first_of(&loop->idle, address) : NULL;
+    conn = idle != NULL ? idle : conn;
     if (conn == NULL) {
         return false;
     }
@@ -171,9 +227,20 @@ static bool evict_idle_of(struct net_loop *loop, const struct net_address *addre
     return true;
 }
 
+static bool evict_stranger(struct net_loop *loop)
+{
+    struct net_conn *conn = find_stranger(loop);
+    if (conn != NULL && list_is_linked(&conn->idle_node)) {
+        evict_idle(conn);
+    } else if (conn != NULL) {
+        evict_busy(conn, "the node has too many connections that have not authenticated");
+    }
+    return conn != NULL;
+}
+
 bool net_evict_idle(struct net_loop *loop)
 {
-    return evict_idle_of(loop, NULL);
+    return evict_stranger(loop) || evict_idle_of(loop, NULL);
 }
 
 /* Close the longest silent connection of an address. @return false if there is none */
@@ -246,6 +313,9 @@ static bool has_many_unused(struct net_loop *loop, const struct net_address *add
 static bool evict_for(const struct net_conn *conn, uint64_t max)
 {
     uint64_t count, loop_max = max / conn->net->conf.loops;
+    if (evict_stranger(conn->loop)) {
+        return true;
+    }
     const struct net_address *busiest = busiest_address(conn, &count);
     if (count > max / 2 && !has_many_unused(conn->loop, busiest, loop_max / 8 + 1) &&
         evict_greedy(conn->loop, busiest, loop_max / 2)) {
@@ -298,6 +368,7 @@ void net_accept_admit(struct net_task *task)
     }
     conn->idle_us = loop->now_us;
     list_push_back(&loop->unused, &conn->idle_node);
+    stranger_enter(conn);
     if (loop->stop_phase != STOP_NONE) {
         net_conn_close_now(conn, NULL);
     } else if (net->conf.tls != NULL) {

@@ -104,10 +104,16 @@ void net_conn_open(struct net_conn *conn)
 void net_conn_set_client(struct net_conn *conn, uint64_t client)
 {
     atomic_store_explicit(&conn->client, client, memory_order_relaxed);
+    if (list_is_linked(&conn->stranger_node)) {
+        net_stranger_leave(conn, client == conn->address_hash ? 0 : client);
+    }
 }
 
 void net_conn_set_busy(struct net_conn *conn)
 {
+    if (!conn->served && !conn->net->conf.authenticates) {
+        net_stranger_leave(conn, 0);
+    }
     conn->served = true;
     list_remove(&conn->idle_node);
 }
@@ -296,6 +302,7 @@ void net_conn_close_now(struct net_conn *conn, const char *error)
         (void)close(fd);
     }
     net_handshake_dequeue(conn);
+    net_stranger_leave(conn, 0);
     net_address_leave(conn);
     (void)atomic_fetch_sub(&conn->net->connections, 1);
     sti_metric_sub(conn->net->conf.all_connections, conn->dialed ? 0 : 1);

@@ -1,7 +1,8 @@
 /* handshake.c -- runs the TLS handshake of a new connection.
  *
  * A step of a handshake can take a millisecond. So a ready socket only joins the queue of its
- * address, and is not watched meanwhile. Each pass runs a few steps, and the addresses take turns.
+ * address, and is not watched meanwhile. Each pass runs two steps. Networks take turns, and in
+ * each its addresses. Addresses from which a user has authenticated get the first step.
  * All handshakes together are one guest in the loop's time (fairness.h). So a thousand new
  * connections delay each other, but hardly those of other addresses, or requests on open ones.
  */
@@ -10,6 +11,7 @@
 #include <string.h>
 #include <sys/epoll.h>
 
+#include "lib/base/siphash.h"
 #include "net_internal.h"
 
 enum { STEPS_PER_PASS = 2 };
@@ -44,6 +46,10 @@ static void run_step(struct net_conn *conn)
         net_conn_close_now(conn, tls_error(conn->tls));
         return;
     }
+    const char *name = step == TLS_DONE ? tls_name(conn->tls) : NULL;
+    if (name != NULL) {
+        net_stranger_leave(conn, siphash_slot(0, name, strlen(name)));
+    }
     if (step == TLS_PLAIN) {
         tls_session_free(conn->tls);
         conn->tls = NULL;
@@ -55,20 +61,20 @@ static void run_step(struct net_conn *conn)
     }
 }
 
-static struct net_handshakes *queue_of(struct net_conn *conn)
-{
-    return conn->address != NULL ? &conn->address->loops[conn->loop_index].handshakes
-                                 : &conn->loop->refused_handshakes;
-}
-
 void net_handshake_event(struct net_conn *conn)
 {
+    struct net_loop *loop = conn->loop;
     if (conn->dialed) { /* the node's own connections do not wait behind those of clients */
         run_step(conn);
     } else if (!list_is_linked(&conn->handshake_node)) {
-        struct net_handshakes *queue = queue_of(conn);
+        struct net_handshakes *queue = net_handshakes_of(conn);
         if (list_is_empty(&queue->conns)) {
-            list_push_back(&conn->loop->handshakes, &queue->node);
+            queue->networks = conn->known ? &loop->known_addresses
+                                          : &loop->networks[conn->network % NETWORK_QUEUES];
+            list_push_back(&queue->networks->addresses, &queue->node);
+        }
+        if (!list_is_linked(&queue->networks->node)) {
+            list_push_back(&loop->handshakes, &queue->networks->node);
         }
         list_push_back(&queue->conns, &conn->handshake_node);
     }
@@ -76,21 +82,39 @@ void net_handshake_event(struct net_conn *conn)
 
 void net_handshake_dequeue(struct net_conn *conn)
 {
-    struct net_handshakes *queue = queue_of(conn);
+    if (!list_is_linked(&conn->handshake_node)) {
+        return;
+    }
+    struct net_handshakes *queue = net_handshakes_of(conn);
     list_remove(&conn->handshake_node);
     if (list_is_empty(&queue->conns)) {
         list_remove(&queue->node);
     }
+    if (list_is_empty(&queue->networks->addresses)) {
+        list_remove(&queue->networks->node);
+    }
+}
+
+/* Move a node to the end of its list. */
+static void requeue(struct list *list, struct list_node *node)
+{
+    list_remove(node);
+    list_push_back(list, node);
 }
 
 static void run_steps(struct net_loop *loop)
 {
-    struct list_node *node;
-    for (int i = 0; i < STEPS_PER_PASS && (node = list_pop_front(&loop->handshakes)) != NULL; i++) {
-        struct net_handshakes *queue = STI_CONTAINER_OF(node, struct net_handshakes, node);
+    for (int i = 0; i < STEPS_PER_PASS && !list_is_empty(&loop->handshakes); i++) {
+        struct net_networks *networks =
+            i == 0 && list_is_linked(&loop->known_addresses.node)
+                ? &loop->known_addresses
+                : STI_CONTAINER_OF(list_first(&loop->handshakes), struct net_networks, node);
+        struct net_handshakes *queue =
+            STI_CONTAINER_OF(list_first(&networks->addresses), struct net_handshakes, node);
         struct net_conn *conn =
             STI_CONTAINER_OF(list_first(&queue->conns), struct net_conn, handshake_node);
-        list_push_back(&loop->handshakes, node);
+        requeue(&loop->handshakes, &networks->node);
+        requeue(&networks->addresses, &queue->node);
         net_handshake_dequeue(conn);
         run_step(conn);
     }

@@ -225,6 +225,12 @@ static uint64_t guest_of(const struct net_conn *conn, uint64_t now_us)
     return net_fair_guest_of(conn->guest_us, paid_us, now_us);
 }
 
+/* Unlike net_conn_set_client, this leaves the connection a stranger. */
+static void set_guest(struct net_conn *conn, uint64_t guest)
+{
+    atomic_store_explicit(&conn->client, guest, memory_order_relaxed);
+}
+
 /* Charge a turn that the connection has begun as `client`. If it has another client now, both pay,
  * so new connections are no way around a debt. @return as turn_end */
 static uint64_t conn_turn_end(struct net_conn *conn, uint64_t client, uint64_t began_us)
@@ -279,7 +285,7 @@ static bool must_wait(struct net_conn *conn, uint64_t now_us)
 {
     struct net_loop *loop = conn->loop;
     if (conn->client > NET_FAIR_HEAVY && guest_of(conn, now_us) == NET_FAIR_HEAVY) {
-        net_conn_set_client(conn, NET_FAIR_HEAVY); /* its address has become heavy meanwhile */
+        set_guest(conn, NET_FAIR_HEAVY); /* its address has become heavy meanwhile */
     }
     uint64_t ready_us = net_fair_ready_us(&loop->fair, conn->client, loop->now_us, now_us);
     if (ready_us > now_us) {
@@ -319,7 +325,7 @@ static void serve(struct net_conn *conn, uint32_t events)
 {
     uint64_t began_us = turn_begin(conn);
     if (began_us != 0 && net_fair_is_guest(conn->client)) {
-        net_conn_set_client(conn, guest_of(conn, began_us));
+        set_guest(conn, guest_of(conn, began_us));
     }
     if (began_us != 0 && (events & ~(uint32_t)EPOLLOUT) == EPOLLIN && must_wait(conn, began_us)) {
         hold(conn);

@@ -79,19 +79,22 @@ struct net_conn {
     struct net_loop *loop;
     struct net_task task; /* hands a new connection to its loop */
     struct list_node loop_node, idle_node, flush_node, handshake_node;
-    struct list_node held_node;  /* linked while the connection waits for its client's turn */
-    struct net_task *held_task;  /* runs in that turn; see net_hold */
-    _Atomic uint64_t client;     /* see net_conn_set_client */
-    uint64_t guest_us;           /* the time that it has used as a guest */
-    struct net_address *address; /* where the connection is counted, or NULL */
-    struct net_dial *dial;       /* NULL unless a dialed connection is being established */
-    bool open;                   /* the callback `open` has been called */
-    bool served;                 /* net_conn_set_busy has been called */
-    bool blocked;                /* the socket's send buffer is full */
-    bool paused, close_on_eof;   /* see net_pause_reading */
-    bool resumed;                /* `read` must run even if the socket is not readable */
-    uint32_t refused_bytes;      /* read so far, if `refusal` or `lacks_tls` is set */
-    uint32_t events;             /* what epoll watches once the connection is open */
+    struct list_node stranger_node; /* linked until the client has authenticated */
+    uint32_t origin, network;       /* of struct origin */
+    bool known;                     /* a user had authenticated from its address before */
+    struct list_node held_node;     /* linked while the connection waits for its client's turn */
+    struct net_task *held_task;     /* runs in that turn; see net_hold */
+    _Atomic uint64_t client;        /* see net_conn_set_client */
+    uint64_t guest_us;              /* the time that it has used as a guest */
+    struct net_address *address;    /* where the connection is counted, or NULL */
+    struct net_dial *dial;          /* NULL unless a dialed connection is being established */
+    bool open;                      /* the callback `open` has been called */
+    bool served;                    /* net_conn_set_busy has been called */
+    bool blocked;                   /* the socket's send buffer is full */
+    bool paused, close_on_eof;      /* see net_pause_reading */
+    bool resumed;                   /* `read` must run even if the socket is not readable */
+    uint32_t refused_bytes;         /* read so far, if `refusal` or `lacks_tls` is set */
+    uint32_t events;                /* what epoll watches once the connection is open */
     uint64_t handshake_us, idle_us, write_us; /* start of the handshake, of idleness; last write */
     uint64_t open_us;                         /* when `open` was called */
     struct net_output *out;                   /* NULL while nothing is queued */
@@ -230,7 +233,8 @@ void net_conn_set_busy(struct net_conn *conn);
 void net_conn_set_idle(struct net_conn *conn);
 
 /* Name the client that pays for the connection's time on the loop, by a hash. Until then the
- * connection is a guest (fairness.h) if net_conf.authenticates is set; otherwise its address pays. */
+ * connection is a guest (fairness.h) if net_conf.authenticates is set; otherwise its address pays.
+ * It is then no stranger any more (accept.c). @thread loop */
 void net_conn_set_client(struct net_conn *conn, uint64_t client);
 
 /* Charge that client for work that other threads will do, as if the loop did it. */

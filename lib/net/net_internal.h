@@ -11,16 +11,25 @@
 
 #include "budget.h"
 #include "fairness.h"
+#include "lib/base/known.h"
 #include "lib/tls/tls.h"
 #include "net.h"
 #include "output.h"
 
-enum { POOL_CLASSES = 64, ADDRESS_BUCKETS = 256 };
+enum { POOL_CLASSES = 64, NETWORK_QUEUES = 64, ADDRESS_BUCKETS = 256 };
 
-/* The connections of one address, on one loop, whose TLS handshake can continue. */
+/* The addresses of some networks, on one loop, that have a TLS handshake which can continue. */
+struct net_networks {
+    struct list_node node; /* in loop->handshakes, while `addresses` is not empty */
+    struct list addresses; /* struct net_handshakes, in the order of their turns */
+};
+
+/* The connections of one address, on one loop, that have not authenticated. */
 struct net_handshakes {
-    struct list_node node; /* in loop->handshakes, while `conns` is not empty */
-    struct list conns;
+    uint32_t strangers;            /* their number */
+    struct list conns;             /* those whose TLS handshake can continue */
+    struct net_networks *networks; /* has `node`, while `conns` is not empty */
+    struct list_node node;
 };
 
 /* The connections from one IP address. Guarded by net->mu, except for `loops`. */
@@ -69,6 +78,7 @@ struct net {
     bool started, stopped;
     unsigned threads, running; /* threads that were started; those that have not ended */
     struct net_address *addresses[ADDRESS_BUCKETS];
+    struct known known;
 };
 
 /* What another thread can request of a loop's next pass, as bits. */
@@ -104,13 +114,17 @@ struct net_loop {
     struct list conns;
     struct list unused, idle; /* connections that never had a request; that have none now */
     struct list flushes;      /* connections that may have something to send */
-    struct list handshakes;   /* struct net_handshakes, in the order of their turns */
+    struct list handshakes;   /* struct net_networks, in the order of their turns */
     struct list closed;       /* connections that an event of this pass may still point to */
     struct list waiters;      /* struct net_waiter, in order of arrival */
     struct list held;         /* connections that wait for their client's turn */
     uint64_t held_until_us;   /* the earliest time at which one of them may continue */
     struct list gathering;    /* connections in a pause of gather.c */
 
+    struct list strangers; /* accepted connections that have not authenticated, the oldest first */
+    uint64_t stranger_count;
+
+    struct net_networks networks[NETWORK_QUEUES], known_addresses;
     struct net_handshakes refused_handshakes; /* of connections that count for no address */
     uint64_t handshakes_us;                   /* the last time at which handshakes must wait */
 
@@ -171,6 +185,15 @@ void net_accept_admit(struct net_task *task);
 void net_accept_pause(struct net_loop *loop, bool paused);
 /* Close the connection that has been idle for the longest time. @return false if none is idle */
 bool net_evict_idle(struct net_loop *loop);
+/* Note that a connection has authenticated as `user`, which is a hash. With 0 it has no user, but
+ * is no stranger either. Only the first call has an effect. */
+void net_stranger_leave(struct net_conn *conn, uint64_t user);
+/* The part of the connection's address, or of refused connections, that belongs to its loop. */
+static inline struct net_handshakes *net_handshakes_of(const struct net_conn *conn)
+{
+    return conn->address != NULL ? &conn->address->loops[conn->loop_index].handshakes
+                                 : &conn->loop->refused_handshakes;
+}
 /* Remove the connection from the count of its address. */
 void net_address_leave(struct net_conn *conn);
 

@@ -22,7 +22,7 @@
 #include "streamit/auth.h"
 #include "streamit/slice.h"
 
-enum { CLOSED_MAX = 64, FILE_BYTES = 64 << 10, FILES_PART = 4 };
+enum { CLOSED_MAX = 64, FILE_BYTES = 64 << 10, FILES_PART = 4, FEW_PART = 64 };
 
 struct net_client {
     struct net_shares_shard *shard; /* constant; its lock guards the other fields */
@@ -31,6 +31,7 @@ struct net_client {
     struct list requests, closed;
     uint32_t request_count, closed_count, waiting_count;
     uint64_t unread_bytes;
+    uint64_t entered; /* shard->entries at its last request; only in the common shard */
 };
 
 void net_shares_init(struct net_shares *shares)
@@ -119,17 +120,22 @@ static uint64_t count_requests(const struct net_shares_shard *shard)
 }
 
 /* An idle request of the largest client of the shard that has one, or NULL. Clients that are smaller
- * than `client` are spared. @locks client->shard->mu held */
-static struct net_share *find_idle_of_largest(struct net_client *client)
+ * than `client` are spared. All with up to `few` requests are equal, and among equals the one whose
+ * last request is oldest loses. So a flood from new addresses cannot single out a new request.
+ * @locks client->shard->mu held */
+static struct net_share *find_idle_of_largest(struct net_client *client, uint64_t few)
 {
-    struct net_share *found = find_idle_request(client);
-    uint32_t most = client->request_count;
+    struct net_share *found = NULL;
+    uint64_t most = MAX(client->request_count, few), oldest = UINT64_MAX;
     for (unsigned b = 0; b < NET_SHARES_BUCKETS; b++) {
         for (struct net_client *c = client->shard->buckets[b]; c != NULL; c = c->next) {
-            struct net_share *idle = c->request_count > most ? find_idle_request(c) : NULL;
+            uint64_t count = MAX(c->request_count, few);
+            bool loses = count > most || (count == most && c->entered < oldest);
+            struct net_share *idle = loses ? find_idle_request(c) : NULL;
             if (idle != NULL) {
                 found = idle;
-                most = c->request_count;
+                most = count;
+                oldest = c->entered;
             }
         }
     }
@@ -151,7 +157,8 @@ static int enter(struct net_shares_shard *shard, bool common, struct net_share *
         rc = STI_E_THROTTLED;
     } else if (requests_max > 0 &&
                (common ? count_requests(shard) : client->request_count) >= requests_max) {
-        *displaced = common ? find_idle_of_largest(client) : find_idle_request(client);
+        *displaced = common ? find_idle_of_largest(client, requests_max / FEW_PART)
+                            : find_idle_request(client);
         rc = *displaced != NULL ? STI_OK : STI_E_THROTTLED;
     }
     if (*displaced != NULL) {
@@ -161,6 +168,9 @@ static int enter(struct net_shares_shard *shard, bool common, struct net_share *
     if (rc == STI_OK) {
         share->client = client;
         client->request_count++;
+        if (common) {
+            client->entered = shard->entries++;
+        }
         list_push_back(&client->requests, &share->node);
     }
     pthread_mutex_unlock(&shard->mu);

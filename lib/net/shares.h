@@ -27,6 +27,7 @@ struct net_client;
 struct net_shares {
     struct net_shares_shard {
         pthread_mutex_t mu;
+        uint64_t entries;
         struct net_client *buckets[NET_SHARES_BUCKETS];
     } shards[NET_SHARES_SHARDS + 1]; /* the last one is for net_share_enter_common */
 };
@@ -66,7 +67,7 @@ int net_share_enter(struct net_shares *shares, struct net_share *share, uint64_t
 
 /* Like net_share_enter, for requests of all addresses that have `requests_max` in common. The
  * displaced request belongs to the address that has most, and never to one that has fewer than the
- * new request's address. This visits every such address. */
+ * new request's address. Addresses with up to a 64th count as equal. This visits every such address. */
 int net_share_enter_common(struct net_shares *shares, struct net_share *share,
                            uint64_t address_hash, uint64_t requests_max,
                            void (*ref)(struct net_share *displaced), struct net_share **displaced);

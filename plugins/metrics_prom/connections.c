@@ -8,7 +8,10 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "lib/base/siphash.h"
 #include "tls_proxy.h"
+
+enum { FEW_PART = 8 }; /* up to this fraction of the connections, all holders are equal */
 
 struct mpr_connection {
     struct list_node node;
@@ -16,6 +19,8 @@ struct mpr_connection {
     int fd;
     bool cut;                       /* it was cut, and is in no list */
     struct ledger_account *address; /* counts the connections in the list */
+    struct origin origin;
+    bool known; /* a user has authenticated from its address */
     bool encrypted;
     char name[TLS_NAME_MAX + 1];
 };
@@ -33,6 +38,8 @@ static void track(struct mpr_connections *all, struct mpr_connection *connection
     list_push_back(&all->list, &connection->node);
     ledger_force(connection->address, 1);
     all->count++;
+    all->known_count += connection->known;
+    all->networks[connection->origin.network % MPR_NETWORKS]++;
 }
 
 static void untrack(struct mpr_connections *all, struct mpr_connection *connection)
@@ -40,6 +47,8 @@ static void untrack(struct mpr_connections *all, struct mpr_connection *connecti
     list_remove(&connection->node);
     ledger_give(connection->address, 1);
     all->count--;
+    all->known_count -= connection->known;
+    all->networks[connection->origin.network % MPR_NETWORKS]--;
 }
 
 static void cut(struct mpr_connections *all, struct mpr_connection *connection)
@@ -50,17 +59,32 @@ static void cut(struct mpr_connections *all, struct mpr_connection *connection)
     sti_metric_add(all->cut, 1);
 }
 
-/* If a limit is exceeded, cut the longest idle connection of the address that has the most. */
+/* The connection with the highest rank is cut when the server has too many. */
+static uint64_t rank_of(const struct mpr_connections *all, const struct mpr_connection *connection)
+{
+    uint64_t total = all->ledger.limits.total, few = total / FEW_PART;
+    uint64_t network = all->networks[connection->origin.network % MPR_NETWORKS];
+    uint64_t address = ledger_held(connection->address);
+    if (connection->known && all->known_count <= total / 2) {
+        return 0;
+    }
+    return 1 + (network > few ? network << 32 : 0) + (address > few ? address : 0);
+}
+
+/* If a limit is exceeded, cut the longest idle connection of those with the highest rank. */
 static void enforce_limits(struct mpr_connections *all, const struct mpr_connection *newest)
 {
-    if (ledger_held(newest->address) <= all->ledger.limits.share &&
-        all->count <= all->ledger.limits.total) {
+    bool over_share = ledger_held(newest->address) > all->ledger.limits.share;
+    if (!over_share && all->count <= all->ledger.limits.total) {
         return;
     }
     struct mpr_connection *victim = longest_idle(all);
+    uint64_t highest = 0;
     LIST_FOR_EACH (at, &all->list, struct mpr_connection, node) {
-        if (ledger_held(at->address) > ledger_held(victim->address)) {
+        uint64_t rank = over_share ? at->address == newest->address : rank_of(all, at);
+        if (rank > highest) {
             victim = at;
+            highest = rank;
         }
     }
     cut(all, victim);
@@ -121,7 +145,9 @@ struct mpr_connection *mpr_connection_open(struct mpr_connections *all, int fd,
     }
     connection->fd = fd;
     connection->encrypted = mpr_proxy_identify(fd, connection->name);
+    connection->origin = origin_of(peer);
     pthread_mutex_lock(&all->mu);
+    connection->known = known_has_address(&all->known, connection->origin.address);
     track(all, connection);
     enforce_limits(all, connection);
     if (!all->armed) {
@@ -142,6 +168,11 @@ const char *mpr_connection_address(const struct mpr_connection *connection)
     return connection == NULL ? "" : connection->address->owner;
 }
 
+bool mpr_connection_is_known(const struct mpr_connection *connection)
+{
+    return connection != NULL && connection->known;
+}
+
 bool mpr_connection_is_gone(const struct mpr_connection *connection)
 {
     struct pollfd watch = {.fd = connection == NULL ? -1 : connection->fd, .events = POLLRDHUP};
@@ -154,6 +185,19 @@ void mpr_connection_progress(struct mpr_connections *all, struct mpr_connection 
     if (connection != NULL && !connection->cut) {
         untrack(all, connection);
         track(all, connection);
+    }
+    pthread_mutex_unlock(&all->mu);
+}
+
+void mpr_connection_authenticated(struct mpr_connections *all, struct mpr_connection *connection,
+                                  const char *principal)
+{
+    uint64_t user = siphash_slot(0, principal, strlen(principal)) | UINT64_C(1) << 63;
+    pthread_mutex_lock(&all->mu);
+    if (connection != NULL && !connection->cut) {
+        (void)known_add(&all->known, user, connection->origin.address);
+        all->known_count += !connection->known;
+        connection->known = true;
     }
     pthread_mutex_unlock(&all->mu);
 }
@@ -174,7 +218,9 @@ void mpr_connection_close(struct mpr_connections *all, struct mpr_connection *co
 void mpr_connections_init(struct mpr_connections *all, const struct sti_host *host,
                           const struct mpr_conf *conf)
 {
-    *all = (struct mpr_connections){.host = host, .conf = conf, .timer.task.run = timer_run};
+    all->host = host;
+    all->conf = conf;
+    all->timer.task.run = timer_run;
     all->cut = host->metric(
         host->ctx, STI_METRIC_COUNTER, "streamit_http_cut_total", NULL,
         "Connections closed because they sent no request in time, or to make room for others.");

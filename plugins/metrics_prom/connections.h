@@ -2,9 +2,11 @@
  *
  * A connection has `timeout_ms` to send each request, and the same time to read the response. Then
  * it is cut, even if it still sends a byte now and then. New connections are always accepted. If
- * that exceeds the limit of the address or of the server, the address with the most connections
- * loses the one that has been idle longest. So a client cannot keep others from checking whether
- * the node is ready.
+ * that exceeds the limit of the address, it loses the one that has been idle longest. At the limit
+ * of the server, the longest idle one is cut too, but:
+ * - Addresses from which a user has authenticated are spared, while they have at most half.
+ * - The largest network goes first if it has over an eighth, and in it the largest such address.
+ * So a client cannot keep others from checking whether the node is ready.
  *
  * Threads. Connections open and close on the threads of libmicrohttpd and of tls_proxy.h. A timer
  * cuts them on the executor. To cut a connection is to shut its socket down; libmicrohttpd then
@@ -18,11 +20,12 @@
 #include <stdint.h>
 #include <sys/socket.h>
 
+#include "lib/base/known.h"
 #include "lib/base/ledger.h"
 #include "lib/base/list.h"
 #include "server.h"
 
-enum { MPR_PEER_SIZE = 56 };
+enum { MPR_PEER_SIZE = 56, MPR_NETWORKS = 1024 };
 
 struct mpr_connection;
 
@@ -33,12 +36,15 @@ struct mpr_connections {
     pthread_mutex_t mu; /* held while the timer is armed; otherwise a leaf */
     pthread_cond_t idle;
     struct list list; /* the connection that has been idle longest comes first */
-    uint32_t count;
+    uint32_t count, known_count;
+    uint32_t networks[MPR_NETWORKS]; /* connections, by the hash of their network */
+    struct known known;
     struct ledger ledger; /* by address */
     struct sti_timer timer;
     bool armed, stopping;
 };
 
+/* `all` must be all zero. */
 void mpr_connections_init(struct mpr_connections *all, const struct sti_host *host,
                           const struct mpr_conf *conf);
 /* Wait for the timer, and free the lock. All connections must be closed. */
@@ -54,10 +60,15 @@ struct mpr_connection *mpr_connection_open(struct mpr_connections *all, int fd,
 bool mpr_connection_encrypted(const struct mpr_connection *connection, const char **name);
 /* The client's address as the owner in a ledger. `connection` may be NULL. */
 const char *mpr_connection_address(const struct mpr_connection *connection);
+/* True if a user has authenticated from its address. On the thread that serves the connection. */
+bool mpr_connection_is_known(const struct mpr_connection *connection);
 /* True if the connection was cut, or the client has closed its side. Any thread. */
 bool mpr_connection_is_gone(const struct mpr_connection *connection);
 /* Restart the timeout: the client has sent a request or read a response. NULL is ignored. */
 void mpr_connection_progress(struct mpr_connections *all, struct mpr_connection *connection);
+/* Note that a request of the connection has authenticated. `connection` may be NULL. */
+void mpr_connection_authenticated(struct mpr_connections *all, struct mpr_connection *connection,
+                                  const char *principal);
 /* Remove and free a connection, before its socket is closed. NULL is ignored. */
 void mpr_connection_close(struct mpr_connections *all, struct mpr_connection *connection);
 

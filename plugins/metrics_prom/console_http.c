@@ -133,6 +133,13 @@ size_t mpr_query_size(const struct mpr_query *query)
     return query->console.len;
 }
 
+const char *mpr_query_principal(const struct mpr_query *query)
+{
+    const char *principal = query->console.principal;
+    return principal[0] == '\0' || strcmp(principal, STI_PRINCIPAL_ANONYMOUS) == 0 ? NULL
+                                                                                   : principal;
+}
+
 void mpr_query_owner(const struct mpr_query *query, char owner[LEDGER_OWNER_SIZE])
 {
     ledger_owner_of(&query->console.request, owner);

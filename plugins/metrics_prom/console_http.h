@@ -20,6 +20,8 @@ struct mpr_query;
 struct mpr_query *mpr_query_start(struct con *con, struct MHD_Connection *connection,
                                   const char *url, bool foreign);
 bool mpr_query_succeeded(const struct mpr_query *query);
+/* The principal of a query that has ended, or NULL if its caller has not authenticated. */
+const char *mpr_query_principal(const struct mpr_query *query);
 /* The bytes of the result, and the client that they are charged to. The query has succeeded. */
 size_t mpr_query_size(const struct mpr_query *query);
 void mpr_query_owner(const struct mpr_query *query, char owner[LEDGER_OWNER_SIZE]);

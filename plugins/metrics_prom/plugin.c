@@ -131,8 +131,8 @@ static const struct sti_option *const prom_options[] = {
                "localhost and the name of this machine. It protects against DNS rebinding. "
                "\"*.example.com\" matches a domain, and \"*\" every name."),
     OPTION_INT(CONF, "connections_max", connections_max, "64", 1, 10000, NULL,
-               "Limit on open connections. Beyond it, the address with the most connections loses "
-               "the one that had no request for the longest time."),
+               "Limit on open connections. Beyond it, the longest idle one is closed: first of a "
+               "network or address that has many, last of addresses that have authenticated."),
     OPTION_INT(CONF, "connections_per_ip_max", connections_per_ip_max, "32", 1, 10000, NULL,
                "Limit on open connections per client address. Beyond it, the connection of that "
                "address that had no request for the longest time is closed."),

@@ -22,7 +22,7 @@
 #include "tls_proxy.h"
 
 enum {
-    BACKLOG = 128,
+    BACKLOG = 1024,
     MEMORY_PER_CONNECTION = 16 * 1024, /* request line, headers and the head of the answer */
     STACK_BYTES = 256 * 1024,
     CLOSING = 64, /* connections that were cut and are not closed yet */
@@ -367,6 +367,10 @@ static enum MHD_Result on_request(void *arg, struct MHD_Connection *connection, 
         return answer(server, connection, method, url, flags | MPR_HAS_BODY);
     }
     if (request->query != NULL) {
+        const char *principal = mpr_query_principal(request->query);
+        if (principal != NULL) {
+            mpr_connection_authenticated(&server->all, client_of(connection), principal);
+        }
         if (!mpr_page_is_private(url) || !mpr_query_succeeded(request->query)) {
             return answer_query(server, connection, request);
         }

@@ -1,6 +1,7 @@
 /* tls_proxy.c -- the thread that accepts connections, and decrypts those that use TLS.
  *
  * A step of a handshake can take a millisecond. So each pass runs only one, and addresses take turns.
+ * Addresses from which a user has authenticated get every second step.
  */
 #include "tls_proxy.h"
 
@@ -51,7 +52,8 @@ struct mpr_proxy {
     struct mpr_connections *all;
     pthread_t thread;
     size_t count, count_max;
-    uint64_t round; /* of the last step of a handshake */
+    uint64_t round;   /* of the last step of a handshake */
+    bool known_first; /* in the next step */
     struct client **clients;
     struct pollfd *fds; /* OWN_FDS, then `outer` and `inner` of each client */
 };
@@ -263,24 +265,35 @@ static void drop(struct mpr_proxy *proxy, size_t index)
     proxy->clients[index] = proxy->clients[--proxy->count];
 }
 
-/* Run the handshake with the earliest round. The other sockets stay ready, so poll does not wait. */
-static void handshake_next(struct mpr_proxy *proxy)
+/* The client with the earliest round, or proxy->count if no handshake can continue. */
+static size_t handshake_find(const struct mpr_proxy *proxy, bool known_only)
 {
-    struct client *next = NULL;
-    size_t index = 0;
+    size_t found = proxy->count;
     for (size_t i = 0; i < proxy->count; i++) {
-        struct client *client = proxy->clients[i];
-        if (client->round != 0 && (next == NULL || client->round < next->round)) {
-            next = client;
-            index = i;
+        const struct client *client = proxy->clients[i];
+        if (client->round != 0 && (!known_only || mpr_connection_is_known(client->limited)) &&
+            (found == proxy->count || client->round < proxy->clients[found]->round)) {
+            found = i;
         }
     }
-    if (next != NULL) {
-        proxy->round = next->round;
-        next->round = 0;
-        if (!handshake(proxy, next)) {
-            drop(proxy, index);
+    return found;
+}
+
+/* Run one step of a handshake. The other sockets stay ready, so poll does not wait. */
+static void handshake_next(struct mpr_proxy *proxy)
+{
+    size_t index = proxy->known_first ? handshake_find(proxy, true) : proxy->count;
+    proxy->known_first = index == proxy->count;
+    if (index == proxy->count) {
+        index = handshake_find(proxy, false);
+        if (index == proxy->count) {
+            return;
         }
+        proxy->round = proxy->clients[index]->round;
+    }
+    proxy->clients[index]->round = 0;
+    if (!handshake(proxy, proxy->clients[index])) {
+        drop(proxy, index);
     }
 }
 

@@ -10,6 +10,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "connection.h"
 #include "request.h"
 
 static const char *mechanisms[] = {"PLAIN", STI_SCRAM_SHA_256, STI_SCRAM_SHA_512};
@@ -109,6 +110,8 @@ static void checked(struct kfk_request *request)
         return;
     }
     if (complete) {
+        struct net_conn *conn = &request->conn->base;
+        net_conn_set_client(conn, net_share_key(session->principal, conn->address_hash));
         session->sasl = NULL;
         session->raw_tokens = false;
         session->expires_us =
@@ -126,6 +129,13 @@ static void on_login(struct sti_login *call)
     const struct sti_credentials *credentials = call->credentials;
     explicit_bzero((void *)(uintptr_t)credentials->secret, credentials->secret_len);
     kfk_continue(call->user, 0, checked);
+}
+
+/* With a `cancel`, the connection closes when its client does. The broker then sees
+ * context.cancelled, so an abandoned login takes no turn. */
+static void on_cancel(struct kfk_request *request)
+{
+    (void)request;
 }
 
 /* Split the secret, which is "[AUTHORIZATION_ID] \0 USER \0 PASSWORD". */
@@ -176,6 +186,7 @@ void kfk_handle_sasl_authenticate(struct kfk_request *request)
                                     .exchange = sasl->mechanism == PLAIN ? NULL : &sasl->exchange};
     int rc = sasl->mechanism == PLAIN ? plain_parse(&sasl->credentials, &err) : STI_OK;
     if (rc == STI_OK) {
+        request->cancel = on_cancel;
         rc = kfk_broker(request)->login(kfk_broker_self(request), &sasl->call, &err);
     }
     if (rc != STI_OK) {

@@ -23,6 +23,7 @@
 #include "frames.h"
 #include "lib/base/encoding.h"
 #include "lib/net/net_internal.h"
+#include "lib/net/shares.h"
 #include "lib/tls/tls.h"
 #include "test_host.h"
 
@@ -295,6 +296,50 @@ static void test_greedy_user_is_evicted_before_a_login(void **state)
     for (size_t i = 0; i < 5; i++) {
         assert_true(frames_release(held[i]));
     }
+}
+
+static void test_strangers_are_evicted_first_and_known_addresses_last(void **state)
+{
+    (void)state;
+    serve((struct net_conf){.connections_max = 4, .authenticates = true, .loop_share_percent = 50});
+    struct client *user = connect_from(1);
+    assert_true(frames_release(hold(user, "hu", 2)));
+    expect_text(user, "hu");
+    struct client *login = connect_from(1), *strangers[5];
+    for (int i = 0; i < 5; i++) {
+        strangers[i] = connect_from((uint32_t)(2 + i));
+        send_request(strangers[i], "x", 1);
+        expect_text(strangers[i], "x");
+    }
+    expect_closed(strangers[2]);
+    send_request(user, "x", 1);
+    expect_text(user, "x");
+    send_request(login, "x", 1);
+    expect_text(login, "x");
+}
+
+static void ignore_displaced(struct net_share *displaced)
+{
+    (void)displaced;
+}
+
+static void test_the_oldest_of_equal_addresses_loses_its_request(void **state)
+{
+    static struct net_shares shares;
+    static struct net_share requests[8];
+    struct net_share *displaced;
+    (void)state;
+    net_shares_init(&shares);
+    for (int i = 0; i < 8; i++) {
+        assert_int_equal(net_share_enter_common(&shares, &requests[i], (uint64_t)(8 - i), 4,
+                                                ignore_displaced, &displaced),
+                         STI_OK);
+        assert_ptr_equal(displaced, i < 4 ? NULL : &requests[i - 4]);
+    }
+    for (int i = 0; i < 8; i++) {
+        net_share_leave(&requests[i]);
+    }
+    net_shares_fini(&shares);
 }
 
 static void test_all_connections_are_busy(void **state)
@@ -899,6 +944,8 @@ int main(void)
         cmocka_unit_test_teardown(test_pieces_of_memory_and_files, stop),
         cmocka_unit_test_teardown(test_idle_connection_is_evicted, stop),
         cmocka_unit_test_teardown(test_busiest_address_is_evicted_first, stop),
+        cmocka_unit_test_teardown(test_strangers_are_evicted_first_and_known_addresses_last, stop),
+        cmocka_unit_test(test_the_oldest_of_equal_addresses_loses_its_request),
         cmocka_unit_test_teardown(test_greedy_user_is_evicted_before_a_login, stop),
         cmocka_unit_test_teardown(test_all_connections_are_busy, stop),
         cmocka_unit_test_teardown(test_connections_per_address, stop),

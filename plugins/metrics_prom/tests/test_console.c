@@ -21,7 +21,7 @@
 /* ---- a broker that answers groups when the test says so ------------------------------------- */
 
 static struct sti_group_call *held;
-static bool denied, tokens_revoked;
+static bool denied;
 
 static int fake_authenticate(void *self, const struct sti_credentials *from, char *principal,
                              size_t principal_max, struct sti_err *err)
@@ -29,9 +29,6 @@ static int fake_authenticate(void *self, const struct sti_credentials *from, cha
     (void)self;
     if (strcmp(from->mechanism, "plain") == 0) {
         return sti_err_set(err, STI_E_UNSUPPORTED, "only bearer tokens are taken");
-    }
-    if (tokens_revoked) {
-        return sti_err_set(err, STI_E_UNAUTHENTICATED, "the token is not valid");
     }
     (void)snprintf(principal, principal_max, "%s",
                    strcmp(from->mechanism, "bearer") == 0 ? "User:alice" : STI_PRINCIPAL_ANONYMOUS);
@@ -157,7 +154,6 @@ static struct con *con;
 
 static int32_t node_id;
 static _Atomic uint64_t now_us;
-static struct sti_timer *armed; /* @thread the console's strand, or after settle() */
 
 static uint64_t fake_clock_us(void *ctx, int clock_id)
 {
@@ -166,19 +162,12 @@ static uint64_t fake_clock_us(void *ctx, int clock_id)
     return now_us;
 }
 
-static void fake_timer_arm(void *ctx, struct sti_timer *timer, uint64_t due_us)
-{
-    (void)ctx;
-    timer->due_us = due_us;
-    armed = timer;
-}
-
 /* `*state` is NULL, or the node's auth plugin. */
 static int setup(void **state)
 {
     struct sti_err err;
     held = NULL;
-    denied = tokens_revoked = false;
+    denied = false;
     login_count = 0;
     host = test_host_new("/nowhere", 2);
     test_host_provide(host, "broker", &broker.iface, &node_id);
@@ -188,7 +177,6 @@ static int setup(void **state)
     table = *test_host_for(host, "metrics_prom");
     table.metrics_visit = fake_metrics_visit;
     table.clock_us = fake_clock_us;
-    table.timer_arm = fake_timer_arm;
     node_id = table.node->node_id;
     now_us = 1000000;
     (void)sem_init(&fetching, 0, 0);
@@ -394,84 +382,23 @@ static void login_end(struct asked *asked, int status)
     assert_int_equal(wait_for(asked), status);
 }
 
-static void test_a_known_password_does_not_wait(void **state)
+/* The broker orders the logins, so all reach it. Only those without a caller are limited. */
+static void test_abandoned_logins_are_cancelled_and_limited(void **state)
 {
+    static struct asked guesses[CON_LOGINS_MAX], user;
     (void)state;
-    struct asked asked;
-    assert_true(login_waits(&asked, "10.0.0.1", "right"));
-    login_end(&asked, STI_OK);
-    assert_true(login_waits(&asked, "10.0.0.2", "right")); /* others cannot test guesses */
-    login_end(&asked, STI_E_UNAUTHENTICATED);
-    assert_false(login_waits(&asked, "10.0.0.1", "right"));
-    assert_int_equal(wait_for(&asked), STI_OK);
-    tokens_revoked = true;
-    assert_true(login_waits(&asked, "10.0.0.1", "right"));
-    login_end(&asked, STI_E_UNAUTHENTICATED);
-}
-
-/* Advance the clock to the timer, and run it. @return the time that has passed */
-static uint64_t timer_fire(void)
-{
-    struct sti_timer *timer = armed;
-    uint64_t waited_us = timer->due_us - now_us;
-    armed = NULL;
-    now_us += waited_us;
-    table.strand_post(table.ctx, timer->strand, &timer->task);
-    settle();
-    return waited_us;
-}
-
-static void test_guesses_from_its_address_only_delay_a_known_password(void **state)
-{
-    static struct asked guesses[2 * SHARE], user;
-    (void)state;
-    assert_true(login_waits(&user, "10.0.0.1", "right"));
-    login_end(&user, STI_OK);
-    assert_true(login_waits(&guesses[0], "10.0.0.1", "wrong"));
-    login_end(&guesses[0], STI_E_UNAUTHENTICATED);
-    for (size_t i = 0; i < 2 * SHARE; i++) {
-        assert_false(login_waits(&guesses[i], "10.0.0.1", "wrong"));
+    for (size_t i = 0; i < CON_LOGINS_MAX; i++) {
+        assert_true(login_waits(&guesses[i], "10.0.0.1", "wrong"));
+        __atomic_store_n(&guesses[i].gone, true, __ATOMIC_RELAXED);
     }
-    __atomic_store_n(&guesses[2 * SHARE - 1].gone, true, __ATOMIC_RELAXED);
     assert_false(login_waits(&user, "10.0.0.1", "right"));
-    assert_int_equal(wait_for(&guesses[2 * SHARE - 1]), STI_E_CANCELLED);
-    for (size_t i = 0; i < 2 * SHARE; i++) { /* a right guess would be no faster */
-        assert_false(user.answered);
-        assert_int_equal(timer_fire(), 20000);
-    }
-    assert_int_equal(wait_for(&user), STI_OK);
-    assert_null(armed);
-    for (size_t i = 1; i < 2 * SHARE - 1; i++) {
-        assert_int_equal(wait_for(&guesses[i]), STI_E_THROTTLED);
-    }
-    tokens_revoked = true; /* the user must log in again, while a guess has the address's place */
+    assert_int_equal(wait_for(&user), STI_E_THROTTLED);
+    login_end(&guesses[CON_LOGINS_MAX - 1], STI_E_CANCELLED);
     assert_true(login_waits(&user, "10.0.0.1", "right"));
     login_end(&user, STI_OK);
-    login_end(&guesses[0], STI_E_UNAUTHENTICATED);
-}
-
-static void test_guesses_leave_places_for_a_first_login(void **state)
-{
-    static struct asked guesses[2 * CON_LOGINS_MAX], first;
-    size_t waiting = 0;
-    (void)state;
-    for (unsigned i = 0; i < 3 * 200; i++) { /* 200 addresses fail, then guess twice at once */
-        char address[16];
-        (void)snprintf(address, sizeof address, "10.0.1.%u", i % 200);
-        if (!login_waits(&guesses[waiting], address, "wrong")) {
-            assert_int_equal(wait_for(&guesses[waiting]), STI_E_THROTTLED);
-        } else if (i < 200) {
-            login_end(&guesses[waiting], STI_E_UNAUTHENTICATED);
-        } else {
-            waiting++;
-        }
-    }
-    __atomic_store_n(&guesses[0].gone, true, __ATOMIC_RELAXED);
-    assert_true(login_waits(&first, "10.0.0.1", "right"));
-    login_end(&first, STI_OK);
-    assert_int_equal(logins[0]->request->cancelled, 1);
-    while (waiting > 0) {
-        login_end(&guesses[--waiting], STI_E_UNAUTHENTICATED);
+    while (login_count > 0) {
+        assert_int_equal(logins[login_count - 1]->request->cancelled, 1);
+        login_end(&guesses[login_count - 1], STI_E_CANCELLED);
     }
 }
 
@@ -543,12 +470,8 @@ int main(void)
         cmocka_unit_test_setup_teardown(test_rights, setup, teardown),
         cmocka_unit_test_setup_teardown(test_lag_names_only_what_the_broker_lists, setup, teardown),
         cmocka_unit_test_setup_teardown(test_clients_have_shares_and_take_turns, setup, teardown),
-        cmocka_unit_test_prestate_setup_teardown(test_a_known_password_does_not_wait, setup,
-                                                 teardown, &auth),
-        cmocka_unit_test_prestate_setup_teardown(test_guesses_leave_places_for_a_first_login, setup,
-                                                 teardown, &auth),
-        cmocka_unit_test_prestate_setup_teardown(
-            test_guesses_from_its_address_only_delay_a_known_password, setup, teardown, &auth),
+        cmocka_unit_test_prestate_setup_teardown(test_abandoned_logins_are_cancelled_and_limited,
+                                                 setup, teardown, &auth),
         cmocka_unit_test_setup_teardown(test_records_take_one_thread_and_not_the_strand, setup,
                                         teardown),
         cmocka_unit_test_setup_teardown(test_drain, setup, teardown),

@@ -471,6 +471,27 @@ static void test_the_address_with_the_most_connections_makes_room(void **state)
     }
 }
 
+static void test_many_addresses_do_not_single_out_one_with_two_connections(void **state)
+{
+    (void)state;
+    int flood[14], two[2];
+    for (uint8_t i = 0; i < 14; i++) {
+        flood[i] = dial_from(10 + i);
+    }
+    two[0] = dial_from(2);
+    two[1] = dial_from(2);
+    int last = dial_from(100);
+    free(read_all(flood[0]));
+    for (int i = 0; i < 2; i++) {
+        send_all(two[i], "GET /live" CLOSING, strlen("GET /live" CLOSING));
+        check_answer(two[i], "HTTP/1.1 200 ");
+    }
+    for (int i = 1; i < 14; i++) {
+        (void)close(flood[i]);
+    }
+    (void)close(last);
+}
+
 /* Silent or not: a request that is not complete in time is cut. */
 static void test_a_request_takes_no_longer(void **state)
 {
@@ -539,6 +560,8 @@ int main(void)
                                         teardown),
         cmocka_unit_test_setup_teardown(test_the_address_with_the_most_connections_makes_room,
                                         setup_held, teardown),
+        cmocka_unit_test_setup_teardown(
+            test_many_addresses_do_not_single_out_one_with_two_connections, setup, teardown),
         cmocka_unit_test_setup_teardown(test_a_request_takes_no_longer, setup, teardown),
         cmocka_unit_test_setup_teardown(test_port_in_use_names_the_address, setup, teardown),
     };
