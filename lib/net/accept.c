@@ -1,16 +1,15 @@
 /* accept.c -- accepts connections, assigns them to the loops in turn, and limits their number.
  *
- * When connections_max is reached, a connection of the same loop is evicted for the new one:
+ * When connections_max is reached, the new connection goes to the fullest loop, because a client can
+ * choose on which loops it keeps its connections. One of that loop is evicted:
  * 1. If over an eighth are strangers, which have not authenticated: an old one of them, even if it
  *    is busy. Addresses with many go first, and known addresses (lib/base/known.h) last.
- * 2. The oldest connection that never sent a request, unless its address is known; else the one
- *    idle for the longest time.
+ * 2. If a user has over half of them, from whatever addresses: one of that user, even if it is busy.
+ * 3. The oldest connection that never sent a request, unless these are few and its address is known;
+ *    else the one idle for the longest time.
  *    Those of the address with the most connections go first, if it has over a sixteenth of them.
  *    An address with over half of them evicts only its own.
- *    Several users can share that address. If one of them has over half of all connections, it
- *    loses one, even a busy one, before the idle ones of the others go. It also loses one before
- *    those that never sent a request, while these are few: their users may be logging in.
- * 3. If all are busy: the longest silent connection of the address with the most connections,
+ * 4. If all are busy: the longest silent connection of the address with the most connections,
  *    unless that is the address of the new connection.
  * If none exists, or the address has connections_per_address_max connections, the new connection
  * is opened with `refusal` set, so that the protocol can send an error.
@@ -215,10 +214,23 @@ static void evict_busy(struct net_conn *conn, const char *reason)
     net_conn_abort(conn, NET_ABORT_CROWDED);
 }
 
+/* True if over an eighth of the loop's connections never sent a request. */
+static bool has_many_unused(struct net_loop *loop)
+{
+    uint64_t count = 0, most = atomic_load(&loop->conn_count) / 8 + 1;
+    LIST_FOR_EACH (conn, &loop->unused, struct net_conn, idle_node) {
+        if (++count > most) {
+            return true;
+        }
+    }
+    return false;
+}
+
 static bool evict_idle_of(struct net_loop *loop, const struct net_address *address)
 {
     struct net_conn *conn = first_of(&loop->unused, address);
-    struct net_conn *idle = conn == NULL || conn->known ? first_of(&loop->idle, address) : NULL;
+    bool spared = conn == NULL || (conn->known && !has_many_unused(loop));
+    struct net_conn *idle = spared ? first_of(&loop->idle, address) : NULL;
     conn = idle != NULL ? idle : conn;
     if (conn == NULL) {
         return false;
@@ -260,26 +272,26 @@ static bool evict_crowded(struct net_loop *loop, const struct net_address *addre
     return true;
 }
 
-/* The user of a connection from `address`; 0 if it has another address, or no user. */
-static uint64_t user_of(const struct net_conn *conn, const struct net_address *address)
+/* The user of a connection; 0 if it has none. */
+static uint64_t user_of(const struct net_conn *conn)
 {
     uint64_t client = atomic_load_explicit(&conn->client, memory_order_relaxed);
     bool is_user = client != conn->address_hash && !net_fair_is_guest(client);
-    return conn->address == address && !conn->closing && is_user ? client : 0;
+    return !conn->closing && is_user ? client : 0;
 }
 
-/* Close a connection of the user that has more than `most` on this loop, from `address`: an idle
- * one, or else the longest silent one. @return false if there is no such user */
-static bool evict_greedy(struct net_loop *loop, const struct net_address *address, uint64_t most)
+/* Close a connection of the user that has more than `most` on this loop: an idle one, or else the
+ * longest silent one. @return false if there is no such user */
+static bool evict_greedy(struct net_loop *loop, uint64_t most)
 {
     uint64_t user = 0, lead = 0, count = 0;
     struct net_conn *victim = NULL;
     LIST_FOR_EACH (conn, &loop->conns, struct net_conn, loop_node) { /* a majority vote */
-        user = lead == 0 ? user_of(conn, address) : user;
-        lead = user == user_of(conn, address) ? lead + 1 : lead - 1;
+        user = lead == 0 ? user_of(conn) : user;
+        lead = user == user_of(conn) ? lead + 1 : lead - 1;
     }
     LIST_FOR_EACH (conn, &loop->conns, struct net_conn, loop_node) {
-        if (user != 0 && user_of(conn, address) == user) {
+        if (user != 0 && user_of(conn) == user) {
             count++;
             victim = victim == NULL || conn->read_us < victim->read_us ? conn : victim;
         }
@@ -288,7 +300,7 @@ static bool evict_greedy(struct net_loop *loop, const struct net_address *addres
         return false;
     }
     LIST_FOR_EACH (conn, &loop->idle, struct net_conn, idle_node) {
-        if (user_of(conn, address) == user) {
+        if (user_of(conn) == user) {
             evict_idle(conn);
             return true;
         }
@@ -297,30 +309,15 @@ static bool evict_greedy(struct net_loop *loop, const struct net_address *addres
     return true;
 }
 
-/* True if more than `most` connections of the address on this loop never sent a request. */
-static bool has_many_unused(struct net_loop *loop, const struct net_address *address, uint64_t most)
-{
-    uint64_t count = 0;
-    LIST_FOR_EACH (conn, &loop->unused, struct net_conn, idle_node) {
-        if (conn->address == address && ++count > most) {
-            return true;
-        }
-    }
-    return false;
-}
-
 /* Make room for a new connection. @return false if no other one may be evicted */
 static bool evict_for(const struct net_conn *conn, uint64_t max)
 {
     uint64_t count, loop_max = max / conn->net->conf.loops;
-    if (evict_stranger(conn->loop)) {
+    if (evict_stranger(conn->loop) ||
+        (conn->net->conf.authenticates && evict_greedy(conn->loop, loop_max / 2))) {
         return true;
     }
     const struct net_address *busiest = busiest_address(conn, &count);
-    if (count > max / 2 && !has_many_unused(conn->loop, busiest, loop_max / 8 + 1) &&
-        evict_greedy(conn->loop, busiest, loop_max / 2)) {
-        return true;
-    }
     if (count > max / 16 && evict_idle_of(conn->loop, busiest)) {
         return true;
     }
@@ -332,16 +329,33 @@ static bool evict_for(const struct net_conn *conn, uint64_t max)
 
 /* ---- accept ---------------------------------------------------------------------------------- */
 
-/* The connections that may be open now, of which there are `count`. */
-static uint64_t connections_max(const struct net_conf *conf, uint64_t count)
+/* The connections that may be open now, of which there are `count`.
+ * @param unlisted  how many of these conf->all_connections does not include yet */
+static uint64_t connections_max(const struct net_conf *conf, uint64_t count, uint64_t unlisted)
 {
     uint64_t max = conf->connections_max > 0 ? conf->connections_max : UINT64_MAX;
-    uint64_t all = 0;
+    uint64_t all = conf->all_connections != NULL ? unlisted : 0;
     for (size_t i = 0; conf->all_connections != NULL && i < STI_METRIC_SHARDS; i++) {
         all += __atomic_load_n(&conf->all_connections->cells[i].value, __ATOMIC_RELAXED);
     }
     bool crowded = (int64_t)all > conf->all_connections_max;
     return crowded ? MIN(max, MAX(count - 1, conf->all_connections_max / 16 + 1)) : max;
+}
+
+/* Move a new connection to the loop that has the most, if one must be evicted for it. */
+static void choose_loop(struct net_conn *conn)
+{
+    struct net *net = conn->net;
+    uint64_t count = atomic_load(&net->connections) + 1;
+    if (count <= connections_max(&net->conf, count, 1)) {
+        return;
+    }
+    for (unsigned i = 0; i < net->conf.loops; i++) {
+        if (atomic_load(&net->loops[i].conn_count) > atomic_load(&conn->loop->conn_count)) {
+            conn->loop = &net->loops[i];
+            conn->loop_index = i;
+        }
+    }
 }
 
 void net_accept_admit(struct net_task *task)
@@ -351,7 +365,8 @@ void net_accept_admit(struct net_task *task)
     struct net *net = conn->net;
     uint64_t count = atomic_fetch_add(&net->connections, 1) + 1;
     sti_metric_add(net->conf.all_connections, 1);
-    uint64_t max = connections_max(&net->conf, count);
+    uint64_t max = connections_max(&net->conf, count, 0);
+    (void)atomic_fetch_add(&loop->conn_count, 1);
     list_push_back(&loop->conns, &conn->loop_node);
     if (!address_enter(conn)) {
         conn->refusal = "the node takes no more connections from this address";
@@ -433,6 +448,7 @@ void net_accept(struct net_loop *loop)
             return;
         }
         set_peer(conn, &from);
+        choose_loop(conn);
         conn->task.run = net_accept_admit;
         if (conn->loop == loop) {
             net_accept_admit(&conn->task);

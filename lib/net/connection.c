@@ -305,6 +305,7 @@ void net_conn_close_now(struct net_conn *conn, const char *error)
     net_stranger_leave(conn, 0);
     net_address_leave(conn);
     (void)atomic_fetch_sub(&conn->net->connections, 1);
+    (void)atomic_fetch_sub(&conn->loop->conn_count, 1);
     sti_metric_sub(conn->net->conf.all_connections, conn->dialed ? 0 : 1);
     list_remove(&conn->idle_node);
     list_remove(&conn->flush_node);

@@ -164,6 +164,7 @@ static void run_dial(struct net_task *task)
     struct net_dial *dial = conn->dial;
     const struct sti_host *host = conn->net->host;
     (void)atomic_fetch_add(&conn->net->connections, 1);
+    (void)atomic_fetch_add(&loop->conn_count, 1);
     list_push_back(&loop->conns, &conn->loop_node);
     dial->deadline_us = loop->now_us + (uint64_t)dial->timeout_ms * 1000;
     net_check_at(conn, dial->deadline_us);

@@ -99,6 +99,7 @@ struct net_loop {
     _Atomic(struct net_task *) posted; /* newest first */
     atomic_bool sleeping;
     atomic_uint signals;       /* enum net_signal */
+    atomic_uint conn_count;    /* the length of `conns` */
     atomic_int stop_requested; /* enum net_stop */
     pthread_mutex_t mu;        /* guards `lendable`; held from net_borrow to net_give_back */
     bool lendable;             /* the loop's thread waits for events */

@@ -282,10 +282,10 @@ static void test_busiest_address_is_evicted_first(void **state)
 static void test_greedy_user_is_evicted_before_a_login(void **state)
 {
     (void)state;
-    serve((struct net_conf){.connections_max = 6});
+    serve((struct net_conf){.connections_max = 6, .authenticates = true});
     struct request *held[5];
-    for (size_t i = 0; i < 5; i++) {
-        held[i] = hold(connect_from(1), "hu", 2);
+    for (uint32_t i = 0; i < 5; i++) {
+        held[i] = hold(connect_from(1 + i), "hu", 2);
     }
     struct client *login = connect_from(1), *second = connect_from(1);
     send_request(login, "x", 1);
@@ -360,6 +360,58 @@ static void test_all_connections_are_busy(void **state)
     expect_text(other_address, "x");
     assert_true(frames_release(held[0]) && frames_release(held[1]));
     expect_text(second, "h");
+}
+
+/* Connect as a user who has no request now. */
+static struct client *connect_idle_user(void)
+{
+    struct client *user = connect_from(1);
+    assert_true(frames_release(hold(user, "hv", 2)));
+    expect_text(user, "hv");
+    await_event(FRAMES_IDLE);
+    return user;
+}
+
+/* Exceed the limit with one more connection, which must not cost `user` its own. */
+static void check_user_stays(const struct client *user)
+{
+    (void)connect_from(9);
+    send_request(user, "x", 1);
+    expect_text(user, "x");
+    assert_int_equal(stats().evicted_total, 1);
+}
+
+static void test_many_unused_connections_are_not_spared(void **state)
+{
+    (void)state;
+    serve((struct net_conf){.connections_max = 4, .authenticates = true});
+    struct client *user = connect_idle_user();
+    for (size_t i = 0; i < 3; i++) {
+        (void)connect_from(1);
+        struct net_conn *conn = frames.opened;
+        borrow(conn);
+        net_stranger_leave(conn, 0); /* as after a handshake with a client certificate */
+        net_give_back(conn);
+    }
+    check_user_stays(user);
+}
+
+static void test_the_fullest_loop_evicts(void **state)
+{
+    (void)state;
+    serve((struct net_conf){.loops = 2, .connections_max = 4, .authenticates = true});
+    struct request *held[3] = {hold(connect_from(2), "hu", 2)};
+    struct client *user = connect_idle_user(); /* it stays alone on the second loop */
+    held[1] = hold(connect_from(2), "hu", 2);
+    assert_int_equal(shutdown(connect_from(2)->fd, SHUT_RDWR), 0);
+    while (stats().connections > 3) {
+        (void)sched_yield();
+    }
+    held[2] = hold(connect_from(2), "hu", 2);
+    check_user_stays(user);
+    for (size_t i = 0; i < 3; i++) {
+        assert_true(frames_release(held[i]));
+    }
 }
 
 static void test_connections_per_address(void **state)
@@ -947,6 +999,8 @@ int main(void)
         cmocka_unit_test_teardown(test_strangers_are_evicted_first_and_known_addresses_last, stop),
         cmocka_unit_test(test_the_oldest_of_equal_addresses_loses_its_request),
         cmocka_unit_test_teardown(test_greedy_user_is_evicted_before_a_login, stop),
+        cmocka_unit_test_teardown(test_many_unused_connections_are_not_spared, stop),
+        cmocka_unit_test_teardown(test_the_fullest_loop_evicts, stop),
         cmocka_unit_test_teardown(test_all_connections_are_busy, stop),
         cmocka_unit_test_teardown(test_connections_per_address, stop),
         cmocka_unit_test_teardown(test_timeouts, stop),
