@@ -23,6 +23,9 @@
  * reference reading is renewed every minute, so that the second term stays small. */
 enum { DRIFT_MS = 1000, DRIFT_DIVISOR = 100, READING_MS = 60000 };
 
+/* A step of a deletion on request ends when it has reached one of these. */
+enum { STEP_SEGMENTS = 32, STEP_BYTES = 256 << 20 };
+
 /* ---- the clock ----------------------------------------------------------------------------- */
 
 void brk_clock_init(struct broker *broker)
@@ -220,7 +223,25 @@ static bool start_is_replicated(struct brk_partition *part, int64_t start)
            (part->repl != NULL && replication->replicated_start(part->repl) >= start);
 }
 
-/* Delete the records below *offset, as described in struct brk_deletion. @thread strand */
+/* Return the log start offset after the next step of a deletion from `start` up to `before`. Appends
+ * wait for a step, and stall.c would take a long one for a hung disk. */
+static int64_t step_end(struct brk_partition *part, int64_t start, int64_t before)
+{
+    const struct sti_storage *vt = sti_storage_of(&part->storage);
+    uint64_t sum = 0, bytes;
+    int64_t end, newest_ms;
+    for (int i = 0; i < STEP_SEGMENTS && sum < STEP_BYTES && start < before; i++) {
+        if (vt->segment(part->store, start, &end, &bytes, &newest_ms) != STI_OK || end <= start) {
+            return before;
+        }
+        start = end;
+        sum += bytes;
+    }
+    return MIN(start, before);
+}
+
+/* Delete the records below *offset, as described in struct brk_deletion.
+ * @return STI_E_WOULD_BLOCK if another step must follow; *offset is its input @thread strand */
 static int records_delete(struct brk_partition *part, int64_t *offset, struct sti_err *err)
 {
     STI_ASSERT_ON_STRAND(&part->strand);
@@ -252,7 +273,12 @@ static int records_delete(struct brk_partition *part, int64_t *offset, struct st
                          part->topic, part->index, (long long)stable);
     }
     if (rc == STI_OK && before > start) {
-        rc = move_start(part, part->store, before, err);
+        int64_t end = step_end(part, start, before);
+        rc = move_start(part, part->store, end, err);
+        if (rc == STI_OK && end < before) {
+            *offset = before;
+            return STI_E_WOULD_BLOCK;
+        }
         if (rc == STI_OK) {
             sti_log(part->broker->host, STI_LOG_INFO, "records_deleted",
                     "a client has deleted the oldest records", STI_F_STR("topic", part->topic),
@@ -276,6 +302,10 @@ static void deletion_run(struct sti_task *task)
     struct sti_err err;
     sti_err_clear(&err);
     int rc = records_delete(part, &deletion->offset, &err);
+    if (rc == STI_E_WOULD_BLOCK) {
+        brk_records_delete(part, deletion);
+        return;
+    }
     deletion->done(deletion, rc, &err);
     brk_partition_unref(part);
 }

@@ -2,9 +2,9 @@
  *
  * A hung disk. An append has not ended, or a sync that acknowledgements wait for has not advanced.
  * An append that waits for a thread does not count while other partitions make progress: its owner
- * has a backlog. A paused append never counts. Nor does a sync count while its storage instance
- * completes other syncs. This file only counts hung partitions; cluster/watchdog.c gets the node
- * fenced.
+ * has a backlog. Nor does it count while it is paused, or while its log is being synced further.
+ * A sync does not count while its storage instance completes other syncs. This file only counts hung
+ * partitions; cluster/watchdog.c gets the node fenced.
  *
  * A leader without followers. The ISR is too small to acknowledge records. Enough other replicas
  * are up, but none of them fetches, so they probably cannot reach this node. The leader then hands
@@ -63,6 +63,9 @@ static bool is_hung(struct brk_partition *part, const struct check *check)
     uint32_t disk_syncs = part->disk == NULL ? 0 : atomic_load(&part->disk->syncs);
     if (disk_syncs != part->stall.disk_syncs) {
         part->stall.sync = 0;
+    }
+    if (synced_end > part->stall.synced_end) { /* an append may wait for the sync of older data */
+        part->stall.append = 0;
     }
     part->stall.disk_syncs = disk_syncs;
     part->stall.synced_end = synced_end;

@@ -515,6 +515,47 @@ static void test_a_sync_hangs_only_if_its_disk_completes_no_other(void **state)
     brk_partition_unref(part);
 }
 
+/* Appends wait for a trim, so it must be short however many segments a client deletes. */
+static void test_a_long_deletion_runs_in_steps(void **state)
+{
+    struct fixture *fix = *state;
+    struct offsets_call o;
+    assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
+    for (int i = 0; i < 140; i++) { /* 70 segments */
+        produce_at(fix, 1000);
+    }
+    const struct sti_list_offsets_row *row =
+        offsets_run(fix, fix->vt->delete_records, &o, "t", 0, 135);
+    assert_int_equal(row->status, STI_OK);
+    assert_int_equal(row->offset, 135);
+    assert_int_equal(fs_get(fix->fs, &fix->fs->trims), 3);
+    assert_int_equal(test_host_logged(fix->th, "records_deleted"), 1);
+}
+
+static void test_an_append_does_not_hang_while_its_log_is_synced(void **state)
+{
+    struct fixture *fix = *state;
+    struct brk_partition *part = filled_partition(fix);
+    struct produce_call p;
+    uint32_t with_progress = 0, without = 0;
+    FAKE_SET(fix->fs, hold_appends, true);
+    produce_start(fix, &p);
+    fs_wait(fix->fs, &fix->fs->appends_held, 1);
+    for (int i = 0; i < BACKLOG; i++) {
+        atomic_store(&part->offsets.synced_end, i + 1);
+        with_progress += brk_stall_check(fix->self, false).hung;
+    }
+    for (int i = 0; i < BACKLOG; i++) {
+        without += brk_stall_check(fix->self, false).hung;
+    }
+    fs_release_appends(fix->fs);
+    produce_wait(&p);
+    produce_fini(&p);
+    assert_int_equal(with_progress, 0);
+    assert_true(without > 0);
+    brk_partition_unref(part);
+}
+
 #define TEST(name) cmocka_unit_test_setup_teardown(test_##name, setup_retention, fix_teardown)
 
 int main(void)
@@ -531,6 +572,8 @@ int main(void)
         TEST(trim_fails),
         TEST(offsets),
         TEST(delete_records),
+        TEST(a_long_deletion_runs_in_steps),
+        TEST(an_append_does_not_hang_while_its_log_is_synced),
         TEST(deletions_take_turns),
         TEST(an_append_behind_deletions_does_not_hang),
         TEST(a_sync_hangs_only_if_its_disk_completes_no_other),
