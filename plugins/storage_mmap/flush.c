@@ -32,6 +32,8 @@ enum {
     ROUNDS_MAX = 16,              /* syncs before the job yields its thread */
     UNSYNCED_BYTES_MAX = 4 << 20, /* in the active segment, before an early sync */
     SMALL_LOG_BYTES = 16 << 20,   /* a smaller log of one segment is not synced early */
+    STEP_SEGMENTS = 32,           /* a sync reports its progress after this many segments, */
+    STEP_BYTES = 32 << 20,        /* or after the segment that reaches this many bytes */
     RETRY_US = 100000             /* delay after a lack of descriptors or memory */
 };
 
@@ -318,6 +320,40 @@ static void notify_synced(struct sti_storage_partition *part, int64_t end)
     advance_recovery_point(part);
 }
 
+/* Return the end of the next step of a sync up to `until`. @locks part->mu held */
+static int64_t step_end(const struct sti_storage_partition *part, int64_t until)
+{
+    STI_ASSERT_LOCKED(&part->mu);
+    uint32_t first = smm_segment_find(part, part->synced_end), i = first;
+    uint64_t bytes = 0;
+    for (; i < part->seg_count && i - first < STEP_SEGMENTS && bytes < STEP_BYTES; i++) {
+        bytes += part->segs[i]->size - part->segs[i]->synced_size;
+    }
+    return i < part->seg_count ? MIN(part->segs[i]->base_offset, until) : until;
+}
+
+/* Sync up to `until`, and report each new synced end. A backlog of many segments is reported in
+ * steps, because the broker takes a long silence for a hung disk.
+ * @thread the sync job, or the writer while the job is paused */
+static int sync_in_steps(struct sti_storage_partition *part, int64_t until, struct sti_err *err)
+{
+    for (;;) {
+        pthread_mutex_lock(&part->mu);
+        int64_t before = part->synced_end, step = part->poisoned ? until : step_end(part, until);
+        pthread_mutex_unlock(&part->mu);
+        int rc = smm_flush_now(part, step, err);
+        pthread_mutex_lock(&part->mu);
+        int64_t end = part->synced_end;
+        pthread_mutex_unlock(&part->mu);
+        if (rc == STI_OK && end > before) {
+            notify_synced(part, end);
+        }
+        if (rc != STI_OK || step == until) {
+            return rc;
+        }
+    }
+}
+
 /* ---- sync requests -------------------------------------------------------------------------- */
 
 void smm_flush_complete(struct smm_waiter *waiters, int status, int64_t synced_end,
@@ -353,20 +389,13 @@ int smm_flush_group(struct sti_storage_partition *part, const struct sti_storage
         /* The name of a segment after the synced end may not be durable yet. */
         unsynced += seg->size - (seg->base_offset > part->synced_end ? 0 : seg->synced_size);
     }
-    int64_t before = part->synced_end;
     bool cut = smm_flush_needed_after_cut(part, op) && !part->poisoned;
     pthread_mutex_unlock(&part->mu);
     if (!cut && (!applies || unsynced == 0 || unsynced + more <= group_max)) {
         return STI_OK;
     }
     smm_flush_pause(part);
-    int rc = smm_flush_now(part, INT64_MAX, err);
-    pthread_mutex_lock(&part->mu);
-    int64_t end = part->synced_end;
-    pthread_mutex_unlock(&part->mu);
-    if (rc == STI_OK && end > before) {
-        notify_synced(part, end);
-    }
+    int rc = sync_in_steps(part, INT64_MAX, err);
     if (rc != STI_OK && rc != STI_E_RESOURCE_EXHAUSTED && rc != STI_E_NO_MEMORY) {
         return sti_err_wrap(err, STI_E_IO, "before an append");
     }
@@ -434,11 +463,10 @@ static int run_round(struct sti_storage_partition *part, int64_t until, struct s
 {
     struct sti_err err = {0};
     pthread_mutex_lock(&part->mu);
-    int64_t before = part->synced_end;
     bool poisoned = part->poisoned;
     pthread_mutex_unlock(&part->mu);
     int rc = poisoned ? sti_err_set(&err, STI_E_POISONED, "%s: poisoned", part->name)
-                      : smm_flush_now(part, until, &err);
+                      : sync_in_steps(part, until, &err);
     if (rc == STI_E_RESOURCE_EXHAUSTED || rc == STI_E_NO_MEMORY) {
         schedule_retry(part, waiters, &err);
         return STI_E_RESOURCE_EXHAUSTED;
@@ -449,9 +477,6 @@ static int run_round(struct sti_storage_partition *part, int64_t until, struct s
     pthread_mutex_lock(&part->mu);
     int64_t end = part->synced_end;
     pthread_mutex_unlock(&part->mu);
-    if (rc == STI_OK && end > before) {
-        notify_synced(part, end);
-    }
     smm_flush_complete(waiters, rc, end, &err);
     return rc;
 }

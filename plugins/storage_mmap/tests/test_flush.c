@@ -606,11 +606,40 @@ static void test_a_commit_does_not_wait_for_background_syncs(void **state)
     turns_leave(background, 0);
 }
 
+static _Atomic int publications;
+
+static int count_publications(const char *point)
+{
+    publications += strcmp(point, "flush.before_publish") == 0;
+    return 0;
+}
+
+static void test_a_backlog_is_reported_in_steps(void **state)
+{
+    enum { SEGMENTS = 34, BATCHES = SEGMENTS * 16 };
+    (void)state;
+    smm_flush_pause(part);
+    for (int i = 0; i < BATCHES; i += 16) {
+        append(i, 16);
+    }
+    assert_int_equal(part->seg_count, SEGMENTS);
+    sti_fault_set_hook(count_publications);
+    twice = (struct sync_twice){.op = {.struct_size = sizeof twice.op, .done = twice_done}};
+    assert_int_equal(fx.api->sync(part, &twice.op), STI_OK);
+    smm_flush_resume(part);
+    while (twice.done == 0) {
+        test_host_settle(fx.th, NULL);
+    }
+    assert_int_equal(check_truth(), BATCHES);
+    assert_int_equal(publications, 2);
+}
+
 #define CASE(f, s) cmocka_unit_test_setup_teardown(f, s, teardown)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
         CASE(test_append_beside_an_empty_round, setup),
+        CASE(test_a_backlog_is_reported_in_steps, setup),
         CASE(test_a_cut_counts_when_it_is_synced, setup),
         CASE(test_a_cut_before_a_roll_is_synced, setup),
         CASE(test_two_cuts_at_one_offset_are_synced, setup),
