@@ -450,11 +450,11 @@ static void job_end(struct isr_job *job, bool failed)
     isr_unref(part);
 }
 
-/* True for success, and for errors that only mean that the role has changed meanwhile. */
+/* True for success, and for errors that only mean a new role or a deleted topic. */
 static bool is_transient(int status)
 {
     return status == STI_OK || status == STI_E_STALE_EPOCH || status == STI_E_UNKNOWN_EPOCH ||
-           status == STI_E_UNAVAILABLE;
+           status == STI_E_UNAVAILABLE || status == STI_E_UNKNOWN_TOPIC;
 }
 
 static void log_failure(const struct isr_job *job, const char *event, const char *what, int status,
