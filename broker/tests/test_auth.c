@@ -462,17 +462,27 @@ static int login_try(struct fixture *fix, struct login *login, uint32_t ip, cons
     return login->status;
 }
 
+static bool share_a_counter(uint64_t key, uint64_t other)
+{
+    return key % BRK_LOGIN_COUNTERS == other % BRK_LOGIN_COUNTERS;
+}
+
 /* The floods differ from the user only in the name, or only in the network. They fill the queue. */
 static void test_a_first_login_passes_a_flood(void **state)
 {
     enum { FLOOD = 150, ROUND = BRK_LOGIN_KEYS + 1 };
     static struct login guesses[FLOOD], user;
     struct fixture *fix = *state;
+    /* The hashes differ from run to run, and the user must not get the counter of a flood. */
+    const char *other =
+        share_a_counter(known_user_of("alice"), known_user_of("bob")) ? "carol" : "alice";
+    bool collides = share_a_counter(origin_of("200.0.0.1").network, origin_of("0.0.0.1").network);
+    uint32_t ip = (collides ? 201u : 200u) << 24 | 1;
     for (int kind = 0; kind < 2; kind++) {
-        const char *name = kind == 0 ? "alice" : "bob";
+        const char *name = kind == 0 ? other : "bob";
         for (uint32_t i = 0; i < FLOOD; i++) {
             if (i == FLOOD - 10) {
-                login_send(fix, &user, 0xc8000001, name, "right", NULL);
+                login_send(fix, &user, ip, name, "right", NULL);
             }
             login_send(fix, &guesses[i], kind == 0 ? i << 24 : i << 8, "bob", "wrong", NULL);
         }
@@ -519,6 +529,9 @@ static void test_a_known_user_needs_no_turn_with_scram(void **state)
                          i < 2 ? STI_OK : WAITS);
         brk_logins_pause(fix->self, BRK_NEVER - 1);
     }
+    logins[2].request.cancelled = 1; /* it ends like the login of a user that does not exist */
+    (void)brk_logins_run(fix->self);
+    assert_int_equal(logins[2].status, STI_E_CANCELLED);
 }
 
 #define TEST_LOGINS(name)                                                                          \

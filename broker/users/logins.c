@@ -71,9 +71,9 @@ static const char *name_of(const struct sti_login *call)
 /* Fill the state. The hashes are secret, so a client cannot choose the counter of another one. */
 static void identify(struct sti_login *call)
 {
-    const char *peer = call->request->peer, *name = name_of(call);
+    const char *peer = call->request->peer;
     const struct origin origin = origin_of(peer);
-    uint64_t user = siphash_slot(0, name, strlen(name)) | UINT64_C(1) << 63;
+    uint64_t user = known_user_of(name_of(call));
     const uint64_t keys[BRK_LOGIN_KEYS] = {origin.address, user, origin.subnet, origin.network,
                                            siphash_slot(0, peer, strlen(peer))};
     *state_of(call) = (struct login_state){.user = user, .address = origin.address};
@@ -189,6 +189,10 @@ static void complete(struct broker *broker, struct sti_login *call, int status)
     for (size_t i = 0; i < STI_PRINCIPAL_MAX && given[i] > ' ' && given[i] < '~'; i++) {
         name[i] = given[i];
     }
+    /* A login can end between a failed early check and its turn. Only the operator may learn that
+     * its password was wrong: the client would learn that the user exists. */
+    bool concealed = state_of(call)->early == EARLY_REFUSED && status != STI_E_UNAUTHENTICATED;
+    const char *reason = concealed ? "wrong password" : call->err.msg;
     const struct sti_audit event = {.allowed = ok,
                                     .principal = ok ? call->token.principal : NULL,
                                     .peer = call->request->peer,
@@ -196,9 +200,9 @@ static void complete(struct broker *broker, struct sti_login *call, int status)
                                     .action = "login",
                                     .resource = "user",
                                     .name = name,
-                                    .reason = ok ? NULL : call->err.msg};
+                                    .reason = ok ? NULL : reason};
     int rc = brk_audit(broker, event, &call->err);
-    sti_metric_add(broker->metrics.unauthenticated, status == STI_E_UNAUTHENTICATED);
+    sti_metric_add(broker->metrics.unauthenticated, concealed || status == STI_E_UNAUTHENTICATED);
     call->status = ok ? rc : status;
     call->done(call);
 }
@@ -373,10 +377,7 @@ static void end_abandoned(struct broker *broker, uint64_t now_us)
     pthread_mutex_unlock(&logins->mu);
     for (struct sti_login *call = next; call != NULL; call = next) {
         next = state_of(call)->next;
-        complete(broker, call,
-                 state_of(call)->early == EARLY_REFUSED
-                     ? STI_E_UNAUTHENTICATED
-                     : sti_err_set(&call->err, call->status, "the login waited too long"));
+        complete(broker, call, sti_err_set(&call->err, call->status, "the login waited too long"));
     }
 }
 

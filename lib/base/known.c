@@ -3,6 +3,7 @@
 
 #include <arpa/inet.h>
 #include <stdio.h>
+#include <string.h>
 
 #include "siphash.h"
 
@@ -25,6 +26,11 @@ struct origin origin_of(const char *peer)
     return (struct origin){.address = hash_prefix(&ip, sizeof ip),
                            .subnet = hash_prefix(&ip, v4 ? 15 : 8),
                            .network = hash_prefix(&ip, v4 ? 14 : 6)};
+}
+
+uint64_t known_user_of(const char *name)
+{
+    return siphash_slot(0, name, strlen(name)) | UINT64_C(1) << 63;
 }
 
 static int neighbor(uint64_t user, unsigned i)

@@ -36,6 +36,9 @@ struct known {
 /* @param peer  "127.0.0.1:60838" or "[::1]:60838". All other texts have one origin */
 struct origin origin_of(const char *peer);
 
+/* A hash of a user's name, which is not 0. */
+uint64_t known_user_of(const char *name);
+
 /* Note that a user has authenticated from an address. This can replace another user.
  * @param user  a hash of its name, not 0
  * @return the index of the user */

@@ -11,7 +11,6 @@
 #include <string.h>
 #include <sys/epoll.h>
 
-#include "lib/base/siphash.h"
 #include "net_internal.h"
 
 enum { STEPS_PER_PASS = 2 };
@@ -48,7 +47,7 @@ static void run_step(struct net_conn *conn)
     }
     const char *name = step == TLS_DONE ? tls_name(conn->tls) : NULL;
     if (name != NULL) {
-        net_stranger_leave(conn, siphash_slot(0, name, strlen(name)));
+        net_stranger_leave(conn, known_user_of(name));
     }
     if (step == TLS_PLAIN) {
         tls_session_free(conn->tls);

@@ -8,7 +8,6 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "lib/base/siphash.h"
 #include "tls_proxy.h"
 
 enum { FEW_PART = 8 }; /* up to this fraction of the connections, all holders are equal */
@@ -192,7 +191,7 @@ void mpr_connection_progress(struct mpr_connections *all, struct mpr_connection 
 void mpr_connection_authenticated(struct mpr_connections *all, struct mpr_connection *connection,
                                   const char *principal)
 {
-    uint64_t user = siphash_slot(0, principal, strlen(principal)) | UINT64_C(1) << 63;
+    uint64_t user = known_user_of(principal);
     pthread_mutex_lock(&all->mu);
     if (connection != NULL && !connection->cut) {
         (void)known_add(&all->known, user, connection->origin.address);
