@@ -26,9 +26,8 @@
 enum { NET_FAIR_SLOTS = 1024, NET_FAIR_RECENT = 8, NET_FAIR_ROUND_US = 5000 };
 
 /* The guests, as values of `client`. */
-#define NET_FAIR_HEAVY (UINT64_MAX - 3) /* connections of addresses that have used much time */
-#define NET_FAIR_LIGHT                                                                             \
-    (UINT64_MAX - 2) /* other connections that have used more than a login needs */
+#define NET_FAIR_HEAVY      (UINT64_MAX - 3) /* connections of addresses that used much time */
+#define NET_FAIR_LIGHT      (UINT64_MAX - 2) /* others that used more time than a login needs */
 #define NET_FAIR_NEW        (UINT64_MAX - 1) /* the remaining connections */
 #define NET_FAIR_HANDSHAKES UINT64_MAX       /* all TLS handshakes */
 enum { NET_FAIR_GUESTS = 4 };
