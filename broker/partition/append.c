@@ -310,6 +310,7 @@ static void append_succeeded(struct brk_partition *part, struct brk_batch *batch
     __atomic_store_n(&part->counts.bytes, part->counts.bytes + part->append.bytes,
                      __ATOMIC_RELAXED);
     atomic_store(&part->offsets.written_end, part->append.next_offset);
+    brk_load_written(part, part->append.bytes);
     int64_t synced = atomic_load(&part->offsets.synced_end);
     uint32_t generation = part->offsets.generation;
     /* A sync may have failed before these batches were in the queue. */
@@ -476,7 +477,7 @@ static bool append_pause(struct brk_partition *part)
 {
     const struct brk_batch *first = part->append.queue.head;
     if (first == NULL || first->replicated || part->append.posted || part->append.active ||
-        !brk_pause_wait(part, &part->append.resume_task)) {
+        !brk_pause_wait_append(part, &part->append.resume_task)) {
         return false;
     }
     brk_partition_ref(part);

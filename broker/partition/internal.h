@@ -82,10 +82,10 @@ static inline const struct sti_replication *brk_replication(const struct broker 
 
 /* ---- pauses.c -------------------------------------------------------------------------------- */
 
-/* Return how long the owner of the partition must start no work, or 0. */
-uint32_t brk_pause_left_us(const struct brk_partition *part);
 /* Count batches that were added to the queue. @locks part->mu held */
 void brk_load_append(struct brk_partition *part);
+/* Count the bytes of an append that has succeeded. @locks part->mu held */
+void brk_load_written(struct brk_partition *part, uint64_t bytes);
 /* Call this when the partition may no longer be busy. @locks part->mu held */
 void brk_load_update(struct brk_partition *part);
 /* Count the creation or the removal of a partition's files as load, from its beginning to its end.
@@ -94,6 +94,8 @@ void brk_load_files(struct brk_partition *part, bool begins);
 /* If the owner is paused, run `resume` at the end of the pause, without locks. It must not block.
  * @return false if the owner is not paused; `resume` then does not run */
 bool brk_pause_wait(struct brk_partition *part, struct sti_task *resume);
+/* The same for an append, which also waits while its owner is far ahead of the followers. */
+bool brk_pause_wait_append(struct brk_partition *part, struct sti_task *resume);
 /* The function of the ticker. @param ctx  the broker */
 uint64_t brk_pauses_tick(void *ctx);
 

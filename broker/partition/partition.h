@@ -181,7 +181,12 @@ enum {
 struct brk_load {
     _Atomic uint32_t busy;                      /* partitions, and calls at coordinators */
     _Atomic uint32_t appends[BRK_PERIOD_TICKS]; /* in each tick of this period */
-    uint64_t open_sum, period_sum; /* of `busy` in each tick: in the open part, and in all */
+    _Atomic uint64_t open_bytes, later_bytes;   /* in the open part of this period, and after it */
+    _Atomic uint64_t early_bytes;               /* while the ticker does not run */
+    _Atomic uint64_t backlog;                   /* the sum of append.backlog of its partitions */
+    _Atomic uint64_t backlog_max;               /* appends wait above this; 0: no limit */
+    _Atomic uint64_t replicated;                /* bytes that have left `backlog` in this period */
+    uint64_t open_sum, period_sum; /* of the load in each tick: in the open part, and in all */
     uint32_t misses;               /* pauses that did not help it, less a credit for the others */
     bool asks;                     /* heavier owners may be paused for it in this period */
     _Atomic bool paused;           /* in the pause of this period */
@@ -451,6 +456,8 @@ struct brk_partition {
         bool is_inline;        /* the active append runs on the thread of its request */
         bool deferred;         /* the active append was passed on to the strand */
         bool wake_pending;     /* wake the fetches when the inline append ends */
+        uint64_t backlog;      /* about the bytes above the high watermark, for pauses.c */
+        int64_t backlog_start; /* the high watermark when `backlog` began or last shrank */
         /* The fields from here on belong to the active append, and need no lock. */
         bool assigned; /* the batches of a deferred append already have their offsets */
         uint32_t count;
@@ -675,6 +682,10 @@ void brk_reopen_stop(struct broker *broker);
 /* Return the load of a client or of the owner of a topic, or NULL on a node without pauses.
  * @param owner  as ledger_owner_key */
 struct brk_load *brk_load_of(struct broker *broker, uint64_t owner);
+/* Count bytes that were decompressed for a partition. Any thread may call this. */
+void brk_load_inflated(struct brk_partition *part, uint64_t bytes);
+/* Return how long the owner of the partition must start no work, or 0. Any thread may call this. */
+uint32_t brk_pause_left_us(const struct brk_partition *part);
 /* End the current pause, and begin no more. */
 void brk_pauses_stop(struct broker *broker);
 

@@ -1,4 +1,4 @@
-/* pauses.c -- pauses an owner with many busy partitions, so that a light owner has the node alone.
+/* pauses.c -- pauses an owner with a heavy load, so that a light owner has the node alone.
  *
  * Turns keep a request from waiting for the backlog of another owner. But each of its steps still
  * waits for a core, the disk or a replica that works on that backlog. So time is shared too
@@ -7,8 +7,11 @@
  *
  * A partition is busy while it has a batch to append or acknowledge, or leads and has records above
  * its high watermark. The load of an owner is the mean number of its busy partitions and of its
- * requests at transaction coordinators. An owner is paused if its load in the last open part was
- * HEAVY_TIMES that of a light owner, which must be light in the whole period. Its new appends, the
+ * requests at transaction coordinators. One partition can occupy a node too, so each BUSY_BYTES
+ * that are appended or decompressed in a tick add one.
+ *
+ * An owner is paused if its load in the last open part was HEAVY_TIMES that of a light owner, which
+ * must be light in the whole period. Its new appends, the checks of its compressed batches, the
  * syncs of its transactions and the reads for its followers then wait. The appends of a follower
  * and internal topics never wait.
  *
@@ -17,8 +20,14 @@
  * A pause must be useful. After FREE_MISSES pauses in which a light owner did not append clearly
  * faster, it gets half as many each time, down to one in 2^RARITY_MAX periods.
  *
- * The ticker runs only while several owners append, and one of them has a load of HEAVY_TIMES. On a
- * busy machine it is late. So it decides at the start of a period, and the clock begins the pause.
+ * Followers that lag are not paused, so an owner must not run far ahead of them. While it is heavy,
+ * its backlog is limited to what they replicate in BACKLOG_PERIODS. Beyond that, its appends wait
+ * for the next period. The followers stay busy, so this needs no proof of a gain. If they have
+ * replicated nothing, there is no limit: a failed follower must not stop the appends.
+ *
+ * The ticker runs only while several owners append, and one of them may have a load of HEAVY_TIMES.
+ * On a busy machine it is late. So it decides at the start of a period, and the clock begins the
+ * pause.
  */
 #include <float.h>
 
@@ -27,7 +36,12 @@
 
 enum {
     PAUSE_TICKS = BRK_PERIOD_TICKS - BRK_OPEN_TICKS,
+    OPEN_US = BRK_OPEN_TICKS * BRK_SAMPLE_US,
     HEAVY_TIMES = 4,
+    BUSY_BYTES = 64 << 10,
+    HEAVY_BYTES = HEAVY_TIMES * BUSY_BYTES,
+    BACKLOG_PERIODS = 2,
+    BACKLOG_BYTES_MIN = 8 << 20,
     FREE_MISSES = 2, /* one node that misses a pause must not make the others stop */
     RARITY_MAX = 5,
     GAIN_CREDIT = 3,   /* a gain cancels only this many misses, because it can be chance */
@@ -47,32 +61,51 @@ struct brk_load *brk_load_of(struct broker *broker, uint64_t owner)
     return pauses->enabled ? &pauses->loads[owner_slot(pauses->owners, BRK_LOADS, owner)] : NULL;
 }
 
+/* Remove the replicated part of a backlog. The size of each record is not known, so assume that all
+ * are equal. @locks part->mu held */
+static void backlog_update(struct brk_partition *part, bool replicating)
+{
+    int64_t high = atomic_load(&part->offsets.high_watermark), start = part->append.backlog_start;
+    uint64_t bytes = part->append.backlog;
+    if (replicating && high <= start) {
+        return;
+    }
+    if (replicating) {
+        int64_t end = atomic_load(&part->offsets.written_end);
+        bytes = (uint64_t)((double)bytes * (double)(high - start) / (double)(end - start));
+    }
+    part->append.backlog -= bytes;
+    part->append.backlog_start = high;
+    atomic_fetch_sub(&part->load->backlog, bytes);
+    atomic_fetch_add(&part->load->replicated, bytes);
+}
+
 void brk_load_update(struct brk_partition *part)
 {
     STI_ASSERT_LOCKED(&part->mu);
+    if (part->load == NULL) {
+        return;
+    }
     bool replicating =
         part->leads && part->state == BRK_PART_ONLINE &&
         atomic_load(&part->offsets.high_watermark) < atomic_load(&part->offsets.written_end);
     bool busy = replicating || part->append.queue.head != NULL || part->append.active ||
                 part->acks.queue.head != NULL || part->file_jobs > 0;
-    if (part->load != NULL && busy != part->append.busy) {
+    if (busy != part->append.busy) {
         part->append.busy = busy;
         atomic_fetch_add_explicit(&part->load->busy, busy ? 1 : UINT32_MAX, memory_order_relaxed);
     }
+    if (part->append.backlog > 0) {
+        backlog_update(part, replicating);
+    }
 }
 
-void brk_load_append(struct brk_partition *part)
+/* Note that an owner has work, and start the ticker if it is `heavy` and not alone. Call this only
+ * while the ticker does not run. */
+static void watch(struct broker *broker, struct brk_load *load, bool heavy)
 {
-    struct brk_pauses *pauses = &part->broker->partitions->pauses;
-    struct brk_load *load = part->load;
-    if (load == NULL) {
-        return;
-    }
-    brk_load_update(part);
-    if (atomic_load(&pauses->ticking)) {
-        atomic_fetch_add(&load->appends[real_us(part->broker) / BRK_SAMPLE_US % BRK_PERIOD_TICKS],
-                         1);
-    } else if (!atomic_load(&pauses->shared)) {
+    struct brk_pauses *pauses = &broker->partitions->pauses;
+    if (!atomic_load(&pauses->shared)) {
         struct brk_load *other =
             atomic_load(&pauses->last) == load ? NULL : atomic_exchange(&pauses->last, load);
         if (other != NULL) {
@@ -80,9 +113,63 @@ void brk_load_append(struct brk_partition *part)
             atomic_store(&load->appends[0], atomic_load(&other->busy) >= HEAVY_TIMES);
             atomic_store(&pauses->shared, true);
         }
-    } else if (atomic_load(&load->busy) >= HEAVY_TIMES &&
-               !atomic_exchange(&pauses->ticking, true)) {
-        brk_ticker_schedule(&pauses->ticker, sti_now_us(part->broker->host));
+    } else if (heavy && !atomic_exchange(&pauses->ticking, true)) {
+        brk_ticker_schedule(&pauses->ticker, sti_now_us(broker->host));
+    }
+}
+
+void brk_load_append(struct brk_partition *part)
+{
+    struct brk_load *load = part->load;
+    if (load == NULL) {
+        return;
+    }
+    brk_load_update(part);
+    if (atomic_load(&part->broker->partitions->pauses.ticking)) {
+        atomic_fetch_add(&load->appends[real_us(part->broker) / BRK_SAMPLE_US % BRK_PERIOD_TICKS],
+                         1);
+    } else {
+        watch(part->broker, load, atomic_load(&load->busy) >= HEAVY_TIMES);
+    }
+}
+
+/* Count bytes of an owner. Without the ticker their rate is not known, so HEAVY_BYTES start it. */
+static void count_bytes(struct broker *broker, struct brk_load *load, uint64_t bytes)
+{
+    struct brk_pauses *pauses = &broker->partitions->pauses;
+    if (atomic_load(&pauses->ticking)) {
+        bool open = real_us(broker) % BRK_PERIOD_US < OPEN_US;
+        atomic_fetch_add(open ? &load->open_bytes : &load->later_bytes, bytes);
+        return;
+    }
+    bool heavy = atomic_load(&pauses->shared) &&
+                 atomic_fetch_add(&load->early_bytes, bytes) + bytes >= HEAVY_BYTES;
+    if (heavy) {
+        atomic_store(&load->early_bytes, 0);
+    }
+    watch(broker, load, heavy);
+}
+
+void brk_load_inflated(struct brk_partition *part, uint64_t bytes)
+{
+    if (part->load != NULL) {
+        count_bytes(part->broker, part->load, bytes);
+    }
+}
+
+void brk_load_written(struct brk_partition *part, uint64_t bytes)
+{
+    STI_ASSERT_LOCKED(&part->mu);
+    if (part->load == NULL) {
+        return;
+    }
+    count_bytes(part->broker, part->load, bytes);
+    if (part->leads && part->role->isr_count > 1) {
+        if (part->append.backlog == 0) {
+            part->append.backlog_start = atomic_load(&part->offsets.high_watermark);
+        }
+        part->append.backlog += bytes;
+        atomic_fetch_add(&part->load->backlog, bytes);
     }
 }
 
@@ -100,17 +187,28 @@ uint32_t brk_pause_left_us(const struct brk_partition *part)
         return 0;
     }
     uint32_t at_us = (uint32_t)(real_us(part->broker) % BRK_PERIOD_US);
-    return at_us < BRK_OPEN_TICKS * BRK_SAMPLE_US ? 0 : BRK_PERIOD_US - at_us;
+    return at_us < OPEN_US ? 0 : BRK_PERIOD_US - at_us;
 }
 
-bool brk_pause_wait(struct brk_partition *part, struct sti_task *resume)
+static bool is_ahead(const struct brk_load *load)
+{
+    uint64_t max = atomic_load(&load->backlog_max);
+    return max > 0 && atomic_load(&load->backlog) > max;
+}
+
+static bool must_wait(const struct brk_partition *part, bool appends)
+{
+    return part->load != NULL && (brk_pause_left_us(part) > 0 || (appends && is_ahead(part->load)));
+}
+
+static bool wait_in_queue(struct brk_partition *part, bool appends, struct sti_task *resume)
 {
     struct brk_pauses *pauses = &part->broker->partitions->pauses;
-    if (brk_pause_left_us(part) == 0) {
+    if (!must_wait(part, appends)) {
         return false;
     }
     pthread_mutex_lock(&pauses->mu);
-    bool waits = brk_pause_left_us(part) > 0; /* the ticker may have emptied the queue */
+    bool waits = must_wait(part, appends); /* the ticker may have emptied the queue */
     if (waits) {
         resume->next = NULL;
         *(pauses->first == NULL ? &pauses->first : &pauses->newest->next) = resume;
@@ -118,6 +216,16 @@ bool brk_pause_wait(struct brk_partition *part, struct sti_task *resume)
     }
     pthread_mutex_unlock(&pauses->mu);
     return waits;
+}
+
+bool brk_pause_wait(struct brk_partition *part, struct sti_task *resume)
+{
+    return wait_in_queue(part, false, resume);
+}
+
+bool brk_pause_wait_append(struct brk_partition *part, struct sti_task *resume)
+{
+    return wait_in_queue(part, true, resume);
 }
 
 /* ---- the ticker ------------------------------------------------------------------------------ */
@@ -132,6 +240,21 @@ static void sample(struct brk_pauses *pauses, uint32_t from, uint32_t to)
             load->open_sum += busy * open;
             load->period_sum += busy * (to - from);
         }
+    }
+}
+
+/* Add the bytes of the last period to the samples. The appends of an owner may have waited for its
+ * followers, so it stays as heavy as their work. */
+static void add_bytes(struct brk_load *load)
+{
+    if (atomic_load(&load->backlog_max) > 0 &&
+        atomic_load(&load->open_bytes) < atomic_load(&load->replicated)) {
+        atomic_store(&load->open_bytes, atomic_load(&load->replicated));
+    }
+    if (atomic_load(&load->open_bytes) > 0 || atomic_load(&load->later_bytes) > 0) {
+        uint64_t open = atomic_exchange(&load->open_bytes, 0);
+        load->open_sum += open / BUSY_BYTES;
+        load->period_sum += (open + atomic_exchange(&load->later_bytes, 0)) / BUSY_BYTES;
     }
 }
 
@@ -163,9 +286,25 @@ static double open_load(const struct brk_load *load)
     return (double)load->open_sum / BRK_OPEN_TICKS;
 }
 
+/* Set the limit of an owner's backlog for this period. The limit begins at the current backlog, and
+ * falls half as fast as the followers work. So no append waits until a long backlog is gone. */
+static void backlog_limit(struct brk_load *load, bool heavy)
+{
+    uint64_t max = atomic_load(&load->backlog_max);
+    if (max == 0 && atomic_load(&load->replicated) == 0) {
+        return;
+    }
+    uint64_t replicated = atomic_exchange(&load->replicated, 0);
+    uint64_t backlog = atomic_load(&load->backlog);
+    max = max > 0 ? MIN(max - MIN(max, replicated / 2), backlog) : backlog;
+    max = MAX(max, MAX(replicated * BACKLOG_PERIODS, BACKLOG_BYTES_MIN));
+    atomic_store(&load->backlog_max, heavy && replicated > 0 ? max : 0);
+}
+
 /* Choose the owners that this period pauses: those with a load of at least `heavy`. Loads vary, so
- * half of that keeps an owner paused. Then resume the tasks that waited in the last pause. */
-static void period_begin(struct brk_pauses *pauses, double heavy)
+ * half of that keeps an owner paused. Then resume the tasks that waited in the last pause.
+ * @param limited  from this load on, the backlog of an owner has a limit */
+static void period_begin(struct brk_pauses *pauses, double heavy, double limited)
 {
     pauses->pausing = false;
     for (struct brk_load *load = pauses->loads; load < pauses->loads + BRK_LOADS; load++) {
@@ -175,6 +314,7 @@ static void period_begin(struct brk_pauses *pauses, double heavy)
             atomic_store(&load->paused, paused);
         }
         pauses->pausing = pauses->pausing || paused;
+        backlog_limit(load, paused || open_load(load) >= limited);
         load->open_sum = load->period_sum = 0;
     }
     pthread_mutex_lock(&pauses->mu);
@@ -204,8 +344,11 @@ static bool period_next(struct brk_pauses *pauses, uint64_t tick)
 {
     /* If the ticker is so late that the open part is over, do not pause the same work again. */
     bool missed = pauses->pausing && tick % BRK_PERIOD_TICKS >= BRK_OPEN_TICKS;
+    for (struct brk_load *load = pauses->loads; load < pauses->loads + BRK_LOADS; load++) {
+        add_bytes(load);
+    }
     bool had_pause = has_held_back(pauses);
-    double heavy = DBL_MAX, peak = 0;
+    double heavy = DBL_MAX, limited = DBL_MAX, peak = 0;
     uint32_t owners = 0;
     for (struct brk_load *load = pauses->loads; load < pauses->loads + BRK_LOADS; load++) {
         bool active = judge(load, had_pause);
@@ -213,12 +356,15 @@ static bool period_next(struct brk_pauses *pauses, uint64_t tick)
         owners += active;
         peak = MAX(peak, open_load(load));
         load->asks = active && !missed && tick / BRK_PERIOD_TICKS % (1u << rarity) == 0;
-        if (load->asks) {
+        if (active) {
             double light = MAX(open_load(load), (double)load->period_sum / BRK_PERIOD_TICKS);
-            heavy = MIN(heavy, MAX(light, 1) * HEAVY_TIMES);
+            double times = MAX(light, 1) * HEAVY_TIMES;
+            limited = MIN(limited, times);
+            heavy = load->asks ? MIN(heavy, times) : heavy;
         }
     }
-    period_begin(pauses, heavy);
+    period_begin(pauses, heavy, limited);
+    /* A limit implies another owner and such a peak, so the ticker does not end while one is set. */
     return pauses->pausing || (owners > 1 && peak >= HEAVY_TIMES);
 }
 
@@ -250,5 +396,5 @@ uint64_t brk_pauses_tick(void *ctx)
 void brk_pauses_stop(struct broker *broker)
 {
     brk_ticker_stop(&broker->partitions->pauses.ticker);
-    period_begin(&broker->partitions->pauses, DBL_MAX);
+    period_begin(&broker->partitions->pauses, DBL_MAX, DBL_MAX);
 }

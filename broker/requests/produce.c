@@ -7,7 +7,7 @@
  *
  * A request with a compressed batch or very many rows is checked on the executor instead
  * (produce_queue.c). Its remaining rows fail when its client has gone, or when it has reached
- * inflate_bytes_max.
+ * inflate_bytes_max. It waits while the owner of its next topic is paused (partition/pauses.c).
  *
  * A request that is over a quota (limits/quota.c) or a limit on requests in flight
  * (limits/admission.c) fails with THROTTLED in all rows. A disk that fills up only affects the rows
@@ -26,7 +26,10 @@
 #include "broker/requests/timings.h"
 #include "lib/base/ledger.h"
 
-enum { PAUSE_MAX_MS = 100 }; /* a paused request sees a cancellation or a stop after this time */
+enum {
+    PAUSE_MAX_MS = 100, /* a paused request sees a cancellation or a stop after this time */
+    OWNER_PAUSED = 1    /* a result of batch_submit: repeat the row after its retry_after_ms */
+};
 
 /* ---- answering ----------------------------------------------------------------------------- */
 
@@ -181,6 +184,9 @@ static int batch_check(struct brk_produce *p, struct brk_batch *batch, struct st
         p->inflated = inflated;
         rc = large_check(p, batch, checks, max, err);
     }
+    if (p->inflated > inflated) {
+        brk_load_inflated(part, p->inflated - inflated);
+    }
     if (rc != STI_OK) {
         return sti_err_wrap(err, rc, "%s-%d", part->topic, part->index);
     }
@@ -198,7 +204,8 @@ static int batch_check(struct brk_produce *p, struct brk_batch *batch, struct st
     return brk_timestamp_check(part, p->call->request, &batch->header, err);
 }
 
-static int batch_submit(struct brk_produce *p, struct brk_batch *batch, struct sti_err *err)
+static int batch_submit(struct brk_produce *p, struct brk_batch *batch, bool queued,
+                        struct sti_err *err)
 {
     struct broker *broker = p->broker;
     const struct sti_produce *call = p->call;
@@ -220,6 +227,11 @@ static int batch_submit(struct brk_produce *p, struct brk_batch *batch, struct s
     }
     if (rc == STI_OK) {
         rc = brk_topic_check_not_reserved(topic, err);
+    }
+    uint32_t pause_us = rc == STI_OK && queued ? brk_pause_left_us(batch->part) : 0;
+    if (pause_us > 0) {
+        batch->row->retry_after_ms = pause_us / 1000u + 1;
+        return OWNER_PAUSED;
     }
     if (rc == STI_OK) {
         rc = batch_check(p, batch, err);
@@ -291,7 +303,6 @@ static void produce_pause(struct brk_produce *p)
         batch->part = NULL;
     }
     batch->row->retry_after_ms = 0;
-    p->inflated = 0;
     p->pause.task.run = pause_ended;
     host->timer_arm(host->ctx, &p->pause, sti_now_us(host) + pause_ms * 1000u);
 }
@@ -304,9 +315,13 @@ static bool row_submit(struct brk_produce *p, bool queued)
     sti_err_clear(&err);
     int rc = queued ? check_continues(p, batch->row, &err) : STI_OK;
     if (rc == STI_OK) {
-        rc = batch_submit(p, batch, &err);
+        rc = batch_submit(p, batch, queued, &err);
+    }
+    if (rc == OWNER_PAUSED) {
+        return false;
     }
     if (rc == STI_E_THROTTLED && may_pause(p)) {
+        p->inflated = 0;
         return false;
     }
     p->next_row++;

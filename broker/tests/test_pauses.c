@@ -1,9 +1,12 @@
-/* test_pauses.c -- when an owner with many busy partitions is paused, and what then waits. Each
+/* test_pauses.c -- when an owner with a heavy load is paused, and what then waits. Each
  * topic is its own owner here. */
+#include <string.h>
+
 #include "broker/partition/internal.h"
 #include "transaction_fixture.h"
 
 enum { WIDE = 8, STEPS = 40, STEP_US = BRK_PERIOD_US / STEPS, PAUSE_US = BRK_PERIOD_US / 2 };
+enum { LARGE = 512 << 10 }; /* the length of a large record */
 
 /* How the topic "light" gets records. */
 enum writer {
@@ -319,6 +322,108 @@ static void the_sync_of_a_transaction_waits(void **state)
     assert_int_equal(atomic_load(&brk_load_of(fix->self, ledger_owner_key(&eve.request))->busy), 0);
 }
 
+/* Send one record of zeros to "wide". @param len  at most LARGE */
+static void send_zeros(struct fixture *fix, struct produce_call *call, int codec, size_t len)
+{
+    static const char value[LARGE];
+    struct sti_batch_builder *builder = NULL;
+    const uint8_t *data = NULL;
+    size_t bytes = 0;
+    assert_int_equal(sti_batch_builder_new(&builder, codec, 0, NULL), STI_OK);
+    assert_int_equal(sti_batch_builder_append(builder, 1000, NULL, 0, value, len, NULL, 0, NULL),
+                     STI_OK);
+    assert_int_equal(sti_batch_builder_finish(builder, &data, &bytes, NULL), STI_OK);
+    produce_init(call, STI_ACKS_LEADER);
+    produce_add(call, "wide", 0, 1, bytes, 1000);
+    memcpy(call->bytes[0], data, bytes);
+    call->slices[0].len = bytes;
+    sti_batch_builder_free(builder);
+    produce_send(fix, call);
+}
+
+static void write_large(struct fixture *fix, int codec)
+{
+    struct produce_call call;
+    send_zeros(fix, &call, codec, LARGE);
+    produce_wait(&call);
+    assert_int_equal(call.rows[0].status, STI_OK);
+    produce_fini(&call);
+}
+
+/* Write large batches to one partition, until a pause of its owner begins. */
+static void large_pause_begin(struct fixture *fix, int codec)
+{
+    assert_int_equal(fix_create(fix, "light", 1, NULL, NULL), STI_OK);
+    assert_int_equal(fix_create(fix, "wide", 1, NULL, NULL), STI_OK);
+    for (int i = 0; brk_pause_left_us(part_of(fix, "wide", 0)) == 0; i++) {
+        assert_true(i < 3 * STEPS);
+        if (i % 4 == 0) {
+            write_large(fix, codec);
+        }
+        (void)fix_produce(fix, "light", 0, 1);
+        virtual_host_run(vh, STEP_US);
+    }
+}
+
+static void large_batches_are_a_load(void **state)
+{
+    large_pause_begin(*state, STI_CODEC_NONE);
+}
+
+static void compressed_batches_are_a_load_and_wait(void **state)
+{
+    struct fixture *fix = *state;
+    struct produce_call late;
+    large_pause_begin(fix, STI_CODEC_GZIP);
+    struct brk_load *load = part_of(fix, "wide", 0)->load;
+    send_zeros(fix, &late, STI_CODEC_GZIP, LARGE);
+    virtual_host_run(vh, STEP_US);
+    assert_int_equal(atomic_load(&load->later_bytes), 0); /* it was not decompressed */
+    virtual_host_run(vh, PAUSE_US);
+    assert_int_equal(flag_get(&late.done), 1);
+    assert_int_equal(late.rows[0].status, STI_OK);
+    produce_fini(&late);
+}
+
+/* Go to the first step of the next period, while "light" is written. */
+static void period_skip(struct fixture *fix)
+{
+    do {
+        (void)fix_produce(fix, "light", 0, 1);
+        virtual_host_run(vh, STEP_US);
+    } while (fix->host.clock_us(fix->host.ctx, STI_CLOCK_REALTIME) % BRK_PERIOD_US >= STEP_US);
+    virtual_host_run(vh, STEP_US);
+}
+
+static void a_heavy_owner_waits_for_followers_that_work(void **state)
+{
+    struct fixture *fix = *state;
+    struct produce_call late;
+    large_pause_begin(fix, STI_CODEC_NONE);
+    struct brk_load *load = part_of(fix, "wide", 0)->load;
+    fix_role(fix, "wide", 0, 1, 3);
+    period_skip(fix);
+    for (int i = 0; i < 4; i++) {
+        write_large(fix, STI_CODEC_NONE); /* these are replicated at once */
+    }
+    period_skip(fix);
+    FAKE_SET(fix->fr, hold, true);
+    assert_int_equal(atomic_load(&load->backlog_max), 8 << 20);
+    while (atomic_load(&load->backlog) <= 8 << 20) {
+        write_large(fix, STI_CODEC_NONE);
+    }
+    send_zeros(fix, &late, STI_CODEC_NONE, 1);
+    virtual_host_run(vh, STEP_US);
+    assert_int_equal(brk_pause_left_us(part_of(fix, "wide", 0)), 0);
+    assert_int_equal(flag_get(&late.done), 0);
+    period_skip(fix); /* the followers have done nothing, so the limit ends */
+    assert_int_equal(flag_get(&late.done), 1);
+    assert_int_equal(late.rows[0].status, STI_OK);
+    produce_fini(&late);
+    fr_release(fix->fr);
+    assert_int_equal(atomic_load(&load->backlog), 0);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -334,6 +439,9 @@ int main(void)
         TEST_PAUSES(new_partitions_wait),
         TEST_PAUSES(the_removal_of_partitions_waits),
         TEST_PAUSES(the_sync_of_a_transaction_waits),
+        TEST_PAUSES(large_batches_are_a_load),
+        TEST_PAUSES(compressed_batches_are_a_load_and_wait),
+        TEST_PAUSES(a_heavy_owner_waits_for_followers_that_work),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

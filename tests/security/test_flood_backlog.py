@@ -22,6 +22,7 @@ WIDE = 1000 if MEASURE else 64  # partitions
 SETS = ["plugins.auth_acl.password_iterations=4096", "broker.offsets_partitions=1", "broker.topic_changes_per_client_per_s=1000"]
 COMMIT = [{"key": "flush.policy", "value": "commit"}]
 BATCH = record_batch.encode([b"v" * 100])
+LARGE_BATCH = record_batch.encode([bytes(900000)])
 ROWS_FIELD = pb.ProduceRequest.DESCRIPTOR.fields_by_name["partitions"].number
 QUIET_S, SETTLE_S, MEASURE_S = 0.3, 0.3, 0.7
 
@@ -46,10 +47,10 @@ def produce(caller, request):
     assert not answer.partitions[0].HasField("error"), f"Produce: {answer.partitions[0].error}"
 
 
-def writes(caller, topic, partitions, acks="ACKS_QUORUM"):
+def writes(caller, topic, partitions, acks="ACKS_QUORUM", batch=BATCH):
     """Returns a function that writes once to each of these partitions."""
     request = pb.ProduceRequest(acks=acks).SerializeToString()
-    request += encode_rows({"topic": topic, "partition": index, "batch": BATCH} for index in partitions)
+    request += encode_rows({"topic": topic, "partition": index, "batch": batch} for index in partitions)
     return lambda: produce(caller, request)
 
 
@@ -201,6 +202,9 @@ class Backlog(Case, cluster.ClusterCase):
         for acks in ("QUORUM", "LEADER"):
             functions = [writes(*place, acks=f"ACKS_{acks}") for place in places]
             self.check(f"replication with acks={acks.lower()}", Writer, nodes.leader("shop", 0), shop, functions)
+        caller, topic, led = places[0]
+        large = writes(caller, topic, led[:1], "ACKS_LEADER", LARGE_BATCH)
+        self.check("large batches in one partition", Writer, nodes.leader("shop", 0), shop, [large] * 2)
 
 
 if __name__ == "__main__":
