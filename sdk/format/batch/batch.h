@@ -133,10 +133,11 @@ struct batch_buf {
 int batch_buf_reserve(struct batch_buf *buf, size_t capacity, size_t keep, struct sti_err *err);
 
 /* Validate the remaining records like sti_batch_iter_next, but faster, without returning them.
- * @param keyed  every record must have a key
+ * @param checks  STI_CHECK_KEYS and STI_CHECK_PRODUCER apply
  * @param newest  out: their largest timestamp; INT64_MIN if there are none
  * @return STI_E_END (all are valid); STI_E_CORRUPT_BATCH; STI_E_INVALID_ARGUMENT (no key) */
-int batch_iter_walk(struct sti_batch_iter *iter, bool keyed, int64_t *newest, struct sti_err *err);
+int batch_iter_walk(struct sti_batch_iter *iter, uint32_t checks, int64_t *newest,
+                    struct sti_err *err);
 
 /* The decompression state of one iterator. It is allocated for the first compressed batch. */
 struct sti_batch_inflater;

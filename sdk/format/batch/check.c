@@ -139,7 +139,7 @@ static int check_records(const struct sti_slice *slices, size_t count, uint32_t 
                          "the records are compressed as several frames, expected one");
     }
     if (rc == STI_OK) {
-        rc = batch_iter_walk(&iter, (checks & STI_CHECK_KEYS) != 0, &newest, err);
+        rc = batch_iter_walk(&iter, checks, &newest, err);
     }
     if (rc == STI_E_END && header->record_count > 0 && newest != header->max_timestamp) {
         header->max_timestamp = newest;

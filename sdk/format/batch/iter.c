@@ -9,7 +9,8 @@
  * STI_E_CORRUPT_BATCH, and further calls repeat the error.
  *
  * Not all consumers can read a number of 32 bits that is padded to more than five bytes, or record
- * attributes with the highest bit set. So neither is valid.
+ * attributes with the highest bit set. So a strict read, which checks produced batches, refuses
+ * both. Other reads accept them, because a log may have them from an earlier release.
  *
  * Offset deltas must increase. Compaction can leave gaps in them. If a batch has as many records as
  * offsets, the deltas can only be 0, 1, 2 and so on.
@@ -18,13 +19,14 @@
 #include <stdlib.h>
 #include <sys/param.h>
 
-#include "batch.h"
+#include "strict.h"
 
 /* The unread part of a record, and the details for an error message. */
 struct cursor {
     const uint8_t *pos, *end;
     const char *field;
     int64_t found; /* NO_NUMBER: it cannot be decoded */
+    bool strict;
 };
 
 #define NO_NUMBER        INT64_MIN
@@ -46,11 +48,12 @@ __attribute__((noinline, cold)) static int record_error(const struct sti_batch_i
                        (long long)(cur->end - cur->pos) + (long long)behind);
 }
 
-/* Read one varint. Returns false if it is truncated, or longer than `len_max` bytes. */
+/* Read one varint. Returns false if it is truncated, or if a strict read finds more than `len_max`
+ * bytes. */
 static inline bool cursor_varint(struct cursor *cur, const char *field, int len_max, int64_t *out)
 {
     const uint8_t *next = batch_varint_get(cur->pos, cur->end, out);
-    if (__builtin_expect(next == NULL || next - cur->pos > len_max, 0)) {
+    if (__builtin_expect(next == NULL || (next - cur->pos > len_max && cur->strict), 0)) {
         cur->field = field;
         cur->found = NO_NUMBER;
         return false;
@@ -88,7 +91,7 @@ static inline bool cursor_bytes(struct cursor *cur, const char *field, const uin
 int sti_record_header_next(const uint8_t **pos, const uint8_t *end, const char **name,
                            uint32_t *name_len, const uint8_t **value, int64_t *value_len)
 {
-    struct cursor cur = {*pos, end, NULL, 0};
+    struct cursor cur = {*pos, end, NULL, 0, false};
     const uint8_t *name_data;
     int64_t len;
     if (*pos >= end) {
@@ -141,12 +144,12 @@ static inline bool record_decode(struct sti_batch_iter *iter, struct cursor *cur
         cur->found = 0;
         return false;
     }
-    if (__builtin_expect(*cur->pos >= 0x80u, 0)) { /* the other bits are unused by the format */
+    if (__builtin_expect(*cur->pos >= 0x80u && cur->strict, 0)) {
         cur->field = "attributes";
         cur->found = *cur->pos;
         return false;
     }
-    cur->pos++;
+    cur->pos++; /* the format does not use the attributes of a record */
     if (!cursor_varint(cur, "timestamp delta", BATCH_VARINT_LEN_MAX, &timestamp_delta) ||
         !cursor_number(cur, "offset delta", &offset_delta)) {
         return false;
@@ -228,12 +231,12 @@ static void pieces_skip(struct sti_batch_iter *iter, size_t len)
 }
 
 /* Copy and decode a record that spans slices. It is kept out of the hot function. */
-__attribute__((noinline)) static int straddling_next(struct sti_batch_iter *iter,
+__attribute__((noinline)) static int straddling_next(struct sti_batch_iter *iter, bool strict,
                                                      struct sti_record *out, struct sti_err *err)
 {
     uint8_t head[BATCH_VARINT_LEN_MAX];
     size_t left = bytes_left(iter), head_len = left < sizeof head ? left : sizeof head;
-    struct cursor cur = {head, head + head_len, NULL, 0};
+    struct cursor cur = {head, head + head_len, NULL, 0, strict};
     int64_t len;
     pieces_copy(iter, head, head_len);
     if (!cursor_number(&cur, "length", &len)) {
@@ -259,9 +262,10 @@ __attribute__((noinline)) static int straddling_next(struct sti_batch_iter *iter
     return STI_OK;
 }
 
-int sti_batch_iter_next(struct sti_batch_iter *iter, struct sti_record *out, struct sti_err *err)
+int batch_iter_next(struct sti_batch_iter *iter, bool strict, struct sti_record *out,
+                    struct sti_err *err)
 {
-    struct cursor cur = {iter->pos, iter->end, NULL, 0};
+    struct cursor cur = {iter->pos, iter->end, NULL, 0, strict};
     int64_t len;
     if (__builtin_expect(iter->left == 0, 0)) {
         if (bytes_left(iter) > 0) {
@@ -272,12 +276,12 @@ int sti_batch_iter_next(struct sti_batch_iter *iter, struct sti_record *out, str
         return STI_E_END;
     }
     if (!cursor_number(&cur, "length", &len)) {
-        return iter->behind > 0 ? straddling_next(iter, out, err)
+        return iter->behind > 0 ? straddling_next(iter, strict, out, err)
                                 : record_error(iter, &cur, 0, err);
     }
     if (__builtin_expect(len < 0 || len > cur.end - cur.pos || len > INT32_MAX, 0)) {
         if (iter->behind > 0) {
-            return straddling_next(iter, out, err);
+            return straddling_next(iter, strict, out, err);
         }
         cur.field = "length";
         cur.found = len;
@@ -290,6 +294,11 @@ int sti_batch_iter_next(struct sti_batch_iter *iter, struct sti_record *out, str
     iter->pos = cur.end;
     iter->left--;
     return STI_OK;
+}
+
+int sti_batch_iter_next(struct sti_batch_iter *iter, struct sti_record *out, struct sti_err *err)
+{
+    return batch_iter_next(iter, false, out, err);
 }
 
 /* ---- beginning ----------------------------------------------------------------------------- */

@@ -1,4 +1,4 @@
-/* strict.h -- decompression of batches that a client produces. */
+/* strict.h -- the stricter reading of batches that a client produces. */
 #ifndef STREAMIT_SDK_FORMAT_BATCH_STRICT_H
 #define STREAMIT_SDK_FORMAT_BATCH_STRICT_H
 
@@ -8,5 +8,10 @@
  * inflate.c lists these forms. Free it with batch_inflater_free.
  * @return NULL if memory has run out */
 struct sti_batch_inflater *batch_inflater_new_strict(void);
+
+/* Like sti_batch_iter_next.
+ * @param strict  also refuse records that Kafka's consumers cannot read; iter.c lists these forms */
+int batch_iter_next(struct sti_batch_iter *iter, bool strict, struct sti_record *out,
+                    struct sti_err *err);
 
 #endif /* STREAMIT_SDK_FORMAT_BATCH_STRICT_H */

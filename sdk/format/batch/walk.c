@@ -9,7 +9,7 @@
  *     that the offset delta is one higher. It compares bytes instead of decoding them, and finds
  *     the next record without waiting for a length.
  */
-#include "batch.h"
+#include "strict.h"
 
 /* This many bytes must be readable after every field that is read here. */
 #define LOAD_MAX 16
@@ -209,8 +209,10 @@ static void records_skip(struct sti_batch_iter *iter, int64_t *newest)
     iter->delta_min = delta_min;
 }
 
-int batch_iter_walk(struct sti_batch_iter *iter, bool keyed, int64_t *newest, struct sti_err *err)
+int batch_iter_walk(struct sti_batch_iter *iter, uint32_t checks, int64_t *newest,
+                    struct sti_err *err)
 {
+    const bool keyed = (checks & STI_CHECK_KEYS) != 0, strict = (checks & STI_CHECK_PRODUCER) != 0;
     /* The fast paths require that no timestamp can overflow. */
     const bool usual = !keyed && iter->header.base_timestamp > INT64_MIN / 2 &&
                        iter->header.base_timestamp < INT64_MAX / 2;
@@ -221,7 +223,7 @@ int batch_iter_walk(struct sti_batch_iter *iter, bool keyed, int64_t *newest, st
         if (usual) {
             records_skip(iter, newest);
         }
-        rc = sti_batch_iter_next(iter, &record, err);
+        rc = batch_iter_next(iter, strict, &record, err);
         if (rc == STI_OK && keyed && record.key == NULL) {
             return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                                "record %d of %d has no key, which cleanup.policy=compact needs",

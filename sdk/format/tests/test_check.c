@@ -140,8 +140,7 @@ static void every_record_rule(void **state)
          "record 1 of 2: length is truncated or malformed, 0 bytes are left"},
         {57, 4, "\x7f\xff\xff\xff", STI_CHECK_RECORDS, STI_E_CORRUPT_BATCH,
          "record 1 of 2147483647"},
-        {62, 1, "\x80", STI_CHECK_RECORDS, STI_E_CORRUPT_BATCH, "attributes 128"},
-        {62, 1, "\x55", STI_CHECK_RECORDS, STI_OK, ""}, /* attributes of a record mean nothing */
+        {62, 1, "\xd5", STI_CHECK_RECORDS, STI_OK, ""}, /* attributes of a record mean nothing */
     };
     size_t i;
     (void)state;
@@ -342,12 +341,13 @@ static void a_count_that_compresses_well(void **state)
     }
 }
 
-/* Java's reader takes at most five bytes for a number of 32 bits. */
-static void padded_numbers(void **state)
+/* Not all consumers can read padded numbers or high attributes, but a log may already have them. */
+static void forms_that_only_a_producer_may_not_send(void **state)
 {
     /* Attributes, time, offset delta, no key, no value, and a header count of five or six bytes. */
     static const uint8_t five[] = {20, 0, 0, 0, 1, 1, 0x80, 0x80, 0x80, 0x80, 0};
     static const uint8_t six[] = {22, 0, 0, 0, 1, 1, 0x80, 0x80, 0x80, 0x80, 0x80, 0};
+    static const uint8_t high[] = {12, 0x80, 0, 0, 1, 1, 0};
     struct sti_err err;
     size_t len;
     (void)state;
@@ -356,6 +356,11 @@ static void padded_numbers(void **state)
     free(batch);
     batch = test_batch(STI_CODEC_NONE, 1, six, sizeof six, &len);
     assert_int_equal(test_check(batch, len, ALL_CHECKS, &err), STI_E_CORRUPT_BATCH);
+    assert_int_equal(test_check(batch, len, STI_CHECK_RECORDS, &err), STI_OK);
+    free(batch);
+    batch = test_batch(STI_CODEC_NONE, 1, high, sizeof high, &len);
+    assert_int_equal(test_check(batch, len, ALL_CHECKS, &err), STI_E_CORRUPT_BATCH);
+    assert_int_equal(test_check(batch, len, STI_CHECK_RECORDS, &err), STI_OK);
     free(batch);
 }
 
@@ -367,7 +372,7 @@ int main(void)
         cmocka_unit_test(a_slice_must_be_in_memory),
         cmocka_unit_test(every_header_rule),
         cmocka_unit_test(every_record_rule),
-        cmocka_unit_test(padded_numbers),
+        cmocka_unit_test(forms_that_only_a_producer_may_not_send),
         cmocka_unit_test(wrong_checksum),
         cmocka_unit_test(split_everywhere),
         cmocka_unit_test(one_byte_a_slice),
