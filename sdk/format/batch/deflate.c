@@ -4,7 +4,7 @@
  *   snappy  xerial framing around raw blocks of 32 KiB of input
  *   lz4     one frame of independent 64 KiB blocks without checksums (the Java reader refuses
  *           dependent blocks)
- *   zstd    one frame
+ *   zstd    one frame, with a window of at most 8 MiB
  *
  * The state of gzip and zstd is created on first use and kept, because creating it costs more than
  * compressing a small batch.
@@ -16,10 +16,11 @@
 #include <zlib.h>
 #include <zstd.h>
 
-#include "batch.h"
+#include "strict.h"
 
 #define GZIP_WINDOW_BITS (15 + 16) /* 32 KiB window, gzip instead of zlib wrapping */
 #define GZIP_MEM_LEVEL   8
+#define ZSTD_USUAL_LEVEL 19 /* the highest whose window is at most BATCH_ZSTD_WINDOW */
 
 struct batch_deflater {
     z_stream gzip;
@@ -134,6 +135,9 @@ static int zstd_deflate(struct batch_deflater *state, int level, const uint8_t *
     rc = batch_buf_reserve(out, head + bound, 0, err);
     if (rc != STI_OK) {
         return rc;
+    }
+    if (len > BATCH_ZSTD_WINDOW && level > ZSTD_USUAL_LEVEL) { /* a node would refuse the batch */
+        level = ZSTD_USUAL_LEVEL;
     }
     n = ZSTD_compressCCtx(state->zstd, out->data + head, bound, in, len, level);
     if (ZSTD_isError(n)) {

@@ -7,8 +7,8 @@
  *
  * Sizes in the input are not trusted. The output buffer starts small and doubles as output arrives,
  * up to the caller's limit. A stated size is used only if the format could compress that much. The
- * window of lz4 is at most 4 MiB; zstd decodes directly into the output and needs none. Trailing
- * bytes that are not another frame are corruption.
+ * window of lz4 is at most 4 MiB; zstd decodes directly into the output and needs none, unless it is
+ * strict. Trailing bytes that are not another frame are corruption.
  *
  * One batch that a consumer cannot read stops it for good. So produced batches are decompressed
  * *strictly*, which also refuses what the readers of Kafka's clients refuse:
@@ -35,10 +35,7 @@
 /* Snappy expands 2 or 3 bytes of input to at most 64 bytes. */
 #define SNAPPY_RATIO_MAX 64u
 
-/* The streaming decoder of zstd keeps a copy of the window. To limit that memory, a frame with a
- * larger window than RFC 8878 recommends may decompress to only that size. */
-#define ZSTD_USUAL_WINDOW ((uint64_t)8 << 20)
-#define ZSTD_WINDOW_MAX   ((uint64_t)128 << 20)
+#define ZSTD_WINDOW_MAX ((uint64_t)128 << 20)
 
 struct sti_batch_inflater {
     bool strict;
@@ -389,8 +386,8 @@ static int zstd_check_window(struct inflation *inf, size_t *direct_max)
     if (window > ZSTD_WINDOW_MAX) {
         return not_portable(inf, "zstd: no standard frame with a window of at most 128 MiB");
     }
-    if (window > ZSTD_USUAL_WINDOW) {
-        inf->max = MIN(inf->max, (size_t)ZSTD_USUAL_WINDOW);
+    if (window > BATCH_ZSTD_WINDOW) {
+        inf->max = MIN(inf->max, BATCH_ZSTD_WINDOW);
     }
     *direct_max = (size_t)MIN(window, ZSTD_BLOCKSIZE_MAX);
     return STI_OK;

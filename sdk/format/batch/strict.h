@@ -4,6 +4,10 @@
 
 #include "batch.h"
 
+/* The streaming decoder of zstd keeps a copy of the window. To limit that memory, a produced frame
+ * with a larger window than RFC 8878 recommends may decompress to only that size. */
+#define BATCH_ZSTD_WINDOW ((size_t)8 << 20)
+
 /* Create a state with which batch_inflate also refuses what Kafka's consumers cannot decompress.
  * inflate.c lists these forms. Free it with batch_inflater_free.
  * @return NULL if memory has run out */

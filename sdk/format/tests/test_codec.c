@@ -397,6 +397,23 @@ static void strict_zstd(void **state)
     free(packed);
 }
 
+static void a_large_batch_of_the_highest_level_can_be_produced(void **state)
+{
+    enum { VALUE_LEN = 8 << 20 };
+    struct sti_batch_builder *builder;
+    const uint8_t *data;
+    uint8_t *value = calloc(1, VALUE_LEN);
+    size_t len;
+    (void)state;
+    assert_int_equal(sti_batch_builder_new(&builder, STI_CODEC_ZSTD, 22, NULL), STI_OK);
+    assert_int_equal(sti_batch_builder_append(builder, 0, NULL, 0, value, VALUE_LEN, NULL, 0, NULL),
+                     STI_OK);
+    assert_int_equal(sti_batch_builder_finish(builder, &data, &len, NULL), STI_OK);
+    produced_is(STI_OK, STI_CODEC_ZSTD, data + STI_BATCH_HEADER_LEN, len - STI_BATCH_HEADER_LEN);
+    sti_batch_builder_free(builder);
+    free(value);
+}
+
 /* ---- bounds */
 
 /* A value of `size` equal bytes under a codec. */
@@ -607,6 +624,7 @@ int main(void)
         cmocka_unit_test(zstd_frames),
         cmocka_unit_test(strict_snappy_and_lz4),
         cmocka_unit_test(strict_zstd),
+        cmocka_unit_test(a_large_batch_of_the_highest_level_can_be_produced),
         cmocka_unit_test(bombs_stay_below_the_limit),
         cmocka_unit_test(the_limit_is_exact),
         cmocka_unit_test(lying_sizes),
