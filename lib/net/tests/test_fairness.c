@@ -1,4 +1,4 @@
-/* test_fairness.c -- the shares of a loop's time, with a simulated clock. */
+/* test_fairness.c -- the shares of a loop's time, with a simulated clock, and of requests. */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>
@@ -7,6 +7,7 @@
 #include <cmocka.h>
 
 #include "lib/net/fairness.h"
+#include "lib/net/shares.h"
 
 enum { FLOOD = 1, POLITE = 2, START_US = 1000000, RUN_US = 1000000, FLOOD_US = 5000 };
 
@@ -113,6 +114,30 @@ static void test_guests_have_one_share_together(void **state)
     assert_in_range(guests_us, RUN_US * 35 / 100, RUN_US * 45 / 100);
 }
 
+static void ignore_displaced(struct net_share *displaced)
+{
+    (void)displaced;
+}
+
+static void test_the_oldest_of_equal_addresses_loses_its_request(void **state)
+{
+    static struct net_shares shares;
+    static struct net_share requests[8];
+    struct net_share *displaced;
+    (void)state;
+    net_shares_init(&shares);
+    for (int i = 0; i < 8; i++) {
+        assert_int_equal(net_share_enter_common(&shares, &requests[i], (uint64_t)(8 - i), 4,
+                                                ignore_displaced, &displaced),
+                         STI_OK);
+        assert_ptr_equal(displaced, i < 4 ? NULL : &requests[i - 4]);
+    }
+    for (int i = 0; i < 8; i++) {
+        net_share_leave(&requests[i]);
+    }
+    net_shares_fini(&shares);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -122,6 +147,7 @@ int main(void)
         cmocka_unit_test(test_steps_of_a_client_end_until_the_next_round),
         cmocka_unit_test(test_no_client_pays_the_debt_of_another),
         cmocka_unit_test(test_guests_have_one_share_together),
+        cmocka_unit_test(test_the_oldest_of_equal_addresses_loses_its_request),
         cmocka_unit_test(test_one_client_is_not_measured)};
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -23,7 +23,6 @@
 #include "frames.h"
 #include "lib/base/encoding.h"
 #include "lib/net/net_internal.h"
-#include "lib/net/shares.h"
 #include "lib/tls/tls.h"
 #include "test_host.h"
 
@@ -144,6 +143,12 @@ static void expect_text(const struct client *client, const char *text)
     expect_bytes(client, text, strlen(text));
 }
 
+static void expect_echo(const struct client *client)
+{
+    send_request(client, "x", 1);
+    expect_text(client, "x");
+}
+
 static void expect_closed(const struct client *client)
 {
     assert_true(recv(client->fd, response, 1, 0) <= 0);
@@ -247,8 +252,7 @@ static void test_idle_connection_is_evicted(void **state)
     (void)state;
     serve((struct net_conf){.connections_max = 2});
     struct client *used = connect_from(1);
-    send_request(used, "x", 1);
-    expect_text(used, "x");
+    expect_echo(used);
     await_event(FRAMES_IDLE);
     struct client *unused = connect_from(1), *third = connect_from(1);
     expect_closed(unused);
@@ -265,15 +269,13 @@ static void test_busiest_address_is_evicted_first(void **state)
     (void)state;
     serve((struct net_conf){.connections_max = 4});
     struct client *user = connect_from(1), *idle = connect_from(2);
-    send_request(idle, "x", 1);
-    expect_text(idle, "x");
+    expect_echo(idle);
     await_event(FRAMES_IDLE);
     struct request *held[] = {hold(connect_from(2), "h", 1), hold(connect_from(2), "h", 1),
                               hold(connect_from(2), "h", 1)};
     expect_closed(idle);
     expect_text(connect_from(2), "the node takes no more connections");
-    send_request(user, "x", 1);
-    expect_text(user, "x");
+    expect_echo(user);
     for (size_t i = 0; i < 3; i++) {
         assert_true(frames_release(held[i]));
     }
@@ -288,10 +290,8 @@ static void test_greedy_user_is_evicted_before_a_login(void **state)
         held[i] = hold(connect_from(1 + i), "hu", 2);
     }
     struct client *login = connect_from(1), *second = connect_from(1);
-    send_request(login, "x", 1);
-    expect_text(login, "x");
-    send_request(second, "x", 1);
-    expect_text(second, "x");
+    expect_echo(login);
+    expect_echo(second);
     assert_int_equal(stats().evicted_total, 1);
     for (size_t i = 0; i < 5; i++) {
         assert_true(frames_release(held[i]));
@@ -308,38 +308,11 @@ static void test_strangers_are_evicted_first_and_known_addresses_last(void **sta
     struct client *login = connect_from(1), *strangers[5];
     for (int i = 0; i < 5; i++) {
         strangers[i] = connect_from((uint32_t)(2 + i));
-        send_request(strangers[i], "x", 1);
-        expect_text(strangers[i], "x");
+        expect_echo(strangers[i]);
     }
     expect_closed(strangers[2]);
-    send_request(user, "x", 1);
-    expect_text(user, "x");
-    send_request(login, "x", 1);
-    expect_text(login, "x");
-}
-
-static void ignore_displaced(struct net_share *displaced)
-{
-    (void)displaced;
-}
-
-static void test_the_oldest_of_equal_addresses_loses_its_request(void **state)
-{
-    static struct net_shares shares;
-    static struct net_share requests[8];
-    struct net_share *displaced;
-    (void)state;
-    net_shares_init(&shares);
-    for (int i = 0; i < 8; i++) {
-        assert_int_equal(net_share_enter_common(&shares, &requests[i], (uint64_t)(8 - i), 4,
-                                                ignore_displaced, &displaced),
-                         STI_OK);
-        assert_ptr_equal(displaced, i < 4 ? NULL : &requests[i - 4]);
-    }
-    for (int i = 0; i < 8; i++) {
-        net_share_leave(&requests[i]);
-    }
-    net_shares_fini(&shares);
+    expect_echo(user);
+    expect_echo(login);
 }
 
 static void test_all_connections_are_busy(void **state)
@@ -356,8 +329,7 @@ static void test_all_connections_are_busy(void **state)
     assert_int_equal(stats().refused_total, 1);
     struct client *other_address = connect_from(2);
     expect_closed(first);
-    send_request(other_address, "x", 1);
-    expect_text(other_address, "x");
+    expect_echo(other_address);
     assert_true(frames_release(held[0]) && frames_release(held[1]));
     expect_text(second, "h");
 }
@@ -376,8 +348,7 @@ static struct client *connect_idle_user(void)
 static void check_user_stays(const struct client *user)
 {
     (void)connect_from(9);
-    send_request(user, "x", 1);
-    expect_text(user, "x");
+    expect_echo(user);
     assert_int_equal(stats().evicted_total, 1);
 }
 
@@ -421,8 +392,7 @@ static void test_connections_per_address(void **state)
     (void)connect_from(1);
     expect_text(connect_from(1), "the node takes no more connections from this address");
     struct client *other = connect_from(2);
-    send_request(other, "x", 1);
-    expect_text(other, "x");
+    expect_echo(other);
     assert_int_equal(stats().refused_address_total, 1);
 }
 
@@ -434,8 +404,7 @@ static void test_timeouts(void **state)
     (void)stop(state);
     serve((struct net_conf){.idle_ms = 1});
     struct client *client = connect_from(1);
-    send_request(client, "x", 1);
-    expect_text(client, "x");
+    expect_echo(client);
     expect_closed(client);
     assert_int_equal(stats().stalled_total, 0);
 }
@@ -861,12 +830,12 @@ static void test_few_connections_of_an_address_get_a_full_send_queue(void **stat
 
 enum { GATHER_US = 400 };
 
-static struct net_conn *admit_client(void)
+static struct net_conn *admit_client(uint64_t address)
 {
     int pair[2];
     assert_int_equal(socketpair(AF_UNIX, SOCK_STREAM | SOCK_NONBLOCK, 0, pair), 0);
     clients[client_count++] = (struct client){.fd = pair[1]};
-    return admit(pair[0], 1);
+    return admit(pair[0], address);
 }
 
 /* Send requests, advance the clock, and run one pass. @return the number of responses */
@@ -888,11 +857,8 @@ static void test_a_light_address_does_not_wait_with_a_flood_of_guests(void **sta
     enum { USER = 7, TURN_US = 5000 };
     struct net_loop *loop =
         loop_begin((struct net_conf){.authenticates = true, .loop_share_percent = 50});
-    struct net_conn *flood = admit_client();
-    int pair[2];
-    assert_int_equal(socketpair(AF_UNIX, SOCK_STREAM | SOCK_NONBLOCK, 0, pair), 0);
-    clients[client_count++] = (struct client){.fd = pair[1]};
-    struct net_conn *login = admit(pair[0], 2);
+    struct net_conn *flood = admit_client(1);
+    struct net_conn *login = admit_client(2);
     (void)net_fair_is_shared(&loop->fair, USER, virtual_us);
     net_fair_charge_address(&flood->address->loops[0].guest_paid_us, virtual_us - TURN_US,
                             virtual_us);
@@ -912,7 +878,7 @@ static void test_a_light_address_does_not_wait_with_a_flood_of_guests(void **sta
 static void test_a_stream_of_requests_is_read_at_intervals(void **state)
 {
     (void)loop_begin((struct net_conf){.gather_us = GATHER_US});
-    struct net_conn *stream = admit_client(), *other = admit_client();
+    struct net_conn *stream = admit_client(1), *other = admit_client(1);
     assert_int_equal(exchange(stream, 2, 0), 2);
     assert_int_equal(exchange(stream, 1, GATHER_US), 0); /* the first pause is extended */
     for (int i = 0; i < 3; i++) {
@@ -932,7 +898,7 @@ static void test_a_client_that_waits_for_responses_is_rarely_paused(void **state
 {
     int pauses = 0;
     (void)loop_begin((struct net_conf){.gather_us = GATHER_US});
-    struct net_conn *conn = admit_client();
+    struct net_conn *conn = admit_client(1);
     for (int i = 0; i < 100; i++) {
         if (exchange(conn, 2, 100) == 0) {
             assert_int_equal(exchange(conn, 0, GATHER_US), 0);
@@ -997,7 +963,6 @@ int main(void)
         cmocka_unit_test_teardown(test_idle_connection_is_evicted, stop),
         cmocka_unit_test_teardown(test_busiest_address_is_evicted_first, stop),
         cmocka_unit_test_teardown(test_strangers_are_evicted_first_and_known_addresses_last, stop),
-        cmocka_unit_test(test_the_oldest_of_equal_addresses_loses_its_request),
         cmocka_unit_test_teardown(test_greedy_user_is_evicted_before_a_login, stop),
         cmocka_unit_test_teardown(test_many_unused_connections_are_not_spared, stop),
         cmocka_unit_test_teardown(test_the_fullest_loop_evicts, stop),
