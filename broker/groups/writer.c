@@ -47,7 +47,8 @@ static void mark_slow(const struct grp_shard *shard, struct grp_group *group)
     }
 }
 
-void grp_commit(struct grp_shard *shard, struct sti_group_call *call)
+/* @param may_overtake  the queue has a slow part, and this call does not belong to it by itself */
+static void queue_commit(struct grp_shard *shard, struct sti_group_call *call, bool may_overtake)
 {
     STI_ASSERT_ON_STRAND(&shard->strand);
     struct grp_group *group = grp_find(&shard->groups, call->group);
@@ -55,7 +56,7 @@ void grp_commit(struct grp_shard *shard, struct sti_group_call *call)
         grp_hold_row(group, call->rows[i], grp_transaction_of(call) != NULL);
     }
     grp_call_state(call)->queued = (struct grp_charge){.account = NULL};
-    if (shard->slow != NULL && shard->left_commits == 0 && group != NULL &&
+    if (may_overtake && shard->left_commits == 0 && group != NULL &&
         group->slow_serial != shard->slow_serial) {
         grp_call_state(call)->next = *shard->slow;
         *shard->slow = call;
@@ -68,14 +69,18 @@ void grp_commit(struct grp_shard *shard, struct sti_group_call *call)
     grp_shard_schedule(shard, sti_now_us(shard->broker->host) + GRP_TICK_US);
 }
 
+void grp_commit(struct grp_shard *shard, struct sti_group_call *call)
+{
+    queue_commit(shard, call, shard->slow != NULL);
+}
+
 void grp_commit_tombstones(struct grp_shard *shard, struct sti_group_call *call)
 {
     if (shard->slow == NULL) {
         shard->slow = shard->commits_end;
         shard->slow_serial++;
     }
-    mark_slow(shard, grp_find(&shard->groups, call->group));
-    grp_commit(shard, call);
+    queue_commit(shard, call, false);
 }
 
 void grp_commit_rows(struct grp_shard *shard, struct sti_group_call *call, size_t len)
