@@ -178,7 +178,7 @@ static int batch_check(struct brk_produce *p, struct brk_batch *batch, struct st
         checks |= STI_CHECK_KEYS;
     }
     uint64_t inflated = p->inflated;
-    int rc = sti_batch_check_counted(in->slices, in->slice_count, checks | GATE_CHECK_FREE, max,
+    int rc = sti_batch_check_counted(in->slices, in->slice_count, checks | STI_CHECK_SMALL, max,
                                      &batch->header, &p->inflated, err);
     if (rc == STI_E_MESSAGE_TOO_LARGE) {
         p->inflated = inflated;

@@ -18,11 +18,7 @@
 #include "streamit/plugin.h"
 #include "streamit/record_batch.h"
 
-enum { GATE_FREE_BYTES = 16 << 20 };
-
-/* Added to the checks of sti_batch_check, this limits the output to GATE_FREE_BYTES. The library
- * reads the top byte as a limit in MiB, which is not a part of its public API. */
-#define GATE_CHECK_FREE ((uint32_t)(GATE_FREE_BYTES >> 20) << 24)
+enum { GATE_FREE_BYTES = STI_BATCH_SMALL_MAX };
 
 struct gate {
     pthread_mutex_t mu; /* a leaf; protects the fields below */

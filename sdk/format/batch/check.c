@@ -109,11 +109,9 @@ static int check_producer(const struct sti_batch_header *header, struct sti_err 
     return check_identity(header, err);
 }
 
-/* The top byte of `checks` can lower the limit on the output, in MiB. Only the broker sets it. */
 static size_t inflated_max_of(uint32_t checks)
 {
-    size_t max = (size_t)(checks >> 24) << 20;
-    return max > 0 && max < STI_BATCH_INFLATED_MAX ? max : STI_BATCH_INFLATED_MAX;
+    return (checks & STI_CHECK_SMALL) != 0 ? STI_BATCH_SMALL_MAX : STI_BATCH_INFLATED_MAX;
 }
 
 /* Decode every record, and replace the header's max timestamp by the largest one found. */

@@ -124,15 +124,21 @@ STI_API int sti_batch_header_decode(const uint8_t *data, size_t len, struct sti_
  * is -1.
  *
  * RECORDS: decompress and decode every record. Lengths and count must be right, with no byte left
- * over. Offset deltas must grow and must not exceed the last offset delta. Every consumer can read
- * a batch that passes. A wrong max timestamp is accepted, because some clients send one: `out` then
- * has the largest timestamp of the records, and its `restamp` is 1 (see sti_batch_restamp).
+ * over. Offset deltas must grow and must not exceed the last offset delta. With PRODUCER, encodings
+ * that common consumers cannot read are refused too. A wrong max timestamp is accepted, because some
+ * clients send one: `out` then has the largest timestamp of the records, and its `restamp` is 1 (see
+ * sti_batch_restamp).
  *
- * KEYS, with RECORDS: each record has a key, as a compacted topic requires. */
+ * KEYS, with RECORDS: each record has a key, as a compacted topic requires.
+ *
+ * SMALL, with RECORDS: the records decompress to at most STI_BATCH_SMALL_MAX bytes. */
 #define STI_CHECK_CRC      0x1u
 #define STI_CHECK_PRODUCER 0x2u
 #define STI_CHECK_RECORDS  0x4u
 #define STI_CHECK_KEYS     0x8u
+#define STI_CHECK_SMALL    0x10u
+
+#define STI_BATCH_SMALL_MAX (16u << 20)
 
 /* Check exactly one batch that lies scattered over `count` slices, and decode its header. Fields
  * may straddle slices anywhere. The slices must be in memory and are borrowed until return. Only
