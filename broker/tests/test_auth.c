@@ -495,6 +495,31 @@ static void test_a_first_login_passes_a_flood(void **state)
     }
 }
 
+/* The user is first unknown and needs a turn. Then it is known, and the turns are paused. */
+static void test_a_login_passes_a_flood_of_right_passwords(void **state)
+{
+    enum { FLOOD = 60, ROUND = BRK_LOGIN_KEYS + 1 };
+    static struct login flood[FLOOD], user;
+    struct fixture *fix = *state;
+    for (int i = 0; i < BRK_LOGIN_KEYS; i++) { /* the next turn goes to the oldest login */
+        brk_logins_pause(fix->self, 0);
+        assert_int_equal(login_try(fix, &user, 1, "wrong", NULL), STI_E_UNAUTHENTICATED);
+    }
+    for (int known = 0; known < 2; known++) {
+        brk_logins_pause(fix->self, known ? BRK_NEVER - 1 : 0);
+        for (int i = 0; i < FLOOD; i++) {
+            login_send(fix, &flood[i], 1, "eve", "right", NULL);
+        }
+        login_send(fix, &user, 2 << 24, "alice", "right", NULL);
+        for (int i = 0; i < ROUND; i++) {
+            (void)brk_logins_run(fix->self);
+        }
+        assert_int_equal(user.status, STI_OK);
+        while (brk_logins_run(fix->self) != BRK_NEVER) {
+        }
+    }
+}
+
 static void test_a_known_user_needs_no_turn(void **state)
 {
     static struct login user, guess, paused, old;
@@ -548,6 +573,7 @@ int main(void)
         TEST(changes),
         TEST(authenticate),
         TEST_LOGINS(a_first_login_passes_a_flood),
+        TEST_LOGINS(a_login_passes_a_flood_of_right_passwords),
         TEST_LOGINS(a_known_user_needs_no_turn),
         TEST_LOGINS(a_known_user_needs_no_turn_with_scram),
         cmocka_unit_test(test_binding),

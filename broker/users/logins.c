@@ -12,6 +12,7 @@
  *   which the user has logged in has its own pause, and all other addresses have one together.
  * - A login that fails this check keeps its place, and is refused in its turn. Otherwise the time
  *   of the response would tell which users exist.
+ * - These checks take turns by the same keys, because right passwords can be a flood too.
  * The first step of SCRAM is cheap and no guess, so it never waits for a turn.
  */
 #include <string.h>
@@ -136,22 +137,30 @@ static struct sti_login *dequeue(struct brk_logins *logins, struct sti_login **l
     return call;
 }
 
-/* Find the login whose turn it is. After all keys, one turn goes to the oldest login. */
-static struct sti_login **find_next(struct brk_logins *logins)
+static uint64_t early_due_us(struct brk_logins *logins, struct sti_login *call);
+
+/* Find the login whose turn it is, and advance `turn`. After all keys, one turn goes to the oldest.
+ * @param early_us  only logins whose early check is due at this time; BRK_NEVER: all */
+static struct sti_login **find_next(struct brk_logins *logins, int *turn, uint64_t early_us)
 {
     struct sti_login **found = NULL;
     uint32_t lowest = UINT32_MAX;
     double lightest = 0;
-    bool by_age = logins->turn == BRK_LOGIN_KEYS;
+    bool by_age = *turn == BRK_LOGIN_KEYS;
     for (struct sti_login **at = &logins->waiting; *at != NULL; at = &state_of(*at)->next) {
-        uint32_t count = by_age ? 0 : count_of(logins, *at, logins->turn);
+        uint32_t count = by_age ? 0 : count_of(logins, *at, *turn);
+        if (count > lowest) {
+            continue;
+        }
         double weight = by_age ? 0 : weight_of(logins, *at);
-        if (count < lowest || (count == lowest && weight <= lightest)) {
+        if ((count < lowest || weight <= lightest) &&
+            (early_us == BRK_NEVER || early_due_us(logins, *at) <= early_us)) {
             found = at;
             lowest = count;
             lightest = weight;
         }
     }
+    *turn = (*turn + (found != NULL)) % (BRK_LOGIN_KEYS + 1);
     return found;
 }
 
@@ -247,8 +256,9 @@ static void run_turn(struct broker *broker)
     uint64_t began_us = sti_now_us(broker->host);
     pthread_mutex_lock(&logins->mu);
     decay(logins, began_us);
-    struct sti_login *call =
-        began_us < logins->resume_us ? NULL : dequeue(logins, find_next(logins));
+    struct sti_login *call = began_us < logins->resume_us
+                                 ? NULL
+                                 : dequeue(logins, find_next(logins, &logins->turn, BRK_NEVER));
     pthread_mutex_unlock(&logins->mu);
     if (call == NULL) {
         return;
@@ -263,7 +273,6 @@ static void run_turn(struct broker *broker)
         for (int key = 0; key < BRK_LOGIN_KEYS; key++) {
             counter_of(logins, call, key)->failed++;
         }
-        logins->turn = (logins->turn + 1) % (BRK_LOGIN_KEYS + 1);
         logins->resume_us = MAX(logins->resume_us, now_us + MIN(pause_us, PAUSE_MAX_US));
         pthread_mutex_unlock(&logins->mu);
     }
@@ -318,15 +327,13 @@ static int check_early(struct broker *broker, struct sti_login *call)
     return rc;
 }
 
-/* Check the oldest login whose early check is due. It stays in the queue meanwhile. */
+/* Check the next login whose early check is due. It stays in the queue meanwhile. */
 static void run_early(struct broker *broker, uint64_t now_us)
 {
     struct brk_logins *logins = &broker->users->logins;
-    struct sti_login *call = NULL;
     pthread_mutex_lock(&logins->mu);
-    for (struct sti_login *at = logins->waiting; at != NULL; at = state_of(at)->next) {
-        call = early_due_us(logins, at) <= now_us ? at : call;
-    }
+    struct sti_login **next = find_next(logins, &logins->early_turn, now_us);
+    struct sti_login *call = next == NULL ? NULL : *next;
     logins->early = call;
     pthread_mutex_unlock(&logins->mu);
     if (call == NULL) {
@@ -390,7 +397,8 @@ uint64_t brk_logins_run(void *ctx)
     run_early(broker, now_us);
     run_turn(broker);
     pthread_mutex_lock(&logins->mu);
-    for (struct sti_login *call = logins->waiting; call != NULL; call = state_of(call)->next) {
+    for (struct sti_login *call = logins->waiting; call != NULL && next_us > now_us;
+         call = state_of(call)->next) {
         uint64_t due_us = early_due_us(logins, call);
         next_us = MIN(next_us, MIN(due_us, logins->resume_us));
     }

@@ -35,6 +35,7 @@ struct brk_logins {
     struct sti_login *early;   /* is being checked, and must stay in the queue */
     int64_t count;
     int turn;           /* the key that chooses the next login */
+    int early_turn;     /* the same for early checks */
     uint64_t resume_us; /* no login has its turn before this time */
     uint64_t halved_us; /* when the failures were last halved */
     struct brk_login_counter counters[BRK_LOGIN_KEYS][BRK_LOGIN_COUNTERS];
