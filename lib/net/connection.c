@@ -79,13 +79,25 @@ bool net_conn_watch(struct net_conn *conn, int op, uint32_t events)
     return true;
 }
 
+/* The client that pays for a connection until net_conn_set_client. */
+static uint64_t first_client(const struct net_conn *conn)
+{
+    const struct net_conf *conf = &conn->net->conf;
+    if (!conf->for_nodes) {
+        return conf->authenticates ? NET_FAIR_NEW : conn->address_hash;
+    }
+    bool is_node =
+        conn->dialed || !tls_required(conf->tls) || (conn->tls != NULL && tls_node(conn->tls) >= 0);
+    return is_node ? NET_FAIR_NODES : NET_FAIR_NEW;
+}
+
 void net_conn_open(struct net_conn *conn)
 {
     const int on = 1;
     bool watched = conn->dialed || conn->net->conf.tls != NULL;
     net_dial_free(conn);
     conn->open = true;
-    conn->client = conn->net->conf.authenticates ? NET_FAIR_NEW : conn->address_hash;
+    conn->client = first_client(conn);
     conn->open_us = conn->read_us = conn->loop->now_us;
     conn->lacks_tls = conn->tls == NULL && tls_required(conn->net->conf.tls);
     (void)setsockopt(conn->fd, IPPROTO_TCP, TCP_NODELAY, &on, sizeof on);

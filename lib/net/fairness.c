@@ -4,8 +4,9 @@
 #include <sys/param.h>
 
 enum {
-    SHARED_US = 10000000, /* turns are measured for this long after a change of the client */
-    CREDIT_US = 1000,     /* what a client may save up */
+    SHARED_US = 10000000,     /* turns are measured for this long after a change of the client */
+    CREDIT_US = 1000,         /* what a client may save up */
+    NODES_CREDIT_US = 500000, /* the same on a port for nodes */
     DEBT_MAX_US = 1000000,
     DEBT_KEPT_US = 50000, /* more is forgiven while no other client needs the loop */
     WAIT_MAX_US = 20000,  /* the longest wait for the next request of another client */
@@ -61,9 +62,10 @@ void net_fair_charge(struct net_fairness *fair, uint64_t client, uint64_t began_
 {
     struct net_fair_slot *slot = slot_of(fair, client);
     uint64_t took_us = ended_us - began_us;
-    uint64_t from_us = MAX(slot->paid_us, began_us - MIN(began_us, CREDIT_US));
+    uint64_t credit_us = fair->for_nodes ? NODES_CREDIT_US : CREDIT_US;
+    uint64_t from_us = MAX(slot->paid_us, began_us - MIN(began_us, credit_us));
     uint64_t cost_us = took_us * sharers(fair, client, began_us) * 100 / fair->percent;
-    slot->paid_us = MIN(from_us + cost_us, ended_us + DEBT_MAX_US);
+    slot->paid_us = client == NET_FAIR_NODES ? 0 : MIN(from_us + cost_us, ended_us + DEBT_MAX_US);
     slot->spent_us += took_us;
     slot->turn_us = MAX(slot->turn_us, MIN(slot->spent_us, WAIT_MAX_US));
     int i = 0;

@@ -15,6 +15,9 @@
  * four guests, which have one share together. Each has its own queue, so that a login or a health
  * check does not wait behind a flood.
  *
+ * On a port for nodes, all nodes are one client that is never in debt, so only the others wait.
+ * Those may save up more time there, so that a node which connects does not wait without a flood.
+ *
  * The functions read no clock. Times are monotonic, in microseconds.
  */
 #ifndef STREAMIT_LIB_NET_FAIRNESS_H
@@ -24,6 +27,10 @@
 #include <stdint.h>
 
 enum { NET_FAIR_SLOTS = 1024, NET_FAIR_RECENT = 8, NET_FAIR_ROUND_US = 5000 };
+
+/* The clients of a port for nodes, apart from the guests. */
+#define NET_FAIR_KNOWN (UINT64_MAX - 5) /* TLS handshakes from addresses that nodes have used */
+#define NET_FAIR_NODES (UINT64_MAX - 4)
 
 /* The guests, as values of `client`. */
 #define NET_FAIR_HEAVY      (UINT64_MAX - 3) /* connections of addresses that used much time */
@@ -37,9 +44,10 @@ static inline bool net_fair_is_guest(uint64_t client)
     return client >= NET_FAIR_HEAVY;
 }
 
-/* All zero at the start, except `percent`. */
+/* All zero at the start, except `percent` and `for_nodes`. */
 struct net_fairness {
     uint32_t percent; /* the share of a client; 1 to 99 */
+    bool for_nodes;   /* see net_conf */
     uint64_t round;   /* the loop increments it */
     uint64_t last_client, shared_until_us;
     struct net_fair_turn {

@@ -5,6 +5,7 @@
  * each its addresses. Addresses from which a user has authenticated get the first step.
  * All handshakes together are one guest in the loop's time (fairness.h). So a thousand new
  * connections delay each other, but hardly those of other addresses, or requests on open ones.
+ * On a port for nodes, known addresses have a second share, so that a flood delays no reconnect.
  */
 #include <errno.h>
 #include <netinet/tcp.h>
@@ -101,9 +102,9 @@ static void requeue(struct list *list, struct list_node *node)
     list_push_back(list, node);
 }
 
-static void run_steps(struct net_loop *loop)
+static void run_steps(struct net_loop *loop, int steps)
 {
-    for (int i = 0; i < STEPS_PER_PASS && !list_is_empty(&loop->handshakes); i++) {
+    for (int i = 0; i < steps && !list_is_empty(&loop->handshakes); i++) {
         struct net_networks *networks =
             i == 0 && list_is_linked(&loop->known_addresses.node)
                 ? &loop->known_addresses
@@ -119,6 +120,19 @@ static void run_steps(struct net_loop *loop)
     }
 }
 
+/* Run steps if `client` has a turn. @return 0 if it had one; otherwise the end of its wait */
+static uint64_t run_steps_as(struct net_loop *loop, uint64_t client, int steps)
+{
+    uint64_t began_us = sti_now_us(loop->net->host);
+    uint64_t ready_us = net_fair_ready_us(&loop->fair, client, loop->now_us, began_us);
+    if (ready_us > began_us) {
+        return ready_us - 1;
+    }
+    run_steps(loop, steps);
+    net_fair_charge(&loop->fair, client, began_us, sti_now_us(loop->net->host));
+    return 0;
+}
+
 void net_handshakes_run(struct net_loop *loop)
 {
     struct net_fairness *fair = &loop->fair;
@@ -126,18 +140,15 @@ void net_handshakes_run(struct net_loop *loop)
         return;
     }
     if (fair->percent == 0 || !net_fair_is_shared(fair, NET_FAIR_HANDSHAKES, loop->now_us)) {
-        run_steps(loop);
+        run_steps(loop, STEPS_PER_PASS);
         return;
     }
-    uint64_t began_us = sti_now_us(loop->net->host);
-    uint64_t ready_us = net_fair_ready_us(fair, NET_FAIR_HANDSHAKES, loop->now_us, began_us);
-    if (ready_us > began_us) {
-        loop->handshakes_us = ready_us - 1;
-        return;
+    loop->handshakes_us = run_steps_as(loop, NET_FAIR_HANDSHAKES, STEPS_PER_PASS);
+    if (fair->for_nodes && loop->handshakes_us != 0 &&
+        list_is_linked(&loop->known_addresses.node)) {
+        uint64_t known_us = run_steps_as(loop, NET_FAIR_KNOWN, 1);
+        loop->handshakes_us = MIN(loop->handshakes_us, known_us);
     }
-    loop->handshakes_us = 0;
-    run_steps(loop);
-    net_fair_charge(fair, NET_FAIR_HANDSHAKES, began_us, sti_now_us(loop->net->host));
 }
 
 uint64_t net_handshake_check(struct net_conn *conn)

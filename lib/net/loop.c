@@ -256,7 +256,8 @@ static uint64_t turn_begin(struct net_conn *conn)
     struct net_loop *loop = conn->loop;
     uint64_t client = conn->client;
     uint64_t sender = net_fair_is_guest(client) ? conn->address_hash : client;
-    bool measured = loop->fair.percent != 0 && conn->open && !conn->dialed &&
+    bool measured = loop->fair.percent != 0 && conn->open &&
+                    (!conn->dialed || client == NET_FAIR_NODES) &&
                     net_fair_is_shared(&loop->fair, sender, loop->now_us);
     return measured ? sti_now_us(loop->net->host) : 0;
 }

@@ -178,6 +178,7 @@ struct net_conf {
     uint32_t stall_ms;
     uint32_t loop_share_percent; /* of a loop's time, for one client: see fairness.h */
     bool authenticates;          /* see net_conn_set_client */
+    bool for_nodes;              /* the share limits only connections that are not from nodes */
     uint32_t gather_us;          /* see net_conn_count_request */
     uint32_t handshake_ms;       /* timeout for the TLS handshake of an accepted connection */
     struct tls *tls; /* for accepted and dialed connections; NULL: plain connections only */

@@ -55,6 +55,27 @@ static void test_a_flood_of_small_requests_leaves_half(void **state)
     assert_true(flood_us >= RUN_US * 45 / 100);
 }
 
+static void test_nodes_never_wait_and_a_few_handshakes_do_not(void **state)
+{
+    enum { STEP_US = 2000 };
+    struct net_fairness fair = {.percent = 10, .for_nodes = true};
+    uint64_t flood_us = 0;
+    (void)state;
+    for (uint64_t now = START_US, pass = 0; now < START_US + 10 * RUN_US; pass++) {
+        assert_int_equal(net_fair_ready_us(&fair, NET_FAIR_NODES, now, now), now);
+        net_fair_charge(&fair, NET_FAIR_NODES, now, now + 500);
+        now += 500;
+        if (net_fair_ready_us(&fair, NET_FAIR_HANDSHAKES, now, now) == now) {
+            net_fair_charge(&fair, NET_FAIR_HANDSHAKES, now, now + STEP_US);
+            now += STEP_US;
+            flood_us += STEP_US;
+        } else {
+            assert_true(pass >= 20);
+        }
+    }
+    assert_in_range(flood_us, RUN_US, RUN_US * 11 / 10);
+}
+
 static void test_a_rare_client_costs_little(void **state)
 {
     uint64_t flood_us;
@@ -143,6 +164,7 @@ int main(void)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_a_flood_leaves_half),
         cmocka_unit_test(test_a_flood_of_small_requests_leaves_half),
+        cmocka_unit_test(test_nodes_never_wait_and_a_few_handshakes_do_not),
         cmocka_unit_test(test_a_rare_client_costs_little),
         cmocka_unit_test(test_steps_of_a_client_end_until_the_next_round),
         cmocka_unit_test(test_no_client_pays_the_debt_of_another),
