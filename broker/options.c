@@ -227,10 +227,11 @@ const struct sti_option *const brk_options[] = {
                "alter the cluster; 0: no limit."),
     OPTION_INT(CONF, "partitions_per_topic_max", topics.partitions_per_topic_max, "1000", 1,
                1000000, NULL, "Limit on the partitions of one topic."),
-    OPTION_BOOL(CONF, "pause_heavy_owners", partitions.pause_heavy_owners, "true",
-                "With authentication, a client with a heavy write load waits for half of every "
-                "97 ms while that speeds up the writes of a much lighter client. Turn this off if "
-                "the users trust each other and the total rate matters most."),
+    OPTION_BOOL(
+        CONF, "pause_heavy_owners", partitions.pause_heavy_owners, "true",
+        "With authentication, a client with a heavy write load waits for about half of every "
+        "97 ms while that speeds up the writes of a much lighter client. Turn this off if "
+        "the users trust each other and the total rate matters most."),
     OPTION_STRING(CONF, "peer", cluster.peer, NULL, 1, TOPIC_CONFIG_STORAGE_MAX,
                   "Peer instance for calls to other nodes; needed only if several are configured.",
                   .iface = STI_PEER_ID),

@@ -27,8 +27,9 @@
 #include "broker/partition/internal.h"
 
 enum {
-    APPEND_BATCHES_MAX = 512,  /* the most batches in one storage append */
-    APPEND_BYTES_MAX = 8 << 20 /* the most bytes, unless a single batch is larger */
+    APPEND_BATCHES_MAX = 512,   /* the most batches in one storage append */
+    APPEND_BYTES_MAX = 8 << 20, /* the most bytes, unless a single batch is larger */
+    PAUSED_BYTES_MAX = 1 << 20  /* the same in a period with a pause, so that it ends soon */
 };
 
 /* Remove from the queue as many batches as one append may contain. @locks part->mu held */
@@ -36,11 +37,11 @@ static struct brk_batch *queue_take(struct brk_partition *part, uint32_t *count)
 {
     STI_ASSERT_LOCKED(&part->mu);
     struct brk_batch *first = part->append.queue.head, *last = NULL;
-    uint64_t bytes = 0;
+    bool paused = part->load != NULL && atomic_load(&part->load->paused);
+    uint64_t bytes = 0, bytes_max = paused ? PAUSED_BYTES_MAX : APPEND_BYTES_MAX;
     *count = 0;
     for (struct brk_batch *batch = first; batch != NULL; batch = batch->next) {
-        if (*count > 0 &&
-            (*count == APPEND_BATCHES_MAX || bytes + batch->entry.len > APPEND_BYTES_MAX)) {
+        if (*count > 0 && (*count == APPEND_BATCHES_MAX || bytes + batch->entry.len > bytes_max)) {
             break;
         }
         bytes += batch->entry.len;

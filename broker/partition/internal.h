@@ -86,6 +86,8 @@ static inline const struct sti_replication *brk_replication(const struct broker 
 void brk_load_append(struct brk_partition *part);
 /* Count the bytes of an append that has succeeded. @locks part->mu held */
 void brk_load_written(struct brk_partition *part, uint64_t bytes);
+/* Count a read for a follower that has succeeded. @locks none */
+void brk_load_served(struct brk_partition *part, const struct sti_storage_read *read);
 /* Call this when the partition may no longer be busy. @locks part->mu held */
 void brk_load_update(struct brk_partition *part);
 /* Count the creation or the removal of a partition's files as load, from its beginning to its end.
@@ -94,7 +96,8 @@ void brk_load_files(struct brk_partition *part, bool begins);
 /* If the owner is paused, run `resume` at the end of the pause, without locks. It must not block.
  * @return false if the owner is not paused; `resume` then does not run */
 bool brk_pause_wait(struct brk_partition *part, struct sti_task *resume);
-/* The same for an append, which also waits while its owner is far ahead of the followers. */
+/* The same for an append, which also waits while its owner is far ahead of the followers.
+ * @locks part->mu held */
 bool brk_pause_wait_append(struct brk_partition *part, struct sti_task *resume);
 /* The function of the ticker. @param ctx  the broker */
 uint64_t brk_pauses_tick(void *ctx);

@@ -186,9 +186,14 @@ struct brk_load {
     _Atomic uint64_t backlog;                   /* the sum of append.backlog of its partitions */
     _Atomic uint64_t backlog_max;               /* appends wait above this; 0: no limit */
     _Atomic uint64_t replicated;                /* bytes that have left `backlog` in this period */
+    _Atomic uint64_t caught_up;    /* read by each follower outside the ISR in this period */
+    _Atomic int64_t allowance;     /* bytes that it may append while they catch up */
+    _Atomic bool catching_up;      /* `allowance` applies in this period */
     uint64_t open_sum, period_sum; /* of the load in each tick: in the open part, and in all */
     uint32_t misses;               /* pauses that did not help it, less a credit for the others */
     bool asks;                     /* heavier owners may be paused for it in this period */
+    _Atomic uint32_t worked_us;    /* when bytes were last done, from the start of this period */
+    _Atomic uint32_t lead_us;      /* its pause begins this long before the open part ends */
     _Atomic bool paused;           /* in the pause of this period */
 };
 

@@ -17,13 +17,19 @@
  *
  * A partition is also busy while its files are created or removed, and that work waits too.
  *
+ * Large batches that are in progress would take much of a pause. So the pause of their owner begins
+ * earlier, by up to LEAD_MAX_US.
+ *
  * A pause must be useful. After FREE_MISSES pauses in which a light owner did not append clearly
  * faster, it gets half as many each time, down to one in 2^RARITY_MAX periods.
  *
- * Followers that lag are not paused, so an owner must not run far ahead of them. While it is heavy,
+ * Pauses slow the followers down, so an owner must not run far ahead of them. While it is heavy,
  * its backlog is limited to what they replicate in BACKLOG_PERIODS. Beyond that, its appends wait
  * for the next period. The followers stay busy, so this needs no proof of a gain. If they have
  * replicated nothing, there is no limit: a failed follower must not stop the appends.
+ *
+ * Followers outside the ISR are paused too, and must still catch up. So a paused owner may append to
+ * its under-replicated partitions only half of what they read.
  *
  * The ticker runs only while several owners append, and one of them may have a load of HEAVY_TIMES.
  * On a busy machine it is late. So it decides at the start of a period, and the clock begins the
@@ -37,6 +43,7 @@
 enum {
     PAUSE_TICKS = BRK_PERIOD_TICKS - BRK_OPEN_TICKS,
     OPEN_US = BRK_OPEN_TICKS * BRK_SAMPLE_US,
+    LEAD_MAX_US = BRK_PERIOD_US * 15 / 100,
     HEAVY_TIMES = 4,
     BUSY_BYTES = 64 << 10,
     HEAVY_BYTES = HEAVY_TIMES * BUSY_BYTES,
@@ -61,6 +68,17 @@ struct brk_load *brk_load_of(struct broker *broker, uint64_t owner)
     return pauses->enabled ? &pauses->loads[owner_slot(pauses->owners, BRK_LOADS, owner)] : NULL;
 }
 
+/* Note that bytes of an owner were appended, decompressed or replicated just now.
+ * @return the time since the start of the period */
+static uint32_t note_work(const struct broker *broker, struct brk_load *load)
+{
+    uint32_t at_us = (uint32_t)(real_us(broker) % BRK_PERIOD_US);
+    if (at_us > atomic_load(&load->worked_us)) {
+        atomic_store(&load->worked_us, at_us);
+    }
+    return at_us;
+}
+
 /* Remove the replicated part of a backlog. The size of each record is not known, so assume that all
  * are equal. @locks part->mu held */
 static void backlog_update(struct brk_partition *part, bool replicating)
@@ -78,6 +96,9 @@ static void backlog_update(struct brk_partition *part, bool replicating)
     part->append.backlog_start = high;
     atomic_fetch_sub(&part->load->backlog, bytes);
     atomic_fetch_add(&part->load->replicated, bytes);
+    if (atomic_load(&part->load->paused)) {
+        (void)note_work(part->broker, part->load);
+    }
 }
 
 void brk_load_update(struct brk_partition *part)
@@ -138,7 +159,7 @@ static void count_bytes(struct broker *broker, struct brk_load *load, uint64_t b
 {
     struct brk_pauses *pauses = &broker->partitions->pauses;
     if (atomic_load(&pauses->ticking)) {
-        bool open = real_us(broker) % BRK_PERIOD_US < OPEN_US;
+        bool open = note_work(broker, load) < OPEN_US;
         atomic_fetch_add(open ? &load->open_bytes : &load->later_bytes, bytes);
         return;
     }
@@ -157,6 +178,31 @@ void brk_load_inflated(struct brk_partition *part, uint64_t bytes)
     }
 }
 
+static bool is_under_replicated(const struct brk_partition *part)
+{
+    STI_ASSERT_LOCKED(&part->mu);
+    return part->leads && part->role->isr_count < part->role->replica_count;
+}
+
+void brk_load_served(struct brk_partition *part, const struct sti_storage_read *read)
+{
+    if (part->load == NULL || !atomic_load(&part->broker->partitions->pauses.ticking) ||
+        read->next_offset >= atomic_load(&part->offsets.written_end)) {
+        return;
+    }
+    pthread_mutex_lock(&part->mu);
+    /* A read does not name its follower. Only those outside the ISR are below the high watermark,
+     * but with a small ISR the watermark stands still. Then all followers that are behind count. */
+    const struct brk_role *role = part->role;
+    bool stands = (int64_t)role->isr_count < atomic_load(&part->min_insync);
+    if (is_under_replicated(part) &&
+        (stands || read->offset < atomic_load(&part->offsets.high_watermark))) {
+        uint32_t followers = role->replica_count - (stands ? 1 : role->isr_count);
+        atomic_fetch_add(&part->load->caught_up, read->bytes / MAX(followers, 1));
+    }
+    pthread_mutex_unlock(&part->mu);
+}
+
 void brk_load_written(struct brk_partition *part, uint64_t bytes)
 {
     STI_ASSERT_LOCKED(&part->mu);
@@ -164,6 +210,9 @@ void brk_load_written(struct brk_partition *part, uint64_t bytes)
         return;
     }
     count_bytes(part->broker, part->load, bytes);
+    if (atomic_load(&part->load->catching_up) && is_under_replicated(part)) {
+        atomic_fetch_sub(&part->load->allowance, (int64_t)bytes);
+    }
     if (part->leads && part->role->isr_count > 1) {
         if (part->append.backlog == 0) {
             part->append.backlog_start = atomic_load(&part->offsets.high_watermark);
@@ -187,18 +236,22 @@ uint32_t brk_pause_left_us(const struct brk_partition *part)
         return 0;
     }
     uint32_t at_us = (uint32_t)(real_us(part->broker) % BRK_PERIOD_US);
-    return at_us < OPEN_US ? 0 : BRK_PERIOD_US - at_us;
+    return at_us + atomic_load(&part->load->lead_us) < OPEN_US ? 0 : BRK_PERIOD_US - at_us;
 }
 
-static bool is_ahead(const struct brk_load *load)
+/* True if appends must wait for the followers. @locks part->mu held */
+static bool is_ahead(const struct brk_partition *part)
 {
+    const struct brk_load *load = part->load;
     uint64_t max = atomic_load(&load->backlog_max);
-    return max > 0 && atomic_load(&load->backlog) > max;
+    return (max > 0 && atomic_load(&load->backlog) > max) ||
+           (atomic_load(&load->catching_up) && atomic_load(&load->allowance) <= 0 &&
+            is_under_replicated(part));
 }
 
 static bool must_wait(const struct brk_partition *part, bool appends)
 {
-    return part->load != NULL && (brk_pause_left_us(part) > 0 || (appends && is_ahead(part->load)));
+    return part->load != NULL && (brk_pause_left_us(part) > 0 || (appends && is_ahead(part)));
 }
 
 static bool wait_in_queue(struct brk_partition *part, bool appends, struct sti_task *resume)
@@ -243,13 +296,27 @@ static void sample(struct brk_pauses *pauses, uint32_t from, uint32_t to)
     }
 }
 
+/* Let the next pause of an owner with many bytes begin earlier, by the time for which its work went
+ * on in the last one. */
+static void lead_update(struct brk_load *load, uint64_t open_bytes)
+{
+    uint32_t end_us = atomic_exchange(&load->worked_us, 0) + atomic_load(&load->lead_us);
+    bool leads = atomic_load(&load->paused) && open_bytes >= HEAVY_BYTES * BRK_OPEN_TICKS;
+    atomic_store(&load->lead_us,
+                 leads && end_us > OPEN_US ? MIN(end_us - OPEN_US, LEAD_MAX_US) : 0);
+}
+
 /* Add the bytes of the last period to the samples. The appends of an owner may have waited for its
  * followers, so it stays as heavy as their work. */
 static void add_bytes(struct brk_load *load)
 {
-    if (atomic_load(&load->backlog_max) > 0 &&
-        atomic_load(&load->open_bytes) < atomic_load(&load->replicated)) {
-        atomic_store(&load->open_bytes, atomic_load(&load->replicated));
+    uint64_t copied = (atomic_load(&load->backlog_max) > 0 ? atomic_load(&load->replicated) : 0) +
+                      (atomic_load(&load->catching_up) ? atomic_load(&load->caught_up) : 0);
+    if (atomic_load(&load->open_bytes) < copied) {
+        atomic_store(&load->open_bytes, copied);
+    }
+    if (atomic_load(&load->worked_us) > 0 || atomic_load(&load->lead_us) > 0) {
+        lead_update(load, atomic_load(&load->open_bytes));
     }
     if (atomic_load(&load->open_bytes) > 0 || atomic_load(&load->later_bytes) > 0) {
         uint64_t open = atomic_exchange(&load->open_bytes, 0);
@@ -301,6 +368,19 @@ static void backlog_limit(struct brk_load *load, bool heavy)
     atomic_store(&load->backlog_max, heavy && replicated > 0 ? max : 0);
 }
 
+/* Let a paused owner append half of what its followers outside the ISR have read in the last period,
+ * less what it has appended too much. */
+static void allowance_renew(struct brk_load *load, bool paused)
+{
+    if (!atomic_load(&load->catching_up) && atomic_load(&load->caught_up) == 0) {
+        return;
+    }
+    int64_t bytes = (int64_t)atomic_exchange(&load->caught_up, 0);
+    int64_t excess = atomic_load(&load->catching_up) ? MIN(atomic_load(&load->allowance), 0) : 0;
+    atomic_store(&load->allowance, bytes / 2 + excess);
+    atomic_store(&load->catching_up, paused && bytes > 0);
+}
+
 /* Choose the owners that this period pauses: those with a load of at least `heavy`. Loads vary, so
  * half of that keeps an owner paused. Then resume the tasks that waited in the last pause.
  * @param limited  from this load on, the backlog of an owner has a limit */
@@ -315,6 +395,7 @@ static void period_begin(struct brk_pauses *pauses, double heavy, double limited
         }
         pauses->pausing = pauses->pausing || paused;
         backlog_limit(load, paused || open_load(load) >= limited);
+        allowance_renew(load, paused);
         load->open_sum = load->period_sum = 0;
     }
     pthread_mutex_lock(&pauses->mu);

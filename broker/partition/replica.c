@@ -26,9 +26,18 @@ static int not_open(const struct brk_partition *part, struct sti_err *err)
 
 /* ---- read ---------------------------------------------------------------------------------- */
 
+static bool may_wait(const struct sti_replica_read *op)
+{
+    return op->struct_size > offsetof(struct sti_replica_read, flags) &&
+           (op->flags & STI_REPLICA_MAY_WAIT) != 0;
+}
+
 static void read_done(struct sti_storage_read *read, int status, const struct sti_err *err)
 {
     struct sti_replica_read *op = STI_CONTAINER_OF(read, struct sti_replica_read, read);
+    if (status == STI_OK && may_wait(op)) {
+        brk_load_served(op->state, read);
+    }
     brk_partition_read_end(op->state);
     op->done(op, status, err);
 }
@@ -90,8 +99,7 @@ static int read_prepare(struct brk_partition *part, struct sti_replica_read *op)
 static int replica_read(void *ctx, struct sti_replica_read *op)
 {
     struct brk_partition *part = ctx;
-    if (op->struct_size > offsetof(struct sti_replica_read, flags) &&
-        (op->flags & STI_REPLICA_MAY_WAIT) != 0 && (op->wait_us = brk_pause_left_us(part)) > 0) {
+    if (may_wait(op) && (op->wait_us = brk_pause_left_us(part)) > 0) {
         return STI_E_THROTTLED;
     }
     struct sti_storage_partition *store = brk_partition_read_begin(part);

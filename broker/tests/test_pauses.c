@@ -424,6 +424,99 @@ static void a_heavy_owner_waits_for_followers_that_work(void **state)
     assert_int_equal(atomic_load(&load->backlog), 0);
 }
 
+/* Go to `at_us` in the current period, while "light" is written. */
+static void period_seek(struct fixture *fix, uint32_t at_us)
+{
+    while (fix->host.clock_us(fix->host.ctx, STI_CLOCK_REALTIME) % BRK_PERIOD_US < at_us) {
+        (void)fix_produce(fix, "light", 0, 1);
+        virtual_host_run(vh, STEP_US);
+    }
+}
+
+/* Let "wide" be heavy in this period, with an append that ends at `end_us`. */
+static void write_until(struct fixture *fix, uint32_t end_us)
+{
+    struct produce_call slow;
+    for (int i = 0; i < 4; i++) {
+        write_large(fix, STI_CODEC_NONE);
+    }
+    FAKE_SET(fix->fs, hold_appends, true);
+    send_zeros(fix, &slow, STI_CODEC_NONE, LARGE);
+    virtual_host_run(vh, STEP_US);
+    FAKE_SET(fix->fs, hold_appends, false);
+    period_seek(fix, end_us);
+    assert_int_equal(fs_release_appends(fix->fs), 1);
+    produce_wait(&slow);
+    produce_fini(&slow);
+    period_skip(fix);
+}
+
+static void a_pause_begins_early_after_a_slow_append(void **state)
+{
+    struct fixture *fix = *state;
+    large_pause_begin(fix, STI_CODEC_NONE);
+    period_skip(fix);
+    write_until(fix, BRK_PERIOD_US * 3 / 4);
+    struct brk_partition *part = part_of(fix, "wide", 0);
+    assert_int_equal(atomic_load(&part->load->lead_us), BRK_PERIOD_US * 15 / 100);
+    write_until(fix, 0);
+    assert_true(atomic_load(&part->load->paused));
+    assert_int_equal(atomic_load(&part->load->lead_us), 0);
+}
+
+static void read_done(struct sti_replica_read *op, int status, const struct sti_err *err)
+{
+    (void)err;
+    assert_int_equal(status, STI_OK);
+    flag_raise(op->user);
+}
+
+/* Read the first batch of "wide" for a follower. */
+static void follower_read(struct fixture *fix)
+{
+    struct fr_partition leader = fr_partition(fix->fr, "wide", 0);
+    struct sti_slice slice;
+    struct flag done = {0};
+    struct sti_replica_read op = {
+        .struct_size = sizeof op,
+        .leader_epoch = leader.role.leader_epoch,
+        .last_epoch = -1,
+        .flags = STI_REPLICA_MAY_WAIT,
+        .read = {.flags = STI_READ_MEMORY, .max_bytes = 1, .slices = &slice, .slice_max = 1},
+        .done = read_done,
+        .user = &done};
+    assert_int_equal(leader.ops->read(leader.ctx, &op), STI_OK);
+    flag_wait(&done, 1);
+    sti_slice_release(&slice);
+}
+
+static void a_paused_owner_lets_its_followers_catch_up(void **state)
+{
+    struct fixture *fix = *state;
+    struct produce_call late;
+    large_pause_begin(fix, STI_CODEC_NONE);
+    struct brk_partition *part = part_of(fix, "wide", 0);
+    fix_role(fix, "wide", 0, 1, 2);
+    pthread_mutex_lock(&part->mu);
+    part->role->isr_count = 1;
+    pthread_mutex_unlock(&part->mu);
+    period_skip(fix);
+    for (int i = 0; i < 4; i++) {
+        write_large(fix, STI_CODEC_NONE);
+        follower_read(fix);
+    }
+    period_skip(fix);
+    write_large(fix, STI_CODEC_NONE);
+    write_large(fix, STI_CODEC_NONE);
+    send_zeros(fix, &late, STI_CODEC_NONE, 1);
+    virtual_host_run(vh, STEP_US);
+    assert_int_equal(brk_pause_left_us(part), 0);
+    assert_int_equal(flag_get(&late.done), 0);
+    period_skip(fix); /* the follower has read nothing, so the limit ends */
+    assert_int_equal(flag_get(&late.done), 1);
+    produce_fini(&late);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -442,6 +535,8 @@ int main(void)
         TEST_PAUSES(large_batches_are_a_load),
         TEST_PAUSES(compressed_batches_are_a_load_and_wait),
         TEST_PAUSES(a_heavy_owner_waits_for_followers_that_work),
+        TEST_PAUSES(a_pause_begins_early_after_a_slow_append),
+        TEST_PAUSES(a_paused_owner_lets_its_followers_catch_up),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -62,6 +62,7 @@ struct isr_replica {
     bool almost_in_sync;             /* not in the ISR yet, but holds back the high watermark */
     bool lost;                       /* it has lost committed records, and must leave the ISR */
     uint8_t ticks;                   /* lag checks since lag_target was set */
+    uint8_t excused;                 /* checks in a row that did not count, because of pauses */
     uint32_t request_id;
     int32_t last_epoch;
     uint64_t session;          /* the session of its position */
@@ -183,8 +184,8 @@ struct isr_fetcher {
 /* The replicas of one owner, or of a few, that have urgent updates for a follower. */
 struct isr_queue {
     struct list replicas;
-    struct list_node turn;          /* in `updates` or `paused`, unless `replicas` is empty */
-    _Atomic uint64_t lags_until_us; /* until then, a pause does not delay its reads */
+    struct list_node turn;            /* in `updates` or `paused`, unless `replicas` is empty */
+    _Atomic uint64_t paused_until_us; /* the end of the last pause that has delayed a read */
 };
 
 /* This node as a leader of another node, on one lane. */
@@ -331,9 +332,14 @@ void isr_queue_update(struct isr_replica *replica, enum isr_update what,
                       struct isr_deferred *deferred);
 /* Answer the parked fetch, on the calling thread if possible. Only isr_run_deferred calls this. */
 void isr_responder_flush(struct isr_responder *responder);
-/* Exempt the owner of a lagging replica from pauses for a while, so that they do not keep the
- * replica out of the ISR. @locks part->mu held */
-void isr_note_lag(struct isr_replica *r);
+/* True if a pause has delayed the owner's records for this follower since the last lag check.
+ * @locks part->mu held */
+bool isr_was_paused(const struct isr_replica *r);
+/* Return the time between two lag checks. */
+static inline uint64_t isr_tick_us(const struct isr *isr)
+{
+    return (uint64_t)isr->conf->replica_lag_max_ms * 1000u / ISR_LAG_TICKS;
+}
 /* Remove a replica from the queues of its responder. @locks part->mu held */
 void isr_cancel_update(struct isr_replica *replica);
 

@@ -7,6 +7,8 @@
  * Lag is measured without reading a clock in an append. `lag_target` is a past end of this log that
  * the replica has not reached. When it does, the current end becomes the next target. `ticks`
  * counts the lag checks since the target was set, so it shows how long records have waited.
+ * Pauses of an owner withhold its records for up to two thirds of the time. That is no fault of the
+ * replica, so fewer checks count while they last.
  *
  * A replica may join the ISR when it has reached the high watermark. With an ISR of one, every
  * append moves the watermark, and no follower would reach it. So a replica that is almost_in_sync
@@ -15,6 +17,8 @@
 #include <stdlib.h>
 
 #include "isr.h"
+
+enum { PAUSED_TICKS = 3 }; /* this many lag checks count as one while an owner has pauses */
 
 struct isr_change {
     struct sti_isr_change op;   /* must be first */
@@ -230,9 +234,7 @@ static void schedule_lag_check(struct isr_partition *part)
     isr_move_to(&isr->watched, &part->watch);
     if (!isr->tick_armed) {
         isr->tick_armed = true;
-        isr_arm(isr, &isr->tick,
-                sti_now_us(isr->host) +
-                    (uint64_t)isr->conf->replica_lag_max_ms * 1000u / ISR_LAG_TICKS);
+        isr_arm(isr, &isr->tick, sti_now_us(isr->host) + isr_tick_us(isr));
     }
     pthread_mutex_unlock(&isr->mu);
 }
@@ -320,11 +322,10 @@ static uint64_t check_lag(struct isr_partition *part, bool late)
     part->watched = false;
     if (part->leads && !atomic_load(&part->closed)) {
         for (struct isr_replica *r = part->replicas; r != NULL; r = r->next) {
-            r->ticks = late || r->lag_target < 0 ? 0 : (uint8_t)MIN(r->ticks + 1, UINT8_MAX);
+            r->excused = isr_was_paused(r) ? (uint8_t)((r->excused + 1) % PAUSED_TICKS) : 0;
+            int ticks = r->ticks + (r->excused == 0 ? 1 : 0);
+            r->ticks = late || r->lag_target < 0 ? 0 : (uint8_t)MIN(ticks, UINT8_MAX);
             r->almost_in_sync = r->almost_in_sync && r->ticks <= 1 && atomic_load(&r->node->up);
-            if (r->is_replica && r->ticks > (r->in_isr ? ISR_LAG_TICKS / 2 : 1)) {
-                isr_note_lag(r);
-            }
             int64_t records = r->is_replica ? part->written_end - r->written_end : 0;
             lag = MAX(lag, records);
         }
@@ -345,8 +346,7 @@ void isr_tick(struct sti_task *task)
     struct list todo = {0};
     uint64_t lag = 0;
     pthread_mutex_lock(&isr->mu);
-    uint64_t slack_us = (uint64_t)isr->conf->replica_lag_max_ms * 1000u / ISR_LAG_TICKS;
-    bool late = sti_now_us(isr->host) > isr->tick.due_us + slack_us;
+    bool late = sti_now_us(isr->host) > isr->tick.due_us + isr_tick_us(isr);
     isr->tick_armed = false;
     list_move_all(&todo, &isr->watched);
     while (!list_is_empty(&todo)) {

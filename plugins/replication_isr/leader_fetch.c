@@ -7,7 +7,7 @@
  * The owners of topics take turns in `updates`. A new record must still wait until the follower has
  * appended the previous response. So while owners compete, a response has only as many rows as can
  * be handled in one round trip. Fewer would leave both nodes waiting for the network. While
- * the broker pauses an owner, its queue takes no turns, unless one of its replicas lags.
+ * the broker pauses an owner, its queue takes no turns.
  *
  * A responder builds one response at a time. It takes replicas from the queues, reads the log for
  * those that want records, and adds their rows until the response is full. A read may complete
@@ -115,12 +115,12 @@ void isr_cancel_update(struct isr_replica *r)
     pthread_mutex_unlock(&responder->mu);
 }
 
-void isr_note_lag(struct isr_replica *r)
+bool isr_was_paused(const struct isr_replica *r)
 {
     STI_ASSERT_LOCKED(&r->part->mu);
     const struct isr *isr = r->part->isr;
-    atomic_store(&queue_of(r->responder, r)->lags_until_us,
-                 sti_now_us(isr->host) + (uint64_t)isr->conf->replica_lag_max_ms * 1000u);
+    uint64_t until_us = atomic_load(&queue_of(r->responder, r)->paused_until_us);
+    return until_us != 0 && sti_now_us(isr->host) < until_us + isr_tick_us(isr);
 }
 
 /* Dequeue the next replica with a pending update, and take a reference to its partition. */
@@ -225,8 +225,7 @@ static void read_init(struct isr_response *resp, const struct isr_replica *r)
                  .max_bytes = MIN(left, limit),
                  .slices = &resp->slices[resp->slice_count + 1],
                  .slice_max = STI_PEER_SLICE_MAX - 1 - resp->slice_count}};
-    if (!r->validate &&
-        resp->begun_us >= atomic_load(&queue_of(resp->responder, r)->lags_until_us)) {
+    if (!r->validate) {
         resp->read.flags = STI_REPLICA_MAY_WAIT;
     }
 }
@@ -407,6 +406,8 @@ static void response_pause_owner(struct isr_response *resp)
     struct isr_responder *responder = resp->responder;
     struct isr *isr = responder->node->isr;
     struct isr_queue *queue = queue_of(responder, resp->replica);
+    uint64_t until_us = sti_now_us(isr->host) + resp->read.wait_us;
+    atomic_store(&queue->paused_until_us, until_us);
     response_put_back(resp);
     pthread_mutex_lock(&responder->mu);
     if (list_is_linked(&queue->turn)) {
@@ -414,7 +415,7 @@ static void response_pause_owner(struct isr_response *resp)
     }
     if (!responder->pause_armed) { /* a stop waits for this short timer */
         responder->pause_armed = true;
-        isr_arm(isr, &responder->pause, sti_now_us(isr->host) + resp->read.wait_us);
+        isr_arm(isr, &responder->pause, until_us);
     }
     pthread_mutex_unlock(&responder->mu);
 }

@@ -142,6 +142,7 @@ static void test_a_paused_owner_waits(void **state)
     finish(w);
 }
 
+/* A replica that lacks records in pauses has three times as long as otherwise, but no longer. */
 static void test_pauses_do_not_shrink_the_isr(void **state)
 {
     (void)state;
@@ -150,9 +151,11 @@ static void test_pauses_do_not_shrink_the_isr(void **state)
     unsigned changes = w->isr_changes;
     w->paused_until_us = UINT64_MAX;
     assert_int_equal(world_produce(w, 0, 0, 1), 1);
-    world_run(w, 2 * LAG_MAX);
+    world_run(w, 3 * LAG_MAX);
     assert_int_equal(w->isr_changes, changes);
-    assert_int_equal(committed(w, 0), 1);
+    assert_int_equal(committed(w, 0), 0);
+    world_run(w, LAG_MAX);
+    assert_true(w->isr_changes > changes);
     w->paused_until_us = 0;
     finish(w);
 }
