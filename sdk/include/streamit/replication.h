@@ -109,7 +109,7 @@ struct sti_replica_read {
     /* Since 0.7. The broker can pause the `owner` of a partition for a short time, so that other
      * clients get the node. With STI_REPLICA_MAY_WAIT, `read` then returns STI_E_THROTTLED, and `done`
      * does not run. Serve other owners, and repeat the read after `wait_us`. Do not set the flag if
-     * a failover waits for the read, or if the replica is about to leave the ISR. */
+     * a failover waits for the read. The wait should not count as lag of the replica. */
     uint32_t flags; /* STI_REPLICA_* */
     uint32_t
         wait_us; /* result with STI_E_THROTTLED: the rest of the pause, for all of that owner */
