@@ -687,6 +687,11 @@ void brk_reopen_stop(struct broker *broker);
 /* Return the load of a client or of the owner of a topic, or NULL on a node without pauses.
  * @param owner  as ledger_owner_key */
 struct brk_load *brk_load_of(struct broker *broker, uint64_t owner);
+/* Note a call that counts in load->busy. If its client is paused, run `resume` at the end of the
+ * pause, without locks. It must not block. @return false if `resume` does not run @thread any */
+bool brk_pause_wait_call(struct broker *broker, struct brk_load *load, struct sti_task *resume);
+/* True while several owners append, and one of them may be heavy. @thread any */
+bool brk_owners_compete(const struct broker *broker);
 /* Count bytes that were decompressed for a partition. Any thread may call this. */
 void brk_load_inflated(struct brk_partition *part, uint64_t bytes);
 /* Return how long the owner of the partition must start no work, or 0. Any thread may call this. */

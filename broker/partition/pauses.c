@@ -15,7 +15,8 @@
  * syncs of its transactions and the reads for its followers then wait. The appends of a follower
  * and internal topics never wait.
  *
- * A partition is also busy while its files are created or removed, and that work waits too.
+ * A partition is also busy while its files are created or removed, and that work waits too. So do
+ * the calls of the owner at transaction coordinators.
  *
  * Large batches that are in progress would take much of a pause. So the pause of their owner begins
  * earlier, by up to LEAD_MAX_US.
@@ -58,6 +59,11 @@ enum {
 static uint64_t real_us(const struct broker *broker)
 {
     return broker->host->clock_us(broker->host->ctx, STI_CLOCK_REALTIME);
+}
+
+bool brk_owners_compete(const struct broker *broker)
+{
+    return atomic_load(&broker->partitions->pauses.ticking);
 }
 
 /* ---- partitions ------------------------------------------------------------------------------ */
@@ -254,6 +260,14 @@ static bool must_wait(const struct brk_partition *part, bool appends)
     return part->load != NULL && (brk_pause_left_us(part) > 0 || (appends && is_ahead(part)));
 }
 
+/* @locks pauses->mu held */
+static void queue_push(struct brk_pauses *pauses, struct sti_task *resume)
+{
+    resume->next = NULL;
+    *(pauses->first == NULL ? &pauses->first : &pauses->newest->next) = resume;
+    pauses->newest = resume;
+}
+
 static bool wait_in_queue(struct brk_partition *part, bool appends, struct sti_task *resume)
 {
     struct brk_pauses *pauses = &part->broker->partitions->pauses;
@@ -263,9 +277,7 @@ static bool wait_in_queue(struct brk_partition *part, bool appends, struct sti_t
     pthread_mutex_lock(&pauses->mu);
     bool waits = must_wait(part, appends); /* the ticker may have emptied the queue */
     if (waits) {
-        resume->next = NULL;
-        *(pauses->first == NULL ? &pauses->first : &pauses->newest->next) = resume;
-        pauses->newest = resume;
+        queue_push(pauses, resume);
     }
     pthread_mutex_unlock(&pauses->mu);
     return waits;
@@ -279,6 +291,24 @@ bool brk_pause_wait(struct brk_partition *part, struct sti_task *resume)
 bool brk_pause_wait_append(struct brk_partition *part, struct sti_task *resume)
 {
     return wait_in_queue(part, true, resume);
+}
+
+bool brk_pause_wait_call(struct broker *broker, struct brk_load *load, struct sti_task *resume)
+{
+    struct brk_pauses *pauses = &broker->partitions->pauses;
+    if (!atomic_load(&pauses->ticking) && atomic_load(&load->busy) >= HEAVY_TIMES) {
+        watch(broker, load, true);
+    }
+    if (!atomic_load(&load->paused)) {
+        return false;
+    }
+    pthread_mutex_lock(&pauses->mu);
+    bool waits = atomic_load(&load->paused) && real_us(broker) % BRK_PERIOD_US >= OPEN_US;
+    if (waits) {
+        queue_push(pauses, resume);
+    }
+    pthread_mutex_unlock(&pauses->mu);
+    return waits;
 }
 
 /* ---- the ticker ------------------------------------------------------------------------------ */

@@ -322,6 +322,27 @@ static void the_sync_of_a_transaction_waits(void **state)
     assert_int_equal(atomic_load(&brk_load_of(fix->self, ledger_owner_key(&eve.request))->busy), 0);
 }
 
+static void a_call_at_a_transaction_coordinator_waits(void **state)
+{
+    struct fixture *fix = *state;
+    struct producer eve = start(fix, "a", 0);
+    struct brk_pauses *pauses = &((struct broker *)fix->self)->partitions->pauses;
+    struct brk_load *load = brk_load_of(fix->self, ledger_owner_key(&eve.request));
+    struct brk_partition *part = part_of(fix, "t", 0);
+    atomic_store(&part->load->paused, true);
+    while (brk_pause_left_us(part) < 10 * STEP_US) {
+        virtual_host_run(vh, STEP_US);
+    }
+    atomic_store(&load->paused, true);
+    assert_int_equal(call_once(fix, &eve, STI_TRANSACTION_DESCRIBE, 0), STI_OK);
+    assert_true(brk_pause_left_us(part) > 0);
+    atomic_store(&pauses->ticking, true);
+    brk_ticker_schedule(&pauses->ticker, virtual_host_now_us(vh));
+    assert_int_equal(call_once(fix, &eve, STI_TRANSACTION_ADD, 0), STI_OK);
+    assert_int_equal(brk_pause_left_us(part), 0);
+    assert_int_equal(atomic_load(&load->busy), 0);
+}
+
 /* Send one record of zeros to "wide". @param len  at most LARGE */
 static void send_zeros(struct fixture *fix, struct produce_call *call, int codec, size_t len)
 {
@@ -532,6 +553,7 @@ int main(void)
         TEST_PAUSES(new_partitions_wait),
         TEST_PAUSES(the_removal_of_partitions_waits),
         TEST_PAUSES(the_sync_of_a_transaction_waits),
+        TEST_PAUSES(a_call_at_a_transaction_coordinator_waits),
         TEST_PAUSES(large_batches_are_a_load),
         TEST_PAUSES(compressed_batches_are_a_load_and_wait),
         TEST_PAUSES(a_heavy_owner_waits_for_followers_that_work),

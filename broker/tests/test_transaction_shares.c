@@ -344,6 +344,51 @@ static void markers_that_keep_failing_are_sent_less_often(void **state)
     brk_partition_unref(part);
 }
 
+static uint32_t count_markers(const struct txn *txn, enum txn_marker state)
+{
+    uint32_t count = 0;
+    for (uint32_t i = 0; i < txn->row_count; i++) {
+        count += txn->rows[i].marker == state;
+    }
+    return count;
+}
+
+static void markers_have_a_window_that_a_stalled_partition_cannot_block(void **state)
+{
+    enum { WIDE = 2 * TXN_WINDOW_SHARED + 1 };
+    struct fixture *fix = *state;
+    const struct broker *broker = fix->self;
+    (void)fix_create(fix, "t", WIDE, NULL, NULL);
+    (void)start_as(fix, "User:bob", "creates the topics");
+    struct producer eve = start_as(fix, "User:eve", id_of(fix, 0));
+    struct producer bob = start_as(fix, "User:bob", id_of(fix, 1));
+    const struct txn *txn = txn_find(broker->transactions->shards[0], eve.t.id);
+    for (int i = 0; i < WIDE; i++) {
+        assert_int_equal(call(fix, &eve, STI_TRANSACTION_ADD, i), STI_OK);
+    }
+    assert_int_equal(call(fix, &bob, STI_TRANSACTION_ADD, WIDE - 1), STI_OK);
+    struct brk_partition *stalled = partition_of(fix, 0);
+    pthread_mutex_lock(&stalled->mu);
+    stalled->append.holds++;
+    pthread_mutex_unlock(&stalled->mu);
+    atomic_store(&broker->partitions->pauses.ticking, true);
+    virtual_host_run(vh, TXN_ROUND_US - virtual_host_now_us(vh) % TXN_ROUND_US);
+    assert_int_equal(end(fix, &eve, false), STI_OK);
+    assert_int_equal(end(fix, &bob, false), STI_OK);
+    virtual_host_run(vh, MOMENT_US);
+    assert_int_equal(count_markers(txn, TXN_MARKER_SENT), TXN_WINDOW_SHARED);
+    assert_int_equal(count_markers(txn, TXN_MARKER_WRITTEN), 0);
+    assert_int_equal(txn_find(broker->transactions->shards[0], bob.t.id)->row_count, 0);
+    virtual_host_run(vh, TXN_ROUND_US);
+    assert_int_equal(count_markers(txn, TXN_MARKER_WRITTEN), WIDE - TXN_WINDOW_SHARED);
+    brk_log_release(stalled);
+    virtual_host_run(vh, MOMENT_US);
+    assert_int_equal(txn->state, STI_TRANSACTION_IDLE);
+    assert_int_equal(txn->owner->flying, 0);
+    atomic_store(&broker->partitions->pauses.ticking, false);
+    brk_partition_unref(stalled);
+}
+
 static void lists_of_aborted_transactions_end_a_fetch(void **state)
 {
     enum { COUNT = 16 };
@@ -685,6 +730,7 @@ int main(void)
         TEST(batches_with_a_stolen_producer_id_do_not_delay_its_owner),
         TEST(pending_offsets_hold_back_no_other_reader),
         TEST(markers_that_keep_failing_are_sent_less_often),
+        TEST(markers_have_a_window_that_a_stalled_partition_cannot_block),
         TEST(lists_of_aborted_transactions_end_a_fetch),
         TEST(lists_of_aborted_transactions_have_shares),
         TEST(syncs_wait_for_their_turn),

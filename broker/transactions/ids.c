@@ -15,14 +15,6 @@ enum {
     VISITS_MAX = 1000           /* idle ids that one tick drops */
 };
 
-/* A client that has ids in a shard. */
-struct txn_owner {
-    struct list_node node;
-    struct ledger_account *account; /* holds a reference */
-    uint32_t count;
-    struct list idle; /* the longest unused first */
-};
-
 void txn_schedule(struct txn_shard *shard, uint64_t due_us)
 {
     STI_ASSERT_ON_STRAND(&shard->strand);

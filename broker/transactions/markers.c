@@ -1,8 +1,13 @@
 /* markers.c -- brings the markers of a decided transaction to the leaders of its partitions.
  *
- * Each leader gets one request, and answers when its markers are acknowledged. What fails is sent
+ * A leader gets a request, and answers when its markers are acknowledged. What fails is sent
  * again, for as long as this node coordinates. The pauses grow, because a partition can be
  * unavailable for long, and the client has paid for only one attempt.
+ *
+ * A small END can cause thousands of markers. So each client has a *window* in a shard: while that
+ * many of its markers are in flight, its transactions wait, and then take turns with one window each.
+ * A pause of the client on the leaders thereby stops its work here too. Markers count only in the
+ * *round* in which they were sent, so that a partition that does not answer cannot block the others.
  */
 #include <stdlib.h>
 #include <string.h>
@@ -127,6 +132,7 @@ struct delivery {
     struct sti_peer_call call;
     struct txn_shard *shard;
     uint32_t generation;
+    uint64_t round;
     struct txn *txn; /* valid within the generation; its rows stay until all markers are written */
     uint32_t count;
     struct {
@@ -134,6 +140,8 @@ struct delivery {
         bool written;
     } rows[];
 };
+
+static void send_waiting(struct txn_shard *shard, struct txn_owner *owner);
 
 /* End the transaction if all markers are written. Otherwise try again if one has failed. */
 static void advance(struct txn_shard *shard, struct txn *txn)
@@ -148,6 +156,8 @@ static void advance(struct txn_shard *shard, struct txn *txn)
     if (complete) {
         txn->failed_us = 0;
         txn->due_us = now + STORE_AFTER_US;
+    } else if (list_is_linked(&txn->by_owner)) {
+        txn->due_us = (txn->owner->round + 1) * TXN_ROUND_US;
     } else if (due > 0) {
         txn->failed_us = txn->failed_us != 0 ? txn->failed_us : now;
         uint64_t pause_us = (now - txn->failed_us) / RETRY_PART;
@@ -159,6 +169,7 @@ static void advance(struct txn_shard *shard, struct txn *txn)
     if (complete) {
         txn->state = STI_TRANSACTION_IDLE;
         list_remove(&txn->by_writer);
+        list_remove(&txn->by_owner);
         (void)txn_resize(txn, 0, NULL);
         txn_resume(shard, &txn->blocked);
     }
@@ -174,6 +185,9 @@ static void delivered_run(struct sti_task *task)
             delivery->txn->rows[delivery->rows[i].index].marker =
                 delivery->rows[i].written ? TXN_MARKER_WRITTEN : TXN_MARKER_DUE;
         }
+        struct txn_owner *owner = delivery->txn->owner; /* it does not change before the end */
+        owner->flying -= delivery->round == owner->round ? delivery->count : 0;
+        send_waiting(shard, owner);
         advance(shard, delivery->txn);
     }
     free(delivery);
@@ -207,13 +221,20 @@ static void delivered_there(struct sti_peer_call *call, int status, const struct
     streamit__internal__markers_answer__free_unpacked(m, NULL);
 }
 
-/* Send the markers of all rows that a node leads, and set their entries in `leaders` to -1. */
-static void deliver(struct txn_shard *shard, struct txn *txn, int32_t *leaders, int32_t node)
+/* A marker that is about to be sent. */
+struct target {
+    uint32_t index; /* in txn->rows */
+    int32_t leader; /* -1: it was sent */
+};
+
+/* Send the markers of all targets that have the leader of the first one. */
+static void deliver(struct txn_shard *shard, struct txn *txn, struct target *targets,
+                    uint32_t count)
 {
     Streamit__Internal__MarkersRequest m = STREAMIT__INTERNAL__MARKERS_REQUEST__INIT;
-    struct delivery *delivery =
-        calloc(1, sizeof *delivery + txn->row_count * sizeof *delivery->rows);
-    m.rows = cat_alloc_rows(txn->row_count, sizeof **m.rows);
+    int32_t node = targets->leader;
+    struct delivery *delivery = calloc(1, sizeof *delivery + count * sizeof *delivery->rows);
+    m.rows = cat_alloc_rows(count, sizeof **m.rows);
     if (delivery == NULL || m.rows == NULL) {
         free(delivery);
         free((void *)m.rows);
@@ -225,6 +246,7 @@ static void deliver(struct txn_shard *shard, struct txn *txn, int32_t *leaders, 
         .call = {.timeout_ms = TIMEOUT_MS, .method = "markers", .done = delivered_there},
         .shard = shard,
         .generation = shard->generation,
+        .round = txn->owner->round,
         .txn = txn};
     m.producer_id = txn->writer.id;
     /* As in Kafka, the marker has the raised epoch. */
@@ -233,10 +255,11 @@ static void deliver(struct txn_shard *shard, struct txn *txn, int32_t *leaders, 
     m.coordinator_epoch = shard->leader_epoch;
     m.number = txn->number;
     m.commit = txn->state == STI_TRANSACTION_COMMITTING;
-    for (uint32_t i = 0; i < txn->row_count; i++) {
-        if (leaders[i] == node) {
+    for (struct target *target = targets; target < targets + count; target++) {
+        if (target->leader == node) {
+            uint32_t i = target->index;
             struct brk_joined *row = &txn->rows[i].joined;
-            leaders[i] = -1;
+            target->leader = -1;
             txn->rows[i].marker = TXN_MARKER_SENT;
             delivery->rows[m.n_rows].index = i;
             streamit__internal__replica_of__init(m.rows[m.n_rows]);
@@ -246,6 +269,7 @@ static void deliver(struct txn_shard *shard, struct txn *txn, int32_t *leaders, 
         }
     }
     delivery->count = (uint32_t)m.n_rows;
+    txn->owner->flying += delivery->count;
     shard->deliveries++;
     if (node == shard->broker->host->node->node_id
             ? !append_all(shard->broker, &m, delivered_here, delivery)
@@ -255,30 +279,62 @@ static void deliver(struct txn_shard *shard, struct txn *txn, int32_t *leaders, 
     free((void *)m.rows);
 }
 
+/* Send up to `max` markers that are due, from txn->next_row on. */
+static void send_some(struct txn_shard *shard, struct txn *txn, uint32_t max)
+{
+    struct target targets[TXN_WINDOW];
+    uint32_t count = 0;
+    const struct cat_image *image = cat_get(shard->broker->catalog);
+    for (; txn->next_row < txn->row_count && count < max; txn->next_row++) {
+        struct txn_row *row = &txn->rows[txn->next_row];
+        if (row->marker != TXN_MARKER_DUE) {
+            continue;
+        }
+        const struct cat_topic *topic = cat_find_id(image, row->joined.topic_id);
+        /* The ID of a deleted topic can return with fewer partitions. */
+        if (topic != NULL && row->joined.partition < topic->partition_count) {
+            targets[count++] = (struct target){
+                .index = txn->next_row, .leader = topic->partitions[row->joined.partition].leader};
+        } else if (image->index >= row->joined.added) {
+            row->marker = TXN_MARKER_WRITTEN; /* the partition was deleted, and is not too new */
+        }
+    }
+    cat_unref(image);
+    for (uint32_t i = 0; i < count; i++) {
+        if (targets[i].leader >= 0) {
+            deliver(shard, txn, targets + i, count - i);
+        }
+    }
+}
+
+/* Let the transactions of a client take turns until its window is full. One that leaves the list
+ * advances with its deliveries, or at the end of the round. */
+static void send_waiting(struct txn_shard *shard, struct txn_owner *owner)
+{
+    uint32_t window = brk_owners_compete(shard->broker) ? TXN_WINDOW_SHARED : TXN_WINDOW;
+    uint64_t round = sti_now_us(shard->broker->host) / TXN_ROUND_US;
+    if (round != owner->round) {
+        owner->round = round;
+        owner->flying = 0;
+    }
+    while (owner->flying < window && !list_is_empty(&owner->ending)) {
+        struct txn *txn = STI_CONTAINER_OF(list_pop_front(&owner->ending), struct txn, by_owner);
+        send_some(shard, txn, window);
+        if (txn->next_row < txn->row_count) {
+            list_push_back(&owner->ending, &txn->by_owner);
+        }
+    }
+}
+
 void txn_send_markers(struct txn_shard *shard, struct txn *txn)
 {
     if (!txn_is_ending(txn) || list_is_linked(&txn->unstored)) {
         return;
     }
-    int32_t *leaders = calloc(txn->row_count + 1u, sizeof *leaders);
-    const struct cat_image *image = cat_get(shard->broker->catalog);
-    for (uint32_t i = 0; leaders != NULL && i < txn->row_count; i++) {
-        struct txn_row *row = &txn->rows[i];
-        const struct cat_topic *topic = cat_find_id(image, row->joined.topic_id);
-        bool due = row->marker == TXN_MARKER_DUE;
-        /* The ID of a deleted topic can return with fewer partitions. */
-        bool exists = topic != NULL && row->joined.partition < topic->partition_count;
-        if (due && !exists && image->index >= row->joined.added) {
-            row->marker = TXN_MARKER_WRITTEN; /* the partition was deleted, and is not too new */
-        }
-        leaders[i] = due && exists ? topic->partitions[row->joined.partition].leader : -1;
+    if (!list_is_linked(&txn->by_owner)) {
+        txn->next_row = 0;
+        list_push_back(&txn->owner->ending, &txn->by_owner);
     }
-    cat_unref(image);
-    for (uint32_t i = 0; leaders != NULL && i < txn->row_count; i++) {
-        if (leaders[i] >= 0) {
-            deliver(shard, txn, leaders, leaders[i]);
-        }
-    }
-    free(leaders);
+    send_waiting(shard, txn->owner);
     advance(shard, txn);
 }

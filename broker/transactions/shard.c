@@ -111,11 +111,14 @@ static void charge_quota(struct txn_shard *shard, struct txn_request *request,
     }
 }
 
+static bool only_reads(const struct sti_transaction_call *call)
+{
+    return call->operation == STI_TRANSACTION_LIST || call->operation == STI_TRANSACTION_DESCRIBE;
+}
+
 static void run(struct txn_shard *shard, struct txn_request *request)
 {
-    const struct sti_transaction_call *call = request->call;
-    bool reads = call != NULL && (call->operation == STI_TRANSACTION_LIST ||
-                                  call->operation == STI_TRANSACTION_DESCRIBE);
+    bool reads = request->call != NULL && only_reads(request->call);
     struct txn *txn;
     sti_err_clear(&request->err);
     if (check_serving(shard, !reads, &request->leader, &request->err) != STI_OK ||
@@ -412,28 +415,40 @@ static void requests_ran(struct brk_journal_queue *queue)
     txn_task_end(STI_CONTAINER_OF(queue, struct txn_shard, requests));
 }
 
-void txn_submit(struct txn_request *request, int32_t index)
+static void enqueue_run(struct sti_task *task)
 {
+    struct txn_request *request = STI_CONTAINER_OF(task, struct txn_request, task);
     struct broker *broker = request->broker;
-    const struct sti_host *host = broker->host;
     request->task.run = request_run;
-    request->arrived_us = sti_now_us(host);
-    request->leader = -1;
     pthread_mutex_lock(&broker->transactions->mu);
-    struct txn_shard *shard = request->shard = txn_shard_get(broker, index);
-    if (shard != NULL && (request->call != NULL || request->question->kind == BRK_ASK_JOIN)) {
-        request->load = brk_load_of(broker, ledger_owner_key(txn_client(request)));
-    }
-    if (request->load != NULL) {
-        atomic_fetch_add(&request->load->busy, 1);
-    }
+    struct txn_shard *shard = request->shard = txn_shard_get(broker, request->index);
     if (shard != NULL) {
         brk_journal_enqueue(&shard->requests, txn_client(request), &request->task);
     }
     pthread_mutex_unlock(&broker->transactions->mu);
     if (shard == NULL) {
         sti_err_set(&request->err, STI_E_UNAVAILABLE, "the node is stopping");
-        request->done(request);
+        answer(request);
+    }
+}
+
+void txn_submit(struct txn_request *request, int32_t index)
+{
+    struct broker *broker = request->broker;
+    request->task.run = enqueue_run;
+    request->index = index;
+    request->arrived_us = sti_now_us(broker->host);
+    request->leader = -1;
+    if (request->call != NULL || request->question->kind == BRK_ASK_JOIN) {
+        request->load = brk_load_of(broker, ledger_owner_key(txn_client(request)));
+    }
+    if (request->load != NULL) {
+        atomic_fetch_add(&request->load->busy, 1);
+    }
+    /* Other clients can wait for the answer to a question, so only calls are paused. */
+    if (request->load == NULL || request->call == NULL || only_reads(request->call) ||
+        !brk_pause_wait_call(broker, request->load, &request->task)) {
+        enqueue_run(&request->task);
     }
 }
 

@@ -19,6 +19,9 @@ enum {
     TXN_BLOCKED_US = 1000000, /* how long a request waits for the previous transaction */
     TXN_ANSWER_US = 3000000,  /* how long a request waits in all */
     TXN_INDEX_SIZE = 1024,    /* lists in the indexes of a shard */
+    TXN_WINDOW = 1024,        /* markers that a client has in flight: see markers.c */
+    TXN_WINDOW_SHARED = 32,   /* the same while owners compete for the node */
+    TXN_ROUND_US = 200000,    /* a marker counts for at most this long */
     TXN_BLOCKED = 1           /* a result of txn_apply */
 };
 
@@ -34,7 +37,17 @@ struct txn_row {
     enum txn_marker marker;
 };
 
-struct txn_owner;
+/* A client that has ids in a shard. */
+struct txn_owner {
+    struct list_node node;
+    struct ledger_account *account; /* holds a reference */
+    uint32_t count;
+    struct list idle; /* the longest unused first */
+    /* markers.c */
+    struct list ending; /* ids whose markers wait for room in the window */
+    uint64_t round;
+    uint32_t flying; /* markers that were sent in `round`, and are not answered */
+};
 
 /* A transactional id. */
 struct txn {
@@ -59,11 +72,12 @@ struct txn {
     /* The timeout, the next attempt of markers, or when to store their completion. */
     uint64_t due_us;
     uint64_t failed_us; /* when a marker of this transaction first failed; 0: none has */
+    uint32_t next_row;  /* where its markers continue, while it is in owner->ending */
     struct brk_caller caller;
     struct list blocked;        /* requests that wait for the markers */
     struct list_node node;      /* in `active` or `idle` */
     struct txn_owner *owner;    /* ids.c; NULL once it is dropped */
-    struct list_node by_owner;  /* in the idle ids of `owner` */
+    struct list_node by_owner;  /* in a list of `owner`; txn_changed takes it out of `ending` */
     struct list_node by_writer; /* in shard->writers, while it has a transaction */
     struct list_node unstored;  /* in `dirty` or `writing` */
     uint64_t change;            /* its place in `dirty`; 0 if it is not there */
@@ -78,6 +92,7 @@ struct txn_request {
     struct list_node node;
     struct broker *broker;
     struct txn_shard *shard;
+    int32_t index;                     /* of the shard */
     struct sti_transaction_call *call; /* one of these two is NULL */
     struct brk_question *question;
     struct sti_request asker; /* the client of `question` */
@@ -230,7 +245,7 @@ bool txn_relay(struct broker *broker, int32_t node_id, uint64_t owner, struct st
 
 /* ---- markers.c ---- */
 
-/* Send the markers that are due, if the decision is stored. */
+/* Send the markers that are due, if the decision is stored. Some may wait for their turn. */
 void txn_send_markers(struct txn_shard *shard, struct txn *txn);
 
 /* ---- shard.c ---- */
@@ -239,7 +254,8 @@ void txn_send_markers(struct txn_shard *shard, struct txn *txn);
  * @thread any @locks transactions->mu held */
 struct txn_shard *txn_shard_get(struct broker *broker, int32_t index);
 void txn_shard_free(struct txn_shard *shard);
-/* Run a request on a shard of this node. Its `done` always runs. @thread any */
+/* Run a request on a shard of this node. Its `done` always runs. A call that writes waits for
+ * the end of a pause of its client. @thread any */
 void txn_submit(struct txn_request *request, int32_t index);
 /* Run the requests of a list again. */
 void txn_resume(struct txn_shard *shard, struct list *blocked);
