@@ -322,7 +322,7 @@ static uint64_t check_lag(struct isr_partition *part, bool late)
     part->watched = false;
     if (part->leads && !atomic_load(&part->closed)) {
         for (struct isr_replica *r = part->replicas; r != NULL; r = r->next) {
-            r->excused = isr_was_paused(r) ? (uint8_t)((r->excused + 1) % PAUSED_TICKS) : 0;
+            r->excused = (uint8_t)(isr_was_paused(r) ? (r->excused + 1) % PAUSED_TICKS : 0);
             int ticks = r->ticks + (r->excused == 0 ? 1 : 0);
             r->ticks = late || r->lag_target < 0 ? 0 : (uint8_t)MIN(ticks, UINT8_MAX);
             r->almost_in_sync = r->almost_in_sync && r->ticks <= 1 && atomic_load(&r->node->up);
