@@ -138,6 +138,60 @@ static void test_reads_under_way(void **state)
     }
 }
 
+/* Commit the creation or the deletion of "t", as if another node had proposed it. */
+static void commit_foreign(struct fixture *fix, const char id[16], bool create)
+{
+    const struct cat_create args = {.name = "t",
+                                    .id = (const uint8_t *)id,
+                                    .partitions = 1,
+                                    .replication = 1,
+                                    .replicas = &fix->node.node_id};
+    struct sti_err err;
+    size_t len = 0;
+    uint64_t index;
+    uint8_t *command = create ? cat_encode_create(&args, &len) : cat_encode_delete(args.id, &len);
+    assert_int_equal(fm_commit(fix->fm, command, len, &index, &err), STI_OK);
+    free(command);
+}
+
+/* Only the proposing node refuses a name that is being deleted. Elsewhere, the new topic waits. */
+static void test_successor_waits_for_the_close(void **state)
+{
+    struct fixture *fix = *state;
+    struct fetch_call f;
+    struct produce_call p;
+    commit_foreign(fix, "the first topic.", true);
+    fix_wait_idle(fix);
+    fix_produce(fix, "t", 0, 1);
+    FAKE_SET(fix->fs, hold_reads, true);
+    fetch_init(&f, 0);
+    fetch_add(&f, "t", 0, 0);
+    fetch_send(fix, &f);
+    fs_wait(fix->fs, &fix->fs->reads_held, 1);
+    unsigned opens = fs_get(fix->fs, &fix->fs->opens_begun);
+    commit_foreign(fix, "the first topic.", false);
+    commit_foreign(fix, "the second topic", true);
+    start(fix, &p, STI_ACKS_QUORUM);
+    commit_foreign(fix, "the second topic", false); /* deleted while it waits */
+    produce_wait(&p);
+    assert_int_equal(p.rows[0].status, STI_E_UNKNOWN_TOPIC);
+    produce_fini(&p);
+    commit_foreign(fix, "the third topic.", true);
+    start(fix, &p, STI_ACKS_QUORUM);
+    fix_settle(fix, "t", 0);
+    unsigned early = fs_get(fix->fs, &fix->fs->opens_begun) - opens;
+    assert_int_equal(fs_release_reads(fix->fs), 1);
+    fetch_wait(&f);
+    fetch_fini(&f);
+    produce_wait(&p);
+    assert_int_equal(early, 0);
+    assert_int_equal(p.rows[0].status, STI_OK);
+    produce_fini(&p);
+    fix_wait_idle(fix);
+    assert_int_equal(fs_check_dense(fix->fs, "t", 0), 1);
+    assert_int_equal(test_host_logged(fix->th, "partition_offline"), 0);
+}
+
 static void test_close_fails(void **state)
 {
     struct fixture *fix = with_topic(state, NULL, NULL);
@@ -267,11 +321,17 @@ static void test_stop_waits_for_the_last_word(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        TEST(wakes_fetches),       TEST(create_again),
-        TEST(rows_in_every_state), TEST(last_append_is_answered),
-        TEST(reads_under_way),     TEST(close_fails),
-        TEST(remove_fails),        TEST(no_lock_across_done),
-        TEST(stop_with_rows),      TEST(stop_waits_for_the_last_word),
+        TEST(wakes_fetches),
+        TEST(create_again),
+        TEST(rows_in_every_state),
+        TEST(last_append_is_answered),
+        TEST(reads_under_way),
+        TEST(close_fails),
+        TEST(remove_fails),
+        TEST(no_lock_across_done),
+        TEST(stop_with_rows),
+        TEST(stop_waits_for_the_last_word),
+        TEST(successor_waits_for_the_close),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

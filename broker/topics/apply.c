@@ -6,6 +6,9 @@
  * the waiting calls are answered (admin.c). If files were created, the note is written first
  * (applied_index.c).
  *
+ * Storage knows a partition by its topic's name. So a new topic is held while a deleted one of the
+ * same name is still closing: its partitions exist and count as pending, but are not opened yet.
+ *
  * The static functions that work on topics and partitions run under admin_mu. The ticker, the
  * callbacks of the state machine and the public functions take that lock themselves.
  */
@@ -19,6 +22,16 @@
 
 /* ---- local topics --------------------------------------------------------------------------- */
 
+struct local_topic {
+    struct brk_topic topic; /* must be first: the last reference frees it */
+    bool held;              /* @locks admin_mu */
+};
+
+static struct local_topic *local_of(struct brk_topic *topic)
+{
+    return STI_CONTAINER_OF(topic, struct local_topic, topic);
+}
+
 /* True if this node has a replica of the partition. */
 static bool has_local_replica(const struct broker *broker, const struct cat_partition *from)
 {
@@ -28,7 +41,8 @@ static bool has_local_replica(const struct broker *broker, const struct cat_part
 static struct brk_topic *topic_new(struct broker *broker, const struct cat_topic *from)
 {
     STI_ASSERT_LOCKED(&broker->admin_mu);
-    struct brk_topic *topic = calloc(1, sizeof *topic);
+    struct local_topic *local = calloc(1, sizeof *local);
+    struct brk_topic *topic = local != NULL ? &local->topic : NULL;
     if (topic == NULL || (topic->name = strdup(from->name)) == NULL) {
         brk_fatal(broker, "out of memory while applying a committed topic");
     }
@@ -113,13 +127,56 @@ static void topic_pending_add(struct brk_topic *topic)
     sti_work_begin(topic->broker->pending);
 }
 
+static void partition_open(struct brk_topic *topic, struct brk_partition *part, bool urgent)
+{
+    topic_pending_add(topic);
+    if (!local_of(topic)->held) {
+        brk_partition_open(part, urgent);
+    }
+}
+
+/* Count a close as pending. In a held topic, it takes the place of the open that never began. */
+static void partition_prepare_close(struct brk_topic *topic, struct brk_partition *part)
+{
+    if (local_of(topic)->held) {
+        brk_partition_adopt(part);
+    } else {
+        topic_pending_add(topic);
+    }
+}
+
+/* True if partitions of a deleted topic of this name are still closing. Unlike with
+ * brk_is_being_deleted, a removal that has failed does not count. */
+static bool name_is_closing(const struct broker *broker, const char *name)
+{
+    const struct brk_topic *old = broker->topics->undone;
+    while (old != NULL && !(old->deleted && old->pending > 0 && strcmp(old->name, name) == 0)) {
+        old = old->undone_next;
+    }
+    return old != NULL;
+}
+
+/* Open the partitions of the topic of this name, if it is held and need not wait any longer. */
+static void topic_release(struct broker *broker, const char *name)
+{
+    struct brk_topic *topic = brk_topic_get(broker, name);
+    if (topic != NULL && local_of(topic)->held && !name_is_closing(broker, name)) {
+        local_of(topic)->held = false;
+        for (int32_t i = 0; i < topic->partition_count; i++) {
+            if (topic->partitions[i] != NULL && !topic->partitions[i]->leaving) {
+                brk_partition_open(topic->partitions[i], true);
+            }
+        }
+    }
+    brk_topic_unref(topic);
+}
+
 /* Open the local partitions, starting at index `from`. `urgent` means that a client is waiting. */
 static void topic_open(struct brk_topic *topic, int32_t from, bool urgent)
 {
     for (int32_t i = from; i < topic->partition_count; i++) {
         if (topic->partitions[i] != NULL) {
-            topic_pending_add(topic);
-            brk_partition_open(topic->partitions[i], urgent);
+            partition_open(topic, topic->partitions[i], urgent);
         }
     }
 }
@@ -129,10 +186,11 @@ static void topic_close(struct brk_topic *topic, bool remove)
     for (int32_t i = 0; i < topic->partition_count; i++) {
         struct brk_partition *part = topic->partitions[i];
         if (part != NULL && !part->leaving) { /* a leaving partition is already closing */
-            topic_pending_add(topic);
+            partition_prepare_close(topic, part);
             brk_partition_close(part, remove);
         }
     }
+    local_of(topic)->held = false; /* nothing is left to open */
 }
 
 static void count_metrics(struct broker *broker)
@@ -151,8 +209,7 @@ static void partition_enter(struct brk_topic *topic, const struct cat_topic *fro
     struct brk_partition *part = partition_new(topic, from, i, &values);
     brk_table_put(topic, i, part);
     brk_applied_index_track(topic);
-    topic_pending_add(topic);
-    brk_partition_open(part, true);
+    partition_open(topic, part, true);
 }
 
 /* Close a replica and remove its files. `to` is the new state of the partition. */
@@ -163,7 +220,7 @@ static void partition_leave(struct brk_topic *topic, struct brk_partition *part,
     pthread_rwlock_wrlock(&shard->lock);
     part->leaving = true;
     pthread_rwlock_unlock(&shard->lock);
-    topic_pending_add(topic);
+    partition_prepare_close(topic, part);
     brk_partition_leave(part, brk_role_new(to));
 }
 
@@ -199,7 +256,7 @@ void brk_purge_moved_replica(struct broker *broker, const struct sti_partition_i
     pthread_mutex_lock(&broker->admin_mu);
     struct brk_topic *topic = brk_topic_get(broker, id->topic);
     const struct cat_topic *cat = cat_find_id(broker->catalog->image, id->topic_id);
-    bool moved = topic != NULL && cat != NULL && broker->topics->booted &&
+    bool moved = topic != NULL && cat != NULL && broker->topics->booted && !local_of(topic)->held &&
                  topic->partitions[i] == NULL && !has_local_replica(broker, &cat->partitions[i]);
     bool older = moved && brk_checkpoint_find(broker, id->topic_id, i, &checkpoint) &&
                  checkpoint.partition_epoch < cat->partitions[i].epoch;
@@ -259,6 +316,7 @@ static void partition_alter(struct brk_topic *topic, const struct cat_topic *aft
 static void topic_add_local(struct broker *broker, const struct cat_topic *from, bool urgent)
 {
     struct brk_topic *topic = topic_new(broker, from);
+    local_of(topic)->held = broker->topics->booted && name_is_closing(broker, from->name);
     (void)topic_grow(topic, from, false);
     for (int32_t i = 0; i < topic->partition_count; i++) {
         if (topic->partitions[i] != NULL && atomic_load(&topic->partitions[i]->create)) {
@@ -526,6 +584,7 @@ void brk_topic_settled(struct brk_partition *part, bool closed, int status,
     struct sti_err failure = topic->first_failure;
     if (last && gone) {
         topic_removed(topic);
+        topic_release(broker, topic->name);
     }
     bool note = last && topic->undone && failure.code == STI_OK;
     if (note) {
