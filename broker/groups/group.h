@@ -172,8 +172,8 @@ struct grp_group {
     bool shrunk;        /* the last change since grp_assign has removed a member */
     int32_t sent_epoch; /* the epoch that is being written */
     uint64_t rebalance_start_us; /* 0: no rebalance is in progress */
-    uint64_t slow_serial; /* if it equals that of the shard, its calls overtake no tombstones */
-    bool deleting;        /* the tombstone of the group is queued or being written */
+    uint64_t overtaken_serial;   /* the last search that has left one of its calls in the queue */
+    bool deleting;               /* the tombstone of the group is queued or being written */
     /* lag.c */
     struct list_node lag_node; /* in a list of its owner */
     uint32_t lag_topic;        /* the index of the next topic to query */

@@ -622,7 +622,7 @@ static int delete_offsets_begin(struct grp_shard *shard, struct sti_group_call *
     charge_tombstones(shard, call, topic);
     tombstones->user = call;
     grp_call_state(tombstones)->shard = shard; /* a client waits for this commit */
-    grp_commit_tombstones(shard, tombstones);
+    grp_commit(shard, tombstones);
     return STI_OK;
 }
 

@@ -603,7 +603,7 @@ static void expire_topics(struct grp_shard *shard, struct grp_group *group)
                         "are deleted",
                         STI_F_STR("group", group->name), STI_F_STR("topic", topic->name));
                 topic->used_ms = now_ms; /* do not queue them again while they are written */
-                grp_commit_tombstones(shard, call);
+                grp_commit(shard, call);
             }
         }
     }

@@ -128,8 +128,7 @@ struct grp_shard {
     bool lag_querying;
     /* writer.c */
     struct sti_group_call *commits, **commits_end; /* calls for the next batch */
-    struct sti_group_call **slow;  /* the link to the slow part of `commits`; NULL: there is none */
-    uint64_t slow_serial;          /* counts the slow parts */
+    uint64_t overtaking_serial;    /* counts the searches for commits that may overtake */
     struct sti_group_call *sent;   /* calls in the batch being written */
     struct grp_group *dirty;       /* groups to reconcile and store */
     struct grp_group *sent_groups; /* groups in the batch being written */
@@ -325,9 +324,6 @@ bool grp_classic_refresh(struct grp_shard *shard, struct grp_group *group,
 
 /* Queue a call for the next batch. Rows with status STI_OK are written; then `done` runs. */
 void grp_commit(struct grp_shard *shard, struct sti_group_call *call);
-/* Like grp_commit, for a call of grp_tombstones. One deleted topic can cause megabytes of them, so
- * they wait in the slow part of the queue. The calls of groups without a slow call overtake it. */
-void grp_commit_tombstones(struct grp_shard *shard, struct sti_group_call *call);
 /* Count a pending commit in the partition of a row, if the row is valid. */
 void grp_hold_row(const struct grp_group *group, const struct sti_group_row *row, bool staged);
 /* Like grp_commit, for rows that a client has named. Their `len` bytes count while they wait. */

@@ -9,8 +9,8 @@
 #include <string.h>
 
 enum {
-    BATCH_BYTES = 1 << 20, /* a batch is closed when it exceeds this size */
-    PROMOTED_ROWS = 1024   /* with each batch, this many rows leave the slow part of the queue */
+    BATCH_BYTES = 1 << 20,       /* a batch is closed when it exceeds this size */
+    OVERTAKING_BYTES = 256 << 10 /* of the commits in a batch that overtake a backlog */
 };
 
 /* The partition of a row. NULL if the row has failed, or if its topic was deleted. */
@@ -39,48 +39,17 @@ void grp_hold_row(const struct grp_group *group, const struct sti_group_row *row
     }
 }
 
-/* Note that a group has a call in the slow part of the queue, so its later calls must follow it. */
-static void mark_slow(const struct grp_shard *shard, struct grp_group *group)
-{
-    if (group != NULL) {
-        group->slow_serial = shard->slow_serial;
-    }
-}
-
-/* @param may_overtake  the queue has a slow part, and this call does not belong to it by itself */
-static void queue_commit(struct grp_shard *shard, struct sti_group_call *call, bool may_overtake)
+void grp_commit(struct grp_shard *shard, struct sti_group_call *call)
 {
     STI_ASSERT_ON_STRAND(&shard->strand);
-    struct grp_group *group = grp_find(&shard->groups, call->group);
+    const struct grp_group *group = grp_find(&shard->groups, call->group);
     for (uint32_t i = 0; i < call->row_count; i++) {
         grp_hold_row(group, call->rows[i], grp_transaction_of(call) != NULL);
     }
     grp_call_state(call)->queued = (struct grp_charge){.account = NULL};
-    if (may_overtake && shard->left_commits == 0 && group != NULL &&
-        group->slow_serial != shard->slow_serial) {
-        grp_call_state(call)->next = *shard->slow;
-        *shard->slow = call;
-        shard->slow = &grp_call_state(call)->next;
-    } else {
-        enqueue(&shard->commits_end, call);
-        mark_slow(shard, group);
-    }
+    enqueue(&shard->commits_end, call);
     /* The timer is not running yet if this is the first group of the shard and has no members. */
     grp_shard_schedule(shard, sti_now_us(shard->broker->host) + GRP_TICK_US);
-}
-
-void grp_commit(struct grp_shard *shard, struct sti_group_call *call)
-{
-    queue_commit(shard, call, shard->slow != NULL);
-}
-
-void grp_commit_tombstones(struct grp_shard *shard, struct sti_group_call *call)
-{
-    if (shard->slow == NULL) {
-        shard->slow = shard->commits_end;
-        shard->slow_serial++;
-    }
-    queue_commit(shard, call, false);
 }
 
 void grp_commit_rows(struct grp_shard *shard, struct sti_group_call *call, size_t len)
@@ -100,7 +69,6 @@ static struct sti_group_call *take_commits(struct grp_shard *shard)
     struct sti_group_call *first = shard->commits;
     shard->commits = NULL;
     shard->commits_end = &shard->commits;
-    shard->slow = NULL;
     shard->left_commits = 0;
     return first;
 }
@@ -230,7 +198,7 @@ static void delete_offsets(struct grp_shard *shard, const struct grp_group *grou
 {
     struct sti_group_call *call = grp_tombstones(group, topic, NULL);
     if (call != NULL) {
-        grp_commit_tombstones(shard, call);
+        grp_commit(shard, call);
         grp_charge_set(&grp_call_state(call)->queued, payer,
                        grp_topic_cost(topic->name, (int32_t)call->row_count));
     }
@@ -268,6 +236,11 @@ void grp_delete(struct grp_shard *shard, struct grp_group *group, struct sti_gro
 }
 
 /* ---- writing ------------------------------------------------------------------------------- */
+
+static bool has_room(const struct grp_shard *shard)
+{
+    return sti_batch_builder_len(shard->writer.builder) <= BATCH_BYTES;
+}
 
 /* Add a changed group to the batch, and charge the client that has caused the change. */
 static int write_group(struct grp_shard *shard, struct grp_group *group, int64_t now_ms,
@@ -330,66 +303,87 @@ static int fill_groups(struct grp_shard *shard, int64_t now_ms, struct sti_err *
         group->sent_epoch = group->epoch;
         group->sent_next = shard->sent_groups;
         shard->sent_groups = group;
-        if (sti_batch_builder_len(shard->writer.builder) > BATCH_BYTES) {
+        if (!has_room(shard)) {
             break;
         }
     }
     return rc;
 }
 
-/* Let no later call overtake the first slow ones, so that these cannot starve. */
-static void promote_slow(struct grp_shard *shard)
+/* Move the call at the link `at` from the queue into the batch.
+ * @param sent_end  points to the last link of shard->sent */
+static int send_call(struct grp_shard *shard, struct sti_group_call **at,
+                     struct sti_group_call ***sent_end, int64_t now_ms, struct sti_err *err)
 {
-    for (size_t rows = 0; shard->slow != NULL && rows < PROMOTED_ROWS;) {
-        struct sti_group_call *call = *shard->slow;
-        rows += 1u + call->row_count;
-        shard->slow = grp_call_state(call)->next == NULL ? NULL : &grp_call_state(call)->next;
+    struct sti_group_call *call = *at;
+    int rc = STI_OK;
+    *at = grp_call_state(call)->next;
+    if (*at == NULL) {
+        shard->commits_end = at;
     }
+    grp_charge_end(&grp_call_state(call)->queued);
+    if (grp_transaction_of(call) != NULL) {
+        grp_staged_dequeue(shard, call);
+        return STI_OK;
+    }
+    enqueue(sent_end, call);
+    const struct grp_group *group = grp_find(&shard->groups, call->group);
+    if (call->operation == STI_GROUP_DELETE && group != NULL) {
+        rc = grp_write_tombstone(shard->writer.builder, group, now_ms, err);
+    }
+    for (uint32_t i = 0; i < call->row_count && rc == STI_OK; i++) {
+        if (call->rows[i]->status == STI_OK) {
+            rc = grp_write_offset(shard->writer.builder, call->group, group, call->rows[i], now_ms,
+                                  err);
+        }
+    }
+    return rc;
 }
 
-/* Add at most `max` calls to the batch. */
-static int fill_commits(struct grp_shard *shard, size_t max, int64_t now_ms, struct sti_err *err)
+/* True if a call is the commit of a client, and nothing of its group must be written before it. */
+static bool may_overtake(const struct grp_shard *shard, const struct grp_group *group,
+                         struct sti_group_call *call)
 {
-    struct sti_group_call **end = &shard->sent;
+    return grp_call_state(call)->shard != NULL && grp_call_state(call)->queued.account != NULL &&
+           !group->deleting && group->epoch == group->stored_epoch &&
+           group->overtaken_serial != shard->overtaking_serial;
+}
+
+/* Add the commits that need not wait for the backlog. Large groups, or the tombstones of one deleted
+ * topic, can fill hundreds of batches. */
+static int fill_overtaking(struct grp_shard *shard, struct sti_group_call ***sent_end,
+                           int64_t now_ms, struct sti_err *err)
+{
+    struct sti_group_call **at = &shard->commits;
+    size_t room = OVERTAKING_BYTES, position = 0;
     int rc = STI_OK;
-    promote_slow(shard);
-    while (shard->commits != NULL && rc == STI_OK && max-- > 0 &&
-           sti_batch_builder_len(shard->writer.builder) <= BATCH_BYTES) {
-        struct sti_group_call *call = shard->commits;
-        shard->commits = grp_call_state(call)->next;
-        if (shard->commits == NULL) {
-            shard->commits_end = &shard->commits;
-            shard->slow = NULL;
-        } else if (shard->slow == &grp_call_state(call)->next) {
-            shard->slow = &shard->commits;
-        }
-        grp_charge_end(&grp_call_state(call)->queued);
-        if (grp_transaction_of(call) != NULL) {
-            grp_staged_dequeue(shard, call);
+    shard->overtaking_serial++;
+    while (*at != NULL && rc == STI_OK) {
+        struct grp_group *group = grp_find(&shard->groups, (*at)->group);
+        size_t bytes = grp_call_state(*at)->queued.bytes;
+        if (group != NULL && bytes <= room && may_overtake(shard, group, *at)) {
+            room -= bytes;
+            shard->left_commits -= position < shard->left_commits;
+            rc = send_call(shard, at, sent_end, now_ms, err);
             continue;
         }
-        enqueue(&end, call);
-        const struct grp_group *group = grp_find(&shard->groups, call->group);
-        if (call->operation == STI_GROUP_DELETE && group != NULL) {
-            rc = grp_write_tombstone(shard->writer.builder, group, now_ms, err);
+        if (group != NULL) {
+            group->overtaken_serial = shard->overtaking_serial;
         }
-        for (uint32_t i = 0; i < call->row_count && rc == STI_OK; i++) {
-            if (call->rows[i]->status == STI_OK) {
-                rc = grp_write_offset(shard->writer.builder, call->group, group, call->rows[i],
-                                      now_ms, err);
-            }
-        }
+        at = &grp_call_state(*at)->next;
+        position++;
     }
     return rc;
 }
 
 /* Fill the batch with groups, and then with commits. A commit never precedes an earlier change of
  * its group: the tombstones of a deleted topic, for example, rely on the stored subscription.
- * If groups fill the batch, the groups and commits that are left go before all later ones, so that
+ * If groups fill the batch, the groups and commits that are left go before all later groups, so that
  * a large group which changes all the time cannot keep them waiting. */
 static int fill_batch(struct grp_shard *shard, int64_t now_ms, struct sti_err *err)
 {
     bool resumes = shard->left_groups != NULL || shard->left_commits > 0;
+    struct sti_group_call **sent_end = &shard->sent;
     struct grp_group *later = NULL;
     if (resumes) {
         later = shard->dirty;
@@ -398,16 +392,19 @@ static int fill_batch(struct grp_shard *shard, int64_t now_ms, struct sti_err *e
     int rc = fill_groups(shard, now_ms, err);
     shard->left_groups = shard->dirty;
     shard->dirty = later;
-    if (rc == STI_OK && sti_batch_builder_len(shard->writer.builder) <= BATCH_BYTES) {
+    if (rc == STI_OK && has_room(shard)) {
         size_t max = resumes ? shard->left_commits : SIZE_MAX;
         shard->left_commits = 0;
-        return fill_commits(shard, max, now_ms, err);
+        while (shard->commits != NULL && rc == STI_OK && max-- > 0 && has_room(shard)) {
+            rc = send_call(shard, &shard->commits, &sent_end, now_ms, err);
+        }
+    } else if (!resumes) {
+        for (struct sti_group_call *call = shard->commits; call != NULL;
+             call = grp_call_state(call)->next) {
+            shard->left_commits++;
+        }
     }
-    for (struct sti_group_call *call = shard->commits; !resumes && call != NULL;
-         call = grp_call_state(call)->next) {
-        shard->left_commits++;
-    }
-    return rc;
+    return rc == STI_OK ? fill_overtaking(shard, &sent_end, now_ms, err) : rc;
 }
 
 /* ---- the outcome of a call ----------------------------------------------------------------- */

@@ -620,6 +620,7 @@ static void a_large_group_that_keeps_changing_lets_commits_pass(void **state)
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     assert_int_equal(commit_as(fix, &bob, "g", 0, NULL), STI_OK);
     w.shard = delay_writes(fix);
+    grp_find(&w.shard->groups, "g")->epoch++; /* not stored, so its commit cannot overtake */
     reader_init(&w.reader, "a", "t");
     w.reader.call.session_timeout_ms = 30000;
     w.reader.call.topics = topics;
@@ -803,36 +804,70 @@ static void clients_share_the_series_of_lag_and_only_a_large_one_waits(void **st
     assert_true(series.count['e'] == 3 && series.count['b'] == 2 && series.count['*'] == 1);
 }
 
-static void tombstones_count_while_they_wait_and_other_groups_overtake_them(void **state)
+static void tombstones_count_while_they_wait(void **state)
 {
     struct fixture *fix = *state;
-    struct offsets o[3];
-    const char *names[] = {"g", "i", "k"}; /* of one shard */
     assert_int_equal(fix_create(fix, "t", 8, NULL, NULL), STI_OK);
-    assert_int_equal(fix_create(fix, "u", 1, NULL, NULL), STI_OK);
     assert_int_equal(commit_as(fix, &eve, "g", 7, NULL), STI_OK);
     struct grp_shard *shard = ((struct broker *)fix->self)->groups->shards['g' % 2];
     shard->retry_us = GRP_NEVER; /* no write begins */
     assert_int_equal(fix_delete(fix, "t"), STI_OK);
     virtual_host_run(vh, TICK_US);
     uint64_t waiting = held(fix, &eve);
-    for (int i = 0; i < 3; i++) {
-        offsets_init(&o[i], STI_GROUP_COMMIT, names[i], NULL);
-        offsets_add(&o[i], "u", 0, 1);
-        o[i].call.request = &bob;
-        assert_int_equal(fix->vt->group_call(fix->self, &o[i].call, &o[i].call.err), STI_OK);
-        virtual_host_run(vh, RETRY_US);
-    }
-    assert_ptr_equal(shard->commits, &o[1].call);
-    assert_ptr_equal(grp_call_state(&o[1].call)->next, &o[2].call);
-    struct sti_group_call *tombstones = grp_call_state(&o[2].call)->next;
-    assert_true(tombstones->row_count == 1 && tombstones->rows[0]->partition == 7);
-    assert_ptr_equal(grp_call_state(tombstones)->next, &o[0].call);
     shard->retry_us = 0;
     virtual_host_run(vh, TICK_US);
-    assert_int_equal(flag_get(&o[0].done) + flag_get(&o[1].done) + flag_get(&o[2].done), 3);
-    assert_null(shard->slow);
     assert_int_equal(waiting - held(fix, &eve), grp_topic_cost("t", 1));
+}
+
+/* Replace the shard in `user` by the groups that it has still to write. */
+static void note_left_groups(struct sti_group_call *call)
+{
+    call->user = ((struct grp_shard *)call->user)->left_groups;
+}
+
+/* Each of these groups fills a batch. The commit of "i" is stored with the first one, and the commit
+ * of a changed group waits for that group. */
+static void a_commit_overtakes_only_the_changes_of_other_groups(void **state)
+{
+    enum { NAMES = 5000, LARGE = 3 };
+    static const char *topics[NAMES], *const names[LARGE] = {"g", "k", "m"}; /* of one shard */
+    struct fixture *fix = *state;
+    struct reader readers[LARGE];
+    struct offsets o[2];
+    char name[240] = "";
+    memset(name, 'x', sizeof name - 1);
+    for (int i = 0; i < NAMES; i++) {
+        topics[i] = name;
+    }
+    assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
+    assert_int_equal(commit_as(fix, &bob, "g", 0, NULL), STI_OK);
+    assert_int_equal(commit_as(fix, &bob, "i", 0, NULL), STI_OK);
+    struct grp_shard *shard = ((struct broker *)fix->self)->groups->shards['g' % 2];
+    shard->retry_us = GRP_NEVER;
+    for (int i = 0; i < 2; i++) {
+        offsets_init(&o[i], STI_GROUP_COMMIT, i == 0 ? "g" : "i", NULL);
+        offsets_add(&o[i], "t", 0, 2);
+        o[i].call.request = &bob;
+        o[i].call.done = note_left_groups;
+        o[i].call.user = shard;
+        assert_int_equal(fix->vt->group_call(fix->self, &o[i].call, &o[i].call.err), STI_OK);
+    }
+    for (int i = 0; i < LARGE; i++) {
+        reader_init(&readers[i], names[i], "t");
+        readers[i].call.session_timeout_ms = 30000;
+        readers[i].call.topics = topics;
+        readers[i].call.topic_count = NAMES;
+        reader_send(fix, &readers[i]);
+        virtual_host_run(vh, RETRY_US);
+    }
+    shard->retry_us = 0;
+    virtual_host_run(vh, TICK_US);
+    for (int i = 0; i < LARGE; i++) {
+        flag_wait(&readers[i].done, 1);
+    }
+    assert_true(o[0].call.status == STI_OK && o[1].call.status == STI_OK);
+    assert_null(o[0].call.user);
+    assert_true(o[1].call.user != NULL && o[1].call.user != shard);
 }
 
 static void only_one_load_at_a_time_exceeds_the_limit(void **state)
@@ -884,7 +919,8 @@ int main(void)
         TEST(clients_take_turns_at_a_shard),
         TEST(only_one_load_at_a_time_exceeds_the_limit),
         TEST(clients_share_the_series_of_lag_and_only_a_large_one_waits),
-        TEST(tombstones_count_while_they_wait_and_other_groups_overtake_them),
+        TEST(tombstones_count_while_they_wait),
+        TEST_FIRST_LEVEL(a_commit_overtakes_only_the_changes_of_other_groups),
         TEST(large_calls_have_a_rate),
         TEST(a_large_shard_pauses_between_searches_for_cancelled_polls),
         TEST(a_client_with_many_queued_commits_is_throttled),
