@@ -180,6 +180,7 @@ enum {
 /* The work of one owner of topics: pauses.c. Only the ticker uses the fields that are not atomic. */
 struct brk_load {
     _Atomic uint32_t busy;                      /* partitions, and calls at coordinators */
+    _Atomic uint32_t markers;                   /* the sum of `markers` of its partitions */
     _Atomic uint32_t appends[BRK_PERIOD_TICKS]; /* in each tick of this period */
     _Atomic uint64_t open_bytes, later_bytes;   /* in the open part of this period, and after it */
     _Atomic uint64_t early_bytes;               /* while the ticker does not run */
@@ -400,6 +401,7 @@ struct brk_partition {
     struct broker *broker;
     struct brk_topic *parent; /* holds a reference from the open to the end of the close */
     struct brk_load *load;    /* of the topic's owner; NULL if it is never paused */
+    _Atomic uint32_t markers; /* from coordinators, not answered yet; 0 without `load` */
     char *topic;              /* the name of the topic */
     uint8_t topic_id[16];
     /* Readers of committed records stop at the last stable offset. In __consumer_offsets they do

@@ -389,6 +389,36 @@ static void markers_have_a_window_that_a_stalled_partition_cannot_block(void **s
     brk_partition_unref(stalled);
 }
 
+static void a_leader_with_many_markers_takes_one_for_each_partition(void **state)
+{
+    static struct brk_load load = {.markers = TXN_MARKERS_HELD};
+    struct fixture *fix = *state;
+    const struct broker *broker = fix->self;
+    struct producer eve[2];
+    (void)start_as(fix, "User:bob", "creates the topics");
+    for (int i = 0; i < 2; i++) {
+        eve[i] = start_as(fix, "User:eve", id_of(fix, i));
+        assert_int_equal(call(fix, &eve[i], STI_TRANSACTION_ADD, 0), STI_OK);
+    }
+    struct brk_partition *stalled = partition_of(fix, 0);
+    stalled->load = &load;
+    pthread_mutex_lock(&stalled->mu);
+    stalled->append.holds++;
+    pthread_mutex_unlock(&stalled->mu);
+    assert_int_equal(end(fix, &eve[0], false), STI_OK);
+    assert_int_equal(end(fix, &eve[1], false), STI_OK);
+    virtual_host_run(vh, MOMENT_US);
+    assert_int_equal(atomic_load(&stalled->markers), 1);
+    brk_log_release(stalled);
+    virtual_host_run(vh, TXN_ROUND_US);
+    for (int i = 0; i < 2; i++) {
+        const struct txn *txn = txn_find(broker->transactions->shards[0], eve[i].t.id);
+        assert_int_equal(txn->state, STI_TRANSACTION_IDLE);
+    }
+    assert_int_equal(atomic_load(&load.markers), TXN_MARKERS_HELD);
+    brk_partition_unref(stalled);
+}
+
 static void lists_of_aborted_transactions_end_a_fetch(void **state)
 {
     enum { COUNT = 16 };
@@ -731,6 +761,7 @@ int main(void)
         TEST(pending_offsets_hold_back_no_other_reader),
         TEST(markers_that_keep_failing_are_sent_less_often),
         TEST(markers_have_a_window_that_a_stalled_partition_cannot_block),
+        TEST(a_leader_with_many_markers_takes_one_for_each_partition),
         TEST(lists_of_aborted_transactions_end_a_fetch),
         TEST(lists_of_aborted_transactions_have_shares),
         TEST(syncs_wait_for_their_turn),

@@ -8,6 +8,9 @@
  * many of its markers are in flight, its transactions wait, and then take turns with one window each.
  * A pause of the client on the leaders thereby stops its work here too. Markers count only in the
  * *round* in which they were sent, so that a partition that does not answer cannot block the others.
+ *
+ * Slow markers thus leave the window, and are sent again after a timeout. So the leader has a limit
+ * too: once it holds TXN_MARKERS_HELD for an owner of topics, it takes only one for each partition.
  */
 #include <stdlib.h>
 #include <string.h>
@@ -50,9 +53,32 @@ static void appends_put(struct appends *appends)
     }
 }
 
+/* Count a marker for its partition and the owner. @return false if the leader must refuse it */
+static bool marker_hold(struct brk_partition *part)
+{
+    if (part->load == NULL) {
+        return true;
+    }
+    if (atomic_load(&part->load->markers) >= TXN_MARKERS_HELD && atomic_load(&part->markers) > 0) {
+        return false;
+    }
+    atomic_fetch_add(&part->load->markers, 1);
+    atomic_fetch_add(&part->markers, 1);
+    return true;
+}
+
+static void marker_release(struct brk_partition *part)
+{
+    if (part->load != NULL) {
+        atomic_fetch_sub(&part->load->markers, 1);
+        atomic_fetch_sub(&part->markers, 1);
+    }
+}
+
 static void append_done(struct brk_marker *marker, int status)
 {
     struct append *row = STI_CONTAINER_OF(marker, struct append, marker);
+    marker_release(marker->batch.part);
     row->of->written[row - row->of->rows] = status == STI_OK;
     appends_put(row->of);
 }
@@ -90,11 +116,16 @@ static bool append_all(struct broker *broker, const Streamit__Internal__MarkersR
             brk_lookup(broker, topic->name, topic->id, of->partition, &part, &err) != STI_OK) {
             continue;
         }
+        if (!marker_hold(part)) {
+            brk_partition_unref(part);
+            continue;
+        }
         row->of = appends;
         row->marker.done = append_done;
         brk_marker_init(&row->marker, part, &decision);
         atomic_fetch_add(&appends->pending, 1);
         if (brk_log_append(part, &row->marker.batch, BRK_APPEND_NEW, &err) != STI_OK) {
+            marker_release(part);
             brk_partition_unref(part);
             atomic_fetch_sub(&appends->pending, 1); /* this function still holds a count */
         }

@@ -20,6 +20,7 @@ enum {
     TXN_ANSWER_US = 3000000,  /* how long a request waits in all */
     TXN_INDEX_SIZE = 1024,    /* lists in the indexes of a shard */
     TXN_WINDOW = 1024,        /* markers that a client has in flight: see markers.c */
+    TXN_MARKERS_HELD = 4096,  /* by a leader for one owner of topics: see markers.c */
     TXN_WINDOW_SHARED = 8,    /* the same while owners compete for the node */
     TXN_ROUND_US = 200000,    /* a marker counts for at most this long */
     TXN_BLOCKED = 1           /* a result of txn_apply */
