@@ -10,7 +10,7 @@
  * window of lz4 is at most 4 MiB; zstd decodes directly into the output and needs none, unless it is
  * strict. Trailing bytes that are not another frame are corruption.
  *
- * One batch that a consumer cannot read stops it for good. So produced batches are decompressed
+ * A consumer cannot get past a batch that it cannot read. So produced batches are decompressed
  * *strictly*, which also refuses what the readers of Kafka's clients refuse:
  *
  *   snappy  other versions of the framing than 1
