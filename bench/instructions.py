@@ -16,6 +16,7 @@ import re
 import subprocess
 import sys
 import tempfile
+import time
 
 ROOT = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
 sys.path.insert(0, os.path.join(ROOT, "tests", "lib"))
@@ -23,7 +24,7 @@ import grpc_client  # noqa: E402  (needs the path above)
 import record_batch  # noqa: E402
 
 COUNT, RECORDS = 2000, 10
-BATCH = record_batch.encode([b"x" * 100] * RECORDS)
+BATCH = record_batch.encode([record_batch.Record(value=b"x" * 100, timestamp=int(time.time() * 1000))] * RECORDS)
 ACCOUNTING = re.compile(r"ledger_|net_share|net_fair_|turn_(begin|end)|net_arena_(check|reserve|cover|set_account)|h2_call_set_client|"
                         r"gsv_client_|gsv_fetch_(reduce_)?charge|answer_charge|brk_(budget|admission|load|pause)_|append_pause")
 
