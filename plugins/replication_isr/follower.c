@@ -7,6 +7,9 @@
  *
  *     changed --send--> requested --response--> busy (append or truncate) --> changed
  *
+ * The disk can be slower than the network, and each partition may have an append in memory. So the
+ * next fetch waits while too many received bytes are not appended yet. State calls continue.
+ *
  * A failed call starts a new session, in which all partitions send their positions again.
  */
 #include <stdlib.h>
@@ -16,6 +19,10 @@
 
 enum {
     STREAMING_BYTES = 16 << 10, /* a response of this size is likely to be followed by another */
+    /* The backlog at which fetches wait, in full responses. The live lane has more room, because
+     * its wait delays the acknowledgements of all owners. */
+    LIVE_RESPONSES = 16,
+    CATCH_UP_RESPONSES = 4,
     RETRY_MIN_US = 5000,
     RETRY_MAX_US = 500000,
     RETRY_RESET_US = 1000000 /* the backoff is reset after this time without a retry */
@@ -358,6 +365,14 @@ void isr_fetcher_unthrottle(struct isr_fetcher *fetcher)
     pthread_mutex_unlock(&fetcher->mu);
 }
 
+/* True if the next fetch must wait for appends. The end of one sends it. */
+static bool has_backlog(const struct isr_fetcher *fetcher)
+{
+    uint64_t responses = lane_of(fetcher) == ISR_LIVE ? LIVE_RESPONSES : CATCH_UP_RESPONSES;
+    return atomic_load(&fetcher->backlog) >=
+           responses * (uint64_t)fetcher->node->isr->conf->fetch_bytes;
+}
+
 /* Return the call that may be sent now, or NULL. @locks fetcher->mu held */
 static struct isr_call *call_next(struct isr_fetcher *fetcher)
 {
@@ -366,7 +381,7 @@ static struct isr_call *call_next(struct isr_fetcher *fetcher)
         atomic_load(&fetcher->node->isr->stopping)) {
         return NULL;
     }
-    if (!fetcher->records.in_flight) {
+    if (!fetcher->records.in_flight && !has_backlog(fetcher)) {
         return is_throttled(fetcher) ? NULL : &fetcher->records;
     }
     return !fetcher->state.in_flight && !list_is_empty(&fetcher->changed) ? &fetcher->state : NULL;
@@ -438,6 +453,7 @@ static void job_end(struct isr_job *job, bool failed)
     }
     struct isr_fetcher *next = part->fetcher;
     pthread_mutex_unlock(&part->mu);
+    (void)atomic_fetch_sub(&fetcher->backlog, job->row.bytes);
     isr_fetcher_send(fetcher);
     if (next != NULL && next != fetcher) { /* the leader or the lane has changed */
         isr_fetcher_send(next);
@@ -528,6 +544,7 @@ static void job_begin(struct isr_job *job)
     struct isr_partition *part = job->part;
     int rc = STI_E_UNAVAILABLE;
     bool append = job->row.bytes > 0;
+    (void)atomic_fetch_add(&job->fetcher->backlog, job->row.bytes);
     if (append) {
         job->append = (struct sti_replica_append){.struct_size = sizeof job->append,
                                                   .leader_epoch = job->row.leader_epoch,

@@ -169,9 +169,10 @@ struct isr_fetcher {
     bool streaming;          /* the last fetch has returned at least STREAMING_BYTES */
     _Atomic bool old_leader; /* the leader does not accept ISR_WIRE_STARTS */
     bool sending, send_posted;
-    bool processing;      /* a fetch response is being processed; positions wait for its end */
-    uint32_t range_calls; /* threads of range_fetch.c that use the connection */
-    uint64_t due_us;      /* ISR_CATCH_UP: the rate limit allows no fetch before this time */
+    bool processing;          /* a fetch response is being processed; positions wait for its end */
+    uint32_t range_calls;     /* threads of range_fetch.c that use the connection */
+    uint64_t due_us;          /* ISR_CATCH_UP: the rate limit allows no fetch before this time */
+    _Atomic uint64_t backlog; /* bytes of records that were received, and are not appended yet */
     uint64_t session;
     struct list members, changed, retry, after_fetch;
     struct isr_call records, state;

@@ -11,7 +11,8 @@ enum { MESSAGE_BYTES_MIN = 128 << 10 /* ISR_HEADROOM, and room for records */ };
 static const struct sti_option *const options[] = {
     OPTION_INT(CONF, "fetch_bytes", fetch_bytes, "4M", 1 << 16, 1 << 30, "bytes",
                "Limit on the bytes of records in one response to a follower, for all partitions "
-               "together."),
+               "together. A follower stops fetching from a leader while 16 times as much waits for "
+               "its disk, or 4 times as much for replicas that catch up."),
     OPTION_INT(CONF, "fetch_partition_bytes", fetch_partition_bytes, "1M", 1 << 12, 1 << 30,
                "bytes",
                "Limit on the bytes of records of one partition in one response to a follower."),

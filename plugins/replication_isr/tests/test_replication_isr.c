@@ -86,6 +86,27 @@ static void test_small_answers(void **state)
     finish(w);
 }
 
+/* Two followers whose disks do not keep up stop fetching, however many partitions have records. */
+static void test_a_slow_disk_limits_fetches(void **state)
+{
+    enum { PARTITIONS = 120, RESPONSE = 65536 };
+    (void)state;
+    const char *const options[] = {"fetch_bytes", "65536", NULL};
+    struct world *w = start_with((struct world_conf){.options = options, .partitions = PARTITIONS});
+    world_run(w, SECOND);
+    w->holds_appends = true;
+    for (int i = 0; i < PARTITIONS; i += 3) {
+        assert_true(world_produce(w, 0, i, RESPONSE / ENTRY) > 0);
+    }
+    world_run(w, SECOND);
+    assert_in_range(w->held_bytes, 2 * 16 * RESPONSE, 2 * 17 * RESPONSE + 2 * ENTRY);
+    world_release_appends(w);
+    world_run(w, 500 * MS);
+    assert_int_equal(committed(w, PARTITIONS - 3), RESPONSE / ENTRY);
+    assert_int_equal(w->isr_changes, 0);
+    finish(w);
+}
+
 /* Append a record to each of the first `count` partitions that node 0 leads. */
 static void produce_wide(struct world *w, int count)
 {
@@ -613,6 +634,7 @@ int main(void)
         cmocka_unit_test(test_records_flow),
         cmocka_unit_test(test_durable_ends),
         cmocka_unit_test(test_small_answers),
+        cmocka_unit_test(test_a_slow_disk_limits_fetches),
         cmocka_unit_test(test_owners_take_turns),
         cmocka_unit_test(test_a_paused_owner_waits),
         cmocka_unit_test(test_pauses_do_not_shrink_the_isr),

@@ -57,6 +57,7 @@ struct agreed {
 };
 
 struct process;
+struct job;
 
 struct world {
     struct world_conf conf;
@@ -67,6 +68,9 @@ struct world {
     struct process *processes[WORLD_NODES_MAX];
     uint64_t incarnations[WORLD_NODES_MAX];
     uint64_t paused_until_us; /* the broker pauses the owner of the first topic */
+    bool holds_appends;       /* of followers, until world_release_appends */
+    struct job *held;
+    uint64_t held_bytes;
     bool up[WORLD_NODES_MAX];
     bool deaf; /* the controller: no proposal is applied, and each has an unknown outcome */
     unsigned number, isr_changes, truncations, data_losses, produced;
@@ -78,6 +82,8 @@ void world_free(struct world *w);
 void world_run(struct world *w, uint64_t us);
 /* Append records on a node. @return the offset after them; -1 if the node has no leader role */
 int64_t world_produce(struct world *w, int node, int partition, int count);
+/* Run the appends that were held, and hold no further ones. */
+void world_release_appends(struct world *w);
 /* End a process without warning. The controller learns of it after `after_us`. */
 void world_kill(struct world *w, int node, uint64_t after_us);
 /* Limit the rate at which a node catches up. */

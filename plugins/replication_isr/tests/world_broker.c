@@ -167,6 +167,7 @@ static void read_records(const struct disk *disk, struct sti_storage_read *read)
 /* A task on the strand of a partition. */
 struct job {
     struct sti_task task; /* first */
+    struct job *next;     /* in world->held */
     struct replica *replica;
     struct sti_replica_read *read;
     struct sti_replica_append *append;
@@ -179,14 +180,31 @@ struct job {
 static void job_post(struct replica *r, void (*run)(struct sti_task *task), struct job what)
 {
     const struct sti_host *host = r->process->host;
+    struct world *w = r->process->world;
     struct job *job = allocate(sizeof *job);
     *job = what;
     job->task.run = run;
     job->replica = r;
     if (what.read != NULL) {
         host->post(host->ctx, &job->task);
+    } else if (what.append != NULL && w->holds_appends) {
+        job->next = w->held;
+        w->held = job;
+        w->held_bytes += sti_slices_len(what.append->slices, what.append->slice_count);
     } else {
         host->strand_post(host->ctx, &r->strand, &job->task);
+    }
+}
+
+void world_release_appends(struct world *w)
+{
+    w->holds_appends = false;
+    w->held_bytes = 0;
+    while (w->held != NULL) {
+        struct job *job = w->held;
+        const struct sti_host *host = job->replica->process->host;
+        w->held = job->next;
+        host->strand_post(host->ctx, &job->replica->strand, &job->task);
     }
 }
 
