@@ -93,6 +93,8 @@ void brk_load_update(struct brk_partition *part);
 /* Count the creation or the removal of a partition's files as load, from its beginning to its end.
  * @locks none */
 void brk_load_files(struct brk_partition *part, bool begins);
+/* The same for a move of the log start offset. */
+void brk_load_trim(struct brk_partition *part, bool begins);
 /* If the owner is paused, run `resume` at the end of the pause, without locks. It must not block.
  * @return false if the owner is not paused; `resume` then does not run */
 bool brk_pause_wait(struct brk_partition *part, struct sti_task *resume);
@@ -286,8 +288,6 @@ void brk_role_set(struct brk_partition *part, struct brk_role *role);
 void brk_role_run(struct sti_task *task);
 /* Take the first reading of the clocks. */
 void brk_clock_init(struct broker *broker);
-/* The strand task that applies retention, expires producers and saves the epoch checkpoint. */
-void brk_retention_run(struct sti_task *task);
 /* The ticker function that posts the retention tasks of all partitions. */
 uint64_t brk_retention_tick(void *ctx);
 

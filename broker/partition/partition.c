@@ -88,7 +88,6 @@ struct brk_partition *brk_partition_new(struct brk_topic *parent, int32_t index,
         part->load = brk_load_of(broker, parent->owner);
     }
     part->config.task.run = brk_settings_run;
-    part->retention.task.run = brk_retention_run;
     part->close.fail_task.run = fail_run;
     part->close.resume_task.run = close_resume;
     part->close.task.run = brk_close_run;

@@ -16,7 +16,8 @@
  * and internal topics never wait.
  *
  * A partition is also busy while its files are created or removed, and that work waits too. So do
- * the calls of the owner at transaction coordinators.
+ * the calls of the owner at transaction coordinators, and the deletion of old records. Each move of a
+ * log start replaces and syncs files, so it counts as TRIM_LOAD partitions.
  *
  * Large batches that are in progress would take much of a pause. So the pause of their owner begins
  * earlier, by up to LEAD_MAX_US.
@@ -46,6 +47,7 @@ enum {
     OPEN_US = BRK_OPEN_TICKS * BRK_SAMPLE_US,
     LEAD_MAX_US = BRK_PERIOD_US * 15 / 100,
     HEAVY_TIMES = 4,
+    TRIM_LOAD = 2,
     BUSY_BYTES = 64 << 10,
     HEAVY_BYTES = HEAVY_TIMES * BUSY_BYTES,
     BACKLOG_PERIODS = 2,
@@ -234,6 +236,22 @@ void brk_load_files(struct brk_partition *part, bool begins)
     part->file_jobs = (uint8_t)(part->file_jobs + (begins ? 1 : -1));
     brk_load_append(part); /* also at the end, because another owner may have begun to write */
     pthread_mutex_unlock(&part->mu);
+}
+
+void brk_load_trim(struct brk_partition *part, bool begins)
+{
+    struct brk_load *load = part->load;
+    if (load == NULL) {
+        return;
+    }
+    if (!begins) {
+        atomic_fetch_sub(&load->busy, TRIM_LOAD);
+        return;
+    }
+    uint32_t busy = atomic_fetch_add(&load->busy, TRIM_LOAD) + TRIM_LOAD;
+    if (!atomic_load(&part->broker->partitions->pauses.ticking)) {
+        watch(part->broker, load, busy >= HEAVY_TIMES);
+    }
 }
 
 uint32_t brk_pause_left_us(const struct brk_partition *part)

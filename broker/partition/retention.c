@@ -10,6 +10,8 @@
  * is deleted only by age, so that records expire even if the topic is idle. For the same reason,
  * every replica of a compacted topic closes an active segment that is too old.
  *
+ * Deletions are load of the topic's owner, and wait in its pauses (pauses.c), also on a follower.
+ *
  * Retention by time depends on the wall clock, and a deletion cannot be undone. If the wall clock
  * jumps relative to the monotonic clock, retention by time pauses for retention_clock_settle_ms. A
  * clock that was already wrong at startup is detected only in a cluster, by comparison with the
@@ -111,7 +113,9 @@ static int move_start(struct brk_partition *part, struct sti_storage_partition *
 {
     STI_ASSERT_ON_STRAND(&part->strand);
     struct sti_storage_state state = {.struct_size = sizeof state};
+    brk_load_trim(part, true);
     int rc = sti_storage_of(&part->storage)->trim(store, start, err);
+    brk_load_trim(part, false);
     if (rc == STI_E_DISK_FULL && part->disk != NULL) {
         atomic_store(&part->disk->trim_failed, true); /* retention tries again soon */
     }
@@ -190,9 +194,25 @@ static void roll_if_idle(struct brk_partition *part, struct sti_storage_partitio
     }
 }
 
-void brk_retention_run(struct sti_task *task)
+/* A pause has ended. The partition may have closed meanwhile. */
+static void retention_resume(struct sti_task *task)
 {
     struct brk_partition *part = STI_CONTAINER_OF(task, struct brk_partition, retention.task);
+    pthread_mutex_lock(&part->mu);
+    part->retention.posted = false;
+    pthread_mutex_unlock(&part->mu);
+    brk_retention_post(part);
+    brk_partition_unref(part);
+}
+
+/* Apply retention, expire producers, and save the epoch checkpoint. @thread strand */
+static void retention_run(struct sti_task *task)
+{
+    struct brk_partition *part = STI_CONTAINER_OF(task, struct brk_partition, retention.task);
+    task->run = retention_resume;
+    if (brk_pause_wait(part, task)) {
+        return;
+    }
     pthread_mutex_lock(&part->mu);
     part->retention.posted = false;
     struct sti_storage_partition *store = part->health.poisoned ? NULL : part->store;
@@ -295,11 +315,21 @@ static int records_delete(struct brk_partition *part, int64_t *offset, struct st
     return rc;
 }
 
+static void deletion_resume(struct sti_task *task)
+{
+    struct brk_deletion *deletion = STI_CONTAINER_OF(task, struct brk_deletion, task);
+    brk_records_delete(deletion->part, deletion);
+}
+
 static void deletion_run(struct sti_task *task)
 {
     struct brk_deletion *deletion = STI_CONTAINER_OF(task, struct brk_deletion, task);
     struct brk_partition *part = deletion->part;
     struct sti_err err;
+    task->run = deletion_resume;
+    if (brk_pause_wait(part, task)) {
+        return;
+    }
     sti_err_clear(&err);
     int rc = records_delete(part, &deletion->offset, &err);
     if (rc == STI_E_WOULD_BLOCK) {
@@ -340,6 +370,7 @@ void brk_retention_post(struct brk_partition *part)
     /* Retention also applies to a corrupted log that is offline. */
     if (part->store != NULL && !part->retention.posted && !part->close.requested) {
         part->retention.posted = true;
+        part->retention.task.run = retention_run;
         /* Post under the lock, so that a later close runs after this task. */
         brk_partition_ref(part);
         brk_strand_post(part, &part->retention.task);

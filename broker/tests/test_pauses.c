@@ -251,6 +251,7 @@ static void a_topic_can_be_deleted_in_its_pause(void **state)
     produce_init(&late, STI_ACKS_LEADER);
     produce_add(&late, "wide", WIDE, 1, 10, 1000);
     produce_send(fix, &late);
+    brk_retention_post(part_of(fix, "wide", WIDE));
     virtual_host_run(vh, STEP_US);
     assert_int_equal(fix_delete(fix, "wide"), STI_OK);
     virtual_host_run(vh, BRK_PERIOD_US);
@@ -291,6 +292,70 @@ static void the_removal_of_partitions_waits(void **state)
 {
     struct fixture *fix = *state;
     check_change_waits(fix, fix->vt->delete_topic, -1);
+}
+
+struct deletion {
+    struct brk_deletion base;
+    struct flag done;
+};
+
+static void deletion_done(struct brk_deletion *base, int status, const struct sti_err *err)
+{
+    (void)err;
+    assert_int_equal(status, STI_OK);
+    flag_raise(&STI_CONTAINER_OF(base, struct deletion, base)->done);
+}
+
+/* Delete all records of a partition. */
+static void deletion_send(struct brk_partition *part, struct deletion *deletion)
+{
+    *deletion = (struct deletion){.base = {.offset = STI_OFFSET_LATEST, .done = deletion_done}};
+    brk_partition_ref(part);
+    brk_records_delete(part, &deletion->base);
+}
+
+/* Two busy partitions are not heavy, but with a deletion of records they are. */
+static void deleting_records_is_a_load(void **state)
+{
+    struct fixture *fix = *state;
+    struct produce_call backlog;
+    struct deletion deletion;
+    assert_int_equal(fix_create(fix, "light", 1, NULL, NULL), STI_OK);
+    assert_int_equal(fix_create(fix, "wide", 2, NULL, NULL), STI_OK);
+    (void)fix_produce(fix, "wide", 0, 1);
+    FAKE_SET(fix->fr, hold, true);
+    produce_init(&backlog, STI_ACKS_QUORUM);
+    produce_add(&backlog, "wide", 0, 1, 10, 1000);
+    produce_add(&backlog, "wide", 1, 1, 10, 1000);
+    produce_send(fix, &backlog);
+    virtual_host_run(vh, STEP_US);
+    assert_false(atomic_load(&pauses_of(fix)->ticking));
+    deletion_send(part_of(fix, "wide", 0), &deletion);
+    flag_wait(&deletion.done, 1);
+    assert_true(atomic_load(&pauses_of(fix)->ticking));
+    fr_release(fix->fr);
+    produce_wait(&backlog);
+    produce_fini(&backlog);
+    assert_int_equal(atomic_load(&part_of(fix, "wide", 0)->load->busy), 0);
+}
+
+/* A follower deletes records in its retention task. */
+static void the_deletion_of_records_waits(void **state)
+{
+    struct fixture *fix = *state;
+    struct produce_call backlog;
+    struct deletion deletion;
+    pause_begin(fix, &backlog);
+    struct brk_partition *part = part_of(fix, "wide", WIDE);
+    deletion_send(part, &deletion);
+    brk_retention_post(part);
+    virtual_host_run(vh, PAUSE_US / 2);
+    assert_int_equal(flag_get(&deletion.done), 0);
+    assert_true(part->retention.posted);
+    virtual_host_run(vh, PAUSE_US);
+    assert_int_equal(flag_get(&deletion.done), 1);
+    assert_false(part->retention.posted);
+    backlog_end(fix, &backlog, "wide");
 }
 
 /* The owner is paused between the append of its batch and the sync. */
@@ -552,6 +617,8 @@ int main(void)
         TEST_PAUSES(a_topic_can_be_deleted_in_its_pause),
         TEST_PAUSES(new_partitions_wait),
         TEST_PAUSES(the_removal_of_partitions_waits),
+        TEST_PAUSES(deleting_records_is_a_load),
+        TEST_PAUSES(the_deletion_of_records_waits),
         TEST_PAUSES(the_sync_of_a_transaction_waits),
         TEST_PAUSES(a_call_at_a_transaction_coordinator_waits),
         TEST_PAUSES(large_batches_are_a_load),
