@@ -805,7 +805,7 @@ void grp_topics_trim(struct grp_group *group)
     uint32_t kept = 0;
     for (uint32_t t = 0; t < group->topic_count; t++) {
         struct grp_topic *topic = group->topics[t];
-        bool used = topic->subscribed || topic->initializing;
+        bool used = topic->subscribed || topic->start_query != NULL;
         for (int32_t i = 0; !used && i < topic->count; i++) {
             const struct grp_partition *p = &topic->partitions[i];
             used = p->offset >= 0 || p->commits_pending > 0 || p->assignee != NULL;

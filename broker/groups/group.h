@@ -129,11 +129,12 @@ struct grp_topic {
     char *name;
     uint8_t id[16];
     int32_t count;
-    uint32_t index;    /* position in the input of the assignment plugin */
-    bool subscribed;   /* at least one member subscribes to the topic */
-    bool matched;      /* temporary mark of grp_mark_subscribed */
-    bool ready;        /* the start offsets are known, so partitions may be assigned */
-    bool initializing; /* the shard is looking up or storing the start offsets */
+    uint32_t index;  /* position in the input of the assignment plugin */
+    bool subscribed; /* at least one member subscribes to the topic */
+    bool matched;    /* temporary mark of grp_mark_subscribed */
+    bool ready;      /* the start offsets are known, so partitions may be assigned */
+    /* The query whose start offsets are being looked up or stored, or NULL. */
+    const struct grp_offset_query *start_query;
     /* The first `start_count` partitions are assigned only when they have an offset, which is
      * looked up from `start`. Other partitions without an offset are read from their beginning. */
     int32_t start_count;

@@ -42,14 +42,15 @@ static struct sti_group_call *commit_of(struct grp_offset_query *query, const ch
 
 /* ---- a new topic --------------------------------------------------------------------------- */
 
+/* The topic that waits for a query, or NULL. Its group may have been deleted meanwhile, and a new
+ * group of that name can have the same topic with fewer partitions. */
 static struct grp_topic *topic_of(const struct grp_offset_query *query, struct grp_group **group)
 {
     *group = query->generation == query->shard->generation
                  ? grp_find(&query->shard->groups, query->rows[0].group)
                  : NULL;
     struct grp_topic *topic = *group == NULL ? NULL : grp_find_topic(*group, query->rows[0].topic);
-    bool same = topic != NULL && memcmp(topic->id, query->rows[0].topic_id, sizeof topic->id) == 0;
-    return same ? topic : NULL;
+    return topic != NULL && topic->start_query == query ? topic : NULL;
 }
 
 static void init_resolved(struct grp_offset_query *query);
@@ -66,7 +67,7 @@ static void init_stored(struct sti_group_call *call)
         return;
     }
     if (topic != NULL) {
-        topic->initializing = false;
+        topic->start_query = NULL;
         topic->ready = true;
         topic->start_us = 0;
         grp_charge_cause(query->shard->broker, group,
@@ -115,7 +116,7 @@ static void init_resolved(struct grp_offset_query *query)
         return;
     }
     if (topic != NULL) {
-        topic->initializing = false;
+        topic->start_query = NULL;
         grp_shard_schedule(shard, sti_now_us(shard->broker->host) + GRP_RETRY_US);
     }
     free(query);
@@ -159,7 +160,7 @@ void grp_init_offsets(struct grp_shard *shard, struct grp_group *group, struct g
             grp_query_add(query, topic_name, topic->id, i, *start)->group = group_name;
         }
     }
-    topic->initializing = true;
+    topic->start_query = query;
     grp_query_send(query);
 }
 

@@ -378,8 +378,9 @@ static void init_offsets(struct grp_shard *shard, struct grp_group *group,
         struct grp_topic *topic = group->topics[t];
         bool all;
         topic->ready = is_started(topic, &all) || topic->ready;
-        const struct grp_member *starter =
-            topic->subscribed && !all && !topic->initializing ? starter_of(group, topic) : NULL;
+        const struct grp_member *starter = topic->subscribed && !all && topic->start_query == NULL
+                                               ? starter_of(group, topic)
+                                               : NULL;
         const struct cat_topic *cat = starter == NULL ? NULL : cat_find(image, topic->name);
         if (cat != NULL && can_start(topic, cat)) {
             grp_init_offsets(shard, group, topic, starter,

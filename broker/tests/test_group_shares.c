@@ -489,6 +489,26 @@ static void a_search_takes_the_turns_of_its_client_until_its_deadline(void **sta
     assert_non_null(strstr(slow.call.err.msg, sti_status_text(STI_E_TIMED_OUT)));
 }
 
+static void the_start_offsets_of_a_deleted_group_do_not_reach_its_successor(void **state)
+{
+    struct fixture *fix = *state;
+    struct turns *turns = &((struct broker *)fix->self)->requests->searching;
+    struct turn turn = {.task.run = keep_turn, .owner = ledger_owner_key(&eve)};
+    struct reader r;
+    assert_int_equal(fix_create(fix, "t", 8, NULL, NULL), STI_OK);
+    turns_enter(turns, &turn);
+    reader_init(&r, "g", "t");
+    r.call.request = &eve;
+    r.call.start.timestamp_ms = 1; /* the search waits for the turn */
+    assert_int_equal(reader_poll(fix, &r), STI_OK);
+    leave(fix, &r);
+    assert_int_equal(run_as(fix, &eve, STI_GROUP_DELETE, "g", NULL), STI_OK);
+    assert_int_equal(commit_as(fix, &eve, "g", 1, NULL), STI_OK); /* it has only two partitions */
+    turns_leave(turns, turn.owner);
+    virtual_host_run(vh, TICK_US);
+    assert_int_equal(committed(fix, 0), -1);
+}
+
 enum { FLOOD = 20 };
 
 struct flood {
@@ -916,6 +936,7 @@ int main(void)
         TEST(the_lookups_of_a_client_are_limited),
         TEST(a_topic_without_a_leader_leaves_the_lookups_to_others),
         TEST(a_search_takes_the_turns_of_its_client_until_its_deadline),
+        TEST(the_start_offsets_of_a_deleted_group_do_not_reach_its_successor),
         TEST(clients_take_turns_at_a_shard),
         TEST(only_one_load_at_a_time_exceeds_the_limit),
         TEST(clients_share_the_series_of_lag_and_only_a_large_one_waits),
