@@ -1,7 +1,8 @@
 /* describe.c -- describes one group, and lists the groups of this node.
  *
  * A description queries the leaders first, so that the lag is current. A listing visits the shards
- * one after another, each on its own strand.
+ * one after another, each on its own strand. A client pays only for the groups that it may see, or
+ * others could use up its shares. The time for the rest is limited by turns.
  */
 #include "broker/groups/shard.h"
 
@@ -264,7 +265,7 @@ void grp_describe(struct grp_shard *shard, struct sti_group_call *call)
 /* ---- all groups ---------------------------------------------------------------------------- */
 
 struct listing {
-    struct sti_task task;
+    struct turn turn; /* its task then visits the shards */
     struct broker *broker;
     struct sti_group_call *call;
     struct grp_shard *shard; /* the shard being visited */
@@ -273,6 +274,7 @@ struct listing {
     struct sti_err err;
     struct sti_group_info *groups; /* the listing owns the array and the names */
     uint32_t count, capacity;
+    size_t text_len; /* of the names */
     struct grp_charge charge;
 };
 
@@ -306,6 +308,7 @@ static void list_end(struct listing *list)
     free((void *)pointers);
     free(list->groups);
     grp_charge_end(&list->charge);
+    turns_leave(&list->broker->groups->listing, list->turn.owner);
     sti_work_end(list->broker->groups->pending);
     free(list);
 }
@@ -337,6 +340,16 @@ static void list_add(struct listing *list, const struct grp_group *group)
     info.protocol_type = memcpy(name + name_len, info.protocol_type, type_len);
     info.protocol = "";
     list->groups[list->count++] = info;
+    list->text_len += name_len + type_len;
+}
+
+/* Charge the memory that a listing has now. @return as grp_admit_query */
+static int list_charge(struct listing *list)
+{
+    size_t bytes =
+        sizeof *list + list->capacity * (sizeof *list->groups + sizeof(void *)) + list->text_len;
+    grp_charge_end(&list->charge);
+    return grp_admit_query(list->broker, list->call, bytes, &list->charge, &list->err);
 }
 
 /* Post the listing to the next shard, or complete the call after the last one. */
@@ -346,12 +359,13 @@ static void listing_next(struct listing *list)
     struct brk_groups *groups = list->broker->groups;
     struct grp_shard *shard = NULL;
     pthread_mutex_lock(&groups->mu);
-    while (!groups->stopping && shard == NULL && list->next < BRK_OFFSETS_PARTITIONS_MAX) {
+    while (list->status == STI_OK && !groups->stopping && shard == NULL &&
+           list->next < BRK_OFFSETS_PARTITIONS_MAX) {
         shard = groups->shards[list->next++];
     }
     list->shard = shard;
     if (shard != NULL) { /* after the post, the other strand owns the listing */
-        host->strand_post(host->ctx, &shard->strand, &list->task);
+        host->strand_post(host->ctx, &shard->strand, &list->turn.task);
     }
     pthread_mutex_unlock(&groups->mu);
     if (shard == NULL) {
@@ -361,19 +375,35 @@ static void listing_next(struct listing *list)
 
 static void list_run(struct sti_task *task)
 {
-    struct listing *list = STI_CONTAINER_OF(task, struct listing, task);
+    struct listing *list = STI_CONTAINER_OF(task, struct listing, turn.task);
     const struct grp_shard *shard = list->shard;
-    if (shard->state == GRP_LOADING && list->status == STI_OK) {
+    if (shard->state == GRP_LOADING) {
         list->status = sti_err_set(&list->err, STI_E_UNAVAILABLE,
                                    "some groups are still being loaded; try again");
     }
     if (shard->state == GRP_SERVING) {
-        grp_bulk_charge(list->broker, list->call->request,
-                        (uint64_t)shard->groups.count * GRP_ROW_STEPS);
+        uint32_t before = list->count;
         GRP_FOR_EACH (group, &shard->groups) {
             list_add(list, group);
         }
+        grp_bulk_charge(list->broker, list->call->request,
+                        (uint64_t)(list->count - before) * GRP_ROW_STEPS);
+        if (list->status == STI_OK && list->count > before) {
+            list->status = list_charge(list);
+        }
     }
+    listing_next(list);
+}
+
+static void list_begin(struct sti_task *task)
+{
+    struct listing *list = STI_CONTAINER_OF(task, struct listing, turn.task);
+    struct sti_group_call *call = list->call;
+    int rc = brk_request_check_alive(list->broker, call->request);
+    list->status = rc != STI_OK ? sti_err_set(&list->err, rc, "the listing waited too long")
+                                : grp_bulk_check(list->broker, call->request, UINT64_MAX,
+                                                 &call->retry_after_ms, &list->err);
+    list->turn.task.run = list_run;
     listing_next(list);
 }
 
@@ -386,21 +416,15 @@ void grp_list(struct broker *broker, struct sti_group_call *call)
         grp_call_end(call, STI_E_UNAVAILABLE, -1, &err);
         return;
     }
-    /* A listing visits every group, and takes less than half of the bytes that a group costs. */
-    size_t bytes = sizeof *list + (size_t)(atomic_load(&broker->groups->state.used) / 2);
-    int rc = grp_bulk_check(broker, call->request, UINT64_MAX, &call->retry_after_ms, &err);
-    if (rc == STI_OK) {
-        rc = grp_admit_query(broker, call, bytes, &list->charge, &err);
-    }
-    if (rc != STI_OK) {
-        free(list);
-        grp_call_end(call, rc, -1, &err);
-        return;
-    }
-    list->task.run = list_run;
     list->broker = broker;
     list->call = call;
-    sti_err_clear(&list->err);
+    int rc = list_charge(list);
+    if (rc != STI_OK) {
+        grp_call_end(call, rc, -1, &list->err);
+        free(list);
+        return;
+    }
+    list->turn = (struct turn){.task.run = list_begin, .owner = ledger_owner_key(call->request)};
     sti_work_begin(broker->groups->pending);
-    listing_next(list);
+    turns_enter(&broker->groups->listing, &list->turn);
 }

@@ -4,7 +4,11 @@
 #include <stdlib.h>
 #include <string.h>
 
-enum { BURST_MS = 1000, CLIENTS_MAX = 10000 /* the clients whose rate is tracked */ };
+enum {
+    BURST_MS = 1000,
+    CLIENTS_MAX = 10000, /* the clients whose rate is tracked */
+    LISTINGS_MAX = 4     /* that run at the same time */
+};
 
 static bool matching_init(struct brk_groups *groups)
 {
@@ -45,6 +49,7 @@ bool brk_groups_init(struct broker *broker, const struct brk_groups_conf *conf)
                                         .share_option = "broker.group_lookups_per_client_max",
                                         .total = (uint64_t)conf->lookups_max,
                                         .share = (uint64_t)conf->lookups_per_client_max});
+    turns_init(&groups->listing, broker->host, LISTINGS_MAX, 1);
     pthread_mutex_init(&groups->mu, NULL);
     pthread_mutex_init(&groups->lags_mu, NULL);
     brk_journal_topic_init(&groups->topic, broker, BRK_OFFSETS_TOPIC, (int32_t)conf->partitions,
@@ -62,6 +67,7 @@ void brk_groups_fini(struct broker *broker)
     ledger_fini(&groups->state);
     ledger_fini(&groups->queries);
     ledger_fini(&groups->lookups);
+    turns_fini(&groups->listing);
     quota_fini(&groups->matching);
     brk_journal_topic_fini(&groups->topic);
     sti_work_free(groups->pending);

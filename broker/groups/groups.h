@@ -38,6 +38,7 @@ struct brk_groups {
     struct ledger state;                         /* the bytes of all groups: see charge.h */
     struct ledger queries; /* the bytes of descriptions, listings and resets in progress */
     struct ledger lookups; /* counts open queries for offsets: see grp_query_open */
+    struct turns listing;  /* one listing of each client at a time */
     /* The steps of each owner: QUOTA_REQUESTS for matching, QUOTA_FETCH_BYTES for large calls. */
     struct quota matching;
     struct quota_rule matching_rule;

@@ -390,7 +390,7 @@ static void the_queries_of_a_client_are_limited(void **state)
     struct fixture *fix = *state;
     struct offsets first, o;
     struct sti_err err;
-    fix->conf.groups.query_bytes_per_client_max = 1000;
+    fix->conf.groups.query_bytes_per_client_max = 500;
     fix_restart(fix);
     assert_int_equal(fix_create(fix, "t", 600, NULL, NULL), STI_OK);
     assert_int_equal(commit_as(fix, &eve, "g", 7, NULL), STI_OK);
@@ -409,6 +409,46 @@ static void the_queries_of_a_client_are_limited(void **state)
     assert_int_equal(o.call.status, STI_OK);
     assert_int_equal(first.call.status, STI_E_THROTTLED);
     assert_int_equal(run_as(fix, &eve, STI_GROUP_DESCRIBE, "g", NULL), STI_OK);
+}
+
+static int hide_groups_of_eve(void *self, const struct sti_request *request, int operation,
+                              int resource, const char *name, struct sti_err *err)
+{
+    (void)self, (void)operation, (void)err;
+    bool hidden = request == &bob && resource == STI_RESOURCE_GROUP && name[0] == 'e';
+    return hidden ? STI_E_PERMISSION_DENIED : STI_OK;
+}
+
+static void a_listing_does_not_pay_for_hidden_groups(void **state)
+{
+    static const struct sti_auth guard = {.iface.struct_size = sizeof guard,
+                                          .authorize = hide_groups_of_eve};
+    struct fixture *fix = *state;
+    struct offsets o[3];
+    char name[16];
+    fix->conf.groups.query_bytes_per_client_max = 10000;
+    fix->conf.groups.match_steps_per_client_per_s = 1000;
+    fix_restart(fix);
+    struct broker *broker = fix->self;
+    broker->limits->auth.vtable = &guard.iface;
+    broker->limits->has_auth = true;
+    assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
+    for (int i = 0; i < 300; i++) {
+        snprintf(name, sizeof name, "e%d", i);
+        assert_int_equal(commit_as(fix, &eve, name, 0, NULL), STI_OK);
+    }
+    for (int i = 0; i < 3; i++) {
+        offsets_init(&o[i], STI_GROUP_LIST, NULL, NULL);
+        o[i].call.request = &bob;
+        assert_int_equal(fix->vt->group_call(fix->self, &o[i].call, &(struct sti_err){0}), STI_OK);
+    }
+    for (int i = 0; i < 3; i++) {
+        flag_wait(&o[i].done, 1);
+        assert_int_equal(o[i].call.status, STI_OK);
+    }
+    assert_int_equal(run_as(fix, &bob, STI_GROUP_LIST, NULL, NULL), STI_OK);
+    assert_int_equal(run_as(fix, &eve, STI_GROUP_LIST, NULL, NULL), STI_OK);
+    assert_int_equal(run_as(fix, &eve, STI_GROUP_LIST, NULL, NULL), STI_E_THROTTLED);
 }
 
 static void the_lookups_of_a_client_are_limited(void **state)
@@ -933,6 +973,7 @@ int main(void)
         TEST(a_throttled_member_keeps_its_session),
         TEST(a_client_that_has_used_its_matching_time_delays_only_itself),
         TEST(the_queries_of_a_client_are_limited),
+        TEST(a_listing_does_not_pay_for_hidden_groups),
         TEST(the_lookups_of_a_client_are_limited),
         TEST(a_topic_without_a_leader_leaves_the_lookups_to_others),
         TEST(a_search_takes_the_turns_of_its_client_until_its_deadline),
