@@ -191,6 +191,7 @@ void grp_drop(struct grp_table *table, struct grp_group *group)
     }
     *at = group->next;
     list_remove(&group->node);
+    list_remove(&group->turn);
     list_remove(&group->lag_node);
     table->count--;
     for (uint32_t i = 0; i < group->member_count; i++) {

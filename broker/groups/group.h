@@ -167,14 +167,18 @@ struct grp_group {
     uint32_t moving;   /* number of partitions that are being revoked or reassigned */
     int64_t active_ms; /* wall-clock time of the last commit, or when the last member left */
     /* The shard manages the following fields. */
-    struct grp_group *dirty_next, *sent_next;
-    bool dirty;         /* the group is in shard->dirty or shard->left_groups */
+    struct grp_group *sent_next;
+    bool dirty;         /* the group must be reconciled, and any change stored */
     char *cause;        /* principal, client ID and peer that pay for the rebalance, or NULL */
     bool shrunk;        /* the last change since grp_assign has removed a member */
     int32_t sent_epoch; /* the epoch that is being written */
     uint64_t rebalance_start_us; /* 0: no rebalance is in progress */
-    uint64_t overtaken_serial;   /* the last search that has left one of its calls in the queue */
     bool deleting;               /* the tombstone of the group is queued or being written */
+    /* writer.c */
+    struct list_node turn;       /* in shard->backlog, while it is dirty or has calls */
+    struct list_node committing; /* in shard->committing, while it has calls */
+    struct sti_group_call *calls, *last_call; /* commits and deletions that wait for a batch */
+    struct sti_group_call *cleared; /* the last of them that waits for no change, or NULL */
     /* lag.c */
     struct list_node lag_node; /* in a list of its owner */
     uint32_t lag_topic;        /* the index of the next topic to query */

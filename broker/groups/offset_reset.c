@@ -225,6 +225,7 @@ static int reset_admit(const struct grp_offset_query *query, struct sti_group_ca
         /* Keep the group from expiring before the offsets are stored. */
         group->active_ms = sti_now_ms(shard->broker->host);
         grp_refresh(shard, group);
+        grp_mark_dirty(shard, group);
     }
     for (uint32_t i = query->count; rc == STI_OK && i > 0; i--) { /* the highest partition first */
         const struct grp_log_offset *row = &query->rows[i - 1];

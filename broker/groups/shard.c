@@ -84,7 +84,7 @@ static void unload(struct grp_shard *shard)
     grp_fail_commits(shard, rc, leader, &err);
     grp_staged_clear(shard);
     grp_clear(&shard->groups);
-    shard->dirty = shard->left_groups = shard->sent_groups = NULL;
+    shard->sent_groups = NULL;
     grp_lags_clear(shard);
     brk_partition_unref(shard->part);
     shard->part = NULL;
@@ -624,7 +624,7 @@ static void expire(struct grp_shard *shard, uint64_t now)
             expire_topics(shard, group);
         }
         grp_expire_callers(group, now);
-        if (group->member_count > 0 || group->deleting || group->dirty ||
+        if (group->member_count > 0 || group->deleting || list_is_linked(&group->turn) ||
             !list_is_empty(&group->staged)) {
             continue;
         }
@@ -827,7 +827,7 @@ static struct grp_shard *shard_new(struct broker *broker, int32_t index)
     shard->timer.task.run = timer_run;
     shard->timer.strand = &shard->strand;
     shard->timer_us = GRP_NEVER;
-    shard->commits_end = &shard->commits;
+    shard->backlog.broker = broker;
     ledger_init(&shard->queued, &(struct ledger_limits){.resource = "queued_commit_bytes"});
     host->strand_init(host->ctx, &shard->strand);
     sti_work_begin(broker->groups->pending);

@@ -4,7 +4,7 @@
  * A shard is UNLOADED, LOADING while a new leader replays the log, or SERVING. Its fields and
  * functions belong to its strand, unless a comment names a lock or another thread.
  *
- * Commits and changed groups wait in two lists. The shard writes one batch at a time, with
+ * Groups with changes or commits wait in a backlog. The shard writes one batch at a time, with
  * acks=quorum, and the next batch takes what has gathered meanwhile. So several changes of a group
  * can result in a single record.
  *
@@ -43,10 +43,10 @@ struct grp_poll_state {
 struct grp_call_state {
     union {
         struct sti_task task;     /* until the call runs */
-        struct grp_charge queued; /* while it is in shard->commits: see grp_commit_rows */
+        struct grp_charge queued; /* while it is in group->calls: see grp_commit_rows */
     };
     struct grp_shard *shard;     /* NULL for an internal call that no client waits for */
-    struct sti_group_call *next; /* in shard->commits or shard->sent */
+    struct sti_group_call *next; /* in group->calls or shard->sent */
 };
 
 _Static_assert(sizeof(struct grp_poll_state) <= sizeof((struct sti_group_poll){0}.state),
@@ -127,14 +127,11 @@ struct grp_shard {
     struct list lag_turns;  /* those of them that have topics left to query */
     bool lag_querying;
     /* writer.c */
-    struct sti_group_call *commits, **commits_end; /* calls for the next batch */
-    uint64_t overtaking_serial;    /* counts the searches for commits that may overtake */
+    struct brk_backlog backlog;    /* groups that are dirty or have calls */
+    struct list committing;        /* groups that have calls */
     struct sti_group_call *sent;   /* calls in the batch being written */
-    struct grp_group *dirty;       /* groups to reconcile and store */
     struct grp_group *sent_groups; /* groups in the batch being written */
-    struct grp_group *left_groups; /* dirty groups that a full batch has left: see fill_batch */
-    size_t left_commits;           /* how many of the first `commits` it has left */
-    struct ledger queued;          /* the bytes that each client has in `commits` */
+    struct ledger queued;          /* the bytes that each client has in the calls of groups */
     struct brk_journal_writer writer;
     uint32_t write_generation;
     uint64_t retry_us;      /* after a failed write, the time of the next attempt */
@@ -162,7 +159,10 @@ void grp_shard_finish_stop(struct grp_shard *shard);
  * idle. Otherwise clients take turns, and the calls of each client keep their order. @thread any */
 void grp_shard_run(struct grp_shard *shard, const struct sti_request *request,
                    struct sti_task *task, bool quick);
-/* Queue a group, so that the next grp_flush reconciles it and stores any change. */
+/* Put a group into the backlog, unless it is there. It takes the turn of the client of its first
+ * call, or else of a member, or else of its creator. */
+void grp_await_turn(struct grp_shard *shard, struct grp_group *group);
+/* Queue a group, so that grp_flush reconciles it and stores any change. */
 void grp_mark_dirty(struct grp_shard *shard, struct grp_group *group);
 
 /* ---- shares.c ---- */
@@ -322,7 +322,7 @@ bool grp_classic_refresh(struct grp_shard *shard, struct grp_group *group,
 
 /* ---- writer.c ---- */
 
-/* Queue a call for the next batch. Rows with status STI_OK are written; then `done` runs. */
+/* Queue a call in its group, which must exist. Rows with status STI_OK are written; then `done` runs. */
 void grp_commit(struct grp_shard *shard, struct sti_group_call *call);
 /* Count a pending commit in the partition of a row, if the row is valid. */
 void grp_hold_row(const struct grp_group *group, const struct sti_group_row *row, bool staged);

@@ -4,9 +4,9 @@
  * ends. It takes effect when a commit marker is below the high watermark, in those partitions that
  * have no later record.
  *
- *     shard->commits -> unwritten -> writing -> the client is answered -> staged -> the marker
+ *     group->calls -> unwritten -> writing -> the client is answered -> staged -> the marker
  *
- * It passes through the queue of all commits, so that it overtakes none of its group. Then it gets a
+ * It passes through the queue of its group, so that it overtakes no earlier commit. Then it gets a
  * batch and a writer of its own, because that batch may wait for the coordinator of the transaction.
  *
  * Nothing here depends on the last stable offset, which the transactions of other groups hold back.

@@ -74,12 +74,22 @@ void grp_shard_run(struct grp_shard *shard, const struct sti_request *request,
     pthread_mutex_unlock(&shard->broker->groups->mu);
 }
 
-void grp_mark_dirty(struct grp_shard *shard, struct grp_group *group)
+void grp_await_turn(struct grp_shard *shard, struct grp_group *group)
 {
     STI_ASSERT_ON_STRAND(&shard->strand);
-    if (!group->dirty) {
-        group->dirty = true;
-        group->dirty_next = shard->dirty;
-        shard->dirty = group;
+    if (list_is_linked(&group->turn)) {
+        return;
     }
+    const struct grp_charge *payer =
+        group->member_count > 0 ? &group->members[0]->charge : &group->charge;
+    if (group->calls != NULL && grp_call_state(group->calls)->queued.account != NULL) {
+        payer = &grp_call_state(group->calls)->queued;
+    }
+    brk_backlog_add(&shard->backlog, grp_owner(payer), &group->turn);
+}
+
+void grp_mark_dirty(struct grp_shard *shard, struct grp_group *group)
+{
+    group->dirty = true;
+    grp_await_turn(shard, group);
 }

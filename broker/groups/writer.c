@@ -2,16 +2,15 @@
  *
  * Clients see a change only after it is stored with acks=quorum. If a write fails, its commits
  * fail, and its groups are written again in their current state.
+ *
+ * Owners take turns in each batch, and so do the groups of an owner. A replay needs no order between
+ * groups. Within a group, calls keep their order, and never precede an earlier change: the
+ * tombstones of a deleted topic, for example, rely on the stored subscription.
  */
 #include "broker/groups/shard.h"
 
 #include <stdlib.h>
 #include <string.h>
-
-enum {
-    BATCH_BYTES = 1 << 20,       /* a batch is closed when it exceeds this size */
-    OVERTAKING_BYTES = 256 << 10 /* of the commits in a batch that overtake a backlog */
-};
 
 /* The partition of a row. NULL if the row has failed, or if its topic was deleted. */
 static struct grp_partition *row_partition(const struct grp_group *group,
@@ -22,12 +21,52 @@ static struct grp_partition *row_partition(const struct grp_group *group,
                : NULL;
 }
 
-/* Append a call to a queue. `*end` points to the last link of the queue. */
-static void enqueue(struct sti_group_call ***end, struct sti_group_call *call)
+static void calls_push(struct grp_shard *shard, struct grp_group *group,
+                       struct sti_group_call *call)
 {
     grp_call_state(call)->next = NULL;
-    **end = call;
-    *end = &grp_call_state(call)->next;
+    if (group->calls == NULL) {
+        group->calls = call;
+        list_push_back(&shard->committing, &group->committing);
+    } else {
+        grp_call_state(group->last_call)->next = call;
+    }
+    group->last_call = call;
+    grp_await_turn(shard, group);
+}
+
+/* Empty the queue of a group. @return its first call */
+static struct sti_group_call *calls_take(struct grp_group *group)
+{
+    struct sti_group_call *first = group->calls;
+    group->calls = group->cleared = NULL;
+    list_remove(&group->committing);
+    return first;
+}
+
+/* Take the first call of a group that has one. */
+static struct sti_group_call *calls_pop(struct grp_group *group)
+{
+    struct sti_group_call *call = group->calls;
+    group->calls = grp_call_state(call)->next;
+    if (group->cleared == call) {
+        group->cleared = NULL;
+    }
+    if (group->calls == NULL) {
+        list_remove(&group->committing);
+    }
+    return call;
+}
+
+/* Fail the calls that calls_take has returned. */
+static void calls_fail(struct sti_group_call *call, int status, int32_t leader,
+                       const struct sti_err *err)
+{
+    for (struct sti_group_call *next; call != NULL; call = next) {
+        next = grp_call_state(call)->next;
+        grp_charge_end(&grp_call_state(call)->queued);
+        grp_call_end(call, status, leader, err);
+    }
 }
 
 void grp_hold_row(const struct grp_group *group, const struct sti_group_row *row, bool staged)
@@ -39,17 +78,26 @@ void grp_hold_row(const struct grp_group *group, const struct sti_group_row *row
     }
 }
 
-void grp_commit(struct grp_shard *shard, struct sti_group_call *call)
+/* Like grp_commit. @param payer  is charged `bytes` while the call waits; may be NULL */
+static void commit_for(struct grp_shard *shard, struct sti_group_call *call,
+                       struct ledger_account *payer, size_t bytes)
 {
     STI_ASSERT_ON_STRAND(&shard->strand);
-    const struct grp_group *group = grp_find(&shard->groups, call->group);
+    struct grp_group *group = grp_find(&shard->groups, call->group);
+    STI_ASSERT(group != NULL);
     for (uint32_t i = 0; i < call->row_count; i++) {
         grp_hold_row(group, call->rows[i], grp_transaction_of(call) != NULL);
     }
     grp_call_state(call)->queued = (struct grp_charge){.account = NULL};
-    enqueue(&shard->commits_end, call);
+    grp_charge_set(&grp_call_state(call)->queued, payer, bytes);
+    calls_push(shard, group, call);
     /* The timer is not running yet if this is the first group of the shard and has no members. */
     grp_shard_schedule(shard, sti_now_us(shard->broker->host) + GRP_TICK_US);
+}
+
+void grp_commit(struct grp_shard *shard, struct sti_group_call *call)
+{
+    commit_for(shard, call, NULL, 0);
 }
 
 void grp_commit_rows(struct grp_shard *shard, struct sti_group_call *call, size_t len)
@@ -58,28 +106,16 @@ void grp_commit_rows(struct grp_shard *shard, struct sti_group_call *call, size_
     ledger_owner_of(call->request, owner);
     struct ledger_account *account = ledger_open(&shard->queued, owner);
     grp_quota_charge(shard->broker, call->request, len);
-    grp_commit(shard, call);
-    grp_charge_set(&grp_call_state(call)->queued, account, len);
+    commit_for(shard, call, account, len);
     ledger_close(account);
-}
-
-/* Empty the queue of commits. @return its first call */
-static struct sti_group_call *take_commits(struct grp_shard *shard)
-{
-    struct sti_group_call *first = shard->commits;
-    shard->commits = NULL;
-    shard->commits_end = &shard->commits;
-    shard->left_commits = 0;
-    return first;
 }
 
 void grp_fail_commits(struct grp_shard *shard, int status, int32_t leader,
                       const struct sti_err *err)
 {
-    for (struct sti_group_call *call = take_commits(shard), *next; call != NULL; call = next) {
-        next = grp_call_state(call)->next;
-        grp_charge_end(&grp_call_state(call)->queued);
-        grp_call_end(call, status, leader, err);
+    for (struct list_node *node; (node = list_first(&shard->committing)) != NULL;) {
+        calls_fail(calls_take(STI_CONTAINER_OF(node, struct grp_group, committing)), status, leader,
+                   err);
     }
 }
 
@@ -198,9 +234,7 @@ static void delete_offsets(struct grp_shard *shard, const struct grp_group *grou
 {
     struct sti_group_call *call = grp_tombstones(group, topic, NULL);
     if (call != NULL) {
-        grp_commit(shard, call);
-        grp_charge_set(&grp_call_state(call)->queued, payer,
-                       grp_topic_cost(topic->name, (int32_t)call->row_count));
+        commit_for(shard, call, payer, grp_topic_cost(topic->name, (int32_t)call->row_count));
     }
 }
 
@@ -237,11 +271,6 @@ void grp_delete(struct grp_shard *shard, struct grp_group *group, struct sti_gro
 
 /* ---- writing ------------------------------------------------------------------------------- */
 
-static bool has_room(const struct grp_shard *shard)
-{
-    return sti_batch_builder_len(shard->writer.builder) <= BATCH_BYTES;
-}
-
 /* Add a changed group to the batch, and charge the client that has caused the change. */
 static int write_group(struct grp_shard *shard, struct grp_group *group, int64_t now_ms,
                        struct sti_err *err)
@@ -264,71 +293,64 @@ static int write_group(struct grp_shard *shard, struct grp_group *group, int64_t
     return rc;
 }
 
-/* Reconcile the dirty groups. Add the changed ones to the batch; notify the members of the rest. */
-static int fill_groups(struct grp_shard *shard, int64_t now_ms, struct sti_err *err)
+/* Reconcile a group. Add it to the batch if it has changed, or else notify its members. */
+static int send_change(struct grp_shard *shard, struct grp_group *group, int64_t now_ms,
+                       struct sti_err *err)
 {
     uint64_t now = sti_now_us(shard->broker->host);
-    int rc = STI_OK;
-    while (shard->dirty != NULL && rc == STI_OK) {
-        struct grp_group *group = shard->dirty;
-        shard->dirty = group->dirty_next;
-        group->dirty = false;
-        if (group->deleting) {
-            continue;
-        }
-        if (group->classic != NULL) {
-            grp_classic_advance(shard, group);
-        }
-        if (group->stale && !shard->on_executor && grp_is_large(group)) {
-            grp_shard_schedule(shard, now); /* not on a network thread, and once for many changes */
-        } else if (group->stale) {
-            grp_refresh(shard, group);
-        }
-        if (group->dirty) {
-            continue; /* the refresh has removed a member, and queued the group again */
-        }
-        if (group->classic == NULL) {
-            grp_reconcile(group, now);
-        }
-        grp_track_rebalance(shard, group, now);
-        if (group->epoch == group->stored_epoch) {
-            grp_notify(shard, group);
-            continue;
-        }
-        rc = write_group(shard, group, now_ms, err);
-        if (rc != STI_OK) {
-            grp_mark_dirty(shard, group);
-            break;
-        }
-        group->sent_epoch = group->epoch;
-        group->sent_next = shard->sent_groups;
-        shard->sent_groups = group;
-        if (!has_room(shard)) {
-            break;
-        }
+    group->dirty = false;
+    if (group->deleting) {
+        return STI_OK;
     }
-    return rc;
+    if (group->classic != NULL) {
+        grp_classic_advance(shard, group);
+    }
+    if (group->stale && !shard->on_executor && grp_is_large(group)) {
+        grp_shard_schedule(shard, now); /* not on a network thread, and once for many changes */
+    } else if (group->stale) {
+        grp_refresh(shard, group);
+    }
+    if (group->dirty) {
+        return STI_OK; /* the refresh has removed a member, and queued the group again */
+    }
+    if (group->classic == NULL) {
+        grp_reconcile(group, now);
+    }
+    grp_track_rebalance(shard, group, now);
+    if (group->epoch == group->stored_epoch) {
+        grp_notify(shard, group);
+        return STI_OK;
+    }
+    int rc = write_group(shard, group, now_ms, err);
+    if (rc != STI_OK) {
+        grp_mark_dirty(shard, group);
+        return rc;
+    }
+    group->sent_epoch = group->epoch;
+    group->sent_next = shard->sent_groups;
+    shard->sent_groups = group;
+    return STI_OK;
 }
 
-/* Move the call at the link `at` from the queue into the batch.
+/* Move the first call of a group into the batch.
  * @param sent_end  points to the last link of shard->sent */
-static int send_call(struct grp_shard *shard, struct sti_group_call **at,
+static int send_call(struct grp_shard *shard, struct grp_group *group,
                      struct sti_group_call ***sent_end, int64_t now_ms, struct sti_err *err)
 {
-    struct sti_group_call *call = *at;
+    struct sti_group_call *call = calls_pop(group);
+    struct grp_call_state *state = grp_call_state(call);
+    size_t len = state->queued.bytes;
     int rc = STI_OK;
-    *at = grp_call_state(call)->next;
-    if (*at == NULL) {
-        shard->commits_end = at;
-    }
-    grp_charge_end(&grp_call_state(call)->queued);
+    grp_charge_end(&state->queued);
     if (grp_transaction_of(call) != NULL) {
+        brk_backlog_charge(&shard->backlog, len); /* it gets a batch of its own */
         grp_staged_dequeue(shard, call);
         return STI_OK;
     }
-    enqueue(sent_end, call);
-    const struct grp_group *group = grp_find(&shard->groups, call->group);
-    if (call->operation == STI_GROUP_DELETE && group != NULL) {
+    state->next = NULL;
+    **sent_end = call;
+    *sent_end = &state->next;
+    if (call->operation == STI_GROUP_DELETE) {
         rc = grp_write_tombstone(shard->writer.builder, group, now_ms, err);
     }
     for (uint32_t i = 0; i < call->row_count && rc == STI_OK; i++) {
@@ -340,86 +362,46 @@ static int send_call(struct grp_shard *shard, struct sti_group_call **at,
     return rc;
 }
 
-/* True if a call is the commit of a client, and nothing of its group must be written before it. */
-static bool may_overtake(const struct grp_shard *shard, const struct grp_group *group,
-                         struct sti_group_call *call)
+/* Fill the batch, with one change or one call of a group at a time. The calls that wait when a change
+ * is written go before the next change, so that a group which keeps changing cannot starve them. */
+static int fill_batch(struct grp_shard *shard, int64_t now_ms, struct sti_err *err)
 {
-    return grp_call_state(call)->shard != NULL && grp_call_state(call)->queued.account != NULL &&
-           !group->deleting && group->epoch == group->stored_epoch &&
-           group->overtaken_serial != shard->overtaking_serial;
-}
-
-/* Add the commits that need not wait for the backlog. Large groups, or the tombstones of one deleted
- * topic, can fill hundreds of batches. */
-static int fill_overtaking(struct grp_shard *shard, struct sti_group_call ***sent_end,
-                           int64_t now_ms, struct sti_err *err)
-{
-    struct sti_group_call **at = &shard->commits;
-    size_t room = OVERTAKING_BYTES, position = 0;
+    struct sti_group_call **sent_end = &shard->sent;
+    struct list_node *node;
     int rc = STI_OK;
-    shard->overtaking_serial++;
-    while (*at != NULL && rc == STI_OK) {
-        struct grp_group *group = grp_find(&shard->groups, (*at)->group);
-        size_t bytes = grp_call_state(*at)->queued.bytes;
-        if (group != NULL && bytes <= room && may_overtake(shard, group, *at)) {
-            room -= bytes;
-            shard->left_commits -= position < shard->left_commits;
-            rc = send_call(shard, at, sent_end, now_ms, err);
-            continue;
+    while (rc == STI_OK && brk_journal_has_room(&shard->writer) &&
+           (node = brk_backlog_next(&shard->backlog)) != NULL) {
+        struct grp_group *group = STI_CONTAINER_OF(node, struct grp_group, turn);
+        size_t len = sti_batch_builder_len(shard->writer.builder);
+        if (group->cleared != NULL) {
+            rc = send_call(shard, group, &sent_end, now_ms, err);
+        } else {
+            rc = group->dirty ? send_change(shard, group, now_ms, err) : STI_OK;
+            group->cleared = group->dirty || group->calls == NULL ? NULL : group->last_call;
         }
-        if (group != NULL) {
-            group->overtaken_serial = shard->overtaking_serial;
+        len = sti_batch_builder_len(shard->writer.builder) - len;
+        if (len >
+            0) { /* not for a commit in a transaction, which would compete with its own topic */
+            brk_load_write(shard->broker, brk_backlog_load(&shard->backlog));
+            brk_backlog_charge(&shard->backlog, len);
         }
-        at = &grp_call_state(*at)->next;
-        position++;
+        if (group->dirty || group->calls != NULL) {
+            grp_await_turn(shard, group);
+        }
     }
     return rc;
 }
 
-/* Fill the batch with groups, and then with commits. A commit never precedes an earlier change of
- * its group: the tombstones of a deleted topic, for example, rely on the stored subscription.
- * If groups fill the batch, the groups and commits that are left go before all later groups, so that
- * a large group which changes all the time cannot keep them waiting. */
-static int fill_batch(struct grp_shard *shard, int64_t now_ms, struct sti_err *err)
-{
-    bool resumes = shard->left_groups != NULL || shard->left_commits > 0;
-    struct sti_group_call **sent_end = &shard->sent;
-    struct grp_group *later = NULL;
-    if (resumes) {
-        later = shard->dirty;
-        shard->dirty = shard->left_groups;
-    }
-    int rc = fill_groups(shard, now_ms, err);
-    shard->left_groups = shard->dirty;
-    shard->dirty = later;
-    if (rc == STI_OK && has_room(shard)) {
-        size_t max = resumes ? shard->left_commits : SIZE_MAX;
-        shard->left_commits = 0;
-        while (shard->commits != NULL && rc == STI_OK && max-- > 0 && has_room(shard)) {
-            rc = send_call(shard, &shard->commits, &sent_end, now_ms, err);
-        }
-    } else if (!resumes) {
-        for (struct sti_group_call *call = shard->commits; call != NULL;
-             call = grp_call_state(call)->next) {
-            shard->left_commits++;
-        }
-    }
-    return rc == STI_OK ? fill_overtaking(shard, &sent_end, now_ms, err) : rc;
-}
-
 /* ---- the outcome of a call ----------------------------------------------------------------- */
 
-/* Unlink a group from the dirty list and free it. It must not be in the batch being written. */
+/* Free a deleted group. It must not be in the batch being written. Calls that have followed the
+ * deletion are tombstones, which it has made needless. */
 static void drop_group(struct grp_shard *shard, struct grp_group *group)
 {
-    struct grp_group **at = &shard->dirty;
-    while (*at != NULL && *at != group) {
-        at = &(*at)->dirty_next;
-    }
-    if (*at != NULL) {
-        *at = group->dirty_next;
-    }
+    struct sti_group_call *calls = calls_take(group);
+    struct sti_err err;
     grp_drop(&shard->groups, group);
+    calls_fail(calls, sti_err_set(&err, STI_E_UNAVAILABLE, "the group was deleted"), -1, &err);
 }
 
 void grp_apply_call(struct grp_shard *shard, const struct sti_group_call *call, int64_t at,
@@ -483,12 +465,21 @@ static bool is_stuck(const struct grp_shard *shard, struct sti_err *err)
     return true;
 }
 
-/* True if a queued call must fail while the write is stuck. Internal calls keep waiting, except for
- * those of a group that is being deleted: if the deletion fails, the offsets must stay. */
-static bool is_refused(const struct grp_shard *shard, struct sti_group_call *call)
+/* Fail the queued calls of a group while the write is stuck. Internal calls keep waiting, except in
+ * a group that is being deleted: if the deletion fails, the offsets must stay. */
+static void refuse_calls(struct grp_shard *shard, struct grp_group *group,
+                         const struct sti_err *err)
 {
-    const struct grp_group *group = grp_find(&shard->groups, call->group);
-    return grp_call_state(call)->shard != NULL || (group != NULL && group->deleting);
+    for (struct sti_group_call *call = calls_take(group), *next; call != NULL; call = next) {
+        next = grp_call_state(call)->next;
+        if (grp_call_state(call)->shard != NULL || group->deleting) {
+            grp_charge_end(&grp_call_state(call)->queued);
+            grp_apply_call(shard, call, -1, 0);
+            grp_call_end(call, err->code, -1, err);
+        } else {
+            calls_push(shard, group, call);
+        }
+    }
 }
 
 /* Fail the calls of clients, both in the stuck batch and in the queue. */
@@ -504,15 +495,10 @@ static void fail_stuck_calls(struct grp_shard *shard, const struct sti_err *err)
             grp_call_end(call, err->code, -1, err);
         }
     }
-    for (struct sti_group_call *call = take_commits(shard), *next; call != NULL; call = next) {
-        next = grp_call_state(call)->next;
-        if (is_refused(shard, call)) {
-            grp_charge_end(&grp_call_state(call)->queued);
-            grp_apply_call(shard, call, -1, 0);
-            grp_call_end(call, err->code, -1, err);
-        } else {
-            enqueue(&shard->commits_end, call);
-        }
+    struct list groups = {0};
+    list_move_all(&groups, &shard->committing);
+    for (struct list_node *node; (node = list_first(&groups)) != NULL;) {
+        refuse_calls(shard, STI_CONTAINER_OF(node, struct grp_group, committing), err);
     }
 }
 
@@ -544,7 +530,6 @@ static void write_done(struct grp_shard *shard)
     stored = rc == STI_OK;
     shard->failure.code = STI_OK;
     if (!stored) {
-        shard->left_commits = 0; /* the groups of this batch must go first again */
         sti_err_set(&shard->failure, STI_E_UNAVAILABLE, "not stored: %.200s", err.msg);
         sti_log(shard->broker->host, STI_LOG_WARN, "group_write_failed", err.msg,
                 STI_F_INT("partition", shard->index), STI_F_STR("code", sti_status_name(rc)));
@@ -569,6 +554,8 @@ static void write_done(struct grp_shard *shard)
             grp_notify(shard, groups);
             grp_work_end(shard->broker, &work);
             grp_classic_notify(shard, groups);
+        } else {
+            groups->cleared = NULL; /* the change must go first again */
         }
         if (!stored || groups->moving > 0 || groups->epoch != groups->stored_epoch) {
             grp_mark_dirty(shard, groups);
@@ -580,14 +567,18 @@ void grp_flush(struct grp_shard *shard)
 {
     STI_ASSERT_ON_STRAND(&shard->strand);
     struct sti_err stuck;
-    bool waits = shard->commits != NULL || shard->sent != NULL;
+    bool waits = !list_is_empty(&shard->committing) || shard->sent != NULL;
     if (waits && sti_now_us(shard->broker->host) > shard->writer.batch.started_us + GRP_RETRY_US &&
         is_stuck(shard, &stuck)) {
         fail_stuck_calls(shard, &stuck);
     }
     while (!shard->writer.busy && shard->state == GRP_SERVING &&
-           (shard->commits != NULL || shard->dirty != NULL || shard->left_groups != NULL) &&
            sti_now_us(shard->broker->host) >= shard->retry_us) {
+        uint64_t due_us;
+        if (!brk_backlog_begin(&shard->backlog, &due_us)) {
+            grp_shard_schedule(shard, due_us);
+            break;
+        }
         int64_t now_ms = sti_now_ms(shard->broker->host);
         sti_batch_builder_reset(shard->writer.builder);
         int rc = fill_batch(shard, now_ms, &shard->writer.err);

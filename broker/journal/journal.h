@@ -4,7 +4,10 @@
 
 #include "broker/partition/partition.h"
 
-enum { BRK_JOURNAL_WAIT_US = 5000 /* the pause before a load is tried again */ };
+enum {
+    BRK_JOURNAL_WAIT_US = 5000,       /* the pause before a load is tried again */
+    BRK_JOURNAL_BATCH_BYTES = 1 << 20 /* a batch is closed when it exceeds this size */
+};
 
 /* ---- topic.c: any thread --------------------------------------------------------------------- */
 
@@ -100,6 +103,11 @@ bool brk_journal_write(struct brk_journal_writer *writer, struct brk_partition *
 /* End the write in progress with STI_E_TIMED_OUT. A batch without offsets will not get any.
  * @return true if the write has ended now; `done` then does not run */
 bool brk_journal_cancel(struct brk_journal_writer *writer);
+/* True if the batch that is being filled may take another entry. */
+static inline bool brk_journal_has_room(const struct brk_journal_writer *writer)
+{
+    return sti_batch_builder_len(writer->builder) <= BRK_JOURNAL_BATCH_BYTES;
+}
 /* True if the only write of a writer has put its batch into the log, whatever its status is. */
 static inline bool brk_journal_is_appended(const struct brk_journal_writer *writer)
 {
@@ -132,6 +140,38 @@ struct brk_journal_queue {
  * @thread any @locks queue->mu held */
 void brk_journal_enqueue(struct brk_journal_queue *queue, const struct sti_request *request,
                          struct sti_task *task);
+
+/* ---- backlog.c: on the strand of the coordinator --------------------------------------------- */
+
+/* The entries that a coordinator has to write. Those of one owner keep their order. The caller sets
+ * `broker`, and zeroes the other fields. */
+struct brk_backlog {
+    struct broker *broker;
+    _Atomic uint64_t owners[BRK_JOURNAL_LANES]; /* of the lanes: see owner_slot */
+    struct brk_backlog_lane {
+        struct list entries;
+        struct list_node node;
+        uint64_t owner;
+        uint64_t pos; /* where its last entry has ended */
+        bool used_up; /* it has written all bytes of its last turn */
+    } lanes[BRK_JOURNAL_LANES];
+    struct list due, resting;            /* the lanes before and after their turn in this batch */
+    uint64_t start, end;                 /* the range of this batch */
+    const struct brk_backlog_lane *last; /* the last one that has written */
+    uint64_t shared_us;                  /* turns are short until this time */
+};
+
+/* Queue an entry that is in no list. list_remove takes it out again. */
+void brk_backlog_add(struct brk_backlog *backlog, const char *owner, struct list_node *entry);
+/* Begin a batch. @return false if no entry may be written now
+ * @param due_us  out: when to try again for an owner that is paused, or BRK_NEVER */
+bool brk_backlog_begin(struct brk_backlog *backlog, uint64_t *due_us);
+/* Take the next entry for this batch. @return NULL if all owners have had their turns */
+struct list_node *brk_backlog_next(struct brk_backlog *backlog);
+/* The load of the owner of the entry that brk_backlog_next has just returned; may be NULL. */
+struct brk_load *brk_backlog_load(const struct brk_backlog *backlog);
+/* Count the bytes that were written for that entry. */
+void brk_backlog_charge(struct brk_backlog *backlog, size_t bytes);
 
 /* ---- delayed calls: see STI_TRANSACTION_EXPLICIT --------------------------------------------- */
 

@@ -689,6 +689,12 @@ void brk_reopen_stop(struct broker *broker);
 /* Return the load of a client or of the owner of a topic, or NULL on a node without pauses.
  * @param owner  as ledger_owner_key */
 struct brk_load *brk_load_of(struct broker *broker, uint64_t owner);
+/* Count a write of a group coordinator like an append of its client. `load` may be NULL. @thread any */
+void brk_load_write(struct broker *broker, struct brk_load *load);
+/* Count bytes that a coordinator has written from a backlog. `load` may be NULL. @thread any */
+void brk_load_journaled(struct broker *broker, struct brk_load *load, uint64_t bytes);
+/* The rest of the owner's pause; 0 outside of one, and for NULL. @thread any */
+uint32_t brk_load_pause_left_us(const struct broker *broker, const struct brk_load *load);
 /* Note a call that counts in load->busy. If its client is paused, run `resume` at the end of the
  * pause, without locks. It must not block. @return false if `resume` does not run @thread any */
 bool brk_pause_wait_call(struct broker *broker, struct brk_load *load, struct sti_task *resume);

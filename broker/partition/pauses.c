@@ -8,7 +8,8 @@
  * A partition is busy while it has a batch to append or acknowledge, or leads and has records above
  * its high watermark. The load of an owner is the mean number of its busy partitions and of its
  * requests at transaction coordinators. One partition can occupy a node too, so each BUSY_BYTES
- * that are appended or decompressed in a tick add one.
+ * that are appended or decompressed in a tick add one. A coordinator writes one batch at a time, so
+ * the bytes of a backlog there count JOURNAL_TIMES.
  *
  * An owner is paused if its load in the last open part was HEAVY_TIMES that of a light owner, which
  * must be light in the whole period. Its new appends, the checks of its compressed batches, the
@@ -23,7 +24,8 @@
  * earlier, by up to LEAD_MAX_US.
  *
  * A pause must be useful. After FREE_MISSES pauses in which a light owner did not append clearly
- * faster, it gets half as many each time, down to one in 2^RARITY_MAX periods.
+ * faster, it gets half as many each time, down to one in 2^RARITY_MAX periods. A commit of offsets
+ * or a change of a group counts as an append of its client.
  *
  * Pauses slow the followers down, so an owner must not run far ahead of them. While it is heavy,
  * its backlog is limited to what they replicate in BACKLOG_PERIODS. Beyond that, its appends wait
@@ -50,6 +52,7 @@ enum {
     TRIM_LOAD = 2,
     BUSY_BYTES = 64 << 10,
     HEAVY_BYTES = HEAVY_TIMES * BUSY_BYTES,
+    JOURNAL_TIMES = 4,
     BACKLOG_PERIODS = 2,
     BACKLOG_BYTES_MIN = 8 << 20,
     FREE_MISSES = 2, /* one node that misses a pause must not make the others stop */
@@ -147,18 +150,27 @@ static void watch(struct broker *broker, struct brk_load *load, bool heavy)
     }
 }
 
+static void count_append(struct broker *broker, struct brk_load *load)
+{
+    if (atomic_load(&broker->partitions->pauses.ticking)) {
+        atomic_fetch_add(&load->appends[real_us(broker) / BRK_SAMPLE_US % BRK_PERIOD_TICKS], 1);
+    } else {
+        watch(broker, load, atomic_load(&load->busy) >= HEAVY_TIMES);
+    }
+}
+
 void brk_load_append(struct brk_partition *part)
 {
-    struct brk_load *load = part->load;
-    if (load == NULL) {
-        return;
+    if (part->load != NULL) {
+        brk_load_update(part);
+        count_append(part->broker, part->load);
     }
-    brk_load_update(part);
-    if (atomic_load(&part->broker->partitions->pauses.ticking)) {
-        atomic_fetch_add(&load->appends[real_us(part->broker) / BRK_SAMPLE_US % BRK_PERIOD_TICKS],
-                         1);
-    } else {
-        watch(part->broker, load, atomic_load(&load->busy) >= HEAVY_TIMES);
+}
+
+void brk_load_write(struct broker *broker, struct brk_load *load)
+{
+    if (load != NULL) {
+        count_append(broker, load);
     }
 }
 
@@ -183,6 +195,13 @@ void brk_load_inflated(struct brk_partition *part, uint64_t bytes)
 {
     if (part->load != NULL) {
         count_bytes(part->broker, part->load, bytes);
+    }
+}
+
+void brk_load_journaled(struct broker *broker, struct brk_load *load, uint64_t bytes)
+{
+    if (load != NULL) {
+        count_bytes(broker, load, bytes * JOURNAL_TIMES);
     }
 }
 
@@ -254,13 +273,18 @@ void brk_load_trim(struct brk_partition *part, bool begins)
     }
 }
 
-uint32_t brk_pause_left_us(const struct brk_partition *part)
+uint32_t brk_load_pause_left_us(const struct broker *broker, const struct brk_load *load)
 {
-    if (part->load == NULL || !atomic_load(&part->load->paused)) {
+    if (load == NULL || !atomic_load(&load->paused)) {
         return 0;
     }
-    uint32_t at_us = (uint32_t)(real_us(part->broker) % BRK_PERIOD_US);
-    return at_us + atomic_load(&part->load->lead_us) < OPEN_US ? 0 : BRK_PERIOD_US - at_us;
+    uint32_t at_us = (uint32_t)(real_us(broker) % BRK_PERIOD_US);
+    return at_us + atomic_load(&load->lead_us) < OPEN_US ? 0 : BRK_PERIOD_US - at_us;
+}
+
+uint32_t brk_pause_left_us(const struct brk_partition *part)
+{
+    return brk_load_pause_left_us(part->broker, part->load);
 }
 
 /* True if appends must wait for the followers. @locks part->mu held */

@@ -680,7 +680,6 @@ static void a_large_group_that_keeps_changing_lets_commits_pass(void **state)
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     assert_int_equal(commit_as(fix, &bob, "g", 0, NULL), STI_OK);
     w.shard = delay_writes(fix);
-    grp_find(&w.shard->groups, "g")->epoch++; /* not stored, so its commit cannot overtake */
     reader_init(&w.reader, "a", "t");
     w.reader.call.session_timeout_ms = 30000;
     w.reader.call.topics = topics;
@@ -879,55 +878,62 @@ static void tombstones_count_while_they_wait(void **state)
     assert_int_equal(waiting - held(fix, &eve), grp_topic_cost("t", 1));
 }
 
-/* Replace the shard in `user` by the groups that it has still to write. */
-static void note_left_groups(struct sti_group_call *call)
+enum { LARGE = 3 };
+static struct reader large_readers[LARGE];
+
+/* Count the large groups that are stored, in the unsigned at `user`. */
+static void count_stored(struct sti_group_call *call)
 {
-    call->user = ((struct grp_shard *)call->user)->left_groups;
+    for (int i = 0; i < LARGE; i++) {
+        *(unsigned *)call->user += flag_get(&large_readers[i].done);
+    }
 }
 
-/* Each of these groups fills a batch. The commit of "i" is stored with the first one, and the commit
- * of a changed group waits for that group. */
-static void a_commit_overtakes_only_the_changes_of_other_groups(void **state)
+/* Each group of eve fills a batch. Bob's deletion does not wait for all, but his call in the last
+ * one follows its change. */
+static void owners_take_turns_and_a_group_keeps_its_order(void **state)
 {
-    enum { NAMES = 5000, LARGE = 3 };
-    static const char *topics[NAMES], *const names[LARGE] = {"g", "k", "m"}; /* of one shard */
+    enum { NAMES = 5000 };
+    static const char *topics[NAMES], *const names[LARGE] = {"k", "m", "g"}; /* of one shard */
     struct fixture *fix = *state;
-    struct reader readers[LARGE];
     struct offsets o[2];
+    unsigned stored[2] = {0};
     char name[240] = "";
     memset(name, 'x', sizeof name - 1);
     for (int i = 0; i < NAMES; i++) {
         topics[i] = name;
     }
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
-    assert_int_equal(commit_as(fix, &bob, "g", 0, NULL), STI_OK);
+    assert_int_equal(commit_as(fix, &eve, "g", 0, NULL), STI_OK);
     assert_int_equal(commit_as(fix, &bob, "i", 0, NULL), STI_OK);
     struct grp_shard *shard = ((struct broker *)fix->self)->groups->shards['g' % 2];
     shard->retry_us = GRP_NEVER;
-    for (int i = 0; i < 2; i++) {
-        offsets_init(&o[i], STI_GROUP_COMMIT, i == 0 ? "g" : "i", NULL);
-        offsets_add(&o[i], "t", 0, 2);
-        o[i].call.request = &bob;
-        o[i].call.done = note_left_groups;
-        o[i].call.user = shard;
-        assert_int_equal(fix->vt->group_call(fix->self, &o[i].call, &o[i].call.err), STI_OK);
-    }
     for (int i = 0; i < LARGE; i++) {
-        reader_init(&readers[i], names[i], "t");
-        readers[i].call.session_timeout_ms = 30000;
-        readers[i].call.topics = topics;
-        readers[i].call.topic_count = NAMES;
-        reader_send(fix, &readers[i]);
+        struct reader *r = &large_readers[i];
+        reader_init(r, names[i], "t");
+        r->call.request = &eve;
+        r->call.session_timeout_ms = 30000;
+        r->call.topics = topics;
+        r->call.topic_count = NAMES;
+        reader_send(fix, r);
         virtual_host_run(vh, RETRY_US);
+    }
+    offsets_init(&o[0], STI_GROUP_DELETE, "i", NULL);
+    offsets_init(&o[1], STI_GROUP_DELETE_OFFSETS, "g", NULL);
+    o[1].call.flags = STI_GROUP_KAFKA;
+    offsets_add(&o[1], "t", 0, 0);
+    for (int i = 0; i < 2; i++) {
+        o[i].call.done = count_stored;
+        o[i].call.user = &stored[i];
+        commit_send(fix, &o[i], &bob);
     }
     shard->retry_us = 0;
     virtual_host_run(vh, TICK_US);
-    for (int i = 0; i < LARGE; i++) {
-        flag_wait(&readers[i].done, 1);
-    }
+    flag_wait(&large_readers[LARGE - 1].done, 1);
     assert_true(o[0].call.status == STI_OK && o[1].call.status == STI_OK);
-    assert_null(o[0].call.user);
-    assert_true(o[1].call.user != NULL && o[1].call.user != shard);
+    assert_null(grp_find(&shard->groups, "i"));
+    assert_int_equal(stored[0], 1);
+    assert_int_equal(stored[1], LARGE);
 }
 
 static void only_one_load_at_a_time_exceeds_the_limit(void **state)
@@ -982,7 +988,7 @@ int main(void)
         TEST(only_one_load_at_a_time_exceeds_the_limit),
         TEST(clients_share_the_series_of_lag_and_only_a_large_one_waits),
         TEST(tombstones_count_while_they_wait),
-        TEST_FIRST_LEVEL(a_commit_overtakes_only_the_changes_of_other_groups),
+        TEST_FIRST_LEVEL(owners_take_turns_and_a_group_keeps_its_order),
         TEST(large_calls_have_a_rate),
         TEST(a_large_shard_pauses_between_searches_for_cancelled_polls),
         TEST(a_client_with_many_queued_commits_is_throttled),

@@ -2,6 +2,7 @@
  * topic is its own owner here. */
 #include <string.h>
 
+#include "broker/journal/journal.h"
 #include "broker/partition/internal.h"
 #include "transaction_fixture.h"
 
@@ -408,6 +409,53 @@ static void a_call_at_a_transaction_coordinator_waits(void **state)
     assert_int_equal(atomic_load(&load->busy), 0);
 }
 
+static void a_client_that_only_commits_causes_a_pause(void **state)
+{
+    struct fixture *fix = *state;
+    struct produce_call backlog;
+    struct offsets o;
+    assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
+    for (int i = 0; i == 0 || brk_pause_left_us(part_of(fix, "wide", 0)) == 0; i++) {
+        assert_true(i < 4 * STEPS);
+        offsets_init(&o, STI_GROUP_COMMIT, "g", NULL);
+        offsets_add(&o, "t", 0, i);
+        assert_int_equal(offsets_run(fix, &o), STI_OK);
+        if (i == 0) {
+            backlog_begin(fix, &backlog, "wide");
+            virtual_host_run(vh, STEP_US);
+            FAKE_SET(fix->fs, auto_sync, true); /* for the commits */
+        }
+        virtual_host_run(vh, STEP_US);
+    }
+    backlog_end(fix, &backlog, "wide");
+}
+
+static void only_a_backlog_at_a_coordinator_waits(void **state)
+{
+    static struct brk_backlog backlog;
+    struct fixture *fix = *state;
+    struct producer eve = {.request = {.principal = "User:eve"}};
+    struct brk_load *load = brk_load_of(fix->self, ledger_owner_key(&eve.request));
+    struct list_node entries[2] = {0};
+    uint64_t due_us;
+    backlog.broker = fix->self;
+    atomic_store(&load->paused, true);
+    while (brk_load_pause_left_us(fix->self, load) < 10 * STEP_US) {
+        virtual_host_run(vh, STEP_US);
+    }
+    for (int i = 0; i < 2; i++) {
+        brk_backlog_add(&backlog, "User:eve", &entries[i]);
+    }
+    assert_true(brk_backlog_begin(&backlog, &due_us));
+    assert_ptr_equal(brk_backlog_next(&backlog), &entries[0]);
+    brk_backlog_charge(&backlog, BRK_JOURNAL_BATCH_BYTES);
+    assert_null(brk_backlog_next(&backlog));
+    assert_false(brk_backlog_begin(&backlog, &due_us));
+    virtual_host_run(vh, due_us - virtual_host_now_us(vh));
+    assert_true(brk_backlog_begin(&backlog, &due_us));
+    assert_ptr_equal(brk_backlog_next(&backlog), &entries[1]);
+}
+
 /* Send one record of zeros to "wide". @param len  at most LARGE */
 static void send_zeros(struct fixture *fix, struct produce_call *call, int codec, size_t len)
 {
@@ -621,6 +669,8 @@ int main(void)
         TEST_PAUSES(the_deletion_of_records_waits),
         TEST_PAUSES(the_sync_of_a_transaction_waits),
         TEST_PAUSES(a_call_at_a_transaction_coordinator_waits),
+        TEST_PAUSES(a_client_that_only_commits_causes_a_pause),
+        TEST_PAUSES(only_a_backlog_at_a_coordinator_waits),
         TEST_PAUSES(large_batches_are_a_load),
         TEST_PAUSES(compressed_batches_are_a_load_and_wait),
         TEST_PAUSES(a_heavy_owner_waits_for_followers_that_work),

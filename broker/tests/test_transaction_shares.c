@@ -419,6 +419,69 @@ static void a_leader_with_many_markers_takes_one_for_each_partition(void **state
     brk_partition_unref(stalled);
 }
 
+struct overtaking {
+    struct txn_shard *shard;
+    unsigned dirty; /* the transactions that still waited for a write at the answer */
+    struct flag done;
+};
+
+static void count_dirty(struct sti_transaction_call *call)
+{
+    struct overtaking *o = call->user;
+    LIST_FOR_EACH (txn, &o->shard->active, struct txn, node) {
+        o->dirty += txn->dirty;
+    }
+    flag_raise(&o->done);
+}
+
+static void a_change_does_not_wait_for_the_wide_transactions_of_another_user(void **state)
+{
+    enum { WIDE = 4, ROWS = 5000 }; /* each uses up a turn, and all fit into one batch */
+    struct fixture *fix = *state;
+    const struct broker *broker = fix->self;
+    (void)start_as(fix, "User:bob", "creates the topics");
+    struct producer bob = start_as(fix, "User:bob", id_of(fix, WIDE));
+    struct overtaking o = {.shard = broker->transactions->shards[0]};
+    for (int i = 0; i < WIDE; i++) {
+        struct producer eve = start_as(fix, "User:eve", id_of(fix, i));
+        assert_int_equal(call(fix, &eve, STI_TRANSACTION_ADD, 0), STI_OK);
+    }
+    LIST_FOR_EACH (txn, &o.shard->active, struct txn, node) {
+        assert_int_equal(txn_resize(txn, ROWS, NULL), STI_OK);
+        while (txn->row_count < ROWS) {
+            txn->rows[txn->row_count++] = txn->rows[0];
+        }
+    }
+    for (int i = 0; i < WIDE; i++) {
+        txn_changed(o.shard, txn_find(o.shard, id_of(fix, i)));
+    }
+    o.shard->backlog.shared_us = BRK_NEVER;
+    struct sti_transaction_call init = {.struct_size = sizeof init,
+                                        .operation = STI_TRANSACTION_INIT,
+                                        .request = &bob.request,
+                                        .transaction = bob.t,
+                                        .timeout_ms = TIMEOUT_MS,
+                                        .done = count_dirty,
+                                        .user = &o};
+    assert_int_equal(fix->vt->transaction(fix->self, &init, NULL), STI_OK);
+    flag_wait(&o.done, 1);
+    assert_int_equal(init.status, STI_OK);
+    assert_int_equal(o.dirty, WIDE - 1);
+}
+
+/* The records of lower numbers may have waited for their turn, and may never be stored. */
+static void a_load_continues_above_the_stored_numbers(void **state)
+{
+    struct fixture *fix = *state;
+    (void)start_as(fix, "User:bob", "creates the topics");
+    struct producer bob = start_as(fix, "User:bob", id_of(fix, 0));
+    ((struct broker *)fix->self)->transactions->shards[0]->counter = 1000;
+    assert_int_equal(call(fix, &bob, STI_TRANSACTION_ADD, 0), STI_OK);
+    fix_restart(fix);
+    assert_int_equal(call(fix, &bob, STI_TRANSACTION_DESCRIBE, 0), STI_OK);
+    assert_int_equal(((struct broker *)fix->self)->transactions->shards[0]->counter, 1001);
+}
+
 static void lists_of_aborted_transactions_end_a_fetch(void **state)
 {
     enum { COUNT = 16 };
@@ -762,6 +825,8 @@ int main(void)
         TEST(markers_that_keep_failing_are_sent_less_often),
         TEST(markers_have_a_window_that_a_stalled_partition_cannot_block),
         TEST(a_leader_with_many_markers_takes_one_for_each_partition),
+        TEST(a_change_does_not_wait_for_the_wide_transactions_of_another_user),
+        TEST(a_load_continues_above_the_stored_numbers),
         TEST(lists_of_aborted_transactions_end_a_fetch),
         TEST(lists_of_aborted_transactions_have_shares),
         TEST(syncs_wait_for_their_turn),

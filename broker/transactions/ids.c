@@ -166,7 +166,7 @@ void txn_clear(struct txn_shard *shard)
     LIST_FOR_EACH_SAFE (txn, &shard->idle, struct txn, node) {
         txn_free(txn);
     }
-    LIST_FOR_EACH_SAFE (dropped, &shard->dirty, struct txn, unstored) {
+    LIST_FOR_EACH_SAFE (dropped, &shard->dropped, struct txn, unstored) {
         txn_free(dropped);
     }
     free((void *)shard->buckets);
@@ -219,13 +219,13 @@ int txn_replay(struct txn_shard *shard, const struct sti_record *record, struct 
 
 /* ---- changes --------------------------------------------------------------------------------- */
 
-static void mark_dirty(struct txn_shard *shard, struct txn *txn)
+/* Take an id out of its queue or write, so that it can be queued. */
+static struct list_node *mark_dirty(struct txn_shard *shard, struct txn *txn)
 {
-    if (txn->change == 0) {
-        txn->change = ++shard->changes;
-        list_remove(&txn->unstored);
-        list_push_back(&shard->dirty, &txn->unstored);
-    }
+    shard->changes++;
+    txn->dirty = true;
+    list_remove(&txn->unstored);
+    return &txn->unstored;
 }
 
 void txn_changed(struct txn_shard *shard, struct txn *txn)
@@ -233,7 +233,9 @@ void txn_changed(struct txn_shard *shard, struct txn *txn)
     txn->used_ms = sti_now_ms(shard->broker->host);
     txn->loss_epoch = shard->loss_epoch;
     relink(shard, txn);
-    mark_dirty(shard, txn);
+    if (!txn->dirty) {
+        brk_backlog_add(&shard->backlog, txn->account->owner, mark_dirty(shard, txn));
+    }
 }
 
 /* Return the id that is idle for longest, of one owner or with NULL of any. NULL if there is none. */
@@ -254,7 +256,7 @@ static bool drop_oldest(struct txn_shard *shard, const struct txn_owner *owner, 
     table_remove(shard, txn);
     uncharge(txn);
     txn->dropped = true;
-    mark_dirty(shard, txn);
+    list_push_back(&shard->dropped, mark_dirty(shard, txn));
     return true;
 }
 

@@ -10,7 +10,6 @@
 #include "broker/transactions/shard.h"
 
 enum {
-    COUNTER_BITS = 40,
     SLICE_BUCKETS = 256, /* that a listing visits in one turn */
     SLICE_ROWS = 2048,   /* and about as many partitions, unless one transaction has more */
     /* The work of a listing's regular expression in one slice, and more for each id. */
@@ -188,7 +187,7 @@ static int add(struct txn_shard *shard, struct txn_request *request, struct txn 
     if (txn->state == STI_TRANSACTION_IDLE) {
         txn->state = STI_TRANSACTION_OPEN;
         txn->writer = txn->current;
-        txn->number = (uint64_t)shard->leader_epoch << COUNTER_BITS | ++shard->counter;
+        txn->number = (uint64_t)shard->leader_epoch << TXN_COUNTER_BITS | ++shard->counter;
         txn->started_ms = sti_now_ms(shard->broker->host);
         txn->due_us = sti_now_us(shard->broker->host) + txn->timeout_ms * UINT64_C(1000);
         txn_schedule(shard, txn->due_us);

@@ -5,10 +5,9 @@
 
 #include "broker/groups/shard.h"
 
-enum {
-    BATCH_BYTES = 1 << 20, /* a batch is closed when it exceeds this size */
-    REST_US = 1            /* the pause after a tick, for each id that it has visited */
-};
+enum { REST_US = 1 /* the pause after a tick, for each id that it has visited */ };
+
+#define COUNTER_MASK ((UINT64_C(1) << TXN_COUNTER_BITS) - 1)
 
 /* ---- answers --------------------------------------------------------------------------------- */
 
@@ -73,14 +72,20 @@ static uint64_t fail_old(struct txn_shard *shard, struct list *requests, uint64_
     return due;
 }
 
+/* True if the state of an id waits for a later write. With NULL: the absence of an id. */
+static bool is_dirty(const struct txn_shard *shard, const struct txn *txn)
+{
+    return txn != NULL ? txn->dirty : !list_is_empty(&shard->dropped);
+}
+
 /* Answer a request when the state that it has seen is stored. With several replicas, every answer
  * follows a write that began after its request. That proves that this node was still the leader. */
 static void answer_when_stored(struct txn_shard *shard, struct txn_request *request,
                                const struct txn *txn)
 {
     bool replicated = brk_partition_snapshot(shard->part).replica_count > 1;
-    request->change = shard->changes;
-    if (replicated || (txn != NULL ? txn->change != 0 : !list_is_empty(&shard->dirty))) {
+    request->subject = txn;
+    if (replicated || is_dirty(shard, txn)) {
         list_push_back(&shard->waiting, &request->node);
     } else if (txn != NULL ? list_is_linked(&txn->unstored) : shard->writer.busy) {
         list_push_back(&shard->sent, &request->node);
@@ -203,10 +208,12 @@ static void loaded(struct brk_journal_load *load, int status, const struct sti_e
         shard->state = TXN_SERVING;
         /* A single replica is synced, and loses nothing. */
         shard->loss_epoch = snapshot.replica_count > 1 ? snapshot.loss_epoch : -1;
-        /* Each number that was given out has its own record, so none is used again in this epoch. */
+        /* An id must not get a number again in this epoch. Records are not stored in the order of
+         * their numbers, so a number can be above the count of records. */
         shard->counter = (uint64_t)load->end;
         for (uint32_t i = 0; i < shard->bucket_count; i++) {
             for (struct txn *txn = shard->buckets[i]; txn != NULL; txn = txn->next) {
+                shard->counter = MAX(shard->counter, txn->number & COUNTER_MASK);
                 txn_adopt(shard, txn);
             }
         }
@@ -245,36 +252,59 @@ static void check_role(struct txn_shard *shard)
 
 /* ---- writing --------------------------------------------------------------------------------- */
 
-/* Move the oldest changes into the batch, with the answers that wait for no others. */
-static int fill_batch(struct txn_shard *shard)
+/* Add the record of a dirty id to the batch, and move the id to a list. */
+static void add_record(struct txn_shard *shard, struct txn *txn, struct list *to)
 {
     struct brk_journal_writer *writer = &shard->writer;
-    int64_t now_ms = sti_now_ms(shard->broker->host);
-    uint64_t covered = shard->changes;
+    writer->status =
+        txn_record_write(writer->builder, txn, sti_now_ms(shard->broker->host), &writer->err);
+    txn->dirty = false;
+    list_push_back(to, &txn->unstored);
+}
+
+static bool has_room(const struct txn_shard *shard)
+{
+    return shard->writer.status == STI_OK && brk_journal_has_room(&shard->writer);
+}
+
+/* Move changes into the batch, with the answers that wait for no others. Tombstones go first,
+ * because their ids may be in use again. @return false if there is nothing to write now */
+static bool fill_batch(struct txn_shard *shard)
+{
+    struct brk_journal_writer *writer = &shard->writer;
+    struct list gone = {0};
+    struct list_node *node;
+    uint64_t due_us;
+    bool changes = brk_backlog_begin(&shard->backlog, &due_us);
+    txn_schedule(shard, due_us);
     sti_batch_builder_reset(writer->builder);
-    int rc = list_is_empty(&shard->dirty)
-                 ? txn_record_write(writer->builder, NULL, now_ms, &writer->err)
-                 : STI_OK;
-    LIST_FOR_EACH_SAFE (txn, &shard->dirty, struct txn, unstored) {
-        if (rc != STI_OK || sti_batch_builder_len(writer->builder) > BATCH_BYTES) {
-            covered = txn->change - 1;
-            break;
-        }
-        rc = txn_record_write(writer->builder, txn, now_ms, &writer->err);
-        txn->change = 0;
-        list_remove(&txn->unstored);
-        list_push_back(&shard->writing, &txn->unstored);
-        if (txn->dropped) {
-            txn_free(txn);
-        }
+    writer->status = STI_OK;
+    while (has_room(shard) && (node = list_pop_front(&shard->dropped)) != NULL) {
+        add_record(shard, STI_CONTAINER_OF(node, struct txn, unstored), &gone);
+    }
+    while (changes && has_room(shard) && (node = brk_backlog_next(&shard->backlog)) != NULL) {
+        struct txn *txn = STI_CONTAINER_OF(node, struct txn, unstored);
+        add_record(shard, txn, &shard->writing);
+        brk_backlog_charge(&shard->backlog, txn_record_len(txn));
     }
     LIST_FOR_EACH_SAFE (request, &shard->waiting, struct txn_request, node) {
-        if (request->change <= covered) {
+        if (!is_dirty(shard, request->subject)) {
             list_remove(&request->node);
             list_push_back(&shard->sent, &request->node);
         }
     }
-    return rc;
+    LIST_FOR_EACH_SAFE (txn, &gone, struct txn, unstored) {
+        txn_free(txn);
+    }
+    if (writer->status != STI_OK || sti_batch_builder_count(writer->builder) > 0) {
+        return true;
+    }
+    if (list_is_empty(&shard->sent)) {
+        return false;
+    }
+    writer->status =
+        txn_record_write(writer->builder, NULL, sti_now_ms(shard->broker->host), &writer->err);
+    return true;
 }
 
 static void write_done(struct txn_shard *shard)
@@ -305,10 +335,8 @@ void txn_task_end(struct txn_shard *shard)
 {
     STI_ASSERT_ON_STRAND(&shard->strand);
     struct broker *broker = shard->broker;
-    while (shard->state == TXN_SERVING && !shard->writer.busy &&
-           (!list_is_empty(&shard->dirty) || !list_is_empty(&shard->waiting))) {
+    while (shard->state == TXN_SERVING && !shard->writer.busy && fill_batch(shard)) {
         shard->write_generation = shard->generation;
-        shard->writer.status = fill_batch(shard);
         if (shard->writer.status != STI_OK ||
             brk_journal_write(&shard->writer, shard->part, NULL, NULL)) {
             write_done(shard);
@@ -497,6 +525,7 @@ struct txn_shard *txn_shard_get(struct broker *broker, int32_t index)
     }
     shard->broker = broker;
     shard->index = index;
+    shard->backlog.broker = broker;
     shard->requests = (struct brk_journal_queue){
         .host = host, .strand = &shard->strand, .mu = &all->mu, .ran = requests_ran};
     shard->check_task.run = check_run;

@@ -18,10 +18,11 @@ enum {
     TXN_RETRY_US = 100000,   /* the delay after a failure */
     TXN_BLOCKED_US = 1000000, /* how long a request waits for the previous transaction */
     TXN_ANSWER_US = 3000000,  /* how long a request waits in all */
+    TXN_COUNTER_BITS = 40,    /* of the number of a transaction, below the leader epoch */
     TXN_INDEX_SIZE = 1024,    /* lists in the indexes of a shard */
     TXN_WINDOW = 1024,        /* markers that a client has in flight: see markers.c */
-    TXN_MARKERS_HELD = 4096,  /* by a leader for one owner of topics: see markers.c */
     TXN_WINDOW_SHARED = 8,    /* the same while owners compete for the node */
+    TXN_MARKERS_HELD = 4096,  /* by a leader for one owner of topics: see markers.c */
     TXN_ROUND_US = 200000,    /* a marker counts for at most this long */
     TXN_BLOCKED = 1           /* a result of txn_apply */
 };
@@ -80,8 +81,8 @@ struct txn {
     struct txn_owner *owner;    /* ids.c; NULL once it is dropped */
     struct list_node by_owner;  /* in a list of `owner`; txn_changed takes it out of `ending` */
     struct list_node by_writer; /* in shard->writers, while it has a transaction */
-    struct list_node unstored;  /* in `dirty` or `writing` */
-    uint64_t change;            /* its place in `dirty`; 0 if it is not there */
+    struct list_node unstored;  /* in `backlog`, `dropped` or `writing` */
+    bool dirty;                 /* it is in one of the first two */
     bool dropped;               /* only its tombstone remains to be written */
     struct txn *next;           /* in its bucket */
     char id[];
@@ -99,12 +100,12 @@ struct txn_request {
     struct sti_request asker; /* the client of `question` */
     struct brk_load *load;    /* of its client; a call or a join counts there until its answer */
     uint64_t arrived_us;
-    uint32_t slice, slices; /* a LIST visits this part of the table; 0 and 0 at first */
-    size_t marker_bytes;    /* result: what the partitions that it has added will cost */
-    uint64_t change;        /* the answer waits for the changes up to this one */
-    bool applied;           /* an INIT has raised the epoch, and waits for the markers */
-    int32_t leader;         /* result: the hint of a refusal, or -1 */
-    struct sti_err err;     /* result */
+    uint32_t slice, slices;    /* a LIST visits this part of the table; 0 and 0 at first */
+    size_t marker_bytes;       /* result: what the partitions that it has added will cost */
+    const struct txn *subject; /* in shard->waiting: the id that the answer is about, or NULL */
+    bool applied;              /* an INIT has raised the epoch, and waits for the markers */
+    int32_t leader;            /* result: the hint of a refusal, or -1 */
+    struct sti_err err;        /* result */
     void (*done)(struct txn_request *request); /* any thread */
     uint32_t row_count;
     struct brk_joined rows[]; /* to add; sorted and distinct */
@@ -149,9 +150,11 @@ struct txn_shard {
     struct brk_journal_load load;
     struct brk_journal_writer writer;
     uint32_t write_generation;
-    uint64_t changes;           /* counts the entries of `dirty` */
-    struct list dirty, writing; /* ids for the next writes, and in the current one */
-    struct list waiting, sent;  /* answers that wait for them */
+    uint64_t changes;           /* counts the ids that have become dirty */
+    struct brk_backlog backlog; /* changed ids for the next writes */
+    struct list dropped;        /* ids whose tombstones go before all of these */
+    struct list writing;        /* ids in the current write */
+    struct list waiting, sent;  /* answers that wait for a later write, and for the current one */
     uint32_t deliveries;        /* of markers, in flight */
 };
 
