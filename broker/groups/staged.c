@@ -208,8 +208,9 @@ static void answer(struct grp_staged *staged)
     grp_call_end(call, rc, leader, &err);
 }
 
-/* A batch in the log shares the outcome of its transaction, even if its client got an error. */
-static void write_ended(struct grp_staged *staged)
+/* A batch in the log shares the outcome of its transaction, even if its client got an error.
+ * @return the first commit of its producer that awaits a marker, if this one now does; else NULL */
+static struct grp_staged *write_ended(struct grp_staged *staged)
 {
     list_remove(&staged->node);
     brk_journal_writer_fini(&staged->writer);
@@ -217,17 +218,18 @@ static void write_ended(struct grp_staged *staged)
     if (staged->generation != staged->shard->generation) {
         staged_free(staged);
     } else if (brk_journal_is_appended(&staged->writer)) {
-        settle(await_marker(staged, staged->writer.batch.entry.base_offset), NULL);
+        return await_marker(staged, staged->writer.batch.entry.base_offset);
     } else {
         (void)finish(staged, false, 0);
     }
+    return NULL;
 }
 
 static void on_written(struct brk_journal_writer *writer)
 {
     struct grp_staged *staged = STI_CONTAINER_OF(writer, struct grp_staged, writer);
     struct grp_shard *shard = staged->shard;
-    write_ended(staged);
+    settle(write_ended(staged), NULL);
     grp_flush(shard);
     grp_shard_finish_stop(shard);
 }
@@ -258,15 +260,17 @@ void grp_write_staged(struct grp_shard *shard, int64_t now_ms)
         if (staged->writer.status != STI_OK ||
             brk_journal_write(&staged->writer, shard->part, &staged->transaction,
                               staged->client->request)) {
-            write_ended(staged);
+            settle(write_ended(staged), NULL);
         }
     }
 }
 
+/* This can run while a batch is filled. So it settles nothing: that could queue a group again which
+ * the batch already has. The marker of an unacknowledged write is still to come anyway. */
 static void cancel(struct grp_staged *staged)
 {
     if (brk_journal_cancel(&staged->writer)) {
-        write_ended(staged);
+        (void)write_ended(staged);
     }
 }
 

@@ -294,6 +294,45 @@ static void a_deleted_topic_takes_its_pending_offsets_along(void **state)
     }
 }
 
+/* The batch has "g" when it finds that a topic of "i" is deleted. That cancels a write of a producer
+ * whose earlier transaction has ended, which a partition of "g" waits for. */
+static void a_cancelled_write_puts_no_group_into_a_batch_twice(void **state)
+{
+    struct fixture *fix = *state;
+    struct producer p = start(fix, "a", 0);
+    struct reader a, b, c;
+    struct offsets o;
+    assert_int_equal(fix_create(fix, "u", 1, NULL, NULL), STI_OK);
+    STAGE(&p, NULL, 1, 1);
+    reader_init(&a, "g", "t");
+    reader_await(fix, &a, 1);
+    struct grp_shard *shard = ((struct broker *)fix->self)->groups->shards['g' % 2];
+    shard->rest_us = sti_now_us(&fix->host) + 2 * TICK_US; /* the shard learns of no marker */
+    atomic_store(&shard->check_posted, true);
+    END(&p, true);
+    assert_int_equal(call(fix, &p, STI_TRANSACTION_ADD_GROUP, 0), STI_OK);
+    FAKE_SET(fix->fr, hold, true);
+    stage_init(&o, &p, NULL, 0, 1);
+    o.call.group = "i";
+    o.rows[0].topic = "u";
+    send_call(fix, &o);
+    assert_int_equal(fix_delete(fix, "u"), STI_OK);
+    shard->retry_us = GRP_NEVER;
+    reader_init(&b, "i", "t");
+    reader_send(fix, &b);
+    reader_init(&c, "g", "t");
+    reader_send(fix, &c);
+    shard->retry_us = 0;
+    assert_int_equal(committed(fix, 0), 0); /* any call starts the write */
+    assert_int_equal(flag_get(&o.done), 1);
+    atomic_store(&shard->check_posted, false);
+    FAKE_SET(fix->fr, hold, false);
+    fr_release(fix->fr);
+    flag_wait(&b.done, 1);
+    flag_wait(&c.done, 1);
+    assert_int_equal(stable(fix, 1, STI_GROUP_AWAIT_STABLE), 1);
+}
+
 static void a_batch_that_is_not_acknowledged_stays_pending(void **state)
 {
     struct fixture *fix = *state;
@@ -391,6 +430,7 @@ int main(void)
         TEST(a_marker_checks_only_the_waiting_calls_of_its_group),
         TEST(many_waiting_calls_of_a_group_are_resumed),
         TEST(a_deleted_topic_takes_its_pending_offsets_along),
+        TEST(a_cancelled_write_puts_no_group_into_a_batch_twice),
         TEST(a_batch_that_is_not_acknowledged_stays_pending),
         TEST(a_delayed_commit_is_refused),
         TEST(pending_offsets_count_against_the_share),
