@@ -243,6 +243,25 @@ static int reset_admit(const struct grp_offset_query *query, struct sti_group_ca
     return rc;
 }
 
+/* Check that every row has an answer, and that its topic was not deleted since. */
+static int results_check(const struct grp_offset_query *query, struct sti_err *err)
+{
+    const struct cat_image *image = cat_get(query->shard->broker->catalog);
+    int rc = STI_OK;
+    for (uint32_t i = 0; rc == STI_OK && i < query->count; i++) {
+        const struct grp_log_offset *row = &query->rows[i];
+        if (cat_find_id(image, row->topic_id) == NULL) {
+            rc = sti_err_set(err, STI_E_UNKNOWN_TOPIC, "topic %.200s was deleted in the meantime",
+                             row->topic);
+        } else if (row->status != STI_OK) {
+            rc = sti_err_set(err, STI_E_UNAVAILABLE, "%s-%d: its leader does not answer: %s",
+                             row->topic, row->partition, sti_status_text(row->status));
+        }
+    }
+    cat_unref(image);
+    return rc;
+}
+
 static void reset_resolved(struct grp_offset_query *query)
 {
     struct grp_shard *shard = query->shard;
@@ -254,12 +273,8 @@ static void reset_resolved(struct grp_offset_query *query)
     if (rc == STI_OK) {
         rc = reset_check(shard, call->group, &group, &err);
     }
-    for (uint32_t i = 0; rc == STI_OK && i < query->count; i++) {
-        if (query->rows[i].status != STI_OK) {
-            rc = sti_err_set(&err, STI_E_UNAVAILABLE, "%s-%d: its leader does not answer: %s",
-                             query->rows[i].topic, query->rows[i].partition,
-                             sti_status_text(query->rows[i].status));
-        }
+    if (rc == STI_OK) {
+        rc = results_check(query, &err);
     }
     struct sti_group_call *stored =
         rc == STI_OK ? commit_of(query, call->group, reset_stored) : NULL;

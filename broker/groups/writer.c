@@ -354,9 +354,10 @@ static int send_call(struct grp_shard *shard, struct grp_group *group,
         rc = grp_write_tombstone(shard->writer.builder, group, now_ms, err);
     }
     for (uint32_t i = 0; i < call->row_count && rc == STI_OK; i++) {
-        if (call->rows[i]->status == STI_OK) {
-            rc = grp_write_offset(shard->writer.builder, call->group, group, call->rows[i], now_ms,
-                                  err);
+        const struct sti_group_row *row = call->rows[i];
+        /* In a load, an offset of a deleted topic would replace the new topic of that name. */
+        if (row->status == STI_OK && (row->offset < 0 || row_partition(group, row) != NULL)) {
+            rc = grp_write_offset(shard->writer.builder, call->group, group, row, now_ms, err);
         }
     }
     return rc;

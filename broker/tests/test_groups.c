@@ -1,9 +1,10 @@
 /* test_groups.c -- consumer groups on one node: members, offsets, and what survives a restart. */
 #include <malloc.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
-#include "broker/groups/groups.h"
+#include "broker/groups/shard.h"
 #include "group_fixture.h"
 
 static void one_member_reads_everything_and_a_restart_keeps_its_offsets(void **state)
@@ -400,6 +401,77 @@ static void deleting_a_topic_deletes_its_offsets(void **state)
     assert_int_equal(commit(fix, NULL, 0, 1), STI_OK);
 }
 
+static void (*real_strand_post)(void *ctx, struct sti_strand *strand, struct sti_task *task);
+static struct sti_strand *holding; /* the next task for this strand is held */
+static struct sti_task *held;
+
+static void post_or_hold(void *ctx, struct sti_strand *strand, struct sti_task *task)
+{
+    if (strand == holding) {
+        holding = NULL;
+        held = task;
+    } else {
+        real_strand_post(ctx, strand, task);
+    }
+}
+
+static struct grp_shard *shard_of_g(struct fixture *fix)
+{
+    return ((struct broker *)fix->self)->groups->shards['g' % 2];
+}
+
+static void a_reset_fails_if_its_topic_is_deleted_after_the_lookup(void **state)
+{
+    struct fixture *fix = *state;
+    struct offsets o;
+    struct reader r;
+    assert_int_equal(fix_create(fix, "t", 3, NULL, NULL), STI_OK);
+    assert_int_equal(committed(fix, 0), -1);
+    virtual_host_run(vh, TICK_US);
+    real_strand_post = fix->host.strand_post;
+    fix->host.strand_post = post_or_hold;
+    offsets_init(&o, STI_GROUP_RESET, "g", NULL);
+    offsets_add(&o, "t", -1, 0);
+    assert_int_equal(fix->vt->group_call(fix->self, &o.call, NULL), STI_OK);
+    holding = &shard_of_g(fix)->strand;
+    virtual_host_run(vh, RETRY_US);
+    assert_true(held != NULL && flag_get(&o.done) == 0);
+    assert_int_equal(fix_delete(fix, "t"), STI_OK);
+    assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
+    assert_int_equal(commit(fix, NULL, 0, 5), STI_OK);
+    real_strand_post(fix->host.ctx, &shard_of_g(fix)->strand, held);
+    flag_wait(&o.done, 1);
+    assert_int_equal(o.call.status, STI_E_UNKNOWN_TOPIC);
+    reader_init(&r, "g", "t");
+    reader_await(fix, &r, 1);
+    fix_restart(fix);
+    assert_int_equal(committed(fix, 0), 5);
+}
+
+/* A group is written before the commits that wait. A load takes the last topic ID for the newest. */
+static void a_waiting_commit_of_a_deleted_topic_is_not_written(void **state)
+{
+    static struct sti_group_heartbeat heartbeat = {.struct_size = sizeof heartbeat};
+    struct fixture *fix = *state;
+    struct offsets o;
+    struct reader r;
+    assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
+    reader_init(&r, "g", "t");
+    snprintf(r.id, sizeof r.id, "k");
+    r.call.heartbeat = &heartbeat;
+    reader_await(fix, &r, 1);
+    shard_of_g(fix)->retry_us = sti_now_us(&fix->host) + 2 * TICK_US;
+    offsets_init(&o, STI_GROUP_COMMIT, "g", &r);
+    offsets_add(&o, "t", 0, 7);
+    assert_int_equal(fix->vt->group_call(fix->self, &o.call, NULL), STI_OK);
+    assert_int_equal(fix_delete(fix, "t"), STI_OK);
+    assert_int_equal(fix_create(fix, "t", 2, NULL, NULL), STI_OK);
+    flag_wait(&o.done, 1);
+    reader_await(fix, &r, 2);
+    fix_restart(fix);
+    assert_int_equal(commit(fix, &r, 0, 1), STI_OK);
+}
+
 static int delete_offsets(struct fixture *fix, const char *topic)
 {
     struct offsets o;
@@ -615,6 +687,8 @@ int main(void)
         TEST(offsets_expire_when_nobody_has_used_them),
         TEST(offsets_do_not_expire_while_they_are_stored),
         TEST(deleting_a_topic_deletes_its_offsets),
+        TEST(a_reset_fails_if_its_topic_is_deleted_after_the_lookup),
+        TEST(a_waiting_commit_of_a_deleted_topic_is_not_written),
         TEST(the_offsets_of_a_topic_that_was_left_are_deleted),
         TEST(a_group_starts_while_a_partition_has_no_leader),
         TEST(a_hundred_members_settle),
