@@ -555,6 +555,7 @@ static int topic_restore(struct cat_image *image, const Streamit__Internal__Topi
     }
     struct cat_topic draft = {.replication = m->replication,
                               .partition_count = (int32_t)m->n_partitions,
+                              .altered = image->index, /* it may have changed in any way */
                               .deleted = m->deleted,
                               .defaults = m->deleted != 0 ? NULL : image->defaults,
                               .name = m->name,

@@ -111,7 +111,7 @@ struct cat_topic {
     int32_t partition_count;
     uint32_t setting_count;
     uint8_t id[16];
-    uint64_t altered;     /* index of the last command that altered it; not in snapshots */
+    uint64_t altered;     /* index of the last command that altered it, or of its snapshot */
     uint64_t deleted;     /* index of the command that deleted it; 0 if it exists */
     uint64_t image_index; /* index of the image that this copy was made for; not in snapshots */
     const struct cat_partition *partitions;

@@ -360,12 +360,71 @@ static void test_many_topics(void **state)
     assert_int_equal(fix_produce(fix, "topic-123", 1, 1), 0);
 }
 
+static int snapshot_write(void *ctx, const void *data, size_t len, struct sti_err *err)
+{
+    (void)err;
+    buffer_put(ctx, data, len);
+    return STI_OK;
+}
+
+/* Commit a command that the broker learns of only through a snapshot. `command` is given. */
+static void commit_by_snapshot(struct fixture *fix, uint8_t *command, size_t len)
+{
+    const struct cat_image *image = cat_get(((struct broker *)fix->self)->catalog);
+    struct catalog remote = {.mu = PTHREAD_MUTEX_INITIALIZER};
+    struct buffer before = {0}, after = {0};
+    struct sti_metadata_sink sink = {.write = snapshot_write, .ctx = &before};
+    struct cat_image *next;
+    struct sti_err err;
+    int verdict;
+    assert_int_equal(cat_snapshot(image, &sink, &err), STI_OK);
+    assert_int_equal(cat_restore(image->index, before.data, before.len, &remote.image, &err),
+                     STI_OK);
+    cat_unref(image);
+    uint64_t index = ++fix->fm->index;
+    assert_int_equal(cat_apply(remote.image, index, command, len, &next, &verdict, &err), STI_OK);
+    assert_int_equal(verdict, STI_OK);
+    cat_publish(&remote, next);
+    sink.ctx = &after;
+    assert_int_equal(cat_snapshot(next, &sink, &err), STI_OK);
+    cat_unref(next);
+    assert_int_equal(fix->fm->fsm->restore(fix->fm->fsm_ctx, index, after.data, after.len, &err),
+                     STI_OK);
+    free(before.data);
+    free(after.data);
+    free(command);
+}
+
+/* A node that has started from a snapshot falls behind, and gets a newer one. */
+static void test_altered_between_snapshots(void **state)
+{
+    struct fixture *fix = *state;
+    const struct cat_setting setting = {.key = "segment.bytes", .value = "2000000"};
+    struct topic_call t;
+    size_t len = 0;
+    topic_call_init(&t, "t", 1);
+    assert_int_equal(topic_call_run(fix, fix->vt->create_topic, &t), STI_OK);
+    fm_compact(fix->fm);
+    fix_restart(fix);
+    struct cat_alter alter = {.id = t.call.topic_id, .settings = &setting, .setting_count = 1};
+    uint8_t *command = cat_encode_alter(&alter, &len);
+    commit_by_snapshot(fix, command, len);
+    fix_settle(fix, "t", 0);
+    assert_int_equal(fs_settings(fix->fs).segment_bytes, 2000000);
+    alter = (struct cat_alter){
+        .id = alter.id, .partitions = 2, .replicas = &fix->node.node_id, .replica_count = 1};
+    command = cat_encode_alter(&alter, &len);
+    commit_by_snapshot(fix, command, len);
+    assert_int_equal(fix_produce(fix, "t", 1, 1), 0);
+}
+
 #define TEST(name) cmocka_unit_test_setup_teardown(test_##name, fix_setup, fix_teardown)
 
 int main(void)
 {
     const struct CMUnitTest tests[] = {
         TEST(log_is_there_again),
+        TEST(altered_between_snapshots),
         TEST(lost_partition),
         TEST(orphans),
         TEST(lost_memory),
