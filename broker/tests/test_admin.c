@@ -456,6 +456,43 @@ static void test_open_fails_for_good(void **state)
     FAKE_SET(fix->fs, open_status, STI_OK);
 }
 
+static int create_with_id(struct fixture *fix)
+{
+    static const struct sti_request request = {.struct_size = sizeof request};
+    struct topic_call t;
+    topic_call_init(&t, "t", 1);
+    t.call.topic_id[0] = 7;
+    t.call.request = &request;
+    return topic_call_run(fix, fix->vt->create_topic, &t);
+}
+
+/* Start with a topic that has a record, and whose log cannot be opened. */
+static void restart_offline(struct fixture *fix)
+{
+    assert_int_equal(create_with_id(fix), STI_OK);
+    assert_int_equal(fix_produce(fix, "t", 0, 1), 0);
+    FAKE_SET(fix->fs, open_status, STI_E_IO);
+    fix_restart(fix);
+}
+
+/* A log that is not open looks empty. */
+static void test_repeated_creation_deletes_nothing(void **state)
+{
+    struct fixture *fix = *state;
+    restart_offline(fix);
+    assert_int_equal(create_with_id(fix), STI_E_IO);
+    FAKE_SET(fix->fs, open_status, STI_OK);
+    fix_restart(fix);
+    assert_int_equal(fs_check_dense(fix->fs, "t", 0), 1);
+}
+
+static void test_settings_ignore_an_earlier_failure(void **state)
+{
+    struct fixture *fix = *state;
+    restart_offline(fix);
+    assert_int_equal(fix_alter(fix, "t", -1, "retention.ms", "60000"), STI_OK);
+}
+
 #define TEST(name) cmocka_unit_test_setup_teardown(test_##name, fix_setup, fix_teardown)
 
 int main(void)
@@ -474,6 +511,8 @@ int main(void)
         TEST(the_log_decides),
         TEST(open_fails),
         TEST(open_fails_for_good),
+        TEST(repeated_creation_deletes_nothing),
+        TEST(settings_ignore_an_earlier_failure),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

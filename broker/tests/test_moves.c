@@ -81,6 +81,19 @@ static void test_elsewhere(void **state)
     assert_false(fs_has(fix->fs, "t", 1));
 }
 
+/* Other nodes may have acknowledged records by the time that a local open fails. */
+static void test_failed_creation_stays(void **state)
+{
+    struct fixture *fix = *state;
+    struct topic_call t;
+    FAKE_SET(fix->fs, open_status, STI_E_IO);
+    topic_call_init(&t, "t", NODES);
+    t.call.replication = 1;
+    assert_int_equal(topic_call_run(fix, fix->vt->create_topic, &t), STI_E_IO);
+    assert_true((t.call.err.traits & STI_TRAIT_INDEFINITE) != 0);
+    assert_int_equal(fix_delete(fix, "t"), STI_OK);
+}
+
 /* A topic that has nothing here is created, altered and deleted like any other. */
 static void test_a_topic_elsewhere(void **state)
 {
@@ -303,6 +316,7 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         TEST(elsewhere),
+        TEST(failed_creation_stays),
         TEST(a_topic_elsewhere),
         TEST(moves_in_and_out),
         TEST(requests_while_it_leaves),

@@ -9,7 +9,7 @@
  * before the call fails. Added partitions and topics that already have records cannot be rolled
  * back, and the deletion can fail too; the error then has the trait INDEFINITE. A topic that is
  * created before the node is serving stays, and its partitions are reopened later
- * (partition/reopen.c).
+ * (partition/reopen.c). So does any topic in a cluster: other nodes may have acknowledged records.
  */
 #include <stdlib.h>
 #include <string.h>
@@ -27,7 +27,7 @@ struct brk_change {
     struct sti_err cause; /* of a rollback: why the creation failed */
     uint8_t *command;
     uint8_t id[16];
-    bool creation, deletion;
+    bool creation, deletion, adds;
     struct list_node node; /* in topics->reserved or topics->deletions. @locks admin_mu */
     int32_t reserved_topics, reserved_partitions;
     int32_t reserved_until; /* the topic's partition count after the change */
@@ -264,7 +264,7 @@ static void change_done(struct sti_proposal *proposal, int status, const struct 
                     brk_open_queue_prioritize(topic->partitions[i]);
                 }
             }
-        } else if (topic != NULL) {
+        } else if (topic != NULL && change->adds) { /* the failure may be from long ago */
             failure = topic->first_failure;
         }
     }
@@ -332,10 +332,10 @@ static struct brk_change *change_new(struct broker *broker, const uint8_t id[16]
     change->creation = kind == BRK_CHANGE_CREATE;
     change->deletion = kind == BRK_CHANGE_DELETE;
     memcpy(change->id, id, sizeof change->id);
-    bool adds = kind == BRK_CHANGE_CREATE || kind == BRK_CHANGE_ADD_PARTITIONS;
+    change->adds = kind == BRK_CHANGE_CREATE || kind == BRK_CHANGE_ADD_PARTITIONS;
     change->proposal =
         (struct sti_proposal){.struct_size = sizeof change->proposal,
-                              .flags = adds ? 0 : STI_PROPOSAL_FREES_SPACE,
+                              .flags = change->adds ? 0 : STI_PROPOSAL_FREES_SPACE,
                               .command = command,
                               .len = len,
                               .done = change->deletion ? deletion_done : change_done};
@@ -378,14 +378,15 @@ int brk_change_propose(struct broker *broker, struct sti_topic_change *call, con
 }
 
 /* If `waiting` contains the creation of the topic, delete the topic and answer the calls
- * afterwards. The topic stays if a producer has already written to it.
+ * afterwards. The topic stays if a producer may have written to it.
  * @return false if no deletion was proposed; the caller then answers `waiting` */
 static bool roll_back(struct brk_topic *topic, struct brk_change *waiting,
                       const struct sti_err *failure)
 {
     struct broker *broker = topic->broker;
     struct brk_partition *part;
-    bool created = false, unused = atomic_load(&broker->state) == BRK_SERVING;
+    bool created = false;
+    bool unused = !broker->clustered && atomic_load(&broker->state) == BRK_SERVING;
     for (const struct brk_change *change = waiting; change != NULL; change = change->next) {
         created = created || change->creation;
     }

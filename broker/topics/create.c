@@ -155,8 +155,9 @@ static int create_propose(struct broker *broker, struct sti_topic_change *call, 
     uint8_t *command = cat_encode_create(&create, &len);
     command = brk_owner_bill(broker, owner, call->partitions, command, &len);
     free(replicas);
-    return brk_change_propose(broker, call, id, command, len, BRK_CHANGE_CREATE, shares ? 0 : more,
-                              err);
+    /* A repeated creation is never rolled back: a log that is not open may have records. */
+    enum brk_change_kind kind = more > 0 ? BRK_CHANGE_CREATE : BRK_CHANGE_ADD_PARTITIONS;
+    return brk_change_propose(broker, call, id, command, len, kind, shares ? 0 : more, err);
 }
 
 /* Check that a creation may use its name. */
