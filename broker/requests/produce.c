@@ -8,6 +8,8 @@
  * A request with a compressed batch or very many rows is checked on the executor instead
  * (produce_queue.c). Its remaining rows fail when its client has gone, or when it has reached
  * inflate_bytes_max. It waits while the owner of its next topic is paused (partition/pauses.c).
+ * A batch that must pass the gate (lib/base/gate.h) has its turn in another queue, so that smaller
+ * batches do not wait for its thread.
  *
  * A request that is over a quota (limits/quota.c) or a limit on requests in flight
  * (limits/admission.c) fails with THROTTLED in all rows. A disk that fills up only affects the rows
@@ -28,7 +30,8 @@
 
 enum {
     PAUSE_MAX_MS = 100, /* a paused request sees a cancellation or a stop after this time */
-    OWNER_PAUSED = 1    /* a result of batch_submit: repeat the row after its retry_after_ms */
+    OWNER_PAUSED = 1,   /* a result of batch_submit: repeat the row after its retry_after_ms */
+    FOUND_LARGE = 2     /* another one: repeat the row with `large` set */
 };
 
 /* ---- answering ----------------------------------------------------------------------------- */
@@ -142,7 +145,6 @@ __attribute__((noinline)) static int large_check(struct brk_produce *p, struct b
                                                  uint32_t checks, uint64_t max, struct sti_err *err)
 {
     struct gate_pass pass = {.gate = &p->broker->requests->gate, .owner = p->turn.owner};
-    sti_err_clear(err);
     gate_enter(&pass);
     int rc = sti_batch_check_counted(batch->row->slices, batch->row->slice_count, checks, max,
                                      &batch->header, &p->inflated, err);
@@ -150,7 +152,8 @@ __attribute__((noinline)) static int large_check(struct brk_produce *p, struct b
     return rc;
 }
 
-static int batch_check(struct brk_produce *p, struct brk_batch *batch, struct sti_err *err)
+static int batch_check(struct brk_produce *p, struct brk_batch *batch, bool queued,
+                       struct sti_err *err)
 {
     const struct sti_produce_row *in = batch->row;
     struct brk_partition *part = batch->part;
@@ -178,14 +181,16 @@ static int batch_check(struct brk_produce *p, struct brk_batch *batch, struct st
         checks |= STI_CHECK_KEYS;
     }
     uint64_t inflated = p->inflated;
-    int rc = sti_batch_check_counted(in->slices, in->slice_count, checks | STI_CHECK_SMALL, max,
-                                     &batch->header, &p->inflated, err);
-    if (rc == STI_E_MESSAGE_TOO_LARGE) {
-        p->inflated = inflated;
-        rc = large_check(p, batch, checks, max, err);
-    }
+    int rc = p->large
+                 ? large_check(p, batch, checks, max, err)
+                 : sti_batch_check_counted(in->slices, in->slice_count, checks | STI_CHECK_SMALL,
+                                           max, &batch->header, &p->inflated, err);
     if (p->inflated > inflated) {
         brk_load_inflated(part, p->inflated - inflated);
+    }
+    if (rc == STI_E_MESSAGE_TOO_LARGE && queued && !p->large) {
+        p->inflated = inflated;
+        return FOUND_LARGE;
     }
     if (rc != STI_OK) {
         return sti_err_wrap(err, rc, "%s-%d", part->topic, part->index);
@@ -234,7 +239,7 @@ static int batch_submit(struct brk_produce *p, struct brk_batch *batch, bool que
         return OWNER_PAUSED;
     }
     if (rc == STI_OK) {
-        rc = batch_check(p, batch, err);
+        rc = batch_check(p, batch, queued, err);
     }
     if (rc == STI_OK) {
         rc = brk_disk_admit(batch->part->disk, batch->header.total_len, &batch->row->retry_after_ms,
@@ -285,10 +290,15 @@ static bool may_pause(const struct brk_produce *p)
            sti_now_us(p->broker->host) < MIN(produce_due_us(p), limit_us);
 }
 
+static struct turns *turns_of(const struct brk_produce *p)
+{
+    return p->large ? &p->broker->requests->large : &p->broker->requests->inflating;
+}
+
 static void pause_ended(struct sti_task *task)
 {
     struct brk_produce *p = STI_CONTAINER_OF(task, struct brk_produce, pause.task);
-    turns_enter(&p->broker->requests->inflating, &p->turn);
+    turns_enter(turns_of(p), &p->turn);
 }
 
 /* Repeat the next row later. The request must be queued, and the caller must not use it any more. */
@@ -307,7 +317,8 @@ static void produce_pause(struct brk_produce *p)
     host->timer_arm(host->ctx, &p->pause, sti_now_us(host) + pause_ms * 1000u);
 }
 
-/* Check the next row, and queue it at its partition. Returns false if the request must pause. */
+/* Check the next row, and queue it at its partition, unless it turns out to be large.
+ * Returns false if the request must pause. */
 static bool row_submit(struct brk_produce *p, bool queued)
 {
     struct brk_batch *batch = &p->rows[p->next_row].batch;
@@ -317,6 +328,12 @@ static bool row_submit(struct brk_produce *p, bool queued)
     if (rc == STI_OK) {
         rc = batch_submit(p, batch, queued, &err);
     }
+    if (rc == FOUND_LARGE) {
+        brk_partition_unref(batch->part);
+        batch->part = NULL;
+        p->large = true;
+        return true;
+    }
     if (rc == OWNER_PAUSED) {
         return false;
     }
@@ -325,6 +342,7 @@ static bool row_submit(struct brk_produce *p, bool queued)
         return false;
     }
     p->next_row++;
+    p->large = false;
     if (rc != STI_OK) {
         row_done(batch, rc, &err);
     }
@@ -346,17 +364,18 @@ static void produce_submitted(struct brk_produce *p)
 static void on_turn(struct sti_task *task)
 {
     struct brk_produce *p = STI_CONTAINER_OF(task, struct brk_produce, turn.task);
-    struct turns *turns = &p->broker->requests->inflating;
+    struct turns *turns = turns_of(p);
     uint64_t ends_us = sti_now_us(p->broker->host) + TURN_US;
     bool submitted;
     do {
         submitted = row_submit(p, true);
-    } while (submitted && p->next_row < p->row_count && sti_now_us(p->broker->host) < ends_us);
+    } while (submitted && p->next_row < p->row_count && turns_of(p) == turns &&
+             sti_now_us(p->broker->host) < ends_us);
     turns_leave(turns, p->turn.owner);
     if (!submitted) {
         produce_pause(p);
     } else if (p->next_row < p->row_count) {
-        turns_enter(turns, &p->turn);
+        turns_enter(turns_of(p), &p->turn);
     } else {
         brk_produce_dequeue(p);
         produce_submitted(p);

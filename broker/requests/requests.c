@@ -14,6 +14,7 @@ void brk_requests_init(struct broker *broker, const struct brk_requests_conf *co
     requests->conf = conf;
     turns_init(&requests->inflating, broker->host, (uint32_t)conf->inflate_threads_max,
                turns_cores_but_one());
+    turns_init(&requests->large, broker->host, GATE_RESTS, 1);
     turns_init(&requests->searching, broker->host, BRK_SEARCHES_MAX, 1);
     turns_init(&requests->scanning, broker->host, BRK_SEARCHES_MAX, turns_cores_but_one());
     turns_init(&requests->deleting, broker->host, DELETIONS_MAX, DELETIONS_MAX / 2);
@@ -48,6 +49,7 @@ void brk_requests_fini(struct broker *broker)
 {
     struct brk_requests *requests = broker->requests;
     turns_fini(&requests->inflating);
+    turns_fini(&requests->large);
     turns_fini(&requests->searching);
     turns_fini(&requests->scanning);
     turns_fini(&requests->deleting);

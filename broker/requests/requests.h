@@ -36,7 +36,7 @@ struct brk_requests {
     /* For cancelling fetches; chosen by the call's address. */
     pthread_mutex_t parked_mu[BRK_SHARDS];
     struct brk_produce_queue queues[BRK_SHARDS];
-    struct turns inflating, searching, scanning, deleting, fetching, reading;
+    struct turns inflating, large, searching, scanning, deleting, fetching, reading;
     struct ledger copies; /* fetch_compacted.c */
     struct gate gate;     /* for the large batches of all requests */
 };

@@ -142,6 +142,7 @@ static void test_only_large_batches_wait_at_the_gate(void **state)
     struct fixture *fix = *state;
     struct gate_pass pass = {.gate = brk_requests_gate(fix->self)};
     struct sti_request heavy = from("User:heavy", 1), other = from("User:other", 2);
+    struct sti_request second = from("User:heavy", 3);
     static struct produce_call large, small;
     static struct flag found;
     struct sti_list_offsets_row row = {.struct_size = sizeof row, .topic = "t", .timestamp_ms = 1};
@@ -153,13 +154,14 @@ static void test_only_large_batches_wait_at_the_gate(void **state)
                                       .done = on_found,
                                       .user = &found};
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
+    ((struct broker *)fix->self)->requests->inflating.per_owner_max = 1; /* as with two cores */
     send_zeros(fix, &large, &heavy, STI_CODEC_ZSTD, 1, GATE_FREE_BYTES);
     produce_fini(&large);
     gate_enter(&pass);
     send_zeros(fix, &large, &heavy, STI_CODEC_ZSTD, 1, GATE_FREE_BYTES);
     assert_int_equal(brk_list_offsets(fix->self, &search, NULL), STI_OK);
     wait_for_waiters(pass.gate, 2);
-    send_rows(fix, &small, &other, STI_CODEC_ZSTD, 1);
+    send_rows(fix, &small, &second, STI_CODEC_ZSTD, 1);
     produce_fini(&small);
     gate_leave(&pass);
     produce_fini(&large);
@@ -205,12 +207,34 @@ static void test_owners_take_turns_at_the_gate(void **state)
     }
 }
 
+static void test_an_owner_rests_after_it_kept_another_one_waiting(void **state)
+{
+    struct gate *gate = brk_requests_gate(((struct fixture *)*state)->self);
+    struct gate_pass pass = {.gate = gate, .owner = 1};
+    int passed = 0;
+    struct visitor other = {.pass = {.gate = gate, .owner = 2}, .passed = &passed};
+    gate_enter(&pass);
+    gate_leave(&pass);
+    assert_int_equal(gate->rests[0].until_us, 0); /* it was alone */
+    gate_enter(&pass);
+    assert_int_equal(pthread_create(&other.thread, NULL, visit, &other), 0);
+    wait_for_waiters(gate, 1);
+    gate_leave(&pass);
+    pthread_join(other.thread, NULL);
+    assert_int_equal(gate->rests[0].owner, 1);
+    uint64_t until_us = gate->rests[0].until_us += 10000; /* as after a longer batch */
+    gate_enter(&pass);
+    assert_true(gate->entered_us >= until_us);
+    gate_leave(&pass);
+}
+
 #define TEST(name) cmocka_unit_test_setup_teardown(test_##name, fix_setup, fix_teardown)
 
 int main(void)
 {
     const struct CMUnitTest tests[] = {
         TEST(a_busy_client_delays_only_its_connection), TEST(a_request_has_a_limit),
-        TEST(only_large_batches_wait_at_the_gate), TEST(owners_take_turns_at_the_gate)};
+        TEST(only_large_batches_wait_at_the_gate), TEST(owners_take_turns_at_the_gate),
+        TEST(an_owner_rests_after_it_kept_another_one_waiting)};
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

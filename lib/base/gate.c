@@ -1,11 +1,20 @@
-/* gate.c -- the thread that leaves chooses the next one, so that no new thread overtakes it. */
+/* gate.c -- every thread queues, and only the one that next_waiter names may pass. */
 #include "lib/base/gate.h"
+
+#include <sys/param.h>
+#include <time.h>
 
 struct waiter {
     struct list_node node;
-    uint64_t owner;
-    bool chosen;
+    uint64_t owner, ready_us; /* its arrival, or the end of its owner's rest */
 };
+
+static uint64_t monotonic_us(void)
+{
+    struct timespec ts;
+    clock_gettime(CLOCK_MONOTONIC, &ts);
+    return (uint64_t)ts.tv_sec * 1000000u + (uint64_t)ts.tv_nsec / 1000u;
+}
 
 void gate_init(struct gate *gate)
 {
@@ -20,6 +29,36 @@ void gate_fini(struct gate *gate)
     pthread_mutex_destroy(&gate->mu);
 }
 
+/* Return the rest of `owner`, or else the one that ends first. @locks gate->mu held */
+static struct gate_rest *rest_of(struct gate *gate, uint64_t owner)
+{
+    struct gate_rest *first = gate->rests;
+    for (struct gate_rest *rest = gate->rests; rest < gate->rests + GATE_RESTS; rest++) {
+        if (rest->owner == owner) {
+            return rest;
+        }
+        first = rest->until_us < first->until_us ? rest : first;
+    }
+    return first;
+}
+
+/* Of the waiters that are ready, return the first of another owner, or else the first, or NULL.
+ * @locks gate->mu held */
+static struct waiter *next_waiter(struct gate *gate, uint64_t now_us)
+{
+    struct waiter *first = NULL;
+    LIST_FOR_EACH (waiter, &gate->waiting, struct waiter, node) {
+        if (waiter->ready_us > now_us) {
+            continue;
+        }
+        if (waiter->owner != gate->owner) {
+            return waiter;
+        }
+        first = first == NULL ? waiter : first;
+    }
+    return first;
+}
+
 void gate_enter(struct gate_pass *pass)
 {
     struct gate *gate = pass->gate;
@@ -28,29 +67,37 @@ void gate_enter(struct gate_pass *pass)
         return;
     }
     pthread_mutex_lock(&gate->mu);
-    if (gate->taken) {
-        struct waiter waiter = {.owner = pass->owner};
-        list_push_back(&gate->waiting, &waiter.node);
-        while (!waiter.chosen) {
+    uint64_t now_us = monotonic_us();
+    const struct gate_rest *rest = rest_of(gate, pass->owner);
+    struct waiter waiter = {.owner = pass->owner,
+                            .ready_us =
+                                MAX(now_us, rest->owner == pass->owner ? rest->until_us : 0)};
+    list_push_back(&gate->waiting, &waiter.node);
+    for (; gate->taken || next_waiter(gate, now_us) != &waiter; now_us = monotonic_us()) {
+        if (waiter.ready_us > now_us) {
+            struct timespec until = {.tv_sec = (time_t)(waiter.ready_us / 1000000u),
+                                     .tv_nsec = (long)(waiter.ready_us % 1000000u) * 1000};
+            pthread_cond_clockwait(&gate->passed, &gate->mu, CLOCK_MONOTONIC, &until);
+        } else {
             pthread_cond_wait(&gate->passed, &gate->mu);
         }
     }
+    list_remove(&waiter.node);
     gate->taken = true;
     gate->owner = pass->owner;
+    gate->entered_us = now_us;
     pthread_mutex_unlock(&gate->mu);
 }
 
-/* Return the first waiter of another owner, or else the first one, or NULL. @locks gate->mu held */
-static struct waiter *next_waiter(struct gate *gate)
+/* Let the owner that leaves rest, with its waiting threads. @locks gate->mu held */
+static void rest_begin(struct gate *gate, uint64_t until_us)
 {
-    struct waiter *first = NULL;
+    *rest_of(gate, gate->owner) = (struct gate_rest){gate->owner, until_us};
     LIST_FOR_EACH (waiter, &gate->waiting, struct waiter, node) {
-        if (waiter->owner != gate->owner) {
-            return waiter;
+        if (waiter->owner == gate->owner) {
+            waiter->ready_us = until_us;
         }
-        first = first == NULL ? waiter : first;
     }
-    return first;
 }
 
 void gate_leave(struct gate_pass *pass)
@@ -61,12 +108,13 @@ void gate_leave(struct gate_pass *pass)
         return;
     }
     pthread_mutex_lock(&gate->mu);
-    struct waiter *next = next_waiter(gate);
-    gate->taken = next != NULL;
-    if (next != NULL) {
-        list_remove(&next->node);
-        next->chosen = true;
-        pthread_cond_broadcast(&gate->passed);
+    uint64_t now_us = monotonic_us();
+    const struct waiter *next = next_waiter(gate, now_us);
+    if (next != NULL && next->owner != gate->owner) {
+        uint64_t waited_us = now_us - MAX(next->ready_us, gate->entered_us);
+        rest_begin(gate, now_us + MIN(waited_us, GATE_REST_MAX_US));
     }
+    gate->taken = false;
+    pthread_cond_broadcast(&gate->passed);
     pthread_mutex_unlock(&gate->mu);
 }

@@ -5,6 +5,8 @@
  * its buffer, waits at the gate, and starts again. It frees the large buffer before it leaves.
  *
  * Threads pass in their order of arrival, but an owner does not pass twice while another one waits.
+ * An owner that has kept another one waiting then rests equally long. So two owners get equal time,
+ * whatever the sizes of their batches, and a lone owner never waits.
  *
  * Threads. Waiting blocks the thread, so only tasks on the executor may enter, and turns (turns.h)
  * must limit their number. A task leaves before it returns, and never waits for another task inside.
@@ -18,14 +20,17 @@
 #include "streamit/plugin.h"
 #include "streamit/record_batch.h"
 
-enum { GATE_FREE_BYTES = STI_BATCH_SMALL_MAX };
+enum { GATE_FREE_BYTES = STI_BATCH_SMALL_MAX, GATE_RESTS = 4, GATE_REST_MAX_US = 1000000 };
 
 struct gate {
     pthread_mutex_t mu; /* a leaf; protects the fields below */
     pthread_cond_t passed;
     struct list waiting;
     bool taken;
-    uint64_t owner; /* of the thread inside */
+    uint64_t owner, entered_us; /* of the last thread that has entered */
+    struct gate_rest {
+        uint64_t owner, until_us; /* CLOCK_MONOTONIC */
+    } rests[GATE_RESTS];
 };
 
 /* The broker provides this interface, so that the transports of this tree use its gate too. */
@@ -49,10 +54,10 @@ void gate_init(struct gate *gate);
 /* No thread may wait or be inside. */
 void gate_fini(struct gate *gate);
 
-/* Wait until the place is free, and take it. */
+/* Wait until the place is free and the owner has rested, and take the place. */
 void gate_enter(struct gate_pass *pass);
 
-/* Give the place to the next thread. Does nothing unless the pass is inside. */
+/* Free the place for the next thread. Does nothing unless the pass is inside. */
 void gate_leave(struct gate_pass *pass);
 
 /* Call sti_batch_iter_init_slices, and enter the gate if the batch is large. Afterwards call
