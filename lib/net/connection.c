@@ -207,6 +207,7 @@ static bool run_read(struct net_conn *conn)
     if (conn->net->protocol->read(conn)) {
         return true;
     }
+    conn->closing = true;
     (void)net_out_flush(conn); /* the protocol may have an error to send */
     net_conn_close_now(conn, NULL);
     return false;

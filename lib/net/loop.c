@@ -236,6 +236,9 @@ static void set_guest(struct net_conn *conn, uint64_t guest)
 static uint64_t conn_turn_end(struct net_conn *conn, uint64_t client, uint64_t began_us)
 {
     uint64_t now_us = turn_end(conn->loop, client, began_us);
+    if (atomic_load_explicit(&conn->work_us, memory_order_relaxed) > 0) {
+        net_conn_charge(conn, atomic_exchange(&conn->work_us, 0));
+    }
     if (now_us == 0) {
         return 0;
     }
@@ -264,9 +267,12 @@ static uint64_t turn_begin(struct net_conn *conn)
 
 void net_conn_charge(struct net_conn *conn, uint64_t work_us)
 {
-    STI_ASSERT(net_on_loop(conn));
+    if (!net_on_loop(conn)) {
+        (void)atomic_fetch_add(&conn->work_us, work_us);
+        return;
+    }
     uint64_t now_us = turn_begin(conn);
-    if (now_us != 0) {
+    if (now_us != 0 && !net_fair_is_guest(conn->client)) { /* logins would pay for a guest */
         net_fair_charge(&conn->loop->fair, conn->client, now_us, now_us + work_us);
     }
 }

@@ -86,6 +86,7 @@ struct net_conn {
     struct net_task *held_task;     /* runs in that turn; see net_hold */
     _Atomic uint64_t client;        /* see net_conn_set_client */
     uint64_t guest_us;              /* the time that it has used as a guest */
+    _Atomic uint64_t work_us;       /* from net_conn_charge on other threads */
     struct net_address *address;    /* where the connection is counted, or NULL */
     struct net_dial *dial;          /* NULL unless a dialed connection is being established */
     bool open;                      /* the callback `open` has been called */
@@ -238,7 +239,8 @@ void net_conn_set_idle(struct net_conn *conn);
  * It is then no stranger any more (accept.c). @thread loop */
 void net_conn_set_client(struct net_conn *conn, uint64_t client);
 
-/* Charge that client for work that other threads will do, as if the loop did it. */
+/* Charge that client for further work, as if the loop did it. From another thread, this takes
+ * effect after the connection's next turn. Guests are not charged. @thread any */
 void net_conn_charge(struct net_conn *conn, uint64_t work_us);
 
 /* False if the client has used up its share of the loop, and others need it. The loop checks this

@@ -8,6 +8,9 @@
  * A connection has a struct net_output only during a flush and while its socket is full. Each loop
  * keeps one spare, so a flush normally allocates nothing.
  *
+ * Encrypting a response of 1 MB takes as long as many small requests. So on a loop with several
+ * clients, a flush ends after STEP_BYTES, and the connection continues in the next pass.
+ *
  * Waking a loop takes longer than sending a short response. So another thread may borrow a loop
  * that sleeps, and send such a response itself. No callback runs on that thread. If the loop wakes
  * up meanwhile, it waits for one send that does not block.
@@ -28,6 +31,7 @@ enum {
     SENDFILE_MIN = 64 << 10,
     COPY_MAX = 1024, /* a slice of up to this many bytes is copied */
     IOVECS_MAX = 64,
+    STEP_BYTES = TLS_WRITE_MAX,
     FILLS_MAX = 4,     /* in one flush, before other connections get their turn */
     LEND_PAUSE_US = 50 /* of several responses in a row, all but the first go to the loop */
 };
@@ -221,11 +225,12 @@ static ssize_t send_some(struct net_conn *conn)
     return sendmsg(conn->fd, &msg, MSG_NOSIGNAL | (piece < end ? MSG_MORE : 0));
 }
 
-/* Send until the output is empty or the socket is full. @return false on failure */
-static bool send_all(struct net_conn *conn)
+/* Send until the output is empty, the socket is full, or conn->sent_bytes has reached `until`.
+ * @return false on failure */
+static bool send_until(struct net_conn *conn, uint64_t until)
 {
     struct net_output *out = conn->out;
-    while (out->first < out->end) {
+    while (out->first < out->end && conn->sent_bytes < until) {
         ssize_t sent = send_some(conn);
         if (sent < 0 && (errno == EAGAIN || errno == EINTR)) {
             conn->blocked = true;
@@ -283,16 +288,21 @@ bool net_out_flush(struct net_conn *conn)
     if (conn->blocked) {
         return true;
     }
+    bool steps = conn->loop->now_us < conn->loop->fair.shared_until_us && !conn->closing;
+    uint64_t until = steps ? conn->sent_bytes + STEP_BYTES : UINT64_MAX;
     for (int i = 0; i < FILLS_MAX; i++) {
         enum net_fill fill =
             output_acquire(conn) ? conn->net->protocol->fill(conn) : NET_FILL_FAILED;
         if (fill == NET_FILL_FAILED) {
             return false;
         }
-        bool ok = send_all(conn);
+        bool ok = send_until(conn, until);
         complete_marks(conn);
         if (!ok || conn->blocked) {
             return ok;
+        }
+        if (conn->out->first < conn->out->end) {
+            break;
         }
         output_release(conn);
         if (fill != NET_FILL_MORE) {
@@ -333,7 +343,7 @@ bool net_borrow(struct net_conn *conn)
 void net_give_back(struct net_conn *conn)
 {
     struct net_loop *loop = conn->loop;
-    conn->closing = !send_all(conn);
+    conn->closing = !send_until(conn, UINT64_MAX);
     if (conn->closing || conn->blocked) {
         list_remove(&conn->flush_node);
         list_push_back(&loop->flushes, &conn->flush_node);
