@@ -197,6 +197,9 @@ static uint32_t reset_code(int code)
 static void abort_call(struct h2_call *call, int code, const struct final_status *final_status)
 {
     const struct message *message = call->out;
+    if (!call->dialed) {
+        h2_call_charge(call, H2_FAILED_CALL_US);
+    }
     if (call->has_stream && !call->last_queued) {
         bool half = message != NULL && message->left > 0 && message->left < message->len;
         if (call->dialed || half || final_status == NULL ||

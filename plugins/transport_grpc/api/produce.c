@@ -44,17 +44,33 @@ int gsv_produce_read(struct gsv *gsv, struct net_arena *arena, enum gsv_produce_
     return rc;
 }
 
-int gsv_produce_encode(struct gsv *gsv, struct net_arena *arena, struct gsv_produce *produce,
+int gsv_produce_encode(struct gsv_rpc *rpc, struct net_arena *arena, struct gsv_produce *produce,
                        struct gsv_batches *batches, struct sti_err *err)
 {
+    struct gsv *gsv = rpc->gsv;
     uint64_t copied = 0;
     if (produce->record_bytes == 0) {
         return STI_OK;
     }
+    uint64_t began_us = produce->slow ? sti_now_us(gsv->host) : 0;
     int rc = gsv_records_encode(arena, produce, (uint64_t)gsv->conf->max_message_bytes,
                                 sti_now_ms(gsv->host), batches, &copied, err);
     sti_metric_add(gsv->copied_bytes, copied);
+    produce->encode_us = produce->slow ? sti_now_us(gsv->host) - began_us : 0;
+    if (rc != STI_OK) {
+        gsv_rpc_work(rpc, produce->encode_us);
+    }
     return rc;
+}
+
+void gsv_produce_charge_failed(struct gsv_rpc *rpc, const struct gsv_produce *produce)
+{
+    for (uint32_t i = 0; produce->encode_us > 0 && i < produce->call.row_count; i++) {
+        if (produce->call.rows[i]->status != STI_OK) {
+            gsv_rpc_work(rpc, produce->encode_us);
+            return;
+        }
+    }
 }
 
 static bool result_fill(struct gsv_rpc *rpc, struct net_arena *arena,
@@ -123,6 +139,7 @@ static void on_produced(struct sti_produce *call)
      * the response. */
     gsv_payload_release(&rpc->payload);
     gsv_batches_free(&unary->batches);
+    gsv_produce_charge_failed(rpc, unary->produce);
     response.n_partitions = call->row_count;
     response.partitions = gsv_produce_results(rpc, &rpc->arena, call);
     if (response.partitions == NULL) { /* the batches may be stored, so report an unknown outcome */
@@ -139,13 +156,15 @@ static void submit(struct gsv_rpc *rpc, struct unary *unary)
     struct gsv *gsv = rpc->gsv;
     struct sti_err err;
     sti_err_clear(&err);
-    int rc = gsv_produce_encode(gsv, &rpc->arena, unary->produce, &unary->batches, &err);
+    int rc = gsv_produce_encode(rpc, &rpc->arena, unary->produce, &unary->batches, &err);
     if (rc != STI_OK) {
         gsv_metrics_refused(gsv, rc);
-    } else {
-        rc = gsv_broker(gsv)->produce(gsv->broker.self, &unary->produce->call, &err);
+        fail(rpc, unary, rc, &err);
+        return;
     }
+    rc = gsv_broker(gsv)->produce(gsv->broker.self, &unary->produce->call, &err);
     if (rc != STI_OK) {
+        gsv_rpc_work(rpc, unary->produce->encode_us);
         fail(rpc, unary, rc, &err);
     }
 }

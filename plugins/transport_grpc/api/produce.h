@@ -13,8 +13,11 @@ int gsv_produce_read(struct gsv *gsv, struct net_arena *arena, enum gsv_produce_
                      struct gsv_payload *payload, struct gsv_produce **out, struct sti_err *err);
 /* Build batches from the plain records of a request, if it has any. If produce->slow is set, call
  * this on the executor. @return as gsv_records_encode */
-int gsv_produce_encode(struct gsv *gsv, struct net_arena *arena, struct gsv_produce *produce,
+int gsv_produce_encode(struct gsv_rpc *rpc, struct net_arena *arena, struct gsv_produce *produce,
                        struct gsv_batches *batches, struct sti_err *err);
+/* Charge the time of the encoding to the client's share of the transport's thread, if a row of the
+ * completed call has failed. Only stored records count as load in the broker. */
+void gsv_produce_charge_failed(struct gsv_rpc *rpc, const struct gsv_produce *produce);
 /* Build the result messages of a completed call. They point into its rows. @return NULL if memory
  * has run out */
 Streamit__V1__ProduceResult **gsv_produce_results(struct gsv_rpc *rpc, struct net_arena *arena,

@@ -337,6 +337,7 @@ static void on_produced(struct sti_produce *call)
     struct stream *stream = item->stream;
     struct gsv_rpc *rpc = stream->rpc;
     item_release(item);
+    gsv_produce_charge_failed(rpc, item->produce);
     gsv_rpc_ref(rpc); /* another thread may settle the stream as soon as the lock is free */
     pthread_mutex_lock(&rpc->mu);
     gsv_order_table_drop(item->produce);
@@ -528,8 +529,7 @@ static bool advance(struct stream *stream, struct item *item, enum place place)
         return false;
     }
     if (rc == STI_OK && item->produce->record_bytes > 0 && !item->encoded) {
-        rc =
-            gsv_produce_encode(stream->rpc->gsv, &item->arena, item->produce, &item->batches, &err);
+        rc = gsv_produce_encode(stream->rpc, &item->arena, item->produce, &item->batches, &err);
         item->encoded = rc == STI_OK;
     }
     if (rc == STI_E_THROTTLED && wait_for_memory(stream, item)) {

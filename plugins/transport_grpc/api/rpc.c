@@ -94,6 +94,13 @@ void gsv_rpc_post(struct gsv_rpc *rpc, struct sti_task *task)
     turns_enter(&rpc->gsv->turns, &rpc->turn);
 }
 
+void gsv_rpc_work(struct gsv_rpc *rpc, uint64_t work_us)
+{
+    if (rpc->gsv->wire->work != NULL) {
+        rpc->gsv->wire->work(rpc, work_us);
+    }
+}
+
 void gsv_payload_release(struct gsv_payload *payload)
 {
     struct sti_slice *slices = payload->scattered == NULL ? &payload->whole : payload->scattered;
@@ -184,6 +191,9 @@ static void finish(struct gsv_rpc *rpc, struct sti_slice *slices, size_t count, 
                    const struct sti_err *err)
 {
     struct ending ending;
+    if (code != STI_OK) {
+        gsv_rpc_work(rpc, H2_FAILED_CALL_US);
+    }
     pthread_mutex_lock(&rpc->mu);
     rpc->finished = true;
     net_share_pin(&rpc->share, false);

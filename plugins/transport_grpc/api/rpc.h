@@ -141,6 +141,8 @@ void gsv_rpc_leave_place(struct gsv_rpc *rpc);
 /* Run long work of a call on the executor, when its client has a turn. The call is kept until the
  * task has returned. It may post again once the task has started. */
 void gsv_rpc_post(struct gsv_rpc *rpc, struct sti_task *task);
+/* Call `work` of the wire, if it has one. @thread any */
+void gsv_rpc_work(struct gsv_rpc *rpc, uint64_t work_us);
 /* Finish the call with the gRPC status of `code`. An error also sends "CODE: sentence" and the
  * trailer streamit-error-bin. Call it exactly once for each call. Any thread. */
 void gsv_rpc_finish(struct gsv_rpc *rpc, int code, const struct sti_err *err);

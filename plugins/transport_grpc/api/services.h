@@ -76,8 +76,8 @@ struct gsv_wire {
     /* Refuse longer messages on this call before they take memory. NULL if the transport cannot.
      * @thread within gsv_begin */
     void (*limit)(struct gsv_rpc *rpc, uint64_t bytes);
-    /* Count work that other threads will do against the client's share of the transport's thread.
-     * NULL if the transport has no such shares. @thread within gsv_received */
+    /* Count further work, as that of other threads, against the client's share of the transport's
+     * thread. NULL if the transport has no such shares. @thread any */
     void (*work)(struct gsv_rpc *rpc, uint64_t work_us);
 };
 

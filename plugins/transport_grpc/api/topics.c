@@ -79,9 +79,7 @@ static int offsets_new(struct gsv_rpc *rpc, size_t count, struct sti_list_offset
                                       .user = rpc};
     *out = call;
     /* Otherwise a client could keep a thread of the executor busy on top of its share. */
-    if (rpc->gsv->wire->work != NULL) {
-        rpc->gsv->wire->work(rpc, count * OFFSETS_ROW_US);
-    }
+    gsv_rpc_work(rpc, count * OFFSETS_ROW_US);
     return STI_OK;
 }
 

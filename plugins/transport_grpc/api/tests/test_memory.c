@@ -314,6 +314,26 @@ static void test_rows_of_offsets_are_charged_as_time(void **state)
     assert_true(start("10.0.0.2:1", "DeleteRecords")->work_us >= ROWS);
 }
 
+/* Make a call, and return the time that it was charged. */
+static uint64_t work_of(const char *method)
+{
+    struct call *call = start("10.0.0.1:1", method);
+    while (atomic_load(&call->code) == -1) {
+        (void)sched_yield();
+    }
+    return call->work_us;
+}
+
+static void test_only_failed_work_is_charged_as_time(void **state)
+{
+    (void)state;
+    ADD(ACKS_LEADER "\x7a\x07\x0a\x01t\x20\x01\x72\x00", 1); /* a record to compress */
+    assert_int_equal(work_of("Produce"), 0);
+    ADD("\x7a\x07\x0a\x01u\x20\x01\x72\x00", 100); /* to an unknown topic */
+    assert_true(work_of("Produce") > 0);
+    assert_true(work_of("Unknown") > 0);
+}
+
 static void test_waiting_fetches(void **state)
 {
     (void)state;
@@ -469,6 +489,7 @@ int main(void)
         TEST(test_largest_address_loses_its_calls_without_credentials),
         TEST(test_last_account_serves_only_its_client),
         TEST(test_rows_of_offsets_are_charged_as_time),
+        TEST(test_only_failed_work_is_charged_as_time),
         TEST(test_waiting_fetches),
         TEST(test_waiting_fetch_gives_back_its_message),
         TEST(test_record_beyond_max_bytes_is_charged),
