@@ -271,6 +271,27 @@ static void test_a_deletion_is_repeated(void **state)
     }
 }
 
+/* The failing note stands for a node that is down while a client creates and deletes topics. */
+static void test_missed_deletions_are_bounded(void **state)
+{
+    enum { PARTITIONS_MAX = 8 };
+    struct fixture *fix = *state;
+    fix->conf.topics.partitions_max = PARTITIONS_MAX;
+    fix_restart(fix);
+    assert_int_equal(fix_create(fix, "old", 2, NULL, NULL), STI_OK);
+    FAKE_SET(fix->fm, note_status, STI_E_IO);
+    for (int i = 0; i < 5; i++) {
+        assert_int_equal(fix_create(fix, "new", 3, NULL, NULL), STI_OK);
+        assert_int_equal(fix_delete(fix, "new"), STI_OK);
+    }
+    assert_int_equal(fix_alter(fix, "old", 6, NULL, NULL), STI_OK);
+    assert_int_equal(fix_delete(fix, "old"), STI_OK);
+    unsigned removes = fs_get(fix->fs, &fix->fs->removes);
+    fix_restart(fix);
+    fix_wait_idle(fix);
+    assert_int_equal(fs_get(fix->fs, &fix->fs->removes), removes + PARTITIONS_MAX + 2);
+}
+
 /* A partition that could not be created is created later, and one that was is a loss, whatever
  * became of others. */
 static void test_what_is_left_is_noted(void **state)
@@ -432,6 +453,7 @@ int main(void)
         TEST(unfinished_growth),
         TEST(unfinished_deletion),
         TEST(a_deletion_is_repeated),
+        TEST(missed_deletions_are_bounded),
         TEST(what_is_left_is_noted),
         TEST(damaged_is_readable),
         TEST(metadata_does_not_open),

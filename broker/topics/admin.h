@@ -175,6 +175,9 @@ void brk_changes_answer(struct brk_change *list);
 
 /* Free the note that brk_applied_index_load has read. */
 void brk_applied_index_unload(struct broker *broker);
+/* True if an earlier process had begun command `index` when it wrote its last note. Always false
+ * after brk_applied_index_unload. */
+bool brk_was_noted(const struct broker *broker, uint64_t index);
 /* True if an earlier process had carried out command `index` for a partition. Always false after
  * brk_applied_index_unload.
  * @param partition  -1 stands for the deletion of the topic */

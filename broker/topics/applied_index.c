@@ -57,12 +57,19 @@ void brk_applied_index_unload(struct broker *broker)
     broker->topics->stored_note = NULL;
 }
 
+bool brk_was_noted(const struct broker *broker, uint64_t index)
+{
+    STI_ASSERT_LOCKED(&broker->admin_mu);
+    const Streamit__Internal__Done *done = broker->topics->stored_note;
+    return done != NULL && index <= done->index;
+}
+
 bool brk_was_applied(const struct broker *broker, uint64_t index, const uint8_t id[16],
                      int32_t partition)
 {
     STI_ASSERT_LOCKED(&broker->admin_mu);
     const Streamit__Internal__Done *done = broker->topics->stored_note;
-    bool current = done != NULL && index <= done->index;
+    bool current = brk_was_noted(broker, index);
     for (size_t i = 0; current && i < done->n_undone; i++) {
         const Streamit__Internal__Undone *row = done->undone[i];
         current = row->partition != partition || row->topic_id.len != 16 ||

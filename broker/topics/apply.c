@@ -88,14 +88,14 @@ static struct brk_partition *partition_new(struct brk_topic *topic, const struct
     return part;
 }
 
-/* Add the committed partitions that the local topic lacks. Returns the growth of its count.
- * @param all  also create partitions that have no replica here, since their files may be left */
-static int32_t topic_grow(struct brk_topic *topic, const struct cat_topic *from, bool all)
+/* Give the local topic the first `count` committed partitions. Returns the growth of its count. A
+ * deleted topic also gets those that have no replica here, since their files may be left. */
+static int32_t topic_grow(struct brk_topic *topic, const struct cat_topic *from, int32_t count)
 {
     STI_ASSERT_LOCKED(&topic->broker->admin_mu);
     struct broker *broker = topic->broker;
     struct brk_table_shard *shard = brk_shard_of(broker, topic->name);
-    int32_t old_count = topic->partition_count, count = from->partition_count;
+    int32_t old_count = topic->partition_count;
     struct topic_config values;
     struct brk_partition **grown = calloc((size_t)count, sizeof(*grown));
     if (grown == NULL) {
@@ -104,7 +104,7 @@ static int32_t topic_grow(struct brk_topic *topic, const struct cat_topic *from,
     topic_config_of(broker->defaults, from, &values);
     for (int32_t i = 0; i < count; i++) {
         grown[i] = i < old_count ? topic->partitions[i]
-                   : all || has_local_replica(topic->broker, &from->partitions[i])
+                   : topic->deleted || has_local_replica(topic->broker, &from->partitions[i])
                        ? partition_new(topic, from, i, &values)
                        : NULL;
     }
@@ -317,7 +317,7 @@ static void topic_add_local(struct broker *broker, const struct cat_topic *from,
 {
     struct brk_topic *topic = topic_new(broker, from);
     local_of(topic)->held = broker->topics->booted && name_is_closing(broker, from->name);
-    (void)topic_grow(topic, from, false);
+    (void)topic_grow(topic, from, from->partition_count);
     for (int32_t i = 0; i < topic->partition_count; i++) {
         if (topic->partitions[i] != NULL && atomic_load(&topic->partitions[i]->create)) {
             brk_applied_index_track(topic);
@@ -348,7 +348,7 @@ static void topic_alter(struct broker *broker, const struct cat_topic *before,
                 brk_partition_update_config(topic->partitions[i], &values);
             }
         }
-        if (topic_grow(topic, after, false) > 0) {
+        if (topic_grow(topic, after, after->partition_count) > 0) {
             brk_applied_index_track(topic);
             topic_open(topic, old_count, true);
         }
@@ -417,18 +417,42 @@ static void image_install(struct broker *broker, struct cat_image *image)
 
 /* ---- deletions that were not finished ------------------------------------------------------- */
 
-/* Remove the files of a deleted topic again, after a restart or a failed attempt. */
-static void purge_retry(struct broker *broker, const struct cat_topic *from)
+/* Remove the files of the first `count` partitions of a deleted topic again, after a restart or a
+ * failed attempt. */
+static void purge_retry(struct broker *broker, const struct cat_topic *from, int32_t count)
 {
     struct brk_topic *topic = topic_new(broker, from);
-    (void)topic_grow(topic, from, true);
     topic->deleted = true;
+    (void)topic_grow(topic, from, count);
     brk_applied_index_track(topic);
     for (int32_t i = 0; i < topic->partition_count; i++) {
         brk_partition_adopt(topic->partitions[i]);
     }
     topic_close(topic, true);
     brk_topic_unref(topic);
+}
+
+/* Carry out the deletions that the note lacks, at a start. A client may have created and deleted any
+ * number of partitions while this node was down, and each removal takes memory. Partitions that are
+ * newer than the note have files only if the node stopped just after it had created them. So only
+ * broker.partitions_max of them are tried, and orphans.c reports the files of the others. */
+static void purge_missed(struct broker *broker, const struct cat_page *deleted)
+{
+    int64_t tries = broker->topics->conf->partitions_max;
+    for (uint32_t i = 0; deleted != NULL && i < deleted->count; i++) {
+        const struct cat_topic *topic = deleted->slots[i].topic;
+        if (brk_was_applied(broker, topic->deleted, topic->id, -1)) {
+            continue;
+        }
+        int32_t count = 0;
+        while (count < topic->partition_count &&
+               (brk_was_noted(broker, topic->partitions[count].added) || tries-- > 0)) {
+            count++;
+        }
+        if (count > 0) {
+            purge_retry(broker, topic, count);
+        }
+    }
 }
 
 /* Replace every local replica that should_replace accepts. @locks admin_mu held */
@@ -465,7 +489,7 @@ static uint64_t recheck_run(void *ctx)
              topic->removal == BRK_REMOVAL_FAILED && deleted != NULL && i < deleted->count; i++) {
             if (memcmp(deleted->slots[i].topic->id, topic->id, sizeof topic->id) == 0) {
                 topic->removal = BRK_REMOVED; /* purge_retry tracks the files in a new topic */
-                purge_retry(broker, deleted->slots[i].topic);
+                purge_retry(broker, deleted->slots[i].topic, topic->partition_count);
             }
         }
     }
@@ -620,12 +644,7 @@ void brk_topics_open_all(struct broker *broker)
     while ((topic = cat_next(image, &at)) != NULL) {
         topic_add_local(broker, topic, false);
     }
-    for (uint32_t i = 0; image->deleted != NULL && i < image->deleted->count; i++) {
-        topic = image->deleted->slots[i].topic;
-        if (!brk_was_applied(broker, topic->deleted, topic->id, -1)) {
-            purge_retry(broker, topic);
-        }
-    }
+    purge_missed(broker, image->deleted);
     brk_applied_index_unload(broker);
     broker->topics->index = image->index;
     broker->topics->booted = true;
