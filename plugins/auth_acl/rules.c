@@ -145,6 +145,7 @@ bool acl_rule_parse(char *const *fields, struct acl_state *state)
     rule->next = *bucket;
     *bucket = rule;
     state->prefix_lens[rule->len] |= rule->prefix;
+    state->rule_len_max = rule->len > state->rule_len_max ? rule->len : state->rule_len_max;
     if (rule->acl.deny) {
         rule->next_deny = state->denies;
         state->denies = rule;
@@ -201,7 +202,7 @@ static void collect(const struct acl_state *state, const char *principal, int re
     if (wildcard) {
         resource = STI_RESOURCE_TOPIC;
     }
-    for (size_t len = 0; len <= name_len && len <= ACL_NAME_MAX; len++) {
+    for (size_t len = 0; len <= name_len && len <= state->rule_len_max; len++) {
         bool whole = len == name_len && !wildcard;
         const struct acl_rule *rule =
             whole || state->prefix_lens[len] ? state->buckets[hash & state->bucket_mask] : NULL;
