@@ -340,9 +340,10 @@ int brk_producers_describe(struct brk_partition *part, struct sti_transaction_ca
 
 /* ---- snapshots ------------------------------------------------------------------------------- */
 
-/* A snapshot that is written while appends continue. */
+/* A snapshot that is written while appends continue. One request can make it due in thousands of
+ * partitions, on every replica. So the owners of the topics take turns. */
 struct snapshot_job {
-    struct sti_task task; /* must be first */
+    struct turn turn;
     struct brk_partition *part;
     struct sti_storage_partition *store;
     const char *file;
@@ -364,9 +365,10 @@ static void write_snapshot(const struct snapshot_job *s)
 
 static void snapshot_run(struct sti_task *task)
 {
-    struct snapshot_job *s = (struct snapshot_job *)(void *)task;
+    struct snapshot_job *s = STI_CONTAINER_OF(task, struct snapshot_job, turn.task);
     struct brk_partition *part = s->part;
     write_snapshot(s);
+    turns_leave(&part->broker->partitions->saving, s->turn.owner);
     free(s);
     atomic_store(&part->producers.saving, false);
     brk_partition_read_end(part); /* the broker may be freed after this */
@@ -386,7 +388,7 @@ static bool make_snapshot(struct brk_partition *part, struct sti_storage_partiti
     }
     end.leader_epoch = last.leader_epoch;
     end.crc = last.crc;
-    *out = (struct snapshot_job){.task.run = snapshot_run, .part = part, .store = store};
+    *out = (struct snapshot_job){.part = part, .store = store};
     out->data = producers_save(&part->producers.known, &end, &out->len);
     out->data = txlog_save(&part->transactions.log, out->data, &out->len);
     if (out->data == NULL) {
@@ -411,7 +413,6 @@ bool brk_producers_snapshot_is_due(const struct brk_partition *part)
 void brk_producers_save(struct brk_partition *part)
 {
     STI_ASSERT_ON_STRAND(&part->strand);
-    const struct sti_host *host = part->broker->host;
     struct snapshot_job snapshot;
     struct sti_err err;
     if (!brk_has_blobs(part)) {
@@ -430,10 +431,11 @@ void brk_producers_save(struct brk_partition *part)
         return;
     }
     *s = snapshot;
+    s->turn = (struct turn){.task.run = snapshot_run, .owner = strand_owner(&part->strand)};
     atomic_store(&part->producers.saving, true);
     brk_partition_ref(part);
     (void)brk_partition_read_begin(part);
-    host->post(host->ctx, &s->task);
+    turns_enter(&part->broker->partitions->saving, &s->turn);
 }
 
 void brk_producers_close(struct brk_partition *part)

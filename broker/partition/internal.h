@@ -86,6 +86,8 @@ static inline const struct sti_replication *brk_replication(const struct broker 
 void brk_load_append(struct brk_partition *part);
 /* Count the bytes of an append that has succeeded. @locks part->mu held */
 void brk_load_written(struct brk_partition *part, uint64_t bytes);
+/* Count a sync that has succeeded. @locks part->mu held */
+void brk_load_synced(struct brk_partition *part);
 /* Count a read for a follower that has succeeded. @locks none */
 void brk_load_served(struct brk_partition *part, const struct sti_storage_read *read);
 /* Call this when the partition may no longer be busy. @locks part->mu held */

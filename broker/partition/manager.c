@@ -1,7 +1,7 @@
 /* manager.c -- initializes and destroys the state of this folder. */
 #include "broker/partition/internal.h"
 
-enum { SYNCS_PER_OWNER_MAX = 16 };
+enum { SYNCS_PER_OWNER_MAX = 16, SNAPSHOTS_MAX = 6 };
 
 void brk_partitions_init(struct broker *broker, const struct brk_partitions_conf *conf,
                          const struct brk_partitions_callbacks *callbacks)
@@ -30,6 +30,7 @@ void brk_partitions_init(struct broker *broker, const struct brk_partitions_conf
     spans.share /= 4;
     ledger_init(&parts->span_bytes, &spans);
     turns_init(&parts->syncing, broker->host, TURNS_MAX, SYNCS_PER_OWNER_MAX);
+    turns_init(&parts->saving, broker->host, SNAPSHOTS_MAX, SNAPSHOTS_MAX / 2);
     brk_open_queue_init(broker);
     brk_clock_init(broker);
     brk_ticker_init(&parts->reopening, broker->host, brk_reopen_run, broker);
@@ -51,6 +52,7 @@ void brk_partitions_fini(struct broker *broker)
     brk_ticker_fini(&parts->reopening);
     brk_open_queue_fini(broker);
     turns_fini(&parts->syncing);
+    turns_fini(&parts->saving);
     ledger_fini(&parts->producer_bytes);
     ledger_fini(&parts->span_bytes);
     pthread_mutex_destroy(&parts->clock.mu);

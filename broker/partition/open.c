@@ -106,6 +106,7 @@ static void on_synced(void *ctx, int64_t synced_end)
     bool moved = false;
     pthread_mutex_lock(&part->mu);
     brk_stall_synced(part);
+    brk_load_synced(part);
     uint32_t generation;
     do {
         struct sti_storage_state state = {.struct_size = sizeof state, .synced_end = synced_end};

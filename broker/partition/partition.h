@@ -229,6 +229,7 @@ struct brk_partitions {
     struct ledger producer_bytes; /* the memory of remembered producers: producer_state.h */
     struct ledger span_bytes;     /* the part of it for transactions, by the owner of the topic */
     struct turns syncing;         /* the syncs of transactions, by the owner of the topic: acks.c */
+    struct turns saving;          /* the snapshots of producers, by the same: idempotence.c */
     _Atomic uint64_t checks_without_read; /* runs of stall.c since a follower last read */
     _Atomic bool progressed;              /* some work on a disk has ended since stall.c last ran */
     _Atomic bool has_transactions;        /* see brk_has_transactions */
@@ -429,7 +430,7 @@ struct brk_partition {
     _Atomic int32_t min_insync; /* a copy from `role` */
 
     struct { /* The topic's configuration. The atomic fields are copies for any thread. */
-        struct topic_config values; /* @thread strand */
+        struct topic_config values; /* written on the strand, with `mu` held */
         struct topic_config *next;  /* the newest change, which `task` applies; or NULL */
         struct sti_task task;
         bool posted;

@@ -9,7 +9,8 @@
  * its high watermark. The load of an owner is the mean number of its busy partitions and of its
  * requests at transaction coordinators. One partition can occupy a node too, so each BUSY_BYTES
  * that are appended or decompressed in a tick add one. A coordinator writes one batch at a time, so
- * the bytes of a backlog there count JOURNAL_TIMES.
+ * the bytes of a backlog there count JOURNAL_TIMES. No request waits for the syncs of the
+ * policy `interval`, so each counts as SYNC_BYTES.
  *
  * An owner is paused if its load in the last open part was HEAVY_TIMES that of a light owner, which
  * must be light in the whole period. Its new appends, the checks of its compressed batches, the
@@ -51,6 +52,7 @@ enum {
     HEAVY_TIMES = 4,
     TRIM_LOAD = 2,
     BUSY_BYTES = 64 << 10,
+    SYNC_BYTES = BUSY_BYTES / 4, /* one partition with the shortest interval is not heavy */
     HEAVY_BYTES = HEAVY_TIMES * BUSY_BYTES,
     JOURNAL_TIMES = 4,
     BACKLOG_PERIODS = 2,
@@ -202,6 +204,14 @@ void brk_load_journaled(struct broker *broker, struct brk_load *load, uint64_t b
 {
     if (load != NULL) {
         count_bytes(broker, load, bytes * JOURNAL_TIMES);
+    }
+}
+
+void brk_load_synced(struct brk_partition *part)
+{
+    STI_ASSERT_LOCKED(&part->mu);
+    if (part->load != NULL && part->config.values.flush_policy == STI_FLUSH_INTERVAL) {
+        count_bytes(part->broker, part->load, SYNC_BYTES);
     }
 }
 

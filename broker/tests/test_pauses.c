@@ -340,6 +340,52 @@ static void deleting_records_is_a_load(void **state)
     assert_int_equal(atomic_load(&part_of(fix, "wide", 0)->load->busy), 0);
 }
 
+static void background_syncs_are_a_load(void **state)
+{
+    struct fixture *fix = *state;
+    const char *const topics[] = {"light", "wide"};
+    assert_int_equal(fix_create(fix, "light", 1, NULL, NULL), STI_OK);
+    assert_int_equal(fix_create(fix, "wide", 1, "flush.policy", "interval"), STI_OK);
+    FAKE_SET(fix->fs, auto_sync, false);
+    for (int t = 0; t < 2; t++) {
+        assert_false(atomic_load(&pauses_of(fix)->ticking));
+        for (int i = 0; i < 20; i++) {
+            (void)fix_produce(fix, topics[1 - t], 0, 1);
+            (void)fix_produce(fix, topics[t], 0, 1);
+            fs_sync(fix->fs, topics[t], 0);
+        }
+    }
+    assert_true(atomic_load(&pauses_of(fix)->ticking));
+}
+
+static void keep_turn(struct sti_task *task)
+{
+    (void)task;
+}
+
+static void snapshots_take_turns(void **state)
+{
+    struct fixture *fix = *state;
+    struct turns *turns = &((struct broker *)fix->self)->partitions->saving;
+    assert_int_equal(fix_create(fix, "wide", 1, NULL, NULL), STI_OK);
+    struct brk_partition *part = part_of(fix, "wide", 0);
+    struct turn others[TURNS_MAX];
+    for (uint32_t i = 0; i < turns->per_owner_max; i++) {
+        others[i] = (struct turn){.task.run = keep_turn, .owner = part->parent->owner};
+        turns_enter(turns, &others[i]);
+    }
+    (void)fix_produce(fix, "wide", 0, 1);
+    part->producers.behind = UINT32_MAX;
+    (void)fix_produce(fix, "wide", 0, 1);
+    virtual_host_run(vh, STEP_US);
+    assert_true(atomic_load(&part->producers.saving));
+    for (uint32_t i = 0; i < turns->per_owner_max; i++) {
+        turns_leave(turns, part->parent->owner);
+    }
+    virtual_host_run(vh, STEP_US);
+    assert_false(atomic_load(&part->producers.saving));
+}
+
 /* A follower deletes records in its retention task. */
 static void the_deletion_of_records_waits(void **state)
 {
@@ -666,6 +712,8 @@ int main(void)
         TEST_PAUSES(new_partitions_wait),
         TEST_PAUSES(the_removal_of_partitions_waits),
         TEST_PAUSES(deleting_records_is_a_load),
+        TEST_PAUSES(background_syncs_are_a_load),
+        TEST_PAUSES(snapshots_take_turns),
         TEST_PAUSES(the_deletion_of_records_waits),
         TEST_PAUSES(the_sync_of_a_transaction_waits),
         TEST_PAUSES(a_call_at_a_transaction_coordinator_waits),
