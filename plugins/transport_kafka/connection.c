@@ -22,7 +22,9 @@ enum {
     SHORT_READ_BYTES = 1024, /* read ahead before a login, and after a large frame */
     /* Smaller frames do not queue behind the large ones of a client that is short of memory. */
     SMALL_FRAME_BYTES = 16 << 10,
-    UNSENT_BYTES_MAX = 256 << 10 /* no request starts while more than this has not been sent */
+    UNSENT_BYTES_MAX = 256 << 10, /* no request starts while more than this has not been sent */
+    RECHECK_US = 1000000,
+    REVOKED_US = 10000000 /* the time to read responses after the credentials were revoked */
 };
 
 /* Bytes that have been read, but are not yet part of a frame. */
@@ -105,6 +107,35 @@ static uint64_t stall_us(const struct kfk_conn *conn)
                                       : UINT64_MAX;
 }
 
+/* When to check the credentials of a connection that holds memory of its client; UINT64_MAX: never.
+ * All connections get the same time, so that one pass of the loop serves them. */
+static uint64_t recheck_us(const struct kfk_conn *conn)
+{
+    bool holds = conn->listener->auth && (conn->frame != NULL || conn->active > 0);
+    return holds ? (net_now_us(&conn->base) / RECHECK_US + 1) * RECHECK_US : UINT64_MAX;
+}
+
+/* End a connection whose credentials were revoked. It could otherwise keep the shares of its user
+ * for ever, by sending or reading slowly. */
+static void recheck(struct kfk_conn *conn)
+{
+    struct net_conn *base = &conn->base;
+    struct sti_err err = {0};
+    if (net_now_us(base) < conn->checked_us + (base->draining ? REVOKED_US : RECHECK_US)) {
+        return;
+    }
+    conn->checked_us = net_now_us(base);
+    if (kfk_session_recheck(&conn->session, &err) == STI_OK) {
+        return;
+    }
+    kfk_conn_fail(conn, KFK_CLOSE_UNAUTHENTICATED, err.msg);
+    if (base->draining) {
+        net_conn_close(base);
+    } else {
+        net_conn_drain(base);
+    }
+}
+
 static uint64_t on_check(struct net_conn *base)
 {
     struct kfk_conn *conn = conn_of(base);
@@ -115,7 +146,11 @@ static uint64_t on_check(struct net_conn *base)
     if (net_now_us(base) >= stall_us(conn)) {
         kfk_conn_fail(conn, KFK_CLOSE_STALLED, "the rest of a request did not arrive in time");
     }
-    return MIN(conn->throttled_us != 0 ? conn->throttled_us : UINT64_MAX, stall_us(conn));
+    if (recheck_us(conn) != UINT64_MAX) {
+        recheck(conn);
+    }
+    uint64_t due_us = MIN(stall_us(conn), recheck_us(conn));
+    return conn->throttled_us != 0 ? MIN(conn->throttled_us, due_us) : due_us;
 }
 
 /* ---- input ----------------------------------------------------------------------------------- */
@@ -172,7 +207,7 @@ static void frame_begin(struct kfk_conn *conn)
         kfk_conn_fail(conn, KFK_CLOSE_TOO_LARGE, "a request exceeds a quarter of memory_bytes_max");
         return;
     }
-    if (len > KFK_PUBLIC_BYTES_MAX && !session->authenticated &&
+    if (len > KFK_PUBLIC_BYTES_MAX && (!session->authenticated || session->exchanging) &&
         kfk_session_check(session, "request", NULL) != STI_OK) {
         kfk_conn_fail(conn, KFK_CLOSE_TOO_LARGE, "a request before authentication exceeds 64 KiB");
         return;
@@ -296,7 +331,7 @@ static bool on_read(struct net_conn *base)
         pause_reading(conn);
         kfk_conn_update(conn); /* resumes at once if only the turn is over */
     }
-    net_check_at(base, stall_us(conn));
+    net_check_at(base, MIN(stall_us(conn), recheck_us(conn)));
     return true;
 }
 

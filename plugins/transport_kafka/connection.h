@@ -34,6 +34,7 @@ struct kfk_conn {
     bool ending;           /* no further request is read */
     uint64_t resumed_us;   /* when the last pause ended */
     uint64_t throttled_us; /* nothing is read before this time; 0: not throttled */
+    uint64_t checked_us;   /* the last check of the credentials */
 
     /* requests */
     struct list queue;          /* those that are not completely in the output, in order */

@@ -669,8 +669,11 @@ static const struct kfk_served *admit(struct kfk_conn *conn, struct net_buffer *
         header->version = 0;
     }
     sti_err_clear(&err);
-    if ((api->flags & KFK_API_PUBLIC) == 0 &&
-        kfk_session_check(&conn->session, api->schema->name, &err) != STI_OK) {
+    conn->checked_us = net_now_us(&conn->base);
+    int rc = (api->flags & KFK_API_PUBLIC) != 0
+                 ? kfk_session_recheck(&conn->session, &err)
+                 : kfk_session_check(&conn->session, api->schema->name, &err);
+    if (rc != STI_OK) {
         kfk_conn_fail(conn, KFK_CLOSE_UNAUTHENTICATED, err.msg);
         return NULL;
     }

@@ -115,6 +115,19 @@ int kfk_session_check(struct kfk_session *session, const char *target, struct st
     return authenticate(session, &credentials, !session->authenticated, err);
 }
 
+int kfk_session_recheck(const struct kfk_session *session, struct sti_err *err)
+{
+    const struct sti_binding *broker = &session->listener->broker;
+    char principal[sizeof session->principal];
+    if (!session->listener->auth || !session->authenticated) {
+        return STI_OK;
+    }
+    struct sti_credentials credentials = session->credentials;
+    credentials.target = "connection";
+    return sti_broker_of(broker)->authenticate(broker->self, &credentials, principal,
+                                               sizeof principal, err);
+}
+
 int kfk_session_login(struct kfk_session *session, const char *mechanism, const char *identity,
                       const void *secret, uint32_t secret_len, struct sti_err *err)
 {

@@ -4,7 +4,8 @@
  * with kfk_session_login. The broker checks the credentials again before each request that is not
  * KFK_API_PUBLIC, and the connection closes if they are not valid. Until a check has succeeded, a
  * request has at most KFK_PUBLIC_BYTES_MAX, and the connection counts as unused: it is the first to
- * be evicted, and is closed after stall_timeout_ms.
+ * be evicted, and is closed after stall_timeout_ms. After that, kfk_session_recheck also covers
+ * public requests, and those that take long.
  *
  * Threads. A request that does not overlap has the session for itself until its handler ends, and
  * may use it on any thread. The session outlives all requests of its connection.
@@ -52,6 +53,11 @@ void kfk_session_fini(struct kfk_session *session);
  * @param target  the name of the request, for the audit log
  * @return as sti_broker.authenticate; STI_E_NO_MEMORY */
 int kfk_session_check(struct kfk_session *session, const char *target, struct sti_err *err);
+
+/* Check that credentials which the broker has accepted were not revoked since. This succeeds for a
+ * session without any, during a login, and after `expires_us`. @thread any
+ * @return as sti_broker.authenticate */
+int kfk_session_recheck(const struct kfk_session *session, struct sti_err *err);
 
 /* Replace the credentials, if the broker accepts the new ones. A later login must have the same
  * principal. `mechanism` is a constant; the identity and the secret are copied.

@@ -2,6 +2,7 @@
 """SASL, ACL rules, SCRAM credentials and client quotas on the Kafka protocol."""
 
 import base64
+import contextlib
 import hashlib
 import hmac
 import itertools
@@ -223,6 +224,13 @@ class Sasl(Case):
         self.assertTrue(wire.login("admin", mechanism=SHA_512).is_served())
         self.assertEqual(self.refusal(lambda wire: wire.login("eve").login("admin"))[0], 58)
 
+    def test_a_second_login_has_small_messages_too(self):
+        self.start("plugins.transport_kafka.reauthentication_ms=3600000", "plugins.transport_kafka.stall_timeout_ms=0")
+        wire = self.admin()
+        self.assertEqual(wire.handshake("PLAIN"), 0)
+        wire.socket.sendall((1 << 20).to_bytes(4, "big"))
+        self.assertTrue(wire.is_closed())
+
     def test_a_session_ends_without_reauthentication(self):
         self.start("plugins.transport_kafka.reauthentication_ms=1")
         wire = self.admin()
@@ -271,6 +279,20 @@ class Credentials(Case):
                          {"a": 33, "b": 93, "c": 93, "d": 93, "": 93, "e": 93, "f": 92, "g": 0})
         self.assertEqual(admin.alter_users(deletions=[{"name": "admin", "mechanism": 1}]), {"admin": 0})
         self.assertEqual(self.admin().alter_users(deletions=[{"name": "admin", "mechanism": 2}]), {"admin": 42})
+
+    def test_a_change_ends_what_the_old_password_has_begun(self):
+        self.start("plugins.transport_kafka.stall_timeout_ms=0")
+        admin = self.admin()
+        admin.call("CreateTopics", 5, topics=[{"name": "t", "num_partitions": 1, "replication_factor": 1}], timeout_ms=600000)
+        self.assertEqual([admin.set_user("eve"), *admin.create(rule(TOPIC, "t", READ))], [0, 0])
+        sending, fetching, idle = [self.connect().login("eve") for _ in range(3)]
+        sending.socket.sendall((1 << 20).to_bytes(4, "big"))
+        fetching.send("Fetch", 12, max_wait_ms=600000, min_bytes=1, topics=[{"topic": "t", "partitions": [{}]}])
+        self.assertEqual((admin.set_user("eve", password="new password"), admin.produce()[0]), (0, 0))
+        idle.send("ApiVersions", 0)
+        with contextlib.suppress(kafka_wire.Closed):
+            self.assertFalse(fetching.receive()["responses"][0]["partitions"][0]["records"])
+        self.assertEqual([wire.is_closed() for wire in (sending, fetching, idle)], [True] * 3)
 
     def test_new_entries_wait_for_the_feature_level(self):
         self.start(level=2)

@@ -17,6 +17,7 @@ enum {
     HINT_VERSION = 12,
     ENDPOINTS_VERSION = 16,
     UNREAD_PAUSE_MS = 20,
+    LATE_US = 1000,        /* after this time, records need another check of the credentials */
     BROKER_ROW_BYTES = 128 /* about what the broker allocates for a row */
 };
 
@@ -205,9 +206,14 @@ static void respond_within_limits(struct kfk_request *request)
         aborted += call->rows[i]->aborted.len;
         files += net_share_files(call->rows[i]->slices, call->rows[i]->slice_count);
     }
-    if (kfk_charge_unread(request, net_share_weight(bytes, files, max)) &&
-        (!net_share_has_many_files(files, max) || copy_small(request, call)) &&
-        (aborted == 0 || copy_aborted(request, request->state, aborted))) {
+    struct sti_err err;
+    bool late = sti_now_us(request->listener->host) - request->context.received_us > LATE_US;
+    if (bytes > 0 && late && kfk_session_recheck(request->session, &err) != STI_OK) {
+        sti_fetch_release(call);
+        kfk_disconnect(request, err.msg);
+    } else if (kfk_charge_unread(request, net_share_weight(bytes, files, max)) &&
+               (!net_share_has_many_files(files, max) || copy_small(request, call)) &&
+               (aborted == 0 || copy_aborted(request, request->state, aborted))) {
         respond(request);
     } else {
         sti_fetch_release(call);
