@@ -200,6 +200,7 @@ static uint64_t check_call(struct h2_call *call, uint64_t now_us)
         return UINT64_MAX;
     }
     if (since_us == UINT64_MAX) {
+        call->lingers_us = 0;
         return call->deadline_us;
     }
     if (now_us - since_us >= stall_us) {
@@ -209,6 +210,12 @@ static uint64_t check_call(struct h2_call *call, uint64_t now_us)
                          ? "the rest of the message did not arrive in time"
                          : "the client did not read the response in time");
         return UINT64_MAX;
+    }
+    if (now_us >= call->lingers_us) {
+        if (call->lingers_us != 0 && h2->events->lingers != NULL) {
+            h2->events->lingers(call);
+        }
+        call->lingers_us = now_us + stall_us;
     }
     return MIN(call->deadline_us, since_us + stall_us);
 }

@@ -99,6 +99,9 @@ struct h2_events {
     /* Optional: the call is about to fail, because there is no memory for its messages. The user
      * may call h2_call_abort to choose the status. @param err  STI_E_THROTTLED, and the reason */
     void (*throttled)(struct h2_call *call, const struct sti_err *err);
+    /* Optional: the call has been sending or receiving for net.stall_ms, without a stall. This
+     * repeats at that interval. The user may call h2_call_abort. */
+    void (*lingers)(struct h2_call *call);
 };
 
 /* Options. net.stall_ms also ends a call whose request or response makes no progress. */

@@ -142,7 +142,8 @@ struct h2_call {
     bool headers_sent;
     bool last_queued; /* the end of the stream is in the output, or has been sent */
     uint64_t deadline_us;
-    uint64_t in_us, out_us;                    /* the last progress of receiving and of sending */
+    uint64_t in_us, out_us; /* the last progress of receiving and of sending */
+    uint64_t lingers_us;    /* when the event `lingers` is due; 0: no message is in progress */
     void (*deferred_fn)(struct h2_call *call); /* NULL unless deferred_task is queued */
     struct net_task deferred_task;
 

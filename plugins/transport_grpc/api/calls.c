@@ -287,7 +287,8 @@ void gsv_sent(struct gsv_rpc *rpc)
     rpc->method->sent(rpc);
 }
 
-void gsv_throttled(struct gsv_rpc *rpc, const struct sti_err *err)
+/* End a call in the middle of a message. */
+static void interrupt(struct gsv_rpc *rpc, const struct sti_err *err)
 {
     struct sti_err reason = *err;
     /* Earlier messages of the call may have had an effect. */
@@ -295,6 +296,20 @@ void gsv_throttled(struct gsv_rpc *rpc, const struct sti_err *err)
         reason.traits |= STI_TRAIT_INDEFINITE;
     }
     gsv_rpc_cut(rpc, reason.code, &reason);
+}
+
+void gsv_throttled(struct gsv_rpc *rpc, const struct sti_err *err)
+{
+    interrupt(rpc, err);
+}
+
+void gsv_lingers(struct gsv_rpc *rpc)
+{
+    struct sti_err err = {0};
+    bool admitted = rpc->request.principal[0] != '\0'; /* a refused call has no credentials left */
+    if (admitted && gsv_context_recheck(rpc, &err) != STI_OK) {
+        interrupt(rpc, &err);
+    }
 }
 
 void gsv_closed(struct gsv_rpc *rpc)

@@ -179,6 +179,9 @@ void gsv_sent(struct gsv_rpc *rpc);
 bool gsv_may_gather(const struct gsv_rpc *rpc);
 /* The transport will end the call, because it has no memory for its messages. */
 void gsv_throttled(struct gsv_rpc *rpc, const struct sti_err *err);
+/* The client takes long to send or read messages. End the call if its credentials were revoked: it
+ * could otherwise keep the shares of its user for ever. */
+void gsv_lingers(struct gsv_rpc *rpc);
 /* The event that wire->later requested. */
 void gsv_later(struct gsv_rpc *rpc);
 /* The call has ended. This event comes exactly once. */

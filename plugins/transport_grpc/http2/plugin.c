@@ -170,6 +170,13 @@ static void on_throttled(struct h2_call *h2, const struct sti_err *err)
     }
 }
 
+static void on_lingers(struct h2_call *h2)
+{
+    if (h2_call_user(h2) != NULL) {
+        gsv_lingers(h2_call_user(h2));
+    }
+}
+
 static void on_closed(struct h2_call *h2, const struct h2_status *status)
 {
     (void)status;
@@ -188,6 +195,7 @@ static const struct h2_events events = {.begin = on_begin,
                                         .sent = on_sent,
                                         .closed = on_closed,
                                         .throttled = on_throttled,
+                                        .lingers = on_lingers,
                                         .disconnected = on_disconnected};
 
 /* ---- metrics --------------------------------------------------------------------------------- */
