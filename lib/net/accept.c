@@ -146,6 +146,13 @@ static void stranger_enter(struct net_conn *conn)
     net_handshakes_of(conn)->strangers++;
 }
 
+static void remember(struct net_conn *conn, uint64_t user)
+{
+    pthread_mutex_lock(&conn->net->mu);
+    (void)known_add(&conn->net->known, user, conn->origin);
+    pthread_mutex_unlock(&conn->net->mu);
+}
+
 void net_stranger_leave(struct net_conn *conn, uint64_t user)
 {
     if (!list_is_linked(&conn->stranger_node)) {
@@ -155,9 +162,17 @@ void net_stranger_leave(struct net_conn *conn, uint64_t user)
     conn->loop->stranger_count--;
     net_handshakes_of(conn)->strangers--;
     if (user != 0) {
-        pthread_mutex_lock(&conn->net->mu);
-        (void)known_add(&conn->net->known, user, conn->origin);
-        pthread_mutex_unlock(&conn->net->mu);
+        remember(conn, user);
+    }
+}
+
+void net_stranger_certified(struct net_conn *conn, uint64_t user)
+{
+    if (conn->net->conf.authenticates) {
+        conn->known = true;
+        remember(conn, user);
+    } else {
+        net_stranger_leave(conn, user);
     }
 }
 

@@ -189,6 +189,9 @@ bool net_evict_idle(struct net_loop *loop);
 /* Note that a connection has authenticated as `user`, which is a hash. With 0 it has no user, but
  * is no stranger either. Only the first call has an effect. */
 void net_stranger_leave(struct net_conn *conn, uint64_t user);
+/* The peer has shown the certificate of `user`, so its address is known. If the protocol
+ * authenticates, it stays a stranger until net_conn_set_client: no user would count it before. */
+void net_stranger_certified(struct net_conn *conn, uint64_t user);
 /* The part of the connection's address, or of refused connections, that belongs to its loop. */
 static inline struct net_handshakes *net_handshakes_of(const struct net_conn *conn)
 {

@@ -5,6 +5,7 @@ import base64
 import json
 import os
 import queue
+import re
 import shutil
 import signal
 import socket
@@ -345,6 +346,37 @@ class Rights(Case):
                 self.addCleanup(watch.cancel)
                 next(watch)
         self.assertEqual(eve.login("eve").code("Produce", partitions=records("own")), "OK")
+
+    def raw_call(self, node, path, token=None, certificate=None):
+        """A connection that has sent the headers of a call, as stream 1."""
+        wire = self.enterContext(http2.Wire(node.server, timeout=harness.WAIT_S, tls=self.ca.context(certificate)))
+        wire.begin()
+        wire.headers(1, http2.request(path, [("authorization", f"Bearer {token}")] if token else []))
+        return wire
+
+    def test_a_slow_call_ends_with_its_token(self):
+        node, admin, eve = self.populated("plugins.transport_grpc.stall_timeout_ms=300")
+        wire = self.raw_call(node, f"/{SERVICE.full_name}/Produce", eve.token)
+        wire.data(1, http2.message(b"", length=1 << 20))
+        wire.ping()
+        admin.call("CreateUser", name="eve", password="another password", replace=True)
+
+        def has_ended():
+            wire.data(1, b"x")
+            return re.search(r"(?m)^streamit_grpc_calls_in_flight\S* 0$", self.get(node, "/metrics", token=admin.token)[1])
+        harness.until("the call ends", has_ended)
+
+    def test_a_certificate_cannot_take_all_connections(self):
+        node = self.secured("plugins.transport_grpc.connections_max=8", "plugins.transport_grpc.poller_threads=1").start()
+        idle = self.raw_call(node, f"/{SERVICE.full_name}/ListTopics", certificate=self.ca.client("bob"))
+        idle.data(1, http2.message(b""), end=True)
+        idle.ping()
+        app = self.ca.client("app")
+        for _ in range(12):
+            wire = self.raw_call(node, "/grpc.health.v1.Health/Check", certificate=app)
+            wire.data(1, http2.message(b""), end=True)
+            wire.ping()
+        self.assertTrue(idle.ping())
 
     def test_strangers_cannot_take_memory(self):
         node = self.secured().start()
