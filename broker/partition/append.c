@@ -492,9 +492,9 @@ void brk_append_run(struct sti_task *task)
     pthread_mutex_lock(&part->mu);
     bool start = part->append.deferred;
     part->append.posted = part->append.deferred = false;
-    /* A reopen can begin during a pause. Its end posts this task again. */
+    /* A reopen can begin, or fail, during a pause. The end of a reopen posts this task again. */
     if (!part->append.active && part->append.holds == 0 && part->state != BRK_PART_OPENING &&
-        !append_pause(part)) {
+        part->store != NULL && !append_pause(part)) {
         part->append.batches = queue_take(part, &part->append.count);
         part->append.active = start = part->append.batches != NULL;
     }

@@ -260,6 +260,19 @@ static int64_t step_end(struct brk_partition *part, int64_t start, int64_t befor
     return MIN(start, before);
 }
 
+/* Check that records can be deleted from the log. @locks part->mu held */
+static int check_open(const struct brk_partition *part, struct sti_err *err)
+{
+    STI_ASSERT_LOCKED(&part->mu);
+    if (part->store != NULL && !part->health.poisoned && !part->close.requested) {
+        return STI_OK;
+    }
+    brk_partition_offline_reason(part, err);
+    return err->code != STI_OK
+               ? err->code
+               : sti_err_set(err, STI_E_UNAVAILABLE, "%s-%d is not open", part->topic, part->index);
+}
+
 /* Delete the records below *offset, as described in struct brk_deletion.
  * @return STI_E_WOULD_BLOCK if another step must follow; *offset is its input @thread strand */
 static int records_delete(struct brk_partition *part, int64_t *offset, struct sti_err *err)
@@ -331,7 +344,12 @@ static void deletion_run(struct sti_task *task)
         return;
     }
     sti_err_clear(&err);
-    int rc = records_delete(part, &deletion->offset, &err);
+    pthread_mutex_lock(&part->mu);
+    int rc = check_open(part, &err); /* a reopen may have failed since the task was posted */
+    pthread_mutex_unlock(&part->mu);
+    if (rc == STI_OK) {
+        rc = records_delete(part, &deletion->offset, &err);
+    }
     if (rc == STI_E_WOULD_BLOCK) {
         brk_records_delete(part, deletion);
         return;
@@ -346,17 +364,12 @@ void brk_records_delete(struct brk_partition *part, struct brk_deletion *deletio
     deletion->part = part;
     deletion->task.run = deletion_run;
     pthread_mutex_lock(&part->mu);
-    bool post = part->store != NULL && !part->health.poisoned && !part->close.requested;
-    if (post) { /* post under the lock, so that a later close runs after this task */
+    int rc = check_open(part, &err);
+    if (rc == STI_OK) { /* post under the lock, so that a later close runs after this task */
         brk_strand_post(part, &deletion->task);
-    } else {
-        brk_partition_offline_reason(part, &err);
     }
     pthread_mutex_unlock(&part->mu);
-    if (!post) {
-        int rc = err.code != STI_OK ? err.code
-                                    : sti_err_set(&err, STI_E_UNAVAILABLE, "%s-%d is not open",
-                                                  part->topic, part->index);
+    if (rc != STI_OK) {
         deletion->done(deletion, rc, &err);
         brk_partition_unref(part);
     }

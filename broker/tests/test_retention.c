@@ -429,6 +429,26 @@ static void test_deletions_take_turns(void **state)
     brk_partition_unref(part);
 }
 
+/* A log stays open when its epoch cannot be raised. The next reopen closes it, and may fail. */
+static void test_a_deletion_behind_a_failed_reopen(void **state)
+{
+    struct fixture *fix = *state;
+    struct brk_partition *part = filled_partition(fix);
+    struct offsets_call call;
+    struct blocker blocker;
+    block_strand(fix, part, &blocker);
+    pthread_mutex_lock(&part->mu);
+    brk_partition_set_state(part, BRK_PART_OFFLINE, &(struct sti_err){.code = STI_E_TIMED_OUT});
+    pthread_mutex_unlock(&part->mu);
+    FAKE_SET(fix->fs, open_status, STI_E_IO);
+    (void)brk_reopen_run(part->broker);
+    offsets_send(fix, fix->vt->delete_records, &call, "t", 0, 1);
+    blocker_release(&blocker);
+    flag_wait(&call.done, 1);
+    assert_int_equal(call.rows[0].status, STI_E_IO);
+    brk_partition_unref(part);
+}
+
 static _Atomic uint32_t hung;
 
 /* Each deletion takes as long as the interval between two checks. */
@@ -575,6 +595,7 @@ int main(void)
         TEST(a_long_deletion_runs_in_steps),
         TEST(an_append_does_not_hang_while_its_log_is_synced),
         TEST(deletions_take_turns),
+        TEST(a_deletion_behind_a_failed_reopen),
         TEST(an_append_behind_deletions_does_not_hang),
         TEST(a_sync_hangs_only_if_its_disk_completes_no_other),
         TEST(an_append_without_a_thread_hangs_only_if_all_do),
