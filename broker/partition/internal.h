@@ -22,8 +22,8 @@ struct brk_replicated_set {
     struct brk_partition *part;    /* holds a reference */
     _Atomic uint32_t pending;
     atomic_bool failed;
-    bool start_lowered; /* the log was restarted at the base offset of the first batch */
-    struct sti_err err; /* the first failure */
+    struct sti_task *raise_start; /* runs after the batches, if the log was restarted for them */
+    struct sti_err err;           /* the first failure */
     uint32_t count;
     struct brk_replicated_batch rows[]; /* followed by the slices of all batches */
 };

@@ -146,6 +146,17 @@ static uint64_t batch_len(struct cursor c)
                : 0;
 }
 
+/* Free a set whose batches have ended. The caller still has the set's reference to the partition. */
+static void set_free(struct brk_replicated_set *set)
+{
+    /* The log is held at once, so that no append of a new leader comes first. */
+    if (set->raise_start != NULL && !brk_log_try_hold(set->part, set->raise_start)) {
+        free(set->raise_start);
+        brk_partition_unref(set->part);
+    }
+    free(set);
+}
+
 static void replicated_done(struct brk_batch *batch, int status, const struct sti_err *err)
 {
     struct brk_replicated_set *set =
@@ -165,12 +176,8 @@ static void replicated_done(struct brk_batch *batch, int status, const struct st
     op->end_offset = atomic_load(&part->offsets.written_end);
     pthread_mutex_unlock(&part->mu);
     struct sti_err reason = set->err;
-    bool start_lowered = set->start_lowered && reason.code == STI_OK;
-    free(set);
+    set_free(set);
     op->done(op, reason.code, reason.code == STI_OK ? NULL : &reason);
-    if (start_lowered) {
-        brk_retention_post(part);
-    }
     brk_partition_unref(part);
 }
 
@@ -292,7 +299,7 @@ static int replica_append(void *ctx, struct sti_replica_append *op)
 
 /* A change of a follower's log that must not overlap an append. */
 struct log_change {
-    struct sti_task task;
+    struct sti_task task;            /* must be first */
     struct brk_partition *part;      /* holds a reference */
     struct sti_replica_truncate *op; /* for truncate_run */
     struct brk_replicated_set *set;  /* for lower_start_run */
@@ -552,9 +559,28 @@ void brk_replica_check_purged(struct brk_partition *part, int64_t purged_end)
     brk_replication_notify(part);
 }
 
+/* Move the start forward again after lower_start_run. If the first batch was not appended, the log
+ * is still empty and ends below the published offsets, so it is restarted at these. */
+static void raise_start_run(struct sti_task *task)
+{
+    struct log_change *job = STI_CONTAINER_OF(task, struct log_change, task);
+    struct brk_partition *part = job->part;
+    int64_t end = atomic_load(&part->offsets.written_end);
+    struct sti_err err;
+    free(job);
+    if (part->store != NULL && part->append.next_offset < end) {
+        /* If this fails too, the lower offsets are published, as after a restart of the node. */
+        (void)sti_storage_of(&part->storage)->reset(part->store, end, &err);
+        reload_offsets(part);
+    }
+    brk_log_release(part);
+    brk_retention_post(part);
+    brk_partition_unref(part);
+}
+
 /* Restart the empty log at the base offset of the first batch, and append the batches. The lower
- * start is hidden from the replication plugin, which would otherwise fetch deleted records.
- * replicated_done posts the retention task, which moves the start forward again. */
+ * start is hidden from the replication plugin, which would otherwise fetch deleted records. The job
+ * and its reference then pass to the set, for raise_start_run. */
 static void lower_start_run(struct sti_task *task)
 {
     struct log_change *job = STI_CONTAINER_OF(task, struct log_change, task);
@@ -565,7 +591,8 @@ static void lower_start_run(struct sti_task *task)
     struct sti_err err;
     int rc = STI_OK;
     sti_err_clear(&err);
-    free(job);
+    task->run = raise_start_run;
+    set->raise_start = task;
     pthread_mutex_lock(&part->mu);
     bool needed = !part->leads && part->store != NULL && !part->health.poisoned &&
                   log_starts_within(part, first);
@@ -579,18 +606,16 @@ static void lower_start_run(struct sti_task *task)
         part->append.next_offset = state.written_end;
         pthread_mutex_unlock(&part->mu);
         brk_producers_opened(part, &state);
-        set->start_lowered = rc == STI_OK;
     }
     if (rc == STI_OK) {
         rc = brk_log_append(part, first, BRK_APPEND_REPLICATED, &err);
     }
     brk_log_release(part);
     if (rc != STI_OK) {
-        free(set);
+        set_free(set);
         op->done(op, rc, &err);
         brk_partition_unref(part);
     }
-    brk_partition_unref(part);
 }
 
 static int lower_start(struct brk_partition *part, struct brk_replicated_set *set)

@@ -553,6 +553,38 @@ static void test_a_new_log_begins_within_a_batch(void **state)
     assert_int_equal(fix_produce(fix, "t", 1, 1), 40);
 }
 
+/* Let the empty log of t-1 start at 25, and try to append the leader's batch at 20. It must fail.
+ * Then t-1 leads, and must continue at its start. */
+static void check_start_after_failure(struct fixture *fix, int32_t epoch, int status)
+{
+    struct sti_replica_read read;
+    struct sti_replica_append append;
+    struct sti_slice slice;
+    elect(fix, 0);
+    fix_produce(fix, "t", 0, 20);
+    fix_produce(fix, "t", 0, 10);
+    struct fr_partition leader = part_of(fix, 0), follower = part_of(fix, 1);
+    assert_int_equal(truncate_at(&follower, 25, -1, 25), STI_OK);
+    assert_int_equal(read_from(&leader, &read, 25, -1, &slice, 1), STI_OK);
+    FAKE_SET(fix->fs, append_status, STI_E_DISK_FULL);
+    assert_int_equal(append_to(&follower, &append, epoch, &slice, 1), status);
+    FAKE_SET(fix->fs, append_status, STI_OK);
+    sti_slice_release(&slice);
+    elect(fix, 1);
+    assert_int_equal(fix_produce(fix, "t", 1, 1), 25);
+    assert_int_equal(fix_partition(fix, "t", 1).log_start, 25);
+}
+
+static void test_the_start_stays_if_its_batch_fails(void **state)
+{
+    check_start_after_failure(*state, 1, STI_E_DISK_FULL);
+}
+
+static void test_the_start_stays_if_its_batch_is_stale(void **state)
+{
+    check_start_after_failure(*state, 0, STI_E_STALE_EPOCH);
+}
+
 /* The leader has deleted the records at which the logs diverge. Its start lies inside a batch of the
  * follower, and it may not know the follower's epoch any more. */
 static void test_logs_diverge_below_the_start(void **state)
@@ -739,6 +771,8 @@ int main(void)
         TEST(log_start),
         TEST(a_new_log_begins),
         TEST(a_new_log_begins_within_a_batch),
+        TEST(the_start_stays_if_its_batch_fails),
+        TEST(the_start_stays_if_its_batch_is_stale),
         TEST(logs_diverge_below_the_start),
         TEST(isr_changes),
         TEST(isr_changes_together),
