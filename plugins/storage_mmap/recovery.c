@@ -14,6 +14,8 @@
  * the policy `commit`, this applies only within flush_group_bytes_max of the end, because no more
  * is ever unsynced. Data that is known to have been synced is never truncated.
  *
+ * Batches in the records of a write that a kill has interrupted do not count (is_interrupted).
+ *
  * Padding at the end of the last segment is truncated by the same rules, but it is not a loss.
  *
  * The CRC does not cover bytes 0 to 15 of a batch. The base offset is checked against the previous
@@ -31,7 +33,7 @@
 
 #include "storage_mmap.h"
 
-enum { SCAN_BUF = 256 * 1024 };
+enum { SCAN_BUF = 256 * 1024, PAGE_BYTES_MIN = 4096 };
 
 /* The state of one recovery. */
 struct scan {
@@ -277,6 +279,20 @@ static int read_error(const struct scan *s, struct sti_err *err)
     return sti_err_set(err, STI_E_IO, "%s: read error", s->part->name);
 }
 
+/* True if a kill has interrupted the write of the batch at `pos`: its header continues the log, but
+ * the file ends inside it, at a page boundary. All bytes after `pos` then belong to its records,
+ * which a client may have filled with valid batches. */
+static bool is_interrupted(struct scan *s, uint64_t pos)
+{
+    uint64_t size = s->walk.limit;
+    const uint8_t *raw = NULL;
+    struct sti_batch_header header;
+    return size % PAGE_BYTES_MIN == 0 && size - pos >= STI_BATCH_HEADER_LEN &&
+           sti_log_walk_bytes(&s->walk, pos, STI_BATCH_HEADER_LEN, &raw, NULL) == STI_OK &&
+           sti_batch_header_decode(raw, STI_BATCH_HEADER_LEN, &header, NULL) == STI_OK &&
+           header.base_offset == s->expected && header.total_len > size - pos;
+}
+
 /* Measure how far valid batches extend after position `pos` of segment `i`. Segment `i` is open
  * again afterwards.
  * @param enough  stop once *reach exceeds this
@@ -292,7 +308,8 @@ static int measure_valid_after(struct scan *s, uint32_t i, uint64_t pos, uint64_
         uint64_t at = k == i ? pos + 1 : 0, from = k == i ? pos : 0, found;
         close_segment(s);
         rc = open_segment(s, s->part->segs[k], err);
-        while (rc == STI_OK && *reach <= enough) {
+        bool skip = rc == STI_OK && k == i && is_interrupted(s, pos);
+        while (rc == STI_OK && !skip && *reach <= enough) {
             int hit = sti_log_walk_find(&s->walk, at, s->expected, &found, &header, NULL);
             if (hit != STI_OK) {
                 rc = hit == STI_E_NOT_FOUND ? STI_OK : read_error(s, err);

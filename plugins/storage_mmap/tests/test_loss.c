@@ -559,6 +559,25 @@ static void test_a_batch_in_a_record(void **unused)
     close_part(part);
 }
 
+/* A kill ends a write at a page boundary. A batch in the written records is no sign of corruption,
+ * and is not taken for a batch of the log. */
+static void test_a_batch_in_an_unfinished_write(void **unused)
+{
+    (void)unused;
+    enum { PAGE = 4096, WHOLE = PAGE / LEN, TORN = WHOLE * LEN };
+    struct sti_storage_partition *part = filled("t", BATCHES, NULL);
+    uint8_t inner[STI_BATCH_HEADER_LEN];
+    char path[300];
+    sti_batch_gap(inner, 1000, 1000, 0);
+    fx_copy_folder(&fx, "t", "k");
+    unnoted("k");
+    patch("k", 0, TORN + STI_BATCH_HEADER_LEN, inner, sizeof inner);
+    fx_segment_path(&fx, "k", 0, ".log", path, sizeof path);
+    assert_int_equal(truncate(path, PAGE), 0);
+    assert_opens("k", STI_OK, 2 * WHOLE, -1, -1);
+    close_part(part);
+}
+
 static struct {
     uint64_t bytes, stop_at;
 } told;
@@ -624,6 +643,7 @@ int main(void)
         TEST(epochs_over_segments),
         TEST(two_cuts_in_a_row),
         TEST(a_batch_in_a_record),
+        TEST(a_batch_in_an_unfinished_write),
         TEST(told_and_given_up),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
