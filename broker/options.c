@@ -182,10 +182,10 @@ const struct sti_option *const brk_options[] = {
                "connection may use. At 100, a single connection can use half of the limit, and all "
                "connections of a client three quarters. 0: no limit."),
     OPTION_INT(
-        CONF, "inline_append_bytes_max", partitions.inline_append_bytes_max, "16K", 0, 1 << 20,
+        CONF, "inline_append_bytes_max", partitions.inline_append_bytes_max, "128K", 0, 1 << 20,
         "bytes",
-        "Produce requests for at most 8 partitions with up to this size for each on average, and "
-        "replicated records, may be appended on the thread of their connection, if no other append "
+        "Produce requests for at most 8 partitions, and replicated records, of up to this size "
+        "may be appended on the thread of their connection, if no other append "
         "is in progress and no sync is required; 0: never."),
     OPTION_INT(CONF, "leader_rebalance_interval_ms", cluster.leader_rebalance_interval_ms, "60000",
                0, 86400000, "ms",

@@ -15,10 +15,6 @@
 #include "lib/base/cursor.h"
 #include "lib/base/strand.h"
 
-/* Replicated batches are appended inline up to this multiple of inline_append_bytes_max. One
- * message carries several produce requests, and receiving it has already taken a similar time. */
-enum { INLINE_BYTES_FACTOR = 4 };
-
 static int not_open(const struct brk_partition *part, struct sti_err *err)
 {
     return sti_err_set(err, STI_E_UNAVAILABLE, "%s-%d is not open", part->topic, part->index);
@@ -277,9 +273,8 @@ static int replica_append(void *ctx, struct sti_replica_append *op)
         set->rows[i].batch.part = part;
         set->rows[i].batch.replicated_epoch = op->leader_epoch;
     }
-    bool small =
-        sti_slices_len(op->slices, op->slice_count) <=
-        INLINE_BYTES_FACTOR * (uint64_t)part->broker->partitions->conf->inline_append_bytes_max;
+    bool small = sti_slices_len(op->slices, op->slice_count) <=
+                 (uint64_t)part->broker->partitions->conf->inline_append_bytes_max;
     brk_partition_ref(part);
     if (log_starts_within(part, &set->rows[0].batch)) {
         rc = lower_start(part, set);

@@ -524,9 +524,8 @@ int brk_produce(void *self, struct sti_produce *call, struct sti_err *err)
     if (call->timeout_ms == 0) {
         call->timeout_ms = (uint32_t)broker->requests->conf->produce_timeout_ms;
     }
-    p->may_inline =
-        p->row_count <= BRK_INLINE_ROWS &&
-        p->bytes <= p->row_count * (uint64_t)broker->partitions->conf->inline_append_bytes_max;
+    p->may_inline = p->row_count <= BRK_INLINE_ROWS &&
+                    p->bytes <= (uint64_t)broker->partitions->conf->inline_append_bytes_max;
     p->turn.task.run = on_turn;
     p->turn.owner = p->claim.owner;
     if (brk_produce_enqueue(p)) {

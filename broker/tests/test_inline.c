@@ -107,7 +107,7 @@ static void test_left_to_the_strand(void **state)
     assert_int_equal(fs_get(fix->fs, &fix->fs->appends_no_wait), 1);
     FAKE_SET(fix->fs, would_block_appends, false);
     wait_idle(fix);
-    start(fix, &p, 17000); /* large */
+    start(fix, &p, 132000); /* large */
     ends_at(&p, 2);
     wait_idle(fix);
     produce_init(&p, STI_ACKS_LEADER); /* many rows */
@@ -125,16 +125,13 @@ static void test_left_to_the_strand(void **state)
     assert_int_equal(fs_check_dense(fix->fs, "t", 0), BRK_INLINE_ROWS + 5);
 }
 
-/* Kafka's Java producer sends a batch of nearly 16 KB for each partition. */
-static void test_the_size_limit_is_for_each_row(void **state)
+/* Kafka's Java producer sends nearly 16 KB for each of several partitions. After a stall,
+ * libstreamit sends as much in one batch. */
+static void test_the_size_limit_is_for_the_request(void **state)
 {
     struct fixture *fix = with_topic(state, NULL, NULL);
     struct produce_call p;
-    produce_init(&p, STI_ACKS_LEADER);
-    for (int i = 0; i < 6; i++) {
-        produce_add(&p, "t", 0, 1, 15000, 0);
-    }
-    produce_send(fix, &p);
+    start(fix, &p, 100000);
     ends_at(&p, 1);
     assert_true(inlined(fix) > 0);
 }
@@ -351,7 +348,7 @@ int main(void)
         TEST(answered_by_the_caller),
         TEST(left_to_the_strand),
         TEST(stamped_once),
-        TEST(the_size_limit_is_for_each_row),
+        TEST(the_size_limit_is_for_the_request),
         TEST(commit_is_not_inline),
         ALONE(storage_without_the_promise),
         TEST(slow_disk),
