@@ -3,7 +3,8 @@
  * Most of the cost of a small request is the wake-up of the loop, the read and the send. So if one
  * turn of a connection finds several requests, the loop ignores its input for `gather_us`. The next
  * turn then handles all that has arrived. Other connections are served in the meantime, and so is
- * the output of this one. A client with one request in flight never starts such a pause.
+ * the output of this one. A client with one request in flight never starts such a pause. Neither do
+ * requests that have only piled up during a stall, and arrive too slowly to share a pause.
  *
  * A pause must not lower the rate of a client that waits for responses before it sends more, for
  * example because of a limit on requests in flight. So the first pause, and every PROBE_EVERY-th
@@ -41,10 +42,19 @@ static uint64_t debt_us(const struct net_conn *conn)
     return (uint64_t)conn->net->conf.gather_us * DEBT_FACTOR;
 }
 
+/* True if a pause would gather two requests, at the rate since the previous read. */
+static bool is_dense(const struct net_conn *conn)
+{
+    const struct net_gather *gather = &conn->gather;
+    return gather->pauses > 0 ||
+           (uint64_t)gather->requests * conn->net->conf.gather_us >= 2 * gather->unread_us;
+}
+
 static bool is_worth_a_pause(const struct net_conn *conn)
 {
     const struct net_gather *gather = &conn->gather;
-    return conn->net->conf.gather_us > 0 && gather->requests > 1 && !gather->waited &&
+    return conn->net->conf.gather_us > 0 && gather->requests > 1 && is_dense(conn) &&
+           !gather->waited &&
            gather->owed_until_us <= conn->loop->now_us + DEBTS_FREE * debt_us(conn) &&
            !conn->closed && !conn->paused && !conn->resumed && gather->bytes < BYTES_MAX &&
            gather->bytes + unread_bytes(conn) < BYTES_MAX;
@@ -54,6 +64,7 @@ void net_gather_turn_begin(struct net_conn *conn)
 {
     conn->gather.requests = 0;
     conn->gather.bytes = 0;
+    conn->gather.unread_us = conn->loop->now_us - conn->read_us;
 }
 
 void net_gather_turn_end(struct net_conn *conn)

@@ -44,6 +44,7 @@ struct net_gather {
     uint64_t until_us;      /* the end of the pause */
     uint64_t owed_until_us; /* when the debt for wasted pauses is paid */
     uint64_t bytes;         /* read in this turn */
+    uint64_t unread_us;     /* from the previous read to this turn */
     uint32_t requests;      /* counted in this turn */
     uint32_t pauses;        /* in a row */
     uint32_t probed_bytes;  /* unread when this pause was extended, or 0 */

@@ -879,6 +879,7 @@ static void test_a_stream_of_requests_is_read_at_intervals(void **state)
 {
     (void)loop_begin((struct net_conf){.gather_us = GATHER_US});
     struct net_conn *stream = admit_client(1), *other = admit_client(1);
+    assert_int_equal(exchange(stream, 2, GATHER_US + 1), 2); /* a backlog starts no pause */
     assert_int_equal(exchange(stream, 2, 0), 2);
     assert_int_equal(exchange(stream, 1, GATHER_US), 0); /* the first pause is extended */
     for (int i = 0; i < 3; i++) {
