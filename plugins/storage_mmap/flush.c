@@ -13,6 +13,10 @@
  * Syncing a whole segment at once would keep the disk and the journal so busy that appends to the
  * next segment would wait. Small logs are exempt.
  *
+ * Even such a sync can keep a CPU for a millisecond while it submits the pages, and a network loop
+ * may wait for that CPU. So between two syncs, the job starts the write-back of small appends in
+ * pieces. This write-behind waits for nothing and moves no synced end. The next sync reports its errors.
+ *
  * A log without readers (STI_APPEND_NO_READERS) drops a closed segment from the page cache once it
  * is synced, so that the next writes reuse its pages (decision 0085). The active segment stays
  * cached, because recovery and a new leader read it.
@@ -32,6 +36,8 @@ enum {
     ROUNDS_MAX = 16,              /* syncs before the job yields its thread */
     UNSYNCED_BYTES_MAX = 4 << 20, /* in the active segment, before an early sync */
     SMALL_LOG_BYTES = 16 << 20,   /* a smaller log of one segment is not synced early */
+    BEHIND_BYTES = 512 << 10,     /* a piece of the write-behind */
+    BEHIND_US = 10000,            /* between two of them, in the whole store */
     STEP_SEGMENTS = 32,           /* a sync reports its progress after this many segments, */
     STEP_BYTES = 32 << 20,        /* or after the segment that reaches this many bytes */
     RETRY_US = 100000             /* delay after a lack of descriptors or memory */
@@ -87,13 +93,18 @@ void smm_flush_request(struct sti_storage_partition *part, int64_t until)
     pthread_mutex_unlock(&part->mu);
 }
 
+/* @locks part->mu held */
+static bool is_small(const struct sti_storage_partition *part)
+{
+    return part->seg_count == 1 && smm_segment_active(part)->size < SMALL_LOG_BYTES;
+}
+
 /* True if so much data is unsynced that a sync is due under any policy. @locks part->mu held */
 static bool exceeds_unsynced_limit(const struct sti_storage_partition *part)
 {
     STI_ASSERT_LOCKED(&part->mu);
     const struct smm_segment *seg = smm_segment_active(part);
-    return seg->size - seg->synced_size >= UNSYNCED_BYTES_MAX &&
-           (part->seg_count > 1 || seg->size >= SMALL_LOG_BYTES);
+    return seg->size - seg->synced_size >= UNSYNCED_BYTES_MAX && !is_small(part);
 }
 
 bool smm_flush_appended(struct sti_storage_partition *part, bool claim)
@@ -137,6 +148,55 @@ void smm_flush_tick(struct smm_job *job)
     }
     pthread_cond_broadcast(&part->changed);
     pthread_mutex_unlock(&part->mu);
+}
+
+/* ---- write-behind -------------------------------------------------------------------------- */
+
+/* Get the range of the active segment for the next write-behind. It ends at a whole piece, so that
+ * appends do not touch its pages again.
+ * @return false if none is due
+ * @locks part->mu held */
+static bool behind_range(const struct sti_storage_partition *part, uint32_t *from, uint32_t *to)
+{
+    STI_ASSERT_LOCKED(&part->mu);
+    const struct smm_segment *seg = smm_segment_active(part);
+    *from = MAX(seg->synced_size, seg->behind_size);
+    *to = seg->size - seg->size % BEHIND_BYTES;
+    return *from < *to && !is_small(part) && part->settings.flush_policy != STI_FLUSH_COMMIT &&
+           part->sync_target <= part->synced_end && part->waiters == NULL && !part->sync_paused;
+}
+
+void smm_flush_write_behind(struct sti_storage_partition *part, uint64_t len)
+{
+    uint32_t from, to;
+    if (len >= BEHIND_BYTES || !behind_range(part, &from, &to) ||
+        atomic_load(&part->sync_job->state) != SMM_JOB_IDLE) {
+        return;
+    }
+    uint64_t now_us = sti_now_us(part->store->host);
+    if (now_us >= atomic_load(&part->store->behind_us)) {
+        atomic_store(&part->store->behind_us, now_us + BEHIND_US);
+        smm_job_post(part->sync_job, sync_queue(part));
+    }
+}
+
+/* Start the write-back of the range that is due. A failure only leaves more to the next sync.
+ * @thread the sync job */
+static void write_behind(struct sti_storage_partition *part)
+{
+    struct smm_file *file = NULL;
+    uint32_t from, to;
+    pthread_mutex_lock(&part->mu);
+    struct smm_segment *seg = smm_segment_active(part);
+    int64_t base_offset = seg->base_offset;
+    uint64_t serial = seg->serial;
+    bool due = behind_range(part, &from, &to);
+    seg->behind_size = due ? to : seg->behind_size;
+    pthread_mutex_unlock(&part->mu);
+    if (due && smm_file_acquire(part, base_offset, serial, &file, NULL) == STI_OK) {
+        (void)sync_file_range(file->log_fd, from, to - from, SYNC_FILE_RANGE_WRITE);
+        smm_file_unref(file);
+    }
 }
 
 /* ---- syncing ------------------------------------------------------------------------------- */
@@ -515,6 +575,7 @@ static void run_rounds(struct sti_storage_partition *part, int rounds_max)
 
 void smm_flush_run(struct smm_job *job)
 {
+    write_behind(job->part);
     run_rounds(job->part, ROUNDS_MAX);
 }
 

@@ -604,6 +604,7 @@ static int append_locked(struct sti_storage_partition *part, struct sti_storage_
         STI_CRASH_POINT("segment.append.after_publish");
         pthread_mutex_lock(&part->mu);
         *claimed = smm_flush_appended(part, true);
+        smm_flush_write_behind(part, first.len);
         pthread_mutex_unlock(&part->mu);
         if (rolled >= 0) {
             smm_flush_request(part, rolled);

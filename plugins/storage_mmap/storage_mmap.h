@@ -102,6 +102,7 @@ struct smm_store {
     char boot_id[37];               /* the kernel's boot ID; "" if unknown */
     _Atomic uint64_t free_bytes;    /* the last result of smm_space; UINT64_MAX: none */
     _Atomic uint64_t unreserved_us; /* last release of idle reservations; 0: never */
+    _Atomic uint64_t behind_us;     /* the earliest time for the next write-behind */
     _Atomic uint32_t fast_count;    /* fast partitions: see spare.c */
 
     pthread_mutex_t table_mu; /* protects the hash table of open partitions */
@@ -155,6 +156,7 @@ struct smm_segment {
     uint32_t padded_end;         /* (w) the file may have padding up to here */
     uint32_t busy_from;          /* (w) write_size when it last had no reserved space */
     uint32_t synced_size;        /* bytes that survive a power failure */
+    uint32_t behind_size;        /* the write-behind has covered the bytes up to here */
     uint32_t index_count;        /* closed segments: index entries, or SMM_INDEX_UNKNOWN */
     uint32_t first_crc;          /* the CRC in the header of the first batch */
     uint32_t last_crc, last_pos; /* CRC and position of the last batch */
@@ -600,6 +602,9 @@ void smm_flush_tick(struct smm_job *job);
  * @return true if the caller must call smm_flush_claimed
  * @locks part->mu held */
 bool smm_flush_appended(struct sti_storage_partition *part, bool claim);
+/* Post a write-behind if one is due after an append of `len` bytes; see flush.c.
+ * @locks part->mu held */
+void smm_flush_write_behind(struct sti_storage_partition *part, uint64_t len);
 /* Run one sync on the writer's thread. This saves a wake-up, which costs a quarter of a sync on a
  * fast disk. Appends that arrive meanwhile wait on the strand and share the next sync.
  * @thread strand

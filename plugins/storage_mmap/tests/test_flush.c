@@ -579,6 +579,46 @@ static void test_only_closed_segments_without_readers_leave_the_cache(void **sta
     }
 }
 
+static _Atomic int64_t behind_bytes;
+
+/* Replaces the function of libc. */
+int sync_file_range(int fd, off64_t offset, off64_t count, unsigned flags)
+{
+    (void)fd;
+    behind_bytes += offset == behind_bytes && flags == SYNC_FILE_RANGE_WRITE ? count : 0;
+    return 0;
+}
+
+/* Append `batches` and wait for the sync job. @return the bytes of all write-behinds so far */
+static int64_t append_behind(uint32_t batches, uint64_t not_before_us)
+{
+    part->store->behind_us = not_before_us;
+    append(part->written_end, batches);
+    pthread_mutex_lock(&part->mu);
+    while (atomic_load(&part->sync_job->state) != SMM_JOB_IDLE) {
+        pthread_cond_wait(&part->changed, &part->mu);
+    }
+    pthread_mutex_unlock(&part->mu);
+    return behind_bytes;
+}
+
+static void test_write_behind_is_no_sync(void **state)
+{
+    enum { PIECE = 512 << 10, HALF = PIECE / 2 / LEN + 1 };
+    struct sti_storage_settings settings = fx.settings;
+    (void)state;
+    settings.segment_bytes = 4 << 20;
+    append(0, 16);
+    assert_int_equal(fx.api->configure(part, &settings, NULL), STI_OK);
+    assert_int_equal(append_behind(HALF, 0), 0); /* it begins the second segment */
+    assert_int_equal(part->seg_count, 2);
+    assert_int_equal(append_behind(HALF, 0), PIECE);
+    assert_int_equal(append_behind(2 * HALF, 0), PIECE); /* a large append */
+    assert_int_equal(append_behind(1, UINT64_MAX), PIECE);
+    assert_int_equal(append_behind(1, 0), 2 * PIECE);
+    assert_int_equal(check_truth(), 16);
+}
+
 static void test_a_commit_does_not_wait_for_background_syncs(void **state)
 {
     (void)state;
@@ -654,6 +694,7 @@ int main(void)
         CASE(test_what_cannot_be_removed_is_not_forgotten, setup),
         CASE(test_a_sync_changes_no_age, setup),
         CASE(test_only_closed_segments_without_readers_leave_the_cache, setup),
+        CASE(test_write_behind_is_no_sync, setup),
         CASE(test_background_syncs_leave_a_thread_free, setup),
         CASE(test_a_commit_does_not_wait_for_background_syncs, setup),
     };
