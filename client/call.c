@@ -271,7 +271,7 @@ static void call_connected(struct cl_connect *connect, const struct cl_failure *
 void cl_call_start(struct cl_call *call, struct cl_conn *conn, enum cl_method method,
                    grpc_byte_buffer *out, uint64_t due_us)
 {
-    call->tag.complete = call_complete;
+    call->tag = (struct cl_tag){.complete = call_complete};
     call->method = method;
     call->due_us = due_us;
     call->out = out;

@@ -31,6 +31,33 @@ grpc_call_error cl_batch_start(grpc_call *call, const grpc_op *ops, size_t count
     return grpc_call_start_batch(call, ops, count, tag, NULL);
 }
 
+void cl_tag_post(struct sti_client *client, struct cl_tag *tag)
+{
+    (void)cl_batch_start(client->wake_call, NULL, 0, tag);
+}
+
+bool cl_batch_run(struct sti_client *client, grpc_call *call, const grpc_op *op, struct cl_tag *tag)
+{
+    void *cached = NULL;
+    int ok = 0;
+    grpc_completion_queue_thread_local_cache_init(client->queue);
+    if (cl_batch_start(call, op, 1, tag) != GRPC_CALL_OK) {
+        abort(); /* gRPC fails here only on API misuse */
+    }
+    if (grpc_completion_queue_thread_local_cache_flush(client->queue, &cached, &ok) == 0) {
+        return false;
+    }
+    struct cl_tag *first = cached;
+    if (first != tag) { /* gRPC has used this thread for another operation too */
+        TAG_TAKEN(first);
+        if (ok == 0) {
+            first->failed = true;
+        }
+        cl_tag_post(client, first);
+    }
+    return first == tag;
+}
+
 static void wake_complete(struct cl_tag *tag, bool ok)
 {
     (void)tag;
@@ -40,7 +67,7 @@ static void wake_complete(struct cl_tag *tag, bool ok)
 void cl_wake(struct sti_client *client)
 {
     if (!cl_on_poll_thread(client)) {
-        (void)cl_batch_start(client->wake_call, NULL, 0, &client->wake_tag);
+        cl_tag_post(client, &client->wake_tag);
     }
 }
 
@@ -59,7 +86,9 @@ static void *poll_main(void *arg)
         if (event.type == GRPC_OP_COMPLETE) {
             struct cl_tag *tag = event.tag;
             TAG_TAKEN(tag);
-            tag->complete(tag, event.success != 0);
+            bool ok = event.success != 0 && !tag->failed;
+            tag->failed = false;
+            tag->complete(tag, ok);
         } else if (spins) {
             (void)sched_yield(); /* the node or the application may need this CPU */
         }
@@ -397,7 +426,7 @@ static void connect_complete(struct cl_tag *tag, bool ok)
 
 void cl_connect_start(struct cl_connect *connect, struct cl_conn *conn, uint64_t due_us)
 {
-    connect->tag.complete = connect_complete;
+    connect->tag = (struct cl_tag){.complete = connect_complete};
     connect->conn = conn;
     connect->due_us = due_us;
     connect->seen = grpc_channel_check_connectivity_state(conn->channel, 0);

@@ -3,10 +3,19 @@
 
 #include <sys/param.h>
 
+static bool credit_take(struct pace *pace)
+{
+    bool enough = pace->credit >= PACE_CREDIT;
+    pace->credit -= enough ? PACE_CREDIT : 0;
+    return enough;
+}
+
 bool pace_holds(struct pace *pace, uint64_t now_us, uint64_t bytes, bool in_flight)
 {
     if (now_us >= pace_pause_us(pace)) {
-        pace->streak = 0;
+        if (now_us >= pace->since_us + PACE_STALL_US || !credit_take(pace)) {
+            pace_reset(pace);
+        }
     } else if (pace->streak < PACE_STREAK_MIN + pace->penalty) {
         pace->streak += in_flight ? 1u : 0u;
     } else if (now_us < pace->since_us + PACE_US && pace->bytes + bytes < PACE_BYTES) {
@@ -14,6 +23,7 @@ bool pace_holds(struct pace *pace, uint64_t now_us, uint64_t bytes, bool in_flig
         return true;
     } else {
         pace->penalty = pace->penalty * 7 / 8;
+        pace->credit = MIN(pace->credit + 1, (uint32_t)PACE_CREDIT_MAX);
     }
     pace->since_us = now_us;
     pace->bytes = 0;
@@ -27,13 +37,15 @@ uint64_t pace_pause_us(const struct pace *pace)
 
 void pace_reset(struct pace *pace)
 {
-    pace->streak = 0;
+    pace->streak = pace->credit = 0;
 }
 
 void pace_missed(struct pace *pace)
 {
-    pace->penalty = MIN(4 * pace->penalty + PACE_STREAK_MIN, PACE_STREAK_MAX - PACE_STREAK_MIN);
-    pace_reset(pace);
+    if (!credit_take(pace)) {
+        pace->penalty = MIN(4 * pace->penalty + PACE_STREAK_MIN, PACE_STREAK_MAX - PACE_STREAK_MIN);
+        pace_reset(pace);
+    }
 }
 
 uint32_t pace_overlaps(uint32_t overlaps, int32_t replicas_synced, uint64_t round_trip_us)
@@ -42,6 +54,14 @@ uint32_t pace_overlaps(uint32_t overlaps, int32_t replicas_synced, uint64_t roun
         return 0;
     }
     return round_trip_us <= PACE_QUICK_SYNC_US ? PACE_SLOW_SYNCS : MAX(overlaps, 1u) - 1;
+}
+
+uint32_t pace_promptness(uint32_t promptness, int32_t replicas_synced, uint64_t round_trip_us)
+{
+    if (replicas_synced <= 0 && round_trip_us <= PACE_PROMPT_US) {
+        return MIN(promptness + 1, 2u * PACE_PROMPT_MIN);
+    }
+    return MAX(promptness, 2u) - 2;
 }
 
 void pace_spin_update(struct pace_spin *spin, uint64_t now_us, uint64_t round_trip_us, bool wanted)

@@ -69,8 +69,9 @@ struct partition {
     struct pstream *stream; /* carries the sent batches and the next one */
     struct batch *open;
     struct batch_list queue, sent;
-    uint32_t pending;  /* sent batches without a response */
-    uint32_t overlaps; /* see pace_overlaps */
+    uint32_t pending;    /* sent batches without a response */
+    uint32_t overlaps;   /* see pace_overlaps */
+    uint32_t promptness; /* see pace_promptness */
     struct pace_spin spin;
     bool offline;  /* the latest lookup found no leader */
     uint64_t load; /* bytes without a report */

@@ -397,13 +397,14 @@ static void ignore_former_leader(const struct partition *part, struct cl_failure
 
 /* Decide how the records after a stored batch are sent, and how their response is awaited.
  * @thread poll thread */
-static void adapt_to_sync(const struct batch *b, const Streamit__V1__ProduceResult *result,
-                          uint64_t now_us)
+static void adapt_to_response(const struct batch *b, const Streamit__V1__ProduceResult *result,
+                              uint64_t now_us)
 {
     struct partition *part = b->part;
     struct sti_producer *producer = part->topic->producer;
     uint64_t round_trip_us = now_us - b->sent_us;
     part->overlaps = pace_overlaps(part->overlaps, result->replicas_synced, round_trip_us);
+    part->promptness = pace_promptness(part->promptness, result->replicas_synced, round_trip_us);
     bool wanted = part->overlaps > 0 && part->open != NULL && producer->config.linger_ms == 0;
     pace_spin_update(&part->spin, now_us, round_trip_us, wanted);
     if (part->spin.active) {
@@ -429,7 +430,7 @@ void producer_on_result(struct batch *b, const Streamit__V1__ProduceResult *resu
         part->failures = 0;
         part->stuck = false;
         part->stream->progress_us = cl_now_us();
-        adapt_to_sync(b, result, part->stream->progress_us);
+        adapt_to_response(b, result, part->stream->progress_us);
     }
     part->pending--;
     bool stored = failure.err.code == STI_OK;
