@@ -11,6 +11,8 @@
 #include <sys/param.h>
 #include <time.h>
 
+#include "block.h"
+
 /* A batch that is slightly too large is sent, because the server may have a newer limit. A much
  * larger one fails here: it would end the stream, and leave other batches in doubt. */
 enum { TOO_LARGE_SLACK = 32768 };
@@ -52,6 +54,7 @@ bool batch_list_remove(struct batch_list *list, struct batch *b)
 static void batch_free(struct batch *b)
 {
     sti_batch_builder_free(b->builder);
+    block_free(b->block);
     free(b->opaques);
     free(b);
 }
@@ -74,6 +77,13 @@ grpc_slice producer_batch_slice(struct batch *b)
                                          batch_unref, b);
 }
 
+/* The memory that a spare batch keeps. */
+static size_t batch_spare_bytes(const struct batch *b)
+{
+    size_t len = sti_batch_builder_len(b->builder);
+    return b->block != NULL ? MAX(len, (size_t)BLOCK_BYTES) : len;
+}
+
 /* Return an empty batch for a partition, or NULL if memory runs out.
  * @locks producer->mu held */
 static struct batch *batch_get(struct partition *part, struct sti_err *err)
@@ -82,7 +92,7 @@ static struct batch *batch_get(struct partition *part, struct sti_err *err)
     struct batch *b = producer->spare;
     if (b != NULL) {
         producer->spare = b->next;
-        producer->spare_bytes -= sti_batch_builder_len(b->builder);
+        producer->spare_bytes -= batch_spare_bytes(b);
         sti_batch_builder_reset(b->builder);
     } else {
         b = calloc(1, sizeof *b);
@@ -93,6 +103,10 @@ static struct batch *batch_get(struct partition *part, struct sti_err *err)
                               part->topic->topic->name, part->index);
             return NULL;
         }
+    }
+    if (part->fills_blocks && b->block == NULL &&
+        (b->block = block_new(&producer->spare_block)) != NULL) {
+        sti_batch_builder_lend(b->builder, b->block, BLOCK_BYTES);
     }
     b->next = NULL;
     b->part = part;
@@ -117,7 +131,7 @@ static struct batch *batch_get(struct partition *part, struct sti_err *err)
 static void batch_put(struct sti_producer *producer, struct batch *b)
 {
     STI_ASSERT_LOCKED(&producer->mu);
-    size_t len = sti_batch_builder_len(b->builder);
+    size_t len = batch_spare_bytes(b);
     if (producer->spare_bytes + len > producer->config.window_bytes ||
         atomic_load_explicit(&b->refs, memory_order_acquire) != 1) {
         batch_unref(b);
@@ -312,6 +326,8 @@ static void linger_arm(struct sti_producer *producer)
 struct batch *producer_open_take(struct partition *part)
 {
     struct batch *b = part->open;
+    size_t len = b == NULL ? 0 : sti_batch_builder_len(b->builder);
+    part->fills_blocks = len > BLOCK_BYTES / 2 && len <= BLOCK_BYTES;
     part->open = NULL;
     list_remove(&part->linger_node);
     return b;
@@ -930,6 +946,7 @@ void sti_producer_close(struct sti_producer *producer, uint32_t timeout_ms)
         producer->spare = b->next;
         batch_free(b);
     }
+    block_free(producer->spare_block);
     while (producer->topics != NULL) {
         struct sti_producer_topic *topic = producer->topics;
         producer->topics = topic->next;

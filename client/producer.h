@@ -34,6 +34,7 @@ struct batch {
     struct partition *part;
     uint8_t topic_id[16]; /* of the topic for which its partition was chosen */
     struct sti_batch_builder *builder;
+    uint8_t *block; /* the builder's memory, or NULL if it has its own */
     void **opaques;
     uint32_t count, opaque_capacity;
     uint64_t window_bytes;
@@ -73,8 +74,9 @@ struct partition {
     uint32_t overlaps;   /* see pace_overlaps */
     uint32_t promptness; /* see pace_promptness */
     struct pace_spin spin;
-    bool offline;  /* the latest lookup found no leader */
-    uint64_t load; /* bytes without a report */
+    bool offline;      /* the latest lookup found no leader */
+    bool fills_blocks; /* its last batch needed most of a block, so the next one gets a block */
+    uint64_t load;     /* bytes without a report */
     /* Until its next report, a send waits for the backlog only up to this time; 0: not set yet. */
     uint64_t backlog_due_us;
     /* Retry state. */
@@ -205,6 +207,7 @@ struct sti_producer {
     struct pstream *streams;
     struct batch *spare;
     uint64_t spare_bytes;
+    uint8_t *spare_block;   /* see block_new */
     struct list unreported; /* batches without a report, the oldest first */
     struct cl_timer expiry;
     bool expiry_armed;

@@ -10,6 +10,7 @@
 
 #include <cmocka.h>
 
+#include "block.h"
 #include "internal.h"
 #include "pace.h"
 #include "producer.h"
@@ -580,6 +581,7 @@ static void batches_free(struct batch *batch)
     for (struct batch *next; batch != NULL; batch = next) {
         next = batch->next;
         sti_batch_builder_free(batch->builder);
+        block_free(batch->block);
         free(batch->opaques);
         free(batch);
     }
@@ -591,6 +593,7 @@ static int backlog_teardown(void **state)
     batches_free(b->part.open);
     batches_free(b->part.queue.head);
     batches_free(b->reported.head);
+    block_free(b->producer.spare_block);
     pthread_cond_destroy(&b->producer.changed);
     pthread_mutex_destroy(&b->producer.mu);
     free(b);
@@ -630,6 +633,27 @@ static bool send_waits(struct backlog *b, uint32_t flags)
     }
     expect_send_returns(b, STI_OK);
     return false;
+}
+
+static void test_large_batches_share_huge_pages(void **state)
+{
+    static const uint8_t value[BLOCK_BYTES + 1];
+    static const size_t lens[] = {BLOCK_BYTES / 2, BLOCK_BYTES / 2, 1, sizeof value, 1};
+    const uint8_t *blocks[sizeof lens / sizeof *lens];
+    struct backlog *b = *state;
+    b->producer.config.window_bytes = 8 * (uint64_t)BLOCK_BYTES;
+    for (size_t i = 0; i < sizeof lens / sizeof *lens; i++) {
+        struct sti_producer_record record = {
+            .value = value, .value_len = lens[i], .flags = STI_SEND_NO_WAIT};
+        assert_int_equal(sti_producer_send(&b->topic, &record, NULL), STI_OK);
+        blocks[i] = b->part.open->block;
+    }
+    assert_null(blocks[0]);
+    assert_ptr_equal(b->part.queue.head->next->data, blocks[1]);
+    assert_int_equal((uintptr_t)blocks[1] % (2 * (size_t)BLOCK_BYTES), 0);
+    assert_ptr_equal(blocks[2], blocks[1] + BLOCK_BYTES);
+    assert_null(blocks[3]); /* after a small batch */
+    assert_null(blocks[4]); /* after a batch that exceeds a block */
 }
 
 static void report_oldest(struct backlog *b)
@@ -727,6 +751,8 @@ int main(void)
                                         backlog_teardown),
         cmocka_unit_test_setup_teardown(test_a_partition_that_stalls_alone_delays_one_send,
                                         backlog_setup, backlog_teardown),
+        cmocka_unit_test_setup_teardown(test_large_batches_share_huge_pages, backlog_setup,
+                                        backlog_teardown),
         cmocka_unit_test(test_addresses),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);

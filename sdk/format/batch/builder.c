@@ -15,6 +15,7 @@ struct sti_batch_builder {
     struct batch_buf raw;    /* space for the header, then the records */
     struct batch_buf packed; /* space for the header, then compressed records */
     struct batch_deflater *deflater;
+    bool lent;  /* the memory of `raw` belongs to the caller */
     size_t len; /* bytes in `raw`, at least STI_BATCH_HEADER_LEN     */
     int32_t count;
     int codec, level;
@@ -75,7 +76,7 @@ void sti_batch_builder_free(struct sti_batch_builder *builder)
 {
     if (builder != NULL) {
         batch_deflater_free(builder->deflater);
-        free(builder->raw.data);
+        free(builder->lent ? NULL : builder->raw.data);
         free(builder->packed.data);
         free(builder);
     }
@@ -88,6 +89,15 @@ void sti_batch_builder_reset(struct sti_batch_builder *builder)
     builder->base_timestamp = builder->max_timestamp = -1;
     builder->old.total_len = 0;
     sti_batch_builder_producer(builder, -1, -1, -1);
+}
+
+void sti_batch_builder_lend(struct sti_batch_builder *builder, uint8_t *memory, size_t capacity)
+{
+    free(builder->lent ? NULL : builder->raw.data);
+    builder->raw.data = memory;
+    builder->raw.capacity = capacity;
+    builder->lent = true;
+    sti_batch_builder_reset(builder);
 }
 
 void sti_batch_builder_producer(struct sti_batch_builder *builder, int64_t producer_id,
@@ -162,7 +172,17 @@ static int builder_reserve(struct sti_batch_builder *builder, size_t len, struct
                            "a record of %zu bytes does not fit behind %zu bytes and %d records",
                            len, builder->len, (int)builder->count);
     }
-    return batch_buf_reserve(&builder->raw, builder->len + len, builder->len, err);
+    if (!builder->lent) {
+        return batch_buf_reserve(&builder->raw, builder->len + len, builder->len, err);
+    }
+    uint8_t *own = malloc(builder->len + len);
+    if (own == NULL) {
+        return sti_err_set(err, STI_E_NO_MEMORY, "no memory for a record of %zu bytes", len);
+    }
+    memcpy(own, builder->raw.data, builder->len);
+    builder->raw = (struct batch_buf){.data = own, .capacity = builder->len + len};
+    builder->lent = false;
+    return STI_OK;
 }
 
 /* The numeric fields of a record. */

@@ -340,6 +340,31 @@ static void lengths_are_foretold(void **state)
     sti_batch_builder_free(builder);
 }
 
+static void lent_memory_is_used_until_a_batch_outgrows_it(void **state)
+{
+    uint8_t memory[256];
+    struct sti_batch_builder *own, *lent;
+    const uint8_t *data, *expected;
+    size_t len, expected_len;
+    (void)state;
+    assert_int_equal(sti_batch_builder_new(&own, STI_CODEC_NONE, 0, NULL), STI_OK);
+    assert_int_equal(sti_batch_builder_new(&lent, STI_CODEC_NONE, 0, NULL), STI_OK);
+    append_ten(lent);
+    sti_batch_builder_lend(lent, memory, sizeof memory);
+    for (int round = 0; round < 3; round++) {
+        append_ten(own);
+        append_ten(lent);
+        assert_int_equal(sti_batch_builder_finish(own, &expected, &expected_len, NULL), STI_OK);
+        assert_int_equal(sti_batch_builder_finish(lent, &data, &len, NULL), STI_OK);
+        assert_int_equal(len, expected_len);
+        assert_memory_equal(data, expected, len);
+        assert_int_equal(data == memory, round == 0);
+    }
+    sti_batch_builder_lend(lent, memory, sizeof memory);
+    sti_batch_builder_free(lent);
+    sti_batch_builder_free(own);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -350,6 +375,7 @@ int main(void)
         cmocka_unit_test(limits_of_two_gigabytes),
         cmocka_unit_test(finish_twice_and_go_on),
         cmocka_unit_test(reset_forgets_everything),
+        cmocka_unit_test(lent_memory_is_used_until_a_batch_outgrows_it),
         cmocka_unit_test(producer_identity),
         cmocka_unit_test(timestamps),
         cmocka_unit_test(lengths_are_foretold),

@@ -304,6 +304,12 @@ STI_API int sti_batch_builder_new(struct sti_batch_builder **out, int codec, int
 STI_API void sti_batch_builder_free(struct sti_batch_builder *builder);
 /* Forget the records, keep the buffers. */
 STI_API void sti_batch_builder_reset(struct sti_batch_builder *builder);
+/* Forget the records, and build all further batches in the caller's memory. A batch that outgrows it
+ * moves to memory of the builder's own.
+ * @param memory    borrowed until the builder is freed, or gets other memory
+ * @param capacity  its bytes; at least STI_BATCH_HEADER_LEN */
+STI_API void sti_batch_builder_lend(struct sti_batch_builder *builder, uint8_t *memory,
+                                    size_t capacity);
 /* Append one record. key NULL: null key; value NULL: null value. Bytes are copied.
  * @return STI_OK, STI_E_MESSAGE_TOO_LARGE (the batch would pass 2^31 - 1 bytes or records),
  * STI_E_NO_MEMORY; the batch is then unchanged */
