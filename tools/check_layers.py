@@ -58,7 +58,7 @@ FILE_ORDER = {
 
     "broker/partition": ["pauses", "state", "table", "epochs", "cleaner_checkpoint", "watermark_checkpoint", "timestamp",
                          "producer_id", "producer_state", "transaction_log", "stable", "refusals", "idempotence", "joins",
-                         "open_queue", "acks", "replica_failure", "stall", "append", "role", "discarded", "retention", "isr", "replica_verify", "replica", "repair", "epoch_bump", "open", "reopen",
+                         "open_queue", "acks", "replica_failure", "stall", "append", "role", "discarded", "retention", "isr", "replica_verify", "forward", "replica", "repair", "epoch_bump", "open", "reopen",
                          "partition", "manager"],
 
     "broker/cluster": ["state", "impairment", "peer_service", "controller", "membership", "watchdog", "restart_election", "unclean_recovery",

@@ -244,6 +244,12 @@ void brk_open_queue_add_bytes(struct brk_partition *part, uint64_t bytes);
 /* Free the slot of a finished open, and report progress. @thread strand */
 void brk_open_queue_finish(struct brk_partition *part, bool failed, uint64_t cut_bytes);
 
+/* ---- forward.c ------------------------------------------------------------------------------- */
+
+/* Fill in the results of a prepared read, without storage and without running its `done`.
+ * @return false if storage must serve it @locks none */
+bool brk_forward(struct brk_partition *part, struct sti_replica_read *op);
+
 /* ---- acks.c, replica_failure.c --------------------------------------------------------------- */
 
 /* Add written batches to the acknowledgement queue. @locks part->mu held */

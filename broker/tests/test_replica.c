@@ -1,8 +1,11 @@
 /* test_replica.c -- the operations of a replication plugin, driven by a plain one: partition t-0
  * and t-1 of this node play leader and follower, and the test carries records between them. */
+#include <stdlib.h>
 #include <string.h>
 
 #include "fixture.h"
+#include "lib/base/cursor.h"
+#include "streamit/engine.h"
 #include "streamit/internal/cluster.pb-c.h"
 
 enum { SELF = 1, OTHER = 2 };
@@ -165,6 +168,80 @@ static void same(struct fixture *fix)
     int64_t end = fs_check_dense(fix->fs, "t", 0);
     assert_int_equal(fs_check_dense(fix->fs, "t", 1), end);
     assert_true(fs_same(fix->fs, "t", 0, 1));
+}
+
+/* Read as for an ordinary fetch, and compare the result with that of storage.
+ * @return how many of its slices belong to `buffer` */
+static uint32_t forwarded(struct fixture *fix, struct sti_shared *buffer, int64_t offset,
+                          uint64_t max_bytes)
+{
+    struct fr_partition leader = part_of(fix, 0);
+    struct sti_slice slices[2][8];
+    struct sti_replica_read ops[2];
+    uint8_t *bytes[2];
+    size_t len;
+    uint32_t before = sti_shared_refs(buffer), shared = 0;
+    for (int i = 0; i < 2; i++) {
+        struct outcome outcome = {.status = 0};
+        ops[i] = (struct sti_replica_read){.struct_size = sizeof *ops,
+                                           .leader_epoch = leader.role.leader_epoch,
+                                           .last_epoch = -1,
+                                           .read = {.flags = STI_READ_MEMORY,
+                                                    .offset = offset,
+                                                    .max_bytes = max_bytes,
+                                                    .slices = slices[i],
+                                                    .slice_max = 8},
+                                           .done = read_done,
+                                           .user = &outcome,
+                                           .flags = i == 0 ? 0 : STI_REPLICA_MAY_WAIT};
+        assert_int_equal(outcome_wait(&outcome, leader.ops->read(leader.ctx, &ops[i])), STI_OK);
+        shared = sti_shared_refs(buffer) - before;
+        assert_true(i == 1 || shared == 0);
+        bytes[i] = slices_join(slices[i], ops[i].read.slice_count, &len);
+        assert_int_equal(len, ops[i].read.bytes);
+        for (uint32_t j = 0; j < ops[i].read.slice_count; j++) {
+            sti_slice_release(&slices[i][j]);
+        }
+    }
+    assert_int_equal(len, ops[0].read.bytes);
+    assert_memory_equal(bytes[0], bytes[1], len);
+    assert_int_equal(ops[0].read.next_offset, ops[1].read.next_offset);
+    assert_int_equal(ops[0].read.last_epoch, ops[1].read.last_epoch);
+    free(bytes[0]);
+    free(bytes[1]);
+    return shared;
+}
+
+static void test_waiting_batches_are_forwarded(void **state)
+{
+    enum { LARGE = 100000, CALLS = 5 };
+    struct fixture *fix = *state;
+    struct produce_call calls[CALLS];
+    struct sti_shared buffer;
+    sti_shared_init(&buffer, NULL); /* the test keeps its reference */
+    elect(fix, 0);
+    for (unsigned i = 0; i < CALLS; i++) { /* large, large, small, large without an owner, large */
+        produce_init(&calls[i], STI_ACKS_QUORUM);
+        produce_add(&calls[i], "t", 0, 1, i == 2 ? 10 : LARGE, 0);
+        calls[i].slices[0].owner = i == 3 ? NULL : &buffer.owner;
+        produce_send(fix, &calls[i]);
+        fix_wait_metric(fix, "streamit_produce_acks_waiting", i + 1);
+        if (i == 1) {
+            assert_int_equal(forwarded(fix, &buffer, 0, 1 << 20), 2);
+        }
+    }
+    assert_int_equal(forwarded(fix, &buffer, 0, 1 << 20), 0); /* storage returns much more */
+    assert_int_equal(forwarded(fix, &buffer, 0, LARGE + 1000), 1);
+    assert_int_equal(forwarded(fix, &buffer, 1, 1), 1);
+    assert_int_equal(forwarded(fix, &buffer, 2, 1), 0);
+    assert_int_equal(forwarded(fix, &buffer, 3, 1), 0);
+    assert_int_equal(forwarded(fix, &buffer, 4, 1 << 20), 1);
+    safe(fix, 0, CALLS);
+    for (unsigned i = 0; i < CALLS; i++) {
+        produce_fini(&calls[i]);
+    }
+    assert_int_equal(forwarded(fix, &buffer, 4, 1 << 20), 0);
+    assert_int_equal(sti_shared_refs(&buffer), 1);
 }
 
 static void test_a_follower_copies(void **state)
@@ -758,6 +835,7 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         TEST(a_follower_copies),
+        TEST(waiting_batches_are_forwarded),
         TEST(appends_are_repeated),
         TEST(small_copies_are_appended_here),
         TEST(only_a_follower_has_no_readers),

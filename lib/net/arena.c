@@ -17,6 +17,21 @@ struct net_arena_block {
     max_align_t bytes[];
 };
 
+void net_arena_share(const struct net_arena *arena, struct sti_slice *batch,
+                     const struct sti_slice *message)
+{
+    enum { MESSAGE_BYTES_MAX = 4 << 20, LIMIT_MIN = 256 << 20 };
+    if (arena->account == NULL || batch->len <= message->len / 2 ||
+        message->len > MESSAGE_BYTES_MAX) {
+        return;
+    }
+    const struct ledger_limits *limits = &arena->account->ledger->limits;
+    uint64_t limit = limits->share != 0 ? limits->share : limits->total;
+    if (limit == 0 || limit >= LIMIT_MIN) {
+        batch->owner = message->owner;
+    }
+}
+
 void net_arena_cover(struct net_arena *arena, uint64_t bytes)
 {
     if (arena->account != NULL && arena->spent + bytes > arena->charged) {

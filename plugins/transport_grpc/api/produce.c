@@ -40,6 +40,9 @@ int gsv_produce_read(struct gsv *gsv, struct net_arena *arena, enum gsv_produce_
         const struct gsv_produce_row *row = &(*out)->rows[i];
         (*out)->slow = (*out)->slow || (*out)->record_bytes > GSV_INLINE_BYTES ||
                        (row->record_count > 0 && row->codec != STI_CODEC_NONE);
+        if (count == 1 && row->row.slice_count == 1) {
+            net_arena_share(arena, (struct sti_slice *)(uintptr_t)row->row.slices, spans);
+        }
     }
     return rc;
 }

@@ -10,6 +10,7 @@
 #include <string.h>
 
 #include "lib/base/encoding.h"
+#include "lib/net/budget.h"
 #include "partitions.h"
 #include "streamit/record_batch.h"
 #include "transaction_call.h"
@@ -216,6 +217,8 @@ static bool add_topic(struct kfk_request *request, const struct kfk_produce_requ
         memcpy(row->base.topic_id, in->topic_id, sizeof row->base.topic_id);
         row->base.slices = data->records.slices;
         row->base.slice_count = data->records.count;
+        const struct sti_slice frame = net_buffer_slice(request->frame);
+        net_arena_share(&request->arena, data->records.slices, &frame);
     }
     return true;
 }

@@ -101,7 +101,10 @@ struct sti_produce_row {
     int32_t partition;
     const char *topic;
     uint8_t topic_id[16];
-    const struct sti_slice *slices; /* exactly one record batch v2; borrowed until done */
+    /* Exactly one record batch v2; borrowed until done. If a slice has an owner, the broker may take
+     * a reference to send it to followers. That can outlive `done` and the transport's `stop`, but
+     * not its `destroy`. Name an owner only if it holds little more than the batch. */
+    const struct sti_slice *slices;
     uint32_t slice_count;
     /* results */
     int32_t status;

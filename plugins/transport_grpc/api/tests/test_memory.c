@@ -479,6 +479,30 @@ static void test_rows_of_records_keep_no_builders(void **state)
 
 #define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
 
+static bool is_shared(struct ledger_limits limits, size_t batch_len, size_t message_len)
+{
+    struct sti_slice_owner owner = {.ref = NULL};
+    struct sti_slice batch = {.len = batch_len}, message = {.len = message_len, .owner = &owner};
+    struct ledger ledger;
+    ledger_init(&ledger, &limits);
+    struct net_arena arena = {.account = ledger_open(&ledger, "client")};
+    net_arena_share(&arena, &batch, &message);
+    ledger_close(arena.account);
+    ledger_fini(&ledger);
+    return batch.owner != NULL;
+}
+
+static void test_followers_can_keep_only_a_small_part_of_a_share(void **state)
+{
+    const struct ledger_limits usual = {.total = 1 << 30, .share = 512 << 20};
+    (void)state;
+    assert_true(is_shared(usual, BYTES_MAX - 100, BYTES_MAX));
+    assert_false(is_shared(usual, BYTES_MAX / 2, BYTES_MAX));
+    assert_false(is_shared(usual, 50 << 20, 50 << 20));
+    assert_false(is_shared((struct ledger_limits){.share = SHARE}, BYTES_MAX, BYTES_MAX));
+    assert_false(is_shared((struct ledger_limits){.total = SHARE}, BYTES_MAX, BYTES_MAX));
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -491,6 +515,7 @@ int main(void)
         TEST(test_rows_of_offsets_are_charged_as_time),
         TEST(test_only_failed_work_is_charged_as_time),
         TEST(test_waiting_fetches),
+        TEST(test_followers_can_keep_only_a_small_part_of_a_share),
         TEST(test_waiting_fetch_gives_back_its_message),
         TEST(test_record_beyond_max_bytes_is_charged),
         TEST(test_refused_raise_keeps_the_charge),
