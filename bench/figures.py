@@ -53,6 +53,7 @@ def start(bench):
 def produce(bench):
     load = Load(bench.plan.large)
     bench.in_turns((*EVERYBODY, "java"), lambda player: bench.produce(player, load))
+    bench.produce_bare("bare_log", load)
     bench.prepare(load.count * load.size)
     with bench.watch("bare"):
         bench.put("bare", mb=raw("raw_write", bench.folder, load.count * load.size, SEGMENT)["mb_per_s"])
@@ -219,6 +220,7 @@ def three_paced(acks):
 def three_produce(bench):
     load = Load(bench.plan.replicated, nodes=3, partitions=6, acks="quorum")
     bench.in_turns((*LOGS, "java"), lambda player: bench.produce(player, load))
+    bench.produce_bare("bare_log", load)
 
 
 def failover(bench):
@@ -283,10 +285,10 @@ GROUPS = (
             (peer("nats", "ready_ms", "<=", 1), peer("redis", "ready_ms"), Limit("Kafka", "kafka.ready_ms"))),
         Row("empty node: resident memory", "MB", "native.resident_mb",
             (peer("nats", "resident_mb", "<=", 1), peer("redis", "resident_mb"), Limit("Kafka", "kafka.resident_mb"))))),
-    Group("produce", produce, 3, "500,000 records of 1 KB (NATS, Redis: 50,000), 1 partition, acks=leader, unlimited rate. The bare program "
-          "writes files of 128 MiB, and a second thread syncs each full file", (
+    Group("produce", produce, 3, "500,000 records of 1 KB (NATS, Redis: 50,000), 1 partition, acks=leader, unlimited rate. The bare client "
+          "and node are raw_replicas.c. Bare writes fill files of 128 MiB, and a second thread syncs each full file", (
               *both("produce 1 KB", "MB/s", "mb", fastest(">=", 5.5), (">=", 1), peer("java", "mb"), peer("nats", "mb"), peer("redis", "mb"),
-                    Limit("bare writes", "bare.mb")),
+                    Limit("bare client and node", "bare_log.mb"), Limit("bare writes", "bare.mb")),
               *both("produce 1 KB: CPU of the node", "s/GB", "cpu_per_gb", peer("kafka", "cpu_per_gb"), ("<=", 0.5)))),
     Group("appender", appender, 3, "1,000,000 such records, traced by perf: the time of all system calls in smm_append except pwritev. "
           "That includes waits for locks, but no time in user space (findings/append.md)", (
@@ -310,7 +312,8 @@ GROUPS = (
     three_paced_group("leader"),
     three_paced_group("quorum"),
     Group("three-produce", three_produce, 3, "200,000 records of 1 KB, 6 partitions, 3 replicas, acks=quorum, unlimited rate", (
-        *both("three nodes: produce 1 KB", "MB/s", "mb", fastest(">=", 5.5), (">=", 1), peer("java", "mb")),
+        *both("three nodes: produce 1 KB", "MB/s", "mb", fastest(">=", 5.5), (">=", 1), peer("java", "mb"),
+              Limit("bare client and nodes", "bare_log.mb")),
         *both("three nodes: CPU of all nodes", "s/GB", "cpu_per_gb", peer("kafka", "cpu_per_gb"), ("<=", 0.5)))),
     Group("failover", failover, 3, "500 records/s, acks=quorum: the longest wait of a record. Kafka's leader is killed only once",
           both("kill -9 of the leader", "ms", "wait_ms", peer("kafka", "wait_ms", "<=", 0.025), ("<=", 0.15))),

@@ -256,6 +256,12 @@ class Bench:
         self.put(player, records=result["records_per_s"], mb=result["records_per_s"] * load.size / 1e6,
                  **{name: ms for name, ms in result.get("latency_ms", {}).items() if name in QUANTILES})
 
+    def produce_bare(self, player, load):
+        """Measure the same load with raw_replicas."""
+        self.prepare(load.count * load.size * load.nodes)
+        with self.watch(player):
+            self.put(player, mb=raw("raw_replicas", self.folder, load.count * load.size, "keep", load.nodes)["mb_per_s"])
+
     def _produce_raw(self, player, port, load):
         if load.rate or load.one:
             args = [load.count, 1] if load.one else [load.count, OPEN_LOOP, load.rate, self.plan.warm_ms]

@@ -1,6 +1,6 @@
 /* raw_replicas.c -- measures the limit of replication: three processes each store every byte.
  *
- *     raw_replicas FOLDER BYTES keep|leader|drop|direct|discard [NODES]
+ *     raw_replicas FOLDER BYTES keep|leader|drop|direct|discard [NODES [WORK...]]
  *
  *     {"bytes":N,"seconds":S,"mb_per_s":N,"cpu_s_per_gb":N}
  *
@@ -17,12 +17,23 @@
  *     drop      leaders drop them too
  *     direct    O_DIRECT writes, which need no page cache
  *     discard   nothing is written
+ *
+ * Each WORK adds something that a real log or its client does:
+ *
+ *     lock      the client takes a lock for each record, because any thread may send
+ *     records   a leader validates every record, not only the CRC
+ *     packed    batches are stored without gaps, so writes are not aligned; not with `direct`
+ *     queue     one thread receives and another one writes, so that a slow disk blocks no socket
+ *     file      a leader serves its followers from its file, with sendfile; not with `discard`
  */
 #include <fcntl.h>
 #include <netinet/in.h>
 #include <netinet/tcp.h>
 #include <pthread.h>
+#include <semaphore.h>
 #include <stdatomic.h>
+#include <sys/mman.h>
+#include <sys/sendfile.h>
 #include <sys/socket.h>
 #include <sys/wait.h>
 #include <unistd.h>
@@ -30,14 +41,26 @@
 #include "raw.h"
 #include "streamit/record_batch.h"
 
-enum { NODES_MAX = 3, BLOCK = 1 << 20, PAGE = 4096, SYNC_BYTES = 4 << 20, SYNC_POLL_US = 2000 };
+enum {
+    NODES_MAX = 3,
+    BLOCK = 1 << 20,
+    HUGE_PAGE = 2 << 20,
+    PAGE = 4096,
+    SYNC_BYTES = 4 << 20,
+    SYNC_POLL_US = 2000
+};
 enum { SIZE = 1024, RECORDS = 1014, POOL = 4 << 20 }; /* a block has room for RECORDS records */
 enum { IN_FLIGHT = 5, KEPT_MAX = NODES_MAX * IN_FLIGHT };
 enum { TIMEOUT_S = 120 }; /* ends the processes that wait for a failed one */
 enum mode { KEEP, LEADER, DROP, DIRECT, DISCARD, MODES };
+enum work { LOCK, CHECK_RECORDS, PACKED, QUEUE, FROM_FILE, WORKS };
 
-static const char usage[] = "raw_replicas FOLDER BYTES keep|leader|drop|direct|discard [NODES]";
+static const char usage[] = "raw_replicas FOLDER BYTES keep|leader|drop|direct|discard [NODES "
+                            "[lock|records|packed|queue|file ...]]";
 static const char *const mode_names[MODES] = {"keep", "leader", "drop", "direct", "discard"};
+static const char *const work_names[WORKS] = {"lock", "records", "packed", "queue", "file"};
+
+static bool works[WORKS];
 
 /* The ends of a TCP connection. */
 struct connection {
@@ -47,10 +70,13 @@ struct connection {
 /* One replica of the blocks of one leader. */
 struct replica {
     enum mode mode;
+    bool leads;
     int file, from;
     int followers[NODES_MAX - 1], follower_count;
     uint64_t bytes; /* the length of the file at the end */
     _Atomic uint64_t written;
+    uint8_t *blocks;   /* IN_FLIGHT of them; without QUEUE only the first is used */
+    sem_t empty, full; /* count these blocks */
 };
 
 struct run {
@@ -103,12 +129,19 @@ static void receive_ack(int fd)
 /* Build a batch from the values at `values`, and send it as a block. */
 static void produce(int fd, struct sti_batch_builder *builder, const uint8_t *values)
 {
+    static atomic_bool locked;
     const uint8_t *data = NULL;
     size_t len = 0;
     int rc = STI_OK;
     sti_batch_builder_reset(builder);
     for (size_t i = 0; i < RECORDS && rc == STI_OK; i++) {
+        if (works[LOCK]) { /* a mutex is cheaper while a process has only one thread */
+            (void)atomic_exchange(&locked, true);
+        }
         rc = sti_batch_builder_append(builder, 1, NULL, 0, values + i * SIZE, SIZE, NULL, 0, NULL);
+        if (works[LOCK]) {
+            (void)atomic_exchange(&locked, false);
+        }
     }
     if (rc != STI_OK || sti_batch_builder_finish(builder, &data, &len, NULL) != STI_OK ||
         len > BLOCK) {
@@ -118,38 +151,80 @@ static void produce(int fd, struct sti_batch_builder *builder, const uint8_t *va
     send_all(fd, values, BLOCK - len);
 }
 
-static void check_crc(const uint8_t *block)
+static size_t batch_len(const uint8_t *block)
 {
     struct sti_batch_header header;
-    if (sti_batch_header_decode(block, BLOCK, &header, NULL) != STI_OK ||
-        sti_batch_check(&(struct sti_slice){.data = block, .len = header.total_len}, 1,
-                        STI_CHECK_CRC, BLOCK, &header, NULL) != STI_OK) {
+    if (sti_batch_header_decode(block, BLOCK, &header, NULL) != STI_OK) {
+        raw_die("header");
+    }
+    return header.total_len;
+}
+
+/* Send a block to a follower. Its first `len` bytes are also in the file, at `pos`. */
+static void forward(int fd, const uint8_t *block, int file, off_t pos, size_t len)
+{
+    size_t from_file = works[FROM_FILE] ? len : 0;
+    if (from_file > 0 && sendfile(fd, file, &pos, from_file) != (ssize_t)from_file) {
+        raw_die("sendfile");
+    }
+    if (from_file < BLOCK) {
+        send_all(fd, block + from_file, BLOCK - from_file);
+    }
+}
+
+static uint8_t *block_at(const struct replica *r, uint64_t pos)
+{
+    return r->blocks + (works[QUEUE] ? pos % ((uint64_t)IN_FLIGHT * BLOCK) : 0);
+}
+
+static void receive_block(const struct replica *r, uint64_t pos)
+{
+    uint8_t *block = block_at(r, pos);
+    uint32_t checks = STI_CHECK_CRC | (works[CHECK_RECORDS] && r->leads ? STI_CHECK_RECORDS : 0);
+    struct sti_batch_header header;
+    receive_all(r->from, block, BLOCK);
+    if (sti_batch_check(&(struct sti_slice){.data = block, .len = batch_len(block)}, 1, checks,
+                        BLOCK, &header, NULL) != STI_OK) {
         raw_die("CRC");
     }
+}
+
+static void *receive_main(void *arg)
+{
+    struct replica *r = arg;
+    for (uint64_t pos = 0; pos < r->bytes; pos += BLOCK) {
+        (void)sem_wait(&r->empty);
+        receive_block(r, pos);
+        (void)sem_post(&r->full);
+    }
+    return NULL;
 }
 
 static void *write_main(void *arg)
 {
     struct replica *r = arg;
-    uint8_t *block = aligned_alloc(PAGE, BLOCK);
-    if (block == NULL) {
-        raw_die("memory");
-    }
+    off_t file_pos = 0;
     for (uint64_t pos = 0; pos < r->bytes; pos += BLOCK) {
-        receive_all(r->from, block, BLOCK);
-        check_crc(block);
-        if (r->mode != DISCARD && pwrite(r->file, block, BLOCK, (off_t)pos) != BLOCK) {
+        if (works[QUEUE]) {
+            (void)sem_wait(&r->full);
+        } else {
+            receive_block(r, pos);
+        }
+        const uint8_t *block = block_at(r, pos);
+        size_t len = works[PACKED] ? batch_len(block) : BLOCK;
+        if (r->mode != DISCARD && pwrite(r->file, block, len, file_pos) != (ssize_t)len) {
             raw_die("pwrite");
         }
         atomic_store(&r->written, pos + BLOCK);
         for (int i = 0; i < r->follower_count; i++) {
-            send_all(r->followers[i], block, BLOCK);
+            forward(r->followers[i], block, r->file, file_pos, len);
         }
         if (r->follower_count == 0) {
             send_all(r->from, "", 1);
         }
+        file_pos += (off_t)len;
+        (void)sem_post(&r->empty);
     }
-    free(block);
     return NULL;
 }
 
@@ -196,16 +271,19 @@ static pthread_t thread_start(void *(*run)(void *), void *arg)
 
 static void replica_open(struct replica *r, const struct run *run, int node, int leader)
 {
-    int flags = O_TMPFILE | O_WRONLY | (run->mode == DIRECT ? O_DIRECT : 0);
+    int flags = O_TMPFILE | O_RDWR | (run->mode == DIRECT ? O_DIRECT : 0);
     *r = (struct replica){.mode = run->mode,
+                          .leads = node == leader,
                           .file = open(run->folder, flags, 0600),
                           .from = run->to[node][leader].in,
-                          .bytes = run->leader_bytes};
-    if (r->file < 0) {
+                          .bytes = run->leader_bytes,
+                          .blocks = aligned_alloc(PAGE, (size_t)IN_FLIGHT * BLOCK)};
+    if (r->file < 0 || r->blocks == NULL || sem_init(&r->empty, 0, IN_FLIGHT) != 0 ||
+        sem_init(&r->full, 0, 0) != 0) {
         raw_die(run->folder);
     }
     (void)fallocate(r->file, FALLOC_FL_KEEP_SIZE, 0, (off_t)r->bytes);
-    for (int other = 0; other < run->nodes && node == leader; other++) {
+    for (int other = 0; other < run->nodes && r->leads; other++) {
         if (other != node) {
             r->followers[r->follower_count++] = run->to[other][leader].out;
         }
@@ -222,6 +300,9 @@ static _Noreturn void node_main(const struct run *run, int node)
         replica_open(&replicas[leader], run, node, leader);
         writers[leader] = thread_start(write_main, &replicas[leader]);
         (void)pthread_detach(thread_start(sync_main, &replicas[leader]));
+        if (works[QUEUE]) {
+            (void)pthread_detach(thread_start(receive_main, &replicas[leader]));
+        }
     }
     if (run->nodes > 1) {
         acknowledge_all(&replicas[node]);
@@ -257,12 +338,16 @@ static double produce_all(const struct run *run)
 {
     uint64_t nodes = (uint64_t)run->nodes, kept = nodes * IN_FLIGHT;
     uint64_t count = run->leader_bytes / BLOCK * nodes;
-    uint8_t *pool = raw_buffer(POOL);
+    size_t memory_len = (KEPT_MAX + 1) * (size_t)BLOCK;
+    uint8_t *pool = raw_buffer(POOL), *memory = aligned_alloc(HUGE_PAGE, memory_len);
+    (void)madvise(memory, memory_len, MADV_HUGEPAGE);
     struct sti_batch_builder *builders[KEPT_MAX];
-    for (int i = 0; i < KEPT_MAX; i++) {
-        if (sti_batch_builder_new(&builders[i], STI_CODEC_NONE, 0, NULL) != STI_OK) {
+    for (size_t i = 0; i < KEPT_MAX; i++) {
+        if (memory == NULL ||
+            sti_batch_builder_new(&builders[i], STI_CODEC_NONE, 0, NULL) != STI_OK) {
             raw_die("memory");
         }
+        sti_batch_builder_lend(builders[i], memory + i * BLOCK, BLOCK);
     }
     double begin = raw_now_s();
     for (uint64_t i = 0; i < count + kept; i++) {
@@ -278,22 +363,32 @@ static double produce_all(const struct run *run)
     for (int i = 0; i < KEPT_MAX; i++) {
         sti_batch_builder_free(builders[i]);
     }
+    free(memory);
     free(pool);
     return seconds;
 }
 
+/* Return the index of a name. For any other text, print the usage and exit. */
+static int index_of(const char *text, const char *const *names, int count)
+{
+    for (int i = 0; i < count; i++) {
+        if (strcmp(text, names[i]) == 0) {
+            return i;
+        }
+    }
+    raw_usage(usage);
+}
+
 int main(int argc, char **argv)
 {
-    if (argc != 4 && argc != 5) {
+    if (argc < 4) {
         raw_usage(usage);
     }
-    uint64_t nodes = argc == 5 ? raw_number(argv[4], NODES_MAX, usage) : NODES_MAX;
+    uint64_t nodes = argc > 4 ? raw_number(argv[4], NODES_MAX, usage) : NODES_MAX;
     struct run run = {.folder = argv[1], .nodes = (int)nodes};
-    while (run.mode < MODES && strcmp(argv[3], mode_names[run.mode]) != 0) {
-        run.mode++;
-    }
-    if (run.mode == MODES) {
-        raw_usage(usage);
+    run.mode = (enum mode)index_of(argv[3], mode_names, MODES);
+    for (int i = 5; i < argc; i++) {
+        works[index_of(argv[i], work_names, WORKS)] = true;
     }
     uint64_t rounds = raw_number(argv[2], UINT64_C(1) << 40, usage) / BLOCK / nodes + 1;
     run.leader_bytes = rounds * BLOCK;

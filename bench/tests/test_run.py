@@ -171,6 +171,7 @@ class Limits(unittest.TestCase):
         self.assertEqual(measure.raw("raw_write", self.folder, 5 * MIB, 2 * MIB)["bytes"], 5 * MIB)
         self.assertEqual(measure.raw("raw_replicas", self.folder, 5 * MIB, "leader")["bytes"], 6 * MIB)
         self.assertEqual(measure.raw("raw_replicas", self.folder, 3 * MIB, "keep", 1)["bytes"], 4 * MIB)
+        self.assertEqual(measure.raw("raw_replicas", self.folder, 5 * MIB, "keep", 3, "lock", "records", "packed", "queue", "file")["bytes"], 6 * MIB)
         for options in ((), ("grpc", "loop", "padded", "two")):
             self.assertGreater(measure.raw("raw_ack", self.folder, 20000, 100, *options)["requests"], 0)
         sync = measure.raw("raw_disk", "sync", self.folder, 20, 1024)
