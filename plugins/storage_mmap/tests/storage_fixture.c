@@ -162,6 +162,32 @@ static void put(uint8_t *out, uint64_t value, unsigned bytes)
     }
 }
 
+enum { VARINT_LEN = 3, RECORD_LEN = 3 * VARINT_LEN + 4 /* without its value */ };
+
+/* Write a number that is not negative, padded to VARINT_LEN. @return the position after it */
+static uint8_t *put_varint(uint8_t *at, size_t number)
+{
+    for (int i = 0; i < VARINT_LEN; i++) {
+        *at++ = (uint8_t)((number << 1 >> 7 * i & 0x7f) | (i + 1 < VARINT_LEN ? 0x80 : 0));
+    }
+    return at;
+}
+
+/* Make `count` records of a payload. The last one keeps the remaining bytes as its value. */
+static void put_records(uint8_t *at, uint32_t count, size_t payload)
+{
+    for (uint32_t i = 0; i < count; i++) {
+        size_t value_len = i + 1 < count ? 0 : payload - (size_t)count * RECORD_LEN;
+        at = put_varint(at, RECORD_LEN - VARINT_LEN + value_len);
+        *at++ = 0; /* attributes */
+        *at++ = 0; /* timestamp delta */
+        at = put_varint(at, i);
+        *at++ = 1; /* no key */
+        at = put_varint(at, value_len) + value_len;
+        *at++ = 0; /* no headers */
+    }
+}
+
 size_t fx_batch(uint8_t *out, int64_t base_offset, uint32_t count, size_t payload, int32_t epoch,
                 int64_t timestamp)
 {
@@ -181,6 +207,9 @@ size_t fx_batch(uint8_t *out, int64_t base_offset, uint32_t count, size_t payloa
     put(out + 57, count, 4);
     for (size_t i = 0; i < payload; i++) {
         out[STI_BATCH_HEADER_LEN + i] = (uint8_t)((size_t)base_offset * 31 + i * 7);
+    }
+    if (payload >= (size_t)count * RECORD_LEN && payload < 1u << (7 * VARINT_LEN - 1)) {
+        put_records(out + STI_BATCH_HEADER_LEN, count, payload);
     }
     put(out + 17, sti_crc32c(0, out + 21, len - 21), 4);
     return len;

@@ -13,6 +13,7 @@
 
 #include "log_fixture.h"
 
+#include "lib/base/encoding.h"
 #include "storage_mmap.h"
 
 enum { BATCHES = 24, PAYLOAD = 300, LEN = PAYLOAD + 61, GROUP = 4096 };
@@ -578,6 +579,70 @@ static void test_a_batch_in_an_unfinished_write(void **unused)
     close_part(part);
 }
 
+enum { HEAD = STI_BATCH_HEADER_LEN, INNER = 161, VALUE = 3 * INNER, OUTER_MAX = 2 * VALUE };
+
+/* Build the batch at `offset`, whose one record consists of batches for the next offset. */
+static size_t nested(uint8_t out[OUTER_MAX], int64_t offset)
+{
+    struct sti_batch_builder *builder;
+    const uint8_t *data;
+    uint8_t value[VALUE];
+    size_t len;
+    for (int at = 0; at < VALUE; at += INNER) {
+        assert_int_equal(fx_batch(value + at, offset + 1, 1, INNER - HEAD, 0, 1), INNER);
+    }
+    assert_int_equal(sti_batch_builder_new(&builder, STI_CODEC_NONE, 0, NULL), STI_OK);
+    assert_int_equal(sti_batch_builder_append(builder, 1, NULL, 0, value, VALUE, NULL, 0, NULL),
+                     STI_OK);
+    assert_int_equal(sti_batch_builder_finish(builder, &data, &len, NULL), STI_OK);
+    sti_batch_patch(memcpy(out, data, len), offset, len, 0);
+    sti_batch_builder_free(builder);
+    return len;
+}
+
+/* Copy topic "t" to "k", with more bytes at the end of its log. */
+static void copy_with_tail(const uint8_t *tail, size_t len)
+{
+    char path[300];
+    fx_copy_folder(&fx, "t", "k");
+    fx_segment_path(&fx, "k", 0, ".log", path, sizeof path);
+    FILE *file = fopen(path, "ab");
+    assert_int_equal(fwrite(tail, 1, len, file), len);
+    assert_int_equal(fclose(file), 0);
+}
+
+/* The process was killed while it wrote a batch whose records contain batches. */
+static void test_batches_in_an_unfinished_write(void **unused)
+{
+    (void)unused;
+    struct sti_storage_partition *part = filled("t", BATCHES, NULL);
+    uint8_t tail[OUTER_MAX];
+    size_t len = nested(tail, 2 * BATCHES), first_inner = len - 1 - VALUE;
+    copy_with_tail(tail, len - INNER);
+    assert_opens("k", STI_OK, 2 * BATCHES, 0, 0);
+    /* A client can choose its last bytes so that the CRC also fits the part before a batch. */
+    store_be32(tail + 17, sti_crc32c(0, tail + SMM_CRC_FROM, first_inner - SMM_CRC_FROM));
+    copy_with_tail(tail, len - INNER);
+    assert_opens("k", STI_OK, 2 * BATCHES, 0, 0);
+    close_part(part);
+}
+
+/* A corrupted length can make a batch look unfinished, although acknowledged ones follow. */
+static void test_a_flipped_length_is_damage(void **unused)
+{
+    (void)unused;
+    struct sti_storage_partition *part = filled("t", BATCHES, NULL);
+    uint8_t tail[OUTER_MAX + LEN];
+    size_t len = nested(tail, 2 * BATCHES);
+    memset(tail + len - 1 - VALUE, 'x', VALUE);
+    store_be32(tail + 17, sti_crc32c(0, tail + SMM_CRC_FROM, len - SMM_CRC_FROM));
+    len += fx_batch(tail + len, 2 * BATCHES + 1, 1, PAYLOAD, 0, 1);
+    tail[9] ^= 1;
+    copy_with_tail(tail, len);
+    assert_opens("k", STI_E_DATA_LOSS, 2 * BATCHES + 2, 2 * BATCHES, 2 * BATCHES + 1);
+    close_part(part);
+}
+
 static struct {
     uint64_t bytes, stop_at;
 } told;
@@ -644,6 +709,8 @@ int main(void)
         TEST(two_cuts_in_a_row),
         TEST(a_batch_in_a_record),
         TEST(a_batch_in_an_unfinished_write),
+        TEST(batches_in_an_unfinished_write),
+        TEST(a_flipped_length_is_damage),
         TEST(told_and_given_up),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
