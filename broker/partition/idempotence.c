@@ -531,8 +531,10 @@ static int reserve_producer(struct brk_partition *part, struct brk_batch *batch,
     const struct producers_limits limits = limits_of(part);
     char owner[LEDGER_OWNER_SIZE];
     ledger_owner_of(batch->request, owner);
+    uint32_t before = part->producers.known.count;
     int rc =
         producers_reserve(&part->producers.known, &limits, batch->header.producer_id, owner, err);
+    update_metrics(part, before);
     if (rc == STI_E_THROTTLED && batch->row != NULL) {
         batch->row->retry_after_ms = FULL_RETRY_AFTER_MS;
     }

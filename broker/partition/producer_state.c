@@ -55,6 +55,7 @@ enum {
     TOMBSTONES_MIN = PRODUCERS_MIN,
     TOMBSTONES_MAX = 50000, /* each new producer searches them all */
     MALLOC_BYTES = 16,      /* the overhead of an allocation */
+    SMALL_TABLE_BYTES = 4096,
     PRODUCER_BYTES = sizeof(struct producer) + MALLOC_BYTES,
     TABLE_BYTES = sizeof(struct producer_table) + 128 /* with its slot, account and overheads */
 };
@@ -460,6 +461,21 @@ void producers_claim(struct producers *producers, int64_t producer_id, const cha
     }
 }
 
+/* Transactional producers are in the table of IDs without an owner, which any writer can fill. So a
+ * large table does not move to such a client if it would then hold over a quarter of its share. */
+static bool is_too_large_for(const struct producer_table *t, const char *owner)
+{
+    if (t->account == NULL || table_bytes(t) <= SMALL_TABLE_BYTES) {
+        return false;
+    }
+    struct ledger_account *to = ledger_open(t->account->ledger, owner);
+    uint64_t share = t->account->ledger->limits.share;
+    bool large = to != NULL && to != t->account && share != 0 &&
+                 ledger_held(to) + table_bytes(t) > share / 4;
+    ledger_close(to);
+    return large;
+}
+
 int producers_reserve(struct producers *producers, const struct producers_limits *limits,
                       int64_t producer_id, const char *owner, struct sti_err *err)
 {
@@ -473,6 +489,13 @@ int producers_reserve(struct producers *producers, const struct producers_limits
     struct producer_table *t = table_get(producers, limits->ledger, producer_id);
     if (t == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
+    }
+    if (producer_id_is_transactional(producer_id) && is_too_large_for(t, owner) &&
+        oldest(t) != NULL) { /* replace a producer, so that the table does not grow */
+        uint32_t newest_s = LIST_OBJECT(list_last(&t->by_age), struct producer, age)->used_s;
+        producers->evicted++;
+        evict_oldest(producers, t, t->tombstone_capacity, newest_s);
+        return STI_OK;
     }
     uint64_t more = t->count < limits->max ? PRODUCER_BYTES : 0;
     int rc = t->account == NULL ? STI_OK : transfer(t, owner, more, err);

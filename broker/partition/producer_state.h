@@ -16,7 +16,8 @@
  *
  * Memory. A table is charged to an account of the node's ledger: to its principal after
  * producers_claim, and to its tag before that. The table of IDs without an owner is charged to the
- * client that has added the last one. Without room, producers_reserve refuses a new producer.
+ * client that has added the last one; but a transactional producer replaces the oldest instead, if
+ * the table would take much of its share. Without room, producers_reserve refuses a new producer.
  * A batch that is already in a log cannot be refused: its producer replaces the oldest of the same
  * table. Producers expire after minutes while their account is crowded.
  *
@@ -83,7 +84,8 @@ bool producers_is_claimed(const struct producers *producers, int64_t producer_id
                           const char *owner);
 /* Charge the table for an ID to `owner`, if the table exists and `owner` has room for it. */
 void producers_claim(struct producers *producers, int64_t producer_id, const char *owner);
-/* Charge `owner` for a producer that is not remembered yet, before producers_note adds it.
+/* Charge `owner` for a producer that is not remembered yet, before producers_note adds it. This may
+ * evict another one.
  * @return STI_OK, STI_E_THROTTLED (the share or the total is used up, or was recently), STI_E_NO_MEMORY */
 int producers_reserve(struct producers *producers, const struct producers_limits *limits,
                       int64_t producer_id, const char *owner, struct sti_err *err);
