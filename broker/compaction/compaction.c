@@ -61,9 +61,10 @@ static void measure(struct brk_partition *part, struct sti_storage_partition *st
     }
 }
 
+/* A client can send any base timestamp, also one that is later than all records. */
 static int first_time(void *arg, const struct sti_batch_header *header)
 {
-    *(int64_t *)arg = header->base_timestamp;
+    *(int64_t *)arg = MIN(header->base_timestamp, header->max_timestamp);
     return 1;
 }
 

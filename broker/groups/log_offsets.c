@@ -101,9 +101,10 @@ static void find_unread(struct brk_partition *part, struct grp_log_offset *row)
     for (uint32_t i = 0; i < leading.count; i++) {
         const struct sti_batch_header *header = &leading.headers[i];
         if (i == HIDDEN_MAX || !is_hidden(part, header)) {
+            /* The base timestamp may be a delete horizon, or any number of a client. */
             row->time_ms = (header->attributes & STI_BATCH_LOG_APPEND_TIME) != 0
                                ? header->max_timestamp
-                               : header->base_timestamp;
+                               : MIN(header->base_timestamp, header->max_timestamp);
             return;
         }
         row->offset = MIN(sti_batch_last_offset(header) + 1, row->end);

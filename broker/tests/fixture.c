@@ -334,6 +334,30 @@ void produce_add(struct produce_call *p, const char *topic, int32_t partition, i
     p->row_ptrs[i] = &p->rows[i];
 }
 
+void produce_rebase(struct produce_call *p, int64_t base_timestamp)
+{
+    struct sti_batch_builder *builder;
+    struct sti_batch_iter iter = {.pos = NULL};
+    struct sti_record record;
+    const uint8_t *data;
+    size_t len = p->slices[0].len;
+    assert_int_equal(sti_batch_iter_init(&iter, p->bytes[0], len, len, NULL), STI_OK);
+    struct sti_batch_header header = iter.header;
+    header.base_timestamp = base_timestamp;
+    assert_int_equal(sti_batch_builder_new(&builder, STI_CODEC_NONE, 0, NULL), STI_OK);
+    sti_batch_builder_rewrite(builder, &header);
+    while (sti_batch_iter_next(&iter, &record, NULL) == STI_OK) {
+        assert_int_equal(sti_batch_builder_keep(builder, &record, NULL), STI_OK);
+    }
+    sti_batch_iter_fini(&iter);
+    assert_int_equal(sti_batch_builder_finish(builder, &data, &len, NULL), STI_OK);
+    free(p->bytes[0]);
+    p->bytes[0] = malloc(len);
+    assert_non_null(p->bytes[0]);
+    p->slices[0] = sti_slice_borrow(memcpy(p->bytes[0], data, len), len);
+    sti_batch_builder_free(builder);
+}
+
 void produce_send(struct fixture *fix, struct produce_call *p)
 {
     flag_lower(&p->done);

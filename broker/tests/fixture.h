@@ -103,6 +103,8 @@ void produce_init(struct produce_call *p, int acks);
 /* One batch of `records` records of `value_len` bytes with this timestamp. */
 void produce_add(struct produce_call *p, const char *topic, int32_t partition, int records,
                  size_t value_len, int64_t timestamp_ms);
+/* Give the batch of the first row another base timestamp. Its records keep their timestamps. */
+void produce_rebase(struct produce_call *p, int64_t base_timestamp);
 void produce_send(struct fixture *fix, struct produce_call *p);
 void produce_wait(struct produce_call *p);
 void produce_fini(struct produce_call *p);

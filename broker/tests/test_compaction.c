@@ -466,6 +466,26 @@ static void test_a_run_that_inflates_much_gives_way(void **state)
     world_end(&w);
 }
 
+/* The second round stays below the dirty ratio, so only the age of its batch can start it. */
+static void test_a_false_base_timestamp_does_not_delay_compaction(void **state)
+{
+    struct fixture *fix = *state;
+    assert_int_equal(fix_create(fix, "t", 1, "min.cleanable.dirty.ratio", "1"), STI_OK);
+    assert_int_equal(fix_alter(fix, "t", -1, "max.compaction.lag.ms", "1"), STI_OK);
+    for (uint64_t round = 0; round < 2; round++) {
+        struct produce_call p;
+        produce_init(&p, STI_ACKS_LEADER);
+        p.key = "key";
+        produce_add(&p, "t", 0, round == 0 ? 2 : 1, 10, sti_now_ms(&fix->host));
+        produce_rebase(&p, INT64_MAX / 2);
+        produce_send(fix, &p);
+        produce_wait(&p);
+        assert_int_equal(p.rows[0].status, STI_OK);
+        produce_fini(&p);
+        wait_for_metric(fix, "streamit_compaction_removed_records_total", round + 1);
+    }
+}
+
 /* ---- keys ---------------------------------------------------------------------------------- */
 
 static void test_keys(void **state)
@@ -506,6 +526,8 @@ int main(void)
         cmocka_unit_test_setup_teardown(test_a_long_run_does_not_block_another_topic, setup,
                                         teardown),
         cmocka_unit_test_setup_teardown(test_a_run_that_inflates_much_gives_way, setup, teardown),
+        cmocka_unit_test_setup_teardown(test_a_false_base_timestamp_does_not_delay_compaction,
+                                        setup, teardown),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

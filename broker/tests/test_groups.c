@@ -181,6 +181,24 @@ static void offsets_are_set_only_while_nobody_reads(void **state)
     assert_int_equal(o.call.group_count, 0);
 }
 
+static void a_false_base_timestamp_does_not_hide_the_lag(void **state)
+{
+    struct fixture *fix = *state;
+    struct produce_call p;
+    struct offsets o;
+    assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
+    produce_init(&p, STI_ACKS_LEADER);
+    produce_add(&p, "t", 0, 1, 10, 1000);
+    produce_rebase(&p, INT64_MAX / 2);
+    produce_send(fix, &p);
+    produce_wait(&p);
+    assert_int_equal(p.rows[0].status, STI_OK);
+    produce_fini(&p);
+    assert_int_equal(commit(fix, NULL, 0, 0), STI_OK);
+    assert_int_equal(operate(fix, &o, STI_GROUP_DESCRIBE), STI_OK);
+    assert_true(o.out[0].lag_ms > 0);
+}
+
 static void a_group_follows_its_topics(void **state)
 {
     struct fixture *fix = *state;
@@ -675,6 +693,7 @@ int main(void)
         TEST(the_patterns_of_a_member_have_a_limited_length),
         TEST(the_members_of_a_group_subscribe_to_a_limited_number_of_topics),
         TEST(offsets_are_set_only_while_nobody_reads),
+        TEST(a_false_base_timestamp_does_not_hide_the_lag),
         TEST(a_group_follows_its_topics),
         TEST(a_stop_does_not_wait_for_the_offsets_topic),
         TEST(a_draining_node_loads_no_groups),
