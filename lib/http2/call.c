@@ -48,6 +48,11 @@ void h2_call_charge(struct h2_call *call, uint64_t work_us)
     net_conn_charge(&call->conn->base, work_us);
 }
 
+void h2_call_charge_refusal(struct h2_call *call)
+{
+    net_conn_charge_refusal(&call->conn->base);
+}
+
 void h2_call_set_user(struct h2_call *call, void *user)
 {
     call->user = user;
@@ -197,8 +202,8 @@ static uint32_t reset_code(int code)
 static void abort_call(struct h2_call *call, int code, const struct final_status *final_status)
 {
     const struct message *message = call->out;
-    if (!call->dialed) {
-        h2_call_charge(call, H2_FAILED_CALL_US);
+    if (!call->dialed && code != H2_GRPC_DEADLINE_EXCEEDED && code != H2_GRPC_UNAVAILABLE) {
+        h2_call_charge_refusal(call);
     }
     if (call->has_stream && !call->last_queued) {
         bool half = message != NULL && message->left > 0 && message->left < message->len;

@@ -154,9 +154,9 @@ void h2_call_unref(struct h2_call *call);
 void h2_call_set_client(struct h2_call *call, uint64_t client);
 /* Call net_conn_charge for the call's connection. @thread any */
 void h2_call_charge(struct h2_call *call, uint64_t work_us);
-/* The charge for a call that fails, so that a client which repeats refused calls at once gets little
- * time while others work. A server charges it for the calls that it aborts; its user for the others. */
-enum { H2_FAILED_CALL_US = 250 };
+/* Call net_conn_charge_refusal for the call's connection. A server does that itself for the calls
+ * that it aborts, unless they have timed out or the node is unavailable. @thread any */
+void h2_call_charge_refusal(struct h2_call *call);
 /* Attach the user's state to a call. @thread the loop of the call, in `begin` */
 void h2_call_set_user(struct h2_call *call, void *user);
 /* The pointer from h2_call_set_user or h2_dial.user; NULL if none was set. */

@@ -11,6 +11,7 @@ enum {
     DEBT_KEPT_US = 50000, /* more is forgiven while no other client needs the loop */
     WAIT_MAX_US = 20000,  /* the longest wait for the next request of another client */
     SHORT_US = 100, /* a shorter turn delays others too little to leave the loop idle for it */
+    REFUSAL_US = 250,
     PROBES = 8,
     LOGIN_US = 1000,        /* enough for the requests of a login */
     LIGHT_PART = 100,       /* a light address uses at most this part of the time, */
@@ -76,6 +77,14 @@ void net_fair_charge(struct net_fairness *fair, uint64_t client, uint64_t began_
         fair->recent[i] = fair->recent[i - 1];
     }
     fair->recent[0] = (struct net_fair_turn){client, ended_us, slot->paid_us};
+}
+
+void net_fair_charge_refusals(struct net_fairness *fair, uint64_t client, uint64_t count,
+                              uint64_t now_us)
+{
+    uint64_t debt_us = MAX(slot_of(fair, client)->paid_us, now_us) - now_us;
+    uint64_t room_us = (DEBT_KEPT_US - MIN(debt_us, DEBT_KEPT_US)) * fair->percent / 100;
+    net_fair_charge(fair, client, now_us, now_us + MIN(count * REFUSAL_US, room_us));
 }
 
 /* The end of the last turn of another client that owes less than until `paid_us`; 0 if none. */

@@ -69,6 +69,11 @@ bool net_fair_is_shared(struct net_fairness *fair, uint64_t client, uint64_t now
 void net_fair_charge(struct net_fairness *fair, uint64_t client, uint64_t began_us,
                      uint64_t ended_us);
 
+/* Add a fixed time for each refused request. That is no real work, so it raises the debt only to
+ * 50 ms: a client whose calls all fail at once, as when its token expires, is not held for long. */
+void net_fair_charge_refusals(struct net_fairness *fair, uint64_t client, uint64_t count,
+                              uint64_t now_us);
+
 /* @param pass_us  the start of this pass of the loop
  * @return `now_us` if the client may read, which begins a turn; otherwise when to ask again */
 uint64_t net_fair_ready_us(struct net_fairness *fair, uint64_t client, uint64_t pass_us,

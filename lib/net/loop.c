@@ -239,8 +239,13 @@ static uint64_t conn_turn_end(struct net_conn *conn, uint64_t client, uint64_t b
     if (atomic_load_explicit(&conn->work_us, memory_order_relaxed) > 0) {
         net_conn_charge(conn, atomic_exchange(&conn->work_us, 0));
     }
+    bool refused = atomic_load_explicit(&conn->refusals, memory_order_relaxed) > 0;
+    uint64_t refusals = refused ? atomic_exchange(&conn->refusals, 0) : 0;
     if (now_us == 0) {
         return 0;
+    }
+    if (refused && !net_fair_is_guest(conn->client)) {
+        net_fair_charge_refusals(&conn->loop->fair, conn->client, refusals, now_us);
     }
     if (conn->client != client) {
         net_fair_charge(&conn->loop->fair, conn->client, began_us, now_us);
@@ -275,6 +280,11 @@ void net_conn_charge(struct net_conn *conn, uint64_t work_us)
     if (now_us != 0 && !net_fair_is_guest(conn->client)) { /* logins would pay for a guest */
         net_fair_charge(&conn->loop->fair, conn->client, now_us, now_us + work_us);
     }
+}
+
+void net_conn_charge_refusal(struct net_conn *conn)
+{
+    (void)atomic_fetch_add(&conn->refusals, 1);
 }
 
 bool net_conn_may_step(struct net_conn *conn)

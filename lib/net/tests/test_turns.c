@@ -101,10 +101,27 @@ static void test_another_thread_charges_a_client(void **state)
     assert_int_equal(net_fair_ready_us(fair, CLIENT, NOW_US, NOW_US), NOW_US + WORK_US);
 }
 
+static void test_a_burst_of_refusals_holds_a_client_briefly(void **state)
+{
+    struct net_fairness *fair = &net->loops->fair;
+    (void)state;
+    for (int i = 0; i < 2000; i++) {
+        net_conn_charge_refusal(conn);
+        pass();
+    }
+    net_fair_charge(fair, OTHER, NOW_US, NOW_US);
+    assert_true(net_fair_ready_us(fair, CLIENT, NOW_US, NOW_US) > NOW_US);
+    const uint64_t later_us = NOW_US + 50000;
+    net_fair_charge(fair, OTHER, later_us, later_us);
+    assert_int_equal(net_fair_ready_us(fair, CLIENT, later_us, later_us), later_us);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test_setup_teardown(test_a_long_response_is_sent_in_steps, setup, teardown),
-        cmocka_unit_test_setup_teardown(test_another_thread_charges_a_client, setup, teardown)};
+        cmocka_unit_test_setup_teardown(test_another_thread_charges_a_client, setup, teardown),
+        cmocka_unit_test_setup_teardown(test_a_burst_of_refusals_holds_a_client_briefly, setup,
+                                        teardown)};
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -68,11 +68,13 @@ int gsv_produce_encode(struct gsv_rpc *rpc, struct net_arena *arena, struct gsv_
 
 void gsv_produce_charge_failed(struct gsv_rpc *rpc, const struct gsv_produce *produce)
 {
+    uint64_t bytes = 0;
     for (uint32_t i = 0; produce->encode_us > 0 && i < produce->call.row_count; i++) {
-        if (produce->call.rows[i]->status != STI_OK) {
-            gsv_rpc_work(rpc, produce->encode_us);
-            return;
-        }
+        const struct gsv_produce_row *row = &produce->rows[i];
+        bytes += row->row.status != STI_OK && row->record_count > 0 ? row->body.left : 0;
+    }
+    if (bytes > 0) {
+        gsv_rpc_work(rpc, produce->encode_us * bytes / produce->record_bytes);
     }
 }
 

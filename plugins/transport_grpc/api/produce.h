@@ -15,8 +15,8 @@ int gsv_produce_read(struct gsv *gsv, struct net_arena *arena, enum gsv_produce_
  * this on the executor. @return as gsv_records_encode */
 int gsv_produce_encode(struct gsv_rpc *rpc, struct net_arena *arena, struct gsv_produce *produce,
                        struct gsv_batches *batches, struct sti_err *err);
-/* Charge the time of the encoding to the client's share of the transport's thread, if a row of the
- * completed call has failed. Only stored records count as load in the broker. */
+/* Charge the part of the encoding time that the failed rows of a completed call have taken to the
+ * client's share of the transport's thread. Only stored records count as load in the broker. */
 void gsv_produce_charge_failed(struct gsv_rpc *rpc, const struct gsv_produce *produce);
 /* Build the result messages of a completed call. They point into its rows. @return NULL if memory
  * has run out */

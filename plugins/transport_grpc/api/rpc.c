@@ -101,6 +101,14 @@ void gsv_rpc_work(struct gsv_rpc *rpc, uint64_t work_us)
     }
 }
 
+void gsv_rpc_failed(struct gsv_rpc *rpc, int code)
+{
+    bool transient = (sti_status_traits(code) & STI_TRAIT_RETRIABLE) != 0;
+    if (rpc->gsv->wire->refused != NULL && (!transient || code == STI_E_THROTTLED)) {
+        rpc->gsv->wire->refused(rpc);
+    }
+}
+
 void gsv_payload_release(struct gsv_payload *payload)
 {
     struct sti_slice *slices = payload->scattered == NULL ? &payload->whole : payload->scattered;
@@ -192,7 +200,7 @@ static void finish(struct gsv_rpc *rpc, struct sti_slice *slices, size_t count, 
 {
     struct ending ending;
     if (code != STI_OK) {
-        gsv_rpc_work(rpc, H2_FAILED_CALL_US);
+        gsv_rpc_failed(rpc, code);
     }
     pthread_mutex_lock(&rpc->mu);
     rpc->finished = true;

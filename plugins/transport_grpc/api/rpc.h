@@ -143,6 +143,9 @@ void gsv_rpc_leave_place(struct gsv_rpc *rpc);
 void gsv_rpc_post(struct gsv_rpc *rpc, struct sti_task *task);
 /* Call `work` of the wire, if it has one. @thread any */
 void gsv_rpc_work(struct gsv_rpc *rpc, uint64_t work_us);
+/* Call `refused` of the wire for a call that has failed with `code`. Errors that a client should
+ * retry, as during a failover, are free, except THROTTLED. @thread any */
+void gsv_rpc_failed(struct gsv_rpc *rpc, int code);
 /* Finish the call with the gRPC status of `code`. An error also sends "CODE: sentence" and the
  * trailer streamit-error-bin. Call it exactly once for each call. Any thread. */
 void gsv_rpc_finish(struct gsv_rpc *rpc, int code, const struct sti_err *err);

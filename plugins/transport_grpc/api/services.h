@@ -79,6 +79,8 @@ struct gsv_wire {
     /* Count further work, as that of other threads, against the client's share of the transport's
      * thread. NULL if the transport has no such shares. @thread any */
     void (*work)(struct gsv_rpc *rpc, uint64_t work_us);
+    /* Count a refused call against that share. NULL as `work`. @thread any */
+    void (*refused)(struct gsv_rpc *rpc);
 };
 
 /* ---- options --------------------------------------------------------------------------------- */

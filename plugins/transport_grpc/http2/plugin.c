@@ -60,6 +60,11 @@ static void wire_work(struct gsv_rpc *rpc, uint64_t work_us)
     h2_call_charge(h2_of(rpc), work_us);
 }
 
+static void wire_refused(struct gsv_rpc *rpc)
+{
+    h2_call_charge_refusal(h2_of(rpc));
+}
+
 static void wire_open(struct gsv_rpc *rpc)
 {
     h2_call_open(h2_of(rpc));
@@ -116,6 +121,7 @@ static const struct gsv_wire wire = {.read = wire_read,
                                      .open = wire_open,
                                      .limit = wire_limit,
                                      .work = wire_work,
+                                     .refused = wire_refused,
                                      .send = wire_send,
                                      .send_now = wire_send_now,
                                      .finish = wire_finish,

@@ -23,7 +23,7 @@ struct call {
     struct gsv_rpc rpc; /* first */
     atomic_int code;    /* the gRPC status; -1: not finished */
     char text[320];
-    uint64_t answer_bytes, work_us;
+    uint64_t answer_bytes, work_us, refusals;
 };
 
 static const struct gsv_conf conf = {.host = "127.0.0.1",
@@ -68,6 +68,11 @@ static void wire_work(struct gsv_rpc *rpc, uint64_t work_us)
     ((struct call *)(void *)rpc)->work_us += work_us;
 }
 
+static void wire_refused(struct gsv_rpc *rpc)
+{
+    ((struct call *)(void *)rpc)->refusals++;
+}
+
 static int wire_send(struct gsv_rpc *rpc, struct sti_slice *slices, size_t count)
 {
     ((struct call *)(void *)rpc)->answer_bytes = sti_slices_len(slices, count);
@@ -99,6 +104,7 @@ static const struct gsv_wire wire = {.read = wire_read,
                                      .cut = wire_cut,
                                      .later = wire_later,
                                      .work = wire_work,
+                                     .refused = wire_refused,
                                      .free = no_event};
 
 static int setup(void **state)
@@ -331,7 +337,18 @@ static void test_only_failed_work_is_charged_as_time(void **state)
     assert_int_equal(work_of("Produce"), 0);
     ADD("\x7a\x07\x0a\x01u\x20\x01\x72\x00", 100); /* to an unknown topic */
     assert_true(work_of("Produce") > 0);
-    assert_true(work_of("Unknown") > 0);
+}
+
+static void test_refusals_are_charged_but_no_failover(void **state)
+{
+    (void)state;
+    assert_int_equal(start("10.0.0.1:1", "Unknown")->refusals, 1);
+    ADD("\x2a\x03\x0a\x01u", 1); /* from an unknown topic */
+    struct call *call = start("10.0.0.1:1", "FetchStream");
+    assert_int_equal(call->refusals, 1);
+    gsv_rpc_failed(&call->rpc, STI_E_NOT_LEADER);
+    gsv_rpc_failed(&call->rpc, STI_E_UNAVAILABLE);
+    assert_int_equal(call->refusals, 1);
 }
 
 static void test_waiting_fetches(void **state)
@@ -514,6 +531,7 @@ int main(void)
         TEST(test_last_account_serves_only_its_client),
         TEST(test_rows_of_offsets_are_charged_as_time),
         TEST(test_only_failed_work_is_charged_as_time),
+        TEST(test_refusals_are_charged_but_no_failover),
         TEST(test_waiting_fetches),
         TEST(test_followers_can_keep_only_a_small_part_of_a_share),
         TEST(test_waiting_fetch_gives_back_its_message),
