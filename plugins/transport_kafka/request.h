@@ -144,7 +144,7 @@ uint64_t kfk_room(const struct kfk_request *request);
  * @return false if that exceeds unread_bytes_per_client_max: release the records, and try later */
 bool kfk_charge_unread(struct kfk_request *request, uint64_t bytes);
 
-/* Count work that other threads will do against the client's share of the loop. @thread loop */
+/* Count work that other threads will do against the client's share of the loop. @thread any */
 void kfk_charge_work(struct kfk_request *request, uint64_t work_us);
 
 /* ---- ending the handler ---------------------------------------------------------------------- */
