@@ -13,13 +13,16 @@
  * (lib/base/turns.h). So they use at most BRK_SEARCHES_MAX threads of the executor, one client uses
  * at most one, and a short search does not wait for a long one. If the client cancels or its
  * deadline passes, the request ends after the current row. Deletions sync files, so they always take
- * turns, in a queue of their own. A row keeps its turn while it is on the partition's strand.
+ * turns, in a queue of their own. A row keeps its turn while it is on the partition's strand. A batch
+ * that must pass the gate (lib/base/gate.h) is read again in a turn of the queue for large batches.
  */
 #include <stdlib.h>
 #include <string.h>
 
 #include "broker/requests/await.h"
 #include "lib/base/ledger.h"
+
+enum { FOUND_LARGE = 1 }; /* a result of batch_find: repeat it with `large` set */
 
 struct brk_list_offsets {
     struct turn turn;
@@ -39,6 +42,7 @@ struct brk_list_offsets {
     struct sti_err read_err;
     int read_status;
     bool searched;         /* the last batch that was read has been searched */
+    bool large;            /* the batch at read.offset decompresses to more than GATE_FREE_BYTES */
     _Atomic int read_step; /* decides whether search_read or its callback continues */
     bool deletes, deleted; /* the request is a deletion; the current row's has completed */
     struct brk_deletion deletion;
@@ -63,13 +67,19 @@ static void turn_leave(struct turns *turns, uint64_t owner)
     }
 }
 
-/* Queue the request again if its turn is over. Returns true if so; `o` must then not be used. */
+/* Queue the request again if its turn is over, or is one of the wrong queue.
+ * Returns true if so; `o` must then not be used. */
 static bool turn_yield(struct brk_list_offsets *o)
 {
-    if (o->turns == NULL || sti_now_us(o->broker->host) < o->turn_ends_us) {
+    struct brk_requests *requests = o->broker->requests;
+    bool moves = o->large != (o->turns == &requests->large);
+    if (o->turns == NULL || (!moves && sti_now_us(o->broker->host) < o->turn_ends_us)) {
         return false;
     }
     turns_leave(o->turns, o->turn.owner);
+    if (moves) {
+        o->turns = o->large ? &requests->large : &requests->searching;
+    }
     turn_enter(o);
     return true;
 }
@@ -219,13 +229,14 @@ static bool search_read(struct brk_list_offsets *o)
 }
 
 /* Find the first record in the batch with that timestamp or a later one.
- * @return STI_OK, STI_E_END (there is none), STI_E_DATA_LOSS, STI_E_NO_MEMORY */
+ * @return STI_OK, STI_E_END (there is none), FOUND_LARGE, STI_E_DATA_LOSS, STI_E_NO_MEMORY */
 static int batch_find(const struct brk_list_offsets *o, bool markers, struct sti_record *record,
                       int64_t *next_offset, struct sti_err *err)
 {
     const struct sti_storage_read *read = &o->read;
     int64_t timestamp_ms = o->timestamp_ms;
-    struct gate_pass pass = {.gate = &o->broker->requests->gate, .owner = o->turn.owner};
+    struct brk_requests *requests = o->broker->requests;
+    struct gate_pass pass = {.gate = &requests->gate, .owner = o->turn.owner};
     struct sti_batch_iter iter = {.pos = NULL};
     struct sti_batch_header header;
     int rc = sti_batch_check(read->slices, read->slice_count, 0, read->bytes, &header, err);
@@ -238,15 +249,20 @@ static int batch_find(const struct brk_list_offsets *o, bool markers, struct sti
         rc = sti_batch_check(read->slices, read->slice_count, STI_CHECK_CRC, read->bytes, &header,
                              err);
     }
-    if (rc == STI_OK) {
+    if (rc == STI_OK && o->turns == &requests->large) {
+        gate_enter(&pass);
         rc = gate_iter_begin(&pass, &iter, read->slices, read->slice_count, err);
+    } else if (rc == STI_OK) {
+        rc = sti_batch_iter_init_slices(&iter, read->slices, read->slice_count, GATE_FREE_BYTES,
+                                        err);
+        rc = rc == STI_E_MESSAGE_TOO_LARGE ? FOUND_LARGE : rc;
     }
     while (rc == STI_OK && (rc = sti_batch_iter_next(&iter, record, err)) == STI_OK &&
            (record->offset < read->offset || record->timestamp < timestamp_ms)) {
     }
     sti_batch_iter_fini(&iter);
     gate_leave(&pass);
-    return rc == STI_OK || rc == STI_E_END || rc == STI_E_NO_MEMORY ? rc : STI_E_DATA_LOSS;
+    return rc >= STI_OK || rc == STI_E_END || rc == STI_E_NO_MEMORY ? rc : STI_E_DATA_LOSS;
 }
 
 /* If retention has deleted the batch, move the search to the log start and return true. */
@@ -270,6 +286,7 @@ static void search_batch(struct brk_list_offsets *o)
     struct sti_err cause;
     int64_t next = 0;
     o->searched = true;
+    o->large = false;
     if (o->read_status != STI_OK && search_skip_deleted(o)) {
         return;
     }
@@ -287,7 +304,9 @@ static void search_batch(struct brk_list_offsets *o)
     for (uint32_t i = 0; i < o->read.slice_count; i++) {
         sti_slice_release(&o->slices[i]);
     }
-    if (rc == STI_OK) {
+    if (rc == FOUND_LARGE) {
+        o->large = true;
+    } else if (rc == STI_OK) {
         search_end(o, STI_OK, record.offset, record.timestamp);
     } else if (rc != STI_E_END) {
         sti_err_set(&row->err, rc, "%s-%d: the batch at offset %lld cannot be read: %.120s",

@@ -137,6 +137,24 @@ static void on_found(struct sti_list_offsets *call)
     flag_raise(call->user);
 }
 
+static struct sti_list_offsets_row row_of_time(int64_t timestamp_ms)
+{
+    return (struct sti_list_offsets_row){.struct_size = sizeof(struct sti_list_offsets_row),
+                                         .topic = "t",
+                                         .timestamp_ms = timestamp_ms};
+}
+
+static struct sti_list_offsets search_of(const struct sti_request *r,
+                                         struct sti_list_offsets_row **row, struct flag *found)
+{
+    return (struct sti_list_offsets){.struct_size = sizeof(struct sti_list_offsets),
+                                     .request = r,
+                                     .rows = row,
+                                     .row_count = 1,
+                                     .done = on_found,
+                                     .user = found};
+}
+
 static void test_only_large_batches_wait_at_the_gate(void **state)
 {
     struct fixture *fix = *state;
@@ -145,14 +163,8 @@ static void test_only_large_batches_wait_at_the_gate(void **state)
     struct sti_request second = from("User:heavy", 3);
     static struct produce_call large, small;
     static struct flag found;
-    struct sti_list_offsets_row row = {.struct_size = sizeof row, .topic = "t", .timestamp_ms = 1};
-    struct sti_list_offsets_row *rows[] = {&row};
-    struct sti_list_offsets search = {.struct_size = sizeof search,
-                                      .request = &other,
-                                      .rows = rows,
-                                      .row_count = 1,
-                                      .done = on_found,
-                                      .user = &found};
+    struct sti_list_offsets_row row = row_of_time(1), *rows[] = {&row};
+    struct sti_list_offsets search = search_of(&other, rows, &found);
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     ((struct broker *)fix->self)->requests->inflating.per_owner_max = 1; /* as with two cores */
     send_zeros(fix, &large, &heavy, STI_CODEC_ZSTD, 1, GATE_FREE_BYTES);
@@ -163,9 +175,13 @@ static void test_only_large_batches_wait_at_the_gate(void **state)
     wait_for_waiters(pass.gate, 2);
     send_rows(fix, &small, &second, STI_CODEC_ZSTD, 1);
     produce_fini(&small);
+    struct sti_list_offsets_row late = row_of_time(INT64_MAX), *late_rows[] = {&late};
+    struct sti_list_offsets quick = search_of(&other, late_rows, &found);
+    assert_int_equal(brk_list_offsets(fix->self, &quick, NULL), STI_OK);
+    flag_wait(&found, 1);
     gate_leave(&pass);
     produce_fini(&large);
-    flag_wait(&found, 1);
+    flag_wait(&found, 2);
     assert_int_equal(small.rows[0].base_offset, 1);
     assert_int_equal(large.rows[0].base_offset, 2);
     assert_int_equal(row.status, STI_OK);
