@@ -170,10 +170,15 @@ static int decode_batch(struct gsv_decoding *d, struct writer *w, struct sti_bat
 {
     struct sti_record record;
     const struct sti_slice batch = sti_slice_borrow(data, len);
-    int rc = gate_iter_begin(&d->pass, iter, &batch, 1, err);
+    int rc = d->small_only ? sti_batch_iter_init_slices(iter, &batch, 1, GATE_FREE_BYTES, err)
+                           : gate_iter_begin(&d->pass, iter, &batch, 1, err);
     bool compressed = (iter->header.attributes & STI_BATCH_CODEC_MASK) != STI_CODEC_NONE;
     if (compressed) {
         d->inflated += rc == STI_OK ? (size_t)(iter->end - iter->pos) : iter->inflated_capacity;
+    }
+    if (rc == STI_E_MESSAGE_TOO_LARGE && d->small_only) {
+        sti_err_clear(err);
+        return GSV_FOUND_LARGE;
     }
     while (rc == STI_OK && (rc = sti_batch_iter_next(iter, &record, err)) == STI_OK) {
         if (record.offset < d->offset) {
@@ -257,8 +262,8 @@ static int next_batch(struct gsv_decoding *d, struct writer *w, struct sti_batch
     free(owned);
     /* After a checksum error, use the header only if its fields are consistent. */
     bool plausible = rc != STI_E_DATA_LOSS || consistent;
-    bool again =
-        rc == STI_E_END || rc == STI_E_NO_MEMORY || rc == STI_E_THROTTLED || rc == STI_E_CANCELLED;
+    bool again = rc == GSV_FOUND_LARGE || rc == STI_E_END || rc == STI_E_NO_MEMORY ||
+                 rc == STI_E_THROTTLED || rc == STI_E_CANCELLED;
     bool passed = rc == STI_OK || (w->len == 0 && !again && plausible);
     if (passed) {
         d->next_offset = after > begin ? after : begin;

@@ -13,6 +13,8 @@
 /* True if one of the batches is compressed. It reads only headers, and stops at an invalid one. */
 bool gsv_batches_compressed(const struct sti_slice *slices, size_t count);
 
+enum { GSV_FOUND_LARGE = 1 }; /* a result: repeat the work in a turn of gsv_rpc_post_large */
+
 /* The input and the result of gsv_batches_decode. */
 struct gsv_decoding {
     const struct sti_slice *slices;
@@ -23,6 +25,7 @@ struct gsv_decoding {
     const struct sti_aborted *aborted; /* their batches are left out; decoding moves it on */
     size_t aborted_count;
     struct gate_pass pass; /* for large batches */
+    bool small_only;       /* stop at a large batch instead of waiting at the gate */
     /* Optional. Decides on an oversized record of a compressed batch before it is copied. */
     int (*admit)(void *arg, uint64_t bytes, struct sti_err *err);
     void *arg;
@@ -42,7 +45,8 @@ struct gsv_decoding {
  * returned, and the next call reports the error.
  * @return STI_OK; STI_E_DATA_LOSS (checksum or header); STI_E_CORRUPT_BATCH (the checksum is right,
  * but the records are malformed); STI_E_MESSAGE_TOO_LARGE (it decompresses to more than
- * STI_BATCH_INFLATED_MAX); STI_E_UNSUPPORTED; STI_E_NO_MEMORY; an error of `admit` */
+ * STI_BATCH_INFLATED_MAX); STI_E_UNSUPPORTED; STI_E_NO_MEMORY; an error of `admit`;
+ * GSV_FOUND_LARGE (with `small_only`, if no record precedes the large batch) */
 int gsv_batches_decode(struct gsv_decoding *d, struct sti_err *err);
 
 #endif /* STREAMIT_TRANSPORT_GRPC_API_BATCHES_H */

@@ -274,11 +274,13 @@ static int admit_record(void *arg, uint64_t bytes, struct sti_err *err)
 }
 
 /* A row decompresses a batch even if none of its records fit. So after STI_BATCH_INFLATED_MAX bytes
- * the remaining rows stay empty, as if the message were full. */
-static void row_decode(struct gsv_fetch *fetch, struct sti_fetch_row *row, uint64_t left,
-                       bool first, struct gsv_fetch_out *out)
+ * the remaining rows stay empty, as if the message were full. This sets or clears message.large. */
+static void row_decode(struct gsv_fetch *fetch, struct sti_fetch_row *row,
+                       struct gsv_fetch_out *out)
 {
-    if (fetch->inflated >= STI_BATCH_INFLATED_MAX) {
+    struct gsv_fetch_message *message = &fetch->message;
+    uint64_t used = MIN(message->bytes, fetch->call.max_bytes), left = fetch->call.max_bytes - used;
+    if (message->inflated >= STI_BATCH_INFLATED_MAX) {
         row_release(row);
         return;
     }
@@ -287,22 +289,31 @@ static void row_decode(struct gsv_fetch *fetch, struct sti_fetch_row *row, uint6
         .slice_count = row->slice_count,
         .offset = row->offset,
         .bytes_max = row->max_bytes < left ? row->max_bytes : left,
-        .allow_oversized = first,
+        .allow_oversized = message->bytes == 0,
+        .small_only = !message->large,
         .pass = {.gate = fetch->rpc->gsv->gate, .owner = fetch->rpc->turn.owner},
         .admit = admit_record,
         .arg = fetch->rpc};
     d.aborted = sti_fetch_aborted(row, &d.aborted_count);
+    if (message->large) {
+        gate_enter(&d.pass); /* saves a second attempt with a small buffer */
+    }
     int rc = gsv_batches_decode(&d, &row->err);
+    gate_leave(&d.pass);
+    message->large = rc == GSV_FOUND_LARGE;
+    if (message->large) {
+        return;
+    }
     bool refused = rc == STI_E_THROTTLED || rc == STI_E_CANCELLED;
     if (rc != STI_OK && !refused) {
         row->status =
             sti_err_wrap(&row->err, rc, "topic %s, partition %d", row->topic, (int)row->partition);
     }
-    fetch->inflated += d.inflated;
+    message->inflated += d.inflated;
     sti_metric_add(fetch->rpc->gsv->copied_bytes, d.copied);
     row_release(row);
     /* The records can exceed what was charged in advance. The first one can exceed max_bytes. */
-    uint64_t bytes = fetch->call.max_bytes - left + d.records.len;
+    uint64_t bytes = used + d.records.len;
     if (refused || (d.records.len > 0 &&
                     (rc = gsv_client_charge(fetch->rpc, bytes, true, &row->err)) != STI_OK)) {
         sti_slice_release(&d.records);
@@ -355,10 +366,12 @@ static int error_fill(struct gsv_rpc *rpc, struct net_arena *arena, struct sti_f
     return STI_OK;
 }
 
-int gsv_fetch_out(struct gsv_fetch *fetch, struct net_arena *arena, struct sti_fetch_row *row,
-                  uint64_t *left, bool first, struct gsv_fetch_out *out, struct sti_err *err)
+int gsv_fetch_out(struct gsv_fetch *fetch, struct net_arena *arena, struct sti_err *err)
 {
     struct gsv_rpc *rpc = fetch->rpc;
+    struct gsv_fetch_message *message = &fetch->message;
+    struct sti_fetch_row *row = fetch->call.rows[message->count];
+    struct gsv_fetch_out *out = &message->outs[message->count];
     Streamit__V1__FetchResult *result = &out->result;
     *out = (struct gsv_fetch_out){.row = row,
                                   .decoded = fetch->decode,
@@ -379,12 +392,15 @@ int gsv_fetch_out(struct gsv_fetch *fetch, struct net_arena *arena, struct sti_f
             STREAMIT__V1__FETCH_RESULT__KNOWN_DIVERGING_EPOCH_DIVERGING_EPOCH;
         result->diverging_epoch = row->diverging_epoch;
     } else if (row->status == STI_OK && fetch->decode && row->slice_count > 0) {
-        row_decode(fetch, row, *left, first, out);
+        row_decode(fetch, row, out);
     } else if (row->status == STI_OK) {
         row_end(fetch, row, out);
     }
-    uint64_t used = out->records.len;
-    *left -= used < *left ? used : *left;
+    if (message->large) {
+        return GSV_FOUND_LARGE;
+    }
+    message->count++;
+    message->bytes += out->records.len;
     return row->status == STI_OK ? STI_OK : error_fill(rpc, arena, row, result, err);
 }
 
@@ -412,32 +428,29 @@ void gsv_fetch_drain(struct gsv_rpc *rpc)
     pthread_mutex_unlock(&rpc->mu);
 }
 
-/* Encode and send the response. @return STI_OK, or the error with which the caller finishes the
- * call */
+/* Encode and send the response. @return STI_OK, GSV_FOUND_LARGE, or the error with which the caller
+ * finishes the call */
 static int answer(struct gsv_rpc *rpc, struct gsv_fetch *fetch, struct sti_err *err)
 {
     size_t slice_count = 0;
     struct sti_fetch *call = &fetch->call;
-    uint64_t left = call->max_bytes;
-    uint32_t count = 0;
-    bool first = true;
-    struct gsv_fetch_out *outs = net_arena_alloc(&rpc->arena, call->row_count, sizeof *outs);
-    if (outs == NULL) {
-        return sti_err_set(err, STI_E_NO_MEMORY, "no memory for a response");
-    }
-    int rc = gsv_fetch_charge(fetch, &rpc->arena, err);
-    for (; rc == STI_OK && count < call->row_count; count++) {
-        struct sti_fetch_row *row = call->rows[count];
-        if (row->status == STI_E_CANCELLED && atomic_load(&rpc->gsv->draining)) {
-            rc = gsv_shutting_down(rpc->gsv, err);
-            break;
+    struct gsv_fetch_message *message = &fetch->message;
+    int rc = STI_OK;
+    if (message->outs == NULL) {
+        message->outs = net_arena_alloc(&rpc->arena, call->row_count, sizeof *message->outs);
+        if (message->outs == NULL) {
+            return sti_err_set(err, STI_E_NO_MEMORY, "no memory for a response");
         }
-        rc = gsv_fetch_out(fetch, &rpc->arena, row, &left, first, &outs[count], err);
-        first = first && outs[count].records.len == 0;
+        rc = gsv_fetch_charge(fetch, &rpc->arena, err);
+    }
+    while (rc == STI_OK && message->count < call->row_count) {
+        bool cancelled = call->rows[message->count]->status == STI_E_CANCELLED;
+        rc = cancelled && atomic_load(&rpc->gsv->draining) ? gsv_shutting_down(rpc->gsv, err)
+                                                           : gsv_fetch_out(fetch, &rpc->arena, err);
     }
     struct sti_slice *slices =
-        rc == STI_OK ? gsv_fetch_encode(&rpc->arena, outs, count, &slice_count) : NULL;
-    gsv_fetch_out_free(outs, count);
+        rc == STI_OK ? gsv_fetch_encode(&rpc->arena, message->outs, message->count, &slice_count)
+                     : NULL;
     if (slices != NULL) {
         if (fetch->decode) { /* the charge for batches was exact */
             gsv_fetch_reduce_charge(fetch, slices, slice_count);
@@ -464,10 +477,15 @@ static void finish(struct gsv_fetch *fetch)
         if (rc == STI_OK) {
             rc = answer(rpc, fetch, &err);
         }
+        if (rc == GSV_FOUND_LARGE) {
+            gsv_rpc_post_large(rpc, &fetch->task); /* on_task again */
+            return;
+        }
         if (rc != STI_OK) {
             gsv_rpc_finish(rpc, rc, &err);
         }
     }
+    gsv_fetch_out_free(fetch->message.outs, fetch->message.count);
     sti_fetch_release(&fetch->call);
     gsv_rpc_unref(rpc);
 }
@@ -481,7 +499,6 @@ static void on_fetched(struct sti_fetch *call)
 {
     struct gsv_fetch *fetch = call->user;
     struct gsv_rpc *rpc = fetch->rpc;
-    fetch->inflated = 0;
     pthread_mutex_lock(&rpc->mu);
     fetch->answered = true;
     pthread_mutex_unlock(&rpc->mu);

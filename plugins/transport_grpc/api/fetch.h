@@ -4,6 +4,7 @@
 #ifndef STREAMIT_TRANSPORT_GRPC_API_FETCH_H
 #define STREAMIT_TRANSPORT_GRPC_API_FETCH_H
 
+#include "batches.h"
 #include "rpc.h"
 #include "streamit/v1/streamit.pb-c.h"
 
@@ -13,7 +14,14 @@ struct gsv_fetch {
     struct gsv_rpc *rpc;
     struct sti_fetch call;
     struct sti_fetch_row *rows;
-    uint64_t inflated; /* bytes that were decompressed for the current message */
+    /* The message that is being built. It is interrupted at a row with a large batch. */
+    struct gsv_fetch_message {
+        struct net_arena arena;     /* FetchStream only */
+        struct gsv_fetch_out *outs; /* one for each row; NULL: the message has not begun */
+        uint32_t count;             /* of the filled ones */
+        uint64_t bytes, inflated;   /* of its decoded records; decompressed for them */
+        bool large;                 /* the next row has a large batch */
+    } message;
     bool decode;
     bool answered; /* the broker's `done` has started. @locks rpc->mu */
     /* FetchStream only */
@@ -56,13 +64,10 @@ int gsv_fetch_charge(struct gsv_fetch *fetch, struct net_arena *arena, struct st
 
 /* Release the part of that charge which the encoded response does not need. */
 void gsv_fetch_reduce_charge(struct gsv_fetch *fetch, const struct sti_slice *slices, size_t count);
-/* Fill `out` from a completed row, and decode it if the client asked for that. The slices of a row
- * with an error are released.
- * @param left   in and out: the bytes that the message may still take
- * @param first  the message has no record yet, so one is returned even if it is larger
- * @return STI_OK, STI_E_NO_MEMORY */
-int gsv_fetch_out(struct gsv_fetch *fetch, struct net_arena *arena, struct sti_fetch_row *row,
-                  uint64_t *left, bool first, struct gsv_fetch_out *out, struct sti_err *err);
+/* Add the next completed row to the message, and decode it if the client asked for that. The first
+ * record is returned even if it exceeds max_bytes. The slices of a row with an error are released.
+ * @return STI_OK, STI_E_NO_MEMORY, GSV_FOUND_LARGE (the row was not added) */
+int gsv_fetch_out(struct gsv_fetch *fetch, struct net_arena *arena, struct sti_err *err);
 /* Release the slices that gsv_fetch_encode has not taken over. */
 void gsv_fetch_out_free(struct gsv_fetch_out *outs, size_t count);
 

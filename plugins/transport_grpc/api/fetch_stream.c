@@ -154,59 +154,67 @@ static int send_response(struct gsv_fetch *fetch, struct sti_slice *slices, size
     return closed ? STI_E_CANCELLED : rc;
 }
 
-/* Send a message with the broker's results.
- * @param sent  out: false if there is nothing to send yet */
-static int answer(struct gsv_fetch *fetch, bool *sent, struct sti_err *err)
+/* Fill the message with the broker's results, or continue with that. @return as gsv_fetch_out */
+static int message_fill(struct gsv_fetch *fetch, struct sti_err *err)
 {
     struct sti_fetch *call = &fetch->call;
-    struct net_arena arena = {.blocks = NULL};
-    uint64_t left = call->max_bytes;
-    bool first = true, progress = false;
-    size_t count = 0, slice_count = 0;
-    struct gsv_fetch_out *outs = net_arena_alloc(&arena, call->row_count, sizeof *outs);
-    struct gsv_fetch_out *updates = net_arena_alloc(&arena, call->row_count, sizeof *updates);
+    struct gsv_fetch_message *message = &fetch->message;
     int rc = STI_OK;
-    if (outs == NULL || updates == NULL) {
-        net_arena_fini(&arena);
+    if (message->outs == NULL) {
+        message->outs = net_arena_alloc(&message->arena, call->row_count, sizeof *message->outs);
+        if (message->outs == NULL) {
+            return sti_err_set(err, STI_E_NO_MEMORY, "no memory for a response");
+        }
+        if (gsv_fetch_charge(fetch, &message->arena, err) != STI_OK) {
+            sti_fetch_release(call); /* fetch it again after the client has read other responses */
+            fetch->pause_ms = MAX(fetch->pause_ms, GSV_RETRY_AFTER_MS);
+        }
+    }
+    while (rc == STI_OK && message->count < call->row_count) {
+        if (call->rows[message->count]->status == STI_E_THROTTLED) {
+            throttle(fetch, call->rows[message->count]);
+        }
+        rc = gsv_fetch_out(fetch, &message->arena, err);
+    }
+    return rc;
+}
+
+/* Send a filled message.
+ * @param sent  out: false if there is nothing to send yet */
+static int answer(struct gsv_fetch *fetch, struct gsv_fetch_message *message, bool *sent,
+                  struct sti_err *err)
+{
+    struct gsv_fetch_out *outs = message->outs;
+    bool progress = false;
+    size_t count = message->count, slice_count = 0;
+    struct gsv_fetch_out *updates = net_arena_alloc(&message->arena, count, sizeof *updates);
+    int rc = STI_OK;
+    if (updates == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory for a response");
     }
-    if (gsv_fetch_charge(fetch, &arena, err) !=
-        STI_OK) { /* fetch it again after the client has read other responses */
-        sti_fetch_release(call);
-        fetch->pause_ms =
-            fetch->pause_ms > GSV_RETRY_AFTER_MS ? fetch->pause_ms : GSV_RETRY_AFTER_MS;
+    for (size_t i = 0; i < count; i++) {
+        progress = progress || outs[i].result.next_offset != outs[i].row->offset;
     }
-    for (; rc == STI_OK && count < call->row_count; count++) {
-        struct sti_fetch_row *row = call->rows[count];
-        if (row->status == STI_E_THROTTLED) {
-            throttle(fetch, row);
-        }
-        rc = gsv_fetch_out(fetch, &arena, row, &left, first, &outs[count], err);
-        first = first && outs[count].records.len == 0;
-        progress = progress || outs[count].result.next_offset != row->offset;
-    }
-    size_t n = rc == STI_OK ? collect_updates(fetch, outs, updates, count) : 0;
+    size_t n = collect_updates(fetch, outs, updates, count);
     uint64_t silent_ms = fetch->silent_ms + fetch->pause_ms;
     *sent = n > 0 || (!progress && fetch->pause_ms == 0) || silent_ms > fetch->wait_ms;
     fetch->silent_ms = *sent ? 0 : silent_ms; /* nothing was sent: continue to fetch */
     fetch->idle = n == 0 && !progress && !fetch->epochs_wanted;
     fetch->epochs_wanted = fetch->epochs_wanted && !*sent;
     struct sti_slice *slices =
-        rc == STI_OK && *sent ? gsv_fetch_encode(&arena, updates, n, &slice_count) : NULL;
-    if (rc == STI_OK && *sent && slices == NULL) {
+        *sent ? gsv_fetch_encode(&message->arena, updates, n, &slice_count) : NULL;
+    if (*sent && slices == NULL) {
         rc = sti_err_set(err, STI_E_NO_MEMORY, "no memory for a response");
     }
     if (rc == STI_OK) {
         advance_rows(fetch, outs, count);
     }
-    gsv_fetch_out_free(outs, count);
     gsv_fetch_out_free(updates, n);
-    sti_fetch_release(call);
+    sti_fetch_release(&fetch->call);
     gsv_fetch_reduce_charge(fetch, slices, slices == NULL ? 0 : slice_count);
     if (rc == STI_OK && *sent) { /* the next round may begin at once */
         rc = send_response(fetch, slices, slice_count);
     }
-    net_arena_fini(&arena);
     return rc;
 }
 
@@ -222,8 +230,19 @@ static void step(struct gsv_fetch *fetch)
     pthread_mutex_unlock(&rpc->mu);
     int rc = closed ? STI_E_CANCELLED : gsv_context_continues(rpc, &err);
     if (rc == STI_OK) {
-        rc = answer(fetch, &sent, &err);
+        rc = message_fill(fetch, &err);
     }
+    if (rc == GSV_FOUND_LARGE) {
+        gsv_rpc_post_large(rpc, &fetch->task); /* on_step_task again */
+        return;
+    }
+    struct gsv_fetch_message message = fetch->message; /* the next round may begin in `answer` */
+    fetch->message = (struct gsv_fetch_message){.outs = NULL};
+    if (rc == STI_OK) {
+        rc = answer(fetch, &message, &sent, &err);
+    }
+    gsv_fetch_out_free(message.outs, message.count);
+    net_arena_fini(&message.arena);
     if (rc != STI_OK) {
         sti_fetch_release(&fetch->call);
         gsv_stream_end(fetch->rpc, rc, &err);
@@ -243,7 +262,6 @@ static void on_fetched(struct sti_fetch *call)
 {
     struct gsv_fetch *fetch = call->user;
     struct gsv_rpc *rpc = fetch->rpc;
-    fetch->inflated = 0;
     pthread_mutex_lock(&rpc->mu);
     fetch->answered = true;
     pthread_mutex_unlock(&rpc->mu);

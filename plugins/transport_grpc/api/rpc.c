@@ -76,22 +76,43 @@ void gsv_rpc_unref(struct gsv_rpc *rpc)
     gsv_active_drop(gsv, method);
 }
 
+static void turn_run(struct gsv_rpc *rpc, struct turns *turns)
+{
+    uint64_t owner = rpc->turn.owner;
+    rpc->posted->run(rpc->posted);
+    turns_leave(turns, owner);
+    gsv_rpc_unref(rpc);
+}
+
 static void on_turn(struct sti_task *turn_task)
 {
     struct gsv_rpc *rpc = STI_CONTAINER_OF(turn_task, struct gsv_rpc, turn.task);
-    uint64_t owner = rpc->turn.owner;
-    rpc->posted->run(rpc->posted);
-    turns_leave(&rpc->gsv->turns, owner);
-    gsv_rpc_unref(rpc);
+    turn_run(rpc, &rpc->gsv->turns);
+}
+
+static void on_large_turn(struct sti_task *turn_task)
+{
+    struct gsv_rpc *rpc = STI_CONTAINER_OF(turn_task, struct gsv_rpc, turn.task);
+    turn_run(rpc, &rpc->gsv->large);
+}
+
+static void post(struct gsv_rpc *rpc, struct sti_task *task, bool large)
+{
+    gsv_rpc_ref(rpc);
+    rpc->posted = task;
+    rpc->turn.task.run = large ? on_large_turn : on_turn;
+    rpc->turn.owner = ledger_owner_key(&rpc->request);
+    turns_enter(large ? &rpc->gsv->large : &rpc->gsv->turns, &rpc->turn);
 }
 
 void gsv_rpc_post(struct gsv_rpc *rpc, struct sti_task *task)
 {
-    gsv_rpc_ref(rpc);
-    rpc->posted = task;
-    rpc->turn.task.run = on_turn;
-    rpc->turn.owner = ledger_owner_key(&rpc->request);
-    turns_enter(&rpc->gsv->turns, &rpc->turn);
+    post(rpc, task, false);
+}
+
+void gsv_rpc_post_large(struct gsv_rpc *rpc, struct sti_task *task)
+{
+    post(rpc, task, true);
 }
 
 void gsv_rpc_work(struct gsv_rpc *rpc, uint64_t work_us)

@@ -36,6 +36,7 @@ int gsv_new(const struct sti_host *host, const struct gsv_conf *conf, const stru
                              (uint64_t)conf->memory_bytes_per_client_max);
     pthread_mutex_init(&gsv->wait_mu, NULL);
     turns_init(&gsv->turns, host, GSV_TURNS_MAX, turns_cores_but_one());
+    turns_init(&gsv->large, host, GSV_LARGE_TURNS_MAX, 1);
     pthread_cond_init(&gsv->wait_cond, NULL);
     for (unsigned i = 0; i < GSV_SHARDS; i++) {
         pthread_mutex_init(&gsv->shards[i].mu, NULL);
@@ -52,6 +53,7 @@ void gsv_free(struct gsv *gsv)
     }
     pthread_cond_destroy(&gsv->wait_cond);
     turns_fini(&gsv->turns);
+    turns_fini(&gsv->large);
     pthread_mutex_destroy(&gsv->wait_mu);
     gsv_watches_free(gsv);
     gsv_members_free(gsv);

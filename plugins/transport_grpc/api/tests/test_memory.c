@@ -13,6 +13,8 @@
 #include <string.h>
 
 #include "fake_broker.h"
+#include "lib/base/encoding.h"
+#include "lib/base/gate.h"
 #include "produce.h"
 #include "status_map.h"
 #include "test_host.h"
@@ -351,6 +353,65 @@ static void test_refusals_are_charged_but_no_failover(void **state)
     assert_int_equal(call->refusals, 1);
 }
 
+static void add_length(size_t len)
+{
+    request_len += store_uvarint(request + request_len, len);
+}
+
+/* Store a batch in "t" that decompresses to more than GATE_FREE_BYTES. */
+static void produce_large(void)
+{
+    static const char zeros[GATE_FREE_BYTES / 256];
+    struct sti_batch_builder *builder;
+    const uint8_t *data;
+    size_t len;
+    assert_int_equal(sti_batch_builder_new(&builder, STI_CODEC_ZSTD, 0, NULL), STI_OK);
+    for (int i = 0; i < 256; i++) {
+        assert_int_equal(
+            sti_batch_builder_append(builder, 1, NULL, 0, zeros, sizeof zeros, NULL, 0, NULL),
+            STI_OK);
+    }
+    assert_int_equal(sti_batch_builder_finish(builder, &data, &len, NULL), STI_OK);
+    ADD(ACKS_LEADER "\x7a", 1);
+    add_length(4 + uvarint_len(len) + len);
+    ADD("\x0a\x01t\x7a", 1);
+    add_length(len);
+    add((const char *)data, len, 1);
+    assert_int_equal(atomic_load(&start("10.0.0.1:1", "Produce")->code), GSV_GRPC_OK);
+    sti_batch_builder_free(builder);
+    request_len = 0;
+}
+
+static void wait_for_running(struct turns *turns, uint32_t count)
+{
+    for (bool reached = false; !reached; (void)sched_yield()) {
+        pthread_mutex_lock(&turns->mu);
+        reached = turns->running == count;
+        pthread_mutex_unlock(&turns->mu);
+    }
+}
+
+static void test_a_fetch_waits_for_the_gate_in_another_queue(void **state)
+{
+    static struct gate gate;
+    struct gate_pass pass = {.gate = &gate};
+    (void)state;
+    gate_init(&gate);
+    gsv->gate = &gate;
+    produce_large();
+    ADD("\x30\x01\x2a\x03\x0a\x01t", 1); /* decode */
+    for (int streamed = 0; streamed < 2; streamed++) {
+        gate_enter(&pass);
+        struct call *call = start("10.0.0.1:1", streamed ? "FetchStream" : "Fetch");
+        wait_for_running(&gsv->large, 1);
+        wait_for_running(&gsv->turns, 0);
+        gate_leave(&pass);
+        wait_for_running(&gsv->large, 0);
+        assert_true(call->answer_bytes > GATE_FREE_BYTES / 256);
+    }
+    gate_fini(&gate);
+}
+
 static void test_waiting_fetches(void **state)
 {
     (void)state;
@@ -532,6 +593,7 @@ int main(void)
         TEST(test_rows_of_offsets_are_charged_as_time),
         TEST(test_only_failed_work_is_charged_as_time),
         TEST(test_refusals_are_charged_but_no_failover),
+        TEST(test_a_fetch_waits_for_the_gate_in_another_queue),
         TEST(test_waiting_fetches),
         TEST(test_followers_can_keep_only_a_small_part_of_a_share),
         TEST(test_waiting_fetch_gives_back_its_message),
