@@ -50,7 +50,7 @@ void h2_call_charge(struct h2_call *call, uint64_t work_us)
 
 void h2_call_charge_refusal(struct h2_call *call)
 {
-    net_conn_charge_refusal(&call->conn->base);
+    net_conn_charge_refusals(&call->conn->base, 1);
 }
 
 void h2_call_set_user(struct h2_call *call, void *user)

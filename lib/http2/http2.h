@@ -154,7 +154,7 @@ void h2_call_unref(struct h2_call *call);
 void h2_call_set_client(struct h2_call *call, uint64_t client);
 /* Call net_conn_charge for the call's connection. @thread any */
 void h2_call_charge(struct h2_call *call, uint64_t work_us);
-/* Call net_conn_charge_refusal for the call's connection. A server does that itself for the calls
+/* Charge one refusal (net_conn_charge_refusals). A server does that itself for the calls
  * that it aborts, unless they have timed out or the node is unavailable. @thread any */
 void h2_call_charge_refusal(struct h2_call *call);
 /* Attach the user's state to a call. @thread the loop of the call, in `begin` */

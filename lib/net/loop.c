@@ -282,9 +282,9 @@ void net_conn_charge(struct net_conn *conn, uint64_t work_us)
     }
 }
 
-void net_conn_charge_refusal(struct net_conn *conn)
+void net_conn_charge_refusals(struct net_conn *conn, uint64_t count)
 {
-    (void)atomic_fetch_add(&conn->refusals, 1);
+    (void)atomic_fetch_add(&conn->refusals, count);
 }
 
 bool net_conn_may_step(struct net_conn *conn)

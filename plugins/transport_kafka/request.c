@@ -29,6 +29,7 @@ enum {
     ARENA_BYTES_MAX = 256 << 20,
     UNUSED_BYTES_MAX = 16 << 10, /* of a reservation, that an unsent response may keep */
     ORPHANS_MAX = 256,           /* of one client */
+    REFUSAL_BYTES = 64 << 10,    /* of a denied request, that count as one more refusal */
     RETRY_MS_MIN = 5,
     RETRY_MS_MAX = 500,
     THROTTLED_MS = 100 /* if the broker gives no time */
@@ -430,6 +431,13 @@ static void apply_quota_delay(struct kfk_request *request)
     kfk_throttle(request, __atomic_load_n(&request->quota_delay_ms, __ATOMIC_RELAXED));
 }
 
+static bool is_denial(int16_t code)
+{
+    return code == KFK_TOPIC_AUTHORIZATION_FAILED || code == KFK_GROUP_AUTHORIZATION_FAILED ||
+           code == KFK_CLUSTER_AUTHORIZATION_FAILED ||
+           code == KFK_TRANSACTIONAL_ID_AUTHORIZATION_FAILED;
+}
+
 void kfk_respond(struct kfk_request *request)
 {
     const struct kfk_schema *schema = request->api->schema;
@@ -454,6 +462,10 @@ void kfk_respond(struct kfk_request *request)
         net_arena_rewind(&request->arena, mark);
         kfk_disconnect(request, too_large);
         return;
+    }
+    if (is_denial(encoded.error)) {
+        net_conn_charge_refusals(&request->conn->base,
+                                 1 + request->arena.message_bytes / REFUSAL_BYTES);
     }
     request->out = encoded.slices;
     request->out_count = encoded.count;

@@ -106,7 +106,7 @@ static void test_a_burst_of_refusals_holds_a_client_briefly(void **state)
     struct net_fairness *fair = &net->loops->fair;
     (void)state;
     for (int i = 0; i < 2000; i++) {
-        net_conn_charge_refusal(conn);
+        net_conn_charge_refusals(conn, 1);
         pass();
     }
     net_fair_charge(fair, OTHER, NOW_US, NOW_US);
