@@ -34,13 +34,15 @@ int gsv_produce_read(struct gsv *gsv, struct net_arena *arena, enum gsv_produce_
             "a request of %llu bytes exceeds the limit of %llu (max_message_bytes and 64 KiB)",
             (unsigned long long)len, (unsigned long long)max);
     }
+    /* A message may outlive its call only if it stays charged, which only a transport can do. */
+    bool may_share = count == 1 && payload->account == NULL;
     int rc = gsv_produce_decode(arena, kind, spans, count,
                                 (size_t)gsv->conf->partitions_per_call_max, out, err);
     for (uint32_t i = 0; rc == STI_OK && i < (*out)->call.row_count; i++) {
         const struct gsv_produce_row *row = &(*out)->rows[i];
         (*out)->slow = (*out)->slow || (*out)->record_bytes > GSV_INLINE_BYTES ||
                        (row->record_count > 0 && row->codec != STI_CODEC_NONE);
-        if (count == 1 && row->row.slice_count == 1) {
+        if (may_share && row->row.slice_count == 1) {
             net_arena_share(arena, (struct sti_slice *)(uintptr_t)row->row.slices, spans);
         }
     }

@@ -118,9 +118,9 @@ bool kfk_decode_header(struct cursor *in, struct kfk_header *header);
 
 /* Read the rest of a request after kfk_decode_header. Like Kafka, ignore bytes after its end.
  *
- * Bytes and records point into the frame. The slice of records names the owner of the cursor's
- * slice, but holds no reference. After an error the caller may rewind the arena, and try again with
- * a copy of the cursor.
+ * Bytes and records point into the frame. The slice of records has no owner, because that would let
+ * the broker keep the frame (net_arena_share). After an error the caller may rewind the arena, and
+ * try again with a copy of the cursor.
  *
  * @param version    must be in the range of the schema
  * @param bytes_max  the most that may be allocated from the arena

@@ -152,7 +152,6 @@ static struct kfk_records get_records(struct decoder *dec, const struct kfk_fiel
         return (struct kfk_records){NULL, 0};
     }
     *slice = sti_slice_borrow(bytes.data, bytes.len);
-    slice->owner = dec->in.owner;
     return (struct kfk_records){slice, bytes.len > 0};
 }
 

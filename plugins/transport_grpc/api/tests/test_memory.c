@@ -581,6 +581,35 @@ static void test_followers_can_keep_only_a_small_part_of_a_share(void **state)
     assert_false(is_shared((struct ledger_limits){.total = SHARE}, BYTES_MAX, BYTES_MAX));
 }
 
+static void test_followers_keep_no_message_that_loses_its_charge(void **state)
+{
+    static uint8_t batch[1000];
+    Streamit__V1__ProducePartition row = STREAMIT__V1__PRODUCE_PARTITION__INIT, *rows = &row;
+    Streamit__V1__ProduceRequest message = STREAMIT__V1__PRODUCE_REQUEST__INIT;
+    struct sti_slice_owner owner = {.ref = NULL};
+    struct gsv_payload payload = {.whole = {.data = request, .owner = &owner}, .count = 1};
+    struct gsv_produce *produce;
+    struct ledger ledger;
+    (void)state;
+    row.topic = (char[]){"t"};
+    row.batch = (ProtobufCBinaryData){sizeof batch, batch};
+    message.n_partitions = 1;
+    message.partitions = &rows;
+    payload.whole.len = streamit__v1__produce_request__pack(&message, request);
+    ledger_init(&ledger, &(struct ledger_limits){.total = 0});
+    struct ledger_account *account = ledger_open(&ledger, "client");
+    for (int by_services = 0; by_services < 2; by_services++) {
+        struct net_arena arena = {.account = account};
+        payload.account = by_services ? account : NULL;
+        assert_int_equal(gsv_produce_read(gsv, &arena, GSV_PRODUCE_UNARY, &payload, &produce, NULL),
+                         STI_OK);
+        assert_ptr_equal(produce->rows[0].row.slices[0].owner, by_services ? NULL : &owner);
+        net_arena_fini(&arena);
+    }
+    ledger_close(account);
+    ledger_fini(&ledger);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -596,6 +625,7 @@ int main(void)
         TEST(test_a_fetch_waits_for_the_gate_in_another_queue),
         TEST(test_waiting_fetches),
         TEST(test_followers_can_keep_only_a_small_part_of_a_share),
+        TEST(test_followers_keep_no_message_that_loses_its_charge),
         TEST(test_waiting_fetch_gives_back_its_message),
         TEST(test_record_beyond_max_bytes_is_charged),
         TEST(test_refused_raise_keeps_the_charge),

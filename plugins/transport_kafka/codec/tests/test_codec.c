@@ -117,7 +117,7 @@ static void produce_of_kcat(void **state)
     const struct kfk_records *records = &request->topic_data[0].partition_data[0].records;
     assert_int_equal(records->count, 1);
     assert_ptr_equal(records->slices[0].data, bytes.data + bytes.len - 3);
-    assert_ptr_equal(records->slices[0].owner, &owner);
+    assert_null(records->slices[0].owner); /* only net_arena_share may name it */
 
     struct kfk_produce_response_partition_responses *row =
         kfk_new(&arena, &kfk_produce_response_partition_responses_type, 1);
