@@ -15,7 +15,9 @@
  *
  * Even such a sync can keep a CPU for a millisecond while it submits the pages, and a network loop
  * may wait for that CPU. So between two syncs, the job starts the write-back of small appends in
- * pieces. This write-behind waits for nothing and moves no synced end. The next sync reports its errors.
+ * pieces. This write-behind does not wait for the disk and moves no synced end. The next sync reports
+ * the errors of the disk. An error in starting the write-back counts as a failed sync, because the
+ * file system may have dropped the pages, and may report that only once.
  *
  * A log without readers (STI_APPEND_NO_READERS) drops a closed segment from the page cache once it
  * is synced, so that the next writes reuse its pages (decision 0085). The active segment stays
@@ -180,7 +182,7 @@ void smm_flush_write_behind(struct sti_storage_partition *part, uint64_t len)
     }
 }
 
-/* Start the write-back of the range that is due. A failure only leaves more to the next sync.
+/* Start the write-back of the range that is due. If the call is not available, the next sync does it.
  * @thread the sync job */
 static void write_behind(struct sti_storage_partition *part)
 {
@@ -193,9 +195,17 @@ static void write_behind(struct sti_storage_partition *part)
     bool due = behind_range(part, &from, &to);
     seg->behind_size = due ? to : seg->behind_size;
     pthread_mutex_unlock(&part->mu);
-    if (due && smm_file_acquire(part, base_offset, serial, &file, NULL) == STI_OK) {
-        (void)sync_file_range(file->log_fd, from, to - from, SYNC_FILE_RANGE_WRITE);
-        smm_file_unref(file);
+    if (!due || smm_file_acquire(part, base_offset, serial, &file, NULL) != STI_OK) {
+        return;
+    }
+    int rc = sync_file_range(file->log_fd, from, to - from, SYNC_FILE_RANGE_WRITE) == 0 ? 0 : errno;
+    smm_file_unref(file);
+    if (rc == EIO || rc == ENOSPC || rc == EDQUOT || rc == EUCLEAN) {
+        struct sti_err err;
+        (void)sti_err_set(&err, STI_E_IO, "%s: write-back of segment %020lld failed: %s",
+                          part->name, (long long)base_offset, strerror(rc));
+        sti_metric_add(part->store->metrics.sync_errors, 1);
+        smm_poison(part, &err);
     }
 }
 

@@ -580,13 +580,15 @@ static void test_only_closed_segments_without_readers_leave_the_cache(void **sta
 }
 
 static _Atomic int64_t behind_bytes;
+static atomic_int behind_error;
 
 /* Replaces the function of libc. */
 int sync_file_range(int fd, off64_t offset, off64_t count, unsigned flags)
 {
     (void)fd;
     behind_bytes += offset == behind_bytes && flags == SYNC_FILE_RANGE_WRITE ? count : 0;
-    return 0;
+    errno = behind_error;
+    return errno == 0 ? 0 : -1;
 }
 
 /* Append `batches` and wait for the sync job. @return the bytes of all write-behinds so far */
@@ -602,7 +604,7 @@ static int64_t append_behind(uint32_t batches, uint64_t not_before_us)
     return behind_bytes;
 }
 
-static void test_write_behind_is_no_sync(void **state)
+static void test_write_behind_syncs_nothing_but_can_fail(void **state)
 {
     enum { PIECE = 512 << 10, HALF = PIECE / 2 / LEN + 1 };
     struct sti_storage_settings settings = fx.settings;
@@ -616,6 +618,15 @@ static void test_write_behind_is_no_sync(void **state)
     assert_int_equal(append_behind(2 * HALF, 0), PIECE); /* a large append */
     assert_int_equal(append_behind(1, UINT64_MAX), PIECE);
     assert_int_equal(append_behind(1, 0), 2 * PIECE);
+    behind_error = ENOSYS;
+    (void)append_behind(HALF, 0);
+    assert_int_equal(append_behind(HALF, 0), 3 * PIECE);
+    assert_false(part->poisoned);
+    behind_error = EIO;
+    (void)append_behind(HALF, 0);
+    assert_int_equal(append_behind(HALF, 0), 4 * PIECE);
+    behind_error = 0;
+    assert_true(part->poisoned);
     assert_int_equal(check_truth(), 16);
 }
 
@@ -694,7 +705,7 @@ int main(void)
         CASE(test_what_cannot_be_removed_is_not_forgotten, setup),
         CASE(test_a_sync_changes_no_age, setup),
         CASE(test_only_closed_segments_without_readers_leave_the_cache, setup),
-        CASE(test_write_behind_is_no_sync, setup),
+        CASE(test_write_behind_syncs_nothing_but_can_fail, setup),
         CASE(test_background_syncs_leave_a_thread_free, setup),
         CASE(test_a_commit_does_not_wait_for_background_syncs, setup),
     };
