@@ -84,6 +84,18 @@ static size_t batch_spare_bytes(const struct batch *b)
     return b->block != NULL ? MAX(len, (size_t)BLOCK_BYTES) : len;
 }
 
+/* Let an empty batch use a block. The producer gets only as many as half-full batches fit into its
+ * window, because a block takes its whole memory even for one small record.
+ * @locks producer->mu held */
+static void batch_add_block(struct sti_producer *producer, struct batch *b)
+{
+    if (producer->block_count * (BLOCK_BYTES / 2) < producer->config.window_bytes &&
+        (b->block = block_new(&producer->spare_block)) != NULL) {
+        producer->block_count++;
+        sti_batch_builder_lend(b->builder, b->block, BLOCK_BYTES);
+    }
+}
+
 /* Return an empty batch for a partition, or NULL if memory runs out.
  * @locks producer->mu held */
 static struct batch *batch_get(struct partition *part, struct sti_err *err)
@@ -104,9 +116,8 @@ static struct batch *batch_get(struct partition *part, struct sti_err *err)
             return NULL;
         }
     }
-    if (part->fills_blocks && b->block == NULL &&
-        (b->block = block_new(&producer->spare_block)) != NULL) {
-        sti_batch_builder_lend(b->builder, b->block, BLOCK_BYTES);
+    if (part->fills_blocks && b->block == NULL) {
+        batch_add_block(producer, b);
     }
     b->next = NULL;
     b->part = part;
@@ -134,6 +145,7 @@ static void batch_put(struct sti_producer *producer, struct batch *b)
     size_t len = batch_spare_bytes(b);
     if (producer->spare_bytes + len > producer->config.window_bytes ||
         atomic_load_explicit(&b->refs, memory_order_acquire) != 1) {
+        producer->block_count -= b->block != NULL ? 1u : 0u;
         batch_unref(b);
         return;
     }

@@ -34,7 +34,7 @@ struct batch {
     struct partition *part;
     uint8_t topic_id[16]; /* of the topic for which its partition was chosen */
     struct sti_batch_builder *builder;
-    uint8_t *block; /* the builder's memory, or NULL if it has its own */
+    uint8_t *block; /* lent to the builder, or NULL */
     void **opaques;
     uint32_t count, opaque_capacity;
     uint64_t window_bytes;
@@ -207,6 +207,7 @@ struct sti_producer {
     struct pstream *streams;
     struct batch *spare;
     uint64_t spare_bytes;
+    uint64_t block_count;   /* of all batches, including the spare ones */
     uint8_t *spare_block;   /* see block_new */
     struct list unreported; /* batches without a report, the oldest first */
     struct cl_timer expiry;

@@ -656,6 +656,19 @@ static void test_large_batches_share_huge_pages(void **state)
     assert_null(blocks[4]); /* after a batch that exceeds a block */
 }
 
+static void test_small_batches_get_few_huge_pages(void **state)
+{
+    struct backlog *b = *state;
+    const struct sti_producer_record record = {.flags = STI_SEND_NO_WAIT};
+    b->producer.config.window_bytes = 2 * (uint64_t)BLOCK_BYTES;
+    for (int i = 0; i < 6; i++) { /* as in six partitions whose last batches were large */
+        b->part.fills_blocks = true;
+        assert_int_equal(sti_producer_send(&b->topic, &record, NULL), STI_OK);
+        assert_int_equal(b->part.open->block != NULL, i < 4);
+        batch_list_push(&b->reported, producer_open_take(&b->part));
+    }
+}
+
 static void report_oldest(struct backlog *b)
 {
     pthread_mutex_lock(&b->producer.mu);
@@ -752,6 +765,8 @@ int main(void)
         cmocka_unit_test_setup_teardown(test_a_partition_that_stalls_alone_delays_one_send,
                                         backlog_setup, backlog_teardown),
         cmocka_unit_test_setup_teardown(test_large_batches_share_huge_pages, backlog_setup,
+                                        backlog_teardown),
+        cmocka_unit_test_setup_teardown(test_small_batches_get_few_huge_pages, backlog_setup,
                                         backlog_teardown),
         cmocka_unit_test(test_addresses),
     };
