@@ -614,7 +614,8 @@ int cat_restore(uint64_t index, const void *data, size_t len, struct cat_image *
     } else if (level_check(m->level, err) != STI_OK) {
         rc = STI_E_UNSUPPORTED;
     } else if (image == NULL) {
-        rc = cat_no_memory(err);
+        (void)cat_no_memory(err);
+        rc = STI_E_NO_MEMORY;
     } else {
         image->level = MAX(CAT_LEVEL_FIRST, m->level);
         image->next_producer_id = m->next_producer_id;
