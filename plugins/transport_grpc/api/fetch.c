@@ -452,9 +452,7 @@ static int answer(struct gsv_rpc *rpc, struct gsv_fetch *fetch, struct sti_err *
         rc == STI_OK ? gsv_fetch_encode(&rpc->arena, message->outs, message->count, &slice_count)
                      : NULL;
     if (slices != NULL) {
-        if (fetch->decode) { /* the charge for batches was exact */
-            gsv_fetch_reduce_charge(fetch, slices, slice_count);
-        }
+        gsv_fetch_reduce_charge(fetch, slices, slice_count);
         gsv_rpc_answer(rpc, slices, slice_count);
         return STI_OK;
     }
