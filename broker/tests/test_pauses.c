@@ -243,6 +243,41 @@ static void a_paused_append_waits_for_a_reopen(void **state)
     check_append_waits(*state, reopen_slowly);
 }
 
+/* A failed reopen ends the queued batches. But a new leader epoch then returns those to the queue
+ * that were parked for their coordinator. */
+static void a_paused_append_does_not_use_a_log_that_failed_to_reopen(void **state)
+{
+    struct fixture *fix = *state;
+    struct produce_call backlog, late;
+    struct brk_parked parked = {.queue = {NULL, NULL}};
+    pause_begin(fix, &backlog);
+    struct brk_partition *part = part_of(fix, "wide", WIDE);
+    produce_init(&late, STI_ACKS_NONE);
+    produce_add(&late, "wide", WIDE, 1, 10, 1000);
+    produce_send(fix, &late);
+    pthread_mutex_lock(&part->mu);
+    parked.queue = part->append.queue;
+    part->append.queue = (struct brk_batch_queue){NULL, NULL};
+    list_push_back(&part->transactions.parked, &parked.node);
+    brk_partition_set_state(part, BRK_PART_OFFLINE, &(struct sti_err){.code = STI_E_TIMED_OUT});
+    pthread_mutex_unlock(&part->mu);
+    FAKE_SET(fix->fs, open_status, STI_E_IO);
+    (void)brk_reopen_run(fix->self);
+    virtual_host_run(vh, STEP_US);
+    assert_true(part->store == NULL && part->append.paused);
+    brk_joins_clear(part);
+    virtual_host_run(vh, PAUSE_US);
+    assert_false(part->append.paused);
+    assert_int_equal(flag_get(&late.done), 0);
+    FAKE_SET(fix->fs, open_status, STI_OK);
+    part->health.retry_us = 0;
+    (void)brk_reopen_run(fix->self);
+    produce_wait(&late);
+    assert_int_equal(late.rows[0].status, STI_OK);
+    produce_fini(&late);
+    backlog_end(fix, &backlog, "wide");
+}
+
 static void a_topic_can_be_deleted_in_its_pause(void **state)
 {
     struct fixture *fix = *state;
@@ -708,6 +743,7 @@ int main(void)
         TEST_PAUSES(an_append_waits_for_the_end_of_the_pause),
         TEST_PAUSES(a_stop_ends_the_pause),
         TEST_PAUSES(a_paused_append_waits_for_a_reopen),
+        TEST_PAUSES(a_paused_append_does_not_use_a_log_that_failed_to_reopen),
         TEST_PAUSES(a_topic_can_be_deleted_in_its_pause),
         TEST_PAUSES(new_partitions_wait),
         TEST_PAUSES(the_removal_of_partitions_waits),
