@@ -172,6 +172,13 @@ static uint32_t append_hints(const struct brk_partition *part)
     return unread && sti_storage_of(&part->storage)->iface.minor >= 9 ? STI_APPEND_NO_READERS : 0;
 }
 
+static void entries_free(struct brk_partition *part)
+{
+    if (part->append.op.batches != part->append.few) {
+        free((void *)(uintptr_t)part->append.op.batches);
+    }
+}
+
 /* Assign offsets to the batches of the append, and remove duplicates and refused batches.
  * @return STI_OK; STI_E_NO_MEMORY, STI_E_WOULD_BLOCK: nothing was assigned
  * @thread strand */
@@ -201,6 +208,7 @@ static int append_assign_offsets(struct brk_partition *part, struct sti_err *err
         batch->stamps.taken = brk_stamp(batch->started_us, part->append.started_us);
         int rc = assign_offsets(part, batch, offset, epoch, err);
         if (rc == STI_E_WOULD_BLOCK) {
+            entries_free(part);
             return rc;
         }
         if (rc != STI_OK) {
@@ -399,9 +407,7 @@ static bool append_end(struct brk_partition *part)
  * acknowledgement */
 static void append_finish(struct brk_partition *part, bool appended)
 {
-    if (part->append.op.batches != part->append.few) {
-        free((void *)(uintptr_t)part->append.op.batches);
-    }
+    entries_free(part);
     if (!appended) {
         brk_acks_resolve(part);
     }

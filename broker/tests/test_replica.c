@@ -338,6 +338,36 @@ static void test_small_copies_are_appended_here(void **state)
     same(fix);
 }
 
+/* The inline append of many batches passes to the strand, which loads the producers. A leak on that
+ * path shows with AddressSanitizer. */
+static void test_many_copies_wait_for_the_producer_state(void **state)
+{
+    enum { BATCHES = 12 };
+    struct fixture *fix = *state;
+    struct sti_slice slices[BATCHES];
+    struct sti_replica_read read;
+    struct sti_replica_append append;
+    elect(fix, 0);
+    for (int i = 0; i < BATCHES; i++) {
+        struct produce_call call;
+        produce_init(&call, STI_ACKS_LEADER);
+        produce_add(&call, "t", 0, 1, 10, 0);
+        sti_batch_number(call.bytes[0] + STI_BATCH_PATCH_LEN, call.slices[0].len, 7, 0, i);
+        produce_send(fix, &call);
+        produce_fini(&call);
+    }
+    struct fr_partition leader = part_of(fix, 0), follower = part_of(fix, 1);
+    assert_int_equal(read_from(&leader, &read, 0, -1, slices, BATCHES), STI_OK);
+    for (int i = 0; i < 10; i++) {
+        assert_int_equal(truncate_to(&follower, 0, 0), STI_OK); /* drops the state */
+        assert_int_equal(append_to(&follower, &append, 1, slices, BATCHES), STI_OK);
+        same(fix);
+    }
+    for (int i = 0; i < BATCHES; i++) {
+        sti_slice_release(&slices[i]);
+    }
+}
+
 static bool appended_without_readers(struct fixture *fix)
 {
     pthread_mutex_lock(&fix->fs->mu);
@@ -838,6 +868,7 @@ int main(void)
         TEST(waiting_batches_are_forwarded),
         TEST(appends_are_repeated),
         TEST(small_copies_are_appended_here),
+        TEST(many_copies_wait_for_the_producer_state),
         TEST(only_a_follower_has_no_readers),
         TEST(a_gap_across_the_end),
         TEST(failed_appends),
