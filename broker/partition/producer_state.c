@@ -490,12 +490,16 @@ int producers_reserve(struct producers *producers, const struct producers_limits
     if (t == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
-    if (producer_id_is_transactional(producer_id) && is_too_large_for(t, owner) &&
-        oldest(t) != NULL) { /* replace a producer, so that the table does not grow */
+    bool large = producer_id_is_transactional(producer_id) && is_too_large_for(t, owner);
+    if (large && oldest(t) != NULL) { /* replace a producer, so that the table does not grow */
         uint32_t newest_s = LIST_OBJECT(list_last(&t->by_age), struct producer, age)->used_s;
         producers->evicted++;
         evict_oldest(producers, t, t->tombstone_capacity, newest_s);
         return STI_OK;
+    }
+    if (large) { /* take over only the producers with open transactions */
+        t->tombstone_count = 0;
+        shrink(t);
     }
     uint64_t more = t->count < limits->max ? PRODUCER_BYTES : 0;
     int rc = t->account == NULL ? STI_OK : transfer(t, owner, more, err);

@@ -398,6 +398,34 @@ static void test_a_transaction_does_not_pay_for_the_producers_of_others(void **s
     ledger_fini(&ledger);
 }
 
+/* The same after the producers of "a" have expired, so that none can be replaced. */
+static void test_a_transaction_does_not_pay_for_the_tombstones_of_others(void **state)
+{
+    enum { PARTITIONS = 16, INVENTED = SHARE / 128 / 2 };
+    struct ledger ledger;
+    const struct producers_limits limits = generous_topic(&ledger);
+    struct producers parts[PARTITIONS] = {{.tables = NULL}};
+    struct ledger_account *b = ledger_open(&ledger, "b");
+    const int64_t transactional = producer_id_transactional(1, 0);
+    (void)state;
+    for (int i = 0; i < PARTITIONS; i++) {
+        for (int64_t id = 0; id < INVENTED; id++) {
+            assert_int_equal(producers_reserve(&parts[i], &limits, id, "a", NULL), STI_OK);
+            note(&parts[i], &limits, id);
+        }
+        producers_expire(&parts[i], &limits, limits.idle_max_s + 1);
+        assert_int_equal(producers_reserve(&parts[i], &limits, transactional, "b", NULL), STI_OK);
+        note(&parts[i], &limits, transactional);
+    }
+    assert_in_range(ledger_held(b), 1, SHARE / 4 + PARTITIONS * 1024);
+    for (int i = 0; i < PARTITIONS; i++) {
+        producers_clear(&parts[i]);
+    }
+    ledger_close(b);
+    assert_int_equal(used(&ledger), 0);
+    ledger_fini(&ledger);
+}
+
 /* A follower cannot refuse batches. It keeps the newest producers of an owner at its share. */
 static void test_share_on_a_follower(void **state)
 {
@@ -509,6 +537,7 @@ int main(void)
         cmocka_unit_test(test_owners_are_separate),
         cmocka_unit_test(test_share_on_a_leader),
         cmocka_unit_test(test_a_transaction_does_not_pay_for_the_producers_of_others),
+        cmocka_unit_test(test_a_transaction_does_not_pay_for_the_tombstones_of_others),
         cmocka_unit_test(test_share_on_a_follower),
         cmocka_unit_test(test_forgotten_producers_are_not_new),
         cmocka_unit_test(test_memory),
