@@ -27,7 +27,8 @@ enum {
     SAVE_AFTER = 128 << 20,         /* bytes between snapshots: 8,000 small batches */
     SAVE_AT_CLOSE = SAVE_AFTER / 8, /* below this, a snapshot costs more than it saves */
     PRODUCER_COST = 128 << 10,      /* added to SAVE_AFTER for each producer */
-    FULL_RETRY_AFTER_MS = 1000,     /* room for producers returns slowly */
+    UNWRITTEN_MAX = 16 << 20, /* bytes of the snapshots of an owner; further ones are made later */
+    FULL_RETRY_AFTER_MS = 1000, /* room for producers returns slowly */
     RELOAD_US = 100000,   /* from a failed append until a leader loads its transactions again */
     DESCRIPTIONS_MAX = 8, /* at a time in a partition; only one while batches wait */
     US_PER_S = 1000000
@@ -341,7 +342,8 @@ int brk_producers_describe(struct brk_partition *part, struct sti_transaction_ca
 /* ---- snapshots ------------------------------------------------------------------------------- */
 
 /* A snapshot that is written while appends continue. One request can make it due in thousands of
- * partitions, on every replica. So the owners of the topics take turns. */
+ * partitions, on every replica. So the owners of the topics take turns. A snapshot is larger than its
+ * state, so those of an owner have a limit too. */
 struct snapshot_job {
     struct turn turn;
     struct brk_partition *part;
@@ -368,6 +370,9 @@ static void snapshot_run(struct sti_task *task)
     struct snapshot_job *s = STI_CONTAINER_OF(task, struct snapshot_job, turn.task);
     struct brk_partition *part = s->part;
     write_snapshot(s);
+    if (part->load != NULL) {
+        atomic_fetch_sub(&part->load->snapshot_bytes, s->len);
+    }
     turns_leave(&part->broker->partitions->saving, s->turn.owner);
     free(s);
     atomic_store(&part->producers.saving, false);
@@ -421,7 +426,8 @@ void brk_producers_save(struct brk_partition *part)
         sti_err_clear(&err);
         (void)load_state(part, &err); /* this may find a recent snapshot */
     }
-    if (!brk_producers_snapshot_is_due(part) || atomic_load(&part->producers.saving)) {
+    if (!brk_producers_snapshot_is_due(part) || atomic_load(&part->producers.saving) ||
+        (part->load != NULL && atomic_load(&part->load->snapshot_bytes) >= UNWRITTEN_MAX)) {
         return;
     }
     struct snapshot_job *s = malloc(sizeof *s);
@@ -433,6 +439,9 @@ void brk_producers_save(struct brk_partition *part)
     *s = snapshot;
     s->turn = (struct turn){.task.run = snapshot_run, .owner = strand_owner(&part->strand)};
     atomic_store(&part->producers.saving, true);
+    if (part->load != NULL) {
+        atomic_fetch_add(&part->load->snapshot_bytes, s->len);
+    }
     brk_partition_ref(part);
     (void)brk_partition_read_begin(part);
     turns_enter(&part->broker->partitions->saving, &s->turn);

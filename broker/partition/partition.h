@@ -181,6 +181,7 @@ enum {
 struct brk_load {
     _Atomic uint32_t busy;                      /* partitions, and calls at coordinators */
     _Atomic uint32_t markers;                   /* the sum of `markers` of its partitions */
+    _Atomic uint64_t snapshot_bytes;            /* that wait to be written: idempotence.c */
     _Atomic uint32_t appends[BRK_PERIOD_TICKS]; /* in each tick of this period */
     _Atomic uint64_t open_bytes, later_bytes;   /* in the open part of this period, and after it */
     _Atomic uint64_t early_bytes;               /* while the ticker does not run */

@@ -414,11 +414,28 @@ static void snapshots_take_turns(void **state)
     (void)fix_produce(fix, "wide", 0, 1);
     virtual_host_run(vh, STEP_US);
     assert_true(atomic_load(&part->producers.saving));
+    assert_true(atomic_load(&part->load->snapshot_bytes) > 0);
     for (uint32_t i = 0; i < turns->per_owner_max; i++) {
         turns_leave(turns, part->parent->owner);
     }
     virtual_host_run(vh, STEP_US);
     assert_false(atomic_load(&part->producers.saving));
+    assert_int_equal(atomic_load(&part->load->snapshot_bytes), 0);
+}
+
+static void a_snapshot_is_postponed_while_its_owner_has_many(void **state)
+{
+    struct fixture *fix = *state;
+    assert_int_equal(fix_create(fix, "wide", 1, NULL, NULL), STI_OK);
+    struct brk_partition *part = part_of(fix, "wide", 0);
+    (void)fix_produce(fix, "wide", 0, 1);
+    part->producers.behind = UINT32_MAX;
+    for (int room = 0; room < 2; room++) {
+        atomic_store(&part->load->snapshot_bytes, room ? 0 : UINT32_MAX);
+        (void)fix_produce(fix, "wide", 0, 1);
+        virtual_host_run(vh, STEP_US);
+        assert_int_equal(brk_producers_snapshot_is_due(part), !room);
+    }
 }
 
 /* A follower deletes records in its retention task. */
@@ -750,6 +767,7 @@ int main(void)
         TEST_PAUSES(deleting_records_is_a_load),
         TEST_PAUSES(background_syncs_are_a_load),
         TEST_PAUSES(snapshots_take_turns),
+        TEST_PAUSES(a_snapshot_is_postponed_while_its_owner_has_many),
         TEST_PAUSES(the_deletion_of_records_waits),
         TEST_PAUSES(the_sync_of_a_transaction_waits),
         TEST_PAUSES(a_call_at_a_transaction_coordinator_waits),
