@@ -23,6 +23,7 @@
 enum {
     RETRY_US = 100000, /* after a question that has failed */
     LOAD_RETRY_US = 1000000,
+    CHECKS_MAX = 4,   /* questions that ask_due has in flight */
     RETRIED_MAX = 64, /* batches of a client that are checked again after its question has failed */
     GRACE_US = 500000 /* after its timeout, the coordinator normally ends a transaction itself */
 };
@@ -36,6 +37,7 @@ struct join {
     uint64_t number;               /* of the transaction; 0: not known */
     uint64_t due_us;               /* when to ask again */
     struct brk_question *question; /* in flight, or NULL */
+    bool is_check;                 /* copied from it, because a close frees it on any thread */
     struct brk_parked parked;
     bool confirmed; /* batches with this epoch and transactional id may be appended */
     int32_t epoch;
@@ -370,36 +372,51 @@ static void ask(struct brk_partition *part, struct join *join)
         (void)snprintf(q->peer, sizeof q->peer, "%s", batch->request->peer);
     }
     pthread_mutex_unlock(&part->mu);
+    join->is_check = q->kind == BRK_ASK_CHECK;
     brk_partition_ref(part);
     part->broker->partitions->callbacks->ask(part->broker, q);
 }
 
 /* After a loss, do not wait for the coordinator. A follower may have compacted the transaction with a
- * marker that it has truncated since. If it led next, it would not end the transaction. */
-static void resolve(struct brk_partition *part, struct join *join)
+ * marker that it has truncated since. If it led next, it would not end the transaction.
+ * @return true if the transaction is being ended */
+static bool end_if_lost(struct brk_partition *part, struct join *join)
 {
     bool lost;
-    if (check_loss(part, join->producer_id, &lost) == STI_OK && lost) {
-        end_locally(part, join, (int32_t)open_of(part, join->producer_id)->epoch, STI_OUTCOME_NONE);
-    } else {
-        ask(part, join);
+    if (check_loss(part, join->producer_id, &lost) != STI_OK || !lost) {
+        return false;
     }
+    end_locally(part, join, (int32_t)open_of(part, join->producer_id)->epoch, STI_OUTCOME_NONE);
+    return true;
 }
 
-/* Ask about the transactions that are new to this leader, or whose time is over. */
+/* Ask about the transactions that are new to this leader, or whose time is over. No client pays for
+ * these questions, and all transactions of one can be due at once. So only a few are in flight, and
+ * the others take turns. A batch or a marker causes its own question, and does not wait for this. */
 static void ask_due(struct brk_partition *part)
 {
     const struct txlog_spans *open = &part->transactions.log.open;
+    struct list *joins = &part->transactions.joins, asked = {0};
     uint64_t now = sti_now_us(part->broker->host), due = BRK_NEVER;
+    uint32_t checks = 0;
     for (uint32_t i = 0; i < open->count; i++) {
         due = join_get(part, open->rows[i].producer_id) == NULL ? now + RETRY_US : due;
     }
-    LIST_FOR_EACH (join, &part->transactions.joins, struct join, node) {
-        if (join->question == NULL && join->due_us <= now) {
-            resolve(part, join);
-        }
-        due = join->question == NULL ? MIN(due, join->due_us) : due;
+    LIST_FOR_EACH (join, joins, struct join, node) {
+        checks += join->question != NULL && join->is_check;
     }
+    LIST_FOR_EACH_SAFE (join, joins, struct join, node) {
+        if (join->question == NULL && join->due_us <= now && !end_if_lost(part, join) &&
+            checks++ < CHECKS_MAX) {
+            ask(part, join);
+            list_remove(&join->node);
+            list_push_back(&asked, &join->node);
+        }
+        if (join->question == NULL) {
+            due = MIN(due, join->due_us > now ? join->due_us : now + RETRY_US);
+        }
+    }
+    list_move_all(joins, &asked);
     if (due != BRK_NEVER) {
         brk_joins_schedule(part, due);
     }
@@ -579,7 +596,14 @@ void brk_join_park(struct brk_partition *part, struct brk_batch *batch)
     if (late) {
         brk_batches_fail(part, batch, STI_E_TIMED_OUT, "has not joined the transaction in time");
     }
-    if (join->question == NULL) {
+    if (join->question != NULL) {
+        return;
+    }
+    /* Without a batch, the question would be charged to nobody. */
+    if (late && !join->confirmed && open_of(part, join->producer_id) == NULL &&
+        !has_parked(part, join)) {
+        join_free(part, join);
+    } else {
         ask(part, join);
     }
 }

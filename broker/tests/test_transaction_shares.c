@@ -194,6 +194,79 @@ static void open_transactions_keep_their_owner_after_a_restart(void **state)
     SEND(&bob, 0);
 }
 
+static struct brk_question *questions[32];
+static unsigned question_count;
+
+static void keep_question(struct broker *broker, struct brk_question *question)
+{
+    (void)broker;
+    assert_true(question_count < sizeof questions / sizeof(struct brk_question *));
+    questions[question_count++] = question;
+}
+
+/* Let the test answer the questions of leaders. @return the callbacks to restore */
+static const struct brk_partitions_callbacks *keep_questions(struct brk_partitions *parts)
+{
+    static struct brk_partitions_callbacks keeping;
+    const struct brk_partitions_callbacks *usual = parts->callbacks;
+    keeping = *usual;
+    keeping.ask = keep_question;
+    parts->callbacks = &keeping;
+    question_count = 0;
+    return usual;
+}
+
+/* The first questions fail. They must not keep the other transactions from their turn. */
+static void a_new_leader_asks_about_a_few_transactions_at_a_time(void **state)
+{
+    enum { AT_A_TIME = 4, OPEN = 3 * AT_A_TIME };
+    struct fixture *fix = *state;
+    struct brk_partitions *parts = ((struct broker *)fix->self)->partitions;
+    int64_t ids[OPEN];
+    char id[] = "a";
+    for (int i = 0; i < OPEN; i++, id[0]++) {
+        struct producer eve = start_as(fix, "User:eve", id);
+        SEND(&eve, 0);
+        ids[i] = eve.t.producer_id;
+    }
+    const struct brk_partitions_callbacks *usual = keep_questions(parts);
+    fix_role(fix, "t", 0, 1, 1);
+    for (unsigned i = 0; i < OPEN; i++) {
+        if (i % AT_A_TIME == 0) {
+            virtual_host_run(vh, 6 * MOMENT_US);
+            assert_int_equal(question_count, i + AT_A_TIME);
+        }
+        assert_int_equal(questions[i]->producer_id, ids[i]);
+        questions[i]->status = STI_E_UNAVAILABLE;
+        questions[i]->done(questions[i]);
+    }
+    parts->callbacks = usual;
+}
+
+static void late_batch_done(struct brk_batch *batch, int status, const struct sti_err *err)
+{
+    (void)batch, (void)err;
+    assert_int_equal(status, STI_E_TIMED_OUT);
+}
+
+static void a_batch_that_has_timed_out_causes_no_question(void **state)
+{
+    struct fixture *fix = *state;
+    struct brk_partitions *parts = ((struct broker *)fix->self)->partitions;
+    struct producer eve = start_as(fix, "User:eve", "a");
+    struct brk_partition *part = partition_of(fix, 0);
+    struct brk_batch batch = {.request = &eve.request,
+                              .header.producer_id = eve.t.producer_id,
+                              .timed_out = true,
+                              .done = late_batch_done};
+    const struct brk_partitions_callbacks *usual = keep_questions(parts);
+    assert_int_equal(brk_join_check(part, &batch, NULL), BRK_MUST_PARK);
+    brk_join_park(part, &batch);
+    parts->callbacks = usual;
+    assert_true(question_count == 0 && part->transactions.join_count == 0);
+    brk_partition_unref(part);
+}
+
 static void writes_count_against_the_quota(void **state)
 {
     static const struct quota_rule rule = {.principal = "User:eve", .rate = {500}};
@@ -817,8 +890,11 @@ int main(void)
         TEST(ids_and_questions_have_shares),
         TEST(several_loaded_shares_do_not_stop_another_client),
         TEST(open_transactions_keep_their_owner_after_a_restart),
+        TEST(a_new_leader_asks_about_a_few_transactions_at_a_time),
+        TEST(a_batch_that_has_timed_out_causes_no_question),
         TEST(writes_count_against_the_quota),
         TEST(clients_take_turns),
+        TEST(a_client_lists_and_describes_one_at_a_time),
         TEST(a_listing_in_slices_shows_each_id_once),
         TEST(batches_with_a_stolen_producer_id_do_not_delay_its_owner),
         TEST(pending_offsets_hold_back_no_other_reader),
