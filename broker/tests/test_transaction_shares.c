@@ -308,7 +308,7 @@ static void clients_take_turns(void **state)
     for (int i = 0; i < FLOOD; i++) {
         bool last = i == FLOOD - 1;
         calls[i] = (struct sti_transaction_call){.struct_size = sizeof calls[i],
-                                                 .operation = STI_TRANSACTION_DESCRIBE,
+                                                 .operation = STI_TRANSACTION_ABORT,
                                                  .request = last ? &bob.request : &eve.request,
                                                  .transaction = eve.t,
                                                  .done = flood_answered,
@@ -317,6 +317,42 @@ static void clients_take_turns(void **state)
     }
     flag_wait(&answers, FLOOD);
     assert_in_range(place, 1, 2);
+}
+
+static void keep_turn(struct sti_task *task)
+{
+    (void)task;
+}
+
+static void a_client_lists_and_describes_one_at_a_time(void **state)
+{
+    static const int operations[] = {STI_TRANSACTION_LIST, STI_TRANSACTION_DESCRIBE,
+                                     STI_TRANSACTION_PRODUCERS};
+    struct fixture *fix = *state;
+    struct producer eve = user("User:eve", "a"), bob = start_as(fix, "User:bob", "b");
+    struct turns *turns = &((struct broker *)fix->self)->transactions->inquiring;
+    struct turn running = {.task.run = keep_turn, .owner = ledger_owner_key(&eve.request)};
+    struct sti_transaction_row row = {.struct_size = sizeof row, .topic = "t"}, *rows[] = {&row};
+    struct sti_transaction_call calls[3];
+    unsigned before = flag_get(&answers);
+    turns_enter(turns, &running);
+    for (int i = 0; i < 3; i++) {
+        calls[i] = (struct sti_transaction_call){.struct_size = sizeof calls[i],
+                                                 .operation = operations[i],
+                                                 .request = &eve.request,
+                                                 .transaction = eve.t,
+                                                 .rows = rows,
+                                                 .row_count = 1,
+                                                 .done = flood_answered};
+        assert_int_equal(fix->vt->transaction(fix->self, &calls[i], NULL), STI_OK);
+        assert_int_equal(call(fix, &bob, operations[i], 0), STI_OK);
+    }
+    virtual_host_run(vh, MOMENT_US);
+    assert_int_equal(flag_get(&answers), before);
+    turns_leave(turns, running.owner);
+    flag_wait(&answers, before + 3);
+    assert_true(calls[0].status == STI_OK && calls[1].status == STI_E_NOT_FOUND &&
+                calls[2].status == STI_OK);
 }
 
 static void a_listing_in_slices_shows_each_id_once(void **state)
@@ -776,27 +812,18 @@ static void descriptions_of_producers_do_not_keep_appends_waiting(void **state)
 {
     struct fixture *fix = *state;
     struct producer eve = start_as(fix, "User:eve", "a");
-    struct sti_transaction_row row = {.struct_size = sizeof row, .topic = "t"}, *rows[] = {&row};
-    struct sti_transaction_call calls[2];
+    struct brk_partition *part = partition_of(fix, 0);
+    struct sti_task other = {.run = keep_turn}; /* the description of another client */
     struct produce_call c;
-    unsigned before = flag_get(&answers);
-    for (int i = 0; i < 2; i++) {
-        calls[i] = (struct sti_transaction_call){.struct_size = sizeof calls[i],
-                                                 .operation = STI_TRANSACTION_PRODUCERS,
-                                                 .request = &eve.request,
-                                                 .rows = rows,
-                                                 .row_count = 1,
-                                                 .done = flood_answered};
-        assert_int_equal(fix->vt->transaction(fix->self, &calls[i], NULL), STI_OK);
-        if (i == 0) {
-            send_begin(fix, &eve, 0, &c);
-        }
-    }
-    flag_wait(&answers, before + 2);
-    produce_fini(&c);
-    assert_true(calls[0].status == STI_OK && c.rows[0].status == STI_OK);
-    assert_int_equal(calls[1].status, STI_E_THROTTLED);
+    assert_int_equal(brk_producers_hold(part, &other, NULL), STI_OK);
     assert_int_equal(call(fix, &eve, STI_TRANSACTION_PRODUCERS, 0), STI_OK);
+    send_begin(fix, &eve, 0, &c);
+    assert_int_equal(call(fix, &eve, STI_TRANSACTION_PRODUCERS, 0), STI_E_THROTTLED);
+    brk_producers_release(part);
+    produce_fini(&c);
+    assert_int_equal(c.rows[0].status, STI_OK);
+    assert_int_equal(call(fix, &eve, STI_TRANSACTION_PRODUCERS, 0), STI_OK);
+    brk_partition_unref(part);
 }
 
 static void aborted_transactions_have_a_share_and_give_it_back(void **state)

@@ -1,4 +1,8 @@
-/* requests.c -- validates, authorizes and routes the calls of clients, on their threads. */
+/* requests.c -- validates, authorizes and routes the calls of clients, on their threads.
+ *
+ * An *inquiry* is a listing or a description. A small one can visit thousands of ids, partitions or
+ * producers, and no pause holds it back. So a client runs one at a time, on the executor.
+ */
 #include <stdlib.h>
 #include <string.h>
 
@@ -7,8 +11,14 @@
 
 enum { TIMEOUT_DEFAULT_MS = 60000, STARTED = 1 /* the call completes later */ };
 
+static bool is_inquiry(const struct sti_transaction_call *call)
+{
+    return call->operation == STI_TRANSACTION_LIST || call->operation == STI_TRANSACTION_DESCRIBE ||
+           call->operation == STI_TRANSACTION_PRODUCERS;
+}
+
 /* Complete a call whose error, if any, is in call->err. */
-static void call_end(struct sti_transaction_call *call)
+static void respond(struct sti_transaction_call *call)
 {
     call->status = call->err.code;
     if (call->status != STI_OK) {
@@ -20,13 +30,27 @@ static void call_end(struct sti_transaction_call *call)
     call->done(call);
 }
 
+/* Respond to a call that call_run has begun. An inquiry leaves its turn. */
+static void call_end(struct broker *broker, struct sti_transaction_call *call)
+{
+    struct brk_transactions *all = broker->transactions;
+    if (!is_inquiry(call)) {
+        respond(call);
+        return;
+    }
+    turns_leave(&all->inquiring, ledger_owner_key(call->request));
+    respond(call);
+    sti_work_end(all->pending);
+}
+
 static void request_end(struct txn_request *request)
 {
     struct sti_transaction_call *call = request->call;
+    struct broker *broker = request->broker;
     call->err = request->err;
     call->leader_hint = request->leader;
     free(request);
-    call_end(call);
+    call_end(broker, call);
 }
 
 static int no_memory(struct sti_transaction_call *call)
@@ -88,6 +112,7 @@ static int list(struct broker *broker, struct sti_transaction_call *call)
 /* A call that runs as a question, or as a task of a partition. */
 struct errand {
     struct brk_question question;
+    struct broker *broker;
     struct sti_transaction_call *call;
 };
 
@@ -95,9 +120,10 @@ static void errand_end(struct brk_question *question)
 {
     struct errand *errand = STI_CONTAINER_OF(question, struct errand, question);
     struct sti_transaction_call *call = errand->call;
+    struct broker *broker = errand->broker;
     call->err = question->err;
     free(errand);
-    call_end(call);
+    call_end(broker, call);
 }
 
 static int abort_producer(struct broker *broker, struct sti_transaction_call *call)
@@ -116,6 +142,7 @@ static int abort_producer(struct broker *broker, struct sti_transaction_call *ca
                                            .producer_id = call->transaction.producer_id,
                                            .epoch = call->transaction.epoch,
                                            .done = errand_end},
+                              .broker = broker,
                               .call = call};
     brk_transactions_ask(broker, &errand->question);
     return STARTED;
@@ -156,8 +183,8 @@ static int producers(struct broker *broker, struct sti_transaction_call *call)
     }
     struct errand *errand = rc == STI_OK ? malloc(sizeof *errand) : NULL;
     if (errand != NULL) {
-        *errand =
-            (struct errand){.question = {.part = part, .task.run = producers_run}, .call = call};
+        *errand = (struct errand){
+            .question = {.part = part, .task.run = producers_run}, .broker = broker, .call = call};
         if ((rc = brk_producers_hold(part, &errand->question.task, &call->err)) == STI_OK) {
             return STARTED;
         }
@@ -317,10 +344,64 @@ static int route(struct broker *broker, const struct cat_image *image,
     return STARTED;
 }
 
+/* ---- all calls ------------------------------------------------------------------------------- */
+
+static void call_run(struct broker *broker, struct sti_transaction_call *call)
+{
+    int operation = call->operation;
+    const struct cat_image *image = cat_get(broker->catalog);
+    int rc = operation == STI_TRANSACTION_LIST             ? list(broker, call)
+             : operation == STI_TRANSACTION_ABORT_PRODUCER ? abort_producer(broker, call)
+             : operation == STI_TRANSACTION_PRODUCERS      ? producers(broker, call)
+             : operation >= STI_TRANSACTION_FIND && operation <= STI_TRANSACTION_ABORT
+                 ? route(broker, image, call)
+                 : sti_err_set(&call->err, STI_E_UNSUPPORTED, "unknown operation %d", operation);
+    cat_unref(image);
+    if (rc != STARTED) {
+        call_end(broker, call);
+    }
+}
+
+struct inquiry {
+    struct turn turn;
+    struct broker *broker;
+    struct sti_transaction_call *call;
+};
+
+static void inquiry_run(struct sti_task *task)
+{
+    struct inquiry *inquiry = STI_CONTAINER_OF(task, struct inquiry, turn.task);
+    struct sti_transaction_call *call = inquiry->call;
+    struct broker *broker = inquiry->broker;
+    free(inquiry);
+    int rc = brk_request_check_alive(broker, call->request);
+    if (rc == STI_OK) {
+        call_run(broker, call);
+    } else {
+        (void)sti_err_set(&call->err, rc, "the call waited too long for its turn");
+        call_end(broker, call);
+    }
+}
+
+static void inquiry_enter(struct broker *broker, struct sti_transaction_call *call)
+{
+    struct inquiry *inquiry = malloc(sizeof *inquiry);
+    if (inquiry == NULL) {
+        (void)no_memory(call);
+        respond(call);
+        return;
+    }
+    *inquiry = (struct inquiry){
+        .turn = {.task.run = inquiry_run, .owner = ledger_owner_key(call->request)},
+        .broker = broker,
+        .call = call};
+    sti_work_begin(broker->transactions->pending);
+    turns_enter(&broker->transactions->inquiring, &inquiry->turn);
+}
+
 int brk_transaction(void *self, struct sti_transaction_call *call, struct sti_err *err)
 {
     struct broker *broker = self;
-    int operation = call->operation;
     call->refused = STI_TRANSACTION_PART_ID;
     call->producer_id = call->epoch = call->leader_hint = -1;
     sti_err_clear(&call->err);
@@ -329,18 +410,12 @@ int brk_transaction(void *self, struct sti_transaction_call *call, struct sti_er
     if (rc == STI_E_UNAVAILABLE) {
         return sti_err_set(err, rc, "%s", call->err.msg);
     }
-    if (rc == STI_OK) {
-        const struct cat_image *image = cat_get(broker->catalog);
-        rc = operation == STI_TRANSACTION_LIST             ? list(broker, call)
-             : operation == STI_TRANSACTION_ABORT_PRODUCER ? abort_producer(broker, call)
-             : operation == STI_TRANSACTION_PRODUCERS      ? producers(broker, call)
-             : operation >= STI_TRANSACTION_FIND && operation <= STI_TRANSACTION_ABORT
-                 ? route(broker, image, call)
-                 : sti_err_set(&call->err, STI_E_UNSUPPORTED, "unknown operation %d", operation);
-        cat_unref(image);
-    }
-    if (rc != STARTED) {
-        call_end(call);
+    if (rc != STI_OK) {
+        respond(call);
+    } else if (is_inquiry(call)) {
+        inquiry_enter(broker, call);
+    } else {
+        call_run(broker, call);
     }
     return STI_OK;
 }

@@ -3,6 +3,8 @@
 
 #include "broker/transactions/shard.h"
 
+enum { INQUIRIES_MAX = 8 };
+
 bool brk_transactions_init(struct broker *broker, const struct brk_transactions_conf *conf)
 {
     struct brk_transactions *all = broker->transactions;
@@ -19,6 +21,7 @@ bool brk_transactions_init(struct broker *broker, const struct brk_transactions_
     limits.resource = "transaction_question_bytes";
     limits.what = "bytes of partitions that wait to join transactions";
     ledger_init(&all->questions, &limits);
+    turns_init(&all->inquiring, broker->host, INQUIRIES_MAX, 1);
     pthread_mutex_init(&all->mu, NULL);
     brk_journal_topic_init(&all->topic, broker, CAT_TRANSACTIONS_TOPIC, PRODUCER_ID_COORDINATORS,
                            "transactions_in_memory");
@@ -34,6 +37,7 @@ void brk_transactions_fini(struct broker *broker)
     }
     ledger_fini(&all->state);
     ledger_fini(&all->questions);
+    turns_fini(&all->inquiring);
     brk_journal_topic_fini(&all->topic);
     sti_work_free(all->pending);
     pthread_mutex_destroy(&all->mu);

@@ -20,6 +20,7 @@ struct brk_transactions {
     struct brk_journal_topic topic;
     struct ledger state;     /* the bytes of all ids */
     struct ledger questions; /* the bytes of the questions that this node's leaders have asked */
+    struct turns inquiring;  /* listings and descriptions: requests.c */
     struct sti_collector collector;
     struct broker *broker; /* for the collector */
     /* Protects the fields below, and what is posted to a shard from outside. */
@@ -27,7 +28,7 @@ struct brk_transactions {
     struct txn_shard *shards[PRODUCER_ID_COORDINATORS]; /* created on first use */
     struct list lanes;                                  /* relay.c */
     bool draining, stopping;
-    struct sti_work *pending; /* running shards, and calls to other nodes */
+    struct sti_work *pending; /* running shards, inquiries, and calls to other nodes */
 };
 
 /* Initialize and free broker->transactions. `conf` is borrowed until brk_transactions_fini. Returns
