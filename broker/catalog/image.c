@@ -203,6 +203,15 @@ static void free_topics(struct cat_page *page)
     free(page);
 }
 
+static void free_replaced(struct cat_image *image)
+{
+    while (image->replaced != NULL) {
+        struct cat_block *block = image->replaced;
+        image->replaced = block->next;
+        free(block);
+    }
+}
+
 /* Free an image that has no successor, with all its blocks. */
 static void free_all(struct cat_image *image)
 {
@@ -226,15 +235,12 @@ void cat_unref(const struct cat_image *image)
     struct cat_image *own = (struct cat_image *)(uintptr_t)image;
     while (own != NULL && atomic_fetch_sub_explicit(&own->refs, 1, memory_order_acq_rel) == 1) {
         struct cat_image *after = own->after;
+        free_replaced(own); /* an image from a snapshot has no predecessor that has done this */
         if (after == NULL) {
             free_all(own);
             return;
         }
-        while (after->replaced != NULL) {
-            struct cat_block *block = after->replaced;
-            after->replaced = block->next;
-            free(block);
-        }
+        free_replaced(after);
         free(own);
         own = after;
     }
@@ -438,13 +444,8 @@ bool cat_image_put_node(struct cat_image *image, const struct cat_node *old,
         nodes->rows[at++] = node;
     }
     nodes->count = at;
-    if (image->base == NULL) { /* no older image shares these blocks */
-        free((void *)(uintptr_t)old);
-        free(image->nodes);
-    } else {
-        retire(image, old);
-        retire(image, image->nodes);
-    }
+    retire(image, old);
+    retire(image, image->nodes);
     image->nodes = nodes;
     return true;
 }
@@ -538,6 +539,30 @@ bool cat_image_access(struct cat_image *image, uint64_t version, const char *con
     return true;
 }
 
+/* Cut the older deleted topics down to one partition, so that snapshots stay small. Their IDs stay,
+ * because verdicts depend on them. image->deleted must have been copied for this image. */
+static bool deleted_shrink(struct cat_image *image)
+{
+    struct cat_page *page = image->deleted;
+    int64_t partitions = page->slots[page->count - 1].topic->partition_count;
+    for (uint32_t i = page->count - 1; i-- > 0;) {
+        const struct cat_topic *old = page->slots[i].topic;
+        partitions += old->partition_count;
+        if (partitions <= CAT_DELETED_PARTITIONS_MAX || old->partition_count == 1) {
+            continue;
+        }
+        struct cat_topic draft = *old;
+        draft.partition_count = 1;
+        const struct cat_topic *topic = topic_copy(&draft);
+        if (topic == NULL) {
+            return false;
+        }
+        page->slots[i].topic = topic;
+        retire(image, old);
+    }
+    return true;
+}
+
 bool cat_image_add_deleted(struct cat_image *image, const struct cat_topic *value)
 {
     const struct cat_page *page = image->deleted;
@@ -546,5 +571,5 @@ bool cat_image_add_deleted(struct cat_image *image, const struct cat_topic *valu
     const struct cat_topic *topic = topic_copy(value);
     retire(image, oldest);
     return topic != NULL && (oldest == NULL || page_put(image, &image->deleted, 0, oldest, NULL)) &&
-           page_put(image, &image->deleted, 0, NULL, topic);
+           page_put(image, &image->deleted, 0, NULL, topic) && deleted_shrink(image);
 }

@@ -24,6 +24,7 @@ enum {
     CAT_REPLICATION_MAX = 32, /* the most replicas of a partition */
     CAT_PAGES = 256,
     CAT_DELETED_MAX = 1000,
+    CAT_DELETED_PARTITIONS_MAX = 50000,
     CAT_LEVEL_FIRST = 2,          /* the feature level of an empty metadata log */
     CAT_RECOVERED_EPOCHS = 100000 /* more than the elections that lost nodes can have held */
 };
@@ -165,7 +166,8 @@ struct cat_image {
      * `listed` has an order that is the same on every node. */
     struct cat_page *by_name[CAT_PAGES], *by_id[CAT_PAGES], *listed[CAT_PAGES];
     /* The last CAT_DELETED_MAX deleted topics, oldest first. A node that was down uses them to
-     * delete its files. It reports and keeps the files of older deleted topics. */
+     * delete its files. It reports and keeps the files of older deleted topics. Those that are
+     * beyond the newest CAT_DELETED_PARTITIONS_MAX partitions have only their first partition. */
     struct cat_page *deleted;
     const struct cat_image *base; /* the predecessor; not a reference */
     struct cat_block *replaced;   /* blocks of `base` that this image has replaced */

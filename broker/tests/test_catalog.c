@@ -248,6 +248,30 @@ static void test_many_deletions(void **state)
     }
 }
 
+/* The older of these keep their IDs, but only one partition. */
+static void test_wide_deletions(void **state)
+{
+    enum { WIDE = CAT_DELETED_PARTITIONS_MAX / 2 };
+    static const int32_t replicas[WIDE];
+    struct machine *m = *state;
+    struct sti_err err;
+    for (uint8_t i = 1; i <= 4; i++) {
+        const uint8_t id[16] = {i};
+        const struct cat_create args = {
+            .name = "d", .id = id, .partitions = WIDE, .replication = 1, .replicas = replicas};
+        size_t len = 0;
+        uint8_t *bytes = cat_encode_create(&args, &len);
+        assert_int_equal(apply(m, bytes, len, &err), STI_OK);
+        assert_int_equal(drop(m, id, &err), STI_OK);
+    }
+    for (uint32_t i = 0; i < 4; i++) {
+        const struct cat_topic *topic = m->image->deleted->slots[i].topic;
+        assert_int_equal(topic->partition_count, i < 2 ? 1 : WIDE);
+        assert_int_equal(cat_created_index(topic), 2 * i + 1);
+    }
+    assert_int_equal(create(m, "a", id_a, 1, &err), STI_E_ALREADY_EXISTS);
+}
+
 /* A node that lags gets a snapshot in which the ID of one of its topics belongs to another one. */
 static void test_id_used_again(void **state)
 {
@@ -849,6 +873,7 @@ int main(void)
         TEST(raise),
         TEST(delete),
         TEST(many_deletions),
+        TEST(wide_deletions),
         TEST(id_used_again),
         TEST(producer_ids),
         TEST(isr),
