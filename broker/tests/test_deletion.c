@@ -138,6 +138,14 @@ static void test_reads_under_way(void **state)
     }
 }
 
+static void commit_command(struct fixture *fix, uint8_t *command, size_t len)
+{
+    struct sti_err err;
+    uint64_t index;
+    assert_int_equal(fm_commit(fix->fm, command, len, &index, &err), STI_OK);
+    free(command);
+}
+
 /* Commit the creation or the deletion of "t", as if another node had proposed it. */
 static void commit_foreign(struct fixture *fix, const char id[16], bool create)
 {
@@ -146,12 +154,9 @@ static void commit_foreign(struct fixture *fix, const char id[16], bool create)
                                     .partitions = 1,
                                     .replication = 1,
                                     .replicas = &fix->node.node_id};
-    struct sti_err err;
     size_t len = 0;
-    uint64_t index;
     uint8_t *command = create ? cat_encode_create(&args, &len) : cat_encode_delete(args.id, &len);
-    assert_int_equal(fm_commit(fix->fm, command, len, &index, &err), STI_OK);
-    free(command);
+    commit_command(fix, command, len);
 }
 
 /* Only the proposing node refuses a name that is being deleted. Elsewhere, the new topic waits. */
@@ -190,6 +195,82 @@ static void test_successor_waits_for_the_close(void **state)
     fix_wait_idle(fix);
     assert_int_equal(fs_check_dense(fix->fs, "t", 0), 1);
     assert_int_equal(test_host_logged(fix->th, "partition_offline"), 0);
+}
+
+/* Commit the creation of a topic of an owner. Its name is its ID. */
+static void commit_owned(struct fixture *fix, const char name[16], const char *owner,
+                         int32_t partitions)
+{
+    const int32_t self = fix->node.node_id, replicas[] = {self, self, self};
+    const struct cat_create args = {.name = name,
+                                    .id = (const uint8_t *)name,
+                                    .partitions = partitions,
+                                    .replication = 1,
+                                    .replicas = replicas,
+                                    .owner = owner};
+    size_t len = 0;
+    uint8_t *command = cat_encode_create(&args, &len);
+    commit_command(fix, command, len);
+}
+
+static void commit_deletion(struct fixture *fix, const char name[16])
+{
+    size_t len = 0;
+    uint8_t *command = cat_encode_delete((const uint8_t *)name, &len);
+    commit_command(fix, command, len);
+}
+
+static int32_t local_partitions(struct fixture *fix, const char *name)
+{
+    struct brk_topic *topic = brk_topic_get(fix->self, name);
+    int32_t count = topic->partition_count;
+    brk_topic_unref(topic);
+    return count;
+}
+
+/* A node that catches up gets the churn of an owner faster than it can remove the partitions. */
+static void test_new_partitions_wait_for_a_backlog_of_removals(void **state)
+{
+    static const char slow[] = "slow-to-remove.", grown[] = "grown-meanwhile",
+                      brief[] = "briefly-created", fresh[] = "still-exists...",
+                      other[] = "another-owner..";
+    struct fixture *fix = *state;
+    struct fetch_call f;
+    fix->conf.topics.partitions_max = 2;
+    commit_owned(fix, slow, "User:eve", 3);
+    commit_owned(fix, grown, "User:eve", 1);
+    fix_wait_idle(fix);
+    fix_produce(fix, slow, 0, 1);
+    FAKE_SET(fix->fs, hold_reads, true);
+    fetch_init(&f, 0);
+    fetch_add(&f, slow, 0, 0);
+    fetch_send(fix, &f);
+    fs_wait(fix->fs, &fix->fs->reads_held, 1);
+    commit_deletion(fix, slow);
+    commit_owned(fix, brief, "User:eve", 3);
+    int32_t early = local_partitions(fix, brief);
+    commit_deletion(fix, brief);
+    commit_owned(fix, fresh, "User:eve", 2);
+    commit_owned(fix, other, "User:bob", 2);
+    const struct cat_alter alter = {.id = (const uint8_t *)grown,
+                                    .partitions = 2,
+                                    .replicas = &fix->node.node_id,
+                                    .replica_count = 1};
+    size_t len = 0;
+    uint8_t *command = cat_encode_alter(&alter, &len);
+    commit_command(fix, command, len);
+    early += local_partitions(fix, fresh) + local_partitions(fix, grown);
+    assert_int_equal(fix_produce(fix, other, 1, 1), 0);
+    assert_int_equal(fs_release_reads(fix->fs), 1);
+    fetch_wait(&f);
+    fetch_fini(&f);
+    assert_int_equal(early, 1);
+    fix_wait_idle(fix);
+    assert_int_equal(fix_produce(fix, fresh, 1, 1), 0);
+    assert_int_equal(fix_produce(fix, grown, 1, 1), 0);
+    assert_int_equal(fs_get(fix->fs, &fix->fs->removes), 3);
+    fix->conf.topics.partitions_max = 100;
+    assert_int_equal(fix_create(fix, brief, 1, NULL, NULL), STI_OK); /* its name is free */
 }
 
 static void test_close_fails(void **state)
@@ -332,6 +413,7 @@ int main(void)
         TEST(stop_with_rows),
         TEST(stop_waits_for_the_last_word),
         TEST(successor_waits_for_the_close),
+        TEST(new_partitions_wait_for_a_backlog_of_removals),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -94,6 +94,24 @@ static void test_failed_creation_stays(void **state)
     assert_int_equal(fix_delete(fix, "t"), STI_OK);
 }
 
+static void test_a_topic_that_grew_elsewhere_leaves_nothing(void **state)
+{
+    struct fixture *fix = *state;
+    const struct cat_alter alter = {.id = (const uint8_t *)"0123456789abcdef",
+                                    .partitions = 2,
+                                    .replicas = cl_second,
+                                    .replica_count = 1};
+    struct sti_err err;
+    uint64_t index;
+    size_t len = 0;
+    cl_create(fix, "t", cl_second, 1);
+    uint8_t *command = cat_encode_alter(&alter, &len);
+    assert_int_equal(fm_commit(fix->fm, command, len, &index, &err), STI_OK);
+    free(command);
+    assert_int_equal(fix_delete(fix, "t"), STI_OK);
+    assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
+}
+
 /* A topic that has nothing here is created, altered and deleted like any other. */
 static void test_a_topic_elsewhere(void **state)
 {
@@ -318,6 +336,7 @@ int main(void)
         TEST(elsewhere),
         TEST(failed_creation_stays),
         TEST(a_topic_elsewhere),
+        TEST(a_topic_that_grew_elsewhere_leaves_nothing),
         TEST(moves_in_and_out),
         TEST(requests_while_it_leaves),
         TEST(back_before_it_has_left),

@@ -6,6 +6,20 @@
 
 struct brk_change;
 
+/* A topic of this node, with the fields that only this folder uses. apply.c explains them.
+ * @locks admin_mu */
+struct brk_local_topic {
+    struct brk_topic topic; /* must be first: the last reference frees it */
+    bool held;
+    int32_t postponed;     /* the committed partitions beyond topic.partition_count */
+    struct list_node node; /* in topics->postponed, while `postponed` is not 0 */
+};
+
+static inline struct brk_local_topic *brk_local_of(struct brk_topic *topic)
+{
+    return STI_CONTAINER_OF(topic, struct brk_local_topic, topic);
+}
+
 /* True if the caller's struct has the fields of minor 15. */
 static inline bool brk_topic_call_is_extended(const struct sti_topic_change *call)
 {

@@ -97,9 +97,20 @@ void brk_applied_index_track(struct brk_topic *topic)
  * deleted topic have yet to be removed. */
 static bool is_unfinished(const struct brk_topic *topic, int32_t partition)
 {
-    const struct brk_partition *part = partition < 0 ? NULL : topic->partitions[partition];
-    return topic->deleted ? partition < 0 && topic->removal != BRK_REMOVED
-                          : part != NULL && atomic_load(&part->create);
+    if (partition < 0) {
+        return topic->deleted && topic->removal != BRK_REMOVED;
+    }
+    if (partition >= topic->partition_count) {
+        return true; /* it is postponed */
+    }
+    return topic->partitions[partition] != NULL &&
+           atomic_load(&topic->partitions[partition]->create);
+}
+
+/* The number of partitions for which the note may need a row. */
+static int32_t committed_count(struct brk_topic *topic)
+{
+    return topic->deleted ? 0 : topic->partition_count + brk_local_of(topic)->postponed;
 }
 
 bool brk_is_being_deleted(const struct broker *broker, const char *name)
@@ -121,13 +132,13 @@ static uint8_t *note_make(struct broker *broker, size_t *len)
     size_t most = 0;
     for (struct brk_topic *t = broker->topics->undone; t != NULL; t = t->undone_next) {
         t->noted = t->pending == 0;
-        most += (size_t)t->partition_count + 1;
+        most += (size_t)committed_count(t) + 1;
     }
     done.index = broker->topics->index;
     done.undone = cat_alloc_rows(most, sizeof **done.undone);
     for (struct brk_topic *t = broker->topics->undone; done.undone != NULL && t != NULL;
          t = t->undone_next) {
-        for (int32_t i = -1; i < t->partition_count; i++) {
+        for (int32_t i = -1; i < committed_count(t); i++) {
             if (is_unfinished(t, i)) {
                 Streamit__Internal__Undone *row = done.undone[done.n_undone++];
                 streamit__internal__undone__init(row);
@@ -158,7 +169,7 @@ static void note_ended(struct broker *broker)
     for (struct brk_topic **at = &broker->topics->undone; *at != NULL;) {
         struct brk_topic *topic = *at;
         bool left = !topic->noted;
-        for (int32_t i = -1; !left && i < topic->partition_count; i++) {
+        for (int32_t i = -1; !left && i < committed_count(topic); i++) {
             left = is_unfinished(topic, i);
         }
         if (topic->noted) {

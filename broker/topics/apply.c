@@ -9,11 +9,16 @@
  * Storage knows a partition by its topic's name. So a new topic is held while a deleted one of the
  * same name is still closing: its partitions exist and count as pending, but are not opened yet.
  *
+ * A node that catches up applies commands much faster than it removes files. So the new partitions
+ * of an owner are postponed while it has more than broker.partitions_max that are being removed. They
+ * take no memory, and those that are deleted meanwhile never exist on this node.
+ *
  * The static functions that work on topics and partitions run under admin_mu. The ticker, the
  * callbacks of the state machine and the public functions take that lock themselves.
  */
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "broker/cluster/cluster.h"
 #include "broker/topics/admin.h"
@@ -21,16 +26,6 @@
 #include "lib/base/owner_key.h"
 
 /* ---- local topics --------------------------------------------------------------------------- */
-
-struct local_topic {
-    struct brk_topic topic; /* must be first: the last reference frees it */
-    bool held;              /* @locks admin_mu */
-};
-
-static struct local_topic *local_of(struct brk_topic *topic)
-{
-    return STI_CONTAINER_OF(topic, struct local_topic, topic);
-}
 
 /* True if this node has a replica of the partition. */
 static bool has_local_replica(const struct broker *broker, const struct cat_partition *from)
@@ -41,7 +36,7 @@ static bool has_local_replica(const struct broker *broker, const struct cat_part
 static struct brk_topic *topic_new(struct broker *broker, const struct cat_topic *from)
 {
     STI_ASSERT_LOCKED(&broker->admin_mu);
-    struct local_topic *local = calloc(1, sizeof *local);
+    struct brk_local_topic *local = calloc(1, sizeof *local);
     struct brk_topic *topic = local != NULL ? &local->topic : NULL;
     if (topic == NULL || (topic->name = strdup(from->name)) == NULL) {
         brk_fatal(broker, "out of memory while applying a committed topic");
@@ -88,9 +83,9 @@ static struct brk_partition *partition_new(struct brk_topic *topic, const struct
     return part;
 }
 
-/* Give the local topic the first `count` committed partitions. Returns the growth of its count. A
- * deleted topic also gets those that have no replica here, since their files may be left. */
-static int32_t topic_grow(struct brk_topic *topic, const struct cat_topic *from, int32_t count)
+/* Give the local topic the first `count` committed partitions. A deleted topic also gets those that
+ * have no replica here, since their files may be left. */
+static void topic_grow(struct brk_topic *topic, const struct cat_topic *from, int32_t count)
 {
     STI_ASSERT_LOCKED(&topic->broker->admin_mu);
     struct broker *broker = topic->broker;
@@ -114,7 +109,43 @@ static int32_t topic_grow(struct brk_topic *topic, const struct cat_topic *from,
     topic->partition_count = count;
     pthread_rwlock_unlock(&shard->lock);
     free(old);
-    return count - old_count;
+}
+
+/* True if too many partitions of an owner are being removed. */
+static bool has_backlog(const struct broker *broker, uint64_t owner)
+{
+    int64_t count = 0;
+    for (const struct brk_topic *t = broker->topics->undone; t != NULL; t = t->undone_next) {
+        count += t->deleted && t->pending > 0 && t->owner == owner ? t->partition_count : 0;
+    }
+    return count > broker->topics->conf->partitions_max;
+}
+
+static void topic_set_postponed(struct brk_topic *topic, int32_t count)
+{
+    struct brk_local_topic *local = brk_local_of(topic);
+    local->postponed = count;
+    list_remove(&local->node);
+    if (count > 0) {
+        list_push_back(&topic->broker->topics->postponed, &local->node);
+    }
+}
+
+/* Add the committed partitions that the topic lacks, or postpone them. The caller opens them. */
+static void topic_extend(struct brk_topic *topic, const struct cat_topic *from, bool postpone)
+{
+    int32_t old_count = topic->partition_count;
+    bool unfinished = postpone;
+    topic_set_postponed(topic, postpone ? from->partition_count - old_count : 0);
+    if (!postpone) {
+        topic_grow(topic, from, from->partition_count);
+    }
+    for (int32_t i = old_count; i < topic->partition_count; i++) {
+        unfinished |= topic->partitions[i] != NULL && atomic_load(&topic->partitions[i]->create);
+    }
+    if (unfinished) {
+        brk_applied_index_track(topic);
+    }
 }
 
 static void topic_pending_add(struct brk_topic *topic)
@@ -130,7 +161,7 @@ static void topic_pending_add(struct brk_topic *topic)
 static void partition_open(struct brk_topic *topic, struct brk_partition *part, bool urgent)
 {
     topic_pending_add(topic);
-    if (!local_of(topic)->held) {
+    if (!brk_local_of(topic)->held) {
         brk_partition_open(part, urgent);
     }
 }
@@ -138,7 +169,7 @@ static void partition_open(struct brk_topic *topic, struct brk_partition *part, 
 /* Count a close as pending. In a held topic, it takes the place of the open that never began. */
 static void partition_prepare_close(struct brk_topic *topic, struct brk_partition *part)
 {
-    if (local_of(topic)->held) {
+    if (brk_local_of(topic)->held) {
         brk_partition_adopt(part);
     } else {
         topic_pending_add(topic);
@@ -160,8 +191,8 @@ static bool name_is_closing(const struct broker *broker, const char *name)
 static void topic_release(struct broker *broker, const char *name)
 {
     struct brk_topic *topic = brk_topic_get(broker, name);
-    if (topic != NULL && local_of(topic)->held && !name_is_closing(broker, name)) {
-        local_of(topic)->held = false;
+    if (topic != NULL && brk_local_of(topic)->held && !name_is_closing(broker, name)) {
+        brk_local_of(topic)->held = false;
         for (int32_t i = 0; i < topic->partition_count; i++) {
             if (topic->partitions[i] != NULL && !topic->partitions[i]->leaving) {
                 brk_partition_open(topic->partitions[i], true);
@@ -181,6 +212,23 @@ static void topic_open(struct brk_topic *topic, int32_t from, bool urgent)
     }
 }
 
+/* Add and open the postponed partitions of an owner, if it has no backlog any more. */
+static void owner_resume(struct broker *broker, uint64_t owner)
+{
+    struct brk_topics *topics = broker->topics;
+    if (list_is_empty(&topics->postponed) || !topics->booted || has_backlog(broker, owner)) {
+        return;
+    }
+    LIST_FOR_EACH_SAFE (local, &topics->postponed, struct brk_local_topic, node) {
+        struct brk_topic *topic = &local->topic;
+        int32_t old_count = topic->partition_count;
+        if (topic->owner == owner) {
+            topic_extend(topic, cat_find(broker->catalog->image, topic->name), false);
+            topic_open(topic, old_count, true);
+        }
+    }
+}
+
 static void topic_close(struct brk_topic *topic, bool remove)
 {
     for (int32_t i = 0; i < topic->partition_count; i++) {
@@ -190,7 +238,7 @@ static void topic_close(struct brk_topic *topic, bool remove)
             brk_partition_close(part, remove);
         }
     }
-    local_of(topic)->held = false; /* nothing is left to open */
+    brk_local_of(topic)->held = false; /* nothing is left to open */
 }
 
 static void count_metrics(struct broker *broker)
@@ -256,7 +304,8 @@ void brk_purge_moved_replica(struct broker *broker, const struct sti_partition_i
     pthread_mutex_lock(&broker->admin_mu);
     struct brk_topic *topic = brk_topic_get(broker, id->topic);
     const struct cat_topic *cat = cat_find_id(broker->catalog->image, id->topic_id);
-    bool moved = topic != NULL && cat != NULL && broker->topics->booted && !local_of(topic)->held &&
+    bool moved = topic != NULL && cat != NULL && broker->topics->booted &&
+                 !brk_local_of(topic)->held && i < topic->partition_count &&
                  topic->partitions[i] == NULL && !has_local_replica(broker, &cat->partitions[i]);
     bool older = moved && brk_checkpoint_find(broker, id->topic_id, i, &checkpoint) &&
                  checkpoint.partition_epoch < cat->partitions[i].epoch;
@@ -316,13 +365,8 @@ static void partition_alter(struct brk_topic *topic, const struct cat_topic *aft
 static void topic_add_local(struct broker *broker, const struct cat_topic *from, bool urgent)
 {
     struct brk_topic *topic = topic_new(broker, from);
-    local_of(topic)->held = broker->topics->booted && name_is_closing(broker, from->name);
-    (void)topic_grow(topic, from, from->partition_count);
-    for (int32_t i = 0; i < topic->partition_count; i++) {
-        if (topic->partitions[i] != NULL && atomic_load(&topic->partitions[i]->create)) {
-            brk_applied_index_track(topic);
-        }
-    }
+    brk_local_of(topic)->held = broker->topics->booted && name_is_closing(broker, from->name);
+    topic_extend(topic, from, broker->topics->booted && has_backlog(broker, topic->owner));
     brk_topic_metrics_add(broker, topic, from->owner);
     topic_open(topic, 0, urgent);
 }
@@ -348,8 +392,8 @@ static void topic_alter(struct broker *broker, const struct cat_topic *before,
                 brk_partition_update_config(topic->partitions[i], &values);
             }
         }
-        if (topic_grow(topic, after, after->partition_count) > 0) {
-            brk_applied_index_track(topic);
+        if (after->partition_count > old_count) {
+            topic_extend(topic, after, has_backlog(broker, topic->owner));
             topic_open(topic, old_count, true);
         }
     }
@@ -361,13 +405,18 @@ static void topic_drop(struct broker *broker, const struct cat_topic *from)
     STI_ASSERT_LOCKED(&broker->admin_mu);
     struct brk_topic *topic = brk_topic_get(broker, from->name);
     topic->deleted = true;
+    topic_set_postponed(topic, 0);
     sti_err_clear(&topic->first_failure);
     brk_topic_metrics_remove(broker, topic);
     topic_close(topic, true);
     if (topic->pending > 0) {
         brk_applied_index_track(topic);
     } else { /* this node has no files of the topic */
+        topic->removal = BRK_REMOVED;
         brk_deletion_purged(broker, topic->id);
+        if (topic->undone) { /* the next note releases it */
+            brk_applied_index_schedule(broker);
+        }
     }
     brk_topic_unref(topic); /* the reference from brk_topic_get */
     brk_topic_unref(topic); /* the table's; each partition holds its own until it is closed */
@@ -423,7 +472,7 @@ static void purge_retry(struct broker *broker, const struct cat_topic *from, int
 {
     struct brk_topic *topic = topic_new(broker, from);
     topic->deleted = true;
-    (void)topic_grow(topic, from, count);
+    topic_grow(topic, from, count);
     brk_applied_index_track(topic);
     for (int32_t i = 0; i < topic->partition_count; i++) {
         brk_partition_adopt(topic->partitions[i]);
@@ -463,7 +512,7 @@ static void replace_unusable(struct broker *broker)
     const struct cat_topic *from;
     while (broker->topics->booted && (from = cat_next(broker->catalog->image, &at)) != NULL) {
         struct brk_topic *topic = brk_topic_get(broker, from->name);
-        for (int32_t i = 0; i < from->partition_count; i++) {
+        for (int32_t i = 0; i < topic->partition_count; i++) {
             struct brk_partition *part = topic->partitions[i];
             if (part != NULL && !part->leaving && should_replace(part, &from->partitions[i])) {
                 partition_replace(topic, part, &from->partitions[i]);
@@ -487,9 +536,10 @@ static uint64_t recheck_run(void *ctx)
          topic = topic->undone_next) {
         for (uint32_t i = 0;
              topic->removal == BRK_REMOVAL_FAILED && deleted != NULL && i < deleted->count; i++) {
-            if (memcmp(deleted->slots[i].topic->id, topic->id, sizeof topic->id) == 0) {
+            const struct cat_topic *from = deleted->slots[i].topic;
+            if (memcmp(from->id, topic->id, sizeof topic->id) == 0) {
                 topic->removal = BRK_REMOVED; /* purge_retry tracks the files in a new topic */
-                purge_retry(broker, deleted->slots[i].topic, topic->partition_count);
+                purge_retry(broker, from, MIN(from->partition_count, topic->partition_count));
             }
         }
     }
@@ -609,6 +659,7 @@ void brk_topic_settled(struct brk_partition *part, bool closed, int status,
     if (last && gone) {
         topic_removed(topic);
         topic_release(broker, topic->name);
+        owner_resume(broker, topic->owner);
     }
     bool note = last && topic->undone && failure.code == STI_OK;
     if (note) {
