@@ -63,12 +63,19 @@ int cat_node_restore(struct cat_image *image, const Streamit__Internal__Node *m)
 /* ---- registration --------------------------------------------------------------------------- */
 
 struct start {
-    const Streamit__Internal__RegisterNode *c;
+    const Streamit__Internal__RegisterNode *c; /* its list `empty` is sorted */
     bool unknown; /* a new disk or an old copy of the data folder: all its replicas are lost */
     bool same_disk;
     bool compare_logs; /* the cluster has finalized CAT_LEVEL_COMPARE_LOGS */
     bool recovered;    /* this is the first registration after `streamit cluster recover` */
 };
+
+static int compare_ids(const void *a, const void *b)
+{
+    const ProtobufCBinaryData *left = a, *right = b;
+    return left->len == 16 && right->len == 16 ? memcmp(left->data, right->data, 16)
+                                               : (left->len == 16) - (right->len == 16);
+}
 
 static Streamit__Internal__ReplicaState start_state(const struct start *start,
                                                     const struct cat_topic *topic,
@@ -81,11 +88,10 @@ static Streamit__Internal__ReplicaState start_state(const struct start *start,
         return awaited ? STREAMIT__INTERNAL__REPLICA_STATE__DOUBTFUL
                        : STREAMIT__INTERNAL__REPLICA_STATE__LOST;
     }
-    for (size_t i = 0; i < start->c->n_empty; i++) {
-        const ProtobufCBinaryData *id = &start->c->empty[i];
-        if (id->len == 16 && memcmp(id->data, topic->id, 16) == 0) {
-            return STREAMIT__INTERNAL__REPLICA_STATE__DOUBTFUL;
-        }
+    const ProtobufCBinaryData id = {.len = 16, .data = (uint8_t *)(uintptr_t)topic->id};
+    if (start->c->n_empty > 0 &&
+        bsearch(&id, start->c->empty, start->c->n_empty, sizeof id, compare_ids) != NULL) {
+        return STREAMIT__INTERNAL__REPLICA_STATE__DOUBTFUL;
     }
     bool synced = cat_rules_of(topic, p).commit && (p->unsynced >> replica & 1u) == 0;
     return start->c->end == STREAMIT__INTERNAL__NODE_END__POWER_LOST && !synced
@@ -212,6 +218,9 @@ int cat_apply_register(const struct cat_image *image, struct cat_image *next,
     start.unknown = old != NULL;
     for (size_t i = 0; same && i < c->n_known; i++) {
         start.unknown = start.unknown && c->known[i] != old->incarnation;
+    }
+    if (c->n_empty > 0) {
+        qsort(c->empty, c->n_empty, sizeof *c->empty, compare_ids);
     }
     start.same_disk = same;
     start.compare_logs = cat_level_finalized(image, CAT_LEVEL_COMPARE_LOGS);

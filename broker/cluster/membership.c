@@ -37,7 +37,8 @@ enum {
     RESIGN_US = 500000,  /* the time allowed for one attempt to resign as metadata leader */
     FINALIZE_MS = 10000, /* how long the first start of a standalone node waits for its level */
     OUTDATED_MAX = 2,    /* one outdated registration is normal while the metadata catches up */
-    KNOWN_MAX = 1000     /* the most incarnations in the note */
+    KNOWN_MAX = 1000,    /* the most incarnations in the note */
+    EMPTY_MAX = 50000    /* the most topic IDs in a registration; they must fit into a command */
 };
 
 static const char note_name[] = "registration";
@@ -168,13 +169,15 @@ static uint8_t *registration_encode(struct broker *broker, const struct cat_imag
                            .rack = cluster->conf->rack,
                            .version = node->version};
     brk_disk_id(broker, row.disk_id);
+    /* Without the list, a power failure makes these replicas doubtful too: they never sync. */
+    bool listed = empty_count <= EMPTY_MAX;
     struct cat_register reg = {.node = &row,
                                .known = m->known,
                                .known_count = m->known_count,
                                .seen = image->index,
                                .empty = empty,
-                               .empty_count = empty_count,
-                               .end = m->power_lost                       ? CAT_END_POWER_LOST
+                               .empty_count = listed ? empty_count : 0,
+                               .end = m->power_lost || !listed            ? CAT_END_POWER_LOST
                                       : node->last_end == STI_END_ORDERLY ? CAT_END_STOPPED
                                                                           : CAT_END_KILLED};
     pthread_mutex_lock(&m->mu);

@@ -386,7 +386,8 @@ static void test_late_registration(void **state_at)
 static void test_forgotten(void **state_at)
 {
     struct world *w = begin(state_at, 3, NULL, NULL);
-    const uint8_t *empty = topic_id;
+    static const uint8_t high[16] = {255}, low[16] = {0};
+    const uint8_t *empty[] = {topic_id, low, high}; /* in any order */
     struct cat_node node = {.id = 1,
                             .disk_id = {1},
                             .incarnation = 777,
@@ -403,8 +404,8 @@ static void test_forgotten(void **state_at)
     uint8_t *command = cat_encode_register(&reg, &len);
     assert_int_equal(apply(w, command, len), STI_E_STALE_EPOCH); /* it does not know the topic */
     reg.seen = w->index;
-    reg.empty = &empty;
-    reg.empty_count = 1;
+    reg.empty = empty;
+    reg.empty_count = 3;
     command = cat_encode_register(&reg, &len);
     assert_int_equal(apply(w, command, len), STI_OK);
     EXPECT(w, "-1 isr eligible 3 doubtful 1");
