@@ -616,6 +616,10 @@ int cat_check_replication(const struct cat_image *image, uint32_t expected, int3
                            "replication %d exceeds the number of nodes in the cluster, %u",
                            replication, nodes);
     }
+    if (replication > CAT_REPLICATION_MAX) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT, "a partition has at most %d replicas",
+                           CAT_REPLICATION_MAX);
+    }
     return STI_OK;
 }
 

@@ -29,6 +29,7 @@ static bool depends_on_owner(const struct room *room)
     return (room->share != 0 && room->used > room->share) || is_in_reserve(room);
 }
 
+/* @param owner  how a refusal refers to the owner; "" if there is none */
 static int room_check(const struct room *room, const char *name, const char *owner,
                       struct sti_err *err)
 {
@@ -75,6 +76,9 @@ int cat_check_limits(const struct cat_image *image, const struct cat_limits *lim
             of_topics.held++;
             of_partitions.held += (uint64_t)topic->partition_count;
         }
+    }
+    if (topics == 0 && owner[0] != '\0') { /* another client may have sent the change */
+        owner = "the owner of the topic";
     }
     /* A limit that was lowered does not refuse a change that adds nothing to it. */
     int rc = topics == 0 ? STI_OK : room_check(&of_topics, name, owner, err);

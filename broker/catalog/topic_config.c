@@ -123,9 +123,21 @@ static void words_list(const char *const *words, char *out, size_t max)
 static bool parse_ratio(const char *value, int64_t *out)
 {
     double ratio = strtod(value, NULL);
-    *out = (int64_t)(ratio * RATIO_ONE + 0.5);
-    return value[0] >= '0' && value[0] <= '1' && value[strspn(value, "0123456789.")] == '\0' &&
-           strchr(value, '.') == strrchr(value, '.') && ratio <= 1;
+    bool valid = value[0] >= '0' && value[0] <= '1' &&
+                 value[strspn(value, "0123456789.")] == '\0' &&
+                 strchr(value, '.') == strrchr(value, '.') && ratio <= 1;
+    *out = valid ? (int64_t)(ratio * RATIO_ONE + 0.5) : 0;
+    return valid;
+}
+
+/* True for a short text of printable ASCII. Other bytes could make a description undecodable. */
+static bool is_name(const char *value)
+{
+    size_t len = 0;
+    while (value[len] >= ' ' && value[len] <= '~') {
+        len++;
+    }
+    return value[len] == '\0' && len > 0 && len <= TOPIC_CONFIG_STORAGE_MAX;
 }
 
 static int check_word(const struct config_row *row, const char *value, struct sti_err *err)
@@ -226,7 +238,7 @@ int topic_config_check(const char *key, const char *value, struct sti_err *err)
                    : sti_err_set(err, STI_E_INVALID_ARGUMENT,
                                  "%s: expected a number from 0 to 1, found \"%.40s\"", key, value);
     case TOPIC_CONFIG_NAME:
-        if (value[0] == '\0' || strlen(value) > TOPIC_CONFIG_STORAGE_MAX) {
+        if (!is_name(value)) {
             return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                                "%s: expected the name of an instance, found \"%.80s\"", key, value);
         }

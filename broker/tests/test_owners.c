@@ -78,6 +78,11 @@ static void test_shares(void **state)
     assert_string_equal(last.call.err.msg, "User:eve would exceed its share of partitions "
                                            "(broker.partitions_per_client_max = 5)");
     assert_int_equal(create(fix, &eve, "b", 1), STI_OK);
+    assert_int_equal(grow(fix, &bob, "b", 3), STI_E_RESOURCE_EXHAUSTED);
+    assert_null(strstr(last.call.err.msg, "eve"));
+    assert_int_equal(
+        change(fix, fix->vt->alter_topic, &eve, "b", -1, "message.format.version", "\xff"),
+        STI_E_INVALID_ARGUMENT);
     for (int round = 0; round < 3; round++) { /* then from the log, and from a snapshot */
         assert_int_equal(grow(fix, &eve, "b", 3), STI_E_RESOURCE_EXHAUSTED);
         assert_int_equal(create(fix, &eve, "c", 1), STI_E_RESOURCE_EXHAUSTED);
@@ -173,8 +178,9 @@ static void test_nodes_cannot_exceed_a_limit_together(void **state)
         flag_wait(&t[i].done, 1);
         assert_int_equal(t[i].call.status, expected[i]);
     }
-    assert_string_equal(t[1].call.err.msg, "User:eve would exceed its share of partitions "
-                                           "(broker.partitions_per_client_max = 5)");
+    assert_string_equal(t[1].call.err.msg,
+                        "the owner of the topic would exceed its share of partitions "
+                        "(broker.partitions_per_client_max = 5)");
     assert_string_equal(t[3].call.err.msg, "topic f would exceed broker.partitions_max = 12");
     fix->conf.topics.partitions_max = 100; /* a replay uses the limits in the commands */
     fix->node.last_end = STI_END_ORDERLY;

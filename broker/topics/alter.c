@@ -129,7 +129,7 @@ static int partitions_check(struct broker *broker, struct sti_topic_change *call
 }
 
 /* Check that there is room for the new partitions. They count for the owner of the topic. If it has
- * none, a limited caller still cannot use the reserve.
+ * none, a limited caller still cannot use the reserve. A limited caller learns no other owner's name.
  * @locks admin_mu held */
 static int growth_check(struct broker *broker, const struct sti_topic_change *call,
                         const char *caller, const struct cat_topic *cat, struct target *target,
@@ -138,7 +138,17 @@ static int growth_check(struct broker *broker, const struct sti_topic_change *ca
     const struct cat_image *image = broker->catalog->image;
     bool owned = cat->owner[0] != '\0';
     target->limits = brk_topic_limits(broker, image, call, owned || caller[0] != '\0');
-    int rc = brk_topic_limits_check(broker, call, cat->owner, target->more, false, err);
+    bool foreign = caller[0] != '\0' && strcmp(caller, cat->owner) != 0;
+    int rc =
+        brk_topic_limits_check(broker, call, foreign ? "" : cat->owner, target->more, false, err);
+    if (rc == STI_OK && foreign &&
+        (rc = brk_owner_shares_check(broker, cat->owner, 0, target->more, err)) ==
+            STI_E_RESOURCE_EXHAUSTED) {
+        return sti_err_set(err, rc,
+                           "the owner of the topic has no room for more partitions "
+                           "(broker.partitions_per_client_max = %lld)",
+                           (long long)broker->topics->conf->partitions_per_client_max);
+    }
     return rc != STI_OK || owned ? rc
                                  : cat_check_limits(image, &target->limits, cat->name, "", 0,
                                                     (uint32_t)target->more, err);
