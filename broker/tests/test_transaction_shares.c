@@ -578,6 +578,23 @@ static void a_change_does_not_wait_for_the_wide_transactions_of_another_user(voi
     assert_int_equal(o.dirty, WIDE - 1);
 }
 
+/* The tombstone of an expired id and the first record of its successor wait for the same batch. */
+static void a_tombstone_is_written_before_the_next_use_of_its_id(void **state)
+{
+    struct fixture *fix = *state;
+    const struct broker *broker = fix->self;
+    (void)start_as(fix, "User:bob", "creates the topics");
+    struct producer bob = start_as(fix, "User:bob", id_of(fix, 0));
+    struct txn_shard *shard = broker->transactions->shards[0];
+    txn_find(shard, bob.t.id)->used_ms -= fix->conf.transactions.expiration_ms;
+    txn_expire(shard);
+    assert_false(list_is_empty(&shard->dropped));
+    bob = user("User:bob", id_of(fix, 0));
+    assert_int_equal(call(fix, &bob, STI_TRANSACTION_INIT, 0), STI_OK);
+    fix_restart(fix);
+    assert_int_equal(call(fix, &bob, STI_TRANSACTION_DESCRIBE, 0), STI_OK);
+}
+
 /* The records of lower numbers may have waited for their turn, and may never be stored. */
 static void a_load_continues_above_the_stored_numbers(void **state)
 {
@@ -929,6 +946,7 @@ int main(void)
         TEST(markers_have_a_window_that_a_stalled_partition_cannot_block),
         TEST(a_leader_with_many_markers_takes_one_for_each_partition),
         TEST(a_change_does_not_wait_for_the_wide_transactions_of_another_user),
+        TEST(a_tombstone_is_written_before_the_next_use_of_its_id),
         TEST(a_load_continues_above_the_stored_numbers),
         TEST(lists_of_aborted_transactions_end_a_fetch),
         TEST(lists_of_aborted_transactions_have_shares),
