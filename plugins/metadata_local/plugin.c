@@ -47,7 +47,7 @@ static const struct sti_option *const local_options[] = {
                "bytes",
                "A snapshot is stored when the command log is longer than this and longer than the "
                "last snapshot."),
-    OPTION_INT(CONF, "snapshot_log_commands", snapshot_log_commands, "100000", 1, 100000000, NULL,
+    OPTION_INT(CONF, "snapshot_log_commands", snapshot_log_commands, "20000", 1, 100000000, NULL,
                "A snapshot is also stored when the command log holds this many commands."),
     OPTION_INT(CONF, "log_reserve_bytes", log_reserve_bytes, "1M", 4096, 1 << 30, "bytes",
                "Disk space kept allocated ahead of the command log, so that topics can be deleted "

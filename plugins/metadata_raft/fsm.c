@@ -154,7 +154,10 @@ static int fsm_apply(struct raft_fsm *raft_fsm, const struct raft_buffer *buf, v
     sti_metric_add(mra->metrics.commands, count);
     sti_metric_set(mra->metrics.index, mra->index);
     mra->applied_bytes += buf->len;
-    if (mra->applied_bytes > (uint64_t)mra->conf->snapshot_log_bytes) {
+    mra->applied_commands += count;
+    /* The time of a replay depends on the commands, and one entry can have many. */
+    if (mra->applied_bytes > (uint64_t)mra->conf->snapshot_log_bytes ||
+        mra->applied_commands > (uint64_t)MAX(mra->conf->snapshot_log_entries, MRA_GROUP_COUNT)) {
         raft_set_snapshot_threshold(&mra->raft, 1); /* take a snapshot now */
     }
     return 0;
@@ -215,7 +218,7 @@ static int fsm_snapshot(struct raft_fsm *raft_fsm, struct raft_buffer **bufs, un
     }
     raft_set_snapshot_trailing(&mra->raft, trailing_count(mra));
     raft_set_snapshot_threshold(&mra->raft, (unsigned)mra->conf->snapshot_log_entries);
-    mra->applied_bytes = 0;
+    mra->applied_bytes = mra->applied_commands = 0;
     sti_metric_add(mra->metrics.snapshots, 1);
     *count = 1;
     *bufs = mra_alloc(sizeof **bufs);
@@ -244,7 +247,7 @@ static int fsm_restore(struct raft_fsm *raft_fsm, struct raft_buffer *buf)
         die(mra, "a snapshot of the cluster could not be restored", &err);
     }
     raft_free(buf->base);
-    mra->applied_bytes = 0;
+    mra->applied_bytes = mra->applied_commands = 0;
     mra_proposals_restored(mra, mra->applied_term);
     mra_publish(mra);
     return 0;

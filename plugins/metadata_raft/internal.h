@@ -217,11 +217,11 @@ struct mra {
     uint64_t heard_us;      /* when the last Raft message arrived, or C-Raft started */
     bool removed;           /* the cluster has removed this node */
     uint64_t snapshot_us;   /* no snapshot is taken before this time */
-    uint64_t applied_bytes; /* bytes of entries since the last snapshot */
-    uint64_t warn_us;       /* when to warn about a missing node; 0: not scheduled yet */
-    uint64_t join_us;       /* when to repeat the request to join */
-    uint64_t fast_join_us;  /* until then, that request is repeated quickly */
-    bool changing;          /* a configuration change is in progress */
+    uint64_t applied_bytes, applied_commands; /* since the last snapshot */
+    uint64_t warn_us;      /* when to warn about a missing node; 0: not scheduled yet */
+    uint64_t join_us;      /* when to repeat the request to join */
+    uint64_t fast_join_us; /* until then, that request is repeated quickly */
+    bool changing;         /* a configuration change is in progress */
     struct raft_change change;
     struct raft_transfer transfer;
     bool transferring;

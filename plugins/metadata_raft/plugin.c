@@ -125,7 +125,8 @@ static const struct sti_option *const options[] = {
         CONF, "snapshot_log_bytes", snapshot_log_bytes, "8M", 4096, INT64_C(1) << 32, "bytes",
         "A snapshot is stored when this many bytes of changes were committed after the last one."),
     OPTION_INT(CONF, "snapshot_log_entries", snapshot_log_entries, "20000", 16, 100000000, NULL,
-               "A snapshot is also stored after this many entries of the Raft log."),
+               "A snapshot is also stored after this many entries of the Raft log, or as many "
+               "commands in them, but at least 1,024."),
     OPTION_INT(CONF, "log_reserve_bytes", log_reserve_bytes, "1M", 4096, 1 << 30, "bytes",
                "Disk space kept allocated ahead of the log, so that topics can be deleted on a "
                "full disk."),

@@ -40,6 +40,22 @@ static void test_first_start(void **state)
     cluster_free(cluster);
 }
 
+static void test_commands_in_few_entries_cause_a_snapshot(void **state)
+{
+    static const char *const sets[] = {"snapshot_log_entries=1024", NULL};
+    (void)state;
+    struct cluster *cluster = cluster_new(1, 3, 3, sets);
+    start_all(cluster);
+    cluster_wait_members(cluster, 3, 3, 500);
+    for (int i = 0; i < 1100; i++) {
+        node_propose(&cluster->nodes[0]);
+    }
+    cluster_run(cluster, 2000);
+    const struct mra *mra = cluster->nodes[0].metadata;
+    assert_in_range(mra->raft.trail.snapshot.index, 1, 100);
+    cluster_free(cluster);
+}
+
 static struct cluster *formed(unsigned count, unsigned listed, unsigned voters)
 {
     static const char *const five[] = {"voters_max=5", NULL};
@@ -593,6 +609,7 @@ int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_first_start),
+        cmocka_unit_test(test_commands_in_few_entries_cause_a_snapshot),
         cmocka_unit_test(test_members),
         cmocka_unit_test(test_join_with_slow_handshakes),
         cmocka_unit_test(test_removed_standby_notices),
