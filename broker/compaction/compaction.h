@@ -76,11 +76,6 @@ struct brk_horizon {
 /* Ask the other replicas how far they are compacted. Sets `end`, and then calls `done`. */
 void brk_horizon_query(struct brk_partition *part, struct brk_horizon *horizon);
 
-/* Send the peer call "ends" for one partition. `done` runs later, and only after STI_OK.
- * @return as brk_controller_call */
-int brk_ends_query(struct brk_partition *part, int32_t node, struct sti_peer_call *call,
-                   void (*done)(struct sti_peer_call *call, int status, const struct sti_err *err));
-
 /* ---- stale_replica.c ------------------------------------------------------------------------ */
 
 /* Ticker function: ask the leaders of unchecked replicas how far they have removed tombstones. */

@@ -9,21 +9,37 @@
  * An empty follower fetches at once, and only stores the leader's answer. With that offset it can
  * continue its copy after a restart, and can answer as a leader.
  *
- * A ticker repeats the query until the leader has answered.
+ * A ticker repeats the query until the leader has answered. A client can have thousands of such
+ * partitions, so one call asks for many of them, and it does not use the connection of the pings.
  */
 #include <stdlib.h>
 
+#include "broker/catalog/catalog.h"
 #include "broker/cluster/cluster.h"
 #include "broker/compaction/compaction.h"
 #include "streamit/internal/control.pb-c.h"
 
-enum { DELAY_US = 5000 /* lets a burst of new roles pass first */, RETRY_US = 100000 };
+enum {
+    DELAY_US = 5000, /* lets a burst of new roles pass first */
+    RETRY_US = 100000,
+    TIMEOUT_MS = 5000,
+    QUERY_ROWS_MAX = 512
+};
 
+/* The check of one partition. */
 struct check {
-    struct sti_peer_call call;
+    struct list_node node;
     struct sti_task task;
     struct brk_partition *part; /* holds a reference */
+    int32_t leader;
     int64_t purged_end;
+};
+
+/* One call to a leader. */
+struct query {
+    struct sti_peer_call call;
+    size_t count;
+    struct check *checks[QUERY_ROWS_MAX];
 };
 
 static void check_free(struct check *check)
@@ -41,22 +57,63 @@ static void check_run(struct sti_task *task)
     check_free(check);
 }
 
-/* @thread any thread of the peer plugin */
+/* Continue with the leader's answer. Without one, the next tick asks again. */
+static void check_end(struct check *check, const Streamit__Internal__ReplicaEnd *answer)
+{
+    bool answered = answer != NULL && (answer->known || answer->failed);
+    check->purged_end = answered ? answer->purged_end : 0;
+    if (!answered || !brk_log_try_hold(check->part, &check->task)) {
+        check_free(check);
+    }
+}
+
+/* @thread any thread of the peer plugin; the ticker if the call was not sent */
 static void on_response(struct sti_peer_call *call, int status, const struct sti_err *err)
 {
-    struct check *check = STI_CONTAINER_OF(call, struct check, call);
+    struct query *query = STI_CONTAINER_OF(call, struct query, call);
     Streamit__Internal__EndsAnswer *m = NULL;
     (void)err;
     if (status == STI_OK) {
         m = brk_peer_unpack(&streamit__internal__ends_answer__descriptor, call->response,
                             call->response_count);
     }
-    bool answered = m != NULL && m->n_rows == 1 && (m->rows[0]->known || m->rows[0]->failed);
-    check->purged_end = answered ? m->rows[0]->purged_end : 0;
-    streamit__internal__ends_answer__free_unpacked(m, NULL);
-    if (!answered || !brk_log_try_hold(check->part, &check->task)) {
-        check_free(check);
+    for (size_t i = 0; i < query->count; i++) {
+        check_end(query->checks[i], m != NULL && m->n_rows == query->count ? m->rows[i] : NULL);
     }
+    streamit__internal__ends_answer__free_unpacked(m, NULL);
+    free(query);
+}
+
+/* Send the first check of a list, with others that have the same leader, and remove them from it. */
+static void query_send(struct broker *broker, struct list *checks)
+{
+    Streamit__Internal__EndsRequest m = STREAMIT__INTERNAL__ENDS_REQUEST__INIT;
+    struct query *query = calloc(1, sizeof *query);
+    m.rows = query == NULL ? NULL : cat_alloc_rows(QUERY_ROWS_MAX, sizeof **m.rows);
+    if (m.rows == NULL) {
+        check_free(LIST_OBJECT(list_pop_front(checks), struct check, node));
+        free(query);
+        return;
+    }
+    int32_t leader = LIST_OBJECT(list_first(checks), struct check, node)->leader;
+    LIST_FOR_EACH_SAFE (check, checks, struct check, node) {
+        if (check->leader == leader && query->count < QUERY_ROWS_MAX) {
+            Streamit__Internal__ReplicaOf *row = m.rows[m.n_rows++];
+            streamit__internal__replica_of__init(row);
+            row->topic_id = (ProtobufCBinaryData){.len = sizeof check->part->topic_id,
+                                                  .data = check->part->topic_id};
+            row->partition = check->part->index;
+            list_remove(&check->node);
+            query->checks[query->count++] = check;
+        }
+    }
+    query->call =
+        (struct sti_peer_call){.timeout_ms = TIMEOUT_MS, .method = "ends", .done = on_response};
+    int rc = brk_query_send(broker, leader, &query->call, &m.base);
+    if (rc != STI_OK) {
+        on_response(&query->call, rc, NULL);
+    }
+    free(m.rows);
 }
 
 static bool needs_check(const struct brk_partition_snapshot *snapshot)
@@ -64,8 +121,8 @@ static bool needs_check(const struct brk_partition_snapshot *snapshot)
     return snapshot->unchecked && snapshot->state == BRK_PART_ONLINE && snapshot->leader >= 0;
 }
 
-/* Ask the leader, unless a check is in progress. Returns false if no check is needed. */
-static bool check_begin(struct brk_partition *part)
+/* Add a check to the list, unless one is in progress. Returns false if no check is needed. */
+static bool check_begin(struct brk_partition *part, struct list *checks)
 {
     struct brk_partition_snapshot snapshot = brk_partition_snapshot(part);
     bool needed = needs_check(&snapshot);
@@ -76,9 +133,8 @@ static bool check_begin(struct brk_partition *part)
         brk_partition_ref(part);
         check->part = part;
         check->task.run = check_run;
-        if (brk_ends_query(part, snapshot.leader, &check->call, on_response) != STI_OK) {
-            check_free(check);
-        }
+        check->leader = snapshot.leader;
+        list_push_back(checks, &check->node);
     }
     return needed;
 }
@@ -87,18 +143,22 @@ uint64_t brk_stale_run(void *ctx)
 {
     struct broker *broker = ctx;
     struct brk_topic **topics = NULL;
+    struct list checks = {0};
     int64_t count = brk_table_all(broker, &topics);
     bool again = count < 0;
     for (int64_t i = 0; i < count; i++) {
         struct brk_partition *part;
         int32_t at = 0;
         while ((part = brk_partition_next(topics[i], &at)) != NULL) {
-            again = check_begin(part) || again;
+            again = check_begin(part, &checks) || again;
             brk_partition_unref(part);
         }
         brk_topic_unref(topics[i]);
     }
     free(topics);
+    while (!list_is_empty(&checks)) {
+        query_send(broker, &checks);
+    }
     return again ? sti_now_us(broker->host) + RETRY_US : BRK_NEVER;
 }
 

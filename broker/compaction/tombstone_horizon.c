@@ -50,8 +50,9 @@ static void on_response(struct sti_peer_call *call, int status, const struct sti
     request_end(horizon);
 }
 
-int brk_ends_query(struct brk_partition *part, int32_t node, struct sti_peer_call *call,
-                   void (*done)(struct sti_peer_call *call, int status, const struct sti_err *err))
+/* Ask one replica. There are only as many calls as runs, so they may use the connection of the pings.
+ * @return as brk_controller_call */
+static int request_send(struct brk_partition *part, int32_t node, struct sti_peer_call *call)
 {
     Streamit__Internal__EndsRequest m = STREAMIT__INTERNAL__ENDS_REQUEST__INIT;
     Streamit__Internal__ReplicaOf row = STREAMIT__INTERNAL__REPLICA_OF__INIT, *rows = &row;
@@ -68,7 +69,7 @@ int brk_ends_query(struct brk_partition *part, int32_t node, struct sti_peer_cal
                                    .method = "ends",
                                    .request = &payload,
                                    .request_count = 1,
-                                   .done = done};
+                                   .done = on_response};
     return brk_controller_call(part->broker, node, call);
 }
 
@@ -90,7 +91,7 @@ void brk_horizon_query(struct brk_partition *part, struct brk_horizon *horizon)
         struct brk_horizon_request *request = &horizon->requests[i];
         request->horizon = horizon;
         atomic_fetch_add(&horizon->pending, 1);
-        if (brk_ends_query(part, others[i], &request->call, on_response) != STI_OK) {
+        if (request_send(part, others[i], &request->call) != STI_OK) {
             lower_end(horizon, 0);
             request_end(horizon); /* this function still holds a count */
         }
