@@ -90,6 +90,10 @@ void isr_queue_update(struct isr_replica *r, enum isr_update what, struct isr_de
         list_push_front(&responder->updates, &queue->turn);
     } else if (what == ISR_RECORDS && !r->urgent) {
         isr_move_to(&queue->replicas, &r->link);
+        if (r->piece_position > 0) { /* the follower keeps the pieces of each unfinished batch */
+            list_remove(&r->link);
+            list_push_front(&queue->replicas, &r->link);
+        }
         if (!list_is_linked(&queue->turn)) {
             list_push_back(&responder->updates, &queue->turn);
         }

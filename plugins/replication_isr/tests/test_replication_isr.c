@@ -6,6 +6,7 @@
 
 #include <cmocka.h>
 
+#include "../isr.h"
 #include "world.h"
 
 enum { LAG_MAX = 2 * SECOND, ALL = 7 };
@@ -104,6 +105,30 @@ static void test_a_slow_disk_limits_fetches(void **state)
     world_run(w, 500 * MS);
     assert_int_equal(committed(w, PARTITIONS - 3), RESPONSE / ENTRY);
     assert_int_equal(w->isr_changes, 0);
+    finish(w);
+}
+
+/* Batches that exceed a message are completed one after the other, not all at the same time. */
+static void test_one_batch_in_pieces_at_a_time(void **state)
+{
+    enum { PARTITIONS = 24, RECORDS = 6000 };
+    const struct sti_replication_role *role;
+    int most = 0;
+    (void)state;
+    struct world *w = start_with((struct world_conf){.one_batch = true, .partitions = PARTITIONS});
+    for (int i = 0; i < PARTITIONS; i += 3) {
+        assert_true(world_produce(w, 0, i, RECORDS) > 0);
+    }
+    for (int step = 0; step < 500; step++) {
+        int unfinished = 0;
+        world_run(w, MS / 5);
+        for (int i = 0; i < PARTITIONS; i += 3) {
+            const struct isr_partition *part = (void *)world_opened(w, 1, i, &role);
+            unfinished += part->pieces.len > 0 ? 1 : 0;
+        }
+        most = MAX(most, unfinished);
+    }
+    assert_int_equal(most, 1);
     finish(w);
 }
 
@@ -635,6 +660,7 @@ int main(void)
         cmocka_unit_test(test_durable_ends),
         cmocka_unit_test(test_small_answers),
         cmocka_unit_test(test_a_slow_disk_limits_fetches),
+        cmocka_unit_test(test_one_batch_in_pieces_at_a_time),
         cmocka_unit_test(test_owners_take_turns),
         cmocka_unit_test(test_a_paused_owner_waits),
         cmocka_unit_test(test_pauses_do_not_shrink_the_isr),

@@ -74,6 +74,8 @@ void world_start(struct world *w, int node)
                                         "300",
                                         "reconnect_max_ms",
                                         "100",
+                                        "message_bytes_max",
+                                        w->conf.one_batch ? "131072" : "33554432",
                                         "lost_per_million",
                                         lost,
                                         NULL};

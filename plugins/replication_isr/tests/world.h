@@ -29,6 +29,7 @@ struct world_conf {
     long read_us;     /* a leader's read blocks its caller for this long */
     long append_us;   /* a follower's append blocks its caller for this long */
     bool durable;     /* flush.policy=commit */
+    bool one_batch;   /* a read returns all records, and a message has only 128 KiB */
     bool unsteady;    /* proposals are lost, delayed, or have an unknown outcome */
     uint32_t lost_per_million;
     const char *const *options; /* of replication_isr: key, value, ..., NULL */

@@ -234,6 +234,7 @@ static int read_now(struct replica *r, struct sti_replica_read *op)
     if (op->read.offset < disk->start || op->read.offset > disk->written) {
         return STI_E_OFFSET_OUT_OF_RANGE;
     }
+    op->read.max_bytes = r->process->world->conf.one_batch ? UINT32_MAX : op->read.max_bytes;
     read_records(disk, &op->read);
     return STI_OK;
 }
