@@ -21,7 +21,7 @@
 #include "lib/base/encoding.h"
 #include "storage_mmap.h"
 
-enum { IOV_COUNT = 1024 };
+enum { IOV_COUNT = 1024, STAGED_SEGMENTS = 128 };
 
 /* The consecutive batches of an append that go to one segment. */
 struct run {
@@ -110,6 +110,18 @@ static int unpad_active(struct sti_storage_partition *part, struct sti_err *err)
     return rc == STI_OK ? STI_OK : sti_err_set(err, rc, "%s", failure.msg);
 }
 
+/* A replacement keeps all its new segments open, and a client can choose their size. So the size
+ * doubles after every STAGED_SEGMENTS of a staged log.
+ * @locks part->write_mu held */
+static void widen_staged(struct sti_storage_partition *part)
+{
+    if (part->staged && part->serial_next % STAGED_SEGMENTS == 0) {
+        pthread_mutex_lock(&part->mu);
+        part->settings.segment_bytes = 2 * MIN(part->settings.segment_bytes, (int64_t)SMM_POS_MAX);
+        pthread_mutex_unlock(&part->mu);
+    }
+}
+
 /* Create a pinned segment with its files. It is not in part->segs yet.
  * @locks part->write_mu held */
 static int make_segment(struct sti_storage_partition *part, int64_t base_offset, uint64_t first_len,
@@ -121,6 +133,7 @@ static int make_segment(struct sti_storage_partition *part, int64_t base_offset,
     if (rc != STI_OK) {
         return rc;
     }
+    widen_staged(part);
     struct smm_segment *seg = smm_segment_new(part, base_offset);
     if (seg == NULL) {
         sti_err_set(err, STI_E_NO_MEMORY, "%s: out of memory", part->name);

@@ -388,6 +388,21 @@ static void test_a_replacement_without_descriptors(void **state)
     assert_int_equal(fx_append(&fx, part, SEGMENTS, 1, PAYLOAD, 1, 1), STI_OK);
 }
 
+/* All new segments of a replacement are open at the same time, so a long one makes them larger. */
+static void test_a_long_replacement_has_few_segments(void **state)
+{
+    enum { BATCHES = 160 };
+    struct sti_storage_partition *staged;
+    int64_t from = 0, to = 2;
+    (void)state;
+    assert_int_equal(fx.api->stage(part, &from, &to, &staged, NULL), STI_OK);
+    for (int i = 0; i < BATCHES; i += 16) {
+        assert_int_equal(fx_append(&fx, staged, i, 1, PAYLOAD, 1, 16), STI_OK);
+    }
+    assert_in_range(staged->seg_count, 128, BATCHES - 16);
+    assert_int_equal(fx.api->close(staged, NULL), STI_OK);
+}
+
 #define CASE(f) cmocka_unit_test_setup_teardown(f, setup, teardown)
 int main(void)
 {
@@ -401,6 +416,7 @@ int main(void)
         CASE(test_eviction_gives_space_back),
         CASE(test_few_descriptors),
         CASE(test_a_replacement_without_descriptors),
+        CASE(test_a_long_replacement_has_few_segments),
         CASE(test_a_cut_brings_its_file),
         CASE(test_a_read_that_a_cut_overtakes),
         CASE(test_an_open_that_a_trim_overtakes),
