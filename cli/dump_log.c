@@ -6,7 +6,7 @@
  *
  * Every violation is damage, except for an unfinished tail, which recovery truncates. That is a
  * truncated batch or a run of zeros at the end of the last segment, past the synced offset.
- * Padding at the end of the last segment is skipped.
+ * Batches in its records do not count. Padding at the end of the last segment is skipped.
  */
 #include <errno.h>
 #include <fcntl.h>
@@ -17,6 +17,7 @@
 #include <unistd.h>
 
 #include "dump.h"
+#include "lib/base/unfinished.h"
 
 enum { WINDOW = 256 * 1024 };
 
@@ -336,7 +337,9 @@ static bool bad_batch(struct pass *p, uint64_t *pos, const struct sti_err *why)
         print_batch(p, *pos, &header, false);
     }
     int64_t floor = p->seg->expected < 0 ? 0 : p->seg->expected;
-    int rc = sti_log_walk_find(&p->walk, *pos + 1, floor, &found, &header, NULL);
+    bool may_be_tail = p->seg->last && floor >= p->part->synced_end;
+    uint64_t from = may_be_tail ? unfinished_skip(&p->walk, *pos, p->seg->expected) : *pos + 1;
+    int rc = sti_log_walk_find(&p->walk, from, floor, &found, &header, NULL);
     if (cli_interrupted) {
         return false;
     }

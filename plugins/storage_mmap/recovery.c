@@ -13,7 +13,7 @@
  * holes in unsynced data. The log is then truncated at the hole, which is logged and counted. With
  * the policy `commit`, this applies only within flush_group_bytes_max of the end, because no more
  * is ever unsynced. Data that is known to have been synced is never truncated. Batches that a client
- * has put into the records of the invalid one do not count.
+ * has put into the records of the invalid one do not count (lib/base/unfinished.h).
  *
  * Padding at the end of the last segment is truncated by the same rules, but it is not a loss.
  *
@@ -30,6 +30,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "lib/base/unfinished.h"
 #include "storage_mmap.h"
 
 enum { SCAN_BUF = 256 * 1024 };
@@ -278,51 +279,6 @@ static int read_error(const struct scan *s, struct sti_err *err)
     return sti_err_set(err, STI_E_IO, "%s: read error", s->part->name);
 }
 
-/* True if the bytes from `pos` to `end` are a valid batch except for its length. A client can give a
- * part of its batch the CRC of the whole, but not all of its records. Also true if that is not known. */
-static bool batch_ends_at(struct scan *s, uint64_t pos, uint64_t end)
-{
-    struct sti_batch_header header;
-    size_t len = (size_t)(end - pos);
-    uint8_t *copy = malloc(len);
-    int rc = copy == NULL ? STI_E_NO_MEMORY : STI_OK;
-    for (size_t at = 0, step; rc == STI_OK && at < len; at += step) {
-        const uint8_t *data;
-        step = MIN(len - at, s->walk.buf_capacity);
-        if ((rc = sti_log_walk_bytes(&s->walk, pos + at, step, &data, NULL)) == STI_OK) {
-            memcpy(copy + at, data, step);
-        }
-    }
-    if (rc == STI_OK) {
-        const struct sti_slice slice = sti_slice_borrow(copy, len);
-        sti_batch_patch(copy, s->expected, len, s->epoch);
-        rc = sti_batch_check(&slice, 1, STI_CHECK_CRC | STI_CHECK_RECORDS, len, &header, NULL);
-    }
-    free(copy);
-    return rc != STI_E_CORRUPT_BATCH;
-}
-
-/* Return where the search for valid batches begins, after the invalid one at `pos`. Its records may
- * contain batches, so they are skipped if its header continues the log, and its length is not the
- * corrupted part. The result may be beyond the end of the file. */
-static uint64_t search_start(struct scan *s, uint64_t pos)
-{
-    struct sti_batch_header bad, next;
-    const uint8_t *raw;
-    uint64_t found;
-    if (sti_log_walk_bytes(&s->walk, pos, STI_BATCH_HEADER_LEN, &raw, NULL) != STI_OK ||
-        sti_batch_header_decode(raw, STI_BATCH_HEADER_LEN, &bad, NULL) != STI_OK ||
-        bad.base_offset != s->expected) {
-        return pos + 1;
-    }
-    uint64_t end = pos + bad.total_len;
-    int rc =
-        sti_log_walk_find(&s->walk, pos + STI_BATCH_HEADER_LEN, s->expected, &found, &next, NULL);
-    bool skips =
-        rc == STI_OK ? found >= end || !batch_ends_at(s, pos, found) : rc == STI_E_NOT_FOUND;
-    return skips ? end : pos + 1;
-}
-
 /* Measure how far valid batches extend after position `pos` of segment `i`. Segment `i` is open
  * again afterwards.
  * @param enough  stop once *reach exceeds this
@@ -337,7 +293,7 @@ static int measure_valid_after(struct scan *s, uint32_t i, uint64_t pos, uint64_
     for (uint32_t k = i; k < s->part->seg_count && *reach <= enough && rc == STI_OK; k++) {
         close_segment(s);
         rc = open_segment(s, s->part->segs[k], err);
-        uint64_t at = k == i && rc == STI_OK ? search_start(s, pos) : 0;
+        uint64_t at = k == i && rc == STI_OK ? unfinished_skip(&s->walk, pos, s->expected) : 0;
         uint64_t from = k == i ? pos : 0, found;
         while (rc == STI_OK && *reach <= enough) {
             int hit = sti_log_walk_find(&s->walk, at, s->expected, &found, &header, NULL);
@@ -380,6 +336,11 @@ static int find_next_valid(struct scan *s, uint64_t pos, uint64_t *next,
         sti_log_walk_prove(&s->walk, pos + bad.total_len, header, NULL) == STI_OK &&
         header->base_offset >= s->expected) {
         *next = pos + bad.total_len;
+        return STI_OK;
+    }
+    *next = unfinished_skip(&s->walk, pos, s->expected); /* the length may be the corrupted part */
+    if (sti_log_walk_prove(&s->walk, *next, header, NULL) == STI_OK &&
+        header->base_offset >= s->expected) {
         return STI_OK;
     }
     return sti_log_walk_find(&s->walk, pos + 1, s->expected, next, header, NULL);

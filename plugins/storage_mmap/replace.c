@@ -192,7 +192,9 @@ static bool matches_checkpoint(int dir_fd, const char *swap, const struct sti_lo
     bool matches =
         row->size > 0 && fstat(fd, &st) == 0 && st.st_size == (off_t)row->size &&
         smm_walk_header(&walk, 0, &first, NULL) == STI_OK && first.crc == row->first_crc &&
-        smm_walk_header(&walk, row->last_pos, &last, NULL) == STI_OK && last.crc == row->last_crc;
+        smm_walk_header(&walk, row->last_pos, &last, NULL) == STI_OK && last.crc == row->last_crc &&
+        sti_batch_last_offset(&last) + 1 ==
+            row->end_offset; /* a client can choose sizes and CRCs */
     (void)close(fd);
     return matches;
 }

@@ -640,7 +640,40 @@ static void test_a_flipped_length_is_damage(void **unused)
     tail[9] ^= 1;
     copy_with_tail(tail, len);
     assert_opens("k", STI_E_DATA_LOSS, 2 * BATCHES + 2, 2 * BATCHES, 2 * BATCHES + 1);
+    /* A batch in its records does not hide its true end. */
+    len = nested(tail, 2 * BATCHES);
+    len += fx_batch(tail + len, 2 * BATCHES + 1, 1, PAYLOAD, 0, 1);
+    tail[9] ^= 1;
+    copy_with_tail(tail, len);
+    assert_opens("k", STI_E_DATA_LOSS, 2 * BATCHES + 2, 2 * BATCHES, 2 * BATCHES + 1);
     close_part(part);
+}
+
+/* The swap file of an unfinished replacement has the size and the CRCs of the old segment, but other
+ * offsets. It must not replace the segment. */
+static void test_a_swap_file_with_other_offsets(void **unused)
+{
+    (void)unused;
+    char path[300];
+    size_t len, len_after;
+    struct sti_storage_partition *part = filled("t", 2 * BATCHES, NULL);
+    assert_true(part->seg_count > 1);
+    uint32_t last_pos = part->segs[0]->last_pos;
+    close_part(part);
+    fx_copy_folder(&fx, "t", "k");
+    fx_segment_path(&fx, "k", 0, ".log", path, sizeof path);
+    uint8_t *log = fx_slurp(path, &len);
+    fx_segment_path(&fx, "k", 0, ".log.swap", path, sizeof path);
+    log[last_pos + 7] ^= 2;
+    fx_spill(path, log, len);
+    log[last_pos + 7] ^= 2;
+    assert_opens("k", STI_OK, 4 * BATCHES, 0, 0);
+    fx_segment_path(&fx, "k", 0, ".log", path, sizeof path);
+    uint8_t *after = fx_slurp(path, &len_after);
+    assert_int_equal(len_after, len);
+    assert_memory_equal(after, log, len);
+    free(after);
+    free(log);
 }
 
 static struct {
@@ -711,6 +744,7 @@ int main(void)
         TEST(a_batch_in_an_unfinished_write),
         TEST(batches_in_an_unfinished_write),
         TEST(a_flipped_length_is_damage),
+        TEST(a_swap_file_with_other_offsets),
         TEST(told_and_given_up),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
