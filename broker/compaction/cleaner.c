@@ -24,6 +24,7 @@
 #include <sys/param.h>
 
 #include "broker/compaction/compaction.h"
+#include "broker/limits/diskspace.h"
 #include "lib/base/assert.h"
 
 enum {
@@ -56,6 +57,8 @@ struct run {
     int64_t offset;               /* the next offset to read */
     int64_t segment, segment_end; /* offsets of the current segment */
     uint64_t segment_bytes;
+    uint64_t
+        room; /* the staged log may get this many more bytes until it exceeds the old segments */
     uint32_t headers;
     bool needs_markers; /* it has read batches whose markers may not be synced */
     bool heavy;         /* counted in compaction->heavy */
@@ -410,6 +413,24 @@ static void append_done(struct sti_storage_append *append, int status, const str
     io_done(STI_CONTAINER_OF(append, struct run, output.append), status, err);
 }
 
+/* Rewritten batches can be far larger than the old ones. Bytes beyond the size of the old segments
+ * count like an append, so they cannot use the reserve of a read-only disk. Internal topics may.
+ * @return STI_OK, STI_E_DISK_FULL */
+static int check_growth(struct run *run, uint64_t bytes)
+{
+    uint64_t growth = bytes - MIN(bytes, run->room);
+    run->room -= bytes - growth;
+    if (growth == 0 || strcmp(run->part->topic, CAT_OFFSETS_TOPIC) == 0 ||
+        strcmp(run->part->topic, CAT_TRANSACTIONS_TOPIC) == 0) {
+        return STI_OK;
+    }
+    int rc = brk_disk_check_append(run->part->disk, growth, &run->err);
+    if (rc == STI_OK) {
+        (void)brk_disk_append_done(run->part->disk, growth, STI_OK, NULL);
+    }
+    return rc;
+}
+
 /* Append the collected batches to the staged log, and continue with `step`. */
 static void append(struct run *run, void (*step)(struct run *run))
 {
@@ -446,6 +467,9 @@ static void write_batches(struct run *run)
     int rc = each_batch(run, write_batch);
     if (rc == STI_OK && last) {
         rc = output_close(&run->output);
+    }
+    if (rc == STI_OK) {
+        rc = check_growth(run, run->output.bytes.len);
     }
     if (rc != STI_OK) {
         step_done(run, rc, NULL);
@@ -486,6 +510,7 @@ static void stage(struct run *run)
     output_begin(&run->output, from);
     run->offset = run->segment;
     run->segment_end = to;
+    run->room = sum;
     read_to_write(run);
 }
 

@@ -486,6 +486,40 @@ static void test_a_false_base_timestamp_does_not_delay_compaction(void **state)
     }
 }
 
+/* Tombstones become longer at their first compaction. A read-only disk has no space for that. */
+static void test_growth_does_not_use_the_reserve(void **state)
+{
+    struct fixture *fix = *state;
+    struct world w = {.fix = fix, .topic = "a"};
+    struct sti_batch_builder *builder;
+    const uint8_t *data;
+    struct sent sent;
+    if ((sti_plugin.provides[0]->caps & STI_STORAGE_DURABLE) == 0) {
+        return;
+    }
+    fix_stop(fix);
+    fix->conf.compaction.interval_ms = 86400000;
+    fix_start(fix);
+    assert_int_equal(fix_create(fix, "a", 1, "delete.retention.ms", "86400000"), STI_OK);
+    assert_int_equal(sti_batch_builder_new(&builder, STI_CODEC_NONE, 0, NULL), STI_OK);
+    for (int key = 1; key <= 100; key++) {
+        assert_int_equal(sti_batch_builder_append(builder, sti_now_ms(&fix->host), &key, sizeof key,
+                                                  NULL, 0, NULL, 0, NULL),
+                         STI_OK);
+    }
+    assert_int_equal(sti_batch_builder_finish(builder, &data, &sent.len, NULL), STI_OK);
+    sent.data = (uint8_t *)(uintptr_t)data;
+    assert_int_equal(send_record(&w, &sent, &sent.offset), STI_OK);
+    sti_batch_builder_free(builder);
+    assert_int_equal(send_zeros(&w, STI_CODEC_NONE, 16000, 1), STI_OK); /* closes the segment */
+    fix_stop(fix);
+    fix->conf.compaction.interval_ms = 10;
+    fix->conf.limits.disk.refuse_percent = 100;
+    fix->conf.limits.disk.refuse_bytes = INT64_MAX;
+    fix_start(fix);
+    wait_for_metric(fix, "streamit_compactions_failed_total", 1);
+}
+
 /* ---- keys ---------------------------------------------------------------------------------- */
 
 static void test_keys(void **state)
@@ -525,6 +559,7 @@ int main(void)
                                         teardown),
         cmocka_unit_test_setup_teardown(test_a_long_run_does_not_block_another_topic, setup,
                                         teardown),
+        cmocka_unit_test_setup_teardown(test_growth_does_not_use_the_reserve, setup, teardown),
         cmocka_unit_test_setup_teardown(test_a_run_that_inflates_much_gives_way, setup, teardown),
         cmocka_unit_test_setup_teardown(test_a_false_base_timestamp_does_not_delay_compaction,
                                         setup, teardown),
