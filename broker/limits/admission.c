@@ -25,13 +25,14 @@
 #include "lib/base/ledger.h"
 #include "lib/base/owner_key.h"
 
-enum { OWNER_TIMES = 2, OWNER_TIMES_IDLE = 3, CLIENT_QUEUES = 16 };
+enum { OWNER_TIMES = 2, OWNER_TIMES_IDLE = 3, CLIENT_QUEUES = 16, COUNTER_BITS = 11 };
+_Static_assert(BRK_SHARE_COUNTERS == 1 << COUNTER_BITS, "COUNTER_BITS choose a counter in a row");
 
+/* Each row uses other bits of one hash, beginning with the highest. */
 static _Atomic uint64_t *counter(struct brk_sketch *sketch, uint64_t key, int row)
 {
-    static const uint64_t factors[BRK_SHARE_ROWS] = {UINT64_C(0x9e3779b97f4a7c15),
-                                                     UINT64_C(0xc2b2ae3d27d4eb4f)};
-    return &sketch->counters[row][((key + 1) * factors[row] >> 32) % BRK_SHARE_COUNTERS];
+    uint64_t hash = key * UINT64_C(0x9e3779b97f4a7c15);
+    return &sketch->counters[row][(hash >> (64 - COUNTER_BITS * (row + 1))) % BRK_SHARE_COUNTERS];
 }
 
 /* Addresses have their own sketch, so that none can share the counters of a principal. */
@@ -76,8 +77,8 @@ static bool fits_anybody(const struct brk_budget *budget, uint64_t percent, uint
                         within_share(now, amount, budget->limit - now - amount, percent));
 }
 
-static enum brk_budget_verdict verdict_of(struct brk_budget *budget, uint64_t percent, uint64_t now,
-                                          const struct brk_claim *claim)
+static inline enum brk_budget_verdict verdict_of(struct brk_budget *budget, uint64_t percent,
+                                                 uint64_t now, const struct brk_claim *claim)
 {
     if (fits_anybody(budget, percent, now, claim->amount)) {
         return BRK_BUDGET_TAKEN;
@@ -95,8 +96,10 @@ static enum brk_budget_verdict verdict_of(struct brk_budget *budget, uint64_t pe
     return within ? BRK_BUDGET_TAKEN : BRK_BUDGET_SHARE;
 }
 
-static int refuse(const struct brk_budget *budget, const struct sti_request *request,
-                  enum brk_budget_verdict verdict, struct sti_err *err)
+/* This is not inlined, so that an admitted request needs no buffer for the name. */
+__attribute__((noinline)) static int refuse(const struct brk_budget *budget,
+                                            const struct sti_request *request,
+                                            enum brk_budget_verdict verdict, struct sti_err *err)
 {
     char owner[LEDGER_OWNER_SIZE];
     sti_metric_add(budget->refused[verdict], 1);
@@ -238,9 +241,6 @@ static struct waiter *waiter_take(struct brk_limits *limits, struct waiting_clie
 
 static void resume_waiters(struct brk_limits *limits)
 {
-    if (!atomic_load(&limits->admit_waiting)) {
-        return;
-    }
     struct list ready = {0}, served = {0};
     pthread_mutex_lock(&limits->admit_mu);
     LIST_FOR_EACH_SAFE (client, &limits->admit_clients, struct waiting_client, node) {
@@ -269,7 +269,9 @@ static void resume_waiters(struct brk_limits *limits)
 void brk_admission_leave(struct broker *broker, const struct brk_claim *claim)
 {
     brk_budget_leave(&broker->limits->produce_budget, claim);
-    resume_waiters(broker->limits);
+    if (atomic_load(&broker->limits->admit_waiting)) {
+        resume_waiters(broker->limits);
+    }
 }
 
 /* The flag admit_waiting is set before the second check. A request that ends meanwhile is therefore
@@ -281,7 +283,9 @@ int brk_admit(void *self, struct sti_admit *admit)
     struct brk_budget *budget = &limits->produce_budget;
     uint64_t percent = (uint64_t)limits->conf->inflight_share_percent;
     uint64_t amount = counted(budget, percent, admit->bytes);
-    resume_waiters(limits);
+    if (atomic_load(&limits->admit_waiting)) {
+        resume_waiters(limits);
+    }
     if (fits_anybody(budget, percent, atomic_load(&budget->used), amount)) {
         return STI_OK;
     }

@@ -307,7 +307,7 @@ static bool is_ahead(const struct brk_partition *part)
             is_under_replicated(part));
 }
 
-static bool must_wait(const struct brk_partition *part, bool appends)
+static inline bool must_wait(const struct brk_partition *part, bool appends)
 {
     return part->load != NULL && (brk_pause_left_us(part) > 0 || (appends && is_ahead(part)));
 }
@@ -323,9 +323,6 @@ static void queue_push(struct brk_pauses *pauses, struct sti_task *resume)
 static bool wait_in_queue(struct brk_partition *part, bool appends, struct sti_task *resume)
 {
     struct brk_pauses *pauses = &part->broker->partitions->pauses;
-    if (!must_wait(part, appends)) {
-        return false;
-    }
     pthread_mutex_lock(&pauses->mu);
     bool waits = must_wait(part, appends); /* the ticker may have emptied the queue */
     if (waits) {
@@ -337,12 +334,12 @@ static bool wait_in_queue(struct brk_partition *part, bool appends, struct sti_t
 
 bool brk_pause_wait(struct brk_partition *part, struct sti_task *resume)
 {
-    return wait_in_queue(part, false, resume);
+    return must_wait(part, false) && wait_in_queue(part, false, resume);
 }
 
 bool brk_pause_wait_append(struct brk_partition *part, struct sti_task *resume)
 {
-    return wait_in_queue(part, true, resume);
+    return must_wait(part, true) && wait_in_queue(part, true, resume);
 }
 
 bool brk_pause_wait_call(struct broker *broker, struct brk_load *load, struct sti_task *resume)

@@ -17,17 +17,50 @@
 
 enum { OWNER_PROBES = 16 };
 
-/* The key of the owner whose name has `len` bytes. Principals get SipHash, because anybody can
- * compute a name that has the FNV hash of another one. */
-static inline uint64_t owner_key(const char *name, size_t len)
+static inline uint64_t owner_mix(uint64_t value)
 {
-    if (name[0] == '[' || (name[0] >= '0' && name[0] <= '9')) {
-        return hash64_bytes(HASH64_INIT, name, len) | UINT64_C(1) << 63;
+    value *= UINT64_C(0x9e3779b97f4a7c15);
+    return value ^ value >> 32;
+}
+
+static inline uint64_t owner_word(const char *at)
+{
+    uint64_t word;
+    memcpy(&word, at, sizeof word);
+    return le64toh(word);
+}
+
+/* Every request needs this hash, so it takes eight bytes at a time. The last two words may overlap. */
+static inline uint64_t owner_hash_address(const char *name, size_t len)
+{
+    if (len < sizeof(uint64_t)) {
+        return hash64_bytes(HASH64_INIT, name, len);
     }
+    size_t last = len - sizeof(uint64_t);
+    uint64_t hash = len;
+    for (size_t at = 0; at < last; at += sizeof(uint64_t)) {
+        hash = owner_mix(hash ^ owner_word(name + at));
+    }
+    return owner_mix(owner_mix(hash ^ owner_word(name + last)));
+}
+
+/* Principals get SipHash, because anybody can compute a name that has the simple hash of another
+ * one. This is not inlined, so that an address needs none of its stack and registers. */
+__attribute__((noinline)) static uint64_t owner_hash_principal(const char *name, size_t len)
+{
     struct sip s = sip_begin((const uint64_t[2]){0});
     sip_bytes(&s, name, len, 1);
     s.v[2] ^= 0xff;
-    return sip_end(&s, 3) >> 1;
+    return sip_end(&s, 3);
+}
+
+/* The key of the owner whose name has `len` bytes. */
+static inline uint64_t owner_key(const char *name, size_t len)
+{
+    if (name[0] == '[' || (name[0] >= '0' && name[0] <= '9')) {
+        return owner_hash_address(name, len) | UINT64_C(1) << 63;
+    }
+    return owner_hash_principal(name, len) >> 1;
 }
 
 static inline bool owner_is_address(uint64_t key)

@@ -4,7 +4,6 @@
 #include <sys/param.h>
 
 enum {
-    SHARED_US = 10000000,     /* turns are measured for this long after a change of the client */
     CREDIT_US = 1000,         /* what a client may save up */
     NODES_CREDIT_US = 500000, /* the same on a port for nodes */
     DEBT_MAX_US = 1000000,
@@ -47,15 +46,6 @@ static uint64_t sharers(const struct net_fairness *fair, uint64_t client, uint64
         count += NET_FAIR_HEAVY + i != client && fair->guests[i].paid_us > now_us;
     }
     return count;
-}
-
-bool net_fair_is_shared(struct net_fairness *fair, uint64_t client, uint64_t now_us)
-{
-    if (client != fair->last_client) {
-        fair->shared_until_us = fair->last_client == 0 ? 0 : now_us + SHARED_US;
-        fair->last_client = client;
-    }
-    return now_us < fair->shared_until_us;
 }
 
 void net_fair_charge(struct net_fairness *fair, uint64_t client, uint64_t began_us,

@@ -63,7 +63,17 @@ struct net_fairness {
 };
 
 /* Note that a client wants a turn. @return true if the loop has had several clients lately */
-bool net_fair_is_shared(struct net_fairness *fair, uint64_t client, uint64_t now_us);
+static inline bool net_fair_is_shared(struct net_fairness *fair, uint64_t client, uint64_t now_us)
+{
+    enum {
+        SHARED_US = 10000000
+    }; /* turns are measured for this long after a change of the client */
+    if (client != fair->last_client) {
+        fair->shared_until_us = fair->last_client == 0 ? 0 : now_us + SHARED_US;
+        fair->last_client = client;
+    }
+    return now_us < fair->shared_until_us;
+}
 
 /* Count a part of a turn. */
 void net_fair_charge(struct net_fairness *fair, uint64_t client, uint64_t began_us,

@@ -177,9 +177,11 @@ static int enter(struct net_shares_shard *shard, bool common, struct net_share *
     return rc;
 }
 
-int net_share_enter(struct net_shares *shares, struct net_share *share, uint64_t key,
-                    uint64_t requests_max, void (*ref)(struct net_share *displaced),
-                    struct net_share **displaced)
+/* Every request passes here, so it gets a copy of `enter` without the common shard. */
+__attribute__((flatten)) int net_share_enter(struct net_shares *shares, struct net_share *share,
+                                             uint64_t key, uint64_t requests_max,
+                                             void (*ref)(struct net_share *displaced),
+                                             struct net_share **displaced)
 {
     return enter(&shares->shards[(key >> 32) % NET_SHARES_SHARDS], false, share, key, requests_max,
                  ref, displaced);

@@ -139,6 +139,23 @@ static void test_users_have_their_own_slots_whatever_the_addresses(void **state)
     }
 }
 
+static void test_every_byte_of_an_address_changes_most_of_its_key(void **state)
+{
+    char name[] = "[2001:db8:aaaa:bbbb::1]";
+    (void)state;
+    for (size_t len = sizeof(uint64_t); len < sizeof name; len++) {
+        for (size_t at = 1; at < len; at++) {
+            uint64_t key = owner_key(name, len), changed = 0;
+            char kept = name[at];
+            for (name[at] = 'A'; name[at] <= 'Z'; name[at]++) {
+                changed |= key ^ owner_key(name, len);
+            }
+            name[at] = kept;
+            assert_true(__builtin_popcountll(changed) >= 56);
+        }
+    }
+}
+
 static void *open_charge_close(void *ledger)
 {
     for (int i = 0; i < 20000; i++) {
@@ -178,6 +195,7 @@ int main(void)
         cmocka_unit_test(test_reserve_is_for_small_owners),
         cmocka_unit_test(test_owners),
         cmocka_unit_test(test_users_have_their_own_slots_whatever_the_addresses),
+        cmocka_unit_test(test_every_byte_of_an_address_changes_most_of_its_key),
         cmocka_unit_test(test_threads),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);

@@ -74,6 +74,14 @@ void gsv_clients_unpublish(struct gsv *gsv)
     }
 }
 
+/* This is not inlined, so that the other calls need no buffer for the name. */
+__attribute__((noinline)) static struct ledger_account *account_by_name(struct gsv_rpc *rpc)
+{
+    char owner[LEDGER_OWNER_SIZE];
+    ledger_owner_of(&rpc->request, owner);
+    return ledger_open(&rpc->gsv->memory, gsv_is_public(rpc) ? "unauthenticated" : owner);
+}
+
 /* Take a reference to the account of a call's client. The calls of a connection rarely differ in
  * their client, so most need no name and no lookup. @return NULL if memory has run out */
 static struct ledger_account *account_of(struct gsv_rpc *rpc, uint64_t key)
@@ -81,12 +89,7 @@ static struct ledger_account *account_of(struct gsv_rpc *rpc, uint64_t key)
     struct gsv *gsv = rpc->gsv;
     struct ledger_account *last =
         gsv->wire->last_account != NULL ? gsv->wire->last_account(rpc, key) : NULL;
-    if (last != NULL) {
-        return ledger_ref(last);
-    }
-    char owner[LEDGER_OWNER_SIZE];
-    ledger_owner_of(&rpc->request, owner);
-    return ledger_open(&gsv->memory, gsv_is_public(rpc) ? "unauthenticated" : owner);
+    return last != NULL ? ledger_ref(last) : account_by_name(rpc);
 }
 
 /* Charge a new call to its client. @return STI_OK, STI_E_THROTTLED, STI_E_NO_MEMORY */
@@ -155,7 +158,7 @@ int gsv_client_enter(struct gsv_rpc *rpc, uint64_t address, struct sti_err *err)
     bool unauthenticated = gsv->auth && gsv_is_public(rpc);
     int64_t limit = unauthenticated ? public_calls_max(gsv) : gsv->conf->calls_per_client_max;
     struct net_share *displaced;
-    rpc->client_key = net_share_key(rpc->request.principal, address);
+    rpc->client_key = gsv->auth ? net_share_key(rpc->request.principal, address) : address;
     int rc = open_account(rpc, err);
     if (rc != STI_OK) {
         return rc;

@@ -226,10 +226,10 @@ int gsv_fetch_charge(struct gsv_fetch *fetch, struct net_arena *arena, struct st
         bytes = weight(fetch, bytes, files);
     }
     uint64_t max = (uint64_t)fetch->rpc->gsv->conf->unread_bytes_per_client_max;
+    bool copies = !fetch->decode && net_share_has_many_files(files, max);
+    fetch->message.estimated = fetch->decode || copies; /* a copy keeps no file open */
     int rc = bytes == 0 ? STI_OK : gsv_client_charge(fetch->rpc, bytes, fetch->decode, err);
-    return rc == STI_OK && !fetch->decode && net_share_has_many_files(files, max)
-               ? copy_small(fetch, arena, err)
-               : rc;
+    return rc == STI_OK && copies ? copy_small(fetch, arena, err) : rc;
 }
 
 static void row_release(struct sti_fetch_row *row)
@@ -452,7 +452,9 @@ static int answer(struct gsv_rpc *rpc, struct gsv_fetch *fetch, struct sti_err *
         rc == STI_OK ? gsv_fetch_encode(&rpc->arena, message->outs, message->count, &slice_count)
                      : NULL;
     if (slices != NULL) {
-        gsv_fetch_reduce_charge(fetch, slices, slice_count);
+        if (message->estimated) {
+            gsv_fetch_reduce_charge(fetch, slices, slice_count);
+        }
         gsv_rpc_answer(rpc, slices, slice_count);
         return STI_OK;
     }

@@ -21,6 +21,7 @@ struct gsv_fetch {
         uint32_t count;             /* of the filled ones */
         uint64_t bytes, inflated;   /* of its decoded records; decompressed for them */
         bool large;                 /* the next row has a large batch */
+        bool estimated;             /* it may need less than gsv_fetch_charge has charged */
     } message;
     bool decode;
     bool answered; /* the broker's `done` has started. @locks rpc->mu */
