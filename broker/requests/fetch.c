@@ -33,10 +33,10 @@
  *
  * Turns. One append or one tick can wake all fetches of a client. So if a fetch, or the other fetches
  * of its client, hold more than BRK_FETCH_ROWS_FREE partitions, it begins and continues in the turns
- * of that client. Reads that must wait for the disk have other turns, with more threads. The thread
- * that moves a high watermark also replicates other topics, so it checks only BRK_FETCH_CHECKS_MAX
- * waiting rows. If there are more, they move to the list `unchecked`, and come back in turns of that
- * size.
+ * of that client. So does one that reads the same records again, after it has waited for min_bytes.
+ * Reads that must wait for the disk have other turns, with more threads. The thread that moves a high
+ * watermark also replicates other topics, so it checks only BRK_FETCH_CHECKS_MAX waiting rows. If
+ * there are more, they move to the list `unchecked`, and come back in turns of that size.
  *
  * Lifetime. `refs` counts the owner, the timeout, and each call of fetch_park in progress.
  */
@@ -345,7 +345,7 @@ void brk_fetch_wake(struct brk_partition *part, enum brk_wake reason)
         if (f == NULL) {
             continue;
         }
-        if (reason == BRK_WAKE_INLINE && inline_fetch == NULL &&
+        if (reason == BRK_WAKE_INLINE && inline_fetch == NULL && f->copied == 0 &&
             brk_fetch_work(f) <= INLINE_ROWS_MAX) {
             inline_fetch = f;
         } else {
@@ -409,6 +409,7 @@ static void fetch_finish(struct brk_fetch *f)
     } else if (!f->respond_now && f->bytes < min && may_wait && serving &&
                sti_now_us(f->broker->host) < fetch_due(f)) {
         uint64_t bytes_needed = min > 1 ? min - f->bytes : 0;
+        f->takes_turns = f->takes_turns || f->bytes > 0;
         sti_fetch_release(f->call);
         f->bytes = 0;
         fetch_park(f, bytes_needed);

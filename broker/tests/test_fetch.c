@@ -624,6 +624,31 @@ static void test_reads_from_disk_take_turns(void **state)
     assert_int_equal(done, 0);
 }
 
+static void test_reading_the_same_records_again_takes_turns(void **state)
+{
+    struct fixture *fix = with_topic(state, 1);
+    struct fetch_call f[2];
+    fix_produce(fix, "t", 0, 1);
+    for (int i = 0; i < 2; i++) {
+        fetch_init(&f[i], 300000);
+        fetch_add(&f[i], "t", 0, 0);
+        f[i].call.min_bytes = 150; /* a batch of one record has some 80 */
+        fetch_send(fix, &f[i]);
+    }
+    fix_wait_parked(fix, 2);
+    turns_hold(fix, true);
+    fix_produce(fix, "t", 0, 1);
+    test_host_settle(fix->th, NULL);
+    unsigned done = flag_get(&f[0].done) + flag_get(&f[1].done);
+    turns_hold(fix, false);
+    for (int i = 0; i < 2; i++) {
+        fetch_wait(&f[i]);
+        assert_int_equal(f[i].rows[0].slice_count, 2);
+        fetch_fini(&f[i]);
+    }
+    assert_true(done <= 1); /* the appending thread may serve one */
+}
+
 static void test_a_client_with_many_fetches_takes_turns(void **state)
 {
     enum { MANY = BRK_FETCH_ROWS_FREE + 1 };
@@ -747,6 +772,7 @@ int main(void)
         TEST(drain_wakes),
         TEST(many_wait),
         TEST(reads_from_disk_take_turns),
+        TEST(reading_the_same_records_again_takes_turns),
         TEST(a_client_with_many_fetches_takes_turns),
         TEST(a_long_list_is_checked_in_turns),
         TEST(drain_wakes_unchecked_rows),
