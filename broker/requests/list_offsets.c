@@ -9,12 +9,14 @@
  * header, or because the batch is a marker. Then the following batches are decoded one by one. As in
  * Kafka, the answer may be an aborted record, and the largest timestamp may be that of a marker.
  *
- * Fairness. A request with a search or with many rows takes turns with those of other clients
+ * Fairness. A request that may read a log, or has many rows, takes turns with those of other clients
  * (lib/base/turns.h). So they use at most BRK_SEARCHES_MAX threads of the executor, one client uses
  * at most one, and a short search does not wait for a long one. If the client cancels or its
  * deadline passes, the request ends after the current row. Deletions sync files, so they always take
  * turns, in a queue of their own. A row keeps its turn while it is on the partition's strand. A batch
  * that must pass the gate (lib/base/gate.h) is read again in a turn of the queue for large batches.
+ * A client can make its own turns wait for long. So a search does not keep the log open between its
+ * reads: that would stop the deletion of the partition, and its reopening after a failure.
  */
 #include <stdlib.h>
 #include <string.h>
@@ -34,8 +36,8 @@ struct brk_list_offsets {
     uint32_t next;       /* the index of the current row */
     uint32_t authorized; /* rows below this index have been checked for authorization */
     /* The search of row `next`. */
-    struct brk_partition *part; /* holds a reference and a read; NULL without a search */
-    struct sti_storage_partition *store;
+    struct brk_partition *part;          /* holds a reference; NULL without a search */
+    struct sti_storage_partition *store; /* its log, while a batch is read; else NULL */
     int64_t timestamp_ms;
     struct sti_storage_read read; /* reads one batch at a time */
     struct sti_slice slices[STI_FETCH_SLICES_MAX];
@@ -122,15 +124,22 @@ static bool is_search(const struct sti_list_offsets_row *row)
     return row->timestamp_ms >= 0 || asks_for(row, STI_OFFSET_MAX_TIMESTAMP);
 }
 
+/* True if the answer may need the header of a batch. */
+static bool reads_headers(const struct sti_list_offsets_row *row)
+{
+    return asks_for(row, STI_OFFSET_EARLIEST) || asks_for(row, STI_OFFSET_EPOCH_END);
+}
+
 /* Find the largest timestamp below `end` by a binary search in the time index; 0 if there is none.
  * @return STI_OK, or an error of storage's `offset_for_time` */
-static int find_max_timestamp(struct brk_list_offsets *o, int64_t end, struct sti_err *err)
+static int find_max_timestamp(struct brk_list_offsets *o, struct sti_storage_partition *store,
+                              int64_t end, struct sti_err *err)
 {
     int64_t low = 0, high = INT64_MAX;
     while (low < high) {
         int64_t middle = high - (high - low) / 2, offset = -1, found_ms = -1;
         int rc = sti_storage_of(&o->part->storage)
-                     ->offset_for_time(o->store, middle, &offset, &found_ms, err);
+                     ->offset_for_time(store, middle, &offset, &found_ms, err);
         if (rc == STI_OK && offset < end) {
             low = MAX(middle, found_ms);
         } else if (rc == STI_OK || rc == STI_E_NOT_FOUND) {
@@ -154,7 +163,6 @@ static void search_end(struct brk_list_offsets *o, int status, int64_t offset, i
     if (has_epochs(row)) {
         row->leader_epoch = offset < 0 ? -1 : o->read.last_epoch;
     }
-    brk_partition_read_end(o->part);
     brk_partition_unref(o->part);
     o->part = NULL;
 }
@@ -173,14 +181,14 @@ static void search_begin(struct brk_list_offsets *o, struct brk_partition *part,
     }
     brk_partition_ref(part);
     o->part = part;
-    o->store = store;
     o->searched = true;
     o->timestamp_ms = row->timestamp_ms;
-    int rc = row->timestamp_ms < 0 ? find_max_timestamp(o, end, &row->err) : STI_OK;
+    int rc = row->timestamp_ms < 0 ? find_max_timestamp(o, store, end, &row->err) : STI_OK;
     if (rc == STI_OK) {
         rc = sti_storage_of(&part->storage)
                  ->offset_for_time(store, o->timestamp_ms, &offset, &found_ms, &row->err);
     }
+    brk_partition_read_end(part);
     if (rc == STI_E_NOT_FOUND || (rc == STI_OK && offset >= end)) {
         sti_err_clear(&row->err); /* consumers may not read any such record yet */
         search_end(o, STI_OK, -1, -1);
@@ -221,6 +229,10 @@ static bool search_read(struct brk_list_offsets *o)
     o->searched = false;
     o->read.slice_count = 0;
     o->read.bytes = 0;
+    o->store = brk_partition_read_begin(o->part);
+    if (o->store == NULL) {
+        return true;
+    }
     int rc = sti_storage_of(&o->part->storage)->read(o->store, &o->read);
     if (rc != STI_OK) {
         search_read_done(&o->read, rc, NULL);
@@ -287,7 +299,15 @@ static void search_batch(struct brk_list_offsets *o)
     int64_t next = 0;
     o->searched = true;
     o->large = false;
-    if (o->read_status != STI_OK && search_skip_deleted(o)) {
+    if (o->store == NULL) { /* the log was closed between two reads */
+        row_not_open(o->part, row);
+        search_end(o, row->status, -1, -1);
+        return;
+    }
+    bool skipped = o->read_status != STI_OK && search_skip_deleted(o);
+    brk_partition_read_end(o->part);
+    o->store = NULL;
+    if (skipped) {
         return;
     }
     if (o->read_status != STI_OK) {
@@ -580,7 +600,7 @@ static struct turns *turns_of(struct broker *broker, const struct sti_list_offse
     }
     bool slow = call->row_count > BRK_QUICK_ROWS_MAX;
     for (uint32_t i = 0; i < call->row_count && !slow; i++) {
-        slow = is_search(call->rows[i]);
+        slow = is_search(call->rows[i]) || reads_headers(call->rows[i]);
     }
     return slow ? &broker->requests->searching : NULL;
 }

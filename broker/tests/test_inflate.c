@@ -188,6 +188,31 @@ static void test_only_large_batches_wait_at_the_gate(void **state)
     assert_int_equal(row.offset, 0);
 }
 
+static void test_a_waiting_search_does_not_keep_its_log_open(void **state)
+{
+    struct fixture *fix = *state;
+    struct turns *turns = &((struct broker *)fix->self)->requests->large;
+    struct sti_request heavy = from("User:heavy", 1);
+    static struct produce_call large;
+    static struct flag found;
+    static struct busy held;
+    struct sti_list_offsets_row row = row_of_time(1), *rows[] = {&row};
+    struct sti_list_offsets search = search_of(&heavy, rows, &found);
+    assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
+    send_zeros(fix, &large, &heavy, STI_CODEC_ZSTD, 1, GATE_FREE_BYTES);
+    produce_fini(&large);
+    held.turn = (struct turn){.task.run = on_busy, .owner = ledger_owner_key(&heavy)};
+    turns_enter(turns, &held.turn);
+    assert_int_equal(brk_list_offsets(fix->self, &search, NULL), STI_OK);
+    test_host_settle(fix->th, NULL);
+    assert_int_equal(fix_delete(fix, "t"), STI_OK);
+    fs_wait(fix->fs, &fix->fs->removes, 1);
+    assert_int_equal(flag_get(&found), 0);
+    turns_leave(turns, held.turn.owner);
+    flag_wait(&found, 1);
+    assert_int_equal(row.status, STI_E_UNAVAILABLE);
+}
+
 struct visitor {
     struct gate_pass pass;
     pthread_t thread;
@@ -238,7 +263,7 @@ static void test_an_owner_rests_after_it_kept_another_one_waiting(void **state)
     gate_leave(&pass);
     pthread_join(other.thread, NULL);
     assert_int_equal(gate->rests[0].owner, 1);
-    uint64_t until_us = gate->rests[0].until_us += 10000; /* as after a longer batch */
+    uint64_t until_us = gate->rests[0].until_us = gate->entered_us + 10000; /* a longer batch */
     gate_enter(&pass);
     assert_true(gate->entered_us >= until_us);
     gate_leave(&pass);
@@ -248,9 +273,11 @@ static void test_an_owner_rests_after_it_kept_another_one_waiting(void **state)
 
 int main(void)
 {
-    const struct CMUnitTest tests[] = {
-        TEST(a_busy_client_delays_only_its_connection), TEST(a_request_has_a_limit),
-        TEST(only_large_batches_wait_at_the_gate), TEST(owners_take_turns_at_the_gate),
-        TEST(an_owner_rests_after_it_kept_another_one_waiting)};
+    const struct CMUnitTest tests[] = {TEST(a_busy_client_delays_only_its_connection),
+                                       TEST(a_request_has_a_limit),
+                                       TEST(only_large_batches_wait_at_the_gate),
+                                       TEST(a_waiting_search_does_not_keep_its_log_open),
+                                       TEST(owners_take_turns_at_the_gate),
+                                       TEST(an_owner_rests_after_it_kept_another_one_waiting)};
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -39,10 +39,9 @@ static void seek_done(struct sti_list_offsets *call)
 }
 
 /* Look for two times at once. */
-static void seek_from(struct fixture *fix, struct seek *s, const struct sti_request *request,
-                      int64_t first, int64_t second)
+static void seek_init(struct seek *s, const struct sti_request *request, int64_t first,
+                      int64_t second)
 {
-    struct sti_err err;
     *s = (struct seek){
         .call = {
             .struct_size = sizeof s->call, .request = request, .row_count = 2, .done = seek_done}};
@@ -54,6 +53,13 @@ static void seek_from(struct fixture *fix, struct seek *s, const struct sti_requ
     }
     s->call.rows = s->row_ptrs;
     s->call.user = s;
+}
+
+static void seek_from(struct fixture *fix, struct seek *s, const struct sti_request *request,
+                      int64_t first, int64_t second)
+{
+    struct sti_err err;
+    seek_init(s, request, first, second);
     assert_int_equal(fix->vt->list_offsets(fix->self, &s->call, &err), STI_OK);
 }
 
@@ -225,6 +231,31 @@ static void test_many_rows_take_turns(void **state)
     assert_int_equal(rows[ROWS - 1].status, STI_OK);
 }
 
+static void test_reads_of_headers_take_turns(void **state)
+{
+    static const int64_t asked[] = {STI_OFFSET_EARLIEST, STI_OFFSET_EPOCH_END};
+    struct fixture *fix = with_times(state);
+    struct seek held, s[2];
+    FAKE_SET(fix->fs, hold_reads, true);
+    seek_start(fix, &held, 150, 250);
+    fs_wait(fix->fs, &fix->fs->reads_held, 1);
+    for (int i = 0; i < 2; i++) {
+        seek_init(&s[i], NULL, STI_OFFSET_LATEST, asked[i]);
+        s[i].rows[1].flags = STI_OFFSETS_EPOCHS;
+        s[i].rows[1].known_epoch = -1;
+        assert_int_equal(fix->vt->list_offsets(fix->self, &s[i].call, NULL), STI_OK);
+    }
+    test_host_settle(fix->th, NULL);
+    unsigned done = flag_get(&s[0].done) + flag_get(&s[1].done);
+    assert_int_equal(fs_release_reads(fix->fs), 1);
+    flag_wait(&held.done, 1);
+    for (int i = 0; i < 2; i++) {
+        flag_wait(&s[i].done, 1);
+        assert_int_equal(s[i].rows[1].status, STI_OK);
+    }
+    assert_int_equal(done, 0);
+}
+
 static void test_failures(void **state)
 {
     static const int64_t times[] = {100, 200};
@@ -259,8 +290,13 @@ static void test_failures(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        TEST(inside_batches), TEST(start_within_a_batch), TEST(reads_that_wait),
-        TEST(nobody_waits),   TEST(lookups_take_turns),   TEST(many_rows_take_turns),
+        TEST(inside_batches),
+        TEST(start_within_a_batch),
+        TEST(reads_that_wait),
+        TEST(nobody_waits),
+        TEST(lookups_take_turns),
+        TEST(many_rows_take_turns),
+        TEST(reads_of_headers_take_turns),
         TEST(failures),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
