@@ -269,6 +269,20 @@ static void test_an_owner_rests_after_it_kept_another_one_waiting(void **state)
     gate_leave(&pass);
 }
 
+static void test_a_long_rest_ends_at_an_unused_gate(void **state)
+{
+    struct gate *gate = brk_requests_gate(((struct fixture *)*state)->self);
+    struct gate_pass pass = {.gate = gate, .owner = 1}, other = {.gate = gate, .owner = 2};
+    gate->rests[0] = (struct gate_rest){pass.owner, UINT64_MAX};
+    gate_enter(&other);
+    gate_leave(&other);
+    gate->entered_us -= GATE_REST_MAX_US - 10000;
+    uint64_t until_us = gate->entered_us + GATE_REST_MAX_US;
+    gate_enter(&pass);
+    assert_true(gate->entered_us >= until_us);
+    gate_leave(&pass);
+}
+
 #define TEST(name) cmocka_unit_test_setup_teardown(test_##name, fix_setup, fix_teardown)
 
 int main(void)
@@ -278,6 +292,7 @@ int main(void)
                                        TEST(only_large_batches_wait_at_the_gate),
                                        TEST(a_waiting_search_does_not_keep_its_log_open),
                                        TEST(owners_take_turns_at_the_gate),
-                                       TEST(an_owner_rests_after_it_kept_another_one_waiting)};
+                                       TEST(an_owner_rests_after_it_kept_another_one_waiting),
+                                       TEST(a_long_rest_ends_at_an_unused_gate)};
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

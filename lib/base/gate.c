@@ -1,4 +1,8 @@
-/* gate.c -- every thread queues, and only the one that next_waiter names may pass. */
+/* gate.c -- every thread queues, and only the one that next_waiter names may pass.
+ *
+ * A rest is as long as the wait that it makes up for, however slow the batch was. But it ends when
+ * nobody has entered for GATE_REST_MAX_US, so that no thread waits long for an unused gate.
+ */
 #include "lib/base/gate.h"
 
 #include <sys/param.h>
@@ -6,7 +10,7 @@
 
 struct waiter {
     struct list_node node;
-    uint64_t owner, ready_us; /* its arrival, or the end of its owner's rest */
+    uint64_t owner, arrived_us;
 };
 
 static uint64_t monotonic_us(void)
@@ -42,13 +46,21 @@ static struct gate_rest *rest_of(struct gate *gate, uint64_t owner)
     return first;
 }
 
+/* Return the arrival of a waiter, or the end of its owner's rest. @locks gate->mu held */
+static uint64_t ready_at(struct gate *gate, const struct waiter *waiter)
+{
+    const struct gate_rest *rest = rest_of(gate, waiter->owner);
+    uint64_t until_us = rest->owner == waiter->owner ? rest->until_us : 0;
+    return MAX(waiter->arrived_us, MIN(until_us, gate->entered_us + GATE_REST_MAX_US));
+}
+
 /* Of the waiters that are ready, return the first of another owner, or else the first, or NULL.
  * @locks gate->mu held */
 static struct waiter *next_waiter(struct gate *gate, uint64_t now_us)
 {
     struct waiter *first = NULL;
     LIST_FOR_EACH (waiter, &gate->waiting, struct waiter, node) {
-        if (waiter->ready_us > now_us) {
+        if (ready_at(gate, waiter) > now_us) {
             continue;
         }
         if (waiter->owner != gate->owner) {
@@ -68,15 +80,13 @@ void gate_enter(struct gate_pass *pass)
     }
     pthread_mutex_lock(&gate->mu);
     uint64_t now_us = monotonic_us();
-    const struct gate_rest *rest = rest_of(gate, pass->owner);
-    struct waiter waiter = {.owner = pass->owner,
-                            .ready_us =
-                                MAX(now_us, rest->owner == pass->owner ? rest->until_us : 0)};
+    struct waiter waiter = {.owner = pass->owner, .arrived_us = now_us};
     list_push_back(&gate->waiting, &waiter.node);
     for (; gate->taken || next_waiter(gate, now_us) != &waiter; now_us = monotonic_us()) {
-        if (waiter.ready_us > now_us) {
-            struct timespec until = {.tv_sec = (time_t)(waiter.ready_us / 1000000u),
-                                     .tv_nsec = (long)(waiter.ready_us % 1000000u) * 1000};
+        uint64_t ready_us = ready_at(gate, &waiter);
+        if (ready_us > now_us) {
+            struct timespec until = {.tv_sec = (time_t)(ready_us / 1000000u),
+                                     .tv_nsec = (long)(ready_us % 1000000u) * 1000};
             pthread_cond_clockwait(&gate->passed, &gate->mu, CLOCK_MONOTONIC, &until);
         } else {
             pthread_cond_wait(&gate->passed, &gate->mu);
@@ -87,17 +97,6 @@ void gate_enter(struct gate_pass *pass)
     gate->owner = pass->owner;
     gate->entered_us = now_us;
     pthread_mutex_unlock(&gate->mu);
-}
-
-/* Let the owner that leaves rest, with its waiting threads. @locks gate->mu held */
-static void rest_begin(struct gate *gate, uint64_t until_us)
-{
-    *rest_of(gate, gate->owner) = (struct gate_rest){gate->owner, until_us};
-    LIST_FOR_EACH (waiter, &gate->waiting, struct waiter, node) {
-        if (waiter->owner == gate->owner) {
-            waiter->ready_us = until_us;
-        }
-    }
 }
 
 void gate_leave(struct gate_pass *pass)
@@ -111,8 +110,8 @@ void gate_leave(struct gate_pass *pass)
     uint64_t now_us = monotonic_us();
     const struct waiter *next = next_waiter(gate, now_us);
     if (next != NULL && next->owner != gate->owner) {
-        uint64_t waited_us = now_us - MAX(next->ready_us, gate->entered_us);
-        rest_begin(gate, now_us + MIN(waited_us, GATE_REST_MAX_US));
+        uint64_t waited_us = now_us - MAX(ready_at(gate, next), gate->entered_us);
+        *rest_of(gate, gate->owner) = (struct gate_rest){gate->owner, now_us + waited_us};
     }
     gate->taken = false;
     pthread_cond_broadcast(&gate->passed);
