@@ -80,7 +80,7 @@ struct acl_state {
     uint32_t bucket_mask;
     const struct acl_rule *denies;
     bool prefix_lens[ACL_NAME_MAX + 1]; /* true for each prefix length that a rule uses */
-    uint32_t rule_len_max;              /* a decision reads no more of a name than this */
+    uint32_t rule_len_max;              /* the longest `len` of a rule */
     struct hmac_sha256_ctx salt_key;    /* gives the false salts of unknown users */
     bool has_salt_key;                  /* it has an entry; else it is derived from a token key */
 };

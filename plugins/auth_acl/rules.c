@@ -2,7 +2,7 @@
  *
  * The rules are hashed by principal and name. A decision looks up the name, and those of its
  * prefixes whose length occurs in a rule. So it takes the same time with 10 rules as with
- * 10,000.
+ * 10,000. It reads a name only as far as the longest rule, because a listing checks all names.
  */
 #include "auth_acl.h"
 #include "lib/base/hash.h"
@@ -197,7 +197,7 @@ static void collect(const struct acl_state *state, const char *principal, int re
                     const char *name, struct verdict *verdict)
 {
     bool wildcard = resource == STI_RESOURCE_TOPIC_PREFIX, internal = is_internal(resource, name);
-    size_t name_len = strnlen(name, ACL_NAME_MAX + 1);
+    size_t name_len = strnlen(name, state->rule_len_max + 1);
     uint32_t hash = hash32_text(HASH32_INIT, principal);
     if (wildcard) {
         resource = STI_RESOURCE_TOPIC;
