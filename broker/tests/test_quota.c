@@ -505,6 +505,47 @@ static void test_stored(void **state)
     bench_free(b);
 }
 
+/* ---- the queue of commands ----------------------------------------------------------------- */
+
+enum { COMMANDS = 5 };
+
+struct commands {
+    struct fixture *fix;
+    struct sti_access calls[COMMANDS];
+    char order[COMMANDS + 1];
+    struct flag done;
+};
+
+/* The end of the first command queues the others, so that none of them runs before all wait. */
+static void on_command(struct sti_access *call)
+{
+    struct commands *all = call->user;
+    all->order[strlen(all->order)] = (char)('0' + (call - all->calls));
+    for (int i = 1; call == all->calls && i < COMMANDS; i++) {
+        (void)all->fix->vt->access(all->fix->self, &all->calls[i], NULL);
+    }
+    flag_raise(&all->done);
+}
+
+static void test_commands_take_turns(void **state)
+{
+    static const struct quota_rule rule = {.principal = "User:other"};
+    static const struct sti_access_command list = {
+        .struct_size = sizeof list, .operation = STI_ACCESS_LIST_QUOTAS, .user = ""};
+    const struct sti_request eve = who("c", "User:eve"), admin = who("c", "User:admin");
+    struct commands all = {.fix = with_rules(state, &rule)};
+    for (int i = 0; i < COMMANDS; i++) {
+        all.calls[i] = (struct sti_access){.struct_size = sizeof all.calls[i],
+                                           .request = i == COMMANDS - 1 ? &admin : &eve,
+                                           .command = &list,
+                                           .done = on_command,
+                                           .user = &all};
+    }
+    assert_int_equal(all.fix->vt->access(all.fix->self, &all.calls[0], NULL), STI_OK);
+    flag_wait(&all.done, COMMANDS);
+    assert_string_equal(all.order, "01423");
+}
+
 #define TEST(name) cmocka_unit_test_setup_teardown(test_##name, NULL, fix_teardown)
 
 int main(void)
@@ -524,6 +565,7 @@ int main(void)
         TEST(produce_and_fetch),
         TEST(requests),
         TEST(reload),
+        TEST(commands_take_turns),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

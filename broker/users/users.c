@@ -1,4 +1,4 @@
-/* users.c -- runs commands on users, ACL rules and quotas, one at a time.
+/* users.c -- runs commands on users, ACL rules and quotas, one at a time. Clients take turns.
  *
  *     authorize -> queue -> the plugin's `manage` -> commit -> the plugin's `load` -> response
  *
@@ -13,6 +13,7 @@
 #include <sys/param.h>
 
 #include "broker/catalog/catalog.h"
+#include "lib/base/ledger.h"
 #include "streamit/transport.h"
 
 enum { RETRY_US = 1000000 };
@@ -20,6 +21,7 @@ enum { RETRY_US = 1000000 };
 /* What the broker keeps in the `state` of a call. */
 struct access_state {
     struct sti_access *next; /* in the queue */
+    uint64_t owner;          /* ledger_owner_key */
 };
 
 static struct access_state *state_of(struct sti_access *call)
@@ -151,22 +153,47 @@ static int stopping(struct sti_err *err)
     return sti_err_set(err, STI_E_UNAVAILABLE, "the node is stopping");
 }
 
+/* @locks users->mu held */
+static void queue_append(struct brk_users *users, struct sti_access *call)
+{
+    state_of(call)->next = NULL;
+    *(users->head == NULL ? &users->head : &state_of(users->tail)->next) = call;
+    users->tail = call;
+}
+
+/* Take the first call, and move the other calls of its owner to the back. @locks users->mu held */
+static struct sti_access *queue_take(struct brk_users *users)
+{
+    struct sti_access *first = users->head, *own = NULL, **own_end = &own, *next;
+    users->head = NULL;
+    for (struct sti_access *call = state_of(first)->next; call != NULL; call = next) {
+        next = state_of(call)->next;
+        if (state_of(call)->owner == state_of(first)->owner) {
+            *own_end = call;
+            own_end = &state_of(call)->next;
+        } else {
+            queue_append(users, call);
+        }
+    }
+    *own_end = NULL;
+    for (struct sti_access *call = own; call != NULL; call = next) {
+        next = state_of(call)->next;
+        queue_append(users, call);
+    }
+    return first;
+}
+
 /* Queue a call, and schedule the ticker. @return STI_OK, STI_E_UNAVAILABLE (the node is
  * stopping) */
 static int enqueue(struct broker *broker, struct sti_access *call, uint64_t delay_us,
                    struct sti_err *err)
 {
     struct brk_users *users = broker->users;
-    state_of(call)->next = NULL;
+    state_of(call)->owner = ledger_owner_key(call->request);
     pthread_mutex_lock(&users->mu);
     bool stopped = users->stopped;
     if (!stopped) {
-        if (users->head == NULL) {
-            users->head = call;
-        } else {
-            state_of(users->tail)->next = call;
-        }
-        users->tail = call;
+        queue_append(users, call);
     }
     pthread_mutex_unlock(&users->mu);
     brk_ticker_schedule(&users->ticker, sti_now_us(broker->host) + delay_us);
@@ -267,10 +294,9 @@ static uint64_t queue_run(void *ctx)
     struct broker *broker = ctx;
     struct brk_users *users = broker->users;
     pthread_mutex_lock(&users->mu);
-    struct sti_access *call = users->current == NULL ? users->head : NULL;
-    if (call != NULL) {
-        users->head = state_of(call)->next;
-        users->current = call;
+    struct sti_access *call = NULL;
+    if (users->current == NULL && users->head != NULL) {
+        call = users->current = queue_take(users);
     }
     pthread_mutex_unlock(&users->mu);
     if (call != NULL) {
