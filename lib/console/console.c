@@ -7,6 +7,14 @@
 #include <time.h>
 
 #include "lib/base/escape.h"
+#include "lib/base/owner_key.h"
+
+/* A step can visit all topics or all metrics, so its owner rests afterwards. */
+enum {
+    TIME_FACTOR = 4,    /* a step and its rest take this multiple of the step */
+    CREDIT_US = 400000, /* lets a page load without a rest */
+    REST_MAX_US = 500000
+};
 
 /* ---- arguments and texts ------------------------------------------------------------------- */
 
@@ -77,11 +85,30 @@ static int place_take(struct con_query *q)
     return STI_OK;
 }
 
-/* Run one step of the first query, and move the other queries of its owner to the back. */
+/* Take the first query whose owner does not rest. If there is none, arm the next turn. */
+static struct con_query *turn_take(struct con *con, uint64_t now_us)
+{
+    uint64_t earliest_us = UINT64_MAX;
+    LIST_FOR_EACH (q, &con->waiting, struct con_query, node) {
+        if (*q->paid_us <= now_us + CREDIT_US) {
+            list_remove(&q->node);
+            return q;
+        }
+        earliest_us = MIN(earliest_us, *q->paid_us);
+    }
+    con->host->timer_arm(con->host->ctx, &con->turn, earliest_us - CREDIT_US);
+    return NULL;
+}
+
+/* Run one step of a query, and move the other queries of its owner to the back. */
 static void turn_run(struct sti_task *task)
 {
-    struct con *con = STI_CONTAINER_OF(task, struct con, turn);
-    struct con_query *q = LIST_OBJECT(list_pop_front(&con->waiting), struct con_query, node);
+    struct con *con = STI_CONTAINER_OF(task, struct con, turn.task);
+    uint64_t began_us = sti_now_us(con->host);
+    struct con_query *q = turn_take(con, began_us);
+    if (q == NULL) {
+        return;
+    }
     struct list later = {0};
     LIST_FOR_EACH_SAFE (other, &con->waiting, struct con_query, node) {
         if (other->place == q->place) {
@@ -90,10 +117,14 @@ static void turn_run(struct sti_task *task)
         }
     }
     list_move_all(&con->waiting, &later);
-    q->next(q);
+    uint64_t *paid_us = q->paid_us;
+    q->next(q); /* it may free the query */
+    uint64_t now_us = sti_now_us(con->host);
+    *paid_us = MAX(*paid_us, began_us) + (now_us - began_us) * TIME_FACTOR;
+    *paid_us = MIN(*paid_us, now_us + CREDIT_US + REST_MAX_US);
     con->turn_posted = !list_is_empty(&con->waiting);
     if (con->turn_posted) {
-        con->host->strand_post(con->host->ctx, &con->strand, &con->turn);
+        con->host->strand_post(con->host->ctx, &con->strand, &con->turn.task);
     }
 }
 
@@ -110,9 +141,9 @@ static void turn_wait(struct con_query *q, bool begun)
         before = &other->node;
     }
     list_insert_after(before != NULL ? before : list_sentinel(&con->waiting), &q->node);
-    if (!con->turn_posted) {
+    if (!con->turn_posted || con->host->timer_cancel(con->host->ctx, &con->turn)) {
         con->turn_posted = true;
-        con->host->strand_post(con->host->ctx, &con->strand, &con->turn);
+        con->host->strand_post(con->host->ctx, &con->strand, &con->turn.task);
     }
 }
 
@@ -306,6 +337,8 @@ void con_authenticated(struct con_query *q)
     } else if (place_take(q) != STI_OK) {
         con_fail(q, q->err.code, &q->err);
     } else {
+        size_t slot = owner_slot(q->con->owners, CON_OWNERS, ledger_owner_key(&q->request));
+        q->paid_us = &q->con->paid_us[slot];
         q->next = dispatch;
         turn_wait(q, false);
     }
@@ -391,7 +424,7 @@ struct con *con_new(const struct sti_host *host, uint64_t total, uint64_t share)
     if (con != NULL) {
         con->host = host;
         con->auth = con_has_auth(host);
-        con->turn.run = turn_run;
+        con->turn = (struct sti_timer){.task.run = turn_run, .strand = &con->strand};
         ledger_init(&con->places,
                     &(struct ledger_limits){.resource = "console_queries",
                                             .what = "queries of the console",

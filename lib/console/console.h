@@ -2,8 +2,8 @@
  *
  * A query has a name and arguments. Queries run on the executor, one after the other. Only records
  * are read and decoded beside them, on one thread for each client. Clients take turns, and each has
- * a share of the places for queries; further ones are refused at once. Every result has a limit on
- * its rows.
+ * a share of the places for queries; further ones are refused at once. A client gets a quarter of
+ * the time of that one thread. Every result has a limit on its rows.
  *
  *     name     arguments                  result
  *     cluster                             nodes, and the counts of unhealthy partitions
@@ -67,6 +67,7 @@ struct con_query {
     struct sti_task task;
     struct ledger_account *place; /* of its address at first, then of its principal */
     struct list_node node;        /* while it waits for its turn */
+    uint64_t *paid_us;            /* its owner's slot in con->paid_us */
     struct sti_request request;
     void (*next)(struct con_query *query); /* the next step of the query */
     void *work;                            /* state of the query's handler */

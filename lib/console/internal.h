@@ -15,6 +15,7 @@
 enum {
     CON_ROWS_MAX = 1000,  /* rows of one result */
     CON_READERS_MAX = 4,  /* clients whose records are read at the same time */
+    CON_OWNERS = 2048,    /* slots for the time that clients have used */
     CON_TIMEOUT_MS = 3000 /* timeout of a query */
 };
 
@@ -28,11 +29,13 @@ struct con {
     struct ledger places;      /* of queries, except those that wait for a login */
     struct turns readers;      /* queries for records, which run beside the strand */
     struct list waiting;       /* queries that wait for their turn. @thread strand */
-    struct sti_task turn;      /* runs the first of them */
-    bool turn_posted;          /* @thread strand */
-    struct sti_strand strand;  /* every query starts here */
-    struct sti_task last;      /* ends the strand */
-    pthread_mutex_t mu;        /* a leaf; protects the fields below */
+    struct sti_timer turn;     /* runs the first of them whose owner does not rest */
+    bool turn_posted;          /* or armed. @thread strand */
+    _Atomic uint64_t owners[CON_OWNERS]; /* see owner_slot */
+    uint64_t paid_us[CON_OWNERS]; /* when each has rested for its steps so far. @thread strand */
+    struct sti_strand strand;     /* every query starts here */
+    struct sti_task last;         /* ends the strand */
+    pthread_mutex_t mu;           /* a leaf; protects the fields below */
     pthread_cond_t idle;
     uint32_t active;
     bool started, closed, strand_gone;

@@ -158,6 +158,19 @@ static int batches_show(struct records *work, const uint8_t *data, size_t len)
     return STI_OK;
 }
 
+/* A batch beyond FETCH_BYTES comes alone. It is not copied, because nobody pays for that memory. */
+static int slices_show(struct records *work, const struct sti_slice *slices, size_t count)
+{
+    if (count == 1) {
+        return batches_show(work, slices->data, (size_t)slices->len);
+    }
+    size_t len;
+    uint8_t *data = slices_join(slices, count, &len);
+    int rc = data == NULL ? STI_E_NO_MEMORY : batches_show(work, data, len);
+    free(data);
+    return rc;
+}
+
 static void fetch(struct sti_task *task);
 
 static void fetched(struct sti_task *task)
@@ -173,11 +186,8 @@ static void fetched(struct sti_task *task)
         fetch(task);
         return;
     } else {
-        size_t len;
-        uint8_t *data = slices_join(work->row.slices, work->row.slice_count, &len);
-        rc = data == NULL ? STI_E_NO_MEMORY : batches_show(work, data, len);
+        rc = slices_show(work, work->row.slices, work->row.slice_count);
         sti_fetch_release(&work->fetch);
-        free(data);
     }
     finish(work, rc);
 }

@@ -119,6 +119,8 @@ static int fake_fetch(void *self, struct sti_fetch *call, struct sti_err *err)
     return STI_OK;
 }
 
+static _Atomic uint64_t now_us, visit_us; /* the clock, and what a visit of the metrics takes */
+
 static void fake_metrics_visit(void *ctx, const struct sti_metrics_visitor *visitor, void *arg)
 {
     static const char *const labels[] = {
@@ -126,6 +128,7 @@ static void fake_metrics_visit(void *ctx, const struct sti_metrics_visitor *visi
         "group=\"secret\",topic=\"own\"", "group=\"*\",topic=\"*\"",
         "group=\"a\\\"b\\\",topic=\\\"own\\\"secret\",topic=\"own\""};
     (void)ctx;
+    now_us += visit_us;
     for (size_t i = 0; i < sizeof labels / sizeof labels[0]; i++) {
         visitor->value(arg, STI_METRIC_GAUGE, "streamit_group_lag_records", labels[i], "", 7);
     }
@@ -153,7 +156,6 @@ static struct sti_host table; /* of `host`, with the metrics above */
 static struct con *con;
 
 static int32_t node_id;
-static _Atomic uint64_t now_us;
 
 static uint64_t fake_clock_us(void *ctx, int clock_id)
 {
@@ -179,6 +181,7 @@ static int setup(void **state)
     table.clock_us = fake_clock_us;
     node_id = table.node->node_id;
     now_us = 1000000;
+    visit_us = 0;
     (void)sem_init(&fetching, 0, 0);
     (void)sem_init(&unblocked, 0, 0);
     con = con_new(&table, 4 * SHARE, SHARE);
@@ -342,6 +345,43 @@ static void test_clients_have_shares_and_take_turns(void **state)
                         "(metrics_prom.queries_per_client_max = 8)");
 }
 
+static _Atomic uint64_t armed_us;
+
+/* Note the time, and never fire. */
+static void held_timer_arm(void *ctx, struct sti_timer *timer, uint64_t due_us)
+{
+    armed_us = due_us;
+    test_host_for(host, "metrics_prom")->timer_arm(ctx, timer, UINT64_C(1) << 52);
+}
+
+static void test_a_client_rests_after_a_visit_of_all_metrics(void **state)
+{
+    const struct sti_group_info *groups[] = {&(struct sti_group_info){.name = "g"}};
+    struct asked first, second, other;
+    (void)state;
+    table.timer_arm = held_timer_arm;
+    visit_us = 200000;
+    ask(&first, "groups", "none");
+    wait_held();
+    held->groups = groups;
+    held->group_count = 1;
+    held->done(held);
+    assert_int_equal(wait_for(&first), STI_OK);
+    ask(&second, "topics", "none");
+    while (armed_us == 0 && !__atomic_load_n(&second.answered, __ATOMIC_ACQUIRE)) {
+        test_host_settle(host, NULL);
+    }
+    assert_int_equal(armed_us, now_us + 200000); /* three times the visit, less the credit */
+    ask_from(&other, "topics", "10.0.0.2", "none", NULL);
+    assert_int_equal(wait_for(&other), STI_OK);
+    assert_false(__atomic_load_n(&second.answered, __ATOMIC_ACQUIRE));
+    test_host_settle(host, &con->strand);
+    now_us = armed_us;
+    ask_from(&other, "topics", "10.0.0.2", "none", NULL); /* in place of the timer */
+    assert_int_equal(wait_for(&other), STI_OK);
+    assert_int_equal(wait_for(&second), STI_OK);
+}
+
 static void test_records_take_one_thread_and_not_the_strand(void **state)
 {
     struct asked reads[2], other;
@@ -470,6 +510,8 @@ int main(void)
         cmocka_unit_test_setup_teardown(test_rights, setup, teardown),
         cmocka_unit_test_setup_teardown(test_lag_names_only_what_the_broker_lists, setup, teardown),
         cmocka_unit_test_setup_teardown(test_clients_have_shares_and_take_turns, setup, teardown),
+        cmocka_unit_test_setup_teardown(test_a_client_rests_after_a_visit_of_all_metrics, setup,
+                                        teardown),
         cmocka_unit_test_prestate_setup_teardown(test_abandoned_logins_are_cancelled_and_limited,
                                                  setup, teardown, &auth),
         cmocka_unit_test_setup_teardown(test_records_take_one_thread_and_not_the_strand, setup,
