@@ -19,7 +19,8 @@ struct mpr_connection {
     bool cut;                       /* it was cut, and is in no list */
     struct ledger_account *address; /* counts the connections in the list */
     struct origin origin;
-    bool known; /* a user has authenticated from its address */
+    bool known;  /* a user has authenticated from its address */
+    bool served; /* it has got a response */
     bool encrypted;
     char name[TLS_NAME_MAX + 1];
 };
@@ -172,6 +173,13 @@ bool mpr_connection_is_known(const struct mpr_connection *connection)
     return connection != NULL && connection->known;
 }
 
+bool mpr_connection_was_served(const struct mpr_connections *all,
+                               const struct mpr_connection *connection, uint64_t within_us)
+{
+    return connection != NULL && connection->served &&
+           sti_now_us(all->host) - connection->since_us < within_us;
+}
+
 bool mpr_connection_is_gone(const struct mpr_connection *connection)
 {
     struct pollfd watch = {.fd = connection == NULL ? -1 : connection->fd, .events = POLLRDHUP};
@@ -184,6 +192,7 @@ void mpr_connection_progress(struct mpr_connections *all, struct mpr_connection 
     if (connection != NULL && !connection->cut) {
         untrack(all, connection);
         track(all, connection);
+        connection->served = true;
     }
     pthread_mutex_unlock(&all->mu);
 }

@@ -62,6 +62,10 @@ bool mpr_connection_encrypted(const struct mpr_connection *connection, const cha
 const char *mpr_connection_address(const struct mpr_connection *connection);
 /* True if a user has authenticated from its address. On the thread that serves the connection. */
 bool mpr_connection_is_known(const struct mpr_connection *connection);
+/* True if its last response has ended less than `within_us` ago. On the thread that serves it. */
+bool mpr_connection_was_served(const struct mpr_connections *all,
+                               const struct mpr_connection *connection, uint64_t within_us);
+
 /* True if the connection was cut, or the client has closed its side. Any thread. */
 bool mpr_connection_is_gone(const struct mpr_connection *connection);
 /* Restart the timeout: the client has sent a request or read a response. NULL is ignored. */

@@ -7,6 +7,7 @@
 #include <microhttpd.h>
 #include <netdb.h>
 #include <netinet/in.h>
+#include <netinet/tcp.h>
 #include <stdlib.h>
 #include <string.h>
 #include <strings.h>
@@ -17,6 +18,7 @@
 #include "connections.h"
 #include "console_http.h"
 #include "host_names.h"
+#include "pacer.h"
 #include "pages.h"
 #include "renderer.h"
 #include "tls_proxy.h"
@@ -24,6 +26,7 @@
 enum {
     BACKLOG = 1024,
     MEMORY_PER_CONNECTION = 16 * 1024, /* request line, headers and the head of the answer */
+    UNSENT_BYTES = 64 * 1024, /* in the kernel; they are charged to nobody, and outlast a cut */
     STACK_BYTES = 256 * 1024,
     CLOSING = 64, /* connections that were cut and are not closed yet */
     ADDRESS_LEN = 80
@@ -39,6 +42,7 @@ struct mpr_server {
     struct MHD_Daemon *daemon;
     struct mpr_proxy *proxy; /* NULL: without TLS */
     struct mpr_connections all;
+    struct mpr_pacer pacer;
     struct mpr_renderer *renderer;
     struct ledger answers; /* bytes that clients have not read yet */
     struct sti_metric *requests, *errors;
@@ -47,6 +51,7 @@ struct mpr_server {
 
 /* A request without a body, from its headers until its response is sent. */
 struct request {
+    struct mpr_paced paced;
     struct mpr_query *query;  /* NULL unless it needs the broker */
     struct mpr_scrape scrape; /* all zero unless it gets /metrics */
     struct ledger_account *account;
@@ -103,7 +108,7 @@ static int listen_on(const struct mpr_conf *conf, int *out, struct sti_err *err)
         .ai_family = AF_UNSPEC, .ai_socktype = SOCK_STREAM, .ai_flags = AI_PASSIVE};
     struct addrinfo *found = NULL;
     char port[16];
-    const int on = 1;
+    const int on = 1, unsent = UNSENT_BYTES;
     (void)snprintf(port, sizeof port, "%" PRId64, conf->port);
     int problem = getaddrinfo(conf->address, port, &hints, &found);
     if (problem != 0 || found == NULL) {
@@ -122,6 +127,7 @@ static int listen_on(const struct mpr_conf *conf, int *out, struct sti_err *err)
                            conf->address, port, strerror(error));
     }
     freeaddrinfo(found);
+    (void)setsockopt(fd, IPPROTO_TCP, TCP_NOTSENT_LOWAT, &unsent, sizeof unsent); /* inherited */
     *out = fd;
     return STI_OK;
 }
@@ -361,6 +367,11 @@ static enum MHD_Result on_request(void *arg, struct MHD_Connection *connection, 
         *context = calloc(1, sizeof *request);
         return *context != NULL ? MHD_YES : MHD_NO;
     }
+    bool hasty = mpr_connection_was_served(&server->all, client_of(connection), MPR_PAUSE_US);
+    if (request != NULL &&
+        mpr_pacer_postpones(&server->pacer, &request->paced, connection, hasty)) {
+        return MHD_YES;
+    }
     bool foreign = is_foreign(server, connection);
     unsigned flags = server->flags | (foreign ? MPR_FOREIGN : 0);
     if (request == NULL) {
@@ -415,9 +426,9 @@ static bool threads_start(struct mpr_server *server, const struct mpr_conf *conf
                           struct tls *tls)
 {
     unsigned flags = MHD_USE_EPOLL_INTERNAL_THREAD | MHD_ALLOW_SUSPEND_RESUME;
-    /* A connection that was cut stays open while it waits for the renderer or the console. */
+    /* A connection that was cut stays open while the pacer, renderer or console has it. */
     unsigned limit =
-        (unsigned)(2 * conf->connections_max + conf->queries_max) + CON_LOGINS_MAX + CLOSING;
+        (unsigned)(3 * conf->connections_max + conf->queries_max) + CON_LOGINS_MAX + CLOSING;
     const struct MHD_OptionItem listens[] = {
         {tls == NULL ? MHD_OPTION_LISTEN_SOCKET : MHD_OPTION_END, fd, NULL},
         {MHD_OPTION_END, 0, NULL}};
@@ -440,12 +451,14 @@ static bool threads_start(struct mpr_server *server, const struct mpr_conf *conf
 /* End the threads that have started, and free the server. */
 static void server_free(struct mpr_server *server)
 {
-    mpr_renderer_stop(server->renderer); /* first: no connection may stay suspended */
+    mpr_pacer_stop(&server->pacer); /* these two first: no connection may stay suspended */
+    mpr_renderer_stop(server->renderer);
     mpr_proxy_stop(server->proxy);
     if (server->daemon != NULL) {
         MHD_stop_daemon(server->daemon);
     }
     mpr_renderer_free(server->renderer);
+    mpr_pacer_fini(&server->pacer);
     mpr_connections_fini(&server->all);
     ledger_unpublish(&server->answers);
     ledger_fini(&server->answers);
@@ -483,6 +496,7 @@ int mpr_server_start(struct mpr_server **out, const struct sti_host *host,
                                        .loopback = address_show(fd, address, &server->port)};
     (void)gethostname(server->names.machine, sizeof server->names.machine - 1);
     mpr_connections_init(&server->all, host, conf);
+    mpr_pacer_init(&server->pacer, host, (uint32_t)conf->connections_max);
     ledger_init(&server->answers,
                 &(struct ledger_limits){.resource = "http_answer_bytes",
                                         .what = "bytes of unread HTTP responses",

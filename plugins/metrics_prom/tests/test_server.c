@@ -10,6 +10,7 @@
 #include <errno.h>
 #include <netinet/tcp.h>
 #include <semaphore.h>
+#include <stdatomic.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/resource.h>
@@ -19,6 +20,7 @@
 
 #include "fake_host.h"
 #include "host_names.h"
+#include "pacer.h"
 #include "server.h"
 #include "test_host.h"
 
@@ -439,6 +441,24 @@ static void test_no_page_for_a_client_that_has_gone(void **state)
     assert_int_equal(page_count, 1);
 }
 
+/* TCP_NOTSENT_LOWAT of the server's end of a connection. */
+static int unsent_limit_of(int client)
+{
+    struct sockaddr_in own = {0}, peer = {0};
+    socklen_t len = sizeof own;
+    int limit = 0;
+    assert_int_equal(getsockname(client, (struct sockaddr *)&own, &len), 0);
+    for (int fd = 0; fd < 1024; fd++) {
+        len = sizeof peer;
+        if (getpeername(fd, (struct sockaddr *)&peer, &len) == 0 &&
+            memcmp(&peer, &own, sizeof own) == 0) {
+            len = sizeof limit;
+            assert_int_equal(getsockopt(fd, IPPROTO_TCP, TCP_NOTSENT_LOWAT, &limit, &len), 0);
+        }
+    }
+    return limit;
+}
+
 static void test_unread_answers_cost_only_their_client(void **state)
 {
     (void)state;
@@ -450,10 +470,85 @@ static void test_unread_answers_cost_only_their_client(void **state)
     int lazy = scrape_from(2);
     assert_int_equal(recv(lazy, &byte, 1, MSG_PEEK), 1);
     page_lines = 0;
+    assert_in_range(unsent_limit_of(lazy), 1, 64 << 10);
     check_answer(scrape_from(2), "127.0.0.2 would exceed its share of bytes of unread HTTP "
                                  "responses (metrics_prom.answer_bytes_per_client_max = 1048576)");
     check_answer(scrape_from(3), "\npage 3\n");
     (void)close(lazy);
+}
+
+static struct sti_timer *_Atomic pause_timer;
+
+static uint64_t stopped_clock_us(void *ctx, int clock_id)
+{
+    (void)ctx;
+    (void)clock_id;
+    return 0;
+}
+
+/* No timer fires by itself. */
+static void held_timer_arm(void *ctx, struct sti_timer *timer, uint64_t due_us)
+{
+    (void)ctx;
+    if (due_us == MPR_PAUSE_US) {
+        pause_timer = timer;
+    }
+}
+
+static bool held_timer_cancel(void *ctx, struct sti_timer *timer)
+{
+    (void)ctx;
+    (void)timer;
+    return true;
+}
+
+/* A server whose clock stands still. */
+static int setup_timeless(void **state)
+{
+    (void)state;
+    fake_reset();
+    real = test_host_new("/nowhere", 1);
+    fake.host.clock_us = stopped_clock_us;
+    fake.host.timer_arm = held_timer_arm;
+    fake.host.timer_cancel = held_timer_cancel;
+    return mpr_server_start(&server, &fake.host, &conf, NULL, NULL, NULL) != STI_OK;
+}
+
+/* Read the response to one request for /live. */
+static void read_live(int fd)
+{
+    char data[1024] = "";
+    for (size_t len = 0; strstr(data, "\r\n\r\nlive\n") == NULL;) {
+        ssize_t n = recv(fd, data + len, sizeof data - 1 - len, 0);
+        assert_true(n > 0);
+        len += (size_t)n;
+    }
+}
+
+static void test_a_flood_of_requests_waits_and_probes_do_not(void **state)
+{
+    static const char live[] = "GET /live HTTP/1.1\r\nHost: x\r\n\r\n";
+    char byte;
+    int fd = dial_from(2);
+    (void)state;
+    for (int i = 0; i < MPR_REQUESTS_PER_S; i++) {
+        send_all(fd, live, sizeof live - 1);
+        read_live(fd);
+    }
+    for (int round = 0; round < 2; round++) {
+        send_all(fd, live, sizeof live - 1);
+        while (pause_timer == NULL) {
+            check_alive();
+            assert_int_equal(recv(fd, &byte, 1, MSG_DONTWAIT), -1);
+        }
+        check_alive();
+        if (round == 0) { /* the stop must end the second pause */
+            struct sti_task *task = &atomic_exchange(&pause_timer, NULL)->task;
+            task->run(task);
+            read_live(fd);
+        }
+    }
+    (void)close(fd);
 }
 
 static void test_the_address_with_the_most_connections_makes_room(void **state)
@@ -558,6 +653,8 @@ int main(void)
                                         teardown),
         cmocka_unit_test_setup_teardown(test_unread_answers_cost_only_their_client, setup_held,
                                         teardown),
+        cmocka_unit_test_setup_teardown(test_a_flood_of_requests_waits_and_probes_do_not,
+                                        setup_timeless, teardown),
         cmocka_unit_test_setup_teardown(test_the_address_with_the_most_connections_makes_room,
                                         setup_held, teardown),
         cmocka_unit_test_setup_teardown(
