@@ -178,7 +178,7 @@ static bool reconcile_assignee(const struct grp_group *group, struct grp_partiti
 
 void grp_reconcile(struct grp_group *group, uint64_t now_us)
 {
-    int32_t epoch = group->epoch + 1;
+    int32_t epoch = grp_next_epoch(group);
     bool changed = false;
     group->moving = 0;
     for (uint32_t t = 0; t < group->topic_count; t++) {
@@ -199,7 +199,7 @@ void grp_reconcile(struct grp_group *group, uint64_t now_us)
             group->moving += p->assignee != p->target || p->revoke_epoch != 0;
         }
     }
-    group->epoch += changed ? 1 : 0;
+    group->epoch = changed ? epoch : group->epoch;
 }
 
 bool grp_is_assignee(const struct grp_partition *partition, const struct grp_member *member,

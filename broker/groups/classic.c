@@ -163,8 +163,7 @@ bool grp_classic_is_stable(const struct grp_group *group)
 static int32_t store(struct grp_group *group, uint64_t now_us)
 {
     group->classic->store_due_us = now_us + STORE_WAIT_US;
-    group->epoch += group->epoch < INT32_MAX;
-    return group->epoch;
+    return grp_raise_epoch(group);
 }
 
 static void rebalance(struct grp_group *group, uint64_t now_us)

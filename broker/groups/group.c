@@ -146,6 +146,19 @@ void grp_set_stored(struct grp_group *group, int32_t epoch)
     }
 }
 
+void grp_restart_epochs(struct grp_group *group)
+{
+    STI_ASSERT(group->member_count == 0);
+    group->stored_epoch = group->sent_epoch = 0;
+    group->epoch = group->past_epoch = 1;
+    for (struct grp_member *m = group->removed; m != NULL; m = m->next_removed) {
+        m->epoch = 1;
+    }
+    if (group->classic != NULL) {
+        group->classic->assigned_epoch = 0;
+    }
+}
+
 static void topic_free(struct grp_topic *topic)
 {
     for (int32_t i = 0; i < topic->count; i++) {
@@ -324,12 +337,6 @@ void grp_subscriptions_trim(struct grp_group *group)
     }
 }
 
-/* The epoch in which a change is stored that does not raise the epoch itself. */
-static int32_t next_epoch(const struct grp_group *group)
-{
-    return group->epoch < INT32_MAX ? group->epoch + 1 : INT32_MAX;
-}
-
 static void make_past(struct grp_group *group, struct grp_subscription *s,
                       struct ledger_account *payer)
 {
@@ -338,7 +345,7 @@ static void make_past(struct grp_group *group, struct grp_subscription *s,
     s->match_count = s->match_capacity = 0;
     s->checked_index = 0;
     grp_charge_set(&s->charge, payer, grp_subscription_cost(s->len, s->topic_count));
-    group->past_epoch = next_epoch(group);
+    group->past_epoch = grp_next_epoch(group);
 }
 
 /* Move a member to another subscription, or to none. */
@@ -494,7 +501,7 @@ bool grp_is_stalled(const struct grp_group *group)
 void grp_release(const struct grp_group *group, struct grp_partition *p)
 {
     struct grp_member *member = p->assignee;
-    member->release_epoch = next_epoch(group);
+    member->release_epoch = grp_next_epoch(group);
     read_status_set(p, STI_OK);
     STI_ASSERT(p->revoke_epoch == 0 || member->revoking > 0);
     if (p->revoke_epoch != 0 && --member->revoking == 0) {
@@ -569,7 +576,7 @@ static int replace_static_member(struct grp_group *group, struct grp_member *mem
     if (rc != STI_OK) {
         return rc;
     }
-    member->epoch = member->join_epoch = ++group->epoch;
+    member->epoch = member->join_epoch = grp_raise_epoch(group);
     member->paused = false;
     release_revoked(group, member, INT32_MAX, !grp_is_heartbeat(call));
     return STI_OK;
@@ -590,7 +597,7 @@ static int join(struct grp_group *group, const struct sti_group_poll *call, cons
         return sti_err_set(err, STI_E_NO_MEMORY, "group %s: out of memory", group->name);
     }
     grp_classic_end(group);
-    (*out)->epoch = (*out)->join_epoch = ++group->epoch;
+    (*out)->epoch = (*out)->join_epoch = grp_raise_epoch(group);
     return STI_OK;
 }
 
@@ -625,7 +632,7 @@ int grp_poll(struct grp_group *group, const struct sti_group_poll *call,
         rc = rename_member(group, member, call, member->id, err);
         if (rc == STI_OK) {
             grp_charge_set(&member->charge, payer, member->charge.bytes);
-            member->join_epoch = ++group->epoch;
+            member->join_epoch = grp_raise_epoch(group);
         }
     }
     *out = rc == STI_OK ? member : NULL;
@@ -643,7 +650,7 @@ int grp_poll(struct grp_group *group, const struct sti_group_poll *call,
             return sti_err_set(err, STI_E_NO_MEMORY, "group %s: out of memory", group->name);
         }
         group->stale = true;
-        member->join_epoch = ++group->epoch;
+        member->join_epoch = grp_raise_epoch(group);
         member->restored = false;
     }
     if (member->revoking > 0) {
@@ -655,7 +662,7 @@ int grp_poll(struct grp_group *group, const struct sti_group_poll *call,
     }
     read_statuses_update(group, member, call);
     if (member->session_ms != times->session_ms || member->rebalance_ms != times->rebalance_ms) {
-        member->release_epoch = next_epoch(group);
+        member->release_epoch = grp_next_epoch(group);
     }
     member->session_ms = times->session_ms;
     member->rebalance_ms = times->rebalance_ms;
@@ -698,7 +705,7 @@ void grp_remove_released(struct grp_group *group, struct grp_member *member)
         grp_charge_set(&member->charge, member->charge.account, GRP_MEMBER_BYTES);
         member->next_removed = group->removed;
         group->removed = member;
-        member->epoch = group->epoch = next_epoch(group);
+        member->epoch = grp_raise_epoch(group);
     }
     if (group->member_count == 0) {
         free(group->members);
@@ -878,7 +885,7 @@ void grp_topic_drop(struct grp_group *group, struct grp_topic *topic)
 {
     bool found;
     uint32_t at = topic_index(group->topics, group->topic_count, topic->name, &found);
-    group->epoch++;
+    (void)grp_raise_epoch(group);
     group->stale = true;
     for (int32_t i = 0; i < topic->count; i++) {
         struct grp_partition *p = &topic->partitions[i];

@@ -33,7 +33,9 @@ enum {
     /* Limits on past subscriptions, which no member uses any more: their number, and bytes of
      * each. */
     GRP_PAST_MAX = 8,
-    GRP_PAST_LEN_MAX = 16384
+    GRP_PAST_LEN_MAX = 16384,
+    /* Beyond this, the epochs restart. The rest of the range is for changes that wait for a write. */
+    GRP_EPOCH_MAX = 1 << 30
 };
 
 struct grp_slot;
@@ -215,6 +217,19 @@ static inline bool grp_is_heartbeat(const struct sti_group_poll *call)
            call->heartbeat != NULL;
 }
 
+/* The epoch in which the next change is stored. It does not overflow. */
+static inline int32_t grp_next_epoch(const struct grp_group *group)
+{
+    return group->epoch < INT32_MAX ? group->epoch + 1 : INT32_MAX;
+}
+
+/* Note a change that must be stored. @return the new epoch */
+static inline int32_t grp_raise_epoch(struct grp_group *group)
+{
+    group->epoch = grp_next_epoch(group);
+    return group->epoch;
+}
+
 /* True for a subscription without members; false for NULL. */
 static inline bool grp_is_past(const struct grp_subscription *subscription)
 {
@@ -227,6 +242,9 @@ struct grp_group *grp_find(const struct grp_table *table, const char *name);
 struct grp_group *grp_get(struct grp_table *table, const char *name, struct ledger_account *payer);
 /* Note that the group is stored up to `epoch`, and free the members removed until then. */
 void grp_set_stored(struct grp_group *group, int32_t epoch);
+/* Continue with epoch 1, which is not stored yet. The group must have no members, and no write of
+ * it may be in progress. */
+void grp_restart_epochs(struct grp_group *group);
 /* Remove a group from the table and free it. It must have no waiting polls. */
 void grp_drop(struct grp_table *table, struct grp_group *group);
 /* Free the `callers` of a group. */

@@ -220,7 +220,7 @@ static void member_update(const struct beat *beat)
         group->stale = group->stale || member->assignor != beat->assignor;
         member->assignor = beat->assignor;
         member->paused = pauses;
-        member->join_epoch = ++group->epoch;
+        member->join_epoch = grp_raise_epoch(group);
     }
     group->epoch = MAX(group->epoch, member->release_epoch);
     member->awaited_epoch = MAX(member->join_epoch, member->release_epoch);

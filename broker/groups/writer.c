@@ -293,6 +293,16 @@ static int write_group(struct grp_shard *shard, struct grp_group *group, int64_t
     return rc;
 }
 
+/* Epochs have 31 bits in both protocols, and members compare them. So all must join again. */
+static void restart_epochs(struct grp_shard *shard, struct grp_group *group)
+{
+    while (group->member_count > 0) {
+        grp_evict(shard, group, group->members[group->member_count - 1],
+                  "the group has reached its last epoch: all members must join again");
+    }
+    grp_restart_epochs(group);
+}
+
 /* Reconcile a group. Add it to the batch if it has changed, or else notify its members. */
 static int send_change(struct grp_shard *shard, struct grp_group *group, int64_t now_ms,
                        struct sti_err *err)
@@ -301,6 +311,9 @@ static int send_change(struct grp_shard *shard, struct grp_group *group, int64_t
     group->dirty = false;
     if (group->deleting) {
         return STI_OK;
+    }
+    if (group->epoch > GRP_EPOCH_MAX) {
+        restart_epochs(shard, group);
     }
     if (group->classic != NULL) {
         grp_classic_advance(shard, group);
@@ -311,7 +324,7 @@ static int send_change(struct grp_shard *shard, struct grp_group *group, int64_t
         grp_refresh(shard, group);
     }
     if (group->dirty) {
-        return STI_OK; /* the refresh has removed a member, and queued the group again */
+        return STI_OK; /* a member was removed, which has queued the group again */
     }
     if (group->classic == NULL) {
         grp_reconcile(group, now);

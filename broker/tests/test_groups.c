@@ -684,6 +684,39 @@ static void a_draining_node_loads_no_groups(void **state)
     assert_null(broker->groups->shards[1]);
 }
 
+static struct grp_group *group_g(struct fixture *fix)
+{
+    const struct broker *broker = fix->self;
+    struct grp_group *group = grp_find(&broker->groups->shards['g' % 2]->groups, "g");
+    assert_non_null(group);
+    return group;
+}
+
+static void a_group_starts_its_epochs_again_before_they_overflow(void **state)
+{
+    static const int32_t epochs[] = {GRP_EPOCH_MAX, INT32_MAX};
+    struct fixture *fix = *state;
+    struct reader a, b;
+    assert_int_equal(fix_create(fix, "t", 2, NULL, NULL), STI_OK);
+    reader_init(&a, "g", "t");
+    reader_await(fix, &a, 2);
+    for (int i = 0; i < 2; i++) {
+        assert_int_equal(commit(fix, &a, 1, 7 + i), STI_OK);
+        group_g(fix)->epoch = group_g(fix)->stored_epoch = epochs[i];
+        reader_init(&b, "g", "t");
+        assert_int_equal(reader_poll(fix, &b), STI_E_UNKNOWN_MEMBER);
+        assert_int_equal(commit(fix, &a, 1, 0), STI_E_UNKNOWN_MEMBER);
+        reader_init(&a, "g", "t");
+        reader_await(fix, &a, 2);
+        assert_in_range(a.epoch, 2, 10);
+        assert_null(group_g(fix)->removed);
+        fix_restart(fix);
+        assert_int_equal(committed(fix, 1), 7 + i);
+        assert_int_equal(group_g(fix)->epoch, a.epoch);
+        assert_int_equal(group_g(fix)->member_count, 1);
+    }
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -710,6 +743,8 @@ int main(void)
         TEST(a_waiting_commit_of_a_deleted_topic_is_not_written),
         TEST(the_offsets_of_a_topic_that_was_left_are_deleted),
         TEST(a_group_starts_while_a_partition_has_no_leader),
+        TEST(a_group_starts_its_epochs_again_before_they_overflow),
+        TEST_FIRST_LEVEL(a_group_starts_its_epochs_again_before_they_overflow),
         TEST(a_hundred_members_settle),
         TEST_FIRST_LEVEL(one_member_reads_everything_and_a_restart_keeps_its_offsets),
         TEST_FIRST_LEVEL(the_members_of_a_group_subscribe_to_a_limited_number_of_topics),
