@@ -236,7 +236,14 @@ static int view_run(struct beat *beat, struct grp_times times, const char *new_i
     }
     bool rewrites = old != NULL && (rack_differs(beat) || old->assignor != beat->assignor ||
                                     old->rebalance_ms != times.rebalance_ms);
-    int rc = grp_admit_poll(beat->shard, beat->group, &beat->view, rewrites, payer, err);
+    /* A pause needs no quota, like leaving. But the record of the member has its subscription. */
+    bool pauses = old != NULL && !old->paused && call->member_epoch == STI_MEMBER_PAUSES;
+    int rc = pauses ? grp_admit_member_write(beat->group, old->subscription->len,
+                                             &beat->view.retry_after_ms, err)
+                    : STI_OK;
+    if (rc == STI_OK) {
+        rc = grp_admit_poll(beat->shard, beat->group, &beat->view, rewrites, payer, err);
+    }
     call->retry_after_ms = beat->view.retry_after_ms;
     if (rc != STI_OK) {
         return rc;

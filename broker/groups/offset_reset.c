@@ -300,13 +300,15 @@ void grp_reset(struct grp_shard *shard, struct sti_group_call *call)
     struct grp_group *group;
     struct grp_offset_query *query = NULL;
     struct sti_err err;
-    size_t rows = 0, text = 0;
+    size_t rows = 0, text = 0, len = 0;
     int rc = reset_check(shard, call->group, &group, &err);
     for (uint32_t i = 0; rc == STI_OK && i < call->row_count; i++) {
         const struct sti_group_row *row = call->rows[i];
         const struct cat_topic *topic = cat_find(image, row->topic);
         if (topic != NULL && row->partition >= -1 && row->partition < topic->partition_count) {
-            rows += row->partition == -1 ? (size_t)topic->partition_count : 1;
+            size_t count = row->partition == -1 ? (size_t)topic->partition_count : 1;
+            rows += count;
+            len += count * grp_offset_len(call->group, row->topic);
         } else {
             rc = sti_err_set(&err, topic == NULL ? STI_E_UNKNOWN_TOPIC : STI_E_UNKNOWN_PARTITION,
                              topic == NULL ? "topic %.249s does not exist"
@@ -317,6 +319,10 @@ void grp_reset(struct grp_shard *shard, struct sti_group_call *call)
     }
     if (rc == STI_OK && rows > MAX(image->partition_count, (uint32_t)RESET_ROWS_MIN)) {
         rc = sti_err_set(&err, STI_E_INVALID_ARGUMENT, "the request names partitions repeatedly");
+    }
+    if (rc == STI_OK && len > GRP_WRITE_MAX) {
+        rc = sti_err_set(&err, STI_E_RESOURCE_EXHAUSTED,
+                         "a reset stores at most 8 MiB: reset fewer topics at once");
     }
     if (rc == STI_OK) {
         rc = grp_bulk_admit(shard->broker, call->request, rows * GRP_ROW_STEPS,

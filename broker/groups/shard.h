@@ -25,7 +25,7 @@ enum {
     GRP_RETRY_US = 100000,      /* delay after a failure */
     GRP_ROW_STEPS = 256,        /* the work for one row, member or group: see grp_bulk_admit */
     GRP_METADATA_MAX = 4096,    /* bytes of metadata for one committed offset */
-    /* Bytes of subscriptions that a group writes at once, and of the offsets of one commit. A batch
+    /* Bytes of members that a group writes at once, and of the offsets of a commit or reset. A batch
      * must fit into one message between nodes, or replication of its partition stops. */
     GRP_WRITE_MAX = 8 << 20
 };
@@ -174,6 +174,10 @@ int grp_payer_open(struct broker *broker, const struct sti_request *request,
  * @return STI_OK, STI_E_RESOURCE_EXHAUSTED, STI_E_UNAVAILABLE */
 int grp_admit_group(struct grp_shard *shard, const char *name, struct ledger_account *payer,
                     struct grp_group **group, struct sti_err *err);
+/* Check that the next write of a server-driven group has room for the record of one more member,
+ * whose subscription has `len` bytes. @return STI_OK, STI_E_THROTTLED */
+int grp_admit_member_write(const struct grp_group *group, size_t len, uint32_t *retry_after_ms,
+                           struct sti_err *err);
 /* Check the limits for a poll that joins or changes its member, and charge the quota. A heartbeat
  * always passes.
  * @param rewrites  the record of the member changes, even if its subscription does not

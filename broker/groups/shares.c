@@ -257,6 +257,24 @@ bool grp_may_split(struct broker *broker)
     return may;
 }
 
+int grp_admit_member_write(const struct grp_group *group, size_t len, uint32_t *retry_after_ms,
+                           struct sti_err *err)
+{
+    size_t waiting = grp_unstored_len(group);
+    for (uint32_t i = 0; i < group->member_count; i++) {
+        waiting += group->members[i]->join_epoch > group->stored_epoch ? GRP_MEMBER_BYTES : 0;
+    }
+    for (const struct grp_member *m = group->removed; m != NULL; m = m->next_removed) {
+        waiting += GRP_MEMBER_BYTES;
+    }
+    if (waiting == 0 || waiting + len <= GRP_WRITE_MAX) {
+        return STI_OK;
+    }
+    *retry_after_ms = RETRY_MS;
+    return sti_err_set(err, STI_E_THROTTLED,
+                       "group %s is storing the changes of other members; try again", group->name);
+}
+
 /* Check that the next write of the group stays small enough with a subscription of `len` bytes. */
 static int check_write_len(struct broker *broker, const struct grp_group *group,
                            const struct grp_member *member, size_t len, struct sti_group_poll *call,
@@ -273,14 +291,7 @@ static int check_write_len(struct broker *broker, const struct grp_group *group,
                            "pattern",
                            group->name);
     }
-    size_t waiting = grp_unstored_len(group);
-    if (waiting > 0 && waiting + len > GRP_WRITE_MAX) {
-        call->retry_after_ms = RETRY_MS;
-        return sti_err_set(err, STI_E_THROTTLED,
-                           "group %s is storing the subscriptions of other members; try again",
-                           group->name);
-    }
-    return STI_OK;
+    return grp_admit_member_write(group, len, &call->retry_after_ms, err);
 }
 
 /* What a member will cost with the subscription of a poll, whose names take `len` bytes. Its

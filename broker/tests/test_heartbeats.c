@@ -1,6 +1,8 @@
 /* test_heartbeats.c -- members of KIP-848: their timeouts, and groups that also have other members. */
 #include <stdio.h>
+#include <string.h>
 
+#include "broker/groups/shard.h"
 #include "group_fixture.h"
 
 enum { SESSION_US = 10000000 };
@@ -94,11 +96,41 @@ static void heartbeats_need_the_feature_level(void **state)
     assert_int_equal(reader_poll(*state, &r), STI_E_UNSUPPORTED);
 }
 
+static void members_do_not_pause_faster_than_they_are_stored(void **state)
+{
+    enum { NAMES = 20000 }; /* 5 MB */
+    static const char *topics[NAMES];
+    struct fixture *fix = *state;
+    struct reader r[2];
+    char name[STI_TOPIC_NAME_MAX + 1] = "";
+    memset(name, 'x', sizeof name - 1);
+    for (int i = 0; i < NAMES; i++) {
+        topics[i] = name;
+    }
+    for (int i = 0; i < 2; i++) {
+        kafka_init(&r[i], i == 0 ? "a" : "b");
+        r[i].call.instance_id = i == 0 ? "a" : "b";
+        r[i].call.topics = topics;
+        r[i].call.topic_count = NAMES;
+        assert_int_equal(reader_poll(fix, &r[i]), STI_OK);
+        r[i].call.topics = NULL;
+        r[i].call.topic_count = 0;
+        r[i].epoch = STI_MEMBER_PAUSES;
+    }
+    const struct broker *broker = fix->self;
+    broker->groups->shards['g' % 2]->retry_us = sti_now_us(broker->host) + TICK_US;
+    reader_send(fix, &r[0]);
+    assert_int_equal(reader_poll(fix, &r[1]), STI_E_THROTTLED);
+    flag_wait(&r[0].done, r[0].polls);
+    assert_int_equal(reader_poll(fix, &r[1]), STI_OK);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {TEST(only_the_session_timeout_removes_a_member),
                                        TEST(a_member_that_does_not_release_is_removed),
                                        TEST(a_paused_member_gives_up_partitions_at_once),
+                                       TEST(members_do_not_pause_faster_than_they_are_stored),
                                        TEST(in_a_mixed_group_only_other_members_get_start_offsets),
                                        TEST_FIRST_LEVEL(heartbeats_need_the_feature_level)};
     return cmocka_run_group_tests(tests, NULL, NULL);
