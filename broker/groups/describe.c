@@ -2,14 +2,25 @@
  *
  * A description queries the leaders first, so that the lag is current. A listing visits the shards
  * one after another, each on its own strand. A client pays only for the groups that it may see, or
- * others could use up its shares. The time for the rest is limited by turns.
+ * others could use up its shares.
+ *
+ * The auth plugin decides about one name at a time. So a shard keeps a *view* for the principals
+ * that have just listed: their next listings check only its names, and the groups that are newer.
  */
 #include "broker/groups/shard.h"
 
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
 #include "broker/cluster/cluster.h"
+#include "broker/users/users.h"
+
+enum {
+    VIEW_GROUPS_MIN = 64,      /* a smaller shard needs no views */
+    VIEW_BYTES_MAX = 32 << 10, /* a principal that sees more has a long listing anyway */
+    VIEW_US = 1000000          /* a reload can also grant rights, and changes no version */
+};
 
 static int32_t state_of(const struct grp_group *group)
 {
@@ -284,9 +295,11 @@ static int by_name(const void *a, const void *b)
     return strcmp(one->name, other->name);
 }
 
-static void list_end(struct listing *list)
+static void list_end(struct sti_task *task)
 {
+    struct listing *list = STI_CONTAINER_OF(task, struct listing, turn.task);
     struct sti_group_call *call = list->call;
+    grp_bulk_charge(list->broker, call->request, (uint64_t)list->count * GRP_ROW_STEPS);
     const struct sti_group_info **pointers = calloc(list->count + 1u, sizeof(*pointers));
     if (list->count > 0) {
         qsort(list->groups, list->count, sizeof *list->groups, by_name);
@@ -316,9 +329,7 @@ static void list_end(struct listing *list)
 static void list_add(struct listing *list, const struct grp_group *group)
 {
     if (list->status != STI_OK ||
-        (group->epoch == 0 && group->topic_count == 0 && group->classic == NULL) ||
-        !brk_is_authorized(list->broker, list->call->request, STI_OP_DESCRIBE, STI_RESOURCE_GROUP,
-                           group->name)) {
+        (group->epoch == 0 && group->topic_count == 0 && group->classic == NULL)) {
         return;
     }
     if (list->count == list->capacity) {
@@ -341,6 +352,75 @@ static void list_add(struct listing *list, const struct grp_group *group)
     info.protocol = "";
     list->groups[list->count++] = info;
     list->text_len += name_len + type_len;
+}
+
+/* Add a group if the caller may see it. @param names  for the next view, or NULL */
+static void list_visit(struct listing *list, const struct grp_group *group, struct buffer *names)
+{
+    if (!brk_is_authorized(list->broker, list->call->request, STI_OP_DESCRIBE, STI_RESOURCE_GROUP,
+                           group->name)) {
+        return;
+    }
+    list_add(list, group);
+    if (names != NULL) {
+        size_t len = strlen(group->name) + 1;
+        names->failed = names->failed || names->len + len > VIEW_BYTES_MAX;
+        buffer_put(names, group->name, len);
+    }
+}
+
+/* Find the view of a caller, or replace the oldest one. Only rules that the cluster manages are
+ * known to depend on the principal alone. @return NULL if the listing uses none */
+static struct grp_view *view_of(struct grp_shard *shard, const struct sti_request *request)
+{
+    if (request == NULL || shard->groups.count < VIEW_GROUPS_MIN ||
+        brk_managed_auth(shard->broker) == NULL) {
+        return NULL;
+    }
+    const struct cat_image *image = cat_get(shard->broker->catalog);
+    uint64_t version = image->access == NULL ? 0 : image->access->version;
+    cat_unref(image);
+    uint64_t now = sti_now_us(shard->broker->host);
+    struct grp_view *view = shard->views;
+    bool found = false;
+    for (int i = 0; !found && i < GRP_VIEWS; i++) {
+        found = strcmp(shard->views[i].principal, request->principal) == 0;
+        view = found || shard->views[i].due_us < view->due_us ? &shard->views[i] : view;
+    }
+    if (!found || view->version != version || view->due_us <= now) {
+        free(view->names.data);
+        *view = (struct grp_view){.version = version, .due_us = now + VIEW_US};
+        (void)snprintf(view->principal, sizeof view->principal, "%s", request->principal);
+    }
+    return view;
+}
+
+/* Add the groups of a shard. Those of the view are authorized again, so it never grants a right. */
+static void list_shard(struct listing *list, struct grp_shard *shard)
+{
+    const struct grp_table *table = &shard->groups;
+    struct grp_view *view = view_of(shard, list->call->request);
+    struct buffer names = {.len = 0};
+    uint64_t checked = view == NULL ? 0 : view->serial;
+    for (size_t at = 0; view != NULL && at < view->names.len;) {
+        const char *name = (const char *)view->names.data + at;
+        const struct grp_group *group = grp_find(table, name);
+        if (group != NULL && group->serial <= checked) {
+            list_visit(list, group, &names);
+        }
+        at += strlen(name) + 1;
+    }
+    for (struct grp_group *group = LIST_OBJECT(list_last(&table->all), struct grp_group, node);
+         group != NULL && group->serial > checked;
+         group = LIST_OBJECT(list_prev(&table->all, &group->node), struct grp_group, node)) {
+        list_visit(list, group, view == NULL ? NULL : &names);
+    }
+    if (view != NULL) {
+        free(view->names.data);
+        view->names = names;
+        view->serial = table->serial;
+        view->due_us = names.failed ? 0 : view->due_us;
+    }
 }
 
 /* Charge the memory that a listing has now. @return as grp_admit_query */
@@ -368,26 +448,23 @@ static void listing_next(struct listing *list)
         host->strand_post(host->ctx, &shard->strand, &list->turn.task);
     }
     pthread_mutex_unlock(&groups->mu);
-    if (shard == NULL) {
-        list_end(list);
+    if (shard == NULL) { /* the calls of the last shard must not wait for the response */
+        list->turn.task.run = list_end;
+        host->post(host->ctx, &list->turn.task);
     }
 }
 
 static void list_run(struct sti_task *task)
 {
     struct listing *list = STI_CONTAINER_OF(task, struct listing, turn.task);
-    const struct grp_shard *shard = list->shard;
+    struct grp_shard *shard = list->shard;
     if (shard->state == GRP_LOADING) {
         list->status = sti_err_set(&list->err, STI_E_UNAVAILABLE,
                                    "some groups are still being loaded; try again");
     }
     if (shard->state == GRP_SERVING) {
         uint32_t before = list->count;
-        GRP_FOR_EACH (group, &shard->groups) {
-            list_add(list, group);
-        }
-        grp_bulk_charge(list->broker, list->call->request,
-                        (uint64_t)(list->count - before) * GRP_ROW_STEPS);
+        list_shard(list, shard);
         if (list->status == STI_OK && list->count > before) {
             list->status = list_charge(list);
         }

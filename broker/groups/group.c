@@ -64,6 +64,7 @@ struct grp_group *grp_get(struct grp_table *table, const char *name, struct ledg
     group->next = *slot;
     *slot = group;
     list_push_back(&table->all, &group->node);
+    group->serial = ++table->serial;
     table->count++;
     return group;
 }
@@ -239,7 +240,7 @@ void grp_clear(struct grp_table *table)
         grp_drop(table, group);
     }
     free(table->slots);
-    *table = (struct grp_table){.ledger = table->ledger};
+    *table = (struct grp_table){.serial = table->serial, .ledger = table->ledger};
 }
 
 /* ---- subscriptions ------------------------------------------------------------------------- */

@@ -151,6 +151,7 @@ struct grp_topic {
 struct grp_group {
     struct grp_group *next; /* in the hash chain */
     struct list_node node;  /* in table->all */
+    uint64_t serial;        /* grows along that list */
     char *name;
     int32_t epoch;        /* grows with each change that must be stored */
     int32_t stored_epoch; /* the newest epoch that is in the log */
@@ -196,6 +197,7 @@ struct grp_group {
 struct grp_table {
     struct grp_group **slots;
     struct list all; /* the oldest first; the order of the slots differs from run to run */
+    uint64_t serial; /* of the newest group that it ever had */
     uint32_t size, count;
     struct ledger *ledger;  /* for the owners in records; NULL: nothing is charged */
     int32_t partitions_max; /* limit on partition numbers in records; 0: the default */

@@ -853,6 +853,9 @@ void grp_shard_free(struct grp_shard *shard)
     if (shard != NULL) {
         grp_clear(&shard->groups);
         grp_lags_clear(shard);
+        for (int i = 0; i < GRP_VIEWS; i++) {
+            free(shard->views[i].names.data);
+        }
         ledger_fini(&shard->queued);
         brk_journal_writer_fini(&shard->writer);
         free(shard);

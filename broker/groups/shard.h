@@ -86,13 +86,22 @@ struct grp_work {
     char owner[LEDGER_OWNER_SIZE];
 };
 
-enum { GRP_ENDED_MAX = 64 };
+enum { GRP_ENDED_MAX = 64, GRP_VIEWS = 8 };
 
 /* The producers whose transactions may have ended. */
 struct grp_ended {
     bool all;
     uint32_t count;
     int64_t producer_ids[GRP_ENDED_MAX];
+};
+
+/* The groups of a shard that a principal could see in its last listing: see describe.c. */
+struct grp_view {
+    char principal[STI_PRINCIPAL_MAX + 1];
+    uint64_t version;    /* of the users and rules */
+    uint64_t due_us;     /* all groups are checked again after this time */
+    uint64_t serial;     /* of the newest group that was checked */
+    struct buffer names; /* of the visible groups, each with its terminator */
 };
 
 struct grp_shard {
@@ -122,6 +131,7 @@ struct grp_shard {
     struct grp_table groups;
     uint32_t queries; /* number of offset queries in progress */
     struct brk_journal_load load;
+    struct grp_view views[GRP_VIEWS];
     /* lag.c */
     struct list lag_owners; /* the clients that have created the groups */
     struct list lag_turns;  /* those of them that have topics left to query */

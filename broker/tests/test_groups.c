@@ -717,6 +717,72 @@ static void a_group_starts_its_epochs_again_before_they_overflow(void **state)
     }
 }
 
+static unsigned hidden_checks;
+static char hidden_letter;
+
+static int hide_groups(void *self, const struct sti_request *request, int operation, int resource,
+                       const char *name, struct sti_err *err)
+{
+    (void)self, (void)operation, (void)err;
+    bool hidden = strcmp(request->principal, "User:bob") == 0 && resource == STI_RESOURCE_GROUP &&
+                  name[0] == hidden_letter;
+    hidden_checks += hidden;
+    return hidden ? STI_E_PERMISSION_DENIED : STI_OK;
+}
+
+static uint32_t listed_by(struct fixture *fix, const char *principal)
+{
+    struct sti_request request = brk_internal_request;
+    struct offsets o;
+    request.principal = principal;
+    offsets_init(&o, STI_GROUP_LIST, NULL, NULL);
+    o.call.request = &request;
+    hidden_checks = 0;
+    assert_int_equal(offsets_run(fix, &o), STI_OK);
+    return o.call.group_count;
+}
+
+static void group_create(struct fixture *fix, const char *name)
+{
+    struct offsets o;
+    offsets_init(&o, STI_GROUP_COMMIT, name, NULL);
+    offsets_add(&o, "t", 0, 1);
+    assert_int_equal(offsets_run(fix, &o), STI_OK);
+}
+
+static void a_repeated_listing_does_not_check_hidden_groups(void **state)
+{
+    static const struct sti_auth guard = {
+        .iface = {.struct_size = sizeof guard, .minor = STI_AUTH_MINOR, .caps = STI_AUTH_MANAGED},
+        .authorize = hide_groups};
+    struct fixture *fix = *state;
+    struct broker *broker = fix->self;
+    struct offsets o;
+    char name[16];
+    assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
+    for (int i = 0; i < 200; i++) {
+        snprintf(name, sizeof name, "e%d", i);
+        group_create(fix, name);
+    }
+    group_create(fix, "g");
+    broker->limits->auth.vtable = &guard.iface;
+    broker->limits->has_auth = true;
+    hidden_letter = 'e';
+    assert_int_equal(listed_by(fix, "User:bob"), 1);
+    assert_int_equal(listed_by(fix, "User:eve"), 201);
+    group_create(fix, "e");
+    group_create(fix, "h");
+    assert_int_equal(listed_by(fix, "User:bob"), 2);
+    assert_int_equal(hidden_checks, 1);
+    assert_int_equal(operate(fix, &o, STI_GROUP_DELETE), STI_OK);
+    group_create(fix, "g");
+    assert_int_equal(listed_by(fix, "User:bob"), 2);
+    hidden_letter = 'g'; /* a right ends at once, and a new one applies within a second */
+    assert_int_equal(listed_by(fix, "User:bob"), 1);
+    virtual_host_run(vh, TICK_US);
+    assert_int_equal(listed_by(fix, "User:bob"), 202);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -745,6 +811,7 @@ int main(void)
         TEST(a_group_starts_while_a_partition_has_no_leader),
         TEST(a_group_starts_its_epochs_again_before_they_overflow),
         TEST_FIRST_LEVEL(a_group_starts_its_epochs_again_before_they_overflow),
+        TEST(a_repeated_listing_does_not_check_hidden_groups),
         TEST(a_hundred_members_settle),
         TEST_FIRST_LEVEL(one_member_reads_everything_and_a_restart_keeps_its_offsets),
         TEST_FIRST_LEVEL(the_members_of_a_group_subscribe_to_a_limited_number_of_topics),
