@@ -255,6 +255,7 @@ void grp_classic_end_cancelled(struct grp_shard *shard, struct grp_group *group,
 
 /* Read the name of a topic, and add the topic to the group if the member's owner has room for it.
  * `request` must be allowed to describe the topic, or the group would reveal that it exists.
+ * That is checked first: a member can repeat a name a million times, and measure the time.
  * @return NULL if the group does not have it */
 static struct grp_topic *read_topic(struct broker *broker, struct grp_group *group,
                                     const struct grp_member *member,
@@ -264,13 +265,17 @@ static struct grp_topic *read_topic(struct broker *broker, struct grp_group *gro
     char name[GRP_NAME_MAX + 1];
     get_name(in, name);
     struct ledger_account *payer = member->charge.account;
-    const struct cat_topic *cat = in->failed ? NULL : cat_find(image, name);
-    if (cat != NULL &&
-        brk_is_authorized(broker, request, STI_OP_DESCRIBE, STI_RESOURCE_TOPIC, name) &&
-        grp_topic_check(group, name, cat->partition_count, payer, NULL) == STI_OK) {
+    if (in->failed || name[0] == '\0') {
+        return NULL;
+    }
+    const struct cat_topic *cat =
+        brk_is_authorized(broker, request, STI_OP_DESCRIBE, STI_RESOURCE_TOPIC, name)
+            ? cat_find(image, name)
+            : NULL;
+    if (cat != NULL && grp_topic_check(group, name, cat->partition_count, payer, NULL) == STI_OK) {
         return grp_topic_put(group, name, cat->id, cat->partition_count, payer);
     }
-    return cat == NULL ? NULL : grp_find_topic(group, name);
+    return grp_find_topic(group, name);
 }
 
 /* Note the subscription and the partitions of a member. Both are in Kafka's consumer protocol, whose

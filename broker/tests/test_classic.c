@@ -401,6 +401,31 @@ static void a_zero_byte_in_metadata_needs_the_feature_level(void **state)
     }
 }
 
+static int count_topic_checks(void *self, const struct sti_request *request, int operation,
+                              int resource, const char *name, struct sti_err *err)
+{
+    (void)request, (void)operation, (void)name, (void)err;
+    *(unsigned *)self += resource == STI_RESOURCE_TOPIC;
+    return STI_OK;
+}
+
+static void a_missing_topic_is_authorized_like_a_hidden_one(void **state)
+{
+    static const struct sti_auth guard = {.iface.struct_size = sizeof guard,
+                                          .authorize = count_topic_checks};
+    static unsigned checks;
+    struct fixture *fix = *state;
+    struct broker *broker = fix->self;
+    struct member a, b;
+    broker->limits->auth.vtable = &guard.iface;
+    broker->limits->auth.self = &checks;
+    broker->limits->has_auth = true;
+    member_init(&a, "");
+    member_init(&b, "");
+    form(fix, &a, &b);
+    assert_int_not_equal(checks, 0);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -415,6 +440,7 @@ int main(void)
         TEST(members_and_unused_ids_count_against_the_share),
         TEST(the_sync_after_a_departure_needs_quota),
         TEST(the_leader_pays_for_reading_the_assignments),
+        TEST(a_missing_topic_is_authorized_like_a_hidden_one),
         TEST(members_of_another_protocol_type_keep_their_offsets),
         TEST_FIRST_LEVEL(a_zero_byte_in_metadata_needs_the_feature_level),
         TEST_FIRST_LEVEL(classic_groups_need_the_feature_level)};
