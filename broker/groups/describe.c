@@ -429,7 +429,8 @@ static int list_charge(struct listing *list)
     size_t bytes =
         sizeof *list + list->capacity * (sizeof *list->groups + sizeof(void *)) + list->text_len;
     grp_charge_end(&list->charge);
-    return grp_admit_query(list->broker, list->call, bytes, &list->charge, &list->err);
+    return grp_admit_query(list->broker, list->call->request, bytes, &list->charge,
+                           &list->call->retry_after_ms, &list->err);
 }
 
 /* Post the listing to the next shard, or complete the call after the last one. */

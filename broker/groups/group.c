@@ -160,6 +160,17 @@ void grp_restart_epochs(struct grp_group *group)
     }
 }
 
+/* Shrink an array to `count` pointers, because nobody pays for the rest. @return the array */
+static void *pointers_fit(void *array, uint32_t count)
+{
+    if (count == 0) {
+        free(array);
+        return NULL;
+    }
+    void *smaller = realloc(array, count * sizeof(void *));
+    return smaller == NULL ? array : smaller;
+}
+
 static void topic_free(struct grp_topic *topic)
 {
     for (int32_t i = 0; i < topic->count; i++) {
@@ -708,10 +719,7 @@ void grp_remove_released(struct grp_group *group, struct grp_member *member)
         group->removed = member;
         member->epoch = grp_raise_epoch(group);
     }
-    if (group->member_count == 0) {
-        free(group->members);
-        group->members = NULL;
-    }
+    group->members = pointers_fit(group->members, group->member_count);
 }
 
 /* ---- topics -------------------------------------------------------------------------------- */
@@ -826,8 +834,7 @@ void grp_topics_trim(struct grp_group *group)
         }
     }
     if (kept < group->topic_count) {
-        struct grp_topic **topics = realloc(group->topics, (kept + 1u) * sizeof(*topics));
-        group->topics = topics == NULL ? group->topics : topics;
+        group->topics = pointers_fit(group->topics, kept);
         group->topic_count = kept;
     }
 }
@@ -900,11 +907,14 @@ void grp_topic_drop(struct grp_group *group, struct grp_topic *topic)
         if (found) {
             s->match_count--;
             memmove(&s->matches[k], &s->matches[k + 1], (s->match_count - k) * sizeof(*s->matches));
+            s->matches = pointers_fit(s->matches, s->match_count);
+            s->match_capacity = s->match_count;
         }
     }
     group->topic_count--;
     memmove(&group->topics[at], &group->topics[at + 1],
             (group->topic_count - at) * sizeof(*group->topics));
+    group->topics = pointers_fit(group->topics, group->topic_count);
     topic_free(topic);
 }
 

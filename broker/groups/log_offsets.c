@@ -434,8 +434,9 @@ struct grp_offset_query *grp_query_new(struct grp_shard *shard, size_t rows, siz
     return query;
 }
 
-int grp_query_open(struct grp_offset_query *query, const struct sti_request *request,
-                   struct sti_err *err)
+/* Count a query among the open ones of a client. @return as grp_query_open */
+static int place_take(struct grp_offset_query *query, const struct sti_request *request,
+                      uint32_t *retry_after_ms, struct sti_err *err)
 {
     char owner[LEDGER_OWNER_SIZE];
     ledger_owner_of(request, owner);
@@ -446,6 +447,7 @@ int grp_query_open(struct grp_offset_query *query, const struct sti_request *req
     enum ledger_verdict verdict = ledger_take(account, 1);
     if (verdict != LEDGER_OK) {
         int rc = ledger_refusal(account, verdict, STI_E_THROTTLED, err);
+        *retry_after_ms = GRP_RETRY_US / 1000;
         ledger_close(account);
         return rc;
     }
@@ -453,25 +455,36 @@ int grp_query_open(struct grp_offset_query *query, const struct sti_request *req
     return STI_OK;
 }
 
-int grp_query_for(struct grp_shard *shard, struct sti_group_call *call, size_t rows,
-                  size_t text_len, void (*done)(struct grp_offset_query *query),
-                  struct grp_offset_query **query, struct sti_err *err)
+int grp_query_open(struct grp_shard *shard, const struct sti_request *request, size_t rows,
+                   size_t text_len, void (*done)(struct grp_offset_query *query),
+                   struct grp_offset_query **query, uint32_t *retry_after_ms, struct sti_err *err)
 {
     struct grp_charge charge;
-    int rc = grp_admit_query(shard->broker, call, (rows + 1) * ROW_BYTES + text_len, &charge, err);
+    int rc = grp_admit_query(shard->broker, request, (rows + 1) * ROW_BYTES + text_len, &charge,
+                             retry_after_ms, err);
     *query = rc == STI_OK ? grp_query_new(shard, rows, text_len, done) : NULL;
     if (*query == NULL) {
         grp_charge_end(&charge);
         return rc != STI_OK ? rc : sti_err_set(err, STI_E_UNAVAILABLE, "out of memory");
     }
     (*query)->charge = charge;
-    (*query)->user = call;
-    (*query)->request = call->request;
-    rc = grp_query_open(*query, call->request, err);
+    rc = place_take(*query, request, retry_after_ms, err);
     if (rc != STI_OK) {
-        call->retry_after_ms = GRP_RETRY_US / 1000;
         grp_query_free(*query);
         *query = NULL;
+    }
+    return rc;
+}
+
+int grp_query_for(struct grp_shard *shard, struct sti_group_call *call, size_t rows,
+                  size_t text_len, void (*done)(struct grp_offset_query *query),
+                  struct grp_offset_query **query, struct sti_err *err)
+{
+    int rc = grp_query_open(shard, call->request, rows, text_len, done, query,
+                            &call->retry_after_ms, err);
+    if (*query != NULL) {
+        (*query)->user = call;
+        (*query)->request = call->request;
     }
     return rc;
 }

@@ -74,7 +74,7 @@ static void init_stored(struct sti_group_call *call)
                          query->count * grp_offset_len(group->name, topic->name));
         grp_mark_dirty(query->shard, group);
     }
-    free(query);
+    grp_query_free(query);
 }
 
 /* True if the results are worth storing. A group gets all partitions of a topic at once, unless
@@ -119,7 +119,7 @@ static void init_resolved(struct grp_offset_query *query)
         topic->start_query = NULL;
         grp_shard_schedule(shard, sti_now_us(shard->broker->host) + GRP_RETRY_US);
     }
-    free(query);
+    grp_query_free(query);
 }
 
 void grp_init_offsets(struct grp_shard *shard, struct grp_group *group, struct grp_topic *topic,
@@ -128,10 +128,12 @@ void grp_init_offsets(struct grp_shard *shard, struct grp_group *group, struct g
     const struct sti_group_start *from = &member->start;
     const struct sti_request request = grp_member_request(member);
     struct sti_err err;
-    struct grp_offset_query *query = grp_query_new(
-        shard, (size_t)topic->count, strlen(group->name) + strlen(topic->name) + 2, init_resolved);
-    if (query == NULL || grp_query_open(query, &request, &err) != STI_OK) {
-        free(query);
+    struct grp_offset_query *query;
+    uint32_t unused;
+    (void)grp_query_open(shard, &request, (size_t)topic->count,
+                         strlen(group->name) + strlen(topic->name) + 2, init_resolved, &query,
+                         &unused, &err);
+    if (query == NULL) {
         grp_shard_schedule(shard, sti_now_us(shard->broker->host) + GRP_RETRY_US);
         return;
     }

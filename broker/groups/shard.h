@@ -240,10 +240,10 @@ uint64_t grp_rows_steps(const struct sti_group_row *const *rows, uint32_t count)
 /* Check that the client has at most GRP_WRITE_MAX bytes in the queue of commits.
  * @return STI_OK, STI_E_THROTTLED, STI_E_UNAVAILABLE */
 int grp_admit_commit(struct grp_shard *shard, struct sti_group_call *call, struct sti_err *err);
-/* Charge the working memory of a description, listing or reset, until grp_charge_end.
+/* Charge the working memory of a listing, a wait or an offset query, until grp_charge_end.
  * @return STI_OK, STI_E_THROTTLED, STI_E_UNAVAILABLE @thread any */
-int grp_admit_query(struct broker *broker, struct sti_group_call *call, size_t bytes,
-                    struct grp_charge *charge, struct sti_err *err);
+int grp_admit_query(struct broker *broker, const struct sti_request *request, size_t bytes,
+                    struct grp_charge *charge, uint32_t *retry_after_ms, struct sti_err *err);
 /* True if the cluster's feature level allows split groups (records.h). */
 bool grp_may_split(struct broker *broker);
 /* Check that the caller is within its produce quota, and its share of a full disk.
@@ -451,16 +451,16 @@ struct grp_offset_query {
  * @return NULL if memory has run out */
 struct grp_offset_query *grp_query_new(struct grp_shard *shard, size_t rows, size_t text_len,
                                        void (*done)(struct grp_offset_query *query));
-/* Make a query count for a client, and take its turns. After STI_OK the query must be sent.
- * @return STI_OK, STI_E_THROTTLED, STI_E_UNAVAILABLE */
-int grp_query_open(struct grp_offset_query *query, const struct sti_request *request,
-                   struct sti_err *err);
-/* Like grp_query_new and grp_query_open for the query of a client, which becomes its `user`.
- * @return as grp_admit_query */
+/* Like grp_query_new, for a query that counts for a client and takes its turns. After STI_OK the
+ * query must be sent. @return STI_OK, STI_E_THROTTLED, STI_E_UNAVAILABLE */
+int grp_query_open(struct grp_shard *shard, const struct sti_request *request, size_t rows,
+                   size_t text_len, void (*done)(struct grp_offset_query *query),
+                   struct grp_offset_query **query, uint32_t *retry_after_ms, struct sti_err *err);
+/* Like grp_query_open for a call that waits for the query, and becomes its `user`. */
 int grp_query_for(struct grp_shard *shard, struct sti_group_call *call, size_t rows,
                   size_t text_len, void (*done)(struct grp_offset_query *query),
                   struct grp_offset_query **query, struct sti_err *err);
-/* Free a query of grp_query_for. */
+/* Free a query of either of them. */
 void grp_query_free(struct grp_offset_query *query);
 /* Copy a name into the query, and return the copy. */
 const char *grp_query_text(struct grp_offset_query *query, const char *text);

@@ -620,12 +620,12 @@ uint64_t grp_rows_steps(const struct sti_group_row *const *rows, uint32_t count)
 
 /* ---- queries -------------------------------------------------------------------------------- */
 
-int grp_admit_query(struct broker *broker, struct sti_group_call *call, size_t bytes,
-                    struct grp_charge *charge, struct sti_err *err)
+int grp_admit_query(struct broker *broker, const struct sti_request *request, size_t bytes,
+                    struct grp_charge *charge, uint32_t *retry_after_ms, struct sti_err *err)
 {
     struct ledger *ledger = &broker->groups->queries;
     *charge = (struct grp_charge){.account = NULL};
-    int rc = account_open(ledger, call->request, &charge->account, err);
+    int rc = account_open(ledger, request, &charge->account, err);
     if (rc != STI_OK) {
         return rc;
     }
@@ -635,7 +635,7 @@ int grp_admit_query(struct broker *broker, struct sti_group_call *call, size_t b
     amount = ledger->limits.total == 0 ? amount : MIN(amount, ledger->limits.total / 2 + 1);
     enum ledger_verdict verdict = ledger_take(charge->account, amount);
     if (verdict != LEDGER_OK) {
-        call->retry_after_ms = RETRY_MS;
+        *retry_after_ms = RETRY_MS;
         rc = ledger_refusal(charge->account, verdict, STI_E_THROTTLED, err);
         grp_charge_end(charge);
         return rc;

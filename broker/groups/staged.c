@@ -397,7 +397,8 @@ void grp_await_stable(struct grp_shard *shard, struct sti_group_call *call, grp_
         resume(shard, call, true);
         return;
     }
-    if (grp_admit_query(shard->broker, call, WAITER_BYTES, &wanted.charge, &err) != STI_OK) {
+    if (grp_admit_query(shard->broker, call->request, WAITER_BYTES, &wanted.charge,
+                        &call->retry_after_ms, &err) != STI_OK) {
         grp_call_end(call, err.code, -1, &err);
         return;
     }

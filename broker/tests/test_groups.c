@@ -783,6 +783,32 @@ static void a_repeated_listing_does_not_check_hidden_groups(void **state)
     assert_int_equal(listed_by(fix, "User:bob"), 202);
 }
 
+static void a_lookup_of_start_offsets_needs_query_memory(void **state)
+{
+    struct fixture *fix = *state;
+    struct sti_request bob = brk_internal_request;
+    struct reader r;
+    bob.principal = "User:bob";
+    fix->conf.groups.query_bytes_per_client_max = 10000;
+    fix_restart(fix);
+    struct broker *broker = fix->self;
+    struct ledger_account *account = ledger_open(&broker->groups->queries, bob.principal);
+    assert_int_equal(ledger_take(account, 10000), LEDGER_OK);
+    assert_int_equal(fix_create(fix, "t", 2, NULL, NULL), STI_OK);
+    reader_init(&r, "g", "t");
+    r.call.request = &bob;
+    assert_int_equal(reader_poll(fix, &r), STI_OK);
+    virtual_host_run(vh, TICK_US);
+    assert_false(group_g(fix)->topics[0]->ready);
+    ledger_give(account, 10000);
+    reader_await(fix, &r, 2);
+    assert_int_equal(fix_delete(fix, "t"), STI_OK);
+    reader_await(fix, &r, 0);
+    assert_int_equal(group_g(fix)->members[0]->subscription->match_capacity, 0);
+    assert_int_equal(ledger_held(account), 0);
+    ledger_close(account);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -812,6 +838,7 @@ int main(void)
         TEST(a_group_starts_its_epochs_again_before_they_overflow),
         TEST_FIRST_LEVEL(a_group_starts_its_epochs_again_before_they_overflow),
         TEST(a_repeated_listing_does_not_check_hidden_groups),
+        TEST(a_lookup_of_start_offsets_needs_query_memory),
         TEST(a_hundred_members_settle),
         TEST_FIRST_LEVEL(one_member_reads_everything_and_a_restart_keeps_its_offsets),
         TEST_FIRST_LEVEL(the_members_of_a_group_subscribe_to_a_limited_number_of_topics),
