@@ -877,7 +877,7 @@ bool grp_subscribed_before(const struct grp_group *group, const char *topic, uin
         if (s->since_index == 0 || s->since_index >= added) {
             continue;
         }
-        if (s->checked_index != 0) { /* the matches are known, and faster to search */
+        if (s->checked_index != 0 || s->match_count > 0) { /* the matches are faster to search */
             (void)topic_index(s->matches, s->match_count, topic, &found);
         } else {
             found = grp_matches((const char *const *)s->topics, s->topic_count, topic);

@@ -274,12 +274,10 @@ static void cancel(struct grp_staged *staged)
     }
 }
 
-void grp_cancel_staged(struct grp_shard *shard, const struct grp_group *group)
+void grp_cancel_staged(struct grp_group *group)
 {
-    LIST_FOR_EACH_SAFE (staged, &shard->writing, struct grp_staged, node) {
-        if (group == NULL || strcmp(staged->copy->group, group->name) == 0) {
-            cancel(staged);
-        }
+    LIST_FOR_EACH_SAFE (staged, &group->staged, struct grp_staged, in_group) {
+        cancel(staged); /* has no effect before and after the write */
     }
 }
 
@@ -491,7 +489,9 @@ void grp_settle(struct grp_shard *shard, bool all)
 
 void grp_staged_clear(struct grp_shard *shard)
 {
-    grp_cancel_staged(shard, NULL);
+    LIST_FOR_EACH_SAFE (staged, &shard->writing, struct grp_staged, node) {
+        cancel(staged);
+    }
     for (struct list_node *node; (node = list_first(&shard->staged)) != NULL;) {
         (void)finish(STI_CONTAINER_OF(node, struct grp_staged, node), false, 0);
     }

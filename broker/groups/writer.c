@@ -243,7 +243,7 @@ void grp_delete_topic(struct grp_shard *shard, struct grp_group *group, struct g
     sti_log(shard->broker->host, STI_LOG_INFO, "group_topic_deleted",
             "a topic was deleted, and with it the offsets of the group",
             STI_F_STR("group", group->name), STI_F_STR("topic", topic->name));
-    grp_cancel_staged(shard, group); /* or its offsets could follow their tombstones */
+    grp_cancel_staged(group); /* or its offsets could follow their tombstones */
     delete_offsets(shard, group, topic, topic->charge.account);
     /* Keep a past subscription, so that a new topic with this name is read from its start. This
      * also covers a topic that the group only committed offsets for. */
