@@ -11,7 +11,7 @@
 enum {
     CLIENT_ID_MAX = 64, /* bytes of the client id with which a member id begins */
     UUID_LEN = 37,      /* with the dash before it */
-    VISIT_STEPS = 16,   /* for each member, of a JOIN or SYNC that is repeated */
+    VISIT_STEPS = 16,   /* for each member, of a repeated JOIN or SYNC; for each unused id */
     ID_SIZE = GRP_NAME_MAX + 1
 };
 
@@ -220,21 +220,36 @@ static int sync_or_heartbeat(struct grp_shard *shard, struct sti_group_classic *
                                                : rebalancing(group, err);
 }
 
+/* Forget an id that was not used yet. The search can be long, so it has the rate of large calls.
+ * @param unknown  the result if there is no such id */
+static int pending_leave(struct grp_shard *shard, struct grp_group *group,
+                         struct sti_group_classic *call, int unknown, struct sti_err *err)
+{
+    int rc = grp_bulk_admit(shard->broker, call->request,
+                            (uint64_t)group->classic->pending_count * VISIT_STEPS,
+                            &call->retry_after_ms, err);
+    struct grp_pending **pending = rc == STI_OK ? grp_pending_find(group, call->member_id) : NULL;
+    if (pending == NULL) {
+        return rc == STI_OK ? unknown : rc;
+    }
+    grp_pending_remove(group, pending);
+    grp_mark_dirty(shard, group); /* a rebalance may have waited for it */
+    return STI_OK;
+}
+
 /* Tools remove members this way from groups of any kind. */
-static int leave(struct grp_shard *shard, const struct sti_group_classic *call, struct sti_err *err)
+static int leave(struct grp_shard *shard, struct sti_group_classic *call, struct sti_err *err)
 {
     struct grp_group *group = grp_find(&shard->groups, call->group);
-    struct grp_pending **pending = grp_pending_find(group, call->member_id);
     struct grp_member *member = NULL;
-    int rc = STI_OK;
     if (group != NULL && call->member_id[0] == '\0') {
         member = grp_find_instance(group, call->instance_id);
     }
-    if (pending != NULL) {
-        grp_pending_remove(group, pending);
-        grp_mark_dirty(shard, group); /* a rebalance may have waited for it */
-    } else if (member == NULL) {
-        rc = grp_find_named(group, call->member_id, call->instance_id, &member, err);
+    int rc = member != NULL
+                 ? STI_OK
+                 : grp_find_named(group, call->member_id, call->instance_id, &member, err);
+    if (member == NULL && group != NULL && group->classic != NULL) {
+        return pending_leave(shard, group, call, rc, err);
     }
     if (group != NULL && member != NULL) {
         grp_set_cause(group, call->request);

@@ -226,6 +226,7 @@ static int reset_admit(const struct grp_offset_query *query, struct sti_group_ca
     if (rc == STI_OK && group != NULL) {
         /* Keep the group from expiring before the offsets are stored. */
         group->active_ms = sti_now_ms(shard->broker->host);
+        grp_bulk_charge(shard->broker, call->request, grp_visit_steps(group));
         grp_refresh(shard, group);
         grp_mark_dirty(shard, group);
     }

@@ -247,7 +247,8 @@ int grp_delete_partitions(struct grp_shard *shard, struct sti_group_call *call, 
     if (rc != STI_OK) {
         return rc;
     }
-    grp_bulk_charge(shard->broker, call->request, (uint64_t)call->row_count * GRP_ROW_STEPS);
+    grp_bulk_charge(shard->broker, call->request,
+                    (uint64_t)call->row_count * GRP_ROW_STEPS + grp_visit_steps(group));
     bool refreshed = grp_refresh(shard, group);
     grp_mark_dirty(shard, group);
     if (!refreshed) {

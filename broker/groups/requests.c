@@ -590,6 +590,7 @@ static int delete_offsets_begin(struct grp_shard *shard, struct sti_group_call *
     if (group == NULL || group->deleting) {
         return sti_err_set(err, STI_E_NOT_FOUND, "there is no group %.80s", call->group);
     }
+    grp_bulk_charge(shard->broker, call->request, grp_visit_steps(group));
     bool refreshed = grp_refresh(shard, group);
     grp_mark_dirty(shard, group);
     if (!refreshed) {
@@ -626,6 +627,17 @@ static int delete_offsets_begin(struct grp_shard *shard, struct sti_group_call *
     return STI_OK;
 }
 
+/* Check the rate of large calls, before any row is visited. The operations charge what they do. */
+static int call_admit(struct grp_shard *shard, struct sti_group_call *call, struct sti_err *err)
+{
+    bool refreshes =
+        call->operation == STI_GROUP_RESET || call->operation == STI_GROUP_DELETE_OFFSETS;
+    const struct grp_group *group = refreshes ? grp_find(&shard->groups, call->group) : NULL;
+    uint64_t steps =
+        (uint64_t)call->row_count * GRP_ROW_STEPS + (group == NULL ? 0 : grp_visit_steps(group));
+    return grp_bulk_check(shard->broker, call->request, steps, &call->retry_after_ms, err);
+}
+
 static void call_execute(struct grp_shard *shard, struct sti_group_call *call, bool stable)
 {
     struct sti_err err;
@@ -634,9 +646,8 @@ static void call_execute(struct grp_shard *shard, struct sti_group_call *call, b
     if (shard->state == GRP_LOADING && is_kafka(call)) {
         leader = shard->broker->host->node->node_id;
     }
-    if (rc == STI_OK) { /* before any row is visited; the operations charge what they do */
-        rc = grp_bulk_check(shard->broker, call->request, (uint64_t)call->row_count * GRP_ROW_STEPS,
-                            &call->retry_after_ms, &err);
+    if (rc == STI_OK) {
+        rc = call_admit(shard, call, &err);
     }
     int operation = rc == STI_OK ? call->operation : 0;
     bool ends = operation == 0; /* otherwise a successful operation completes the call itself */

@@ -235,6 +235,8 @@ int grp_bulk_admit(struct broker *broker, const struct sti_request *request, uin
 int grp_bulk_check(struct broker *broker, const struct sti_request *request, uint64_t steps,
                    uint32_t *retry_after_ms, struct sti_err *err);
 void grp_bulk_charge(struct broker *broker, const struct sti_request *request, uint64_t steps);
+/* The steps of a call that visits all members, topics and partitions of a group. */
+uint64_t grp_visit_steps(const struct grp_group *group);
 /* The steps for the rows of a call, with their metadata. */
 uint64_t grp_rows_steps(const struct sti_group_row *const *rows, uint32_t count);
 /* Check that the client has at most GRP_WRITE_MAX bytes in the queue of commits.

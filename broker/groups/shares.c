@@ -19,8 +19,11 @@ enum {
     OFFSET_RECORD_BYTES = 64,
     RETRY_MS = 50,
     DEBT_MS = 10000, /* a rebalance may overdraw a quota this far, because producers use it up */
-    FREE_US = 1000,  /* shorter work is not charged */
+    FREE_US = 100,   /* shorter work is not charged */
     STEPS_PER_US = 250,
+    MEMBER_STEPS = 16, /* to visit a member, a topic and a partition of a group */
+    TOPIC_STEPS = 64,
+    PARTITION_STEPS = 4,
     BULK_STEPS = 128 * GRP_ROW_STEPS, /* smaller calls are not charged */
     LARGE_STEPS = 1 << 18             /* an assignment of this size can take a millisecond */
 };
@@ -607,6 +610,15 @@ int grp_bulk_admit(struct broker *broker, const struct sti_request *request, uin
         grp_bulk_charge(broker, request, steps);
     }
     return rc;
+}
+
+uint64_t grp_visit_steps(const struct grp_group *group)
+{
+    uint64_t steps = (uint64_t)group->member_count * MEMBER_STEPS;
+    for (uint32_t t = 0; t < group->topic_count; t++) {
+        steps += TOPIC_STEPS + (uint64_t)group->topics[t]->count * PARTITION_STEPS;
+    }
+    return steps;
 }
 
 uint64_t grp_rows_steps(const struct sti_group_row *const *rows, uint32_t count)

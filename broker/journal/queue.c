@@ -3,7 +3,9 @@
 
 #include "lib/base/owner_key.h"
 
-enum { SLICE_US = 5000 /* after this time, waiting calls let the strand's other tasks run */ };
+/* After this time, waiting calls let the strand's other tasks run. The end of a write is one of them,
+ * so each small write of another client can take this much longer. */
+enum { SLICE_US = 100 };
 
 /* Take the first call of the next lane that has one. A call must be waiting. */
 static struct sti_task *pop(struct brk_journal_queue *queue)

@@ -2,7 +2,7 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "broker/groups/groups.h"
+#include "broker/groups/shard.h"
 #include "group_fixture.h"
 #include "streamit/broker_classic.h"
 
@@ -426,6 +426,36 @@ static void a_missing_topic_is_authorized_like_a_hidden_one(void **state)
     assert_int_not_equal(checks, 0);
 }
 
+static void small_calls_that_search_a_large_group_have_a_rate(void **state)
+{
+    static const uint8_t id[16];
+    struct fixture *fix = *state;
+    struct member a, b, unknown;
+    struct offsets o;
+    fix->conf.groups.match_steps_per_client_per_s = 10000;
+    fix_restart(fix);
+    member_init(&a, "");
+    member_init(&b, "");
+    member_init(&unknown, "");
+    form(fix, &a, &b);
+    const struct broker *broker = fix->self;
+    struct grp_group *group = grp_find(&broker->groups->shards['g' % 2]->groups, "g");
+    for (int i = 0; i < 4000; i++) {
+        assert_true(grp_pending_add(group, "unused", GRP_NEVER, NULL));
+    }
+    snprintf(unknown.id, sizeof unknown.id, "none");
+    assert_int_equal(call(fix, &unknown, STI_CLASSIC_LEAVE), STI_E_UNKNOWN_MEMBER);
+    assert_int_equal(call(fix, &unknown, STI_CLASSIC_LEAVE), STI_E_THROTTLED);
+    assert_int_equal(call(fix, &b, STI_CLASSIC_LEAVE), STI_OK);
+    assert_non_null(grp_topic_put(group, "t", id, 10000, NULL));
+    offsets_init(&o, STI_GROUP_DELETE_OFFSETS, "g", NULL);
+    offsets_add(&o, "t", 0, 0);
+    o.call.request = &a.request;
+    assert_int_equal(fix->vt->group_call(fix->self, &o.call, NULL), STI_OK);
+    flag_wait(&o.done, 1);
+    assert_int_equal(o.call.status, STI_E_THROTTLED);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -441,6 +471,7 @@ int main(void)
         TEST(the_sync_after_a_departure_needs_quota),
         TEST(the_leader_pays_for_reading_the_assignments),
         TEST(a_missing_topic_is_authorized_like_a_hidden_one),
+        TEST(small_calls_that_search_a_large_group_have_a_rate),
         TEST(members_of_another_protocol_type_keep_their_offsets),
         TEST_FIRST_LEVEL(a_zero_byte_in_metadata_needs_the_feature_level),
         TEST_FIRST_LEVEL(classic_groups_need_the_feature_level)};
