@@ -40,7 +40,13 @@ void h2_call_unref(struct h2_call *call)
 
 void h2_call_set_client(struct h2_call *call, uint64_t client)
 {
-    net_conn_set_client(&call->conn->base, client);
+    struct conn *conn = call->conn;
+    net_conn_set_client(&conn->base, client);
+    if (conn->h2->conf.net.authenticates && !call->named) {
+        call->named = conn->named = true;
+        conn->named_calls++;
+        conn->unnamed_input = 0;
+    }
 }
 
 void h2_call_charge(struct h2_call *call, uint64_t work_us)
@@ -143,7 +149,11 @@ static void call_close(struct h2_call *call, const struct h2_status *status)
     }
     h2_call_drop_in(call);
     if (message != NULL && message->left < message->len) {
-        h2_message_queued(call); /* the output may still point into this message */
+        /* The output may still point into the first slices. The others could keep files open. */
+        while (message->count > message->at + (message->pos > 0 ? 1 : 0)) {
+            sti_slice_release(&message->slices[--message->count]);
+        }
+        h2_message_queued(call);
     }
     while ((message = call->out) != NULL) {
         call->out = message->next;
@@ -157,7 +167,9 @@ static void call_close(struct h2_call *call, const struct h2_status *status)
     call->trailers = NULL;
     list_remove(&call->sending_node);
     list_remove(&call->window_update_node);
+    list_remove(&call->waiting_node);
     list_remove(&call->conn_node);
+    conn->named_calls -= call->named ? 1 : 0;
     (void)atomic_fetch_sub(&conn->h2->calls, 1);
     if (call->refused) {
         conn->refused_calls--;
@@ -322,6 +334,7 @@ void h2_call_begin(struct conn *conn, int32_t stream, bool ended)
     call->has_stream = true;
     call->in_ended = ended;
     call->window_out = conn->stream_window_out;
+    h2_schedule_stall_check(conn);
     if (timeout_us != UINT64_MAX) {
         call->deadline_us = h2_now_us(conn) + timeout_us;
         net_check_at(&conn->base, call->deadline_us);
@@ -356,7 +369,7 @@ void h2_call_in_ended(struct h2_call *call)
     } else if (call->dialed) {
         h2_call_fail(call, H2_GRPC_INTERNAL, "the other side ended the call without a status");
     } else {
-        h2_call_deliver(call);
+        h2_call_offer(call);
     }
 }
 
@@ -515,7 +528,8 @@ static void on_message_done(struct net_mark *mark, bool sent)
     if (sent && !call->closed) {
         call->out_us = h2_now_us(call->conn);
         if (!message->last) {
-            call->conn->h2->events->sent(call);
+            call->sents++;
+            h2_call_step(call, message->len);
         } else if (!call->dialed) {
             call_close_with(call, H2_GRPC_OK, "");
         }
@@ -602,7 +616,7 @@ static void run_requests(struct net_task *task)
         call->open = call->open || (requests & REQUEST_OPEN) != 0;
         call->reads += requests / REQUEST_READ;
         h2_call_schedule_send(call);
-        h2_call_deliver(call);
+        h2_call_offer(call);
         h2_schedule_window_update(call);
         deliver_trailers(call);
     }

@@ -175,11 +175,11 @@ static uint64_t check_backlog(struct conn *conn, uint64_t now_us)
 }
 
 /* The time since which the peer has held up a message of the call, by not sending or not reading
- * it. Returns `now_us` if a message is held up only by this side, and UINT64_MAX if no message is
- * in progress. */
+ * it. Returns `now_us` if a message is held up only by this side, or if the first one has not begun.
+ * Returns UINT64_MAX if no message is in progress. */
 static uint64_t stalled_since(const struct h2_call *call, uint64_t now_us)
 {
-    uint64_t in_us = UINT64_MAX, out_us = UINT64_MAX;
+    uint64_t in_us = call->in_us == 0 ? now_us : UINT64_MAX, out_us = UINT64_MAX;
     if (call->prefix_have > 0) {
         in_us = call->window_in > 0 && !net_waiter_is_queued(&call->waiter) ? call->in_us : now_us;
     }

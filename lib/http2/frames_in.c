@@ -14,6 +14,8 @@
  *
  * Refusals and control frames are charged to no account. While UNSENT_MAX of them wait to be sent,
  * no further frame is handled. A peer that reads nothing is closed by lib/net after stall_ms.
+ *
+ * A frame of 20 bytes can stand for 16 KiB of headers. So a turn also ends when it takes too long.
  */
 #include <stdlib.h>
 #include <string.h>
@@ -25,6 +27,8 @@ enum {
     LOOKAHEAD_BYTES = 256, /* enough for the frames that precede the next payload */
     UNSENT_MAX = 64,       /* refusals and control frames */
     READS_PER_TURN = 4,    /* then other connections get their turn */
+    CHECK_FRAMES = 32,     /* between two checks of the length of a turn */
+    UNNAMED_MAX = 4096,    /* see h2_call_set_client; more than the frames of 1,024 refused calls */
     WINDOW_UPDATE = 4,     /* the payload size of a WINDOW_UPDATE frame */
     TLS_HANDSHAKE = 22     /* the first byte from a TLS client */
 };
@@ -32,6 +36,19 @@ enum {
 static int feed(struct conn *conn, const uint8_t *data, size_t len)
 {
     return nghttp2_session_mem_recv(conn->session, data, len) < 0 ? -1 : 0;
+}
+
+/* Count a read or a frame. End a connection that keeps using the share of its last client. */
+static void count_input(struct conn *conn)
+{
+    if (conn->named_calls > 0 || !conn->named || ++conn->unnamed_input < UNNAMED_MAX) {
+        return;
+    }
+    if (conn->unnamed_input < 2 * UNNAMED_MAX) {
+        net_conn_drain(&conn->base);
+    } else {
+        h2_conn_reject(conn, NGHTTP2_ENHANCE_YOUR_CALM);
+    }
 }
 
 /* ---- receive windows ------------------------------------------------------------------------- */
@@ -92,6 +109,8 @@ static int frame_begin(struct conn *conn)
 {
     const uint8_t *h = conn->in.header;
     uint32_t len = load_be32(h) >> 8;
+    count_input(conn);
+    conn->in.frames++;
     conn->in.left = len;
     conn->in.call = NULL;
     /* Ignore two violations of HTTP/2 for which nghttp2 would close the connection. gRPC's C core
@@ -185,6 +204,15 @@ static bool is_backlogged(const struct conn *conn)
            UNSENT_MAX;
 }
 
+static bool is_turn_over(struct conn *conn)
+{
+    if (conn->in.frames < CHECK_FRAMES) {
+        return false;
+    }
+    conn->in.frames = 0;
+    return !h2_may_step(conn);
+}
+
 /* Stop reading, and keep the input that is not handled yet. @return 0; -1 if memory has run out */
 static int pause_input(struct conn *conn, const uint8_t *data, size_t len)
 {
@@ -222,7 +250,7 @@ static int parse_input(struct conn *conn, const uint8_t *data, size_t len)
     while (len > 0 && !conn->base.closing) {
         size_t n;
         int rc = 0;
-        if (conn->in.have == 0 && is_backlogged(conn)) {
+        if (conn->in.have == 0 && (is_backlogged(conn) || is_turn_over(conn))) {
             return pause_input(conn, data, len);
         }
         if (conn->in.preface_left > 0) {
@@ -299,6 +327,7 @@ bool h2_conn_read(struct net_conn *base)
     struct loop *loop = conn->loop;
     uint8_t *rest = conn->in.rest;
     int reads = READS_PER_TURN;
+    conn->in.frames = 0;
     if (rest != NULL) {
         conn->in.rest = NULL;
         conn->pinged_us = 0;
@@ -318,6 +347,8 @@ bool h2_conn_read(struct net_conn *base)
             return got == 0;
         }
         conn->pinged_us = 0;
+        conn->steps = 0;
+        count_input(conn);
         size_t filled = MIN((size_t)got, direct);
         if ((filled > 0 && advance_direct(conn, filled) != 0) ||
             parse_input(conn, loop->scratch, (size_t)got - filled) != 0) {
@@ -327,5 +358,6 @@ bool h2_conn_read(struct net_conn *base)
             break; /* the socket is empty; epoll reports further input */
         }
     }
+    h2_conn_resume(conn); /* the rest of a long turn needs no event */
     return true;
 }

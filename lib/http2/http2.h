@@ -99,8 +99,8 @@ struct h2_events {
     /* Optional: the call is about to fail, because there is no memory for its messages. The user
      * may call h2_call_abort to choose the status. @param err  STI_E_THROTTLED, and the reason */
     void (*throttled)(struct h2_call *call, const struct sti_err *err);
-    /* Optional: the call has been sending or receiving for net.stall_ms, without a stall. This
-     * repeats at that interval. The user may call h2_call_abort. */
+    /* Optional: the call has been sending or receiving for net.stall_ms, without a stall, or
+     * has had no message yet. This repeats at that interval. The user may call h2_call_abort. */
     void (*lingers)(struct h2_call *call);
 };
 
@@ -150,7 +150,9 @@ void h2_stats(const struct h2 *h2, struct h2_stats *out);
 /* Take and drop a reference. @thread any */
 void h2_call_ref(struct h2_call *call);
 void h2_call_unref(struct h2_call *call);
-/* Call net_conn_set_client for the call's connection. @thread the loop of the call */
+/* Call net_conn_set_client for the call's connection. The credentials may be revoked later. So with
+ * net.authenticates, the connection is drained, and then closed, if it sends thousands of frames
+ * while no such call is open. @thread the loop of the call, in `begin` */
 void h2_call_set_client(struct h2_call *call, uint64_t client);
 /* Call net_conn_charge for the call's connection. @thread any */
 void h2_call_charge(struct h2_call *call, uint64_t work_us);

@@ -35,6 +35,7 @@ enum {
 struct loop {
     struct headers *spare_headers;
     struct list incoming;     /* calls with partial or undelivered messages, by progress_us */
+    uint64_t stepped_us;      /* the last check of steps.c */
     uint8_t scratch[SCRATCH]; /* receives all input that is not read directly into a message */
 };
 
@@ -77,6 +78,7 @@ struct conn {
         struct h2_call *call; /* the receiver of a DATA frame, or NULL */
         uint8_t *rest;        /* input that was read before a pause, or NULL */
         size_t rest_len;
+        uint32_t frames; /* since the turn began, or since its length was checked */
     } in;
     uint32_t refused_calls;  /* calls with `refused` */
     uint64_t backlog_bytes;  /* at the last check */
@@ -88,6 +90,15 @@ struct conn {
     uint32_t stream_window_out, frame_out_max; /* from the peer's SETTINGS */
     struct list sending;                       /* calls that can send something now */
     struct list window_updates;                /* calls that need a WINDOW_UPDATE */
+    /* See steps.c. */
+    uint64_t steps;            /* since the last read or check */
+    struct list waiting;       /* calls whose events wait for the client's turn */
+    struct net_task turn_task; /* runs them; holds a reference while `waits` is set */
+    bool waits;
+    /* See h2_call_set_client. */
+    bool named;             /* a call has named the client */
+    uint32_t named_calls;   /* the open calls that have done so */
+    uint32_t unnamed_input; /* reads and frames since the last of them has closed */
 };
 
 /* A received header block. */
@@ -132,13 +143,14 @@ struct h2_call {
     struct final_status *abort_status; /* from h2_call_abort; NULL if memory had run out */
 
     /* Only the loop uses the fields below. */
-    struct list_node conn_node, sending_node, window_update_node, incoming_node;
+    struct list_node conn_node, sending_node, window_update_node, incoming_node, waiting_node;
     int32_t stream;
     bool dialed, closed;
     bool has_stream; /* the stream exists in nghttp2 */
     bool in_ended;   /* the peer has ended its side of the stream */
     bool open;       /* the user has called h2_call_open */
     bool refused;    /* the user has finished the call in `begin` */
+    bool named;      /* the user has called h2_call_set_client */
     bool headers_sent;
     bool last_queued; /* the end of the stream is in the output, or has been sent */
     uint64_t deadline_us;
@@ -164,6 +176,7 @@ struct h2_call {
     struct message *out, **out_end;
     uint64_t output_bytes; /* of those in the output; charged to the account once it is closed */
     int64_t window_out;
+    unsigned sents; /* events `sent` that are due */
 
     /* Only for a dialed call. */
     struct dial_request *request;
@@ -295,6 +308,22 @@ void h2_call_drop_in(struct h2_call *call);
 /* The callback `reclaim` of lib/net: end one call whose messages have stalled.
  * @param include_waiting  a message that waits for the budget also counts as stalled */
 void h2_reclaim(void *ctx, unsigned loop_index, bool include_waiting);
+
+/* ---- steps.c --------------------------------------------------------------------------------- */
+
+/* False if the turn of the connection's client has become too long. This reads the clock. */
+bool h2_may_step(struct conn *conn);
+/* Run the events `sent` and `received` that are due for a call, now or in a later turn of its client.
+ * @param bytes  of the message that they are about */
+void h2_call_step(struct h2_call *call, uint64_t bytes);
+
+/* Call h2_call_step if the user waits for a message, or for the end, that has arrived. */
+static inline void h2_call_offer(struct h2_call *call)
+{
+    if (call->reads > 0 && (call->ready != NULL || call->in_ended)) {
+        h2_call_step(call, call->ready != NULL ? call->ready->len : 0);
+    }
+}
 
 /* ---- dial.c ---------------------------------------------------------------------------------- */
 

@@ -1,0 +1,311 @@
+/* test_turns.c -- a client's share of the loop. The test's thread runs the loop and sets its clock. */
+#include <setjmp.h>
+#include <stdarg.h>
+#include <stddef.h>
+#include <stdint.h>
+
+#include <cmocka.h>
+#include <string.h>
+#include <sys/socket.h>
+#include <unistd.h>
+
+#include "../http2_internal.h"
+#include "lib/net/net_internal.h"
+#include "raw_client.h"
+#include "test_host.h"
+
+enum { CLIENT = 1, OTHER = 2, STALL_MS = 30000, MESSAGES = 100, DEBT_US = 100000 };
+
+static struct test_host *th;
+static struct sti_host host;
+static struct h2 *h2;
+static struct net_conn *conn;
+static struct h2_call *last_call;
+static int pair[2];
+static uint64_t now_us, event_us; /* event_us: the time that each call and message takes */
+static unsigned begun, received, sent, lingered, released;
+static bool repeats; /* each `sent` sends another message */
+
+static uint64_t clock_us(void *ctx, int clock_id)
+{
+    (void)ctx;
+    (void)clock_id;
+    return now_us;
+}
+
+static void on_begin(void *ctx, struct h2_call *call, const struct h2_request *request)
+{
+    (void)ctx;
+    (void)request;
+    last_call = call;
+    begun++;
+    now_us += event_us;
+    h2_call_set_client(call, CLIENT);
+    h2_call_read(call);
+}
+
+static void on_received(struct h2_call *call, struct sti_slice *message)
+{
+    assert_int_equal(message->data[0], received++);
+    now_us += event_us;
+    sti_slice_release(message);
+    h2_call_read(call);
+}
+
+static void send_byte(struct h2_call *call)
+{
+    struct sti_slice slice = sti_slice_borrow("x", 1);
+    assert_int_equal(h2_call_send(call, &slice, 1), STI_OK);
+}
+
+static void on_sent(struct h2_call *call)
+{
+    sent++;
+    if (repeats) {
+        send_byte(call);
+    }
+}
+
+static void on_closed(struct h2_call *call, const struct h2_status *status)
+{
+    (void)call;
+    (void)status;
+}
+
+static void on_lingers(struct h2_call *call)
+{
+    (void)call;
+    lingered++;
+}
+
+static const struct h2_events events = {.begin = on_begin,
+                                        .received = on_received,
+                                        .sent = on_sent,
+                                        .closed = on_closed,
+                                        .lingers = on_lingers};
+
+static void passes(int count)
+{
+    uint8_t output[4096];
+    for (int i = 0; i < count && !conn->closed; i++) {
+        net_schedule_flush(conn); /* so that the pass does not wait */
+        net_loop_pass(conn->loop);
+        (void)!recv(pair[1], output, sizeof output, MSG_DONTWAIT);
+    }
+}
+
+/* Open one connection with one call, on a loop that has another client too. */
+static int setup(void **state)
+{
+    const struct h2_conf conf = {
+        .net = {.loops = 1, .loop_share_percent = 50, .authenticates = true, .stall_ms = STALL_MS},
+        .calls_per_connection_max = 2 * MESSAGES,
+        .message_bytes_max = 1000};
+    (void)state;
+    now_us = 1000000;
+    event_us = begun = received = sent = lingered = released = 0;
+    repeats = false;
+    th = test_host_new("/tmp", 1);
+    host = *test_host_for(th, "http2");
+    host.clock_us = clock_us;
+    assert_int_equal(h2_new(&host, &conf, &events, NULL, &h2, NULL), STI_OK);
+    net_current_loop = h2->net->loops;
+    assert_int_equal(socketpair(AF_UNIX, SOCK_STREAM | SOCK_NONBLOCK, 0, pair), 0);
+    conn = net_conn_new(h2->net, pair[0]);
+    conn->address_hash = CLIENT;
+    net_conn_ref(conn);
+    net_accept_admit(&conn->task);
+    (void)net_fair_is_shared(&conn->loop->fair, OTHER, now_us);
+    assert_true(raw_send(pair[1], NGHTTP2_CLIENT_MAGIC, NGHTTP2_CLIENT_MAGIC_LEN) &&
+                raw_frame(pair[1], RAW_SETTINGS, 0, 0, "", 0) && raw_call(pair[1], 1, "/t", false));
+    passes(2);
+    return 0;
+}
+
+static int teardown(void **state)
+{
+    (void)state;
+    atomic_store(&conn->loop->stop_requested, STOP_ABORT);
+    do {
+        net_loop_pass(conn->loop);
+    } while (conn->loop->deferred != NULL || atomic_load(&conn->loop->posted) != NULL);
+    net_conn_unref(conn);
+    net_current_loop = NULL;
+    h2_free(h2);
+    (void)close(pair[1]);
+    test_host_free(th);
+    return 0;
+}
+
+/* Let the other client have a turn. @return true if CLIENT must then wait */
+static bool other_works(void)
+{
+    net_fair_charge(&conn->loop->fair, OTHER, now_us, now_us);
+    return !net_conn_has_turn(conn);
+}
+
+static void test_a_stream_waits_for_its_turn(void **state)
+{
+    (void)state;
+    net_conn_charge(conn, DEBT_US);
+    assert_true(other_works());
+    repeats = true;
+    send_byte(last_call);
+    passes(MESSAGES);
+    assert_in_range(sent, 1, 10);
+    now_us += 2 * (uint64_t)DEBT_US;
+    passes(MESSAGES);
+    assert_true(sent > MESSAGES / 2);
+}
+
+static void test_buffered_messages_wait_for_their_turn(void **state)
+{
+    (void)state;
+    for (uint8_t i = 0; i < MESSAGES; i++) {
+        assert_true(raw_message(pair[1], 1, &i, 1, 1, false));
+        if (i % 10 == 9) { /* the socket has little room; nothing is delivered meanwhile */
+            last_call->reads = 0;
+            passes(1);
+        }
+    }
+    net_conn_charge(conn, DEBT_US);
+    assert_true(other_works());
+    h2_call_read(last_call);
+    passes(MESSAGES);
+    assert_in_range(received, 1, 10);
+    now_us += 2 * (uint64_t)DEBT_US;
+    passes(MESSAGES);
+    assert_int_equal(received, MESSAGES);
+}
+
+static void test_messages_of_one_read_take_several_passes_in_order(void **state)
+{
+    uint8_t frames[MESSAGES][FRAME_HEADER + PREFIX + 1] = {{0}};
+    (void)state;
+    for (uint8_t i = 0; i < MESSAGES; i++) {
+        assert_true(raw_call(pair[1], 3u + 2u * i, "/t", false));
+        passes(1);
+        frames[i][2] = PREFIX + 1;
+        store_be32(frames[i] + 5, 3u + 2u * i);
+        store_be32(frames[i] + FRAME_HEADER + 1, 1);
+        frames[i][FRAME_HEADER + PREFIX] = i;
+    }
+    event_us = 1000;
+    assert_true(raw_send(pair[1], frames, sizeof frames));
+    passes(1);
+    assert_in_range(received, 1, 20);
+    for (int i = 0; i < MESSAGES; i++, now_us += DEBT_US) {
+        passes(1);
+    }
+    assert_int_equal(received, MESSAGES);
+}
+
+static void test_calls_of_one_read_take_several_passes(void **state)
+{
+    uint8_t frames[MESSAGES * 256] = {0}, *at = frames;
+    (void)state;
+    for (uint32_t i = 0; i < MESSAGES; i++) {
+        uint32_t len = (uint32_t)raw_request(at + FRAME_HEADER, "/t");
+        store_be32(at, len << 8 | RAW_HEADERS);
+        at[4] = RAW_END_HEADERS;
+        store_be32(at + 5, 3 + 2 * i);
+        at += FRAME_HEADER + len;
+    }
+    event_us = 1000;
+    assert_true(raw_send(pair[1], frames, (size_t)(at - frames)));
+    passes(1);
+    assert_in_range(begun, 2, MESSAGES - 1);
+    for (int i = 0; i < MESSAGES; i++, now_us += DEBT_US) {
+        passes(1);
+    }
+    assert_int_equal(begun, 1 + MESSAGES);
+}
+
+static void test_aborted_calls_are_charged_but_no_timeout(void **state)
+{
+    (void)state;
+    h2_call_abort(last_call, &(struct h2_status){.code = H2_GRPC_DEADLINE_EXCEEDED, .message = ""});
+    passes(1);
+    for (uint32_t stream = 3; stream < 43; stream += 2) {
+        assert_true(stream > 3 || !other_works());
+        assert_true(raw_call(pair[1], stream, "/t", false));
+        assert_true(raw_message(pair[1], stream, "", 0, 1001, false)); /* too large */
+    }
+    passes(1);
+    assert_true(other_works());
+}
+
+static void test_a_call_without_a_message_lingers(void **state)
+{
+    (void)state;
+    now_us += 1000 * (uint64_t)STALL_MS;
+    passes(1);
+    now_us += 1000 * (uint64_t)STALL_MS;
+    passes(1);
+    assert_true(lingered > 0);
+    assert_false(last_call->closed);
+}
+
+static void send_junk(void)
+{
+    static const uint8_t frame[FRAME_HEADER] = {[3] = 99}; /* of an unknown type */
+    uint8_t frames[1000][FRAME_HEADER];
+    for (int i = 0; i < 1000; i++) {
+        memcpy(frames[i], frame, sizeof frame);
+    }
+    for (int i = 0; i < 10 && !conn->closed; i++) {
+        assert_true(raw_send(pair[1], frames, sizeof frames));
+        passes(1);
+    }
+}
+
+static void test_a_connection_uses_a_share_only_with_calls(void **state)
+{
+    (void)state;
+    send_junk();
+    assert_false(conn->draining || conn->closed);
+    assert_true(raw_frame(pair[1], RAW_RST, 0, 1, "\0\0\0\10", 4));
+    send_junk();
+    assert_true(conn->draining && conn->closed);
+}
+
+static void on_release(struct sti_slice_owner *owner)
+{
+    (void)owner;
+    released++;
+}
+
+static void test_a_reset_releases_slices_that_are_not_in_the_output(void **state)
+{
+    static const uint8_t bytes[4096];
+    static struct sti_slice_owner owner = {.unref = on_release};
+    struct sti_slice slices[MESSAGES];
+    const int socket_bytes = 1;
+    (void)state;
+    assert_int_equal(setsockopt(pair[0], SOL_SOCKET, SO_SNDBUF, &socket_bytes, sizeof(int)), 0);
+    for (int i = 0; i < MESSAGES; i++) {
+        slices[i] = sti_slice_borrow(bytes, sizeof bytes);
+        slices[i].owner = &owner;
+    }
+    assert_int_equal(h2_call_send(last_call, slices, MESSAGES), STI_OK);
+    passes(1);
+    assert_true(conn->blocked && raw_frame(pair[1], RAW_RST, 0, 1, "\0\0\0\10", 4));
+    passes(1);
+    assert_int_equal(released, MESSAGES - (INITIAL_WINDOW + 1) / sizeof bytes);
+}
+
+#define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        TEST(test_a_stream_waits_for_its_turn),
+        TEST(test_buffered_messages_wait_for_their_turn),
+        TEST(test_messages_of_one_read_take_several_passes_in_order),
+        TEST(test_calls_of_one_read_take_several_passes),
+        TEST(test_aborted_calls_are_charged_but_no_timeout),
+        TEST(test_a_call_without_a_message_lingers),
+        TEST(test_a_connection_uses_a_share_only_with_calls),
+        TEST(test_a_reset_releases_slices_that_are_not_in_the_output)};
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}
