@@ -190,7 +190,12 @@ void gsv_begin(struct gsv *gsv, struct gsv_rpc *rpc, const struct h2_request *re
     int rc = gsv_context_fill(rpc, request) ? admit(rpc, request, &err) : STI_E_NO_MEMORY;
     if (rc != STI_OK) {
         refuse(rpc, rc, &err);
-    } else if (rpc->method->payload) {
+        return;
+    }
+    if (!gsv->wire->reports_lingering && gsv->auth && !gsv_is_public(rpc)) {
+        gsv_watch_credentials(rpc);
+    }
+    if (rpc->method->payload) {
         gsv->wire->read(rpc);
     } else {
         gsv_rpc_ref(rpc);
@@ -315,6 +320,9 @@ void gsv_lingers(struct gsv_rpc *rpc)
 void gsv_closed(struct gsv_rpc *rpc)
 {
     const struct gsv_method *method = rpc->method;
+    if (rpc->watched) {
+        gsv_unwatch_credentials(rpc);
+    }
     pthread_mutex_lock(&rpc->mu);
     rpc->closed = true;
     __atomic_store_n(&rpc->request.cancelled, 1, __ATOMIC_RELAXED);

@@ -174,6 +174,7 @@ int gsv_client_enter(struct gsv_rpc *rpc, uint64_t address, struct sti_err *err)
     }
     if (displaced != NULL) {
         struct gsv_rpc *victim = STI_CONTAINER_OF(displaced, struct gsv_rpc, share);
+        gsv_rpc_leave_place(victim); /* it closes later, and until then others need the place */
         gsv_rpc_cut(victim, STI_E_THROTTLED, err);
         gsv_rpc_unref(victim);
     }

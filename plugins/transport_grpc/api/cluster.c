@@ -1,8 +1,6 @@
 /* cluster.c -- DescribeCluster and ChangeCluster. */
 #include "rpc.h"
 
-#include <string.h>
-
 #include "streamit/v1/streamit.pb-c.h"
 
 _Static_assert((int)STREAMIT__V1__NODE_STATE__NODE_FENCED == (int)STI_NODE_IS_FENCED &&
@@ -55,39 +53,16 @@ static void node_fill(const struct gsv_rpc *rpc, const struct sti_cluster_node *
     }
 }
 
-struct condition_list {
-    struct net_arena *arena;
-    Streamit__V1__NodeCondition **rows;
-    size_t count, capacity;
-};
-
-/* Add a health condition to the response. It is left out if memory has run out. */
 static void on_condition(void *arg, const char *instance, const char *name, int level,
                          const char *detail)
 {
-    struct condition_list *list = arg;
+    Streamit__V1__NodeCondition *row = gsv_list_add(arg, sizeof *row);
     (void)instance;
-    if (list->count == list->capacity) {
-        size_t capacity = list->capacity * 2 + 8;
-        void *rows = net_arena_alloc(list->arena, capacity, sizeof(void *));
-        if (rows == NULL) {
-            return;
-        }
-        if (list->count > 0) {
-            memcpy(rows, (void *)list->rows, list->count * sizeof(void *));
-        }
-        list->rows = rows;
-        list->capacity = capacity;
-    }
-    Streamit__V1__NodeCondition *row = net_arena_alloc(list->arena, 1, sizeof *row);
-    char *own_name = net_arena_strndup(list->arena, name, strlen(name));
-    char *own_detail = net_arena_strndup(list->arena, detail, strlen(detail));
-    if (row != NULL && own_name != NULL && own_detail != NULL) {
+    if (row != NULL) {
         streamit__v1__node_condition__init(row);
-        row->name = own_name;
+        row->name = gsv_list_text(arg, name);
         row->level = (Streamit__V1__HealthLevel)level;
-        row->detail = own_detail;
-        list->rows[list->count++] = row;
+        row->detail = gsv_list_text(arg, detail); /* it may end inside a character of a client */
     }
 }
 
@@ -95,10 +70,10 @@ static void on_condition(void *arg, const char *instance, const char *name, int 
 static void self_fill(struct gsv_rpc *rpc, Streamit__V1__DescribeClusterResponse *response)
 {
     const struct sti_host *host = rpc->gsv->host;
-    struct condition_list list = {.arena = &rpc->arena};
+    struct gsv_list list = {.arena = &rpc->arena};
     host->health_visit(host->ctx, on_condition, &list);
-    response->conditions = list.rows;
-    response->n_conditions = list.count;
+    response->conditions = (Streamit__V1__NodeCondition **)list.rows;
+    response->n_conditions = list.no_memory ? 0 : list.count;
     response->node_id = host->node->node_id;
     response->time_us = (int64_t)host->clock_us(host->ctx, STI_CLOCK_REALTIME);
 }

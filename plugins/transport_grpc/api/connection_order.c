@@ -5,7 +5,7 @@
  * later calls are queued. When it has reached the broker, the same thread handles the queued calls
  * in order, until one of them has to wait and stays the holder.
  *
- * A call is in at most one of a shard's two lists, through order_next.
+ * order_node links a call either among the holders of its shard, or in the queue of its holder.
  */
 #include "rpc.h"
 
@@ -18,14 +18,13 @@ bool gsv_conn_order_enter(struct gsv_rpc *rpc)
         return true;
     }
     pthread_mutex_lock(&shard->mu);
-    const struct gsv_rpc *holder = shard->holders;
-    while (holder != NULL && holder->request.connection != rpc->request.connection) {
-        holder = holder->order_next;
-    }
-    if (holder != NULL) {
-        rpc->order_next = NULL;
-        *(shard->queue_head == NULL ? &shard->queue_head : &shard->queue_tail->order_next) = rpc;
-        shard->queue_tail = rpc;
+    struct gsv_rpc *holder = NULL;
+    LIST_FOR_EACH (other, &shard->holders, struct gsv_rpc, order_node) {
+        if (other->request.connection == rpc->request.connection) {
+            holder = other;
+            list_push_back(&holder->order_queue, &rpc->order_node);
+            break;
+        }
     }
     pthread_mutex_unlock(&shard->mu);
     return holder == NULL;
@@ -36,10 +35,8 @@ void gsv_conn_order_suspend(struct gsv_rpc *rpc)
     struct gsv_shard *shard = gsv_shard_of(rpc);
     rpc->order_suspended = true;
     pthread_mutex_lock(&shard->mu);
-    if (!rpc->order_holds) {
-        rpc->order_holds = true;
-        rpc->order_next = shard->holders;
-        shard->holders = rpc;
+    if (!list_is_linked(&rpc->order_node)) {
+        list_push_front(&shard->holders, &rpc->order_node);
         (void)atomic_fetch_add(&shard->holder_count, 1);
     }
     pthread_mutex_unlock(&shard->mu);
@@ -48,28 +45,15 @@ void gsv_conn_order_suspend(struct gsv_rpc *rpc)
 /* Make the next queued call of the connection its holder. @return that call; NULL if none */
 static struct gsv_rpc *pass_on(struct gsv_shard *shard, struct gsv_rpc *holder)
 {
-    struct gsv_rpc *before = NULL;
     pthread_mutex_lock(&shard->mu);
-    struct gsv_rpc **at = &shard->holders;
-    while (*at != holder) {
-        at = &(*at)->order_next;
-    }
-    struct gsv_rpc *next = shard->queue_head;
-    while (next != NULL && next->request.connection != holder->request.connection) {
-        before = next;
-        next = next->order_next;
-    }
+    struct gsv_rpc *next =
+        LIST_OBJECT(list_pop_front(&holder->order_queue), struct gsv_rpc, order_node);
+    list_remove(&holder->order_node);
     if (next == NULL) {
-        *at = holder->order_next;
         (void)atomic_fetch_sub_explicit(&shard->holder_count, 1, memory_order_release);
     } else {
-        *(before == NULL ? &shard->queue_head : &before->order_next) = next->order_next;
-        if (next == shard->queue_tail) {
-            shard->queue_tail = before;
-        }
-        next->order_next = holder->order_next;
-        next->order_holds = true;
-        *at = next;
+        list_move_all(&next->order_queue, &holder->order_queue);
+        list_push_front(&shard->holders, &next->order_node);
         gsv_rpc_ref(next);
     }
     pthread_mutex_unlock(&shard->mu);

@@ -208,6 +208,20 @@ static int copy_small(struct gsv_fetch *fetch, struct net_arena *arena, struct s
     return rc;
 }
 
+int gsv_fetch_charge_files(struct gsv_fetch *fetch, struct net_arena *arena, struct sti_err *err)
+{
+    const struct sti_fetch *call = &fetch->call;
+    uint64_t bytes = 0, files = 0;
+    for (uint32_t r = 0; r < call->row_count; r++) {
+        bytes += sti_slices_len(call->rows[r]->slices, call->rows[r]->slice_count);
+        files += net_share_files(call->rows[r]->slices, call->rows[r]->slice_count);
+    }
+    uint64_t max = (uint64_t)fetch->rpc->gsv->conf->unread_bytes_per_client_max;
+    bool many = net_share_has_many_files(files, max);
+    int rc = gsv_client_charge(fetch->rpc, weight(fetch, many ? bytes : 0, files), true, err);
+    return rc == STI_OK && many ? copy_small(fetch, arena, err) : rc;
+}
+
 int gsv_fetch_charge(struct gsv_fetch *fetch, struct net_arena *arena, struct sti_err *err)
 {
     const struct sti_fetch *call = &fetch->call;
@@ -411,12 +425,49 @@ void gsv_fetch_out_free(struct gsv_fetch_out *outs, size_t count)
     }
 }
 
+/* ---- waiting for a turn ---- */
+
+/* @locks rpc->mu held */
+static void drop_if_closed(struct gsv_fetch *fetch)
+{
+    if (fetch->queued && fetch->rpc->closed) {
+        gsv_fetch_out_free(fetch->message.outs, fetch->message.count);
+        sti_fetch_release(&fetch->call);
+        net_arena_fini(&fetch->message.arena);
+        fetch->message = (struct gsv_fetch_message){.outs = NULL};
+    }
+}
+
+void gsv_fetch_post(struct gsv_fetch *fetch)
+{
+    struct gsv_rpc *rpc = fetch->rpc;
+    bool large = fetch->message.large;
+    pthread_mutex_lock(&rpc->mu);
+    fetch->queued = true;
+    drop_if_closed(fetch);
+    pthread_mutex_unlock(&rpc->mu);
+    (large ? gsv_rpc_post_large : gsv_rpc_post)(rpc, &fetch->task);
+}
+
+bool gsv_fetch_resume(struct gsv_fetch *fetch)
+{
+    struct gsv_rpc *rpc = fetch->rpc;
+    pthread_mutex_lock(&rpc->mu);
+    fetch->queued = false;
+    bool open = !rpc->closed;
+    pthread_mutex_unlock(&rpc->mu);
+    return open;
+}
+
 /* ---- Fetch ---- */
 
 void gsv_fetch_cancel(struct gsv_rpc *rpc)
 {
     struct gsv_fetch *fetch = rpc->state;
-    if (rpc->with_broker && !fetch->answered) {
+    if (fetch != NULL) {
+        drop_if_closed(fetch);
+    }
+    if (fetch != NULL && rpc->with_broker && !fetch->answered) {
         gsv_broker(rpc->gsv)->fetch_cancel(rpc->gsv->broker.self, &fetch->call);
     }
 }
@@ -467,10 +518,7 @@ static void finish(struct gsv_fetch *fetch)
     struct gsv_rpc *rpc = fetch->rpc;
     struct sti_err err;
     sti_err_clear(&err);
-    pthread_mutex_lock(&rpc->mu);
-    bool closed = rpc->closed;
-    pthread_mutex_unlock(&rpc->mu);
-    if (closed) { /* the client is gone */
+    if (!gsv_fetch_resume(fetch)) { /* the client is gone */
         gsv_metrics_count(rpc, STI_E_CANCELLED, 0);
     } else {
         int rc = gsv_context_recheck(rpc, &err);
@@ -478,7 +526,7 @@ static void finish(struct gsv_fetch *fetch)
             rc = answer(rpc, fetch, &err);
         }
         if (rc == GSV_FOUND_LARGE) {
-            gsv_rpc_post_large(rpc, &fetch->task); /* on_task again */
+            gsv_fetch_post(fetch); /* on_task again */
             return;
         }
         if (rc != STI_OK) {
@@ -503,11 +551,16 @@ static void on_fetched(struct sti_fetch *call)
     fetch->answered = true;
     pthread_mutex_unlock(&rpc->mu);
     gsv_unpark(rpc);
-    if (gsv_fetch_needs_executor(fetch)) {
-        fetch->task.run = on_task;
-        gsv_rpc_post(rpc, &fetch->task);
-    } else {
+    struct sti_err err;
+    if (!gsv_fetch_needs_executor(fetch)) {
         finish(fetch);
+    } else if (gsv_fetch_charge_files(fetch, &rpc->arena, &err) == STI_OK) {
+        fetch->task.run = on_task;
+        gsv_fetch_post(fetch);
+    } else {
+        sti_fetch_release(call);
+        gsv_rpc_finish(rpc, err.code, &err);
+        gsv_rpc_unref(rpc);
     }
 }
 

@@ -25,6 +25,7 @@ struct gsv_fetch {
     } message;
     bool decode;
     bool answered; /* the broker's `done` has started. @locks rpc->mu */
+    bool queued;   /* the rows wait in gsv_fetch_post. @locks rpc->mu */
     /* FetchStream only */
     bool streamed;
     uint32_t rows_left;     /* those in the watch; an error removes a row */
@@ -54,11 +55,20 @@ struct gsv_fetch_out {
  * @return NULL if the request was refused; the call has then been finished */
 struct gsv_fetch *gsv_fetch_new(struct gsv_rpc *rpc, uint32_t bytes_default,
                                 void (*done)(struct sti_fetch *call));
-/* Cancel the fetch at the broker. @locks rpc->mu held */
+/* Cancel the fetch at the broker. If the call is closed, also release rows that wait for a turn:
+ * nobody is charged for them any more. @locks rpc->mu held */
 void gsv_fetch_cancel(struct gsv_rpc *rpc);
 /* True if decoding the result is too much work for a network thread. That is always so for
  * compressed batches, which can grow to any size. */
 bool gsv_fetch_needs_executor(const struct gsv_fetch *fetch);
+/* Charge the files that the rows keep open, before they wait for a turn. If there are too many, copy
+ * their small parts into `arena`. @return as gsv_client_charge */
+int gsv_fetch_charge_files(struct gsv_fetch *fetch, struct net_arena *arena, struct sti_err *err);
+/* Run fetch->task in a turn of the client, to decode the rows or to continue at a large batch. The
+ * task must begin with gsv_fetch_resume. */
+void gsv_fetch_post(struct gsv_fetch *fetch);
+/* Take the rows back after gsv_fetch_post, if it was called. @return false if the call is closed */
+bool gsv_fetch_resume(struct gsv_fetch *fetch);
 /* Charge the bytes of the response to the client's share. If it would keep too many files open, copy
  * their small parts into `arena`. @return as gsv_client_charge */
 int gsv_fetch_charge(struct gsv_fetch *fetch, struct net_arena *arena, struct sti_err *err);

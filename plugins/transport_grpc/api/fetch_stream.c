@@ -154,6 +154,13 @@ static int send_response(struct gsv_fetch *fetch, struct sti_slice *slices, size
     return closed ? STI_E_CANCELLED : rc;
 }
 
+/* Fetch the rows again after the client has read other responses. */
+static void postpone_rows(struct gsv_fetch *fetch)
+{
+    sti_fetch_release(&fetch->call);
+    fetch->pause_ms = MAX(fetch->pause_ms, GSV_RETRY_AFTER_MS);
+}
+
 /* Fill the message with the broker's results, or continue with that. @return as gsv_fetch_out */
 static int message_fill(struct gsv_fetch *fetch, struct sti_err *err)
 {
@@ -166,8 +173,7 @@ static int message_fill(struct gsv_fetch *fetch, struct sti_err *err)
             return sti_err_set(err, STI_E_NO_MEMORY, "no memory for a response");
         }
         if (gsv_fetch_charge(fetch, &message->arena, err) != STI_OK) {
-            sti_fetch_release(call); /* fetch it again after the client has read other responses */
-            fetch->pause_ms = MAX(fetch->pause_ms, GSV_RETRY_AFTER_MS);
+            postpone_rows(fetch);
         }
     }
     while (rc == STI_OK && message->count < call->row_count) {
@@ -225,15 +231,12 @@ static void step(struct gsv_fetch *fetch)
     struct sti_err err;
     bool sent = false;
     sti_err_clear(&err);
-    pthread_mutex_lock(&rpc->mu);
-    bool closed = rpc->closed;
-    pthread_mutex_unlock(&rpc->mu);
-    int rc = closed ? STI_E_CANCELLED : gsv_context_continues(rpc, &err);
+    int rc = gsv_fetch_resume(fetch) ? gsv_context_continues(rpc, &err) : STI_E_CANCELLED;
     if (rc == STI_OK) {
         rc = message_fill(fetch, &err);
     }
     if (rc == GSV_FOUND_LARGE) {
-        gsv_rpc_post_large(rpc, &fetch->task); /* on_step_task again */
+        gsv_fetch_post(fetch); /* on_step_task again */
         return;
     }
     struct gsv_fetch_message message = fetch->message; /* the next round may begin in `answer` */
@@ -265,10 +268,14 @@ static void on_fetched(struct sti_fetch *call)
     pthread_mutex_lock(&rpc->mu);
     fetch->answered = true;
     pthread_mutex_unlock(&rpc->mu);
-    if (gsv_fetch_needs_executor(fetch)) {
+    struct sti_err err;
+    if (!gsv_fetch_needs_executor(fetch)) {
+        step(fetch);
+    } else if (gsv_fetch_charge_files(fetch, &fetch->message.arena, &err) == STI_OK) {
         fetch->task.run = on_step_task;
-        gsv_rpc_post(rpc, &fetch->task);
+        gsv_fetch_post(fetch);
     } else {
+        postpone_rows(fetch);
         step(fetch);
     }
 }

@@ -156,7 +156,7 @@ static Streamit__V1__GroupPartition **rows_out(struct gsv_rpc *rpc, uint32_t cou
 
 /* ---- members between two calls ---- */
 
-enum { MEMBERS_MAX = 4096 }; /* of a shard; beyond it the oldest is forgotten */
+enum { MEMBERS_MAX = 256 }; /* of a shard, whose polls all search them; the oldest is forgotten */
 
 struct gsv_member {
     struct gsv_member *next;

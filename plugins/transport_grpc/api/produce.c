@@ -1,7 +1,8 @@
 /* produce.c -- Produce: the batches stay in the receive buffer from the socket to the broker.
  *
  * Plain records are first encoded as batches, on the executor if there are many or if they are to
- * be compressed. Meanwhile later calls of the same connection wait (connection_order.c).
+ * be compressed. A message with very many fields is decoded there too. Meanwhile later calls of the
+ * same connection wait (connection_order.c).
  */
 #include "produce.h"
 
@@ -17,9 +18,10 @@ struct unary {
 
 /* ---- shared with produce_stream.c ---- */
 
-int gsv_produce_read(struct gsv *gsv, struct net_arena *arena, enum gsv_produce_kind kind,
+int gsv_produce_read(struct gsv_rpc *rpc, struct net_arena *arena, enum gsv_produce_kind kind,
                      struct gsv_payload *payload, struct gsv_produce **out, struct sti_err *err)
 {
+    struct gsv *gsv = rpc->gsv;
     const struct sti_slice *spans = gsv_payload_slices(payload);
     size_t count = payload->count;
     *out = NULL;
@@ -36,8 +38,12 @@ int gsv_produce_read(struct gsv *gsv, struct net_arena *arena, enum gsv_produce_
     }
     /* A message may outlive its call only if it stays charged, which only a transport can do. */
     bool may_share = count == 1 && payload->account == NULL;
+    uint64_t began_us = len > GSV_PARSE_INLINE_BYTES ? sti_now_us(gsv->host) : 0;
     int rc = gsv_produce_decode(arena, kind, spans, count,
                                 (size_t)gsv->conf->partitions_per_call_max, out, err);
+    if (began_us != 0) {
+        gsv_rpc_work(rpc, sti_now_us(gsv->host) - began_us);
+    }
     for (uint32_t i = 0; rc == STI_OK && i < (*out)->call.row_count; i++) {
         const struct gsv_produce_row *row = &(*out)->rows[i];
         (*out)->slow = (*out)->slow || (*out)->record_bytes > GSV_INLINE_BYTES ||
@@ -176,38 +182,49 @@ static void submit(struct gsv_rpc *rpc, struct unary *unary)
     }
 }
 
+/* @return false if the call has failed */
+static bool decode(struct gsv_rpc *rpc, struct unary *unary)
+{
+    struct sti_err err;
+    sti_err_clear(&err);
+    int rc =
+        gsv_produce_read(rpc, &rpc->arena, GSV_PRODUCE_UNARY, &rpc->payload, &unary->produce, &err);
+    if (rc != STI_OK || unary->produce == NULL) {
+        gsv_metrics_refused(rpc->gsv, rc);
+        fail(rpc, unary, rc, &err);
+        return false;
+    }
+    unary->produce->call.request = &rpc->request;
+    unary->produce->call.done = on_produced;
+    unary->produce->call.user = unary;
+    return true;
+}
+
 static void on_task(struct sti_task *task)
 {
     struct unary *unary = (struct unary *)(void *)task;
     struct gsv_rpc *rpc = unary->rpc;
-    submit(rpc, unary);
+    if (unary->produce != NULL || decode(rpc, unary)) {
+        submit(rpc, unary);
+    }
     gsv_conn_order_resume(rpc);
 }
 
 void gsv_produce_handle(struct gsv_rpc *rpc)
 {
-    struct gsv *gsv = rpc->gsv;
     struct unary *unary = net_arena_alloc(&rpc->arena, 1, sizeof *unary);
-    struct sti_err err;
-    sti_err_clear(&err);
     if (unary == NULL) {
         gsv_rpc_no_memory(rpc);
         gsv_rpc_unref(rpc);
         return;
     }
     unary->rpc = rpc;
-    int rc =
-        gsv_produce_read(gsv, &rpc->arena, GSV_PRODUCE_UNARY, &rpc->payload, &unary->produce, &err);
-    if (rc != STI_OK || unary->produce == NULL) {
-        gsv_metrics_refused(gsv, rc);
-        fail(rpc, unary, rc, &err);
+    bool is_long = gsv_produce_is_long(gsv_payload_slices(&rpc->payload), rpc->payload.count);
+    if (!is_long && !decode(rpc, unary)) {
         return;
     }
-    unary->produce->call.request = &rpc->request;
-    unary->produce->call.done = on_produced;
-    unary->produce->call.user = unary;
-    unary->task.run = on_task;
-    if (unary->produce->slow) {
+    if (is_long || unary->produce->slow) {
+        unary->task.run = on_task;
         gsv_conn_order_suspend(rpc);
         gsv_rpc_post(rpc, &unary->task);
     } else {

@@ -7,9 +7,10 @@
 #include "rpc.h"
 #include "streamit/v1/streamit.pb-c.h"
 
-/* Decode the message of a call.
+/* Decode the message of a call. If gsv_produce_is_long, call this on the executor; the time still
+ * counts for the client's share of the transport's thread.
  * @return as gsv_produce_decode; STI_E_MESSAGE_TOO_LARGE if it exceeds max_message_bytes */
-int gsv_produce_read(struct gsv *gsv, struct net_arena *arena, enum gsv_produce_kind kind,
+int gsv_produce_read(struct gsv_rpc *rpc, struct net_arena *arena, enum gsv_produce_kind kind,
                      struct gsv_payload *payload, struct gsv_produce **out, struct sti_err *err);
 /* Build batches from the plain records of a request, if it has any. If produce->slow is set, call
  * this on the executor. @return as gsv_records_encode */

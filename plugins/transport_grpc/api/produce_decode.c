@@ -64,6 +64,39 @@ static int count_rows(const struct layout *layout, const struct sti_slice *spans
     return STI_OK;
 }
 
+/* Skip the fields of a request or of a partition, while *skipped is within the limit.
+ * @param skipped  counts their bytes, except those of batches */
+static void skim(struct cursor *cur, bool is_partition, uint64_t *skipped)
+{
+    while (cur->left > 0 && *skipped <= GSV_PARSE_INLINE_BYTES) {
+        uint64_t before = cur->left;
+        uint32_t number, type;
+        struct cursor value = {.left = 0};
+        if (!gsv_read_key(cur, &number, &type)) {
+            return;
+        }
+        bool nested = type == GSV_WIRE_BYTES &&
+                      number == (uint32_t)(is_partition ? PARTITION_BATCH : REQUEST_PARTITIONS);
+        if (!(nested ? gsv_read_nested(cur, &value) : gsv_skip_field(cur, type))) {
+            return;
+        }
+        *skipped += before - cur->left - value.left;
+        if (!is_partition && nested) {
+            skim(&value, true, skipped);
+        }
+    }
+}
+
+bool gsv_produce_is_long(const struct sti_slice *spans, size_t count)
+{
+    uint64_t skipped = 0;
+    if (sti_slices_len(spans, count) > GSV_PARSE_INLINE_BYTES) {
+        struct cursor cur = cursor_of_slices(spans, count);
+        skim(&cur, false, &skipped);
+    }
+    return skipped > GSV_PARSE_INLINE_BYTES;
+}
+
 static int acks_of(const struct layout *layout, uint64_t value, int32_t *out, struct sti_err *err)
 {
     switch (value) {

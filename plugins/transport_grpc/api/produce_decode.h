@@ -38,6 +38,13 @@ struct gsv_produce {
 /* The type of the message. The two differ only in the fields before the partitions. */
 enum gsv_produce_kind { GSV_PRODUCE_UNARY, GSV_PRODUCE_STREAMED };
 
+/* Parsing takes time for each field, and a field can have two bytes. This many bytes take some ms. */
+enum { GSV_PARSE_INLINE_BYTES = 256 << 10 };
+
+/* True if a message has more than GSV_PARSE_INLINE_BYTES outside of its batches, so that a network
+ * thread must not decode it. This reads no more than that. */
+bool gsv_produce_is_long(const struct sti_slice *spans, size_t count);
+
 /* Decode a message that is scattered over `spans`. The rows point into the spans, which must stay
  * valid until the broker is done. Everything else is allocated from the arena. As in every proto3
  * reader the last of several equal fields counts, and unknown fields are skipped.

@@ -391,7 +391,7 @@ static int decode(struct stream *stream, struct item *item, struct sti_err *err)
 {
     struct gsv_rpc *rpc = stream->rpc;
     const struct gsv_conf *conf = rpc->gsv->conf;
-    int rc = gsv_produce_read(rpc->gsv, &item->arena, GSV_PRODUCE_STREAMED, &item->payload,
+    int rc = gsv_produce_read(rpc, &item->arena, GSV_PRODUCE_STREAMED, &item->payload,
                               &item->produce, err);
     if (rc != STI_OK) {
         return rc;
@@ -521,10 +521,12 @@ static bool advance(struct stream *stream, struct item *item, enum place place)
     struct sti_err err;
     int rc = STI_OK;
     sti_err_clear(&err);
-    if (item->produce == NULL) {
+    bool is_long = place == ON_ARRIVAL &&
+                   gsv_produce_is_long(gsv_payload_slices(&item->payload), item->payload.count);
+    if (!is_long && item->produce == NULL) {
         rc = decode(stream, item, &err);
     }
-    if (rc == STI_OK && place == ON_ARRIVAL && item->produce->slow) {
+    if (is_long || (rc == STI_OK && place == ON_ARRIVAL && item->produce->slow)) {
         pass_on(stream, item);
         return false;
     }

@@ -18,7 +18,7 @@
 #include "streamit/engine.h"
 #include "streamit/v1/streamit.pb-c.h"
 
-#define GSV_SHARDS        16u
+#define GSV_SHARDS        256u
 #define GSV_CODES         49u /* STI_STATUS_LIST and OK */
 #define GSV_CLIENT_ID_MAX 255u
 #define GSV_HOST_SIZE     256u /* bytes for a host name, with the terminating zero */
@@ -38,6 +38,9 @@ enum { GSV_PUBLIC_BYTES_MAX = 4096, GSV_PUBLIC_FIELDS_MAX = 32, GSV_PUBLIC_CALLS
 
 /* The most memory that a login or a health check holds, with its unread messages. */
 enum { GSV_PUBLIC_CALL_BYTES = 32 << 10 };
+
+/* About the seconds for which a call can outlive its token; see gsv_sweep_credentials. */
+enum { GSV_REVOKED_SWEEPS = 60 };
 
 /* How long a call lasts. */
 enum gsv_kind {
@@ -79,9 +82,9 @@ struct gsv_method_metrics {
  * produce calls. */
 struct gsv_shard {
     pthread_mutex_t mu;
-    struct list parked;                      /* of struct gsv_rpc */
-    struct gsv_rpc *holders;                 /* through order_next: see connection_order.c */
-    struct gsv_rpc *queue_head, *queue_tail; /* through order_next */
+    struct list parked;   /* of struct gsv_rpc */
+    struct list admitted; /* see gsv_watch_credentials */
+    struct list holders;  /* see connection_order.c */
     atomic_uint holder_count;
     struct gsv_member *members; /* members between two polls, oldest first (groups.c) */
     uint32_t member_count;
@@ -265,12 +268,17 @@ void gsv_conn_order_suspend(struct gsv_rpc *rpc);
 /* Handle the calls that have waited. The caller holds a reference. Any thread. */
 void gsv_conn_order_resume(struct gsv_rpc *rpc);
 
-/* ---- park.c: the list of waiting calls, for drain and stop */
+/* ---- park.c: the lists of calls, for drain, stop and expired credentials */
 void gsv_park(struct gsv_rpc *rpc);
 /* Remove a call from the list. Has no effect if it is not parked. */
 void gsv_unpark(struct gsv_rpc *rpc);
 /* Call `visit` for each parked call. A reference is held during the visit, and no lock. */
 void gsv_parked_each(struct gsv *gsv, void (*visit)(struct gsv_rpc *rpc));
+/* List an authenticated call until it is closed, if the transport does not call gsv_lingers. */
+void gsv_watch_credentials(struct gsv_rpc *rpc);
+void gsv_unwatch_credentials(struct gsv_rpc *rpc);
+/* End those of them whose credentials were invalid at GSV_REVOKED_SWEEPS calls of this function. */
+void gsv_sweep_credentials(struct gsv *gsv);
 
 /* ---- metrics.c ---- */
 void gsv_metrics_init(struct gsv *gsv);

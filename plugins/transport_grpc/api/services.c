@@ -88,6 +88,7 @@ static void sweep_run(struct sti_task *task)
 {
     struct gsv *gsv = STI_CONTAINER_OF(task, struct gsv, sweep.task);
     gsv_parked_each(gsv, end_if_revoked);
+    gsv_sweep_credentials(gsv);
     sweep_arm(gsv);
     sti_work_end(gsv->sweeping);
 }

@@ -73,6 +73,7 @@ struct gsv_wire {
     size_t call_bytes;       /* about what the transport allocates for a call, with the gsv_rpc */
     bool files;              /* slices may be ranges of a file that are not in memory */
     bool reports_disconnect; /* the transport calls gsv_connection_closed */
+    bool reports_lingering;  /* the transport calls gsv_lingers */
     /* Refuse longer messages on this call before they take memory. NULL if the transport cannot.
      * @thread within gsv_begin */
     void (*limit)(struct gsv_rpc *rpc, uint64_t bytes);
@@ -157,9 +158,11 @@ struct gsv_rpc {
     bool with_broker;        /* the broker has a fetch that may be cancelled */
     bool flush_listed;       /* gsv_later was requested */
     struct list_node parked; /* this and the next fields: @locks the shard's mu */
-    struct gsv_rpc *order_next;
-    bool order_holds;
-    bool order_suspended; /* @thread the handler's */
+    struct list_node admitted_node, order_node;
+    struct list order_queue; /* of a holder: the calls that wait for it */
+    bool order_suspended;    /* @thread the handler's */
+    bool watched;            /* see gsv_watch_credentials; constant after gsv_begin */
+    uint8_t revoked_sweeps;  /* @thread the sweep */
 
     uint64_t client_key;    /* net_share_key of an admitted call */
     struct net_share share; /* see clients.c; guarded by mu */

@@ -601,9 +601,18 @@ static void describe_topic(struct gsv_rpc *rpc, const Streamit__V1__DescribeTopi
     gsv_rpc_unref(rpc);
 }
 
+static void on_describe_task(struct sti_task *task)
+{
+    struct query *query = STI_CONTAINER_OF(task, struct query, task);
+    describe_topic(query->rpc, query->request);
+}
+
+/* Take another turn: the waits of thousands of calls can end at once, on any thread. */
 static void on_awaited(struct sti_await *await)
 {
-    describe_topic(await->user, STI_CONTAINER_OF(await, struct query, await)->request);
+    struct query *query = STI_CONTAINER_OF(await, struct query, await);
+    query->task.run = on_describe_task;
+    gsv_rpc_post(query->rpc, &query->task);
 }
 
 /* Wait for the topic's partitions first. Their offsets are unknown until they are open. */
@@ -619,8 +628,7 @@ static void await_topic(struct sti_task *task)
     *await = (struct sti_await){.struct_size = sizeof *await,
                                 .request = &rpc->request,
                                 .topic = request->name,
-                                .done = on_awaited,
-                                .user = rpc};
+                                .done = on_awaited};
     sti_err_clear(&err);
     bool can_wait = broker->iface.struct_size > offsetof(struct sti_broker, await_topic) &&
                     broker->await_topic != NULL;

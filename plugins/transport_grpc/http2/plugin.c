@@ -132,7 +132,8 @@ static const struct gsv_wire wire = {.read = wire_read,
                                      .call_bytes = sizeof(struct call) + H2_CALL_BYTES,
                                      .free = wire_free,
                                      .files = true,
-                                     .reports_disconnect = true};
+                                     .reports_disconnect = true,
+                                     .reports_lingering = true};
 
 /* ---- callbacks of lib/http2 ------------------------------------------------------------------ */
 

@@ -11,7 +11,7 @@
 #include <unistd.h>
 
 #include "fake_broker.h"
-#include "services.h"
+#include "rpc.h"
 #include "streamit/record_batch.h"
 #include "streamit/v1/streamit.pb-c.h"
 #include "test_host.h"
@@ -138,7 +138,7 @@ static void test_order(void **state)
         const struct h2_request request = {.path = "/streamit.v1.StreamIt/Produce",
                                            .authority = "",
                                            .peer = "",
-                                           .connection = (uint64_t)connection * 16,
+                                           .connection = (uint64_t)connection * GSV_SHARDS,
                                            .deadline_us = UINT64_MAX};
         gsv_begin(gsv, &calls[i].rpc, &request);
         gsv_received(&calls[i].rpc, &messages[connection * 4 + (i * 7 + i / 5) % 4], 1);

@@ -13,6 +13,7 @@
 #include <string.h>
 
 #include "fake_broker.h"
+#include "fetch.h"
 #include "lib/base/encoding.h"
 #include "lib/base/gate.h"
 #include "produce.h"
@@ -508,25 +509,123 @@ static bool a_turn_waits(void)
     return waits;
 }
 
-static void test_throttled_stream_repeats_in_turns(void **state)
+/* Take or give back all turns that the client 10.0.0.1 can have. */
+static void occupy(struct turns *turns, bool take)
 {
     static struct turn held[TURNS_MAX];
     uint64_t owner = ledger_owner_key(&(struct sti_request){.principal = "", .peer = "10.0.0.1:1"});
-    uint32_t count = MIN(gsv->turns.per_owner_max, gsv->turns.max - 1);
-    (void)state;
-    for (uint32_t i = 0; i < count; i++) {
-        held[i] = (struct turn){.task.run = do_nothing, .owner = owner};
-        turns_enter(&gsv->turns, &held[i]);
+    for (uint32_t i = 0; i < MIN(turns->per_owner_max, turns->max - 1); i++) {
+        if (take) {
+            held[i] = (struct turn){.task.run = do_nothing, .owner = owner};
+            turns_enter(turns, &held[i]);
+        } else {
+            turns_leave(turns, owner);
+        }
     }
+}
+
+static void test_cancelled_fetch_keeps_no_rows_while_it_waits(void **state)
+{
+    (void)state;
+    produce_large();
+    ADD("\x30\x01\x2a\x03\x0a\x01t", 1); /* decode */
+    occupy(&gsv->large, true);
+    for (int streamed = 0; streamed < 2; streamed++) {
+        struct call *call = start("10.0.0.1:1", streamed ? "FetchStream" : "Fetch");
+        wait_for_running(&gsv->turns, 0);
+        assert_int_equal(fake_broker_facts(fb).slices_out, 1);
+        gsv_closed(&call->rpc);
+        assert_int_equal(fake_broker_facts(fb).slices_out, 0);
+    }
+    occupy(&gsv->large, false);
+}
+
+static void test_files_of_a_waiting_fetch_are_charged(void **state)
+{
+    static struct gsv_conf limited;
+    struct sti_slice_owner owner = {.ref = NULL};
+    struct sti_slice file = {.len = 1, .fd = 0, .owner = &owner};
+    struct sti_fetch_row row = {.slices = {file}, .slice_count = 1}, *rows = &row;
+    struct sti_err err;
+    (void)state;
+    limited = conf;
+    limited.unread_bytes_per_client_max = 4 << 16;
+    gsv->conf = &limited;
+    ADD("\x08\xe0\xa7\x12\x2a\x03\x0a\x01t", 1); /* wait for 300 s */
+    for (int i = 0; i < 5; i++) {
+        struct gsv_fetch fetch = {.rpc = &start("10.0.0.1:1", "Fetch")->rpc,
+                                  .call = {.rows = &rows, .row_count = 1}};
+        assert_int_equal(gsv_fetch_charge_files(&fetch, NULL, &err),
+                         i < 4 ? STI_OK : STI_E_THROTTLED);
+    }
+}
+
+static void test_many_fields_are_decoded_in_a_turn(void **state)
+{
+    (void)state;
+    ADD("\x08\x01\x7a\x09\x0a\x04hold\x7a\x01x", 1); /* 1 is the id or acks */
+    ADD("\x40\x00", GSV_PARSE_INLINE_BYTES / 2);
+    occupy(&gsv->turns, true);
+    (void)start("10.0.0.1:1", "Produce");
+    (void)start("10.0.0.1:1", "ProduceStream");
+    uint64_t produces = fake_broker_facts(fb).produces;
+    occupy(&gsv->turns, false);
+    assert_int_equal(produces, 0);
+    wait_for_running(&gsv->turns, 0);
+    assert_int_equal(fake_broker_facts(fb).held, 2);
+}
+
+static void test_only_bytes_outside_of_batches_make_a_message_long(void **state)
+{
+    enum { LEN = 2 * GSV_PARSE_INLINE_BYTES };
+    (void)state;
+    for (int records = 0; records < 2; records++) {
+        request_len = 0;
+        ADD("\x7a", 1);
+        add_length(1 + uvarint_len(LEN) + LEN);
+        add(records ? "\x72" : "\x7a", 1, 1);
+        add_length(LEN);
+        struct sti_slice message = sti_slice_borrow(request, request_len + LEN);
+        assert_int_equal(gsv_produce_is_long(&message, 1), records);
+    }
+}
+
+static void test_displaced_calls_take_no_place(void **state)
+{
+    (void)state;
+    ADD("\x08\xe0\xa7\x12\x2a\x03\x0a\x01t", 1); /* wait for 300 s */
+    for (int i = 0; i < CALLS_MAX; i++) {
+        (void)start("10.0.0.1:1", "Fetch");
+    }
+    assert_int_equal(atomic_load(&start("10.0.0.2:1", "Fetch")->code), -1);
+}
+
+static void test_unread_answer_does_not_outlive_its_token(void **state)
+{
+    (void)state;
+    gsv->auth = true;
+    ADD("\x2a\x03\x0a\x01t", 1);
+    struct call *stolen = start("10.0.0.1:1", "Fetch"), *other = start("10.0.0.2:1", "Fetch");
+    atomic_store(&stolen->rpc.revoked, true);
+    for (int i = 0; i < GSV_REVOKED_SWEEPS; i++) {
+        assert_int_equal(atomic_load(&stolen->code), GSV_GRPC_OK);
+        gsv_sweep_credentials(gsv);
+    }
+    assert_int_equal(atomic_load(&stolen->code), GSV_GRPC_UNAUTHENTICATED);
+    assert_int_equal(atomic_load(&other->code), GSV_GRPC_OK);
+}
+
+static void test_throttled_stream_repeats_in_turns(void **state)
+{
+    (void)state;
+    occupy(&gsv->turns, true);
     ADD("\x08\xe0\xa7\x12\x2a\x0b\x0a\x09throttled", 1); /* wait for 300 s */
     (void)start("10.0.0.1:1", "FetchStream");
     while (!a_turn_waits() && fake_broker_facts(fb).fetches == 1) {
         (void)sched_yield();
     }
     uint64_t fetches = fake_broker_facts(fb).fetches;
-    for (uint32_t i = 0; i < count; i++) {
-        turns_leave(&gsv->turns, owner);
-    }
+    occupy(&gsv->turns, false);
     assert_int_equal(fetches, 1);
     while (fake_broker_facts(fb).fetches == 1) {
         (void)sched_yield();
@@ -601,7 +700,8 @@ static void test_followers_keep_no_message_that_loses_its_charge(void **state)
     for (int by_services = 0; by_services < 2; by_services++) {
         struct net_arena arena = {.account = account};
         payload.account = by_services ? account : NULL;
-        assert_int_equal(gsv_produce_read(gsv, &arena, GSV_PRODUCE_UNARY, &payload, &produce, NULL),
+        assert_int_equal(gsv_produce_read(&(struct gsv_rpc){.gsv = gsv}, &arena, GSV_PRODUCE_UNARY,
+                                          &payload, &produce, NULL),
                          STI_OK);
         assert_ptr_equal(produce->rows[0].row.slices[0].owner, by_services ? NULL : &owner);
         net_arena_fini(&arena);
@@ -631,6 +731,12 @@ int main(void)
         TEST(test_refused_raise_keeps_the_charge),
         TEST(test_stream_is_slowed_down),
         TEST(test_stream_waits_for_memory),
+        TEST(test_cancelled_fetch_keeps_no_rows_while_it_waits),
+        TEST(test_files_of_a_waiting_fetch_are_charged),
+        TEST(test_many_fields_are_decoded_in_a_turn),
+        TEST(test_only_bytes_outside_of_batches_make_a_message_long),
+        TEST(test_displaced_calls_take_no_place),
+        TEST(test_unread_answer_does_not_outlive_its_token),
         TEST(test_throttled_stream_repeats_in_turns),
         TEST(test_rows_of_records_keep_no_builders)};
     return cmocka_run_group_tests(tests, NULL, NULL);
