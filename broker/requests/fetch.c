@@ -207,7 +207,6 @@ static void fetch_turn_run(struct sti_task *task)
     struct brk_fetch *f = STI_CONTAINER_OF(task, struct brk_fetch, turn.task);
     struct broker *broker = f->broker;
     uint64_t owner = f->turn.owner;
-    f->on_executor = false;
     if (f->parked) {
         fetch_continue(f);
     } else {
@@ -222,7 +221,7 @@ static void read_turn_run(struct sti_task *task)
     struct brk_fetch *f = STI_CONTAINER_OF(task, struct brk_fetch, turn.task);
     struct broker *broker = f->broker;
     uint64_t owner = f->turn.owner;
-    f->on_executor = true;
+    f->may_block = true;
     f->next_row = fetch_cancelled(f) ? f->row_count : f->next_row;
     read_rows(f);
     turn_leave(broker, &broker->requests->reading, owner);
@@ -354,7 +353,6 @@ void brk_fetch_wake(struct brk_partition *part, enum brk_wake reason)
     }
     pthread_mutex_unlock(&part->mu);
     if (inline_fetch != NULL) {
-        inline_fetch->on_executor = false; /* this thread must not wait for a disk */
         fetch_continue(inline_fetch);
     }
 }
@@ -661,7 +659,7 @@ static bool read_start(struct brk_fetch *f, uint32_t flags)
         return false;
     }
     enum row_step step = row_prepare(row, false);
-    if (step == ROW_LOAD && !f->on_executor) {
+    if (step == ROW_LOAD && !f->may_block) {
         f->would_block = true;
         return false;
     }
@@ -701,7 +699,7 @@ static bool read_start(struct brk_fetch *f, uint32_t flags)
     return true;
 }
 
-/* Read the remaining rows. Reads do not block unless the fetch runs on the executor. */
+/* Read the remaining rows. Reads block only in the turns for the disk and for scans. */
 static void read_rows(struct brk_fetch *f)
 {
     uint32_t memory = (f->call->flags & STI_FETCH_MEMORY) != 0 ? STI_READ_MEMORY : 0u;
@@ -710,14 +708,14 @@ static void read_rows(struct brk_fetch *f)
             brk_fetch_post_scan(f);
             return;
         }
-        if (f->would_block && !f->on_executor) {
+        if (f->would_block && !f->may_block) {
             turn_enter(f->broker, &f->broker->requests->reading, &f->turn, f->claim.owner,
                        read_turn_run);
             return;
         }
         f->would_block = false;
         atomic_store(&f->read_step, 0);
-        if (!read_start(f, memory | (f->on_executor ? 0u : STI_READ_NO_WAIT))) {
+        if (!read_start(f, memory | (f->may_block ? 0u : STI_READ_NO_WAIT))) {
             f->next_row += f->would_block ? 0 : 1;
         } else if (atomic_exchange(&f->read_step, 1) == 0) {
             return; /* read_done continues */
@@ -728,7 +726,7 @@ static void read_rows(struct brk_fetch *f)
 
 void brk_fetch_scan(struct brk_fetch *f)
 {
-    f->on_executor = f->may_scan = true;
+    f->may_block = f->may_scan = true;
     f->needs_scan = false;
     f->next_row = fetch_cancelled(f) ? f->row_count : f->next_row;
     read_rows(f);
@@ -768,6 +766,7 @@ static void fetch_continue(struct brk_fetch *f)
 {
     uint64_t now = sti_now_us(f->broker->host);
     f->parked = false;
+    f->may_block = false;
     f->times.wait_us += now - f->times.mark_us;
     f->times.mark_us = now;
     for (uint32_t i = 0; i < f->row_count; i++) {
@@ -784,9 +783,7 @@ static void fetch_continue(struct brk_fetch *f)
 
 static void fetch_task_run(struct sti_task *task)
 {
-    struct brk_fetch *f = STI_CONTAINER_OF(task, struct brk_fetch, turn.task);
-    f->on_executor = true;
-    fetch_continue(f);
+    fetch_continue(STI_CONTAINER_OF(task, struct brk_fetch, turn.task));
 }
 
 /* ---- the call ------------------------------------------------------------------------------ */

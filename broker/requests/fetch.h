@@ -41,7 +41,7 @@ struct brk_fetch {
     _Atomic bool cancelled;
     _Atomic bool timer_armed;
     _Atomic int64_t bytes_needed; /* while parked: bytes still needed; 0: any record is enough */
-    bool may_wait, respond_now, parked, on_executor, would_block, takes_turns;
+    bool may_wait, respond_now, parked, may_block, would_block, takes_turns;
     uint32_t row_count, next_row;
     uint64_t started_us, due_us, open_due_us, bytes;
     struct brk_fetch_times times;

@@ -624,6 +624,21 @@ static void test_reads_from_disk_take_turns(void **state)
     assert_int_equal(done, 0);
 }
 
+static void test_a_woken_fetch_waits_for_the_disk_in_a_turn(void **state)
+{
+    struct fixture *fix = with_topic(state, 1);
+    struct turns *reading = &((struct broker *)fix->self)->requests->reading;
+    struct fetch_call *f = park_many(fix, 2);
+    turns_hold_of(reading, true);
+    FAKE_SET(fix->fs, would_block, 2);
+    fix_produce(fix, "t", 0, 1);
+    test_host_settle(fix->th, NULL);
+    unsigned done = flag_get(&f[0].done) + flag_get(&f[1].done);
+    turns_hold_of(reading, false);
+    finish_many(f, 2, 1);
+    assert_int_equal(done, 0);
+}
+
 static void test_reading_the_same_records_again_takes_turns(void **state)
 {
     struct fixture *fix = with_topic(state, 1);
@@ -772,6 +787,7 @@ int main(void)
         TEST(drain_wakes),
         TEST(many_wait),
         TEST(reads_from_disk_take_turns),
+        TEST(a_woken_fetch_waits_for_the_disk_in_a_turn),
         TEST(reading_the_same_records_again_takes_turns),
         TEST(a_client_with_many_fetches_takes_turns),
         TEST(a_long_list_is_checked_in_turns),
