@@ -161,7 +161,7 @@ static void test_a_stream_waits_for_its_turn(void **state)
 static void test_buffered_messages_wait_for_their_turn(void **state)
 {
     (void)state;
-    for (uint8_t i = 0; i < MESSAGES; i++) {
+    for (uint8_t i = 0; i < (uint8_t)MESSAGES; i++) {
         assert_true(raw_message(pair[1], 1, &i, 1, 1, false));
         if (i % 10 == 9) { /* the socket has little room; nothing is delivered meanwhile */
             last_call->reads = 0;
@@ -182,7 +182,7 @@ static void test_messages_of_one_read_take_several_passes_in_order(void **state)
 {
     uint8_t frames[MESSAGES][FRAME_HEADER + PREFIX + 1] = {{0}};
     (void)state;
-    for (uint8_t i = 0; i < MESSAGES; i++) {
+    for (uint8_t i = 0; i < (uint8_t)MESSAGES; i++) {
         assert_true(raw_call(pair[1], 3u + 2u * i, "/t", false));
         passes(1);
         frames[i][2] = PREFIX + 1;
