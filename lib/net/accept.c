@@ -12,7 +12,8 @@
  * 4. If all are busy: the longest silent connection of the address with the most connections,
  *    unless that is the address of the new connection.
  * If none exists, or the address has connections_per_address_max connections, the new connection
- * is opened with `refusal` set, so that the protocol can send an error.
+ * is opened with `refusal` set, so that the protocol can send an error. Those of full addresses
+ * evict nothing and can wait for a TLS handshake, so a loop closes all beyond REFUSED_MAX at once.
  *
  * The same happens when all listeners together have all_connections_max. A listener may always have
  * a sixteenth of that number, so a crowd on one listener cannot close another.
@@ -42,6 +43,7 @@ enum {
     ACCEPTS_PER_PASS = 64,
     PAUSE_US = 50000,
     STRANGERS_VISITED = 128, /* to choose the one to evict */
+    REFUSED_MAX = 64,
     FULL_QUEUES_MAX = 128,
     UNSENT_BYTES_MAX = 64 << 10
 };
@@ -399,7 +401,8 @@ void net_accept_admit(struct net_task *task)
     conn->idle_us = loop->now_us;
     list_push_back(&loop->unused, &conn->idle_node);
     stranger_enter(conn);
-    if (loop->stop_phase != STOP_NONE) {
+    if (loop->stop_phase != STOP_NONE ||
+        (conn->address == NULL && loop->refused_handshakes.strangers > REFUSED_MAX)) {
         net_conn_close_now(conn, NULL);
     } else if (net->conf.tls != NULL) {
         net_handshake_begin(conn);

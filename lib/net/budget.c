@@ -5,14 +5,17 @@
  * funds its own waiters in order of arrival. A waiter that is held back only by the limit of its
  * connection, or by a ledger, does not block the others. A ledger has room for a client that holds
  * little when it has none for the others. The waiters of one account stand behind its first one, so
- * that thousands of them cost nothing while that account has no room.
+ * that thousands of them cost nothing while that account has no room. If it has room for smaller
+ * buffers, only its first TRIES_MAX waiters are tried.
  *
  * Small buffers come from malloc. Large ones are mapped, in four size classes for each power of
  * two, and are reused: a new megabyte costs 256 page faults, which is more than copying it. A
- * pooled buffer is unmapped after a second without use.
+ * pooled buffer is unmapped after a second without use. A buffer that has to wait gives its pages
+ * back, because nobody is charged for them.
  */
 #include <stdlib.h>
 #include <sys/mman.h>
+#include <unistd.h>
 
 #include "net_internal.h"
 
@@ -22,8 +25,14 @@ enum {
     POOL_KEPT_MAX = 64 << 20, /* bytes that the pool keeps for reuse */
     POOL_KEPT_PART = 8,       /* and at most this fraction of memory_bytes_max */
     TRIM_US = 1000000,
+    TRIES_MAX = 32,
     DATA_POS = (sizeof(struct net_buffer) + 63) / 64 * 64 /* in a mapped buffer */
 };
+
+static size_t class_size(uint32_t size_class)
+{
+    return (size_t)(4 + size_class % 4) * (POOL_SIZE_MIN / 4) << (size_class / 4);
+}
 
 /* ---- the budget ------------------------------------------------------------------------------ */
 
@@ -126,15 +135,26 @@ static unsigned try_fund(struct net_buffer *buffer)
     return 0;
 }
 
-static void waiter_add(struct net_loop *loop, struct net_waiter *waiter)
+/* The list that a new waiter of `account` joins. */
+static struct list *queue_of(struct net_loop *loop, const struct ledger_account *account)
 {
-    const struct ledger_account *account = waiter->buffer->account;
     struct list *queue = &loop->waiters;
     LIST_FOR_EACH (other, &loop->waiters, struct net_waiter, node) {
         queue = account != NULL && other->buffer->account == account ? &other->later : queue;
     }
-    list_push_back(queue, &waiter->node);
-    (void)atomic_fetch_add(&loop->net->waiters, 1);
+    return queue;
+}
+
+/* Free the whole pages that the data of a buffer may have from an earlier use. */
+static void drop_pages(struct net_buffer *buffer)
+{
+    size_t page = (size_t)sysconf(_SC_PAGESIZE);
+    size_t skip = (page - (uintptr_t)buffer->data % page) % page;
+    size_t len =
+        buffer->size_class == POOL_NONE ? buffer->len : class_size(buffer->size_class) - DATA_POS;
+    if (len >= skip + page) {
+        (void)madvise(buffer->data + skip, (len - skip) / page * page, MADV_DONTNEED);
+    }
 }
 
 /* Move the next waiter of the same account into the loop's queue, right behind this one. */
@@ -152,13 +172,18 @@ bool net_buffer_fund(struct net_buffer *buffer, struct net_waiter *waiter,
 {
     struct net_loop *loop = buffer->conn->loop;
     STI_ASSERT(net_on_loop(buffer->conn) && !buffer->funded);
-    if ((missing_bytes(buffer) == 0 || list_is_empty(&loop->waiters)) && try_fund(buffer) == 0) {
+    bool is_charged = missing_bytes(buffer) == 0;
+    struct list *queue = is_charged ? &loop->waiters : queue_of(loop, buffer->account);
+    bool is_first = buffer->account != NULL ? queue == &loop->waiters : list_is_empty(queue);
+    if ((is_charged || is_first) && try_fund(buffer) == 0) {
         return true;
     }
+    drop_pages(buffer);
     waiter->buffer = buffer;
     waiter->resume = resume;
     waiter->later = (struct list){0};
-    waiter_add(loop, waiter);
+    list_push_back(queue, &waiter->node);
+    (void)atomic_fetch_add(&loop->net->waiters, 1);
     /* Try once more: another thread may have returned memory before it saw the waiter. */
     (void)atomic_fetch_or(&loop->signals, SIGNAL_BUDGET);
     return false;
@@ -175,10 +200,15 @@ void net_waiter_cancel(struct net_waiter *waiter)
 
 void net_budget_resume(struct net_loop *loop)
 {
+    const struct ledger_account *failing = NULL; /* the waiters of an account follow each other */
+    unsigned failures = 0;
     for (struct list_node *node = list_first(&loop->waiters); node != NULL;) {
         struct net_waiter *waiter = STI_CONTAINER_OF(node, struct net_waiter, node);
         unsigned exceeded = try_fund(waiter->buffer);
-        if (exceeded != NET_LIMIT_SHARE || !ledger_is_tight(waiter->buffer->account)) {
+        failures = (waiter->buffer->account == failing ? failures : 0) + (exceeded != 0);
+        failing = waiter->buffer->account;
+        if (exceeded == 0 ||
+            (failures < TRIES_MAX && (exceeded != NET_LIMIT_SHARE || !ledger_is_tight(failing)))) {
             waiter_promote_next(waiter); /* it may fit */
         }
         node = list_next(&loop->waiters, node);
@@ -192,11 +222,6 @@ void net_budget_resume(struct net_loop *loop)
 }
 
 /* ---- buffers --------------------------------------------------------------------------------- */
-
-static size_t class_size(uint32_t size_class)
-{
-    return (size_t)(4 + size_class % 4) * (POOL_SIZE_MIN / 4) << (size_class / 4);
-}
 
 static uint32_t class_of(size_t size)
 {

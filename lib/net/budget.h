@@ -74,10 +74,11 @@ void net_budget_reclaim(struct net_conn *conn, bool urgent);
 struct net_buffer *net_buffer_new(struct net_conn *conn, struct ledger_account *account, size_t len,
                                   uint64_t charged_bytes);
 
-/* Charge what is missing to the full size of a buffer. If the budget is exhausted, or other buffers
- * of the loop are waiting, or the client holds over half of its share, queue the waiter instead. A
- * limit does not apply while no other buffer is funded under it, so a request of any size makes
- * progress.
+/* Charge what is missing to the full size of a buffer. If the budget is exhausted, or the client
+ * holds over half of its share, or its other buffers are waiting, queue the waiter instead. Without
+ * an account, a buffer waits behind all others of the loop. A limit does not apply while no other
+ * buffer is funded under it, so a request of any size makes progress.
+ * Call this before writing to the buffer: one that has to wait loses its contents.
  * @param resume  called on the loop when the waiting buffer has been funded; it must not cancel
  * another waiter
  * @return true if the buffer is funded now; false if it waits */

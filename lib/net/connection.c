@@ -322,7 +322,7 @@ void net_conn_close_now(struct net_conn *conn, const char *error)
     sti_metric_sub(conn->net->conf.all_connections, conn->dialed ? 0 : 1);
     list_remove(&conn->idle_node);
     list_remove(&conn->flush_node);
-    list_remove(&conn->held_node);
+    net_unhold(conn);
     list_remove(&conn->gather.node);
     if (conn->held_task != NULL) {
         net_defer(conn, conn->held_task);

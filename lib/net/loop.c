@@ -10,8 +10,10 @@
  * is edge-triggered and never read.
  *
  * A readable connection whose client has used up its share of the loop (fairness.h) is held: epoll
- * ignores its input, and it reads later, in the order of arrival. A task waits in the same queue
- * with net_hold. epoll also ignores the input of a connection during a pause of gather.c.
+ * ignores its input, and it reads later, in the order of arrival. So is one that has buffered input.
+ * A task waits in the same queue with net_hold. The connections of a client stand behind its first
+ * one, so that thousands of them cost nothing while it has no turn. epoll also ignores the input of
+ * a connection during a pause of gather.c.
  *
  * There are no timers. At `check_us` the loop checks the timeouts of all its connections, at most
  * every CHECK_MIN_US. A loop without a pending timeout sleeps until the next event.
@@ -22,7 +24,13 @@
 
 #include "net_internal.h"
 
-enum { EVENTS_MAX = 64, CHECK_MIN_US = 50000, POOL_TRIM_US = 1000000, WAIT_MS_MAX = 3600000 };
+enum {
+    EVENTS_MAX = 64,
+    CHECK_MIN_US = 50000,
+    POOL_TRIM_US = 1000000,
+    WAIT_MS_MAX = 3600000,
+    HELD_SEARCHED = 16 /* the newest clients that wait; an older one gets a second place */
+};
 
 _Thread_local struct net_loop *net_current_loop;
 
@@ -317,11 +325,44 @@ bool net_conn_has_turn(struct net_conn *conn)
     return now_us == 0 || !must_wait(conn, now_us);
 }
 
+/* The list that a connection of `client` joins when it has to wait. */
+static struct list *held_queue_of(struct net_loop *loop, uint64_t client)
+{
+    struct list_node *node = list_last(&loop->held);
+    for (int i = 0; i < HELD_SEARCHED && node != NULL; i++) {
+        struct net_conn *other = STI_CONTAINER_OF(node, struct net_conn, held_node);
+        if (other->held_client == client) {
+            return &other->held_later;
+        }
+        node = list_prev(&loop->held, node);
+    }
+    return &loop->held;
+}
+
 static void hold(struct net_conn *conn)
 {
     if (!list_is_linked(&conn->held_node)) {
-        list_push_back(&conn->loop->held, &conn->held_node);
+        conn->held_client = conn->client;
+        conn->held_round = conn->loop->fair.round;
+        list_push_back(held_queue_of(conn->loop, conn->held_client), &conn->held_node);
     }
+}
+
+/* Move the next connection of the same client into the loop's queue, right behind this one. */
+static void promote_next(struct net_conn *conn)
+{
+    struct net_conn *next =
+        LIST_OBJECT(list_pop_front(&conn->held_later), struct net_conn, held_node);
+    if (next != NULL) {
+        list_move_all(&next->held_later, &conn->held_later);
+        list_insert_after(&conn->held_node, &next->held_node);
+    }
+}
+
+void net_unhold(struct net_conn *conn)
+{
+    promote_next(conn);
+    list_remove(&conn->held_node);
 }
 
 void net_hold(struct net_conn *conn, struct net_task *task)
@@ -361,7 +402,6 @@ static void release(struct net_conn *conn)
 {
     struct net_task *task = conn->held_task;
     conn->held_task = NULL;
-    list_remove(&conn->held_node);
     if (task != NULL) {
         task->run(task);
     }
@@ -374,20 +414,27 @@ static void release(struct net_conn *conn)
 static void run_held(struct net_loop *loop)
 {
     uint64_t now_us = loop->now_us;
-    const struct list_node *last = list_last(&loop->held);
     loop->fair.round++;
     if (now_us + 1 < loop->held_until_us) { /* the next microsecond stands for the next pass */
         return;
     }
     loop->held_until_us = UINT64_MAX;
-    LIST_FOR_EACH_SAFE (conn, &loop->held, struct net_conn, held_node) {
-        if (!must_wait(conn, now_us)) {
-            uint64_t client = conn->client;
+    for (struct list_node *node = list_first(&loop->held); node != NULL;) {
+        struct net_conn *conn = STI_CONTAINER_OF(node, struct net_conn, held_node);
+        bool waits = conn->held_round == loop->fair.round || must_wait(conn, now_us);
+        uint64_t client = conn->client;
+        if (waits && client == conn->held_client) {
+            node = list_next(&loop->held, node);
+            continue;
+        }
+        promote_next(conn);
+        node = list_next(&loop->held, node);
+        list_remove(&conn->held_node);
+        if (waits) {
+            hold(conn); /* behind its new client, so that it stops nobody of the old one */
+        } else {
             release(conn);
             now_us = conn_turn_end(conn, client, now_us);
-        }
-        if (&conn->held_node == last) {
-            break;
         }
     }
 }
@@ -484,7 +531,12 @@ static void run_flushes(struct net_loop *loop)
     list_move_all(&due, &loop->flushes);
     while ((node = list_pop_front(&due)) != NULL) {
         struct net_conn *conn = STI_CONTAINER_OF(node, struct net_conn, flush_node);
-        uint64_t client = conn->client, began_us = turn_begin(conn);
+        uint64_t began_us = turn_begin(conn);
+        if (began_us != 0 && conn->resumed && must_wait(conn, began_us)) {
+            conn->resumed = false; /* `release` reads in any case */
+            hold(conn);
+        }
+        uint64_t client = conn->client;
         net_conn_flush(conn);
         (void)conn_turn_end(conn, client, began_us);
     }

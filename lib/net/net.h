@@ -85,6 +85,9 @@ struct net_conn {
     bool known;                     /* a user had authenticated from its address before */
     struct list_node held_node;     /* linked while the connection waits for its client's turn */
     struct net_task *held_task;     /* runs in that turn; see net_hold */
+    struct list held_later;         /* in loop->held: the others of its client that wait */
+    uint64_t held_client;           /* `client` when the wait began */
+    uint64_t held_round;            /* the round of the loop at that time */
     _Atomic uint64_t client;        /* see net_conn_set_client */
     uint64_t guest_us;              /* the time that it has used as a guest */
     _Atomic uint64_t work_us;       /* from net_conn_charge on other threads */
@@ -291,7 +294,8 @@ void net_conn_count_request(struct net_conn *conn);
  * input is unread; false: only if the socket fails */
 void net_pause_reading(struct net_conn *conn, bool close_on_eof);
 
-/* End a pause. `read` is then called even if the socket is empty, for input that is buffered. */
+/* End a pause. `read` is then called in the client's next turn, even if the socket is empty, for
+ * input that is buffered. */
 void net_resume_reading(struct net_conn *conn);
 
 /* ---- tasks and time -------------------------------------------------------------------------- */

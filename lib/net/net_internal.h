@@ -118,7 +118,7 @@ struct net_loop {
     struct list handshakes;   /* struct net_networks, in the order of their turns */
     struct list closed;       /* connections that an event of this pass may still point to */
     struct list waiters;      /* struct net_waiter, in order of arrival */
-    struct list held;         /* connections that wait for their client's turn */
+    struct list held;         /* for each client that waits for a turn, its first connection */
     uint64_t held_until_us;   /* the earliest time at which one of them may continue */
     struct list gathering;    /* connections in a pause of gather.c */
 
@@ -152,6 +152,8 @@ void *net_loop_main(void *arg);
 void net_loop_pass(struct net_loop *loop);
 /* Interrupt the loop's epoll_wait. Makes no system call if the loop is awake. @thread any */
 void net_loop_wake(struct net_loop *loop);
+/* Remove a connection from those that wait for a turn, if it is there. */
+void net_unhold(struct net_conn *conn);
 /* Send signals to all loops but `except`, which may be NULL. @thread any */
 void net_signal(struct net *net, const struct net_loop *except, unsigned signals);
 

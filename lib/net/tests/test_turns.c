@@ -1,4 +1,4 @@
-/* test_turns.c -- the steps of a long response, and charges. The test's thread runs the loop. */
+/* test_turns.c -- steps, charges and queues of a loop, which the test's thread runs. */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>
@@ -13,7 +13,7 @@
 #include "lib/net/net_internal.h"
 #include "test_host.h"
 
-enum { CLIENT = 1, OTHER = 2, NOW_US = 1000000, WORK_US = 5000 };
+enum { CLIENT = 1, OTHER = 2, NOW_US = 1000000, WORK_US = 5000, MANY = 100 };
 
 static uint8_t pattern[FRAMES_FILE_BYTES];
 static struct frames frames = {.pattern = pattern};
@@ -22,18 +22,38 @@ static struct sti_host host;
 static struct net *net;
 static struct net_conn *conn;
 static int pair[2];
+static uint64_t clock_us;
 
 static uint64_t frozen_clock(void *ctx, int clock_id)
 {
     (void)ctx;
     (void)clock_id;
-    return NOW_US;
+    return clock_us;
 }
 
 static void pass(void)
 {
     net_schedule_flush(conn); /* so that the pass does not wait */
     net_loop_pass(net->loops);
+}
+
+/* Open a connection of CLIENT. @param fds  out: its socket, and that of the peer */
+static struct net_conn *admit(int fds[2])
+{
+    assert_int_equal(socketpair(AF_UNIX, SOCK_STREAM | SOCK_NONBLOCK, 0, fds), 0);
+    struct net_conn *opened = net_conn_new(net, fds[0]);
+    opened->address_hash = CLIENT;
+    net_accept_admit(&opened->task);
+    return opened;
+}
+
+static size_t length_of(const struct list *list)
+{
+    size_t count = 0;
+    for (struct list_node *node = list_first(list); node != NULL; node = list_next(list, node)) {
+        count++;
+    }
+    return count;
 }
 
 /* Open one connection, on a loop that has another client too. */
@@ -44,6 +64,7 @@ static int setup(void **state)
     th = test_host_new("/tmp", 1);
     host = *test_host_for(th, "net");
     host.clock_us = frozen_clock;
+    clock_us = NOW_US;
     for (int i = 0; i < FRAMES_EVENTS; i++) {
         assert_int_equal(sem_init(&frames.events[i], 0, 0), 0);
     }
@@ -51,10 +72,7 @@ static int setup(void **state)
     assert_int_equal(ftruncate(frames.file, sizeof pattern), 0);
     assert_int_equal(net_new(&host, &conf, &frames_protocol, &frames, &net, NULL), STI_OK);
     net_current_loop = net->loops;
-    assert_int_equal(socketpair(AF_UNIX, SOCK_STREAM | SOCK_NONBLOCK, 0, pair), 0);
-    conn = net_conn_new(net, pair[0]);
-    conn->address_hash = CLIENT;
-    net_accept_admit(&conn->task);
+    conn = admit(pair);
     (void)net_fair_is_shared(&net->loops->fair, OTHER, NOW_US);
     pass();
     return 0;
@@ -116,12 +134,110 @@ static void test_a_burst_of_refusals_holds_a_client_briefly(void **state)
     assert_int_equal(net_fair_ready_us(fair, CLIENT, later_us, later_us), later_us);
 }
 
+/* Make CLIENT wait for WORK_US. */
+static void run_into_debt(void)
+{
+    net_conn_charge(conn, WORK_US);
+    net_fair_charge(&net->loops->fair, OTHER, NOW_US, NOW_US);
+}
+
+static void test_a_resumed_read_waits_for_its_turn(void **state)
+{
+    uint8_t response[8];
+    (void)state;
+    net_pause_reading(conn, false);
+    pass();
+    assert_int_equal(write(pair[1], "\0\0\0\1e", 5), 5);
+    run_into_debt();
+    net_resume_reading(conn);
+    pass();
+    assert_int_equal(read(pair[1], response, sizeof response), -1);
+    clock_us += WORK_US;
+    pass();
+    assert_int_equal(read(pair[1], response, sizeof response), 5);
+}
+
+static void test_waiting_connections_of_a_client_have_one_place(void **state)
+{
+    struct net_conn *conns[MANY];
+    int fds[MANY][2];
+    uint8_t response[8];
+    (void)state;
+    run_into_debt();
+    for (int i = 0; i < MANY; i++) {
+        conns[i] = admit(fds[i]);
+        assert_int_equal(write(fds[i][1], "\0\0\0\1e", 5), 5);
+        pass();
+    }
+    net_conn_close(conns[0]);
+    net_conn_close(conns[2]);
+    pass();
+    assert_int_equal(length_of(&net->loops->held), 1);
+    clock_us += WORK_US;
+    pass();
+    for (int i = 0; i < MANY; i++) {
+        assert_int_equal(read(fds[i][1], response, sizeof response) == 5, i != 0 && i != 2);
+        (void)close(fds[i][1]);
+    }
+}
+
+static void test_a_full_address_keeps_few_refused_connections(void **state)
+{
+    int fds[MANY][2];
+    (void)state;
+    net->conf.connections_per_address_max = 1;
+    frames.ignores_refusal = true; /* as if they waited for a TLS handshake */
+    for (int i = 0; i < MANY; i++) {
+        (void)admit(fds[i]);
+    }
+    assert_int_equal(atomic_load(&net->connections), 1 + 64);
+    frames.ignores_refusal = false;
+    for (int i = 0; i < MANY; i++) {
+        (void)close(fds[i][1]);
+    }
+}
+
+/* The account has room for a small buffer, but not for those that wait. */
+static void test_waiting_buffers_cost_no_memory_and_little_time(void **state)
+{
+    enum { LEN = 900 << 10 };
+    static struct net_waiter waiters[MANY];
+    const size_t page = (size_t)sysconf(_SC_PAGESIZE);
+    struct net_buffer *buffers[MANY];
+    struct ledger ledger;
+    (void)state;
+    ledger_init(&ledger, &(struct ledger_limits){.share = LEN});
+    struct ledger_account *account = ledger_open(&ledger, "eve");
+    struct net_buffer *used = net_buffer_new(conn, account, LEN, 0);
+    memset(used->data, 1, LEN);
+    net_buffer_free(used);
+    for (int i = 0; i < MANY; i++) {
+        buffers[i] = net_buffer_new(conn, account, i == 0 ? 1 : LEN, 0);
+        assert_int_equal(net_buffer_fund(buffers[i], &waiters[i], NULL), i == 0);
+    }
+    assert_ptr_equal(buffers[1], used);
+    assert_int_equal(used->data[page], 0);
+    assert_int_equal(used->data[LEN - 1], 0);
+    pass();
+    assert_int_equal(length_of(&net->loops->waiters), 32);
+    for (int i = 0; i < MANY; i++) {
+        net_waiter_cancel(&waiters[i]);
+        net_buffer_free(buffers[i]);
+    }
+    ledger_close(account);
+    ledger_fini(&ledger);
+}
+
+#define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
+
 int main(void)
 {
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test_setup_teardown(test_a_long_response_is_sent_in_steps, setup, teardown),
-        cmocka_unit_test_setup_teardown(test_another_thread_charges_a_client, setup, teardown),
-        cmocka_unit_test_setup_teardown(test_a_burst_of_refusals_holds_a_client_briefly, setup,
-                                        teardown)};
+    const struct CMUnitTest tests[] = {TEST(test_a_long_response_is_sent_in_steps),
+                                       TEST(test_another_thread_charges_a_client),
+                                       TEST(test_a_burst_of_refusals_holds_a_client_briefly),
+                                       TEST(test_a_resumed_read_waits_for_its_turn),
+                                       TEST(test_waiting_connections_of_a_client_have_one_place),
+                                       TEST(test_a_full_address_keeps_few_refused_connections),
+                                       TEST(test_waiting_buffers_cost_no_memory_and_little_time)};
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
