@@ -304,8 +304,7 @@ static bool has_input(const struct kfk_conn *conn)
     return conn->rest != NULL || has_complete_frame(conn) || net_read_pending(&conn->base);
 }
 
-/* A turn that continues with earlier input does not read from the socket. Only the turns that epoll
- * starts are subject to the client's share of the loop. */
+/* A turn that continues with earlier input does not read from the socket. */
 static bool on_read(struct net_conn *base)
 {
     struct kfk_conn *conn = conn_of(base);

@@ -123,6 +123,19 @@ static void unhold(struct kfk_request *request)
     }
 }
 
+/* Free the memory of a request that ends its connection without a response. It may be far over the
+ * client's share, and the connection stays open until the earlier responses have been read. */
+static void discard(struct kfk_request *request)
+{
+    if (request->release != NULL) {
+        request->release(request);
+        request->release = NULL;
+    }
+    request->close_reason = closing; /* the reason may be in the arena */
+    net_arena_fini(&request->arena);
+    net_budget_wake(&request->conn->base);
+}
+
 /* The handler has ended: queue the response. */
 static void finish(struct kfk_request *request)
 {
@@ -157,6 +170,9 @@ static void finish(struct kfk_request *request)
     }
     if (request->close_reason != NULL) {
         kfk_conn_fail(conn, KFK_CLOSE_FAILED, request->close_reason);
+    }
+    if (request->close_reason != NULL && request->out_count == 0) {
+        discard(request);
     }
     net_schedule_flush(&conn->base);
     kfk_conn_update(conn);

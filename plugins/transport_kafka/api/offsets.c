@@ -403,7 +403,8 @@ static void fetch_answer(struct kfk_request *request)
     }
     for (uint32_t i = 0; i < count; i++) {
         if (call->status != STI_OK) { /* an earlier attempt may have left a result */
-            *call->rows[i] = (struct sti_group_row){.topic = rows[i]->topic,
+            *call->rows[i] = (struct sti_group_row){.struct_size = sizeof(struct sti_group_row),
+                                                    .topic = rows[i]->topic,
                                                     .partition = rows[i]->partition,
                                                     .offset = -1,
                                                     .last_epoch = -1};

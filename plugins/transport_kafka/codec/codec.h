@@ -19,8 +19,8 @@
 enum {
     KFK_UUID_LEN = 16,
     KFK_STRING_LEN_MAX = INT16_MAX,
-    /* Items of all arrays, and tagged fields, in one message. This bounds the time for which the
-     * decoder and the handler of a request occupy a loop. */
+    /* Items of all arrays, tagged fields, and zero bytes in strings, in one message. This bounds the
+     * time for which the decoder and the handler of a request occupy a loop. */
     KFK_ITEMS_MAX = 100000,
     /* A C string holds a zero byte as these two bytes, which never occur in UTF-8. */
     KFK_ZERO_FIRST = 0xC0,

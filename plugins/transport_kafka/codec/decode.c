@@ -108,7 +108,8 @@ static struct kfk_bytes get_bytes(struct decoder *dec, const struct kfk_field *f
 }
 
 /* A zero byte must not end the C string, or "a\0b" would name the topic or the user "a". It is
- * replaced by two bytes, and a string that already has those is malformed. */
+ * replaced by two bytes, and a string that already has those is malformed. It counts as an item,
+ * because the encoder is slow to restore it. */
 static const char *get_string(struct decoder *dec, const struct kfk_field *field)
 {
     struct kfk_bytes text = get_bytes(dec, field);
@@ -124,6 +125,7 @@ static const char *get_string(struct decoder *dec, const struct kfk_field *field
             fail(dec, STI_E_INVALID_ARGUMENT);
         }
     }
+    count_items(dec, (uint32_t)zeros);
     uint8_t *copy = new_bytes(dec, text.len + zeros + 1);
     if (copy == NULL) {
         return NULL;

@@ -283,6 +283,24 @@ static void items_are_limited(void **state)
     }
 }
 
+static void zero_bytes_count_as_items(void **state)
+{
+    enum { NAMES = 4, LEN = KFK_ITEMS_MAX / NAMES };
+    static uint8_t bytes[4 + NAMES * (2 + LEN)];
+    const struct kfk_schema *schema = &kfk_schema_metadata;
+    void *request;
+    (void)state;
+    for (size_t i = 0; i < NAMES; i++) {
+        store_be16(bytes + 4 + i * (2 + LEN), LEN);
+    }
+    for (uint32_t count = NAMES - 1; count <= NAMES; count++) {
+        store_be32(bytes, count);
+        struct cursor in = cursor_of_bytes(bytes, sizeof bytes);
+        assert_int_equal(kfk_decode(schema, schema->request, 1, &in, &arena, UINT64_MAX, &request),
+                         count < NAMES ? STI_OK : STI_E_MESSAGE_TOO_LARGE);
+    }
+}
+
 /* Give each field of the version a value that is not its default, and each array two items. */
 static void fill(const struct kfk_type *type, int16_t version, uint8_t *object)
 {
@@ -377,6 +395,7 @@ int main(void)
         cmocka_unit_test_teardown(unknown_tags_are_skipped, free_arena),
         cmocka_unit_test_teardown(memory_is_limited, free_arena),
         cmocka_unit_test_teardown(items_are_limited, free_arena),
+        cmocka_unit_test_teardown(zero_bytes_count_as_items, free_arena),
         cmocka_unit_test_teardown(every_message_in_every_version, free_arena),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);

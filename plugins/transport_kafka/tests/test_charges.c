@@ -1,0 +1,183 @@
+/* test_charges.c -- what requests are charged to their client, in time of a loop and in memory.
+ *
+ * The clock stands still, so a debt comes only from charges. The test's thread runs the loop, and
+ * the broker denies everything.
+ */
+#include <setjmp.h>
+#include <stdarg.h>
+#include <stddef.h>
+#include <stdint.h>
+
+#include <cmocka.h>
+#include <sys/epoll.h>
+#include <sys/socket.h>
+#include <unistd.h>
+
+#include "../connection.h"
+#include "lib/base/encoding.h"
+#include "lib/net/net_internal.h"
+#include "test_host.h"
+
+enum { CLIENT = 1, OTHER = 2, NOW_US = 1000000, PERCENT = 50, REFUSAL_US = 250, HEADER = 14 };
+enum { FAILS = 1 << 20 };
+
+static const struct kfk_conf conf = {.max_message_bytes = 1 << 20,
+                                     .requests_per_connection_max = 1};
+static struct kfk_listener listener;
+static struct test_host *th;
+static struct sti_host host;
+static struct net_conn *conn;
+static int pair[2];
+
+static uint64_t frozen_clock(void *ctx, int clock_id)
+{
+    (void)ctx;
+    (void)clock_id;
+    return NOW_US;
+}
+
+static int authenticate(void *self, const struct sti_credentials *credentials, char *principal,
+                        size_t size, struct sti_err *err)
+{
+    (void)self;
+    (void)credentials;
+    (void)err;
+    (void)snprintf(principal, size, "%s", STI_PRINCIPAL_ANONYMOUS);
+    return STI_OK;
+}
+
+static int metadata(void *self, struct sti_topology *call, struct sti_err *err)
+{
+    (void)self;
+    (void)err;
+    assert_true(call->begin(call, &(struct sti_topology_cluster){.cluster_id = ""}));
+    call->done(call);
+    return STI_OK;
+}
+
+/* The generation of the request is FAILS, or the error code of its response. */
+static void handle_heartbeat(struct kfk_request *request)
+{
+    const struct kfk_heartbeat_request *body = request->body;
+    struct kfk_heartbeat_response *response = request->response;
+    response->error_code = (int16_t)body->generation_id;
+    if (body->generation_id == FAILS) {
+        assert_non_null(kfk_alloc(request, 1, FAILS));
+        kfk_disconnect(request, "it has failed");
+    } else {
+        kfk_respond(request);
+    }
+}
+
+const struct kfk_served *kfk_served_find(int16_t key)
+{
+    static const struct kfk_served apis[] = {{&kfk_schema_heartbeat, handle_heartbeat, 0},
+                                             {&kfk_schema_metadata, kfk_handle_metadata, 0}};
+    return &apis[key == kfk_schema_metadata.key];
+}
+
+static int setup(void **state)
+{
+    static const struct sti_broker broker = {.authenticate = authenticate, .metadata = metadata};
+    static uint8_t read_area[KFK_READ_BYTES];
+    const struct net_conf net_conf = {.loops = 1, .loop_share_percent = PERCENT};
+    (void)state;
+    th = test_host_new("/tmp", 1);
+    host = *test_host_for(th, "kafka");
+    host.clock_us = frozen_clock;
+    listener = (struct kfk_listener){.host = &host,
+                                     .conf = &conf,
+                                     .broker.vtable = &broker.iface,
+                                     .read_areas = read_area,
+                                     .work = sti_work_new()};
+    net_listener_memory_init(&listener.memory, listener.memory_options, &host, 0, 0);
+    kfk_metrics_init(&listener);
+    assert_int_equal(net_new(&host, &net_conf, &kfk_protocol, &listener, &listener.net, NULL),
+                     STI_OK);
+    net_current_loop = listener.net->loops;
+    assert_int_equal(socketpair(AF_UNIX, SOCK_STREAM | SOCK_NONBLOCK, 0, pair), 0);
+    conn = net_conn_new(listener.net, pair[0]);
+    conn->address_hash = CLIENT;
+    net_accept_admit(&conn->task);
+    (void)net_fair_is_shared(&conn->loop->fair, OTHER, NOW_US);
+    net_loop_pass(conn->loop); /* the client gets its slot */
+    return 0;
+}
+
+static int teardown(void **state)
+{
+    (void)state;
+    atomic_store(&listener.net->loops->stop_requested, STOP_ABORT);
+    net_loop_pass(listener.net->loops);
+    net_current_loop = NULL;
+    net_free(listener.net);
+    ledger_fini(&listener.memory);
+    sti_work_free(listener.work);
+    (void)close(pair[1]);
+    test_host_free(th);
+    return 0;
+}
+
+/* Send a request of version 0 whose body is zero, except for `number` at `pos`. */
+static void send_request(const struct kfk_schema *api, size_t pos, uint32_t number, size_t len)
+{
+    static uint8_t frame[HEADER + (80 << 10)];
+    memset(frame, 0, sizeof frame);
+    store_be32(frame, (uint32_t)(HEADER - KFK_SIZE_BYTES + len));
+    store_be16(frame + KFK_SIZE_BYTES, (uint16_t)api->key);
+    store_be32(frame + HEADER + pos, number);
+    assert_int_equal(write(pair[1], frame, HEADER + len), HEADER + len);
+}
+
+/* Have such a request answered. @return the time for which it was charged */
+static uint64_t charge_of(const struct kfk_schema *api, size_t pos, uint32_t number, size_t len)
+{
+    struct net_fair_slot *slot = &conn->loop->fair.slots[CLIENT];
+    uint8_t response[256];
+    slot->paid_us = NOW_US;
+    send_request(api, pos, number, len);
+    do {
+        net_loop_pass(conn->loop);
+    } while (read(pair[1], response, sizeof response) < 0);
+    return (slot->paid_us - NOW_US) * PERCENT / 100;
+}
+
+static void test_denied_requests_are_charged(void **state)
+{
+    const struct kfk_schema *api = &kfk_schema_heartbeat;
+    (void)state;
+    assert_int_equal(charge_of(api, 2, KFK_NONE, 8), 0);
+    assert_int_equal(charge_of(api, 2, KFK_NOT_COORDINATOR, 8), 0);
+    assert_int_equal(charge_of(api, 2, KFK_GROUP_AUTHORIZATION_FAILED, 8), REFUSAL_US);
+    assert_int_equal(charge_of(api, 2, KFK_TOPIC_AUTHORIZATION_FAILED, 64 << 10), 2 * REFUSAL_US);
+}
+
+static void test_topics_that_metadata_refuses_are_charged(void **state)
+{
+    (void)state;
+    assert_int_equal(charge_of(&kfk_schema_metadata, 0, 0, 4), 0);
+    assert_int_equal(charge_of(&kfk_schema_metadata, 0, 500, 4 + 2 * 500), 1000);
+}
+
+static void test_a_failed_request_keeps_no_memory(void **state)
+{
+    const struct kfk_conn *kafka = STI_CONTAINER_OF(conn, struct kfk_conn, base);
+    (void)state;
+    conn->blocked = true; /* as if earlier responses were unread */
+    conn->events |= EPOLLOUT;
+    send_request(&kfk_schema_heartbeat, 2, FAILS, 8);
+    net_loop_pass(conn->loop);
+    assert_int_equal(kafka->active, 1);
+    assert_int_equal(
+        LIST_OBJECT(list_first(&kafka->queue), struct kfk_request, node)->arena.charged, 0);
+}
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test_setup_teardown(test_a_failed_request_keeps_no_memory, setup, teardown),
+        cmocka_unit_test_setup_teardown(test_denied_requests_are_charged, setup, teardown),
+        cmocka_unit_test_setup_teardown(test_topics_that_metadata_refuses_are_charged, setup,
+                                        teardown)};
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}
