@@ -30,6 +30,7 @@ enum {
     UNUSED_BYTES_MAX = 16 << 10, /* of a reservation, that an unsent response may keep */
     ORPHANS_MAX = 256,           /* of one client */
     REFUSAL_BYTES = 64 << 10,    /* of a denied request, that count as one more refusal */
+    LISTING_US = 500,            /* and a microsecond for each row */
     RETRY_MS_MIN = 5,
     RETRY_MS_MAX = 500,
     THROTTLED_MS = 100 /* if the broker gives no time */
@@ -252,7 +253,9 @@ static void end_step(struct kfk_request *request, void (*step)(struct kfk_reques
 static void on_turn(struct sti_task *task)
 {
     struct kfk_request *request = STI_CONTAINER_OF(task, struct kfk_request, turn.task);
+    uint64_t began_us = sti_now_us(request->listener->host);
     request->step(request);
+    kfk_charge_work(request, sti_now_us(request->listener->host) - began_us);
     turns_leave(&request->listener->turns, request->turn.owner);
     if (offload_leave(request)) {
         post(request);
@@ -598,6 +601,11 @@ bool kfk_charge_unread(struct kfk_request *request, uint64_t bytes)
 void kfk_charge_work(struct kfk_request *request, uint64_t work_us)
 {
     net_conn_charge(&request->conn->base, work_us);
+}
+
+void kfk_charge_listing(struct kfk_request *request, uint64_t count)
+{
+    kfk_charge_work(request, LISTING_US + count);
 }
 
 /* ---- the start of a request ------------------------------------------------------------------ */

@@ -147,6 +147,10 @@ bool kfk_charge_unread(struct kfk_request *request, uint64_t bytes);
 /* Count work that other threads will do against the client's share of the loop. @thread any */
 void kfk_charge_work(struct kfk_request *request, uint64_t work_us);
 
+/* The same for a listing of `count` groups or transactional ids. It has also visited those that the
+ * client may not see, on threads that other clients need. @thread any */
+void kfk_charge_listing(struct kfk_request *request, uint64_t count);
+
 /* ---- ending the handler ---------------------------------------------------------------------- */
 
 /* Encode request->response now, so it may point to borrowed memory. Only its records must last
@@ -180,8 +184,8 @@ void kfk_continue(struct kfk_request *request, uint32_t delay_ms,
 void kfk_retry_after(struct kfk_request *request, uint32_t retry_after_ms,
                      void (*step)(struct kfk_request *request));
 
-/* Run `step` on the executor, where clients take turns. It is for work that would delay a loop.
- * `cancel` is not called for such a step. */
+/* Run `step` on the executor, where clients take turns. It is for work that would delay a loop,
+ * and its time counts as if the loop did it. `cancel` is not called for such a step. */
 void kfk_offload(struct kfk_request *request, void (*step)(struct kfk_request *request));
 
 /* Run `begin` as a step for each of `count` items, and then `finish`. The step of an item ends with

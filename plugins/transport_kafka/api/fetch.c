@@ -17,6 +17,8 @@ enum {
     HINT_VERSION = 12,
     ENDPOINTS_VERSION = 16,
     UNREAD_PAUSE_MS = 20,
+    WIDE_ROWS = 1024,      /* the broker reads more partitions on other threads, */
+    ROW_US = 2,            /* which takes about this long for each */
     LATE_US = 1000,        /* after this time, records need another check of the credentials */
     BROKER_ROW_BYTES = 128 /* about what the broker allocates for a row */
 };
@@ -297,6 +299,9 @@ static void session_read(struct kfk_request *request)
 
 static void fetch_done(struct sti_fetch *call)
 {
+    if (call->row_count > WIDE_ROWS) {
+        kfk_charge_work(call->user, (uint64_t)call->row_count * ROW_US);
+    }
     if (call->watch != NULL) {
         session_read(call->user);
     } else {

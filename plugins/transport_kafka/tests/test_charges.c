@@ -1,7 +1,7 @@
 /* test_charges.c -- what requests are charged to their client, in time of a loop and in memory.
  *
  * The clock stands still, so a debt comes only from charges. The test's thread runs the loop, and
- * the broker denies everything.
+ * the broker shows no topic and no group.
  */
 #include <setjmp.h>
 #include <stdarg.h>
@@ -55,6 +55,14 @@ static int metadata(void *self, struct sti_topology *call, struct sti_err *err)
     return STI_OK;
 }
 
+static int group_call(void *self, struct sti_group_call *call, struct sti_err *err)
+{
+    (void)self;
+    (void)err;
+    call->done(call);
+    return STI_OK;
+}
+
 /* The generation of the request is FAILS, or the error code of its response. */
 static void handle_heartbeat(struct kfk_request *request)
 {
@@ -72,13 +80,19 @@ static void handle_heartbeat(struct kfk_request *request)
 const struct kfk_served *kfk_served_find(int16_t key)
 {
     static const struct kfk_served apis[] = {{&kfk_schema_heartbeat, handle_heartbeat, 0},
-                                             {&kfk_schema_metadata, kfk_handle_metadata, 0}};
-    return &apis[key == kfk_schema_metadata.key];
+                                             {&kfk_schema_metadata, kfk_handle_metadata, 0},
+                                             {&kfk_schema_list_groups, kfk_handle_list_groups, 0}};
+    const struct kfk_served *api = apis;
+    while (api->schema->key != key) {
+        api++;
+    }
+    return api;
 }
 
 static int setup(void **state)
 {
-    static const struct sti_broker broker = {.authenticate = authenticate, .metadata = metadata};
+    static const struct sti_broker broker = {
+        .authenticate = authenticate, .metadata = metadata, .group_call = group_call};
     static uint8_t read_area[KFK_READ_BYTES];
     const struct net_conf net_conf = {.loops = 1, .loop_share_percent = PERCENT};
     (void)state;
@@ -159,6 +173,12 @@ static void test_topics_that_metadata_refuses_are_charged(void **state)
     assert_int_equal(charge_of(&kfk_schema_metadata, 0, 500, 4 + 2 * 500), 1000);
 }
 
+static void test_a_listing_is_charged(void **state)
+{
+    (void)state;
+    assert_int_equal(charge_of(&kfk_schema_list_groups, 0, 0, 0), 500);
+}
+
 static void test_a_failed_request_keeps_no_memory(void **state)
 {
     const struct kfk_conn *kafka = STI_CONTAINER_OF(conn, struct kfk_conn, base);
@@ -176,6 +196,7 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test_setup_teardown(test_a_failed_request_keeps_no_memory, setup, teardown),
+        cmocka_unit_test_setup_teardown(test_a_listing_is_charged, setup, teardown),
         cmocka_unit_test_setup_teardown(test_denied_requests_are_charged, setup, teardown),
         cmocka_unit_test_setup_teardown(test_topics_that_metadata_refuses_are_charged, setup,
                                         teardown)};
