@@ -497,8 +497,11 @@ int producers_reserve(struct producers *producers, const struct producers_limits
         evict_oldest(producers, t, t->tombstone_capacity, newest_s);
         return STI_OK;
     }
-    if (large) { /* take over only the producers with open transactions */
-        t->tombstone_count = 0;
+    if (large) { /* take over only the newest tombstones: their producers may still retry a batch */
+        uint32_t kept = t->count + TOMBSTONES_MIN;
+        if (t->tombstone_count > kept) {
+            tombstones_remove(t, 0, t->tombstone_count - kept);
+        }
         shrink(t);
     }
     uint64_t more = t->count < limits->max ? PRODUCER_BYTES : 0;

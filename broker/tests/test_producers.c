@@ -416,6 +416,9 @@ static void test_a_transaction_does_not_pay_for_the_tombstones_of_others(void **
         producers_expire(&parts[i], &limits, limits.idle_max_s + 1);
         assert_int_equal(producers_reserve(&parts[i], &limits, transactional, "b", NULL), STI_OK);
         note(&parts[i], &limits, transactional);
+        const struct sti_batch_header retry = batch(INVENTED - 1, 0, 0, 1);
+        int64_t first;
+        assert_int_equal(producers_check(&parts[i], &retry, &first), STI_E_UNKNOWN_PRODUCER);
     }
     assert_in_range(ledger_held(b), 1, SHARE / 4 + PARTITIONS * 1024);
     for (int i = 0; i < PARTITIONS; i++) {
