@@ -809,6 +809,55 @@ static void a_lookup_of_start_offsets_needs_query_memory(void **state)
     ledger_close(account);
 }
 
+static void a_reset_is_small_enough_to_be_replicated(void **state)
+{
+    enum { ROWS = GRP_WRITE_MAX / STI_TOPIC_NAME_MAX };
+    static struct sti_group_row *rows[ROWS];
+    struct fixture *fix = *state;
+    const struct broker *broker = fix->self;
+    struct offsets o;
+    char topic[STI_TOPIC_NAME_MAX + 1] = "";
+    memset(topic, 'x', sizeof topic - 1);
+    assert_int_equal(fix_create(fix, topic, 1, NULL, NULL), STI_OK);
+    assert_int_equal(committed(fix, 0), -1);
+    offsets_init(&o, STI_GROUP_RESET, "g", NULL);
+    offsets_add(&o, topic, 0, 0);
+    for (int i = 0; i < ROWS; i++) {
+        rows[i] = o.rows;
+    }
+    o.call.rows = rows;
+    o.call.row_count = ROWS;
+    /* Only a large cluster allows so many rows. Creating its partitions would take too long. */
+    struct cat_image *image = (struct cat_image *)(uintptr_t)cat_get(broker->catalog);
+    image->partition_count += ROWS;
+    assert_int_equal(offsets_run(fix, &o), STI_E_RESOURCE_EXHAUSTED);
+    assert_non_null(strstr(o.call.err.msg, "a reset stores at most"));
+    image->partition_count -= ROWS;
+    cat_unref(image);
+}
+
+static void joins_wait_while_many_removals_are_not_stored(void **state)
+{
+    struct fixture *fix = *state;
+    struct reader a, b;
+    assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
+    reader_init(&a, "g", "t");
+    reader_init(&b, "g", "t");
+    reader_await(fix, &a, 1);
+    struct grp_shard *shard = shard_of_g(fix);
+    struct grp_group *group = group_g(fix);
+    shard->retry_us = sti_now_us(shard->broker->host) + TICK_US; /* no write starts until then */
+    for (int i = 0; i <= GRP_WRITE_MAX / GRP_MEMBER_BYTES; i++) {
+        struct grp_member *member = grp_add_member(group, "gone", "", "", "");
+        assert_non_null(grp_subscribe(group, member, a.topics, 1, NULL));
+        grp_remove_member(group, member);
+    }
+    assert_int_equal(reader_poll(fix, &b), STI_E_THROTTLED);
+    virtual_host_run(vh, UINT64_C(2) * TICK_US);
+    assert_null(group->removed);
+    assert_int_equal(reader_poll(fix, &b), STI_OK);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -839,6 +888,8 @@ int main(void)
         TEST_FIRST_LEVEL(a_group_starts_its_epochs_again_before_they_overflow),
         TEST(a_repeated_listing_does_not_check_hidden_groups),
         TEST(a_lookup_of_start_offsets_needs_query_memory),
+        TEST(a_reset_is_small_enough_to_be_replicated),
+        TEST(joins_wait_while_many_removals_are_not_stored),
         TEST(a_hundred_members_settle),
         TEST_FIRST_LEVEL(one_member_reads_everything_and_a_restart_keeps_its_offsets),
         TEST_FIRST_LEVEL(the_members_of_a_group_subscribe_to_a_limited_number_of_topics),
