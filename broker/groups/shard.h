@@ -462,7 +462,7 @@ int grp_query_open(struct grp_shard *shard, const struct sti_request *request, s
 int grp_query_for(struct grp_shard *shard, struct sti_group_call *call, size_t rows,
                   size_t text_len, void (*done)(struct grp_offset_query *query),
                   struct grp_offset_query **query, struct sti_err *err);
-/* Free a query of either of them. */
+/* Free a query of grp_query_open or grp_query_for. */
 void grp_query_free(struct grp_offset_query *query);
 /* Copy a name into the query, and return the copy. */
 const char *grp_query_text(struct grp_offset_query *query, const char *text);

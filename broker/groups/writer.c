@@ -293,7 +293,8 @@ static int write_group(struct grp_shard *shard, struct grp_group *group, int64_t
     return rc;
 }
 
-/* Epochs have 31 bits in both protocols, and members compare them. So all must join again. */
+/* Epochs have 31 bits in both protocols, and members compare them. So all members must join again
+ * when the epochs restart. */
 static void restart_epochs(struct grp_shard *shard, struct grp_group *group)
 {
     while (group->member_count > 0) {

@@ -342,8 +342,8 @@ int brk_producers_describe(struct brk_partition *part, struct sti_transaction_ca
 /* ---- snapshots ------------------------------------------------------------------------------- */
 
 /* A snapshot that is written while appends continue. One request can make it due in thousands of
- * partitions, on every replica. So the owners of the topics take turns. A snapshot is larger than its
- * state, so those of an owner have a limit too. */
+ * partitions, on every replica. So the owners of the topics take turns. A snapshot is larger than
+ * its state, so UNWRITTEN_MAX limits the waiting snapshots of an owner. */
 struct snapshot_job {
     struct turn turn;
     struct brk_partition *part;

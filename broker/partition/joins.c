@@ -37,7 +37,7 @@ struct join {
     uint64_t number;               /* of the transaction; 0: not known */
     uint64_t due_us;               /* when to ask again */
     struct brk_question *question; /* in flight, or NULL */
-    bool is_check;                 /* copied from it, because a close frees it on any thread */
+    bool is_check;                 /* its kind; a close can free the question on any thread */
     struct brk_parked parked;
     bool confirmed; /* batches with this epoch and transactional id may be appended */
     int32_t epoch;
@@ -391,8 +391,8 @@ static bool end_if_lost(struct brk_partition *part, struct join *join)
 }
 
 /* Ask about the transactions that are new to this leader, or whose time is over. No client pays for
- * these questions, and all transactions of one can be due at once. So only a few are in flight, and
- * the others take turns. A batch or a marker causes its own question, and does not wait for this. */
+ * these questions, and all transactions of a client can be due at once. So each run asks only a few,
+ * and the others follow every RETRY_US. A batch or a marker causes its own question at once. */
 static void ask_due(struct brk_partition *part)
 {
     const struct txlog_spans *open = &part->transactions.log.open;
