@@ -3,27 +3,39 @@
  * After a start, requests may arrive for partitions that are not open yet. Such a request moves its
  * partition to the front of the queue (partition/open_queue.c). A timer then checks the partition
  * after 1 ms, 2 ms, 4 ms and so on, so no thread waits. The wait ends when the partition is open,
- * offline, deleted or closed, at the request's deadline, or after opening_wait_max_ms.
+ * offline, deleted or closed, when the request is cancelled or its deadline passes, or after
+ * opening_wait_max_ms.
+ *
+ * A client can have tens of thousands of such requests, and their checks run on the executor. So the
+ * pause grows with their number: a client gets about one check in CHECK_SPACING_US.
  */
 #include <stdlib.h>
 
 #include "broker/requests/await.h"
+#include "lib/base/owner_key.h"
 
-enum { PAUSE_FIRST_US = 1000, PAUSE_MAX_US = 16000 };
+enum {
+    PAUSE_FIRST_US = 1000,
+    PAUSE_MAX_US = 16000,
+    CHECK_SPACING_US = 100,
+    SPACED_PAUSE_MAX_US = 1000000 /* a stop of the node waits for the next check */
+};
 
 static void timer_run(struct sti_task *task)
 {
     struct brk_await *await = STI_CONTAINER_OF(task, struct brk_await, timer.task);
+    (void)atomic_fetch_sub(await->paused_count, 1);
     await->resume(await);
 }
 
-void brk_await_init(struct brk_await *await, struct broker *broker, uint64_t due_us,
-                    void (*resume)(struct brk_await *await))
+void brk_await_init(struct brk_await *await, struct broker *broker,
+                    const struct sti_request *request, void (*resume)(struct brk_await *await))
 {
     uint64_t limit_us =
         sti_now_us(broker->host) + (uint64_t)broker->partitions->conf->opening_wait_max_ms * 1000u;
     *await = (struct brk_await){.broker = broker,
-                                .due_us = MIN(due_us, limit_us),
+                                .request = request,
+                                .due_us = MIN(brk_deadline_us(request), limit_us),
                                 .pause_us = PAUSE_FIRST_US,
                                 .resume = resume};
     await->timer.task.run = timer_run;
@@ -45,11 +57,17 @@ bool brk_await_partition(struct brk_await *await, struct brk_partition *part, bo
 bool brk_await_pause(struct brk_await *await)
 {
     const struct sti_host *host = await->broker->host;
+    struct brk_requests *requests = await->broker->requests;
     uint64_t now = sti_now_us(host);
-    if (now >= await->due_us || atomic_load(&await->broker->state) != BRK_SERVING) {
+    if (now >= await->due_us || brk_request_status_at(await->request, now) != STI_OK ||
+        atomic_load(&await->broker->state) != BRK_SERVING) {
         return false;
     }
-    uint64_t pause = MIN(await->pause_us, await->due_us - now);
+    await->paused_count = &requests->paused_counts[owner_slot(
+        requests->paused_owners, BRK_AWAIT_SLOTS, ledger_owner_key(await->request))];
+    uint64_t others = atomic_fetch_add(await->paused_count, 1);
+    uint64_t spaced = MIN(others * CHECK_SPACING_US, SPACED_PAUSE_MAX_US);
+    uint64_t pause = MIN(MAX(await->pause_us, spaced), await->due_us - now);
     await->pause_us = MIN(await->pause_us * 2, PAUSE_MAX_US);
     host->timer_arm(host->ctx, &await->timer, now + pause);
     return true;
@@ -101,7 +119,7 @@ int brk_await_topic(void *self, struct sti_await *call, struct sti_err *err)
         brk_topic_unref(topic);
         return sti_err_set(err, STI_E_NO_MEMORY, "topic %.249s: out of memory", call->topic);
     }
-    brk_await_init(&t->await, broker, brk_deadline_us(call->request), topic_resume);
+    brk_await_init(&t->await, broker, call->request, topic_resume);
     t->call = call;
     t->topic = topic;
     struct brk_partition *part;

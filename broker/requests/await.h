@@ -7,12 +7,15 @@
 struct brk_await {
     struct sti_timer timer;
     struct broker *broker;
+    const struct sti_request *request;
+    _Atomic uint32_t *paused_count;          /* of its client, while the timer is armed */
     uint64_t due_us, pause_us;               /* the end of the wait; the delay of the next check */
     void (*resume)(struct brk_await *await); /* the next check. @thread executor */
 };
-/* Prepare a wait that ends at `due_us`, or after opening_wait_max_ms if that is earlier. */
-void brk_await_init(struct brk_await *await, struct broker *broker, uint64_t due_us,
-                    void (*resume)(struct brk_await *await));
+/* Prepare a wait that ends with the request, or after opening_wait_max_ms if that is earlier.
+ * @param request  may be NULL; it must stay valid during the wait */
+void brk_await_init(struct brk_await *await, struct broker *broker,
+                    const struct sti_request *request, void (*resume)(struct brk_await *await));
 /* Start or continue a wait while the partition is being opened.
  * @param watermark  also wait while a new leader does not know its high watermark
  * @return true if `resume` will be called; false if the wait is over or has timed out */

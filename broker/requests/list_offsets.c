@@ -493,7 +493,7 @@ static void deletion_done(struct brk_deletion *deletion, int status, const struc
         return;
     }
     /* Each row has the full time. */
-    brk_await_init(&o->await, o->broker, brk_deadline_us(o->call->request), o->await.resume);
+    brk_await_init(&o->await, o->broker, o->call->request, o->await.resume);
     o->deleted = true;
     turn_enter(o);
 }
@@ -633,7 +633,7 @@ static int offsets_start(struct broker *broker, struct sti_list_offsets *call, b
     o->authorized = authorized;
     o->deletes = deletes;
     o->turns = turns_of(broker, call, deletes);
-    brk_await_init(&o->await, broker, brk_deadline_us(call->request), offsets_resume);
+    brk_await_init(&o->await, broker, call->request, offsets_resume);
     turn_enter(o);
     return STI_OK;
 }

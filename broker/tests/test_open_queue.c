@@ -36,8 +36,18 @@ static pthread_t slow_thread;
 static struct flag *ended;
 static void (*timer_arm)(void *ctx, struct sti_timer *timer, uint64_t due_us);
 
+/* While `holds_timers` is set, timer_arm on this thread only stores its arguments. */
+static _Thread_local bool holds_timers;
+static struct sti_timer *held_timer;
+static uint64_t held_due_us;
+
 static void on_timer_arm(void *ctx, struct sti_timer *timer, uint64_t due_us)
 {
+    if (holds_timers) {
+        held_timer = timer;
+        held_due_us = due_us;
+        return;
+    }
     bool mine = atomic_load(&slow_arm) != NULL && pthread_equal(slow_thread, pthread_self()) != 0;
     struct fixture *fix = mine ? atomic_exchange(&slow_arm, NULL) : NULL;
     timer_arm(ctx, timer, due_us);
@@ -132,11 +142,13 @@ static void await_done(struct sti_await *call)
     flag_raise(&((struct await_call *)call->user)->done);
 }
 
-static void await_start(struct fixture *fix, struct await_call *a, const char *topic)
+static void await_start(struct fixture *fix, struct await_call *a, const char *topic,
+                        const struct sti_request *request)
 {
     struct sti_err err;
     *a = (struct await_call){
-        .call = {.struct_size = sizeof a->call, .topic = topic, .done = await_done}};
+        .call = {
+            .struct_size = sizeof a->call, .request = request, .topic = topic, .done = await_done}};
     a->call.user = a;
     assert_int_equal(fix->vt->await_topic(fix->self, &a->call, &err), STI_OK);
 }
@@ -264,7 +276,7 @@ static void test_fetches_and_looks_wait(void **state)
     fetch_start(fix, &now, "d", 0); /* would not wait for records, but does for the opening */
     fetch_start(fix, &later, "d", 60000);
     offsets_start(fix, &o, "d");
-    await_start(fix, &a, "d");
+    await_start(fix, &a, "d", NULL);
     fix_wait_parked(fix, 2);
     test_host_settle(fix->th, NULL);
     assert_int_equal(
@@ -283,7 +295,7 @@ static void test_fetches_and_looks_wait(void **state)
     assert_int_equal(fix_partition(fix, "d", 1).status, STI_OK); /* of the whole topic */
     fetch_fini(&now);
     fetch_fini(&later);
-    await_start(fix, &a, "nope"); /* no error: describe says it */
+    await_start(fix, &a, "nope", NULL); /* no error: describe says it */
     flag_wait(&a.done, 1);
 }
 
@@ -326,7 +338,7 @@ static void test_the_wait_is_bounded(void **state)
     assert_string_equal(both.rows[0].err.msg, "d-0 is still being opened");
     assert_int_equal(both.rows[1].slice_count, 2);
     offsets_start(fix, &o, "d");
-    await_start(fix, &a, "d");
+    await_start(fix, &a, "d", NULL);
     produce_init(&p, STI_ACKS_LEADER);
     p.call.timeout_ms = 40;
     produce_add(&p, "d", 0, 1, 10, 0);
@@ -504,9 +516,37 @@ static void test_the_timer_is_faster(void **state)
     ended = &a.done;
     slow_thread = pthread_self();
     atomic_store(&slow_arm, fix);
-    await_start(fix, &a, "d");
+    await_start(fix, &a, "d", NULL);
     assert_null(atomic_load(&slow_arm)); /* it did wait */
     assert_int_equal(flag_get(&a.done), 1);
+}
+
+static void test_many_waits_of_a_client_are_checked_less_often(void **state)
+{
+    enum { MANY = 1000, SPACING_US = 100, FIRST_US = 1000 };
+    static struct await_call calls[MANY + 1];
+    static struct sti_timer *timers[MANY + 1];
+    struct sti_request eve = {.struct_size = sizeof eve, .principal = "eve"};
+    struct sti_request bob = {.struct_size = sizeof bob, .principal = "bob"};
+    struct fixture *fix = *state;
+    fix->conf.partitions.opening_wait_max_ms = 3600000;
+    restarted(state, "d", NULL, NULL);
+    holds_timers = true;
+    for (int i = 0; i <= MANY; i++) {
+        uint64_t before_us = sti_now_us(&fix->host);
+        uint64_t pause_us =
+            i == MANY || i * SPACING_US < FIRST_US ? FIRST_US : (uint64_t)i * SPACING_US;
+        await_start(fix, &calls[i], "d", i < MANY ? &eve : &bob);
+        assert_in_range(held_due_us - pause_us, before_us, sti_now_us(&fix->host));
+        timers[i] = held_timer;
+    }
+    holds_timers = false;
+    eve.cancelled = bob.cancelled = 1;
+    for (int i = 0; i <= MANY; i++) {
+        timers[i]->task.run(&timers[i]->task);
+        assert_int_equal(flag_get(&calls[i].done), 1);
+    }
+    release(fix);
 }
 
 int main(void)
@@ -518,7 +558,7 @@ int main(void)
         TEST(a_cancelled_fetch_leaves),   TEST(a_failure_is_its_own),
         TEST(deleted_while_it_waits),     TEST(altered_while_it_waits),
         TEST(stopped_while_they_wait),    TEST(the_timer_is_faster),
-        TEST(owners_take_turns),
+        TEST(owners_take_turns),          TEST(many_waits_of_a_client_are_checked_less_often),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
