@@ -331,6 +331,7 @@ bool h2_conn_read(struct net_conn *base)
     if (rest != NULL) {
         conn->in.rest = NULL;
         conn->pinged_us = 0;
+        h2_steps_continue(conn);
         int rc = parse_input(conn, rest, conn->in.rest_len);
         free(rest);
         if (rc != 0) {

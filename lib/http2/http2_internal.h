@@ -311,6 +311,8 @@ void h2_reclaim(void *ctx, unsigned loop_index, bool include_waiting);
 
 /* ---- steps.c --------------------------------------------------------------------------------- */
 
+/* Measure the connection's turn from now on. Call this when it continues after a wait. */
+void h2_steps_continue(struct conn *conn);
 /* False if the turn of the connection's client has become too long. This reads the clock. */
 bool h2_may_step(struct conn *conn);
 /* Run the events `sent` and `received` that are due for a call, now or in a later turn of its client.

@@ -19,8 +19,14 @@ static bool is_node(const struct conn *conn)
     return conn->base.dialed || conn->h2->conf.net.for_nodes;
 }
 
-/* The time since the loop's last check counts for this client. The work for other clients may be
- * part of it, which costs this one a pass at most. */
+void h2_steps_continue(struct conn *conn)
+{
+    conn->loop->stepped_us = sti_now_us(conn->h2->host);
+}
+
+/* The time since the loop's last check counts for this client, so that a short turn needs no clock.
+ * That time may include work for other clients. A connection therefore calls h2_steps_continue after
+ * a wait, and such an error delays it only once. */
 bool h2_may_step(struct conn *conn)
 {
     uint64_t now_us = sti_now_us(conn->h2->host);
@@ -45,6 +51,7 @@ static void on_turn(struct net_task *task)
 {
     struct conn *conn = STI_CONTAINER_OF(task, struct conn, turn_task);
     struct h2_call *call;
+    h2_steps_continue(conn);
     while ((call = LIST_OBJECT(list_pop_front(&conn->waiting), struct h2_call, waiting_node))) {
         run_events(call);
         h2_schedule_window_update(call);

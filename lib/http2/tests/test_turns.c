@@ -200,10 +200,9 @@ static void test_messages_of_one_read_take_several_passes_in_order(void **state)
     assert_int_equal(received, MESSAGES);
 }
 
-static void test_calls_of_one_read_take_several_passes(void **state)
+static void send_calls_at_once(void)
 {
     uint8_t frames[MESSAGES * 256] = {0}, *at = frames;
-    (void)state;
     for (uint32_t i = 0; i < MESSAGES; i++) {
         uint32_t len = (uint32_t)raw_request(at + FRAME_HEADER, "/t");
         store_be32(at, len << 8 | RAW_HEADERS);
@@ -211,13 +210,39 @@ static void test_calls_of_one_read_take_several_passes(void **state)
         store_be32(at + 5, 3 + 2 * i);
         at += FRAME_HEADER + len;
     }
-    event_us = 1000;
     assert_true(raw_send(pair[1], frames, (size_t)(at - frames)));
+}
+
+static void test_calls_of_one_read_take_several_passes(void **state)
+{
+    (void)state;
+    event_us = 1000;
+    send_calls_at_once();
     passes(1);
     assert_in_range(begun, 2, MESSAGES - 1);
     for (int i = 0; i < MESSAGES; i++, now_us += DEBT_US) {
         passes(1);
     }
+    assert_int_equal(begun, 1 + MESSAGES);
+}
+
+static void run_long_task(struct net_task *task)
+{
+    (void)task;
+    now_us += 2 * (uint64_t)NET_FAIR_ROUND_US;
+    event_us = 0;
+}
+
+/* The first calls use up the turn. The others take no time, but a long task runs before them. */
+static void test_other_work_does_not_shorten_a_continued_turn(void **state)
+{
+    struct net_task task = {.run = run_long_task};
+    (void)state;
+    conn->loop->fair.shared_until_us = 0; /* so that no debt holds the client */
+    event_us = 1000;
+    send_calls_at_once();
+    net_defer(conn, &task);
+    passes(1);
     assert_int_equal(begun, 1 + MESSAGES);
 }
 
@@ -303,6 +328,7 @@ int main(void)
         TEST(test_buffered_messages_wait_for_their_turn),
         TEST(test_messages_of_one_read_take_several_passes_in_order),
         TEST(test_calls_of_one_read_take_several_passes),
+        TEST(test_other_work_does_not_shorten_a_continued_turn),
         TEST(test_aborted_calls_are_charged_but_no_timeout),
         TEST(test_a_call_without_a_message_lingers),
         TEST(test_a_connection_uses_a_share_only_with_calls),
