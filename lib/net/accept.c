@@ -12,8 +12,9 @@
  * 4. If all are busy: the longest silent connection of the address with the most connections,
  *    unless that is the address of the new connection.
  * If none exists, or the address has connections_per_address_max connections, the new connection
- * is opened with `refusal` set, so that the protocol can send an error. Those of full addresses
- * evict nothing and can wait for a TLS handshake, so a loop closes all beyond REFUSED_MAX at once.
+ * is opened with `refusal` set, so that the protocol can send an error. A connection from an address
+ * at its limit evicts no other one, and can wait for a TLS handshake. So a loop keeps at most
+ * REFUSED_MAX such connections, and closes further ones at once.
  *
  * The same happens when all listeners together have all_connections_max. A listener may always have
  * a sixteenth of that number, so a crowd on one listener cannot close another.

@@ -3,10 +3,10 @@
  *
  * A thread that returns memory to the budget wakes the loops if any buffer waits. Each loop then
  * funds its own waiters in order of arrival. A waiter that is held back only by the limit of its
- * connection, or by a ledger, does not block the others. A ledger has room for a client that holds
- * little when it has none for the others. The waiters of one account stand behind its first one, so
- * that thousands of them cost nothing while that account has no room. If it has room for smaller
- * buffers, only its first TRIES_MAX waiters are tried.
+ * connection, or by a ledger, does not block other accounts. A ledger has room for a client that
+ * holds little when it has none for the others. The waiters of one account stand behind its first
+ * one, so that thousands of them cost nothing while that account has no room. If it has room for
+ * smaller buffers, its waiters are tried until TRIES_MAX of them have failed.
  *
  * Small buffers come from malloc. Large ones are mapped, in four size classes for each power of
  * two, and are reused: a new megabyte costs 256 page faults, which is more than copying it. A

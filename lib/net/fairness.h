@@ -28,6 +28,9 @@
 
 enum { NET_FAIR_SLOTS = 1024, NET_FAIR_RECENT = 8, NET_FAIR_ROUND_US = 5000 };
 
+/* Turns are measured for this long after a change of the client. */
+enum { NET_FAIR_SHARED_US = 10000000 };
+
 /* The clients of a port for nodes, apart from the guests. */
 #define NET_FAIR_KNOWN (UINT64_MAX - 5) /* TLS handshakes from addresses that nodes have used */
 #define NET_FAIR_NODES (UINT64_MAX - 4)
@@ -65,11 +68,8 @@ struct net_fairness {
 /* Note that a client wants a turn. @return true if the loop has had several clients lately */
 static inline bool net_fair_is_shared(struct net_fairness *fair, uint64_t client, uint64_t now_us)
 {
-    enum {
-        SHARED_US = 10000000
-    }; /* turns are measured for this long after a change of the client */
     if (client != fair->last_client) {
-        fair->shared_until_us = fair->last_client == 0 ? 0 : now_us + SHARED_US;
+        fair->shared_until_us = fair->last_client == 0 ? 0 : now_us + NET_FAIR_SHARED_US;
         fair->last_client = client;
     }
     return now_us < fair->shared_until_us;

@@ -10,10 +10,10 @@
  * is edge-triggered and never read.
  *
  * A readable connection whose client has used up its share of the loop (fairness.h) is held: epoll
- * ignores its input, and it reads later, in the order of arrival. So is one that has buffered input.
- * A task waits in the same queue with net_hold. The connections of a client stand behind its first
- * one, so that thousands of them cost nothing while it has no turn. epoll also ignores the input of
- * a connection during a pause of gather.c.
+ * ignores its input, and it reads later, in the order of arrival. A connection with buffered input
+ * waits in the same queue, and so does a task of net_hold. The connections of a client stand behind
+ * its first one, so that thousands of them cost nothing while it has no turn. epoll also ignores the
+ * input of a connection during a pause of gather.c.
  *
  * There are no timers. At `check_us` the loop checks the timeouts of all its connections, at most
  * every CHECK_MIN_US. A loop without a pending timeout sleeps until the next event.
