@@ -29,8 +29,9 @@ enum {
     PRODUCER_COST = 128 << 10,      /* added to SAVE_AFTER for each producer */
     UNWRITTEN_MAX = 16 << 20, /* bytes of the snapshots of an owner; further ones are made later */
     FULL_RETRY_AFTER_MS = 1000, /* room for producers returns slowly */
-    RELOAD_US = 100000,   /* from a failed append until a leader loads its transactions again */
-    DESCRIPTIONS_MAX = 8, /* at a time in a partition; only one while batches wait */
+    RELOAD_US = 100000,      /* from a failed append until a leader loads its transactions again */
+    PROGRESS_COST = 4 << 20, /* a load reports progress after each such part of the log */
+    DESCRIPTIONS_MAX = 8,    /* at a time in a partition; only one while batches wait */
     US_PER_S = 1000000
 };
 
@@ -168,7 +169,14 @@ struct load {
 static int replay_header(void *arg, const struct sti_batch_header *header)
 {
     struct load *load = arg;
+    uint64_t steps = load->cost / PROGRESS_COST;
     load->cost += header->total_len + BRK_BATCH_COST;
+    /* Without a snapshot, appends wait while the whole log is read. That is no hung disk. */
+    if (load->cost / PROGRESS_COST > steps) {
+        pthread_mutex_lock(&load->part->mu);
+        brk_stall_progress(load->part);
+        pthread_mutex_unlock(&load->part->mu);
+    }
     if ((header->attributes & STI_BATCH_TRANSACTIONAL) != 0) {
         if (!txlog_reserve(&load->log, &load->log_limits)) {
             return STI_E_NO_MEMORY;

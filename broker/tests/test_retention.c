@@ -576,12 +576,41 @@ static void test_an_append_does_not_hang_while_its_log_is_synced(void **state)
     brk_partition_unref(part);
 }
 
+static void load_producers(struct sti_task *task)
+{
+    struct brk_deletion *job = STI_CONTAINER_OF(task, struct brk_deletion, task);
+    brk_producers_invalidate(job->part);
+    job->offset = brk_producers_load(job->part, NULL);
+}
+
+static void test_a_long_load_of_producers_does_not_hang(void **state)
+{
+    struct fixture *fix = *state;
+    struct brk_partition *part = filled_partition(fix);
+    struct brk_deletion job = {.task.run = load_producers, .part = part, .offset = -1};
+    struct blocker after;
+    for (int i = 0; i < 300; i++) {
+        produce_at(fix, 1000);
+    }
+    fix_settle(fix, "t", 0);
+    pthread_mutex_lock(&part->mu);
+    part->stall.append = 1;
+    brk_strand_post(part, &job.task);
+    pthread_mutex_unlock(&part->mu);
+    block_strand(fix, part, &after);
+    blocker_release(&after);
+    assert_int_equal(job.offset, STI_OK);
+    assert_int_equal(part->stall.append, 0);
+    brk_partition_unref(part);
+}
+
 #define TEST(name) cmocka_unit_test_setup_teardown(test_##name, setup_retention, fix_teardown)
 
 int main(void)
 {
     const struct CMUnitTest tests[] = {
         TEST(by_bytes),
+        TEST(a_long_load_of_producers_does_not_hang),
         TEST(by_age),
         TEST(damaged),
         TEST(at_start),
