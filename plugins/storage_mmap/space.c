@@ -5,6 +5,9 @@
  * releases the reservations of all idle partitions. New reservations are limited to a fraction of
  * the free space.
  *
+ * Small segments can use up the inodes long before the bytes. Without an inode, not even retention
+ * works. So when inodes are scarce, no larger part of the disk counts as free than of them.
+ *
  * The functions run on any executor thread and never wait for a writer: a partition whose write_mu
  * is locked keeps its reservation.
  */
@@ -100,6 +103,16 @@ static int read_free_space(struct smm_store *store, struct sti_storage_space *ou
     }
     out->total_bytes = (uint64_t)st.f_blocks * st.f_frsize;
     out->free_bytes = (uint64_t)st.f_bavail * st.f_frsize;
+    bool few_inodes = st.f_favail < st.f_files / SCARCE_SHARE; /* f_files is 0 without a limit */
+    if (few_inodes) {
+        double part = (double)st.f_favail / (double)st.f_files;
+        out->free_bytes = MIN(out->free_bytes, (uint64_t)(part * (double)out->total_bytes));
+    }
+    if (atomic_exchange(&store->few_inodes, few_inodes) != few_inodes && few_inodes) {
+        sti_log(store->host, STI_LOG_WARN, "inodes_low",
+                "the file system has few free inodes: its free space counts as equally low",
+                STI_F_UINT("free_inodes", st.f_favail), STI_F_UINT("inodes", st.f_files));
+    }
     atomic_store_explicit(&store->free_bytes, out->free_bytes, memory_order_relaxed);
     return STI_OK;
 }

@@ -22,7 +22,7 @@ int __wrap_fstatvfs64(int fd, struct statvfs *st);
 
 static struct {
     bool on;
-    uint64_t total, free;
+    uint64_t total, free, inodes, free_inodes;
     int error;
 } told;
 
@@ -37,6 +37,8 @@ int __wrap_fstatvfs64(int fd, struct statvfs *st)
         st->f_frsize = 4096;
         st->f_blocks = told.total / 4096;
         st->f_bavail = told.free / 4096;
+        st->f_files = told.inodes;
+        st->f_favail = told.free_inodes;
     }
     return rc;
 }
@@ -114,6 +116,20 @@ static void test_tells_the_file_system(void **state)
     assert_int_equal(fx.api->space(fx.self, &got, &err), STI_E_IO);
     assert_non_null(strstr(err.msg, "storage_mmap: cannot read its free disk space: "));
     assert_int_equal(got.total_bytes, 0);
+}
+
+static void test_scarce_inodes_count_as_space(void **state)
+{
+    (void)state;
+    told.on = true;
+    told.total = told.free = UINT64_C(1) << 30;
+    told.inodes = 1024;
+    told.free_inodes = 128;
+    assert_int_equal(space().free_bytes, told.free);
+    told.free_inodes = 32;
+    assert_int_equal(space().free_bytes, 32 << 20);
+    told.free = 1 << 20;
+    assert_int_equal(space().free_bytes, told.free);
 }
 
 static void test_quiet_partitions_give_back(void **state)
@@ -412,6 +428,7 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test_setup_teardown(test_tells_the_file_system, setup, teardown),
+        cmocka_unit_test_setup_teardown(test_scarce_inodes_count_as_space, setup, teardown),
         cmocka_unit_test_setup_teardown(test_quiet_partitions_give_back, setup, teardown),
         cmocka_unit_test_setup_teardown(test_reserves_less_when_scarce, setup, teardown),
         cmocka_unit_test_setup_teardown(test_opens_when_nothing_can_be_written, setup, teardown),
