@@ -125,6 +125,7 @@ bool brk_disk_append_done(struct brk_disk *disk, uint64_t bytes, int status, str
 bool brk_disk_may_inline(const struct brk_disk *disk, uint64_t bytes);
 /* Record whether an inline append has waited for the disk for too long. */
 void brk_disk_inline_done(struct brk_disk *disk, bool slow);
+enum { BRK_PARTITION_BYTES = 32 << 10 /* disk space for the files of an empty partition */ };
 /* Check whether partitions may be created on a storage instance. @return STI_OK, STI_E_DISK_FULL */
 int brk_disk_check_create(struct broker *broker, const char *storage, const char *topic,
                           struct sti_err *err);

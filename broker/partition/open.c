@@ -20,6 +20,7 @@
 
 #include "broker/catalog/catalog.h"
 #include "broker/partition/internal.h"
+#include "streamit/auth.h"
 
 /* An entry in the list of offline partitions. /ready shows the first one. */
 struct brk_offline {
@@ -215,6 +216,22 @@ static int create_storage(struct brk_partition *part, const struct sti_storage_o
     return vt->open(part->storage.self, &args, store, state, err);
 }
 
+/* Count the files of a new log like an append. The node that has accepted a client's topic has
+ * checked only its own disk, and only for the first of its partitions.
+ * @return STI_OK, STI_E_DISK_FULL */
+static int take_disk_space(const struct brk_partition *part, struct sti_err *err)
+{
+    if (sti_topic_is_internal(part->topic)) {
+        return STI_OK;
+    }
+    int rc = brk_disk_check_append(part->disk, BRK_PARTITION_BYTES, err);
+    if (rc != STI_OK) {
+        return sti_err_wrap(err, rc, "create %.80s-%d", part->topic, part->index);
+    }
+    (void)brk_disk_append_done(part->disk, BRK_PARTITION_BYTES, STI_OK, NULL);
+    return STI_OK;
+}
+
 static int open_storage(struct brk_partition *part, struct sti_storage_partition **store,
                         struct sti_storage_state *state, struct sti_err *err)
 {
@@ -236,19 +253,20 @@ static int open_storage(struct brk_partition *part, struct sti_storage_partition
         return rc;
     }
     const struct sti_storage *vt = sti_storage_of(&part->storage);
-    if (part->create &&
+    if (part->create && (rc = take_disk_space(part, err)) == STI_OK &&
         (rc = create_storage(part, &args, store, state, err)) != STI_E_ALREADY_EXISTS) {
         return rc;
     }
+    int refusal = rc;
     struct sti_err reason = *err;
     sti_err_clear(err);
     rc = vt->open(part->storage.self, &args, store, state, err);
     if (rc != STI_E_NOT_FOUND) {
         return rc;
     }
-    if (part->create) { /* the existing log belongs to another topic */
+    if (part->create) { /* the disk is full, or the existing log belongs to another topic */
         *err = reason;
-        return STI_E_ALREADY_EXISTS;
+        return refusal;
     }
     if ((vt->iface.caps & STI_STORAGE_DURABLE) == 0) {
         return create_storage(part, &args, store, state, err);

@@ -593,6 +593,22 @@ static void test_start_when_full(void **state)
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_E_DISK_FULL);
 }
 
+/* The disk fills between the check of a creation and its commit, as that of another node may. */
+static void test_new_logs_leave_the_reserve(void **state)
+{
+    struct fixture *fix = *state;
+    struct topic_call t;
+    FAKE_SET(fix->fm, hold, true);
+    topic_call_init(&t, "new", 3);
+    assert_int_equal(fix->vt->create_topic(fix->self, &t.call, NULL), STI_OK);
+    free_bytes(fix, 49999, BRK_DISK_READ_ONLY);
+    FAKE_SET(fix->fm, hold, false);
+    fm_release(fix->fm);
+    flag_wait(&t.done, 1);
+    assert_int_equal(t.call.status, STI_E_DISK_FULL);
+    assert_int_equal(fs_get(fix->fs, &fix->fs->creates), 0);
+}
+
 /* What is deleted is not synced first, if storage can do without; what stays is closed in order. */
 static void test_deletion_keeps_nothing(void **state)
 {
@@ -632,6 +648,7 @@ int main(void)
         cmocka_unit_test_setup_teardown(test_trim_without_space, setup_retention, fix_teardown),
         TEST(room_unknown),
         TEST(start_when_full),
+        TEST(new_logs_leave_the_reserve),
         TEST(deletion_keeps_nothing),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);

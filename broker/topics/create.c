@@ -4,8 +4,6 @@
 
 #include "broker/topics/admin.h"
 
-enum { PARTITION_BYTES = 32 << 10 /* disk space for the files of an empty partition */ };
-
 int32_t brk_topic_replication(const struct broker *broker, const struct cat_image *image)
 {
     int32_t configured = (int32_t)broker->topics->conf->default_replication;
@@ -97,7 +95,7 @@ static int create_check(struct broker *broker, struct sti_topic_change *call, co
     rc = brk_topic_blame(call, STI_TOPIC_PART_CONFIG, rc);
     bool reserve = (call->flags & BRK_TOPIC_INTERNAL) != 0 &&
                    brk_disk_has_reserve(brk_disk_find(broker, values.storage),
-                                        (uint64_t)call->partitions * PARTITION_BYTES);
+                                        (uint64_t)call->partitions * BRK_PARTITION_BYTES);
     if (rc == STI_OK && !reserve) {
         rc = brk_disk_check_create(broker, values.storage, call->name, err);
     }
