@@ -37,6 +37,12 @@ static int row_fill(const Streamit__V1__FetchPartition *from, uint32_t max_bytes
                                   .leader_hint = -1,
                                   .high_watermark = -1,
                                   .diverging_offset = -1};
+    /* A stream would keep the name twice, and the copy in its response cannot be refused. */
+    if (strlen(from->topic) > STI_TOPIC_NAME_MAX) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                           "FetchPartition.topic: %zu bytes, at most %u", strlen(from->topic),
+                           STI_TOPIC_NAME_MAX);
+    }
     if (from->max_bytes != 0 && from->max_bytes < max_bytes) {
         row->max_bytes = from->max_bytes;
     }

@@ -125,6 +125,11 @@ class Records(Server):
         self.assertEqual(failure.code(), grpc.StatusCode.RESOURCE_EXHAUSTED)
         self.assertEqual(error.code, pb.RESOURCE_EXHAUSTED)
 
+    def test_fetch_refuses_a_long_name(self):
+        request = pb.FetchRequest(partitions=[pb.FetchPartition(topic="t" * 250)])
+        failure, _ = self.failure(self.api.Fetch, request)
+        self.assertEqual(failure.details(), "INVALID_ARGUMENT: FetchPartition.topic: 250 bytes, at most 249")
+
     def test_who_asks(self):
         find = pb.FindLeaderRequest(topic="throttled")
         bearer = lambda text: [("authorization", text)]  # noqa: E731
