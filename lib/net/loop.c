@@ -15,8 +15,10 @@
  * its first one, so that thousands of them cost nothing while it has no turn. epoll also ignores the
  * input of a connection during a pause of gather.c.
  *
- * There are no timers. At `check_us` the loop checks the timeouts of all its connections, at most
- * every CHECK_MIN_US. A loop without a pending timeout sleeps until the next event.
+ * There are no timers. At `check_us` the loop checks the timeouts of all its connections. Those that
+ * remain are checked again after CHECK_MIN_US at the earliest. A new timeout may be checked sooner.
+ * But any client can cause one in each pass, so checks then get only a CHECK_PART of the time. A loop
+ * without a pending timeout sleeps until the next event.
  */
 #include <poll.h>
 #include <sys/epoll.h>
@@ -27,6 +29,7 @@
 enum {
     EVENTS_MAX = 64,
     CHECK_MIN_US = 50000,
+    CHECK_PART = 20,
     POOL_TRIM_US = 1000000,
     WAIT_MS_MAX = 3600000,
     HELD_SEARCHED = 16 /* the newest clients that wait; an older one gets a second place */
@@ -156,11 +159,12 @@ uint64_t net_now_us(const struct net_conn *conn)
 
 void net_check_at(struct net_conn *conn, uint64_t due_us)
 {
-    conn->loop->check_us = MIN(conn->loop->check_us, due_us);
+    conn->loop->check_us = MIN(conn->loop->check_us, MAX(due_us, conn->loop->rested_us));
 }
 
 static void check_timeouts(struct net_loop *loop)
 {
+    uint64_t began_us = sti_now_us(loop->net->host);
     loop->check_us = UINT64_MAX;
     if (loop->accept_paused && loop->stop_phase == STOP_NONE) {
         net_accept_pause(loop, false);
@@ -168,6 +172,8 @@ static void check_timeouts(struct net_loop *loop)
     LIST_FOR_EACH_SAFE (conn, &loop->conns, struct net_conn, loop_node) {
         net_check_at(conn, net_conn_check(conn));
     }
+    uint64_t took_us = sti_now_us(loop->net->host) - began_us;
+    loop->rested_us = began_us + MIN(took_us * CHECK_PART, CHECK_MIN_US);
     loop->check_us = MAX(loop->check_us, loop->now_us + CHECK_MIN_US);
 }
 

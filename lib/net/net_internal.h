@@ -109,7 +109,8 @@ struct net_loop {
     bool accept_paused; /* epoll ignores the listener until the next check */
     unsigned lookups;   /* name lookups on the executor */
     uint64_t now_us;
-    uint64_t check_us; /* the earliest time at which a timeout can expire */
+    uint64_t check_us;  /* the earliest time at which a timeout can expire */
+    uint64_t rested_us; /* a new timeout causes no check before this time */
     struct net_task *deferred, **deferred_end;
     struct net_output *spare_out;
     struct list conns;

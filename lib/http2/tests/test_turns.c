@@ -23,7 +23,7 @@ static struct net_conn *conn;
 static struct h2_call *last_call;
 static int pair[2];
 static uint64_t now_us, event_us; /* event_us: the time that each call and message takes */
-static unsigned begun, received, sent, lingered, released;
+static unsigned begun, received, sent, lingered, released, closed;
 static bool repeats; /* each `sent` sends another message */
 
 static uint64_t clock_us(void *ctx, int clock_id)
@@ -70,6 +70,8 @@ static void on_closed(struct h2_call *call, const struct h2_status *status)
 {
     (void)call;
     (void)status;
+    closed++;
+    now_us += event_us;
 }
 
 static void on_lingers(struct h2_call *call)
@@ -103,7 +105,7 @@ static int setup(void **state)
         .message_bytes_max = 1000};
     (void)state;
     now_us = 1000000;
-    event_us = begun = received = sent = lingered = released = 0;
+    event_us = begun = received = sent = lingered = released = closed = 0;
     repeats = false;
     th = test_host_new("/tmp", 1);
     host = *test_host_for(th, "http2");
@@ -271,6 +273,28 @@ static void test_a_call_without_a_message_lingers(void **state)
     assert_false(last_call->closed);
 }
 
+static void expire_last_call(void)
+{
+    last_call->deadline_us = now_us;
+    net_check_at(conn, now_us);
+    passes(1);
+}
+
+static void test_short_deadlines_cannot_repeat_a_slow_check(void **state)
+{
+    (void)state;
+    event_us = 1000;
+    expire_last_call();
+    assert_int_equal(closed, 1);
+    assert_true(raw_call(pair[1], 3, "/t", false));
+    passes(1);
+    expire_last_call();
+    assert_int_equal(closed, 1);
+    now_us += 20 * event_us;
+    passes(1);
+    assert_int_equal(closed, 2);
+}
+
 static void send_junk(void)
 {
     static const uint8_t frame[FRAME_HEADER] = {[3] = 99}; /* of an unknown type */
@@ -331,6 +355,7 @@ int main(void)
         TEST(test_other_work_does_not_shorten_a_continued_turn),
         TEST(test_aborted_calls_are_charged_but_no_timeout),
         TEST(test_a_call_without_a_message_lingers),
+        TEST(test_short_deadlines_cannot_repeat_a_slow_check),
         TEST(test_a_connection_uses_a_share_only_with_calls),
         TEST(test_a_reset_releases_slices_that_are_not_in_the_output)};
     return cmocka_run_group_tests(tests, NULL, NULL);
