@@ -2,5 +2,7 @@ pkg_check_modules(NETTLE REQUIRED IMPORTED_TARGET GLOBAL nettle)
 
 streamit_plugin(auth_acl plugin.c manage.c rules.c scram.c state.c superuser.c users.c verifiers.c LINK streamit_engine PkgConfig::NETTLE Threads::Threads)
 
-streamit_unit_test(test_auth_acl_rules tests/test_rules.c LINK auth_acl_code)
-target_include_directories(test_auth_acl_rules PRIVATE "${CMAKE_CURRENT_SOURCE_DIR}")
+foreach(name rules users)
+  streamit_unit_test(test_auth_acl_${name} tests/test_${name}.c LINK auth_acl_code)
+  target_include_directories(test_auth_acl_${name} PRIVATE "${CMAKE_CURRENT_SOURCE_DIR}")
+endforeach()

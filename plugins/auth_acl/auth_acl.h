@@ -98,9 +98,10 @@ struct acl {
     struct acl_shard shards[STI_METRIC_SHARDS];
     uint32_t offers; /* STI_OFFERS_* of the listeners. @thread main */
     struct sti_metric *users, *rules;
-    /* A cache of recently verified passwords, as keyed hashes. @thread login */
+    /* The last correct password of each user, as a keyed hash. @thread login */
     struct hmac_sha256_ctx verified_key;
-    uint8_t verified[256][ACL_KEY_LEN];
+    struct acl_state *verified_state; /* has a reference; NULL before the first login */
+    uint8_t (*verified)[ACL_KEY_LEN]; /* in the order of verified_state->users */
 };
 
 /* A command that is being checked. */
@@ -163,6 +164,8 @@ const struct acl_user *acl_user_find(const struct acl_state *state, const char *
 /* Validate a user name or a password. @return STI_OK, STI_E_INVALID_ARGUMENT */
 int acl_user_check(const char *name, struct sti_err *err);
 int acl_password_check(const char *password, struct sti_err *err);
+/* Empty the cache of correct passwords. No login may run on another thread. */
+void acl_verified_free(struct acl *acl);
 /* Compute an HMAC with a prepared key. */
 void acl_sign(const struct hmac_sha256_ctx *key, const void *data, size_t len,
               uint8_t out[ACL_KEY_LEN]);

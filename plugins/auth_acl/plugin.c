@@ -7,6 +7,7 @@
 static void destroy(void *self)
 {
     struct acl *acl = self;
+    acl_verified_free(acl);
     if (acl->shards[0].state != NULL) {
         sti_shared_unref(&acl->shards[0].state->shared);
     }

@@ -59,24 +59,60 @@ void acl_sign(const struct hmac_sha256_ctx *key, const void *data, size_t len,
     hmac_sha256_digest(&ctx, ACL_KEY_LEN, out);
 }
 
+void acl_verified_free(struct acl *acl)
+{
+    if (acl->verified_state != NULL) {
+        sti_shared_unref(&acl->verified_state->shared);
+    }
+    free(acl->verified);
+    acl->verified_state = NULL;
+    acl->verified = NULL;
+}
+
+/* Give each user of `state` its own entry in the cache, so that no user can evict another one.
+ * Users that still exist keep theirs. @return false if memory has run out */
+static bool verified_update(struct acl *acl, struct acl_state *state)
+{
+    const struct acl_state *old = acl->verified_state;
+    if (old == state) {
+        return true;
+    }
+    uint8_t(*entries)[ACL_KEY_LEN] = calloc(state->user_count + 1u, sizeof *entries);
+    if (entries == NULL) {
+        return false;
+    }
+    for (uint32_t i = 0; old != NULL && i < old->user_count; i++) {
+        const struct acl_user *user = acl_user_find(state, old->users[i].name);
+        if (user != NULL) {
+            memcpy(entries[user - state->users], acl->verified[i], ACL_KEY_LEN);
+        }
+    }
+    acl_verified_free(acl);
+    sti_shared_ref(&state->shared);
+    acl->verified_state = state;
+    acl->verified = entries;
+    return true;
+}
+
 /* Check a password. Browsers and Prometheus send it with each request, so correct passwords are
- * cached. A wrong password always costs the slow hash. */
+ * cached. A wrong password always costs the slow hash, and a new verifier voids the entry.
+ * @param entry  the user's entry in the cache */
 static bool password_matches(struct acl *acl, const struct acl_verifier *verifier,
-                             const struct sti_credentials *from)
+                             const struct sti_credentials *from, uint8_t entry[ACL_KEY_LEN])
 {
     uint8_t quick[ACL_KEY_LEN];
     struct acl_verifier given = *verifier;
     struct hmac_sha256_ctx key = acl->verified_key;
     hmac_sha256_update(&key, ACL_KEY_LEN, verifier->stored_key);
     acl_sign(&key, from->secret, from->secret_len, quick);
-    if (memeql_sec(acl->verified[quick[0]], quick, ACL_KEY_LEN)) {
+    if (memeql_sec(entry, quick, ACL_KEY_LEN)) {
         return true;
     }
     acl_verifier_compute(&given, from->secret, from->secret_len);
     if (!memeql_sec(given.stored_key, verifier->stored_key, verifier->mechanism->len)) {
         return false;
     }
-    memcpy(acl->verified[quick[0]], quick, ACL_KEY_LEN);
+    memcpy(entry, quick, ACL_KEY_LEN);
     return true;
 }
 
@@ -127,8 +163,11 @@ int acl_login(void *self, const struct sti_credentials *from, struct sti_token *
     }
     struct acl_state *state = acl_get(acl);
     const struct acl_user *user = acl_user_find(state, from->identity);
+    uint8_t uncached[ACL_KEY_LEN] = {0};
+    bool cached = verified_update(acl, state) && user != NULL;
+    uint8_t *entry = cached ? acl->verified[user - state->users] : uncached;
     if (from->secret_len > 0 && from->secret_len <= ACL_PASSWORD_MAX &&
-        password_matches(acl, user == NULL ? &unknown : &user->verifiers[0], from) &&
+        password_matches(acl, user == NULL ? &unknown : &user->verifiers[0], from, entry) &&
         user != NULL) {
         acl_token_issue(acl, user, out);
     } else {
