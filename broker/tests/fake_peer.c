@@ -61,7 +61,9 @@ static int fake_call(struct sti_peer_connection *connection, struct sti_peer_cal
     if (up) {
         struct sti_peer_call **held = &node->held[strcmp(call->method, "ping") == 0];
         fp->violations += *held != NULL;
-        fp->violations += connection->queries != (strcmp(call->method, "positions") == 0);
+        bool either = strcmp(call->method, "ends") == 0;
+        bool is_query = strcmp(call->method, "positions") == 0;
+        fp->violations += !either && connection->queries != is_query;
         *held = call;
         node->calls++;
     }

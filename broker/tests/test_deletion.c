@@ -273,6 +273,57 @@ static void test_new_partitions_wait_for_a_backlog_of_removals(void **state)
     assert_int_equal(fix_create(fix, brief, 1, NULL, NULL), STI_OK); /* its name is free */
 }
 
+/* A removal lasts until the stop closes another partition. */
+static struct {
+    struct sti_storage plain;
+    struct flag removing, closed;
+} slow_removal;
+
+static int slow_remove(void *self, const struct sti_partition_id *id, struct sti_err *err)
+{
+    flag_raise(&slow_removal.removing);
+    flag_wait(&slow_removal.closed, 1);
+    return slow_removal.plain.remove(self, id, err);
+}
+
+static int close_ends_removal(struct sti_storage_partition *part, struct sti_err *err)
+{
+    if (flag_get(&slow_removal.removing) > 0) {
+        flag_raise(&slow_removal.closed);
+    }
+    return slow_removal.plain.close(part, err);
+}
+
+/* Postponed partitions have no files. The next start must create them, and not report a loss. */
+static void test_restart_while_partitions_are_postponed(void **state)
+{
+    static const char slow[] = "slow-to-remove.", fresh[] = "still-exists...",
+                      other[] = "another-owner..";
+    struct fixture *fix = *state;
+    fix_stop(fix);
+    slow_removal.plain = fix->fs->vtable;
+    fix->fs->vtable.remove = slow_remove;
+    fix->fs->vtable.close = close_ends_removal;
+    fix->conf.topics.partitions_max = 0;
+    fix_start(fix);
+    fix_wait_serving(fix);
+    commit_owned(fix, slow, "User:eve", 1);
+    commit_owned(fix, other, "User:bob", 1);
+    fix_wait_idle(fix);
+    commit_deletion(fix, slow);
+    flag_wait(&slow_removal.removing, 1);
+    commit_owned(fix, fresh, "User:eve", 2);
+    fix_stop(fix);
+    assert_false(fs_has(fix->fs, fresh, 1));
+    fix_start(fix);
+    fix_wait_serving(fix);
+    fix_wait_idle(fix);
+    assert_int_equal(fix_produce(fix, fresh, 0, 1), 0);
+    assert_int_equal(fix_produce(fix, fresh, 1, 1), 0);
+    assert_false(fs_has(fix->fs, slow, 0));
+    assert_int_equal(test_host_logged(fix->th, "partition_offline"), 0);
+}
+
 static void test_close_fails(void **state)
 {
     struct fixture *fix = with_topic(state, NULL, NULL);
@@ -414,6 +465,7 @@ int main(void)
         TEST(stop_waits_for_the_last_word),
         TEST(successor_waits_for_the_close),
         TEST(new_partitions_wait_for_a_backlog_of_removals),
+        TEST(restart_while_partitions_are_postponed),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -3,8 +3,10 @@
 #include <string.h>
 #include <time.h>
 
+#include "broker/compaction/compaction.h"
 #include "cluster_fixture.h"
 #include "streamit/internal/cluster.pb-c.h"
+#include "streamit/internal/control.pb-c.h"
 
 static void start(struct fixture *fix, struct produce_call *p)
 {
@@ -328,6 +330,87 @@ static int setup(void **state)
     return 0;
 }
 
+/* ---- new replicas of a compacted topic ----------------------------------------------------- */
+
+enum { COMPACTED = 3 /* partitions */ };
+
+/* Create the compacted topic "t" on node 2, and add a replica of each partition to this node. */
+static void follow_compacted(struct fixture *fix)
+{
+    static const int32_t leaders[COMPACTED] = {SECOND, SECOND, SECOND};
+    const struct cat_setting policy = {"cleanup.policy", "compact"};
+    const struct cat_create create = {.name = "t",
+                                      .id = (const uint8_t *)"0123456789abcdef",
+                                      .partitions = COMPACTED,
+                                      .replication = 1,
+                                      .replicas = leaders,
+                                      .settings = &policy,
+                                      .setting_count = 1};
+    struct cat_move rows[COMPACTED];
+    struct sti_err err;
+    uint8_t id[16];
+    uint64_t index;
+    size_t len = 0;
+    uint8_t *command = cat_encode_create(&create, &len);
+    assert_int_equal(fm_commit(fix->fm, command, len, &index, &err), STI_OK);
+    free(command);
+    for (int32_t i = 0; i < COMPACTED; i++) {
+        rows[i] = (struct cat_move){.id = create.id,
+                                    .partition = i,
+                                    .partition_epoch = cl_agreed(fix, id).epoch,
+                                    .replicas = cl_second_self,
+                                    .replica_count = 2};
+    }
+    command = cat_encode_reassign(rows, COMPACTED, &len);
+    assert_int_equal(fm_commit(fix->fm, command, len, &index, &err), STI_OK);
+    free(command);
+    fix_wait_idle(fix);
+}
+
+/* Run the checks until node 2 has got their call. Answer row i if known[i] is '+'.
+ * @return the partitions that are still unchecked, one bit each */
+static unsigned check_stale(struct fixture *fix, const char *known)
+{
+    static const uint8_t any[16];
+    const struct timespec moment = {.tv_nsec = 100000};
+    Streamit__Internal__EndsAnswer m = STREAMIT__INTERNAL__ENDS_ANSWER__INIT;
+    Streamit__Internal__ReplicaEnd ends[COMPACTED], *rows[COMPACTED];
+    unsigned unchecked = 0;
+    size_t len = 0;
+    for (m.rows = rows; known[m.n_rows] != '\0'; m.n_rows++) {
+        streamit__internal__replica_end__init(rows[m.n_rows] = &ends[m.n_rows]);
+        ends[m.n_rows].known = known[m.n_rows] == '+';
+    }
+    uint8_t *data = cat_pack(&m.base, &len);
+    for (int i = 0; !fp_answer(fix->fp, SECOND, false, STI_OK, data, len); i++) {
+        assert_true(i < FIX_PATIENCE_S * 10000);
+        nanosleep(&moment, NULL); /* the node may not have dialed yet */
+        FAKE_SET(fix->fp, nodes[SECOND].up, true);
+        (void)brk_stale_run(fix->self);
+    }
+    free(data);
+    for (int32_t i = 0; i < COMPACTED; i++) {
+        struct brk_partition *part;
+        fix_settle(fix, "t", i);
+        assert_int_equal(brk_lookup(fix->self, "t", any, i, &part, NULL), STI_OK);
+        unchecked |= (unsigned)brk_partition_snapshot(part).unchecked << i;
+        brk_partition_unref(part);
+    }
+    return unchecked;
+}
+
+/* One call checks all stale replicas of a leader, and each gets its own row of the answer. */
+static void test_stale_replicas_share_a_call(void **state)
+{
+    struct fixture *fix = *state;
+    struct broker *broker = fix->self;
+    brk_ticker_stop(&broker->compaction->stale); /* the test runs it */
+    follow_compacted(fix);
+    assert_int_equal(check_stale(fix, "++"), 7); /* an answer that lacks a row is ignored */
+    assert_int_equal(check_stale(fix, "++-"), 4);
+    assert_int_equal(check_stale(fix, "+"), 0);
+}
+
 #define TEST(name) cmocka_unit_test_setup_teardown(test_##name, setup, fix_teardown)
 
 int main(void)
@@ -337,6 +420,7 @@ int main(void)
         TEST(failed_creation_stays),
         TEST(a_topic_elsewhere),
         TEST(a_topic_that_grew_elsewhere_leaves_nothing),
+        TEST(stale_replicas_share_a_call),
         TEST(moves_in_and_out),
         TEST(requests_while_it_leaves),
         TEST(back_before_it_has_left),
