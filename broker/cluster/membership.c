@@ -169,7 +169,8 @@ static uint8_t *registration_encode(struct broker *broker, const struct cat_imag
                            .rack = cluster->conf->rack,
                            .version = node->version};
     brk_disk_id(broker, row.disk_id);
-    /* Without the list, a power failure makes these replicas doubtful too: they never sync. */
+    /* If the list is too long, report a power failure instead. That also makes these replicas
+     * doubtful, because they never sync. */
     bool listed = empty_count <= EMPTY_MAX;
     struct cat_register reg = {.node = &row,
                                .known = m->known,

@@ -57,8 +57,7 @@ struct run {
     int64_t offset;               /* the next offset to read */
     int64_t segment, segment_end; /* offsets of the current segment */
     uint64_t segment_bytes;
-    uint64_t
-        room; /* the staged log may get this many more bytes until it exceeds the old segments */
+    uint64_t room; /* bytes until the staged log is as large as the old segments */
     uint32_t headers;
     bool needs_markers; /* it has read batches whose markers may not be synced */
     bool heavy;         /* counted in compaction->heavy */

@@ -443,10 +443,8 @@ static void image_install(struct broker *broker, struct cat_image *image)
     if (cat_find(image, CAT_TRANSACTIONS_TOPIC) != NULL) {
         atomic_store(&broker->partitions->has_transactions, true);
     }
-    brk_cluster_before_publish(broker, broker->catalog->image,
-                               /* Replication must know new nodes before it gets roles that name
-                                * them. */
-                               image);
+    /* Replication must know new nodes before it gets roles that name them. */
+    brk_cluster_before_publish(broker, broker->catalog->image, image);
     pthread_mutex_lock(&broker->admin_mu);
     if (broker->topics->booted) {
         cat_diff(broker->catalog->image, image, on_changed, broker);

@@ -178,7 +178,8 @@ static int commit_swap_files(struct sti_storage_partition *part, const struct ex
     return rc == 0 && fsync(x->dir_fd) != 0 ? errno : rc;
 }
 
-/* True if the swap file is the segment that the checkpoint entry `row` describes. */
+/* True if the swap file is the segment that the checkpoint entry `row` describes. A client can
+ * choose sizes and CRCs, so the end offset must match too. */
 static bool matches_checkpoint(int dir_fd, const char *swap, const struct sti_log_segment *row)
 {
     struct smm_walk walk;
@@ -189,12 +190,11 @@ static bool matches_checkpoint(int dir_fd, const char *swap, const struct sti_lo
         return false;
     }
     smm_walk_init(&walk, fd, row->size, false);
-    bool matches =
-        row->size > 0 && fstat(fd, &st) == 0 && st.st_size == (off_t)row->size &&
-        smm_walk_header(&walk, 0, &first, NULL) == STI_OK && first.crc == row->first_crc &&
-        smm_walk_header(&walk, row->last_pos, &last, NULL) == STI_OK && last.crc == row->last_crc &&
-        sti_batch_last_offset(&last) + 1 ==
-            row->end_offset; /* a client can choose sizes and CRCs */
+    bool matches = row->size > 0 && fstat(fd, &st) == 0 && st.st_size == (off_t)row->size &&
+                   smm_walk_header(&walk, 0, &first, NULL) == STI_OK &&
+                   first.crc == row->first_crc &&
+                   smm_walk_header(&walk, row->last_pos, &last, NULL) == STI_OK &&
+                   last.crc == row->last_crc && sti_batch_last_offset(&last) + 1 == row->end_offset;
     (void)close(fd);
     return matches;
 }
