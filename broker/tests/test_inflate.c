@@ -188,6 +188,15 @@ static void test_only_large_batches_wait_at_the_gate(void **state)
     assert_int_equal(row.offset, 0);
 }
 
+static void wait_for_a_waiting_turn(struct turns *turns)
+{
+    for (bool waits = false; !waits; (void)sched_yield()) {
+        pthread_mutex_lock(&turns->mu);
+        waits = list_first(&turns->waiting) != NULL;
+        pthread_mutex_unlock(&turns->mu);
+    }
+}
+
 static void test_a_waiting_search_does_not_keep_its_log_open(void **state)
 {
     struct fixture *fix = *state;
@@ -204,7 +213,7 @@ static void test_a_waiting_search_does_not_keep_its_log_open(void **state)
     held.turn = (struct turn){.task.run = on_busy, .owner = ledger_owner_key(&heavy)};
     turns_enter(turns, &held.turn);
     assert_int_equal(brk_list_offsets(fix->self, &search, NULL), STI_OK);
-    test_host_settle(fix->th, NULL);
+    wait_for_a_waiting_turn(turns);
     assert_int_equal(fix_delete(fix, "t"), STI_OK);
     fs_wait(fix->fs, &fix->fs->removes, 1);
     assert_int_equal(flag_get(&found), 0);
