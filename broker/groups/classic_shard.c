@@ -280,13 +280,15 @@ static struct grp_topic *read_topic(struct broker *broker, struct grp_group *gro
 
 /* Note the subscription and the partitions of a member. Both are in Kafka's consumer protocol, whose
  * versions all begin alike. Malformed bytes are no error: they only matter to the members.
- * The member pays for its subscription, and the client that has sent the assignments for those. */
+ * The member pays for its subscription, and the client that has sent the assignments for those.
+ * That can be any client of the group, so an assignment adds no topic. */
 static void note_member(struct broker *broker, struct grp_group *group, struct grp_member *member,
                         const struct cat_image *image)
 {
     const struct sti_classic_entry *metadata =
         grp_classic_metadata(member, group->classic->protocol);
-    struct sti_request request = grp_member_request(member);
+    const struct sti_request request = grp_member_request(member);
+    char name[GRP_NAME_MAX + 1];
     uint64_t steps = 0;
     struct cursor in = metadata == NULL ? cursor_of_bytes(NULL, 0)
                                         : cursor_of_bytes(metadata->data, metadata->len);
@@ -299,13 +301,11 @@ static void note_member(struct broker *broker, struct grp_group *group, struct g
     }
     grp_charge_matching(broker, &member->charge, steps);
     steps = member->classic->assignment_len;
-    if (group->classic->leader != NULL) { /* it has written the assignment */
-        request = grp_member_request(group->classic->leader);
-    }
     in = cursor_of_bytes(member->classic->assignment, member->classic->assignment_len);
     (void)cursor_get16(&in);
     for (int64_t t = (int32_t)cursor_get32(&in); t > 0 && !in.failed; t--, steps += TOPIC_STEPS) {
-        struct grp_topic *topic = read_topic(broker, group, member, &request, image, &in);
+        get_name(&in, name);
+        struct grp_topic *topic = grp_find_topic(group, name);
         for (int64_t left = (int32_t)cursor_get32(&in); left > 0 && !in.failed; left--) {
             uint32_t i = cursor_get32(&in);
             if (!in.failed && topic != NULL && i < (uint32_t)topic->count) {

@@ -369,6 +369,29 @@ static void the_leader_pays_for_reading_the_assignments(void **state)
     assert_int_equal(call(fix, &a, STI_CLASSIC_JOIN), STI_E_THROTTLED);
 }
 
+static void an_assignment_adds_no_topic_at_the_cost_of_a_member(void **state)
+{
+    static const uint8_t foreign[] = {0, 0, 0, 0, 0, 1, 0, 1, 'u', 0, 0, 0, 1, 0, 0, 0, 0};
+    struct fixture *fix = *state;
+    struct member a, b;
+    assert_int_equal(fix_create(fix, "u", 1, NULL, NULL), STI_OK);
+    member_init(&a, "");
+    member_init(&b, "");
+    b.request.principal = "User:b";
+    assert_int_equal(call(fix, &a, STI_CLASSIC_JOIN), STI_E_WOULD_BLOCK);
+    assert_int_equal(call(fix, &b, STI_CLASSIC_JOIN), STI_E_WOULD_BLOCK);
+    virtual_host_run(vh, SECOND_US / 2);
+    const struct ledger *ledger = &((struct broker *)fix->self)->groups->state;
+    uint64_t before = atomic_load(&ledger->used);
+    memcpy(a.sent_id, a.id, sizeof a.id);
+    a.entry = (struct sti_classic_entry){
+        .struct_size = sizeof a.entry, .len = sizeof foreign, .data = foreign, .name = b.id};
+    a.call.operation = STI_CLASSIC_SYNC;
+    assert_int_equal(fix->vt->group_classic(fix->self, &a.call, NULL), STI_OK);
+    virtual_host_run(vh, TICK_US);
+    assert_int_equal(atomic_load(&ledger->used), before + sizeof foreign);
+}
+
 static void count_warning(void *arg, int32_t node_id, const char *event)
 {
     (void)node_id;
@@ -470,6 +493,7 @@ int main(void)
         TEST(members_and_unused_ids_count_against_the_share),
         TEST(the_sync_after_a_departure_needs_quota),
         TEST(the_leader_pays_for_reading_the_assignments),
+        TEST(an_assignment_adds_no_topic_at_the_cost_of_a_member),
         TEST(a_missing_topic_is_authorized_like_a_hidden_one),
         TEST(small_calls_that_search_a_large_group_have_a_rate),
         TEST(members_of_another_protocol_type_keep_their_offsets),
