@@ -1,6 +1,7 @@
 /* records.c -- encodes and decodes the records of the offsets topic. records.h has the layout. */
 #include "broker/groups/records.h"
 
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
@@ -61,11 +62,13 @@ static void put_tag(struct buffer *out, uint32_t tag, const void *data, size_t l
 }
 
 static void put_offset_tags(struct buffer *out, const struct grp_group *group,
-                            const struct sti_group_row *row)
+                            const struct sti_group_row *row, const struct grp_charge *staged)
 {
     const struct grp_topic *topic = group == NULL ? NULL : grp_find_topic(group, row->topic);
     const char *owner = topic == NULL ? "" : grp_owner(&topic->charge), *other = owner;
-    if (topic != NULL && row->partition < topic->count && grp_metadata_len(row) > 0) {
+    if (staged != NULL) {
+        other = grp_owner(staged);
+    } else if (topic != NULL && row->partition < topic->count && grp_metadata_len(row) > 0) {
         other = grp_owner(&topic->partitions[row->partition].charge);
     }
     bool differs = strcmp(owner, other) != 0;
@@ -78,8 +81,8 @@ static void put_offset_tags(struct buffer *out, const struct grp_group *group,
 }
 
 int grp_write_offset(struct sti_batch_builder *builder, const char *name,
-                     const struct grp_group *group, const struct sti_group_row *row, int64_t now_ms,
-                     struct sti_err *err)
+                     const struct grp_group *group, const struct sti_group_row *row,
+                     const struct grp_charge *staged, int64_t now_ms, struct sti_err *err)
 {
     struct buffer key = {.len = 0}, value = {.len = 0};
     buffer_put16(&key, KEY_OFFSET);
@@ -93,7 +96,7 @@ int grp_write_offset(struct sti_batch_builder *builder, const char *name,
         buffer_put_uvarint(&value, grp_metadata_len(row) + 1);
         buffer_put(&value, row->metadata, grp_metadata_len(row));
         buffer_put64(&value, (uint64_t)now_ms);
-        put_offset_tags(&value, group, row);
+        put_offset_tags(&value, group, row, staged);
     }
     return append_record(builder, &key, &value, now_ms, err);
 }
@@ -515,10 +518,9 @@ static int read_offset(struct grp_table *table, const char *name, struct cursor 
             grp_charge_set(&p->charge, payer, MAX(cost, p->charge.bytes));
         }
         memcpy(row.topic_id, topic->id, sizeof row.topic_id);
-        *staged = (struct grp_staged_row){.group = group,
-                                          .payer = metadata != NULL ? p->charge.account
-                                                                    : topic->charge.account,
-                                          .row = row};
+        *staged = (struct grp_staged_row){.group = group, .row = row};
+        (void)snprintf(staged->owner, sizeof staged->owner, "%s",
+                       other == NULL ? tags.topic_owner : tags.metadata_owner);
     }
     ledger_close(other);
     topic->used_ms = MAX(topic->used_ms, commit_ms);

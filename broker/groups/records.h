@@ -5,7 +5,8 @@
  *     offset   key    int16 1, str group, str topic, int32 partition
  *              value  int16 4, int64 offset, int32 leader epoch, compact string metadata,
  *                     int64 commit time (ms), tagged fields 0: topic id, 100: owner of the topic,
- *                     101: owner of the metadata, if that is another one
+ *                     101: owner of the metadata or of a commit in a transaction, if that is
+ *                     another one
  *     group    key    int16 2, str group
  *              value  int16 3, str "streamit", int32 epoch, null, null, int64 time (ms), members,
  *                     int32 count, past subscriptions (Kafka's tools stop before them),
@@ -57,10 +58,11 @@
 
 /* Append the record of a committed offset, or a tombstone if the offset of the row is -1.
  * @param group  the group of that name, for the owners; may be NULL
+ * @param staged  the charge of a commit in a transaction, else NULL
  * @return STI_OK, STI_E_NO_MEMORY, or an error of sti_batch_builder_append */
 int grp_write_offset(struct sti_batch_builder *builder, const char *name,
-                     const struct grp_group *group, const struct sti_group_row *row, int64_t now_ms,
-                     struct sti_err *err);
+                     const struct grp_group *group, const struct sti_group_row *row,
+                     const struct grp_charge *staged, int64_t now_ms, struct sti_err *err);
 /* Split a group from now on. Its epoch must not be stored yet. */
 void grp_split(struct grp_group *group);
 /* Append the record of a group, and those of its parts that are not stored yet.
@@ -78,8 +80,8 @@ int grp_read_record(struct grp_table *table, const struct sti_record *record, st
 
 /* The record of an offset in a transaction. The pointers are borrowed from the table or the record. */
 struct grp_staged_row {
-    struct grp_group *group; /* NULL: it deletes an offset that does not exist */
-    struct ledger_account *payer;
+    struct grp_group *group;      /* NULL: it deletes an offset that does not exist */
+    char owner[GRP_NAME_MAX + 1]; /* of the commit; "" for a tombstone, which names none */
     struct sti_group_row row;
 };
 /* Decode such a record, and create its partition. The offset of the partition stays.

@@ -245,7 +245,8 @@ static int fill_batch(struct grp_staged *staged, int64_t now_ms, struct sti_err 
         const struct sti_group_row *row = copy->rows[i];
         /* The tombstones of a deleted topic may already be in the log. */
         if (grp_find_partition(group, row->topic, row->topic_id, row->partition) != NULL) {
-            rc = grp_write_offset(staged->writer.builder, copy->group, group, row, now_ms, err);
+            rc = grp_write_offset(staged->writer.builder, copy->group, group, row, &staged->charge,
+                                  now_ms, err);
         }
     }
     return rc;
@@ -300,7 +301,9 @@ static struct grp_staged *staged_of(struct grp_shard *shard, const struct sti_ba
         staged_new(shard, from->group,
                    grp_internal_call(from->group->name, "", any, header->record_count, len, NULL));
     if (staged != NULL) {
-        grp_charge_set(&staged->charge, from->payer, cost_of(staged->copy->row_count, len));
+        struct ledger_account *payer = ledger_open(shard->groups.ledger, from->owner);
+        grp_charge_set(&staged->charge, payer, cost_of(staged->copy->row_count, len));
+        ledger_close(payer);
         staged->transaction.producer_id = header->producer_id;
         staged->text_end = staged->text + len;
         staged->copy->row_count = 0;

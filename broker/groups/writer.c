@@ -371,7 +371,8 @@ static int send_call(struct grp_shard *shard, struct grp_group *group,
         const struct sti_group_row *row = call->rows[i];
         /* In a load, an offset of a deleted topic would replace the new topic of that name. */
         if (row->status == STI_OK && (row->offset < 0 || row_partition(group, row) != NULL)) {
-            rc = grp_write_offset(shard->writer.builder, call->group, group, row, now_ms, err);
+            rc =
+                grp_write_offset(shard->writer.builder, call->group, group, row, NULL, now_ms, err);
         }
     }
     return rc;

@@ -291,7 +291,7 @@ static void commit(struct world *w, const struct client *c)
         struct sti_group_row row = {
             .topic = names[t], .topic_id = {1}, .partition = i, .offset = ++w->offsets[t][i]};
         struct sti_batch_builder *builder = batch_begin();
-        assert_int_equal(grp_write_offset(builder, "g", group, &row, 1, NULL), STI_OK);
+        assert_int_equal(grp_write_offset(builder, "g", group, &row, NULL, 1, NULL), STI_OK);
         batch_store(w, builder);
         topic->partitions[i].offset = row.offset;
     }
@@ -522,7 +522,7 @@ static void load_offset(struct grp_table *table, struct sti_batch_builder *build
     const uint8_t *data;
     size_t len;
     sti_batch_builder_reset(builder);
-    assert_int_equal(grp_write_offset(builder, group, NULL, &row, 1, NULL), STI_OK);
+    assert_int_equal(grp_write_offset(builder, group, NULL, &row, NULL, 1, NULL), STI_OK);
     assert_int_equal(sti_batch_builder_finish(builder, &data, &len, NULL), STI_OK);
     assert_int_equal(sti_batch_iter_init(&iter, data, len, STI_BATCH_INFLATED_MAX, NULL), STI_OK);
     assert_int_equal(sti_batch_iter_next(&iter, &record, NULL), STI_OK);

@@ -392,6 +392,39 @@ static void pending_offsets_count_against_the_share(void **state)
     STAGE(&eve, NULL, 0, 1);
 }
 
+static uint64_t held_by(struct fixture *fix, const char *owner)
+{
+    struct ledger_account *account =
+        ledger_open(&((struct broker *)fix->self)->groups->state, owner);
+    uint64_t held = ledger_held(account);
+    ledger_close(account);
+    return held;
+}
+
+static void a_load_does_not_charge_pending_offsets_to_the_owner_of_their_topic(void **state)
+{
+    struct fixture *fix = *state;
+    struct producer eve = start(fix, "a", 0), bob = start(fix, "b", 0);
+    struct offsets o;
+    eve.request.principal = "User:eve";
+    bob.request.principal = "User:bob";
+    STAGE(&bob, NULL, 1, 1);
+    END(&bob, true);
+    assert_int_equal(stable(fix, 1, STI_GROUP_AWAIT_STABLE), 1);
+    uint64_t before = held_by(fix, "User:bob");
+    for (int64_t offset = -1; offset < 1; offset++) { /* the first is a tombstone */
+        stage_init(&o, &eve, NULL, 0, offset);
+        o.rows[0].metadata = NULL;
+        o.call.flags = STI_GROUP_KAFKA;
+        o.call.member_epoch = -1;
+        assert_int_equal(offsets_run(fix, &o), STI_OK);
+    }
+    fix_restart(fix);
+    assert_int_equal(stable(fix, 0, STI_GROUP_REQUIRE_STABLE), STI_E_UNSTABLE_OFFSET);
+    assert_int_equal(held_by(fix, "User:bob"), before);
+    assert_true(held_by(fix, "User:eve") > GRP_STAGED_BYTES);
+}
+
 static void lag_skips_markers_and_aborted_batches(void **state)
 {
     struct fixture *fix = *state;
@@ -434,6 +467,7 @@ int main(void)
         TEST(a_batch_that_is_not_acknowledged_stays_pending),
         TEST(a_delayed_commit_is_refused),
         TEST(pending_offsets_count_against_the_share),
+        TEST(a_load_does_not_charge_pending_offsets_to_the_owner_of_their_topic),
         TEST(lag_skips_markers_and_aborted_batches),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);

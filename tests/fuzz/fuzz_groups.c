@@ -60,8 +60,8 @@ static void write_table(const struct grp_table *table, struct sti_batch_builder 
                                             .metadata_len = p->metadata_len};
                 memcpy(row.topic_id, topic->id, sizeof row.topic_id);
                 if (p->offset >= 0) {
-                    FUZZ_EXPECT(grp_write_offset(builder, group->name, group, &row, 0, NULL) ==
-                                STI_OK);
+                    FUZZ_EXPECT(grp_write_offset(builder, group->name, group, &row, NULL, 0,
+                                                 NULL) == STI_OK);
                 }
             }
         }
