@@ -52,7 +52,8 @@ struct brk_journal_load {
     void (*done)(struct brk_journal_load *load, int status, const struct sti_err *err);
     struct brk_partition *part; /* holds a reference from the start until `done`; else NULL */
     bool active;                /* started, and neither done nor cancelled */
-    int64_t offset, end;
+    bool waits;                 /* the start waits until the high watermark is at `awaited` */
+    int64_t awaited, offset, end;
     uint64_t started_us, records, skipped;
     struct sti_task task;
     struct sti_storage_read read;
@@ -68,7 +69,7 @@ struct brk_partition *brk_journal_led(const struct brk_journal_topic *journal, i
 /* Start to replay the log. No write of the coordinator may be in progress.
  * @return false if that must wait: for the high watermark, or for the end of a cancelled load */
 bool brk_journal_load_start(struct brk_journal_load *load, struct brk_partition *part);
-/* Replay no more records. Has no effect without an active load. */
+/* Replay no more records, or give up a start that waits. Call it when the leadership ends. */
 void brk_journal_load_cancel(struct brk_journal_load *load);
 
 /* ---- writer.c: on the strand of the coordinator ---------------------------------------------- */

@@ -1,7 +1,8 @@
 /* load.c -- a new coordinator replays its partition of an internal topic before it serves.
  *
- * The replay starts when the high watermark has reached the end of the log. From then on, none of
- * the records that earlier coordinators have written can be lost.
+ * The replay starts when the high watermark has reached the end that the log had at the first attempt.
+ * From then on, none of the records that earlier coordinators have written can be lost. Only markers
+ * are appended meanwhile. Any client can keep sending those, so the replay does not wait for them.
  */
 #include "broker/journal/journal.h"
 
@@ -157,8 +158,10 @@ bool brk_journal_load_start(struct brk_journal_load *load, struct brk_partition 
 {
     STI_ASSERT_ON_STRAND(load->strand);
     struct brk_partition_snapshot snapshot = brk_partition_snapshot(part);
-    if (!snapshot.high_known || snapshot.high_watermark != snapshot.written_end ||
-        load->part != NULL) {
+    load->awaited = load->waits ? MIN(load->awaited, snapshot.written_end) : snapshot.written_end;
+    load->waits =
+        !snapshot.high_known || snapshot.high_watermark < load->awaited || load->part != NULL;
+    if (load->waits) {
         return false;
     }
     brk_partition_ref(part);
@@ -175,5 +178,5 @@ bool brk_journal_load_start(struct brk_journal_load *load, struct brk_partition 
 
 void brk_journal_load_cancel(struct brk_journal_load *load)
 {
-    load->active = false;
+    load->active = load->waits = false;
 }

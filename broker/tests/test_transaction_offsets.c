@@ -425,6 +425,41 @@ static void a_load_does_not_charge_pending_offsets_to_the_owner_of_their_topic(v
     assert_true(held_by(fix, "User:eve") > GRP_STAGED_BYTES);
 }
 
+static void marked(struct brk_marker *marker, int status)
+{
+    (void)marker;
+    (void)status;
+}
+
+/* Any producer can send markers to a partition whose groups are not loaded yet. */
+static void markers_do_not_delay_a_load(void **state)
+{
+    struct fixture *fix = *state;
+    struct producer p = start(fix, "a", 0);
+    static struct brk_marker markers[3];
+    struct broker *broker = fix->self;
+    assert_int_equal(commit(fix, NULL, 0, 1), STI_OK);
+    FAKE_SET(fix->fr, hold, true);
+    struct grp_shard *shard = broker->groups->shards['g' % 2];
+    struct brk_partition *part = shard->part;
+    struct fr_partition replica = fr_partition(fix->fr, BRK_OFFSETS_TOPIC, part->index);
+    for (int i = 0; i < 3; i++) { /* the watermark is always one marker behind */
+        int64_t end = atomic_load(&part->offsets.written_end);
+        markers[i].done = marked;
+        brk_partition_ref(part);
+        brk_marker_init(&markers[i], part, &(struct brk_decision){.producer_id = p.t.producer_id});
+        assert_int_equal(brk_log_append(part, &markers[i].batch, BRK_APPEND_NEW, NULL), STI_OK);
+        virtual_host_run(vh, MOMENT_US);
+        replica.ops->set_high_watermark(replica.ctx, replica.role.generation, end, 1, 1);
+        shard->leader_epoch -= i == 0; /* the next tick starts a new load */
+        virtual_host_run(vh, TICK_US);
+        assert_int_equal(shard->state, i == 0 ? GRP_LOADING : GRP_SERVING);
+    }
+    FAKE_SET(fix->fr, hold, false);
+    fr_release(fix->fr);
+    assert_int_equal(committed(fix, 0), 1);
+}
+
 static void lag_skips_markers_and_aborted_batches(void **state)
 {
     struct fixture *fix = *state;
@@ -468,6 +503,7 @@ int main(void)
         TEST(a_delayed_commit_is_refused),
         TEST(pending_offsets_count_against_the_share),
         TEST(a_load_does_not_charge_pending_offsets_to_the_owner_of_their_topic),
+        TEST(markers_do_not_delay_a_load),
         TEST(lag_skips_markers_and_aborted_batches),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
