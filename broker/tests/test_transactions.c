@@ -160,6 +160,23 @@ static void test_the_next_batch_does_not_delay_a_marker(void **state)
     assert_memory_equal(visible(fix, 0), "0 <", 3);
 }
 
+/* Markers wait until their id is stored, so a producer must not be able to keep changing it. */
+static void test_an_abort_waits_for_the_markers_of_the_last_transaction(void **state)
+{
+    struct fixture *fix = *state;
+    struct producer p = start(fix, "a", 0);
+    SEND(&p, 0);
+    struct brk_partition *part = partition_of(fix, 0);
+    atomic_store(&part->min_insync, 2); /* the markers fail */
+    assert_int_equal(end(fix, &p, true), STI_OK);
+    int32_t epoch = p.t.epoch;
+    assert_int_equal(end(fix, &p, false), STI_E_CONCURRENT_TRANSACTIONS);
+    atomic_store(&part->min_insync, 1);
+    brk_partition_unref(part);
+    assert_int_equal(end(fix, &p, false), STI_OK);
+    assert_int_equal(p.t.epoch, epoch + 1);
+}
+
 static void test_a_transaction_that_the_coordinator_has_lost(void **state)
 {
     struct fixture *fix = *state;
@@ -301,6 +318,7 @@ int main(void)
         TEST(test_old_protocol_and_a_delayed_commit),
         TEST(test_a_marker_of_another_transaction),
         TEST(test_the_next_batch_does_not_delay_a_marker),
+        TEST(test_an_abort_waits_for_the_markers_of_the_last_transaction),
         TEST(test_a_transaction_that_the_coordinator_has_lost),
         TEST(test_the_lso_waits_for_the_watermark),
         TEST(test_a_single_replica_is_synced),

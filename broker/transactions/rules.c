@@ -321,6 +321,9 @@ static int end(struct txn_shard *shard, struct txn_request *request, struct txn 
             &request->err, STI_E_UNAVAILABLE,
             "the call came on another connection, and may be a delayed one; try again");
     }
+    if (txn_is_ending(txn)) { /* its markers would wait for each new epoch to be stored */
+        return block(&txn->blocked, request);
+    }
     if (!keeps_epoch && needs_id(txn) && !txn_has_id(shard)) {
         return block(&shard->needy, request);
     }
