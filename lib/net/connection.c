@@ -238,6 +238,18 @@ void net_schedule_flush(struct net_conn *conn)
     }
 }
 
+/* The epoll events for input. A reset cannot be masked, so a held connection gets it only once. */
+static uint32_t input_events(const struct net_conn *conn)
+{
+    if (!may_read(conn)) {
+        return conn->close_on_eof ? EPOLLRDHUP : 0;
+    }
+    if (list_is_linked(&conn->held_node)) {
+        return EPOLLET;
+    }
+    return list_is_linked(&conn->gather.node) ? 0 : EPOLLIN;
+}
+
 void net_conn_flush(struct net_conn *conn)
 {
     if (conn->resumed && !conn->closing && !run_read(conn)) {
@@ -247,10 +259,7 @@ void net_conn_flush(struct net_conn *conn)
         net_conn_close_now(conn, NULL);
         return;
     }
-    bool reads =
-        may_read(conn) && !list_is_linked(&conn->held_node) && !list_is_linked(&conn->gather.node);
-    uint32_t events = reads ? EPOLLIN : conn->close_on_eof ? EPOLLRDHUP : 0;
-    events |= conn->blocked ? EPOLLOUT : 0;
+    uint32_t events = input_events(conn) | (conn->blocked ? EPOLLOUT : 0);
     if (!conn->open || events == conn->events) {
         return;
     }

@@ -251,7 +251,7 @@ static uint64_t conn_turn_end(struct net_conn *conn, uint64_t client, uint64_t b
 {
     uint64_t now_us = turn_end(conn->loop, client, began_us);
     if (atomic_load_explicit(&conn->work_us, memory_order_relaxed) > 0) {
-        net_conn_charge(conn, atomic_exchange(&conn->work_us, 0));
+        net_conn_charge(conn, 0);
     }
     bool refused = atomic_load_explicit(&conn->refusals, memory_order_relaxed) > 0;
     uint64_t refusals = refused ? atomic_exchange(&conn->refusals, 0) : 0;
@@ -290,7 +290,8 @@ void net_conn_charge(struct net_conn *conn, uint64_t work_us)
         (void)atomic_fetch_add(&conn->work_us, work_us);
         return;
     }
-    uint64_t now_us = turn_begin(conn);
+    work_us += atomic_exchange(&conn->work_us, 0);
+    uint64_t now_us = work_us > 0 ? turn_begin(conn) : 0;
     if (now_us != 0 && !net_fair_is_guest(conn->client)) { /* logins would pay for a guest */
         net_fair_charge(&conn->loop->fair, conn->client, now_us, now_us + work_us);
     }
@@ -384,14 +385,17 @@ void net_hold(struct net_conn *conn, struct net_task *task)
     hold(conn);
 }
 
-/* Handle the events of an open connection, but hold its input if it has no turn. */
+/* Handle the events of an open connection, but hold its input if it has no turn. The input before a
+ * reset can still be read, so it waits too. */
 static void serve(struct net_conn *conn, uint32_t events)
 {
     uint64_t began_us = turn_begin(conn);
     if (began_us != 0 && net_fair_is_guest(conn->client)) {
         set_guest(conn, guest_of(conn, began_us));
     }
-    if (began_us != 0 && (events & ~(uint32_t)EPOLLOUT) == EPOLLIN && must_wait(conn, began_us)) {
+    uint32_t input = events & ~(uint32_t)EPOLLOUT;
+    if (began_us != 0 && (conn->paused ? input == EPOLLIN : input != 0) &&
+        must_wait(conn, began_us)) {
         hold(conn);
         net_conn_event(conn, events & EPOLLOUT);
         return;

@@ -245,7 +245,8 @@ void net_conn_set_idle(struct net_conn *conn);
 void net_conn_set_client(struct net_conn *conn, uint64_t client);
 
 /* Charge that client for further work, as if the loop did it. From another thread, this takes
- * effect after the connection's next turn. Guests are not charged. @thread any */
+ * effect with the connection's next turn, or the next call on the loop. Guests are not charged.
+ * @thread any */
 void net_conn_charge(struct net_conn *conn, uint64_t work_us);
 
 /* Charge that client for refused requests, after the connection's next turn. A client that repeats

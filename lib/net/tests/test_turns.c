@@ -5,6 +5,7 @@
 #include <stdint.h>
 
 #include <cmocka.h>
+#include <sys/epoll.h>
 #include <sys/mman.h>
 #include <sys/socket.h>
 #include <unistd.h>
@@ -157,6 +158,28 @@ static void test_a_resumed_read_waits_for_its_turn(void **state)
     assert_int_equal(read(pair[1], response, sizeof response), 5);
 }
 
+static void test_a_reset_is_no_way_around_a_turn(void **state)
+{
+    struct epoll_event event;
+    int fds[2];
+    (void)state;
+    struct net_conn *reset = admit(fds);
+    pass();
+    run_into_debt();
+    assert_int_equal(write(fds[1], "\0\0\0\1e", 5), 5);
+    (void)close(fds[1]);
+    pass();
+    pass();
+    assert_int_equal(atomic_load(&net->connections), 2);
+    assert_int_equal(reset->gather.bytes, 0);
+    assert_int_equal(epoll_wait(net->loops->epoll_fd, &event, 1, 0), 0); /* the loop may sleep */
+    clock_us += WORK_US;
+    for (int i = 0; i < 3; i++) {
+        pass();
+    }
+    assert_int_equal(atomic_load(&net->connections), 1);
+}
+
 static void test_waiting_connections_of_a_client_have_one_place(void **state)
 {
     struct net_conn *conns[MANY];
@@ -236,6 +259,7 @@ int main(void)
                                        TEST(test_another_thread_charges_a_client),
                                        TEST(test_a_burst_of_refusals_holds_a_client_briefly),
                                        TEST(test_a_resumed_read_waits_for_its_turn),
+                                       TEST(test_a_reset_is_no_way_around_a_turn),
                                        TEST(test_waiting_connections_of_a_client_have_one_place),
                                        TEST(test_a_full_address_keeps_few_refused_connections),
                                        TEST(test_waiting_buffers_cost_no_memory_and_little_time)};
