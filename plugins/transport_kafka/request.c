@@ -29,6 +29,7 @@ enum {
     ARENA_BYTES_MAX = 256 << 20,
     UNUSED_BYTES_MAX = 16 << 10, /* of a reservation, that an unsent response may keep */
     ORPHANS_MAX = 256,           /* of one client */
+    ORPHAN_WAIT_MS = 20,         /* before one asks for a turn again */
     REFUSAL_BYTES = 64 << 10,    /* of a denied request, that count as one more refusal */
     LISTING_US = 500,            /* and a microsecond for each row */
     RETRY_MS_MIN = 5,
@@ -42,6 +43,7 @@ static const char too_large[] =
     "a request and its response need more than 256 MiB, or a quarter of memory_bytes_max";
 
 static void advance(struct kfk_request *request);
+static bool defer(struct kfk_request *request);
 
 static bool overlaps(const struct kfk_request *request)
 {
@@ -158,6 +160,7 @@ static void finish(struct kfk_request *request)
         kfk_conn_log_drop(conn, request->close_reason != NULL ? request->close_reason : closing);
     }
     if (conn->base.closed) {
+        net_conn_charge(&conn->base, 0); /* what other threads have charged: no turn follows */
         kfk_request_free(request);
         return;
     }
@@ -199,6 +202,9 @@ static void on_posted(struct net_task *task)
     request->delayed = false;
     if (request->step == NULL || net_conn_has_turn(&request->conn->base)) {
         advance(request);
+    } else if (request->orphaned) { /* a closed connection cannot queue for a turn */
+        request->delay_ms = ORPHAN_WAIT_MS;
+        (void)defer(request);
     } else {
         yield(request);
     }

@@ -28,12 +28,21 @@ static struct test_host *th;
 static struct sti_host host;
 static struct net_conn *conn;
 static int pair[2];
+static struct sti_timer *armed;
+static int steps;
 
 static uint64_t frozen_clock(void *ctx, int clock_id)
 {
     (void)ctx;
     (void)clock_id;
     return NOW_US;
+}
+
+static void timer_arm(void *ctx, struct sti_timer *timer, uint64_t due_us)
+{
+    (void)ctx;
+    (void)due_us;
+    armed = timer;
 }
 
 static int authenticate(void *self, const struct sti_credentials *credentials, char *principal,
@@ -77,11 +86,23 @@ static void handle_heartbeat(struct kfk_request *request)
     }
 }
 
+/* It is throttled once. */
+static void handle_produce(struct kfk_request *request)
+{
+    if (++steps == 1) {
+        kfk_continue(request, 1, handle_produce);
+    } else {
+        kfk_respond_nothing(request);
+    }
+}
+
 const struct kfk_served *kfk_served_find(int16_t key)
 {
-    static const struct kfk_served apis[] = {{&kfk_schema_heartbeat, handle_heartbeat, 0},
-                                             {&kfk_schema_metadata, kfk_handle_metadata, 0},
-                                             {&kfk_schema_list_groups, kfk_handle_list_groups, 0}};
+    static const struct kfk_served apis[] = {
+        {&kfk_schema_heartbeat, handle_heartbeat, 0},
+        {&kfk_schema_produce, handle_produce, KFK_API_OVERLAPS},
+        {&kfk_schema_metadata, kfk_handle_metadata, 0},
+        {&kfk_schema_list_groups, kfk_handle_list_groups, 0}};
     const struct kfk_served *api = apis;
     while (api->schema->key != key) {
         api++;
@@ -99,6 +120,7 @@ static int setup(void **state)
     th = test_host_new("/tmp", 1);
     host = *test_host_for(th, "kafka");
     host.clock_us = frozen_clock;
+    host.timer_arm = timer_arm;
     listener = (struct kfk_listener){.host = &host,
                                      .conf = &conf,
                                      .broker.vtable = &broker.iface,
@@ -192,10 +214,44 @@ static void test_a_failed_request_keeps_no_memory(void **state)
         LIST_OBJECT(list_first(&kafka->queue), struct kfk_request, node)->arena.charged, 0);
 }
 
+static void fire_timer(void)
+{
+    struct sti_timer *timer = armed;
+    armed = NULL;
+    assert_non_null(timer);
+    timer->task.run(&timer->task);
+    net_loop_pass(listener.net->loops);
+}
+
+static void test_a_request_of_a_closed_connection_waits_and_pays(void **state)
+{
+    enum { WORK_US = 5000 };
+    struct net_fairness *fair = &conn->loop->fair;
+    (void)state;
+    send_request(&kfk_schema_produce, 0, 0, 10);
+    net_loop_pass(conn->loop);
+    net_conn_close(conn);
+    net_loop_pass(conn->loop);
+    net_conn_charge(conn, WORK_US);
+    net_fair_charge(fair, OTHER, NOW_US, NOW_US);
+    fire_timer();
+    assert_int_equal(steps, 1);
+
+    fair->slots[CLIENT].paid_us = NOW_US;
+    net_current_loop = NULL;
+    net_conn_charge(conn, WORK_US);
+    net_current_loop = conn->loop;
+    fire_timer();
+    assert_int_equal(steps, 2);
+    assert_int_equal(fair->slots[CLIENT].paid_us, NOW_US + WORK_US * 100 / PERCENT);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test_setup_teardown(test_a_failed_request_keeps_no_memory, setup, teardown),
+        cmocka_unit_test_setup_teardown(test_a_request_of_a_closed_connection_waits_and_pays, setup,
+                                        teardown),
         cmocka_unit_test_setup_teardown(test_a_listing_is_charged, setup, teardown),
         cmocka_unit_test_setup_teardown(test_denied_requests_are_charged, setup, teardown),
         cmocka_unit_test_setup_teardown(test_topics_that_metadata_refuses_are_charged, setup,
