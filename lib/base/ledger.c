@@ -175,10 +175,10 @@ enum ledger_verdict ledger_check(struct ledger_account *account, uint64_t amount
     uint64_t used = atomic_load_explicit(&ledger->used, memory_order_relaxed);
     uint64_t wanted = held + amount;
     held = held > own ? held - own : 0;
-    used = used > own ? used - own : 0;
-    if ((share == 0 || held <= share / 4) && (total == 0 || used <= total - total / 4)) {
+    if ((share == 0 || held <= share / 4) && (total == 0 || used <= own + total - total / 4)) {
         return LEDGER_OK;
     }
+    /* Here `own` counts for the total, or a request that grows in steps could take the reserve. */
     bool over_share = share != 0 && held + amount > share;
     if (!over_share && (total == 0 || used + amount <= total_for(&ledger->limits, wanted))) {
         return LEDGER_OK;

@@ -68,6 +68,23 @@ static void test_request_above_a_share(void **state)
     ledger_fini(&ledger);
 }
 
+static void test_a_growing_request_leaves_the_reserve(void **state)
+{
+    struct ledger ledger;
+    (void)state;
+    ledger_init(&ledger, &limits);
+    struct ledger_account *a = ledger_open(&ledger, "a"), *b = ledger_open(&ledger, "b");
+    ledger_force(a, 150);
+    ledger_force(b, 100);
+    for (uint64_t own = 0; own < 80 && ledger_check(a, 1, own) == LEDGER_OK; own++) {
+        ledger_force(a, 1);
+    }
+    assert_int_equal(ledger_held(a) + ledger_held(b), 280);
+    give_all_and_close(a);
+    give_all_and_close(b);
+    ledger_fini(&ledger);
+}
+
 static void test_reserve_is_for_small_owners(void **state)
 {
     struct ledger ledger;
@@ -192,6 +209,7 @@ int main(void)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_share),
         cmocka_unit_test(test_request_above_a_share),
+        cmocka_unit_test(test_a_growing_request_leaves_the_reserve),
         cmocka_unit_test(test_reserve_is_for_small_owners),
         cmocka_unit_test(test_owners),
         cmocka_unit_test(test_users_have_their_own_slots_whatever_the_addresses),
