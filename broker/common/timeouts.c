@@ -33,8 +33,10 @@ static void slot_link(struct brk_wheel_shard *shard, struct brk_timeout *timeout
     if (timeout->next != NULL) {
         timeout->next->prev = timeout;
     }
+    if (timeout->next == NULL || timeout->due_tick < shard->earliest[slot]) {
+        shard->earliest[slot] = timeout->due_tick;
+    }
     shard->slots[slot] = timeout;
-    shard->used[slot / 64] |= UINT64_C(1) << (slot % 64);
     shard->count++;
     timeout->armed = true;
 }
@@ -53,17 +55,15 @@ static void slot_unlink(struct brk_wheel_shard *shard, struct brk_timeout *timeo
     if (timeout->next != NULL) {
         timeout->next->prev = timeout->prev;
     }
-    if (shard->slots[slot] == NULL) {
-        shard->used[slot / 64] &= ~(UINT64_C(1) << (slot % 64));
-    }
     shard->count--;
     timeout->armed = false;
 }
 
-static bool slot_used(const struct brk_wheel_shard *shard, uint64_t tick)
+/* True if the slot of `tick` may have a timeout that is due at `now`. */
+static bool slot_is_due(const struct brk_wheel_shard *shard, uint64_t tick, uint64_t now)
 {
     uint64_t slot = tick % BRK_WHEEL_SLOTS;
-    return (shard->used[slot / 64] >> (slot % 64) & 1u) != 0;
+    return shard->slots[slot] != NULL && shard->earliest[slot] <= now;
 }
 
 /* Remove the timeouts that are due at tick `now`, and return them linked by `next`.
@@ -77,8 +77,11 @@ static struct brk_timeout *take_due(struct brk_wheel_shard *shard, uint64_t now)
         from = now - BRK_WHEEL_SLOTS + 1; /* visit each slot at most once */
     }
     for (uint64_t tick = from; tick <= now && shard->count > 0; tick++) {
-        struct brk_timeout *next =
-            slot_used(shard, tick) ? shard->slots[tick % BRK_WHEEL_SLOTS] : NULL;
+        if (!slot_is_due(shard, tick, now)) {
+            continue;
+        }
+        struct brk_timeout *next = shard->slots[tick % BRK_WHEEL_SLOTS];
+        uint64_t earliest = UINT64_MAX;
         while (next != NULL) {
             struct brk_timeout *timeout = next;
             next = timeout->next;
@@ -87,14 +90,17 @@ static struct brk_timeout *take_due(struct brk_wheel_shard *shard, uint64_t now)
                 timeout->next = NULL;
                 *tail = timeout;
                 tail = &timeout->next;
+            } else {
+                earliest = MIN(earliest, timeout->due_tick);
             }
         }
+        shard->earliest[tick % BRK_WHEEL_SLOTS] = earliest;
     }
     shard->expired_tick = MAX(shard->expired_tick, now);
     return due;
 }
 
-/* The first tick at which a timeout is due, or else the end of this turn of the wheel.
+/* The first tick at which a timeout may be due, or else the end of this turn of the wheel.
  * @return UINT64_MAX if the shard has no timeouts
  * @locks shard->mu held */
 static uint64_t next_due(const struct brk_wheel_shard *shard)
@@ -102,12 +108,7 @@ static uint64_t next_due(const struct brk_wheel_shard *shard)
     STI_ASSERT_LOCKED(&shard->mu);
     uint64_t last = shard->expired_tick + BRK_WHEEL_SLOTS;
     for (uint64_t tick = shard->expired_tick + 1; tick < last && shard->count > 0; tick++) {
-        const struct brk_timeout *timeout =
-            slot_used(shard, tick) ? shard->slots[tick % BRK_WHEEL_SLOTS] : NULL;
-        while (timeout != NULL && timeout->due_tick != tick) {
-            timeout = timeout->next;
-        }
-        if (timeout != NULL) {
+        if (slot_is_due(shard, tick, tick)) {
             return tick;
         }
     }

@@ -40,7 +40,8 @@ struct brk_wheel_shard {
     pthread_mutex_t mu;    /* a leaf lock for the fields below */
     uint64_t expired_tick; /* all timeouts up to this tick have expired */
     uint64_t count;
-    uint64_t used[BRK_WHEEL_SLOTS / 64]; /* one bit per slot, set if the slot is not empty */
+    /* No timeout of a slot is due earlier. So those of later turns of the wheel are not visited. */
+    uint64_t earliest[BRK_WHEEL_SLOTS];
     struct brk_timeout *slots[BRK_WHEEL_SLOTS];
 };
 

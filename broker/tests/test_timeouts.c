@@ -1,6 +1,7 @@
 /* test_timeouts.c -- the timer wheel, with a clock and a timer that the test controls. */
 #include <stdlib.h>
 #include <string.h>
+#include <sys/mman.h>
 
 #include "broker/common/timeouts.h"
 #include "fixture.h"
@@ -175,6 +176,31 @@ static void test_many_waits_one_timer(void **state)
     timeouts_free(p);
 }
 
+/* A client can hold thousands of long timeouts, and make the wheel run at each tick. */
+static void test_later_turns_are_not_visited(void **state)
+{
+    enum { CALLS = BRK_WHEEL_SHARDS * 8 };
+    struct brk_timeouts *p = timeouts_new();
+    size_t len = CALLS * sizeof(struct call);
+    struct call soon,
+        *calls = mmap(NULL, len, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
+    (void)state;
+    for (size_t i = 0; i < CALLS; i++) {
+        put(p, &calls[i], 30000000 + i * BRK_TICK_US);
+    }
+    put(p, &soon, 1000);
+    assert_int_equal(mprotect(calls, len, PROT_NONE), 0);
+    pass_until(now_us + 20000000);
+    assert_int_equal(mprotect(calls, len, PROT_READ | PROT_WRITE), 0);
+    in_time(&soon);
+    pass_until(now_us + 20000000);
+    for (size_t i = 0; i < CALLS; i++) {
+        in_time(&calls[i]);
+    }
+    (void)munmap(calls, len);
+    timeouts_free(p);
+}
+
 /* An earlier one moves the timer, a wait may be put in again as it expires, and a clock that jumped
  * over several rounds loses nobody. */
 static void test_timer_moves(void **state)
@@ -219,6 +245,7 @@ int main(void)
         cmocka_unit_test(test_expires_once_and_never_early),
         cmocka_unit_test(test_cancelled),
         cmocka_unit_test(test_many_waits_one_timer),
+        cmocka_unit_test(test_later_turns_are_not_visited),
         cmocka_unit_test(test_timer_moves),
         cmocka_unit_test(test_stopped),
     };
