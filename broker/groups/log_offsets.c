@@ -168,11 +168,7 @@ static bool needs_search(const struct grp_log_offset *row)
 static void lookup_searched(struct sti_list_offsets *list)
 {
     struct lookup *lookup = list->user;
-    if (lookup->count > BRK_QUICK_ROWS_MAX) {
-        turns_enter(&lookup->broker->requests->searching, &lookup->turn);
-    } else {
-        lookup->broker->host->post(lookup->broker->host->ctx, &lookup->turn.task);
-    }
+    turns_enter(&lookup->broker->requests->searching, &lookup->turn);
 }
 
 static void lookup_run(struct sti_task *task)
@@ -183,11 +179,9 @@ static void lookup_run(struct sti_task *task)
     for (bool more = true; more && lookup->resolved < lookup->count;) {
         struct grp_log_offset *row = lookup->rows[lookup->resolved++];
         resolve_row(lookup, row, needs_search(row) ? &lookup->searches[lookup->found++] : NULL);
-        more = lookup->count <= BRK_QUICK_ROWS_MAX || sti_now_us(host) < turn_ends_us;
+        more = sti_now_us(host) < turn_ends_us;
     }
-    if (lookup->count > BRK_QUICK_ROWS_MAX) {
-        turns_leave(&lookup->broker->requests->searching, lookup->turn.owner);
-    }
+    turns_leave(&lookup->broker->requests->searching, lookup->turn.owner);
     if (lookup->resolved < lookup->count) {
         lookup_searched(&lookup->list);
     } else {

@@ -539,8 +539,8 @@ static void the_start_offsets_of_a_deleted_group_do_not_reach_its_successor(void
     turns_enter(turns, &turn);
     reader_init(&r, "g", "t");
     r.call.request = &eve;
-    r.call.start.timestamp_ms = 1; /* the search waits for the turn */
     assert_int_equal(reader_poll(fix, &r), STI_OK);
+    assert_false(list_is_empty(&turns->waiting)); /* even a small lookup waits for the turn */
     leave(fix, &r);
     assert_int_equal(run_as(fix, &eve, STI_GROUP_DELETE, "g", NULL), STI_OK);
     assert_int_equal(commit_as(fix, &eve, "g", 1, NULL), STI_OK); /* it has only two partitions */
