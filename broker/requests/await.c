@@ -7,7 +7,8 @@
  * opening_wait_max_ms.
  *
  * A client can have tens of thousands of such requests, and their checks run on the executor. So the
- * pause grows with their number: a client gets about one check in CHECK_SPACING_US.
+ * pause grows with their number: a client gets about one check in CHECK_SPACING_US. All waits can
+ * still end at once, and one check can visit a whole topic. So the checks also take turns.
  */
 #include <stdlib.h>
 
@@ -18,14 +19,25 @@ enum {
     PAUSE_FIRST_US = 1000,
     PAUSE_MAX_US = 16000,
     CHECK_SPACING_US = 100,
-    SPACED_PAUSE_MAX_US = 1000000 /* a stop of the node waits for the next check */
+    SPACED_PAUSE_MAX_US = 3000000 /* a stop of the node waits for the next check */
 };
+
+static void turn_run(struct sti_task *task)
+{
+    struct brk_await *await = STI_CONTAINER_OF(task, struct brk_await, turn.task);
+    struct broker *broker = await->broker;
+    uint64_t owner = await->turn.owner;
+    (void)atomic_fetch_sub(await->paused_count, 1);
+    await->resume(await);
+    turns_leave(&broker->requests->fetching, owner);
+    sti_work_end(broker->pending);
+}
 
 static void timer_run(struct sti_task *task)
 {
     struct brk_await *await = STI_CONTAINER_OF(task, struct brk_await, timer.task);
-    (void)atomic_fetch_sub(await->paused_count, 1);
-    await->resume(await);
+    sti_work_begin(await->broker->pending); /* the turn may end after the response */
+    turns_enter(&await->broker->requests->fetching, &await->turn);
 }
 
 void brk_await_init(struct brk_await *await, struct broker *broker,
@@ -33,7 +45,8 @@ void brk_await_init(struct brk_await *await, struct broker *broker,
 {
     uint64_t limit_us =
         sti_now_us(broker->host) + (uint64_t)broker->partitions->conf->opening_wait_max_ms * 1000u;
-    *await = (struct brk_await){.broker = broker,
+    *await = (struct brk_await){.turn = {.task.run = turn_run, .owner = ledger_owner_key(request)},
+                                .broker = broker,
                                 .request = request,
                                 .due_us = MIN(brk_deadline_us(request), limit_us),
                                 .pause_us = PAUSE_FIRST_US,
@@ -63,8 +76,8 @@ bool brk_await_pause(struct brk_await *await)
         atomic_load(&await->broker->state) != BRK_SERVING) {
         return false;
     }
-    await->paused_count = &requests->paused_counts[owner_slot(
-        requests->paused_owners, BRK_AWAIT_SLOTS, ledger_owner_key(await->request))];
+    await->paused_count = &requests->paused_counts[owner_slot(requests->paused_owners,
+                                                              BRK_AWAIT_SLOTS, await->turn.owner)];
     uint64_t others = atomic_fetch_add(await->paused_count, 1);
     uint64_t spaced = MIN(others * CHECK_SPACING_US, SPACED_PAUSE_MAX_US);
     uint64_t pause = MIN(MAX(await->pause_us, spaced), await->due_us - now);

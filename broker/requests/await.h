@@ -6,9 +6,10 @@
 
 struct brk_await {
     struct sti_timer timer;
+    struct turn turn;
     struct broker *broker;
     const struct sti_request *request;
-    _Atomic uint32_t *paused_count;          /* of its client, while the timer is armed */
+    _Atomic uint32_t *paused_count;          /* of its client, until the next check */
     uint64_t due_us, pause_us;               /* the end of the wait; the delay of the next check */
     void (*resume)(struct brk_await *await); /* the next check. @thread executor */
 };

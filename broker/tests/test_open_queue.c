@@ -521,6 +521,11 @@ static void test_the_timer_is_faster(void **state)
     assert_int_equal(flag_get(&a.done), 1);
 }
 
+static void keep_turn(struct sti_task *task)
+{
+    (void)task;
+}
+
 static void test_many_waits_of_a_client_are_checked_less_often(void **state)
 {
     enum { MANY = 1000, SPACING_US = 100, FIRST_US = 1000 };
@@ -542,9 +547,22 @@ static void test_many_waits_of_a_client_are_checked_less_often(void **state)
     }
     holds_timers = false;
     eve.cancelled = bob.cancelled = 1;
+    struct turns *turns = &((struct broker *)fix->self)->requests->fetching;
+    static struct turn kept[TURNS_MAX]; /* all turns that eve can get */
+    for (uint32_t i = 0; i < turns->per_owner_max; i++) {
+        kept[i] = (struct turn){.task.run = keep_turn, .owner = ledger_owner_key(&eve)};
+        turns_enter(turns, &kept[i]);
+    }
     for (int i = 0; i <= MANY; i++) {
         timers[i]->task.run(&timers[i]->task);
-        assert_int_equal(flag_get(&calls[i].done), 1);
+    }
+    flag_wait(&calls[MANY].done, 1);
+    assert_int_equal(flag_get(&calls[0].done), 0);
+    for (uint32_t i = 0; i < turns->per_owner_max; i++) {
+        turns_leave(turns, kept[i].owner);
+    }
+    for (int i = 0; i < MANY; i++) {
+        flag_wait(&calls[i].done, 1);
     }
     release(fix);
 }
