@@ -98,9 +98,9 @@ enum ledger_verdict ledger_take(struct ledger_account *account, uint64_t amount)
 enum ledger_verdict ledger_overdraw(struct ledger_account *account, uint64_t amount);
 
 /* Decide whether a request may spend `amount` more, and charge nothing. The `own` part, which the
- * request already holds, does not count against it. Any amount is allowed while the owner holds at
- * most a quarter of its share otherwise, and a quarter of the total is free. So a request that is
- * larger than a share is served alone. */
+ * request already holds, does not count against the share. Any amount is allowed while, apart from
+ * `own`, the owner holds at most a quarter of its share and a quarter of the total is free. So a
+ * request that is larger than a share is served alone. Otherwise `own` counts for the total. */
 enum ledger_verdict ledger_check(struct ledger_account *account, uint64_t amount, uint64_t own);
 
 /* True if the owner holds more than half of its share. What can wait should then wait, so that the
