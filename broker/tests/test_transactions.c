@@ -190,6 +190,26 @@ static void test_a_transaction_that_the_coordinator_has_lost(void **state)
     assert_string_equal(visible(fix, 0), "<2");
 }
 
+/* The open batch could also be of a later transaction, whose records the coordinator has lost. */
+static void test_a_loss_cancels_an_unfinished_commit_of_the_old_protocol(void **state)
+{
+    struct fixture *fix = *state;
+    struct producer p = start(fix, "a", STI_TRANSACTION_EXPLICIT);
+    assert_int_equal(call(fix, &p, STI_TRANSACTION_ADD, 0), STI_OK);
+    SEND(&p, 0);
+    struct brk_partition *part = partition_of(fix, 0);
+    atomic_store(&part->min_insync, 2); /* the markers fail */
+    assert_int_equal(end(fix, &p, true), STI_OK);
+    fix->loss = true;
+    (void)fix_role_begin(fix, CAT_TRANSACTIONS_TOPIC,
+                         (int32_t)(p.t.producer_id % PRODUCER_ID_COORDINATORS), 1, 2);
+    virtual_host_run(vh, TICK_US);
+    atomic_store(&part->min_insync, 1);
+    brk_partition_unref(part);
+    virtual_host_run(vh, TICK_US);
+    assert_string_equal(visible(fix, 0), "<2");
+}
+
 static void test_the_lso_waits_for_the_watermark(void **state)
 {
     (void)state;
@@ -320,6 +340,7 @@ int main(void)
         TEST(test_the_next_batch_does_not_delay_a_marker),
         TEST(test_an_abort_waits_for_the_markers_of_the_last_transaction),
         TEST(test_a_transaction_that_the_coordinator_has_lost),
+        TEST(test_a_loss_cancels_an_unfinished_commit_of_the_old_protocol),
         TEST(test_the_lso_waits_for_the_watermark),
         TEST(test_a_single_replica_is_synced),
         TEST(test_limits_and_the_last_epoch),

@@ -112,6 +112,13 @@ void txn_adopt(struct txn_shard *shard, struct txn *txn)
         log_abort(shard, txn, "the coordinator may have lost a part of the transaction");
         decide(shard, txn, false);
     }
+    /* In the old protocol, they may also have begun another transaction in the same epoch. A leader
+     * cannot tell it from this one, and would commit it. */
+    if (txn->state == STI_TRANSACTION_COMMITTING && is_same(txn->writer, txn->current)) {
+        log_abort(shard, txn, "the coordinator may have lost the next transaction of the producer");
+        txn->state = STI_TRANSACTION_ABORTING;
+        txn->outcome = STI_OUTCOME_ABORT;
+    }
     if (txn->current.epoch != TXN_EPOCH_SPENT) {
         txn->previous = txn->current;
     }
