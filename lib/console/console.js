@@ -91,7 +91,9 @@ function fill(body, rows, none) {
     if (row === at) at = at.nextElementSibling;
     else body.insertBefore(row, at);
   }
-  for (const row of old.values()) row.remove();
+  // The rest is outdated. It can have rows that `old` lacks: two names that are not UTF-8 may have the same key.
+  while (at?.nextElementSibling) at.nextElementSibling.remove();
+  at?.remove();
 }
 
 // ---- charts ----

@@ -206,6 +206,9 @@ class Page(InBrowser, harness.TestCase):
         page.wait(f"{rows('#detail tbody')}.some(row => row[2] === {json.dumps(SHOWN)} && row[3] === {json.dumps(SHOWN)})")
         self.assertEqual(page.run("document.querySelectorAll('img, main script, dialog script').length"), 0)
         self.assertIn("StreamIt", page.run("document.title"))
+        # Names that are not UTF-8 can have the same key. Their rows must not pile up.
+        self.assertEqual(page.run("""(body => [1, 2, 3].map(() => (fill(body, [['a?', ['1']], ['a?', ['2']]], ''), body.rows.length)))
+                                     (document.createElement('tbody'))"""), [2, 2, 2])
         # What an injected script could do is forbidden anyhow.
         page.run("document.body.append(Object.assign(document.createElement('script'), {textContent: 'document.title = 1'}))")
         self.assertIn("StreamIt", page.run("document.title"))
