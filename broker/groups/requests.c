@@ -781,10 +781,12 @@ static int call_check(struct broker *broker, struct sti_group_call *call, struct
                                   call->operation == STI_GROUP_RESET ? "reset offsets" : NULL, err);
     }
     if (rc == STI_OK && deletes && !is_kafka(call)) {
-        /* Who may delete the group needs no right for the topic. */
-        return call->row_count == 1 ? STI_OK
-                                    : sti_err_set(err, STI_E_INVALID_ARGUMENT,
-                                                  "offsets are deleted in one topic at a time");
+        /* The result tells whether the group uses the topic, and so that it exists. */
+        return call->row_count == 1
+                   ? brk_authorize_action(broker, call->request, STI_OP_DESCRIBE,
+                                          STI_RESOURCE_TOPIC, call->rows[0]->topic, NULL, err)
+                   : sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                                 "offsets are deleted in one topic at a time");
     }
     const char *allowed = NULL; /* the rows of a topic often share its name: check it once */
     for (uint32_t i = 0; rc == STI_OK && i < call->row_count; i++) {

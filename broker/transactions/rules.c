@@ -186,6 +186,11 @@ static int add(struct txn_shard *shard, struct txn_request *request, struct txn 
                            "no transaction can begin: the disk of its coordinator is full");
     }
     int rc = txn_resize(txn, total, &request->err);
+    if (rc == STI_E_RESOURCE_EXHAUSTED &&
+        ledger_owner_key(txn_client(request)) != txn_owner_key(txn)) { /* hide the owner's name */
+        return sti_err_set(&request->err, rc,
+                           "the owner of the transactional id has no room for more partitions");
+    }
     if (rc != STI_OK) {
         return rc;
     }

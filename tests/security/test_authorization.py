@@ -267,12 +267,25 @@ class Rights(Case):
             self.assertNotRegex(str(eve.call(method, **fields)), "secret|theirs|__")
         for pattern in ("*", "s?cret", "own*"):
             self.assertEqual(eve.code("PollAssignment", group="own", topics=[pattern]), DENIED)
+        admin.call("AddAcls", acls=[rule("User:eve", "delete", "group", "own")])
+        self.assertEqual([eve.code("DeleteOffsets", group="own", topic=topic) for topic in ("secret", "missing", "own")], [DENIED, DENIED, "OK"])
         secret_id = admin.call("DescribeTopic", name="secret").topic.topic_id
         self.assertEqual(eve.code("Fetch", partitions=[{"topic": "own", "topic_id": secret_id}]), "UNKNOWN_TOPIC")
         admin.call("AddAcls", acls=[rule("User:eve", "all", "topic", "*"), rule("User:eve", "all", "cluster")])
         self.assertEqual(eve.code("PollAssignment", group="own", topics=["*"]), "OK")
         self.assertEqual(eve.code("Fetch", partitions=[{"topic": "__consumer_offsets"}]), DENIED)
         self.assertEqual(eve.code("AddAcls", acls=ACLS), DENIED)
+
+    def test_a_refusal_does_not_name_the_owner_of_a_transactional_id(self):
+        _, admin, eve = self.populated("broker.transaction_bytes_per_client_max=1000")
+        admin.call("AddAcls", acls=[rule("User:eve", "write", "transactional_id", "shared")])
+        self.with_groups(admin)
+        harness.until("the id is initialized", lambda: admin.code("InitProducer", transactional_id="shared") == "OK")
+        transaction = eve.call("DescribeTransaction", id="shared").transaction.transaction
+        for caller, text in ((admin, "User:admin would exceed"), (eve, "the owner of the transactional id")):
+            with self.assertRaises(grpc.RpcError) as caught:
+                caller.call("CommitOffsets", group="own", transaction=transaction, partitions=[{"topic": "own", "offset": 0}])
+            self.assertIn(text, caught.exception.details())
 
     def test_http(self):
         node, admin, eve = self.populated()
