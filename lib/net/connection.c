@@ -28,7 +28,7 @@ static bool is_refused(const struct net_conn *conn)
     return conn->refusal != NULL || conn->lacks_tls;
 }
 
-static bool may_read(const struct net_conn *conn)
+bool net_conn_may_read(const struct net_conn *conn)
 {
     return !conn->paused && conn->refused_bytes < REFUSED_BYTES_MAX;
 }
@@ -218,7 +218,7 @@ void net_conn_event(struct net_conn *conn, uint32_t events)
     if ((events & EPOLLOUT) != 0) {
         conn->blocked = false;
     }
-    if (may_read(conn)) {
+    if (net_conn_may_read(conn)) {
         if ((events & ~(uint32_t)EPOLLOUT) != 0) {
             (void)run_read(conn);
         }
@@ -241,7 +241,7 @@ void net_schedule_flush(struct net_conn *conn)
 /* The epoll events for input. A reset cannot be masked, so a held connection gets it only once. */
 static uint32_t input_events(const struct net_conn *conn)
 {
-    if (!may_read(conn)) {
+    if (!net_conn_may_read(conn)) {
         return conn->close_on_eof ? EPOLLRDHUP : 0;
     }
     if (list_is_linked(&conn->held_node)) {

@@ -394,7 +394,7 @@ static void serve(struct net_conn *conn, uint32_t events)
         set_guest(conn, guest_of(conn, began_us));
     }
     uint32_t input = events & ~(uint32_t)EPOLLOUT;
-    if (began_us != 0 && (conn->paused ? input == EPOLLIN : input != 0) &&
+    if (began_us != 0 && (net_conn_may_read(conn) ? input != 0 : input == EPOLLIN) &&
         must_wait(conn, began_us)) {
         hold(conn);
         net_conn_event(conn, events & EPOLLOUT);

@@ -167,6 +167,8 @@ struct net_conn *net_conn_new(struct net *net, int fd);
 bool net_conn_watch(struct net_conn *conn, int op, uint32_t events);
 /* Hand an established connection to the protocol, or close it if that fails. */
 void net_conn_open(struct net_conn *conn);
+/* False if the connection is paused, or is refused and has sent all that it may. */
+bool net_conn_may_read(const struct net_conn *conn);
 /* Handle epoll events of an open connection. */
 void net_conn_event(struct net_conn *conn, uint32_t events);
 /* Flush the connection, and then close it or update its epoll events. */

@@ -251,17 +251,33 @@ static void test_waiting_buffers_cost_no_memory_and_little_time(void **state)
     ledger_fini(&ledger);
 }
 
+static void test_a_reset_closes_a_connection_that_is_no_longer_read(void **state)
+{
+    int fds[2];
+    (void)state;
+    struct net_conn *refused = admit(fds);
+    refused->lacks_tls = true;
+    refused->refused_bytes = 8192;
+    pass();
+    run_into_debt();
+    (void)close(fds[1]);
+    pass();
+    assert_int_equal(atomic_load(&net->connections), 1);
+}
+
 #define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
 
 int main(void)
 {
-    const struct CMUnitTest tests[] = {TEST(test_a_long_response_is_sent_in_steps),
-                                       TEST(test_another_thread_charges_a_client),
-                                       TEST(test_a_burst_of_refusals_holds_a_client_briefly),
-                                       TEST(test_a_resumed_read_waits_for_its_turn),
-                                       TEST(test_a_reset_is_no_way_around_a_turn),
-                                       TEST(test_waiting_connections_of_a_client_have_one_place),
-                                       TEST(test_a_full_address_keeps_few_refused_connections),
-                                       TEST(test_waiting_buffers_cost_no_memory_and_little_time)};
+    const struct CMUnitTest tests[] = {
+        TEST(test_a_long_response_is_sent_in_steps),
+        TEST(test_another_thread_charges_a_client),
+        TEST(test_a_burst_of_refusals_holds_a_client_briefly),
+        TEST(test_a_resumed_read_waits_for_its_turn),
+        TEST(test_a_reset_is_no_way_around_a_turn),
+        TEST(test_waiting_connections_of_a_client_have_one_place),
+        TEST(test_a_full_address_keeps_few_refused_connections),
+        TEST(test_waiting_buffers_cost_no_memory_and_little_time),
+        TEST(test_a_reset_closes_a_connection_that_is_no_longer_read)};
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
