@@ -553,6 +553,7 @@ static void run_message(struct net_task *task)
     struct message *message = STI_CONTAINER_OF(task, struct message, task);
     struct h2_call *call = message->call;
     if (call->closed) {
+        h2_call_charge(call, 0); /* what other threads have charged: a turn may never follow */
         message_free(message);
         return;
     }

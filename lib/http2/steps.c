@@ -8,6 +8,9 @@
  * FREE_STEPS since its last read, the connection checks that its client has a turn, and that the
  * turn has not become too long. If not, the call waits in conn->waiting. Then all later events of
  * the connection wait too, which keeps their order. A client with one request at a time never waits.
+ *
+ * Each connection has its own free steps, and a new one is first read as a guest. So a client that
+ * is far beyond its share gets none.
  */
 #include "http2_internal.h"
 
@@ -81,7 +84,8 @@ static bool may_continue(struct conn *conn)
 void h2_call_step(struct h2_call *call, uint64_t bytes)
 {
     struct conn *conn = call->conn;
-    if (!conn->waits && (conn->steps < FREE_STEPS || may_continue(conn))) {
+    bool is_free = conn->steps < FREE_STEPS && !net_conn_is_overdrawn(&conn->base);
+    if (!conn->waits && (is_free || may_continue(conn))) {
         conn->steps += 1 + bytes / STEP_BYTES;
         run_events(call);
         return;

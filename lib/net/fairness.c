@@ -8,8 +8,9 @@ enum {
     NODES_CREDIT_US = 500000, /* the same on a port for nodes */
     DEBT_MAX_US = 1000000,
     DEBT_KEPT_US = 50000, /* more is forgiven while no other client needs the loop */
-    WAIT_MAX_US = 20000,  /* the longest wait for the next request of another client */
-    SHORT_US = 100, /* a shorter turn delays others too little to leave the loop idle for it */
+    OVERDRAWN_US = 2 * DEBT_KEPT_US,
+    WAIT_MAX_US = 20000, /* the longest wait for the next request of another client */
+    SHORT_US = 100,      /* a shorter turn delays others too little to leave the loop idle for it */
     REFUSAL_US = 250,
     PROBES = 8,
     LOGIN_US = 1000,        /* enough for the requests of a login */
@@ -112,6 +113,12 @@ uint64_t net_fair_ready_us(struct net_fairness *fair, uint64_t client, uint64_t 
     }
     slot->paid_us = MIN(slot->paid_us, now_us + DEBT_KEPT_US);
     return turn_grant(slot, now_us);
+}
+
+bool net_fair_is_overdrawn(struct net_fairness *fair, uint64_t client, uint64_t now_us)
+{
+    return now_us < fair->shared_until_us && !net_fair_is_guest(client) &&
+           slot_of(fair, client)->paid_us > now_us + OVERDRAWN_US;
 }
 
 bool net_fair_step(struct net_fairness *fair, uint64_t client, uint64_t took_us)

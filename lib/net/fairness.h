@@ -89,6 +89,9 @@ void net_fair_charge_refusals(struct net_fairness *fair, uint64_t client, uint64
 uint64_t net_fair_ready_us(struct net_fairness *fair, uint64_t client, uint64_t pass_us,
                            uint64_t now_us);
 
+/* True if a client other than a guest owes far more than it can when it is granted a turn. */
+bool net_fair_is_overdrawn(struct net_fairness *fair, uint64_t client, uint64_t now_us);
+
 /* Count the time of a step, which may be 0.
  * @return true if the client may run another one in this round */
 bool net_fair_step(struct net_fairness *fair, uint64_t client, uint64_t took_us);

@@ -332,6 +332,11 @@ bool net_conn_has_turn(struct net_conn *conn)
     return now_us == 0 || !must_wait(conn, now_us);
 }
 
+bool net_conn_is_overdrawn(struct net_conn *conn)
+{
+    return net_fair_is_overdrawn(&conn->loop->fair, conn->client, conn->loop->now_us);
+}
+
 /* The list that a connection of `client` joins when it has to wait. */
 static struct list *held_queue_of(struct net_loop *loop, uint64_t client)
 {

@@ -257,6 +257,10 @@ void net_conn_charge_refusals(struct net_conn *conn, uint64_t count);
  * before a read. A posted task that begins more work asks itself, and else calls net_hold. */
 bool net_conn_has_turn(struct net_conn *conn);
 
+/* True if the client has used so much of the loop that even the work for its last read should wait
+ * for a new turn. This reads no clock. */
+bool net_conn_is_overdrawn(struct net_conn *conn);
+
 /* Limit the length of a client's turn. Ask before each step of work, and count it afterwards. If the
  * answer is false, continue with net_hold. */
 bool net_conn_may_step(struct net_conn *conn);

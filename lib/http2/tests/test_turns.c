@@ -149,7 +149,7 @@ static bool other_works(void)
 static void test_a_stream_waits_for_its_turn(void **state)
 {
     (void)state;
-    net_conn_charge(conn, DEBT_US);
+    net_conn_charge(conn, DEBT_US / 4);
     assert_true(other_works());
     repeats = true;
     send_byte(last_call);
@@ -170,7 +170,7 @@ static void test_buffered_messages_wait_for_their_turn(void **state)
             passes(1);
         }
     }
-    net_conn_charge(conn, DEBT_US);
+    net_conn_charge(conn, DEBT_US / 4);
     assert_true(other_works());
     h2_call_read(last_call);
     passes(MESSAGES);
@@ -343,6 +343,36 @@ static void test_a_reset_releases_slices_that_are_not_in_the_output(void **state
     assert_int_equal(released, MESSAGES - (INITIAL_WINDOW + 1) / sizeof bytes);
 }
 
+static void test_an_overdrawn_client_gets_no_free_step(void **state)
+{
+    (void)state;
+    net_conn_charge(conn, DEBT_US);
+    assert_true(other_works());
+    conn->client = NET_FAIR_NEW; /* as on a new connection */
+    assert_true(raw_call(pair[1], 3, "/t", false) && raw_message(pair[1], 3, "", 1, 1, false));
+    passes(2);
+    assert_int_equal(begun, 2);
+    assert_int_equal(received, 0);
+    now_us += 2 * (uint64_t)DEBT_US;
+    passes(2);
+    assert_int_equal(received, 1);
+}
+
+static void test_work_for_a_closed_connection_is_charged(void **state)
+{
+    (void)state;
+    h2_call_ref(last_call);
+    net_conn_close(conn);
+    passes(1);
+    net_current_loop = NULL;
+    h2_call_charge(last_call, DEBT_US);
+    send_byte(last_call);
+    net_current_loop = conn->loop;
+    net_loop_pass(conn->loop);
+    h2_call_unref(last_call);
+    assert_true(other_works());
+}
+
 #define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
 
 int main(void)
@@ -357,6 +387,8 @@ int main(void)
         TEST(test_a_call_without_a_message_lingers),
         TEST(test_short_deadlines_cannot_repeat_a_slow_check),
         TEST(test_a_connection_uses_a_share_only_with_calls),
-        TEST(test_a_reset_releases_slices_that_are_not_in_the_output)};
+        TEST(test_a_reset_releases_slices_that_are_not_in_the_output),
+        TEST(test_an_overdrawn_client_gets_no_free_step),
+        TEST(test_work_for_a_closed_connection_is_charged)};
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
