@@ -162,6 +162,18 @@ void net_check_at(struct net_conn *conn, uint64_t due_us)
     conn->loop->check_us = MIN(conn->loop->check_us, MAX(due_us, conn->loop->rested_us));
 }
 
+/* A check that ends calls, or the connection, is work for its client. */
+static void check_conn(struct net_conn *conn)
+{
+    struct net_loop *loop = conn->loop;
+    bool measured = conn->open && loop->now_us < loop->fair.shared_until_us;
+    uint64_t began_us = measured ? sti_now_us(loop->net->host) : 0;
+    net_check_at(conn, net_conn_check(conn));
+    if (conn->closed || list_is_linked(&conn->flush_node)) {
+        (void)turn_end(loop, conn->client, began_us);
+    }
+}
+
 static void check_timeouts(struct net_loop *loop)
 {
     uint64_t began_us = sti_now_us(loop->net->host);
@@ -170,7 +182,7 @@ static void check_timeouts(struct net_loop *loop)
         net_accept_pause(loop, false);
     }
     LIST_FOR_EACH_SAFE (conn, &loop->conns, struct net_conn, loop_node) {
-        net_check_at(conn, net_conn_check(conn));
+        check_conn(conn);
     }
     uint64_t took_us = sti_now_us(loop->net->host) - began_us;
     loop->rested_us = began_us + MIN(took_us * CHECK_PART, CHECK_MIN_US);

@@ -283,6 +283,7 @@ static void expire_last_call(void)
 static void test_short_deadlines_cannot_repeat_a_slow_check(void **state)
 {
     (void)state;
+    conn->loop->fair.shared_until_us = 0; /* so that no debt holds the client */
     event_us = 1000;
     expire_last_call();
     assert_int_equal(closed, 1);
@@ -373,6 +374,14 @@ static void test_work_for_a_closed_connection_is_charged(void **state)
     assert_true(other_works());
 }
 
+static void test_a_client_pays_for_the_end_of_its_expired_calls(void **state)
+{
+    (void)state;
+    event_us = DEBT_US;
+    expire_last_call();
+    assert_true(other_works());
+}
+
 #define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
 
 int main(void)
@@ -389,6 +398,7 @@ int main(void)
         TEST(test_a_connection_uses_a_share_only_with_calls),
         TEST(test_a_reset_releases_slices_that_are_not_in_the_output),
         TEST(test_an_overdrawn_client_gets_no_free_step),
-        TEST(test_work_for_a_closed_connection_is_charged)};
+        TEST(test_work_for_a_closed_connection_is_charged),
+        TEST(test_a_client_pays_for_the_end_of_its_expired_calls)};
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
