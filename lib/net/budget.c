@@ -237,19 +237,27 @@ static void on_last_unref(struct sti_shared *shared)
     net_buffer_free(STI_CONTAINER_OF(shared, struct net_buffer, shared));
 }
 
-static struct net_buffer *pool_take(struct net_pool *pool, uint32_t size_class)
+/* Remove a buffer of one size class. @return NULL if there is none
+ * @locks pool->mu held */
+static struct net_buffer *pool_pop(struct net_pool *pool, uint32_t size_class)
 {
     struct net_pool_class *pooled = &pool->classes[size_class];
+    struct net_buffer *buffer = pooled->first;
+    if (buffer != NULL) {
+        pooled->first = buffer->next;
+        pooled->count--;
+        pooled->count_min = MIN(pooled->count_min, pooled->count);
+        (void)atomic_fetch_sub(&pool->bytes, class_size(size_class));
+    }
+    return buffer;
+}
+
+static struct net_buffer *pool_take(struct net_pool *pool, uint32_t size_class)
+{
     struct net_buffer *buffer = NULL;
     if (atomic_load(&pool->bytes) > 0) {
         pthread_mutex_lock(&pool->mu);
-        buffer = pooled->first;
-        if (buffer != NULL) {
-            pooled->first = buffer->next;
-            pooled->count--;
-            pooled->count_min = MIN(pooled->count_min, pooled->count);
-            (void)atomic_fetch_sub(&pool->bytes, class_size(size_class));
-        }
+        buffer = pool_pop(pool, size_class);
         pthread_mutex_unlock(&pool->mu);
     }
     if (buffer == NULL) {
@@ -260,25 +268,50 @@ static struct net_buffer *pool_take(struct net_pool *pool, uint32_t size_class)
     return buffer;
 }
 
-/* Keep a buffer for reuse, or unmap it if the pool is full. @return true if the pool was empty */
+/* The size class that has the most bytes in the pool. @locks pool->mu held */
+static uint32_t fullest_class(const struct net_pool *pool)
+{
+    uint32_t fullest = 0;
+    for (uint32_t c = 1; c < POOL_CLASSES; c++) {
+        if (pool->classes[c].count * class_size(c) >
+            pool->classes[fullest].count * class_size(fullest)) {
+            fullest = c;
+        }
+    }
+    return fullest;
+}
+
+static void unmap_all(struct net_buffer *buffer)
+{
+    while (buffer != NULL) {
+        struct net_buffer *next = buffer->next;
+        (void)munmap(buffer, class_size(buffer->size_class));
+        buffer = next;
+    }
+}
+
+/* Keep a buffer for reuse. If the pool is then too large, its fullest class loses buffers, so a
+ * client cannot fill it with sizes that nobody else uses. @return true if it is no longer empty */
 static bool pool_give(struct net *net, struct net_buffer *buffer)
 {
     struct net_pool *pool = &net->pool;
+    struct net_pool_class *pooled = &pool->classes[buffer->size_class];
+    struct net_buffer *unused = NULL;
     uint64_t part = net->conf.memory_bytes_max / POOL_KEPT_PART;
-    uint32_t size_class = buffer->size_class;
-    size_t size = class_size(size_class);
-    uint64_t before = atomic_fetch_add(&pool->bytes, size);
-    if (before + size > POOL_KEPT_MAX || (part > 0 && before + size > part)) {
-        (void)atomic_fetch_sub(&pool->bytes, size);
-        (void)munmap(buffer, size);
-        return false;
-    }
+    uint64_t bytes_max = part > 0 ? MIN(part, POOL_KEPT_MAX) : POOL_KEPT_MAX;
     pthread_mutex_lock(&pool->mu);
-    buffer->next = pool->classes[size_class].first;
-    pool->classes[size_class].first = buffer;
-    pool->classes[size_class].count++;
+    bool was_empty = atomic_fetch_add(&pool->bytes, class_size(buffer->size_class)) == 0;
+    buffer->next = pooled->first;
+    pooled->first = buffer;
+    pooled->count++;
+    while (atomic_load(&pool->bytes) > bytes_max) {
+        buffer = pool_pop(pool, fullest_class(pool));
+        buffer->next = unused;
+        unused = buffer;
+    }
     pthread_mutex_unlock(&pool->mu);
-    return before == 0;
+    unmap_all(unused);
+    return was_empty && unused == NULL;
 }
 
 void net_pool_trim(struct net_pool *pool, uint64_t now_us, bool all)
@@ -292,21 +325,14 @@ void net_pool_trim(struct net_pool *pool, uint64_t now_us, bool all)
     for (uint32_t c = 0; c < POOL_CLASSES; c++) {
         uint32_t n = all ? pool->classes[c].count : pool->classes[c].count_min;
         for (; n > 0; n--) {
-            struct net_buffer *buffer = pool->classes[c].first;
-            pool->classes[c].first = buffer->next;
-            pool->classes[c].count--;
-            (void)atomic_fetch_sub(&pool->bytes, class_size(c));
+            struct net_buffer *buffer = pool_pop(pool, c);
             buffer->next = unused;
             unused = buffer;
         }
         pool->classes[c].count_min = pool->classes[c].count;
     }
     pthread_mutex_unlock(&pool->mu);
-    while (unused != NULL) {
-        struct net_buffer *next = unused->next;
-        (void)munmap(unused, class_size(unused->size_class));
-        unused = next;
-    }
+    unmap_all(unused);
 }
 
 struct net_buffer *net_buffer_new(struct net_conn *conn, struct ledger_account *account, size_t len,

@@ -265,6 +265,21 @@ static void test_a_reset_closes_a_connection_that_is_no_longer_read(void **state
     assert_int_equal(atomic_load(&net->connections), 1);
 }
 
+static void test_unused_sizes_cannot_fill_the_pool(void **state)
+{
+    enum { LEN = 900 << 10, POOL_BYTES = 64 << 20 };
+    (void)state;
+    net_buffer_free(net_buffer_new(conn, NULL, POOL_BYTES - LEN, 0));
+    assert_int_equal(atomic_load(&net->pool.bytes), POOL_BYTES);
+    struct net_buffer *buffer = net_buffer_new(conn, NULL, LEN, 0);
+    buffer->data[0] = 1;
+    net_buffer_free(buffer);
+    net_buffer_free(net_buffer_new(conn, NULL, POOL_BYTES - LEN, 0));
+    buffer = net_buffer_new(conn, NULL, LEN, 0);
+    assert_int_equal(buffer->data[0], 1);
+    net_buffer_free(buffer);
+}
+
 #define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
 
 int main(void)
@@ -278,6 +293,7 @@ int main(void)
         TEST(test_waiting_connections_of_a_client_have_one_place),
         TEST(test_a_full_address_keeps_few_refused_connections),
         TEST(test_waiting_buffers_cost_no_memory_and_little_time),
-        TEST(test_a_reset_closes_a_connection_that_is_no_longer_read)};
+        TEST(test_a_reset_closes_a_connection_that_is_no_longer_read),
+        TEST(test_unused_sizes_cannot_fill_the_pool)};
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
