@@ -26,6 +26,7 @@
 #include "status_map.h"
 
 enum { MESSAGE_BYTES_DEFAULT = 1 << 20, WAIT_MS_DEFAULT = 30000, IDLE_MS_MIN = 500 };
+enum { ERROR_BYTES_FREE = 512 };
 
 static void begin(struct gsv_fetch *fetch);
 
@@ -185,6 +186,19 @@ static int message_fill(struct gsv_fetch *fetch, struct sti_err *err)
     return rc;
 }
 
+/* Check that the client has memory for the errors of a message. No charge for records covers them.
+ * @return STI_OK, STI_E_THROTTLED */
+static int check_errors(struct gsv_rpc *rpc, const struct gsv_fetch_message *message,
+                        struct sti_err *err)
+{
+    size_t bytes = 0;
+    for (size_t i = 0; i < message->count; i++) {
+        const struct sti_fetch_row *row = message->outs[i].row;
+        bytes += row->status != STI_OK ? strlen(row->topic) + strlen(row->err.msg) : 0;
+    }
+    return bytes <= ERROR_BYTES_FREE ? STI_OK : net_arena_check(&rpc->arena, bytes, err);
+}
+
 /* Send a filled message.
  * @param sent  out: false if there is nothing to send yet */
 static int answer(struct gsv_fetch *fetch, struct gsv_fetch_message *message, bool *sent,
@@ -241,6 +255,9 @@ static void step(struct gsv_fetch *fetch)
     }
     struct gsv_fetch_message message = fetch->message; /* the next round may begin in `answer` */
     fetch->message = (struct gsv_fetch_message){.outs = NULL};
+    if (rc == STI_OK) {
+        rc = check_errors(rpc, &message, &err);
+    }
     if (rc == STI_OK) {
         rc = answer(fetch, &message, &sent, &err);
     }

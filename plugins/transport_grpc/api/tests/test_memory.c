@@ -422,6 +422,21 @@ static void test_waiting_fetches(void **state)
     assert_int_equal(fake_broker_facts(fb).waiting, call_count - 1);
 }
 
+static void test_errors_of_a_stream_must_fit_into_the_share(void **state)
+{
+    (void)state;
+    ADD("\x2a\x03\x0a\x01t", ROWS);
+    struct call *call = start("10.0.0.1:1", "FetchStream");
+    ledger_force(call->rpc.arena.account, SHARE);
+    for (int i = 0; i < ROWS; i++) {
+        ((struct gsv_fetch *)call->rpc.state)->rows[i].offset = 1; /* out of range */
+    }
+    gsv_fetch_drain(&call->rpc); /* ends the wait */
+    ledger_give(call->rpc.arena.account, SHARE);
+    assert_int_equal(call->answer_bytes, 0);
+    assert_int_equal(atomic_load(&call->code), GSV_GRPC_RESOURCE_EXHAUSTED);
+}
+
 static void test_waiting_fetch_gives_back_its_message(void **state)
 {
     (void)state;
@@ -724,6 +739,7 @@ int main(void)
         TEST(test_refusals_are_charged_but_no_failover),
         TEST(test_a_fetch_waits_for_the_gate_in_another_queue),
         TEST(test_waiting_fetches),
+        TEST(test_errors_of_a_stream_must_fit_into_the_share),
         TEST(test_followers_can_keep_only_a_small_part_of_a_share),
         TEST(test_followers_keep_no_message_that_loses_its_charge),
         TEST(test_waiting_fetch_gives_back_its_message),
