@@ -34,6 +34,17 @@ static bool may_start(const struct turns *turns, uint64_t owner)
     return own < turns->per_owner_max && turns->running + (own > 0) < turns->max;
 }
 
+/* @return the link to the first waiting turn of `owner`, or else the NULL that ends its bucket
+ * @locks turns->mu held */
+static struct turn **find_first(struct turns *turns, uint64_t owner)
+{
+    struct turn **link = &turns->buckets[owner % TURNS_BUCKETS];
+    while (*link != NULL && (*link)->owner != owner) {
+        link = &(*link)->in_bucket;
+    }
+    return link;
+}
+
 /* Take the first turn that may start, and move its owner to the end of the queue.
  * @return NULL if there is none
  * @locks turns->mu held */
@@ -47,7 +58,9 @@ static struct turn *take_next(struct turns *turns)
         if (may_start(turns, turn->owner)) {
             struct turn *next = LIST_OBJECT(list_pop_front(&turn->later), struct turn, node);
             list_remove(&turn->node);
+            *find_first(turns, turn->owner) = next != NULL ? next : turn->in_bucket;
             if (next != NULL) {
+                next->in_bucket = turn->in_bucket;
                 list_move_all(&next->later, &turn->later);
                 list_push_back(&turns->waiting, &next->node);
             }
@@ -75,17 +88,17 @@ static void start_and_unlock(struct turns *turns)
 
 void turns_enter(struct turns *turns, struct turn *turn)
 {
-    struct list *list = &turns->waiting;
     turn->node = (struct list_node){0};
     turn->later = (struct list){0};
+    turn->in_bucket = NULL;
     pthread_mutex_lock(&turns->mu);
-    LIST_FOR_EACH (first, &turns->waiting, struct turn, node) {
-        if (first->owner == turn->owner) {
-            list = &first->later;
-            break;
-        }
+    struct turn **first = find_first(turns, turn->owner);
+    if (*first == NULL) {
+        *first = turn;
+        list_push_back(&turns->waiting, &turn->node);
+    } else {
+        list_push_back(&(*first)->later, &turn->node);
     }
-    list_push_back(list, &turn->node);
     start_and_unlock(turns);
 }
 

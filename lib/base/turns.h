@@ -17,14 +17,15 @@
 #include "lib/base/list.h"
 #include "streamit/plugin.h"
 
-enum { TURNS_MAX = 64, TURN_US = 1000 };
+enum { TURNS_MAX = 64, TURN_US = 1000, TURNS_BUCKETS = 251 };
 
 /* A piece of work, in the caller's memory. The queue does not use it once its task is posted. */
 struct turn {
     struct sti_task task;
     uint64_t owner; /* ledger_owner_key */
     struct list_node node;
-    struct list later; /* in an owner's first waiting turn: its other ones */
+    struct list later;      /* in an owner's first waiting turn: its other ones */
+    struct turn *in_bucket; /* there too: the first turn of the next owner in its bucket */
 };
 
 struct turns {
@@ -33,7 +34,8 @@ struct turns {
     pthread_mutex_t mu;  /* protects the fields below */
     struct list waiting; /* the first turn of each waiting owner */
     uint32_t running;
-    uint64_t owners[TURNS_MAX]; /* of the running turns */
+    uint64_t owners[TURNS_MAX];          /* of the running turns */
+    struct turn *buckets[TURNS_BUCKETS]; /* `waiting` by owner. Thousands of topics can wait. */
 };
 
 /* A `per_owner_max` for work that keeps a core busy. A free thread is no use without a free core. */

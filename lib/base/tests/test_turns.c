@@ -72,10 +72,30 @@ static void test_limit_of_an_owner(void **state)
     finish(&b);
 }
 
+static void test_owners_in_one_bucket_alternate(void **state)
+{
+    static const uint64_t owners[] = {1, 1 + TURNS_BUCKETS, 1 + 2 * TURNS_BUCKETS};
+    static const size_t entering[] = {0, 0, 0, 1, 1, 1, 2, 0, 2};
+    static const size_t starting[] = {0, 0, 1, 2, 0, 1, 2, 0, 1};
+    struct bench b;
+    (void)state;
+    begin(&b, 1, 1, "");
+    for (; b.entered < sizeof entering / sizeof entering[0]; b.entered++) {
+        b.all[b.entered].owner = owners[entering[b.entered]];
+        turns_enter(&b.turns, &b.all[b.entered]);
+    }
+    for (size_t i = 0; i < b.entered; i++) {
+        turns_leave(&b.turns, owners[starting[i]]); /* asserts that this owner is running */
+    }
+    assert_null(b.turns.buckets[1]);
+    turns_fini(&b.turns);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {cmocka_unit_test(test_owners_alternate),
                                        cmocka_unit_test(test_last_place_is_for_a_newcomer),
+                                       cmocka_unit_test(test_owners_in_one_bucket_alternate),
                                        cmocka_unit_test(test_limit_of_an_owner)};
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
