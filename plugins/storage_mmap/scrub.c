@@ -389,6 +389,10 @@ static bool open_segment(struct smm_scrub *s)
     if (!pick_segment(s)) {
         return false;
     }
+    /* After a replacement, it may begin among the batches that were just read. */
+    if (s->base != s->expected) {
+        s->epoch = s->before_epoch = -1;
+    }
     s->next_base = s->base + 1;
     s->pos = s->got = 0;
     s->read_pos = 0;

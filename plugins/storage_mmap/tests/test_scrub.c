@@ -700,6 +700,41 @@ static void test_partitions_that_change(void **state)
     assert_int_equal(metric("streamit_storage_open_segments"), 0);
 }
 
+/* Append batches of 99 KB with one record each, whose epoch is their offset. */
+static void append_rising_epochs(struct sti_storage_partition *log, int end)
+{
+    for (int i = 0; i < end; i++) {
+        assert_int_equal(fx_append_epoch(&fx, log, i, 1, 99000, 1, 1, i, NULL), STI_OK);
+    }
+}
+
+/* New segments begin inside the old one that the scrub was reading, so with lower epochs. */
+static void test_segments_that_are_divided(void **state)
+{
+    struct sti_storage_partition *staged;
+    struct sti_storage_state st;
+    int64_t from = 0, to = 10;
+    (void)state;
+    fx_stop(&fx);
+    fx_option(&fx, "scrub_bytes_per_s", 1 << 20);
+    fx.settings.segment_bytes = 1000000;
+    fx_start(&fx);
+    assert_int_equal(fx_open(&fx, "t", STI_STORAGE_CREATE, &part, &st), STI_OK);
+    append_rising_epochs(part, 11);
+    assert_int_equal(fx_sync(&fx, part, NULL), STI_OK);
+    while (metric("streamit_storage_scrub_bytes_total") < 500000) {
+        advance(100000);
+    }
+    fx.settings.segment_bytes = 200000;
+    assert_int_equal(fx.api->configure(part, &fx.settings, NULL), STI_OK);
+    assert_int_equal(fx.api->stage(part, &from, &to, &staged, NULL), STI_OK);
+    append_rising_epochs(staged, 10);
+    assert_int_equal(fx.api->replace(part, staged, NULL), STI_OK);
+    one_pass();
+    assert_int_equal(fx.damaged_count, 0);
+    assert_int_equal(fx.api->close(part, NULL), STI_OK);
+}
+
 /* Beside a writer that appends, rolls, trims, truncates, closes and opens, in real time. */
 static void test_beside_a_writer(void **state)
 {
@@ -786,6 +821,7 @@ int main(void)
         CASE(test_note_is_not_believed_blindly),
         CASE(test_indexes_are_built_anew),
         CASE(test_partitions_that_change),
+        CASE(test_segments_that_are_divided),
         CASE_RT(test_beside_a_writer),
         CASE_RT(test_beside_a_replacement),
     };
