@@ -103,7 +103,11 @@ static int read_free_space(struct smm_store *store, struct sti_storage_space *ou
     }
     out->total_bytes = (uint64_t)st.f_blocks * st.f_frsize;
     out->free_bytes = (uint64_t)st.f_bavail * st.f_frsize;
-    bool few_inodes = st.f_favail < st.f_files / SCARCE_SHARE; /* f_files is 0 without a limit */
+    /* A file system without a limit of inodes reports none at all, or never a free one. */
+    if (st.f_favail > 0) {
+        atomic_store(&store->counts_inodes, true);
+    }
+    bool few_inodes = atomic_load(&store->counts_inodes) && st.f_favail < st.f_files / SCARCE_SHARE;
     if (few_inodes) {
         double part = (double)st.f_favail / (double)st.f_files;
         out->free_bytes = MIN(out->free_bytes, (uint64_t)(part * (double)out->total_bytes));

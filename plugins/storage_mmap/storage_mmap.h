@@ -99,6 +99,7 @@ struct smm_store {
     int dir_fd;                     /* <data_dir>/<instance>, -1 before start */
     _Atomic bool no_fallocate;      /* the file system does not support fallocate */
     _Atomic bool name_synced;       /* this process has synced the folder's name */
+    _Atomic bool counts_inodes;     /* the file system has reported a free inode */
     _Atomic bool few_inodes;        /* the last result of smm_space had few free inodes */
     char boot_id[37];               /* the kernel's boot ID; "" if unknown */
     _Atomic uint64_t free_bytes;    /* the last result of smm_space; UINT64_MAX: none */

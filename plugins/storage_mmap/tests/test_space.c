@@ -124,12 +124,16 @@ static void test_scarce_inodes_count_as_space(void **state)
     told.on = true;
     told.total = told.free = UINT64_C(1) << 30;
     told.inodes = 1024;
+    told.free_inodes = 0; /* as on some versions of CephFS, which has no limit */
+    assert_int_equal(space().free_bytes, told.free);
     told.free_inodes = 128;
     assert_int_equal(space().free_bytes, told.free);
     told.free_inodes = 32;
     assert_int_equal(space().free_bytes, 32 << 20);
     told.free = 1 << 20;
     assert_int_equal(space().free_bytes, told.free);
+    told.free_inodes = 0;
+    assert_int_equal(space().free_bytes, 0);
 }
 
 static void test_quiet_partitions_give_back(void **state)
