@@ -9,7 +9,8 @@
  *     BACKGROUND --request--> URGENT --free slot--> POSTED to the strand --> online or offline
  *
  * At most `parallel` partitions are opened at a time. That limits the memory and the executor
- * threads that recovery uses. New partitions do not start while their owner is paused (pauses.c).
+ * threads that recovery uses. After a crash, each open can take long. So if one owner has all slots,
+ * the others share one more. New partitions do not start while their owner is paused (pauses.c).
  *
  * Progress is logged at most once per second (recovery_progress), and once at the end
  * (recovery_done). /ready shows how many partitions are left.
@@ -46,6 +47,7 @@ static void start_open(struct brk_open_queue *queue, struct brk_partition *part)
 {
     STI_ASSERT_LOCKED(&queue->mu);
     list_remove(&part->open.node);
+    list_push_back(&queue->posted, &part->open.node);
     part->open.queue_state = BRK_OPEN_POSTED;
     queue->running++;
     brk_strand_post(part, &part->open.task);
@@ -66,20 +68,36 @@ static bool is_paused(struct brk_open_queue *queue, struct brk_partition *part)
     return queue->waits;
 }
 
-/* Return the first urgent partition of the next owner, or NULL. @locks queue->mu held */
+/* True if there is a slot for an urgent partition. @locks queue->mu held */
+static bool has_slot(struct brk_open_queue *queue, const struct brk_partition *part)
+{
+    if (queue->running != queue->parallel) {
+        return queue->running < queue->parallel;
+    }
+    uint64_t owner = strand_owner(
+        &STI_CONTAINER_OF(list_first(&queue->posted), struct brk_partition, open.node)->strand);
+    LIST_FOR_EACH (other, &queue->posted, struct brk_partition, open.node) {
+        if (strand_owner(&other->strand) != owner) {
+            return false;
+        }
+    }
+    return strand_owner(&part->strand) != owner;
+}
+
+/* Return the first urgent partition of the next owner that may start, or NULL.
+ * @locks queue->mu held */
 static struct brk_partition *next_urgent(struct brk_open_queue *queue)
 {
     STI_ASSERT_LOCKED(&queue->mu);
-    struct list_node *node = NULL;
-    for (int i = 0; i < BRK_OPEN_LANES && node == NULL; i++) {
+    for (int i = 0; i < BRK_OPEN_LANES; i++) {
         queue->lane = (queue->lane + 1) % BRK_OPEN_LANES;
-        node = list_first(&queue->urgent[queue->lane]);
-        if (node != NULL &&
-            is_paused(queue, STI_CONTAINER_OF(node, struct brk_partition, open.node))) {
-            node = NULL;
+        struct brk_partition *part =
+            LIST_OBJECT(list_first(&queue->urgent[queue->lane]), struct brk_partition, open.node);
+        if (part != NULL && has_slot(queue, part) && !is_paused(queue, part)) {
+            return part;
         }
     }
-    return LIST_OBJECT(node, struct brk_partition, open.node);
+    return NULL;
 }
 
 /* Start to open as many partitions as there are free slots. @locks queue->mu held */
@@ -88,7 +106,7 @@ static void start_next(struct brk_open_queue *queue)
     STI_ASSERT_LOCKED(&queue->mu);
     uint32_t background = queue->parallel > 1 ? queue->parallel - 1 : 1;
     struct brk_partition *part;
-    while (queue->pauses == 0 && queue->running < queue->parallel &&
+    while (queue->pauses == 0 && queue->running <= queue->parallel &&
            (part = next_urgent(queue)) != NULL) {
         start_open(queue, part);
     }
@@ -237,6 +255,7 @@ void brk_open_queue_finish(struct brk_partition *part, bool failed, uint64_t cut
     bool at_startup = part->open.at_startup, last = false;
     pthread_mutex_lock(&queue->mu);
     STI_ASSERT(part->open.queue_state == BRK_OPEN_POSTED && queue->running > 0);
+    list_remove(&part->open.node);
     part->open.queue_state = BRK_OPEN_NONE;
     queue->running--;
     start_next(queue);

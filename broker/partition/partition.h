@@ -101,9 +101,10 @@ struct brk_open_queue {
     pthread_mutex_t mu;
     _Atomic uint64_t owners[BRK_OPEN_LANES];        /* of `urgent`: see owner_slot */
     struct list urgent[BRK_OPEN_LANES], background; /* @locks mu */
+    struct list posted;                             /* the opens in progress. @locks mu */
     uint32_t lane;     /* the index in `urgent` that was served last. @locks mu */
-    uint32_t running;  /* opens in progress. @locks mu */
-    uint32_t parallel; /* the limit of `running` */
+    uint32_t running;  /* the length of `posted`. @locks mu */
+    uint32_t parallel; /* the limit of `running`, except for one more slot */
     uint32_t pauses;   /* no open starts while this is above 0. @locks mu */
     bool waits;        /* `resume` waits for the end of an owner's pause. @locks mu */
     struct sti_task resume;

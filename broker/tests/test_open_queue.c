@@ -186,6 +186,21 @@ static void test_owners_take_turns(void **state)
     assert_int_equal(position_of(fix, "narrow"), 1);
 }
 
+static void test_one_owner_cannot_take_every_slot(void **state)
+{
+    struct fixture *fix = *state;
+    struct topic_call wide;
+    FAKE_SET(fix->fs, hold_topic, "wide");
+    FAKE_SET(fix->fs, hold_opens, true);
+    topic_call_init(&wide, "wide", 20);
+    topic_call_send(fix, fix->vt->create_topic, &wide);
+    fs_wait(fix->fs, &fix->fs->opens_begun, 2);
+    assert_int_equal(fix_create(fix, "narrow", 3, NULL, NULL), STI_OK);
+    assert_int_equal(fs_get(fix->fs, &fix->fs->opens_begun), 2 + 3);
+    release(fix);
+    flag_wait(&wide.done, 1);
+}
+
 static void test_a_touch_goes_first(void **state)
 {
     struct fixture *fix = restarted(state, NULL, NULL, NULL);
@@ -570,13 +585,21 @@ static void test_many_waits_of_a_client_are_checked_less_often(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        TEST(a_touch_goes_first),         TEST(a_long_recovery_holds_up_nobody),
-        TEST(rows_are_answered_in_order), TEST(fetches_and_looks_wait),
-        TEST(a_fetch_waits_for_both),     TEST(the_wait_is_bounded),
-        TEST(a_cancelled_fetch_leaves),   TEST(a_failure_is_its_own),
-        TEST(deleted_while_it_waits),     TEST(altered_while_it_waits),
-        TEST(stopped_while_they_wait),    TEST(the_timer_is_faster),
-        TEST(owners_take_turns),          TEST(many_waits_of_a_client_are_checked_less_often),
+        TEST(a_touch_goes_first),
+        TEST(a_long_recovery_holds_up_nobody),
+        TEST(rows_are_answered_in_order),
+        TEST(fetches_and_looks_wait),
+        TEST(a_fetch_waits_for_both),
+        TEST(the_wait_is_bounded),
+        TEST(a_cancelled_fetch_leaves),
+        TEST(a_failure_is_its_own),
+        TEST(deleted_while_it_waits),
+        TEST(altered_while_it_waits),
+        TEST(stopped_while_they_wait),
+        TEST(the_timer_is_faster),
+        TEST(owners_take_turns),
+        TEST(many_waits_of_a_client_are_checked_less_often),
+        TEST(one_owner_cannot_take_every_slot),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
