@@ -29,6 +29,7 @@ void brk_partitions_init(struct broker *broker, const struct brk_partitions_conf
     spans.total = spans.share;
     spans.share /= 4;
     ledger_init(&parts->span_bytes, &spans);
+    pthread_mutex_init(&parts->reports.mu, NULL);
     turns_init(&parts->syncing, broker->host, TURNS_MAX, SYNCS_PER_OWNER_MAX);
     turns_init(&parts->saving, broker->host, SNAPSHOTS_MAX, SNAPSHOTS_MAX / 2);
     brk_open_queue_init(broker);
@@ -51,6 +52,7 @@ void brk_partitions_fini(struct broker *broker)
     brk_ticker_fini(&parts->pauses.ticker);
     brk_ticker_fini(&parts->reopening);
     brk_open_queue_fini(broker);
+    pthread_mutex_destroy(&parts->reports.mu);
     turns_fini(&parts->syncing);
     turns_fini(&parts->saving);
     ledger_fini(&parts->producer_bytes);

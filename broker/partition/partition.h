@@ -114,6 +114,14 @@ struct brk_open_queue {
     _Atomic uint64_t progress_us, health_us; /* the times of the last reports */
 };
 
+/* Reports of failed replicas that wait to be proposed: replica_failure.c. */
+struct brk_reports {
+    pthread_mutex_t mu; /* a leaf lock for the fields below */
+    struct list waiting;
+    uint32_t in_flight;
+    bool sending; /* a thread is proposing them */
+};
+
 /* A reading of both clocks, to recognise a jump of the wall clock: retention.c. */
 struct brk_clock {
     pthread_mutex_t mu; /* a leaf */
@@ -232,6 +240,7 @@ struct brk_partitions {
     struct ledger span_bytes;     /* the part of it for transactions, by the owner of the topic */
     struct turns syncing;         /* the syncs of transactions, by the owner of the topic: acks.c */
     struct turns saving;          /* the snapshots of producers, by the same: idempotence.c */
+    struct brk_reports reports;
     _Atomic uint64_t checks_without_read; /* runs of stall.c since a follower last read */
     _Atomic bool progressed;              /* some work on a disk has ended since stall.c last ran */
     _Atomic bool has_transactions;        /* see brk_has_transactions */

@@ -13,14 +13,21 @@
  *
  * Once the replica cannot be elected, a corrupted log is repaired (repair.c), and a missing log is
  * created and replicated again (topics/apply.c).
+ *
+ * Each report is a command. One new topic on a full disk causes thousands, which must not delay or
+ * displace other commands. So only IN_FLIGHT_MAX are proposed at a time, and those of replicas that
+ * were never created come last.
  */
 #include <stdlib.h>
 
 #include "broker/catalog/catalog.h"
 #include "broker/partition/internal.h"
 
+enum { IN_FLIGHT_MAX = 64 };
+
 struct report {
     struct sti_task task;
+    struct list_node node; /* in reports.waiting */
     struct brk_proposal proposal;
     struct brk_partition *part; /* holds a reference */
     int32_t epoch;              /* the partition epoch of the report */
@@ -49,6 +56,8 @@ static void report_free(struct report *report)
     free(report);
     brk_partition_unref(part);
 }
+
+static void reports_send(struct broker *broker, uint32_t ended);
 
 static void report_done(struct brk_proposal *proposal, int status, const struct sti_err *err)
 {
@@ -80,6 +89,42 @@ static void report_done(struct brk_proposal *proposal, int status, const struct 
         brk_reopen_schedule(broker); /* the ticker retries the report */
     }
     report_free(report);
+    reports_send(broker, 1);
+}
+
+/* @return false if the partition has been closed, and the report is freed instead */
+static bool report_propose(struct report *report)
+{
+    struct brk_partition *part = report->part;
+    size_t len = 0;
+    if (brk_partition_snapshot(part).closing) {
+        report_free(report);
+        return false;
+    }
+    uint8_t *command = brk_failure_encode(part, report->epoch, report->lost, &len);
+    report->proposal.done = report_done;
+    brk_propose(part->broker, &report->proposal, STI_PROPOSAL_FREES_SPACE, command, len);
+    return true;
+}
+
+/* Propose the waiting reports that fit. A proposal can end at once, so `sending` avoids recursion.
+ * @param ended  the number of reports that are no longer in flight */
+static void reports_send(struct broker *broker, uint32_t ended)
+{
+    struct brk_reports *all = &broker->partitions->reports;
+    pthread_mutex_lock(&all->mu);
+    all->in_flight -= ended;
+    while (!all->sending && all->in_flight < IN_FLIGHT_MAX && !list_is_empty(&all->waiting)) {
+        struct report *report = LIST_OBJECT(list_pop_front(&all->waiting), struct report, node);
+        all->sending = true;
+        all->in_flight++;
+        pthread_mutex_unlock(&all->mu);
+        bool proposed = report_propose(report);
+        pthread_mutex_lock(&all->mu);
+        all->sending = false;
+        all->in_flight -= proposed ? 0 : 1;
+    }
+    pthread_mutex_unlock(&all->mu);
 }
 
 static void report_run(struct sti_task *task)
@@ -105,10 +150,16 @@ static void report_run(struct sti_task *task)
         report_free(report);
         return;
     }
-    size_t len = 0;
-    uint8_t *command = brk_failure_encode(part, report->epoch, report->lost, &len);
-    report->proposal.done = report_done;
-    brk_propose(part->broker, &report->proposal, STI_PROPOSAL_FREES_SPACE, command, len);
+    struct broker *broker = part->broker;
+    struct brk_reports *all = &broker->partitions->reports;
+    pthread_mutex_lock(&all->mu);
+    if (part->create) {
+        list_push_back(&all->waiting, &report->node);
+    } else {
+        list_push_front(&all->waiting, &report->node);
+    }
+    pthread_mutex_unlock(&all->mu);
+    reports_send(broker, 0);
 }
 
 bool brk_failure_is_unreported(const struct brk_partition *part)

@@ -146,6 +146,36 @@ static void test_lost_at_a_reopening(void **state)
     assert_true(fix_leader(fix, "t", 0, NULL) > epoch);
 }
 
+/* One command creates a topic whose replicas all fail. Their reports leave room for others. */
+static void test_reports_in_flight_are_limited(void **state)
+{
+    enum { PARTITIONS = 100, IN_FLIGHT_MAX = 64 };
+    struct fixture *fix = *state;
+    int32_t replicas[PARTITIONS];
+    for (int i = 0; i < PARTITIONS; i++) {
+        replicas[i] = SELF;
+    }
+    const struct cat_create topic = {.name = "wide",
+                                     .id = (const uint8_t *)"a wide topic, id",
+                                     .partitions = PARTITIONS,
+                                     .replication = 1,
+                                     .replicas = replicas};
+    struct sti_err err;
+    uint64_t index;
+    size_t len = 0;
+    FAKE_SET(fix->fs, open_status, STI_E_INVALID_ARGUMENT); /* which is not retried */
+    FAKE_SET(fix->fm, hold, true);
+    uint8_t *command = cat_encode_create(&topic, &len);
+    assert_int_equal(fm_commit(fix->fm, command, len, &index, &err), STI_OK);
+    free(command);
+    fix_wait_idle(fix);
+    for (int i = 0; i < PARTITIONS; i++) {
+        fix_settle(fix, "wide", i);
+    }
+    assert_int_equal(fm_release(fix->fm), IN_FLIGHT_MAX);
+    assert_int_equal(test_host_logged(fix->th, "replica_reported"), PARTITIONS);
+}
+
 #define TEST(name) cmocka_unit_test_setup_teardown(test_##name, setup, fix_teardown)
 
 int main(void)
@@ -159,6 +189,7 @@ int main(void)
         TEST(a_full_disk),
         TEST(lost_while_down),
         TEST(lost_at_a_reopening),
+        TEST(reports_in_flight_are_limited),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
