@@ -530,7 +530,8 @@ int32_t fix_role_begin(struct fixture *fix, const char *topic, int32_t partition
     struct cat_partition next = {.leader = leader,
                                  .leader_epoch = part->role->leader_epoch + 1,
                                  .epoch = part->role->partition_epoch + 1,
-                                 .loss_epoch = fix->loss ? part->role->leader_epoch + 1 : -1,
+                                 .loss_epoch = fix->loss ? part->role->leader_epoch + 1
+                                                         : part->role->loss_epoch,
                                  .isr = (1u << replicas) - 1u,
                                  .min_insync = (uint32_t)part->role->min_insync,
                                  .replica_count = (uint32_t)replicas,

@@ -210,6 +210,29 @@ static void test_a_loss_cancels_an_unfinished_commit_of_the_old_protocol(void **
     assert_string_equal(visible(fix, 0), "<2");
 }
 
+/* The partition of the coordinator keeps the epoch of that loss when it gets more replicas. */
+static void test_an_old_loss_of_a_single_replica_cancels_no_commit(void **state)
+{
+    struct fixture *fix = *state;
+    struct producer p = start(fix, "a", STI_TRANSACTION_EXPLICIT);
+    int32_t index = (int32_t)(p.t.producer_id % PRODUCER_ID_COORDINATORS);
+    fix->loss = true;
+    (void)fix_role_begin(fix, CAT_TRANSACTIONS_TOPIC, index, 1, 1);
+    fix->loss = false;
+    virtual_host_run(vh, TICK_US);
+    assert_int_equal(call(fix, &p, STI_TRANSACTION_ADD, 0), STI_OK);
+    SEND(&p, 0);
+    struct brk_partition *part = partition_of(fix, 0);
+    atomic_store(&part->min_insync, 2); /* the markers fail */
+    assert_int_equal(end(fix, &p, true), STI_OK);
+    (void)fix_role_begin(fix, CAT_TRANSACTIONS_TOPIC, index, 1, 2);
+    virtual_host_run(vh, TICK_US);
+    atomic_store(&part->min_insync, 1);
+    brk_partition_unref(part);
+    virtual_host_run(vh, TICK_US);
+    assert_string_equal(visible(fix, 0), "0 <2");
+}
+
 static void test_the_lso_waits_for_the_watermark(void **state)
 {
     (void)state;
@@ -341,6 +364,7 @@ int main(void)
         TEST(test_an_abort_waits_for_the_markers_of_the_last_transaction),
         TEST(test_a_transaction_that_the_coordinator_has_lost),
         TEST(test_a_loss_cancels_an_unfinished_commit_of_the_old_protocol),
+        TEST(test_an_old_loss_of_a_single_replica_cancels_no_commit),
         TEST(test_the_lso_waits_for_the_watermark),
         TEST(test_a_single_replica_is_synced),
         TEST(test_limits_and_the_last_epoch),

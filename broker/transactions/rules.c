@@ -107,6 +107,12 @@ void txn_adopt(struct txn_shard *shard, struct txn *txn)
     if (txn->loss_epoch >= shard->loss_epoch) {
         return;
     }
+    /* A single replica is synced, and loses nothing. Store the epoch of the loss, or it would count
+     * once the partition has more replicas. */
+    if (brk_partition_snapshot(shard->part).replica_count == 1) {
+        txn_changed(shard, txn);
+        return;
+    }
     /* Lost records may have given out later epochs of this producer ID, and added partitions. */
     if (txn->state == STI_TRANSACTION_OPEN) {
         log_abort(shard, txn, "the coordinator may have lost a part of the transaction");

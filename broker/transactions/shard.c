@@ -204,10 +204,8 @@ static void loaded(struct brk_journal_load *load, int status, const struct sti_e
 {
     struct txn_shard *shard = STI_CONTAINER_OF(load, struct txn_shard, load);
     if (status == STI_OK) {
-        struct brk_partition_snapshot snapshot = brk_partition_snapshot(shard->part);
         shard->state = TXN_SERVING;
-        /* A single replica is synced, and loses nothing. */
-        shard->loss_epoch = snapshot.replica_count > 1 ? snapshot.loss_epoch : -1;
+        shard->loss_epoch = brk_partition_snapshot(shard->part).loss_epoch;
         /* An id must not get a number again in this epoch. Records are not stored in the order of
          * their numbers, so a number can be above the count of records. */
         shard->counter = (uint64_t)load->end;
