@@ -11,7 +11,7 @@
 enum {
     CLIENT_ID_MAX = 64, /* bytes of the client id with which a member id begins */
     UUID_LEN = 37,      /* with the dash before it */
-    VISIT_STEPS = 16,   /* for each member, of a repeated JOIN or SYNC; for each unused id */
+    VISIT_STEPS = 16,   /* for each member, of a repeated JOIN; for each unused id */
     ID_SIZE = GRP_NAME_MAX + 1
 };
 
@@ -192,8 +192,7 @@ static int sync_member(struct grp_shard *shard, struct grp_group *group, struct 
     }
     int rc = rebalancing(group, err);
     if (rc == STI_OK && member->classic->synced) {
-        uint64_t steps =
-            (uint64_t)group->member_count * VISIT_STEPS + member->classic->assignment_len;
+        uint64_t steps = grp_visit_steps(group) + member->classic->assignment_len;
         rc = grp_bulk_admit(shard->broker, call->request, steps, &call->retry_after_ms, err);
     }
     if (rc == STI_OK && classic->phase == GRP_SYNCING && classic->leader == member) {

@@ -224,7 +224,7 @@ static uint64_t description_steps(const struct grp_group *group, bool with_rows)
     }
     for (uint32_t t = 0; group != NULL && with_rows && t < group->topic_count; t++) {
         for (int32_t i = 0; i < group->topics[t]->count; i++) {
-            steps += GRP_ROW_STEPS + group->topics[t]->partitions[i].metadata_len;
+            steps += GRP_LOOKUP_STEPS + group->topics[t]->partitions[i].metadata_len;
         }
     }
     return steps;

@@ -43,10 +43,11 @@ struct brk_groups {
     struct quota matching;
     struct quota_rule matching_rule;
     const void *matching_rules[1];
-    /* Protects `shards`, the flags, and the `waiting` and `ended` of each shard. */
+    /* Protects `shards`, the flags, `rest_us`, and the `waiting` and `ended` of each shard. */
     pthread_mutex_t mu;
     struct grp_shard *shards[BRK_OFFSETS_PARTITIONS_MAX]; /* created on first use */
     bool draining, stopping;
+    uint64_t rest_us; /* when the ticks of all shards have had their rest: see shard.c */
     _Atomic(struct grp_shard *) overdrawing; /* the one whose load may exceed `state`, or NULL */
     struct sti_work *pending;                /* running shards, listings and peer queries */
     struct brk_journal_topic topic;

@@ -327,11 +327,17 @@ struct peer_request {
     struct grp_log_offset *rows[];
 };
 
-/* Count one part of a query as complete. The last part posts the query to its strand. */
+/* Count one part of a query as complete. The last part posts the query to its strand. Encoding a
+ * response is most of the work of a call, so that takes a turn of its client too. */
 static void query_part_done(struct grp_offset_query *query)
 {
     const struct sti_host *host = query->shard->broker->host;
-    if (atomic_fetch_sub(&query->pending, 1) == 1) {
+    if (atomic_fetch_sub(&query->pending, 1) != 1) {
+        return;
+    }
+    if (query->request != NULL) {
+        grp_shard_run(query->shard, query->request, &query->task, false);
+    } else {
         host->strand_post(host->ctx, &query->shard->strand, &query->task);
     }
 }

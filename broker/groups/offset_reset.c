@@ -328,7 +328,7 @@ void grp_reset(struct grp_shard *shard, struct sti_group_call *call)
                          "a reset stores at most 8 MiB: reset fewer topics at once");
     }
     if (rc == STI_OK) {
-        rc = grp_bulk_admit(shard->broker, call->request, rows * GRP_ROW_STEPS,
+        rc = grp_bulk_admit(shard->broker, call->request, rows * GRP_LOOKUP_STEPS,
                             &call->retry_after_ms, &err);
     }
     if (rc == STI_OK) {

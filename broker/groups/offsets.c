@@ -4,6 +4,8 @@
 #include <stdlib.h>
 #include <string.h>
 
+enum { REPEATED_MAX = 1 << 20 /* bytes of metadata that a response may repeat */ };
+
 /* ---- rows ---------------------------------------------------------------------------------- */
 
 void grp_row_fail(struct sti_group_row *row, int status, const char *reason)
@@ -206,6 +208,25 @@ static int send_all(struct broker *broker, const struct grp_group *group,
     return rc;
 }
 
+/* Check the rows that rows_find has filled in. The response is encoded on the strand, so repeated
+ * rows must not make it far larger than the group. @return STI_OK, STI_E_INVALID_ARGUMENT */
+static int repeats_check(const struct grp_group *group, const struct sti_group_call *call,
+                         struct sti_err *err)
+{
+    size_t len = 0, max = REPEATED_MAX;
+    for (uint32_t i = 0; i < call->row_count; i++) {
+        len += call->rows[i]->metadata_len;
+    }
+    for (uint32_t t = 0; len > max && t < group->topic_count; t++) {
+        for (int32_t i = 0; i < group->topics[t]->count; i++) {
+            max += group->topics[t]->partitions[i].metadata_len;
+        }
+    }
+    return len <= max ? STI_OK
+                      : sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                                    "the request names partitions repeatedly");
+}
+
 int grp_fetch_offsets(struct grp_shard *shard, struct sti_group_call *call, bool stable,
                       struct sti_err *err)
 {
@@ -222,6 +243,9 @@ int grp_fetch_offsets(struct grp_shard *shard, struct sti_group_call *call, bool
         uint64_t steps =
             grp_rows_steps((const struct sti_group_row *const *)call->rows, call->row_count);
         rc = grp_bulk_admit(shard->broker, call->request, steps, &call->retry_after_ms, err);
+        if (rc == STI_OK) {
+            rc = repeats_check(group, call, err);
+        }
         if (rc == STI_OK) {
             grp_call_end(call, STI_OK, -1, NULL);
         }

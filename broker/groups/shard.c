@@ -646,6 +646,18 @@ static void expire(struct grp_shard *shard, uint64_t now)
     }
 }
 
+/* How long a shard rests after a tick. One client can keep the timers of all shards busy, so their
+ * rests add up. A shard waits for the others only in proportion to its own tick. */
+static uint64_t rest_after(struct brk_groups *groups, uint64_t began, uint64_t end)
+{
+    uint64_t own = (end - began) * REST_FACTOR;
+    pthread_mutex_lock(&groups->mu);
+    groups->rest_us = MIN(MAX(groups->rest_us, end) + own, end + GRP_TICK_US / 2);
+    uint64_t all = groups->rest_us - end;
+    pthread_mutex_unlock(&groups->mu);
+    return MIN(all, own * (uint64_t)groups->conf->partitions);
+}
+
 static void tick(struct grp_shard *shard)
 {
     uint64_t now = sti_now_us(shard->broker->host), due = now + GRP_TICK_US;
@@ -690,7 +702,7 @@ static void tick(struct grp_shard *shard)
     grp_flush(shard);
     uint64_t end = sti_now_us(shard->broker->host);
     shard->rest_us = end + MAX(MIN(visited * VISIT_US, (uint64_t)GRP_RETRY_US),
-                               MIN((end - now) * REST_FACTOR, (uint64_t)GRP_TICK_US / 2));
+                               rest_after(shard->broker->groups, now, end));
     if (shard->groups.count > 0) {
         grp_shard_schedule(shard, due);
     }

@@ -24,6 +24,7 @@ enum {
     GRP_RECONNECT_US = 1000000, /* time for a disconnected member to poll again */
     GRP_RETRY_US = 100000,      /* delay after a failure */
     GRP_ROW_STEPS = 256,        /* the work for one row, member or group: see grp_bulk_admit */
+    GRP_LOOKUP_STEPS = 1024,    /* for a row that is looked up in the log of its partition */
     GRP_METADATA_MAX = 4096,    /* bytes of metadata for one committed offset */
     /* Bytes of members that a group writes at once, and of the offsets of a commit or reset. A batch
      * must fit into one message between nodes, or replication of its partition stops. */

@@ -479,12 +479,34 @@ static void small_calls_that_search_a_large_group_have_a_rate(void **state)
     assert_int_equal(o.call.status, STI_E_THROTTLED);
 }
 
+/* Each of them can make the coordinator refresh the topics of the group. */
+static void a_repeated_sync_pays_for_the_topics_of_its_group(void **state)
+{
+    static const uint8_t id[16];
+    struct fixture *fix = *state;
+    struct member a, b;
+    fix->conf.groups.match_steps_per_client_per_s = 10000;
+    fix_restart(fix);
+    assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
+    member_init(&a, "");
+    member_init(&b, "");
+    form(fix, &a, &b);
+    const struct broker *broker = fix->self;
+    struct grp_group *group = grp_find(&broker->groups->shards['g' % 2]->groups, "g");
+    struct grp_topic *topic = grp_topic_put(group, "t", id, 10000, NULL);
+    assert_non_null(topic);
+    topic->partitions[0].offset = 0;
+    assert_int_equal(call(fix, &b, STI_CLASSIC_SYNC), STI_OK);
+    assert_int_equal(call(fix, &b, STI_CLASSIC_SYNC), STI_E_THROTTLED);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
         TEST(a_commit_in_a_transaction_needs_only_the_generation),
         TEST(a_restart_keeps_the_generation_and_gives_a_full_session),
         TEST(members_that_do_not_join_or_sync_are_removed),
+        TEST(a_repeated_sync_pays_for_the_topics_of_its_group),
         TEST(an_id_that_is_never_used_expires),
         TEST(a_static_member_keeps_its_new_id_over_a_restart),
         TEST(a_static_member_that_returns_before_the_sync_starts_a_rebalance),

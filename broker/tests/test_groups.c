@@ -836,6 +836,76 @@ static void a_reset_is_small_enough_to_be_replicated(void **state)
     cat_unref(image);
 }
 
+static void a_read_of_offsets_repeats_little_metadata(void **state)
+{
+    enum { ROWS = 300 };
+    static char metadata[GRP_METADATA_MAX + 1];
+    struct fixture *fix = *state;
+    struct sti_group_row *rows[ROWS];
+    struct offsets o;
+    assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
+    offsets_init(&o, STI_GROUP_COMMIT, "g", NULL);
+    offsets_add(&o, "t", 0, 1);
+    o.rows[0].metadata = memset(metadata, 'm', GRP_METADATA_MAX);
+    assert_int_equal(offsets_run(fix, &o), STI_OK);
+    for (uint32_t count = ROWS / 2; count <= ROWS; count *= 2) {
+        offsets_init(&o, STI_GROUP_OFFSETS, "g", NULL);
+        offsets_add(&o, "t", 0, -1);
+        for (uint32_t i = 0; i < count; i++) {
+            rows[i] = &o.rows[0];
+        }
+        o.call.rows = rows;
+        o.call.row_count = count;
+        assert_int_equal(offsets_run(fix, &o), count < ROWS ? STI_OK : STI_E_INVALID_ARGUMENT);
+    }
+}
+
+static void descriptions_of_some_dozen_partitions_have_a_rate(void **state)
+{
+    struct fixture *fix = *state;
+    struct offsets o;
+    fix->conf.groups.match_steps_per_client_per_s = 10000;
+    fix_restart(fix);
+    assert_int_equal(fix_create(fix, "t", 32, NULL, NULL), STI_OK);
+    assert_int_equal(commit(fix, NULL, 31, 0), STI_OK);
+    assert_int_equal(operate(fix, &o, STI_GROUP_DESCRIBE), STI_OK);
+    assert_int_equal(operate(fix, &o, STI_GROUP_DESCRIBE), STI_E_THROTTLED);
+}
+
+enum { FLOOD = 16 };
+static struct offsets descriptions[FLOOD + 1];
+static uint32_t described;
+
+/* Note the place of a response. Send the last call while most of the others wait for theirs. */
+static void note_place(struct sti_group_call *call)
+{
+    const struct fixture *fix = call->user;
+    STI_CONTAINER_OF(call, struct offsets, call)->count = described++;
+    if (described == 2) {
+        assert_int_equal(fix->vt->group_call(fix->self, &descriptions[FLOOD].call, NULL), STI_OK);
+    }
+}
+
+static void the_responses_to_descriptions_take_turns(void **state)
+{
+    struct fixture *fix = *state;
+    struct sti_request eve = brk_internal_request, bob = brk_internal_request;
+    eve.principal = "User:eve";
+    bob.principal = "User:bob";
+    assert_int_equal(operate(fix, descriptions, STI_GROUP_DESCRIBE), STI_E_NOT_FOUND);
+    for (int i = 0; i <= FLOOD; i++) {
+        struct sti_group_call *call = &descriptions[i].call;
+        offsets_init(&descriptions[i], STI_GROUP_DESCRIBE, "g", NULL);
+        call->request = i < FLOOD ? &eve : &bob;
+        call->done = note_place;
+        call->user = fix;
+        assert_true(i == FLOOD || fix->vt->group_call(fix->self, call, NULL) == STI_OK);
+    }
+    virtual_host_run(vh, RETRY_US);
+    assert_int_equal(described, FLOOD + 1);
+    assert_in_range(descriptions[FLOOD].count, 0, FLOOD / 2);
+}
+
 static void joins_wait_while_many_removals_are_not_stored(void **state)
 {
     struct fixture *fix = *state;
@@ -888,6 +958,9 @@ int main(void)
         TEST_FIRST_LEVEL(a_group_starts_its_epochs_again_before_they_overflow),
         TEST(a_repeated_listing_does_not_check_hidden_groups),
         TEST(a_lookup_of_start_offsets_needs_query_memory),
+        TEST(a_read_of_offsets_repeats_little_metadata),
+        TEST(descriptions_of_some_dozen_partitions_have_a_rate),
+        TEST(the_responses_to_descriptions_take_turns),
         TEST(a_reset_is_small_enough_to_be_replicated),
         TEST(joins_wait_while_many_removals_are_not_stored),
         TEST(a_hundred_members_settle),
