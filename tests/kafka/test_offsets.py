@@ -55,13 +55,14 @@ class Offsets(Case):
         self.cli_admin("describe-group", "g")
 
     def test_repeated_metadata_cannot_fill_the_memory_of_a_listener(self):
-        self.start("plugins.transport_kafka.memory_bytes_max=64M", "plugins.transport_grpc.memory_bytes_max=64M", t=800)
+        self.start("plugins.transport_kafka.memory_bytes_max=64M", "plugins.transport_grpc.memory_bytes_max=64M", t=1)
+        self.cli_admin("create-topic", "wide", "--partitions", "800", "--config", "storage=storage_memory")
         self.assertEqual(self.commit(("t", 0, 1, "x" * 4096), group="a"), [0])
         self.wire.send("OffsetFetch", 8, groups=[{"group_id": "a", "topics": None}] * 2000)  # fits until it is encoded
         self.assertTrue(self.wire.is_closed())
         with grpc_client.Client(self.host) as client:
             for first in range(0, 800, 200):
-                rows = [{"topic": "t", "partition": first + i, "offset": 1, "metadata": "x" * 4096} for i in range(200)]
+                rows = [{"topic": "wide", "partition": first + i, "offset": 1, "metadata": "x" * 4096} for i in range(200)]
                 client.api.CommitOffsets(grpc_client.pb.CommitOffsetsRequest(group="a", partitions=rows), timeout=harness.WAIT_S)
             for count, reason in ((2000, "names partitions repeatedly"), (1050, "a 16th of memory_bytes_max")):
                 request = grpc_client.pb.FetchOffsetsRequest(group="a", partitions=[{"topic": "t"}] * count)
