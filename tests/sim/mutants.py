@@ -153,7 +153,7 @@ MUTANTS = [
     # A marker cancels the question of its producer.
     (75, JOINS, "if (has_parked(part, join)) {", "if (has_parked(part, join) && MUTANT(75)) { return STI_OK; } if (has_parked(part, join)) {"),
     # A leader asks about the open transactions of its log.
-    (76, JOINS, "if (join->question == NULL && join->due_us <= now) {", "if (MUTANT(76)) { return; } if (join->question == NULL && join->due_us <= now) {"),
+    (76, JOINS, "if (join->question == NULL && join->due_us <= now &&", "if (MUTANT(76)) { return; } if (join->question == NULL && join->due_us <= now &&"),
     # While the ISR has one member, batches are synced. So are markers.
     (77, ACKS, "part->isr_count_min == 1 &&",
      "!MUTANT((batch->header.attributes & STI_BATCH_CONTROL) == 0 ? 77 : 78) && part->isr_count_min == 1 &&"),
