@@ -8,7 +8,7 @@
 #include "fixture.h"
 
 /* Lets "User:root" do everything, others only what `allowed` names, with topics that begin with
- * "open". Counts the questions. */
+ * "open". "User:operator" may also do everything on the cluster. Counts the questions. */
 struct guard {
     struct sti_auth vtable;
     atomic_uint asked, known;
@@ -44,6 +44,7 @@ static int guard_authorize(void *self, const struct sti_request *request, int op
         assert_int_equal(resource, STI_RESOURCE_TOPIC);
     }
     if (strcmp(request->principal, "User:root") == 0 ||
+        (strcmp(request->principal, "User:operator") == 0 && resource == STI_RESOURCE_CLUSTER) ||
         (operation == atomic_load(&g->allowed) && strncmp(name, "open", 4) == 0)) {
         return STI_OK;
     }
@@ -230,6 +231,27 @@ static void test_changes(void **state)
     assert_int_equal(test_host_logged(fix->th, "topic_created"), 3); /* two by setup */
     assert_int_equal(test_host_logged(fix->th, "topic_altered"), 1);
     assert_int_equal(test_host_logged(fix->th, "topic_deleted"), 1);
+}
+
+static void test_refused_defaults_hide_a_topic(void **state)
+{
+    struct fixture *fix = *state;
+    static const char *const cases[][2] = {
+        {"User:root", "topic "}, {"User:operator", "a topic that you may not describe: "}};
+    fix_stop(fix);
+    fix->fs->vtable.iface.caps &= ~(uint64_t)STI_STORAGE_DURABLE;
+    fix_start(fix);
+    fix_wait_serving(fix);
+    for (int i = 0; i < 2; i++) {
+        struct sti_request request = who(cases[i][0]);
+        struct topic_call t;
+        topic_call_init(&t, "", -1);
+        topic_call_set(&t, "flush.policy", "commit");
+        t.call.flags = STI_TOPIC_DEFAULTS;
+        t.call.request = &request;
+        assert_int_equal(topic_call_run(fix, fix->vt->alter_topic, &t), STI_E_UNSUPPORTED);
+        assert_memory_equal(t.call.err.msg, cases[i][1], strlen(cases[i][1]));
+    }
 }
 
 static void test_authenticate(void **state)
@@ -571,6 +593,7 @@ int main(void)
         TEST(rows_by_id),
         TEST(looks),
         TEST(changes),
+        TEST(refused_defaults_hide_a_topic),
         TEST(authenticate),
         TEST_LOGINS(a_first_login_passes_a_flood),
         TEST_LOGINS(a_login_passes_a_flood_of_right_passwords),

@@ -78,12 +78,12 @@ static int alter_check_storage(struct broker *broker, struct sti_topic_change *c
     return rc;
 }
 
-/* Check that the new cluster defaults fit the storage of every topic. @locks admin_mu held */
+/* Check that the new cluster defaults fit the storage of every topic. The error names the topic
+ * only if the caller may describe it. */
 static int defaults_check_storage(struct broker *broker, const struct sti_topic_change *call,
                                   const struct brk_settings *settings, struct sti_err *err)
 {
-    STI_ASSERT_LOCKED(&broker->admin_mu);
-    const struct cat_image *image = broker->catalog->image;
+    const struct cat_image *image = cat_get(broker->catalog);
     struct cat_topic defaults = {.name = ""};
     struct cat_cursor at = {0};
     const struct cat_topic *topic;
@@ -103,9 +103,15 @@ static int defaults_check_storage(struct broker *broker, const struct sti_topic_
         topic_config_of(broker->defaults, &draft, &values);
         /* A missing storage instance is no error: it may exist on other nodes only. */
         if (brk_topic_storage_check(broker->host, &values, &cause) == STI_E_UNSUPPORTED) {
-            rc = sti_err_set(err, STI_E_UNSUPPORTED, "topic %s: %.180s", topic->name, cause.msg);
+            rc = brk_is_authorized(broker, call->request, STI_OP_DESCRIBE, STI_RESOURCE_TOPIC,
+                                   topic->name)
+                     ? sti_err_set(err, STI_E_UNSUPPORTED, "topic %s: %.180s", topic->name,
+                                   cause.msg)
+                     : sti_err_set(err, STI_E_UNSUPPORTED,
+                                   "a topic that you may not describe: %.180s", cause.msg);
         }
     }
+    cat_unref(image);
     free(merged);
     return rc;
 }
@@ -160,12 +166,13 @@ static int alter_check(struct broker *broker, struct sti_topic_change *call, con
                        struct sti_err *err)
 {
     int rc = STI_OK;
+    if ((call->flags & STI_TOPIC_DEFAULTS) != 0) {
+        return brk_topic_blame(call, STI_TOPIC_PART_CONFIG,
+                               defaults_check_storage(broker, call, settings, err));
+    }
     pthread_mutex_lock(&broker->admin_mu);
     const struct cat_topic *cat = cat_find(broker->catalog->image, call->name);
-    if ((call->flags & STI_TOPIC_DEFAULTS) != 0) {
-        rc = brk_topic_blame(call, STI_TOPIC_PART_CONFIG,
-                             defaults_check_storage(broker, call, settings, err));
-    } else if (cat == NULL) {
+    if (cat == NULL) {
         rc = sti_err_set(err, STI_E_UNKNOWN_TOPIC, "topic %s does not exist", call->name);
     } else if ((rc = partitions_check(broker, call, cat, err)) == STI_OK) {
         target->partitions = cat->partition_count;
