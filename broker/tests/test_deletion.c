@@ -298,7 +298,7 @@ static int close_ends_removal(struct sti_storage_partition *part, struct sti_err
 static void test_restart_while_partitions_are_postponed(void **state)
 {
     static const char slow[] = "slow-to-remove.", fresh[] = "still-exists...",
-                      other[] = "another-owner..";
+                      other[] = "another-owner..", later[] = "the-later-one..";
     struct fixture *fix = *state;
     fix_stop(fix);
     slow_removal.plain = fix->fs->vtable;
@@ -313,6 +313,7 @@ static void test_restart_while_partitions_are_postponed(void **state)
     commit_deletion(fix, slow);
     flag_wait(&slow_removal.removing, 1);
     commit_owned(fix, fresh, "User:eve", 2);
+    commit_owned(fix, later, "User:eve", 3); /* the note has the rows of this topic first */
     fix_stop(fix);
     assert_false(fs_has(fix->fs, fresh, 1));
     fix_start(fix);
@@ -320,6 +321,7 @@ static void test_restart_while_partitions_are_postponed(void **state)
     fix_wait_idle(fix);
     assert_int_equal(fix_produce(fix, fresh, 0, 1), 0);
     assert_int_equal(fix_produce(fix, fresh, 1, 1), 0);
+    assert_int_equal(fix_produce(fix, later, 2, 1), 0);
     assert_false(fs_has(fix->fs, slow, 0));
     assert_int_equal(test_host_logged(fix->th, "partition_offline"), 0);
 }

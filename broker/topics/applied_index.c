@@ -28,6 +28,19 @@ static const char note_name[] = "done";
 
 /* ---- after a start -------------------------------------------------------------------------- */
 
+/* Order pointers to the rows of a note by topic and partition. */
+static int rows_compare(const void *a, const void *b)
+{
+    const Streamit__Internal__Undone *left = *(Streamit__Internal__Undone *const *)a;
+    const Streamit__Internal__Undone *right = *(Streamit__Internal__Undone *const *)b;
+    if (left->topic_id.len != 16 || right->topic_id.len != 16) { /* such a row names no topic */
+        return (left->topic_id.len == 16) - (right->topic_id.len == 16);
+    }
+    int order = memcmp(left->topic_id.data, right->topic_id.data, 16);
+    return order != 0 ? order
+                      : (left->partition > right->partition) - (left->partition < right->partition);
+}
+
 int brk_applied_index_load(struct broker *broker, struct sti_err *err)
 {
     void *data = NULL;
@@ -37,12 +50,17 @@ int brk_applied_index_load(struct broker *broker, struct sti_err *err)
     if (rc != STI_OK && rc != STI_E_NOT_FOUND) {
         return rc;
     }
-    broker->topics->stored_note = streamit__internal__done__unpack(NULL, len, data);
+    Streamit__Internal__Done *done = streamit__internal__done__unpack(NULL, len, data);
     free(data);
-    return broker->topics->stored_note != NULL
-               ? STI_OK
-               : sti_err_set(err, STI_E_DATA_LOSS, "the stored metadata \"%s\" is corrupted",
-                             note_name);
+    if (done == NULL) {
+        return sti_err_set(err, STI_E_DATA_LOSS, "the stored metadata \"%s\" is corrupted",
+                           note_name);
+    }
+    if (done->n_undone > 0) { /* for brk_was_applied, which runs for each partition */
+        qsort((void *)done->undone, done->n_undone, sizeof *done->undone, rows_compare);
+    }
+    broker->topics->stored_note = done;
+    return STI_OK;
 }
 
 void brk_applied_index_unload(struct broker *broker)
@@ -69,13 +87,12 @@ bool brk_was_applied(const struct broker *broker, uint64_t index, const uint8_t 
 {
     STI_ASSERT_LOCKED(&broker->admin_mu);
     const Streamit__Internal__Done *done = broker->topics->stored_note;
-    bool current = brk_was_noted(broker, index);
-    for (size_t i = 0; current && i < done->n_undone; i++) {
-        const Streamit__Internal__Undone *row = done->undone[i];
-        current = row->partition != partition || row->topic_id.len != 16 ||
-                  memcmp(row->topic_id.data, id, 16) != 0;
-    }
-    return current;
+    Streamit__Internal__Undone row = {.topic_id = {.len = 16, .data = (uint8_t *)(uintptr_t)id},
+                                      .partition = partition};
+    Streamit__Internal__Undone *key = &row;
+    return brk_was_noted(broker, index) &&
+           (done->n_undone == 0 || bsearch((const void *)&key, (const void *)done->undone,
+                                           done->n_undone, sizeof key, rows_compare) == NULL);
 }
 
 /* ---- pending changes of files --------------------------------------------------------------- */
