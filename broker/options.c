@@ -214,7 +214,8 @@ const struct sti_option *const brk_options[] = {
                "read for this long."),
     OPTION_INT(CONF, "opening_parallel", partitions.opening_parallel, "0", 0, 64, NULL,
                "Partitions opened at the same time after a start; one place is reserved for "
-               "partitions that clients are waiting for. 0: number of cores plus 1."),
+               "partitions that clients are waiting for. If the topics of one owner have all "
+               "places, others get one more. 0: number of cores plus 1."),
     OPTION_INT(CONF, "opening_wait_max_ms", partitions.opening_wait_max_ms, "10000", 1, 3600000,
                "ms",
                "Longest time that a request waits for a partition that is still being opened, "

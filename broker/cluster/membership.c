@@ -170,7 +170,8 @@ static uint8_t *registration_encode(struct broker *broker, const struct cat_imag
                            .version = node->version};
     brk_disk_id(broker, row.disk_id);
     /* If the list is too long, report a power failure instead. That also makes these replicas
-     * doubtful, because they never sync. */
+     * doubtful, because they never sync. If a cluster default has given one flush.policy=commit, its
+     * storage refuses to open it, and it is reported as faulty. */
     bool listed = empty_count <= EMPTY_MAX;
     struct cat_register reg = {.node = &row,
                                .known = m->known,

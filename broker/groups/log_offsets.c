@@ -327,8 +327,8 @@ struct peer_request {
     struct grp_log_offset *rows[];
 };
 
-/* Count one part of a query as complete. The last part posts the query to its strand. Encoding a
- * response is most of the work of a call, so that takes a turn of its client too. */
+/* Count one part of a query as complete. The last part posts the query to its strand. If a client
+ * waits for it, the query takes a turn of that client, because encoding the response is expensive. */
 static void query_part_done(struct grp_offset_query *query)
 {
     const struct sti_host *host = query->shard->broker->host;

@@ -7,10 +7,11 @@
  * So the events of a connection are counted as steps, and a long message counts as several. After
  * FREE_STEPS since its last read, the connection checks that its client has a turn, and that the
  * turn has not become too long. If not, the call waits in conn->waiting. Then all later events of
- * the connection wait too, which keeps their order. A client with one request at a time never waits.
+ * the connection wait too, which keeps their order.
  *
- * Each connection has its own free steps, and a new one is first read as a guest. So a client that
- * is far beyond its share gets none.
+ * Many connections would multiply the free steps, and a new one is read before its client is known.
+ * So a client that is far beyond its share gets no free steps. Otherwise, a client with one short
+ * request at a time never waits.
  */
 #include "http2_internal.h"
 
