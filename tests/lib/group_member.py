@@ -272,7 +272,10 @@ class Member:
             self.changed.notify_all()
         self.call.close()
         self.thread.join(harness.WAIT_S)
-        for client in self.readers.values():
+        self._close_readers()
+
+    def _close_readers(self):
+        for client in list(self.readers.values()):  # a thread that is still reading may add one
             client.close()
 
     def leave(self):
@@ -328,6 +331,7 @@ class Worker(Member):
     def crash(self):
         super().crash()
         self.reader.join(harness.WAIT_S)
+        self._close_readers()
 
 
 def wait_settled(members, partitions, timeout=harness.WAIT_S):
