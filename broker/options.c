@@ -129,9 +129,7 @@ const struct sti_option *const brk_options[] = {
         "Limit on the work of finding the topics that the subscriptions of one client match, "
         "and of assigning its large groups. "
         "A step takes a few nanoseconds, and a pattern about 10 to 100 steps for each topic "
-        "of the cluster. Beyond it, the assignments of its groups are delayed. "
-        "The same limit applies separately to its large commits, descriptions and other group "
-        "calls, at 256 to 1,024 steps for a row and one for a byte. 0: no limit."),
+        "of the cluster. Beyond it, the assignments of its groups are delayed. 0: no limit."),
     OPTION_INT(
         CONF, "group_members_max", groups.members_max, "10000", 1, 1000000, NULL,
         "Limit on the members of one consumer group. Beyond it, only a client with less than "

@@ -11,7 +11,6 @@
 enum {
     CLIENT_ID_MAX = 64, /* bytes of the client id with which a member id begins */
     UUID_LEN = 37,      /* with the dash before it */
-    VISIT_STEPS = 16,   /* for each member, of a repeated JOIN; for each unused id */
     ID_SIZE = GRP_NAME_MAX + 1
 };
 
@@ -128,11 +127,6 @@ static int join(struct grp_shard *shard, struct sti_group_classic *call, struct 
     if (rc == STI_OK) {
         rc = join_check(group, call, &member, err);
     }
-    if (rc == STI_OK && member != NULL && member->classic->joined && call->member_id[0] != '\0') {
-        rc =
-            grp_bulk_admit(shard->broker, call->request,
-                           (uint64_t)group->member_count * VISIT_STEPS, &call->retry_after_ms, err);
-    }
     if (rc == STI_OK) {
         rc = grp_payer_open(shard->broker, call->request, &payer, err);
     }
@@ -191,10 +185,6 @@ static int sync_member(struct grp_shard *shard, struct grp_group *group, struct 
                            group->name);
     }
     int rc = rebalancing(group, err);
-    if (rc == STI_OK && member->classic->synced) {
-        uint64_t steps = grp_visit_steps(group) + member->classic->assignment_len;
-        rc = grp_bulk_admit(shard->broker, call->request, steps, &call->retry_after_ms, err);
-    }
     if (rc == STI_OK && classic->phase == GRP_SYNCING && classic->leader == member) {
         rc = take_assignments(shard, group, call, err);
     }
@@ -219,23 +209,6 @@ static int sync_or_heartbeat(struct grp_shard *shard, struct sti_group_classic *
                                                : rebalancing(group, err);
 }
 
-/* Forget an id that was not used yet. The search can be long, so it has the rate of large calls.
- * @param unknown  the result if there is no such id */
-static int pending_leave(struct grp_shard *shard, struct grp_group *group,
-                         struct sti_group_classic *call, int unknown, struct sti_err *err)
-{
-    int rc = grp_bulk_admit(shard->broker, call->request,
-                            (uint64_t)group->classic->pending_count * VISIT_STEPS,
-                            &call->retry_after_ms, err);
-    struct grp_pending **pending = rc == STI_OK ? grp_pending_find(group, call->member_id) : NULL;
-    if (pending == NULL) {
-        return rc == STI_OK ? unknown : rc;
-    }
-    grp_pending_remove(group, pending);
-    grp_mark_dirty(shard, group); /* a rebalance may have waited for it */
-    return STI_OK;
-}
-
 /* Tools remove members this way from groups of any kind. */
 static int leave(struct grp_shard *shard, struct sti_group_classic *call, struct sti_err *err)
 {
@@ -247,8 +220,13 @@ static int leave(struct grp_shard *shard, struct sti_group_classic *call, struct
     int rc = member != NULL
                  ? STI_OK
                  : grp_find_named(group, call->member_id, call->instance_id, &member, err);
-    if (member == NULL && group != NULL && group->classic != NULL) {
-        return pending_leave(shard, group, call, rc, err);
+    struct grp_pending **pending = member == NULL && group != NULL && group->classic != NULL
+                                       ? grp_pending_find(group, call->member_id)
+                                       : NULL;
+    if (pending != NULL) { /* an id that was not used yet */
+        grp_pending_remove(group, pending);
+        grp_mark_dirty(shard, group); /* a rebalance may have waited for it */
+        return STI_OK;
     }
     if (group != NULL && member != NULL) {
         grp_set_cause(group, call->request);

@@ -215,19 +215,20 @@ uint64_t grp_classic_tick(struct grp_shard *shard, struct grp_group *group, uint
     for (uint32_t i = group->member_count; i > 0; i--) {
         struct grp_member *member = group->members[i - 1];
         bool waits = member->classic->call != NULL;
+        uint64_t session_us = waits ? GRP_NEVER : grp_session_due(shard, member, now);
         if (waits && not_serving != NULL) {
             grp_classic_fail(shard, member, -1, not_serving);
         } else if (waits && awaits_write(group, member) && classic->store_due_us <= now) {
             sti_err_set(&not_stored, STI_E_UNAVAILABLE, "the group is not stored yet; try again");
             grp_classic_fail(shard, member, -1, &not_stored);
-        } else if (!waits && member->session_due_us <= now) {
+        } else if (session_us <= now) {
             grp_evict(shard, group, member,
                       "the member has sent no heartbeat within its session timeout");
         } else if (sync_is_over && !member->classic->synced) {
             grp_evict(shard, group, member,
                       "the member has not asked for its assignment within the rebalance timeout");
-        } else if (!waits) {
-            due = MIN(due, member->session_due_us);
+        } else {
+            due = MIN(due, session_us);
         }
     }
     grp_classic_advance(shard, group);

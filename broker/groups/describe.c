@@ -211,25 +211,6 @@ static void describe_resolved(struct grp_offset_query *query)
     grp_query_free(query);
 }
 
-/* The work of a description, as for grp_bulk_admit. `group` may be NULL. */
-static uint64_t description_steps(const struct grp_group *group, bool with_rows)
-{
-    uint64_t steps = (uint64_t)subscribed_count(group) * GRP_ROW_STEPS;
-    for (uint32_t i = 0; group != NULL && i < group->member_count; i++) {
-        const struct grp_member *member = group->members[i];
-        steps += GRP_ROW_STEPS + (member->classic == NULL
-                                      ? grp_subscription_cost(member->subscription->len,
-                                                              member->subscription->topic_count)
-                                      : member->classic->len + member->classic->assignment_len);
-    }
-    for (uint32_t t = 0; group != NULL && with_rows && t < group->topic_count; t++) {
-        for (int32_t i = 0; i < group->topics[t]->count; i++) {
-            steps += GRP_LOOKUP_STEPS + group->topics[t]->partitions[i].metadata_len;
-        }
-    }
-    return steps;
-}
-
 void grp_describe(struct grp_shard *shard, struct sti_group_call *call)
 {
     const struct grp_group *group = grp_find(&shard->groups, call->group);
@@ -243,16 +224,11 @@ void grp_describe(struct grp_shard *shard, struct sti_group_call *call)
         text += strlen(group->topics[t]->name) + 1;
     }
     struct grp_offset_query *query = NULL;
-    uint64_t steps = description_steps(group, with_rows);
-    int rc = grp_bulk_check(shard->broker, call->request, steps, &call->retry_after_ms, &err);
-    if (rc == STI_OK) {
-        rc = grp_query_for(shard, call, rows, text, describe_resolved, &query, &err);
-    }
+    int rc = grp_query_for(shard, call, rows, text, describe_resolved, &query, &err);
     if (query == NULL) {
         grp_call_end(call, rc, -1, &err);
         return;
     }
-    grp_bulk_charge(shard->broker, call->request, steps);
     for (uint32_t t = 0; with_rows && t < group->topic_count; t++) {
         const struct grp_topic *topic = group->topics[t];
         if (!brk_is_authorized(shard->broker, call->request, STI_OP_DESCRIBE, STI_RESOURCE_TOPIC,
@@ -299,7 +275,8 @@ static void list_end(struct sti_task *task)
 {
     struct listing *list = STI_CONTAINER_OF(task, struct listing, turn.task);
     struct sti_group_call *call = list->call;
-    grp_bulk_charge(list->broker, call->request, (uint64_t)list->count * GRP_ROW_STEPS);
+    struct brk_journal_time *time = &list->broker->groups->time;
+    uint64_t began_us = sti_now_us(list->broker->host);
     const struct sti_group_info **pointers = calloc(list->count + 1u, sizeof(*pointers));
     if (list->count > 0) {
         qsort(list->groups, list->count, sizeof *list->groups, by_name);
@@ -321,6 +298,8 @@ static void list_end(struct sti_task *task)
     free((void *)pointers);
     free(list->groups);
     grp_charge_end(&list->charge);
+    brk_journal_time_charge(time, list->turn.owner, began_us, sti_now_us(list->broker->host));
+    turns_leave(&time->turns, list->turn.owner);
     turns_leave(&list->broker->groups->listing, list->turn.owner);
     sti_work_end(list->broker->groups->pending);
     free(list);
@@ -436,7 +415,6 @@ static int list_charge(struct listing *list)
 /* Post the listing to the next shard, or complete the call after the last one. */
 static void listing_next(struct listing *list)
 {
-    const struct sti_host *host = list->broker->host;
     struct brk_groups *groups = list->broker->groups;
     struct grp_shard *shard = NULL;
     pthread_mutex_lock(&groups->mu);
@@ -446,12 +424,12 @@ static void listing_next(struct listing *list)
     }
     list->shard = shard;
     if (shard != NULL) { /* after the post, the other strand owns the listing */
-        host->strand_post(host->ctx, &shard->strand, &list->turn.task);
+        brk_journal_enqueue(&shard->waiting, list->call->request, &list->turn.task);
     }
     pthread_mutex_unlock(&groups->mu);
     if (shard == NULL) { /* the calls of the last shard must not wait for the response */
         list->turn.task.run = list_end;
-        host->post(host->ctx, &list->turn.task);
+        turns_enter(&groups->time.turns, &list->turn);
     }
 }
 
@@ -478,9 +456,9 @@ static void list_begin(struct sti_task *task)
     struct listing *list = STI_CONTAINER_OF(task, struct listing, turn.task);
     struct sti_group_call *call = list->call;
     int rc = brk_request_check_alive(list->broker, call->request);
-    list->status = rc != STI_OK ? sti_err_set(&list->err, rc, "the listing waited too long")
-                                : grp_bulk_check(list->broker, call->request, UINT64_MAX,
-                                                 &call->retry_after_ms, &list->err);
+    if (rc != STI_OK) {
+        list->status = sti_err_set(&list->err, rc, "the listing waited too long");
+    }
     list->turn.task.run = list_run;
     listing_next(list);
 }

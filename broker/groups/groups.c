@@ -14,7 +14,6 @@ static bool matching_init(struct brk_groups *groups)
 {
     groups->matching_rule.principal = "*";
     groups->matching_rule.rate[QUOTA_REQUESTS] = groups->conf->match_steps_per_client_per_s;
-    groups->matching_rule.rate[QUOTA_FETCH_BYTES] = groups->conf->match_steps_per_client_per_s;
     groups->matching_rules[0] = &groups->matching_rule;
     const struct quota_conf rate = {.rules = {.count = 1, .rows = groups->matching_rules},
                                     .window_ms = BURST_MS,
@@ -50,6 +49,7 @@ bool brk_groups_init(struct broker *broker, const struct brk_groups_conf *conf)
                                         .total = (uint64_t)conf->lookups_max,
                                         .share = (uint64_t)conf->lookups_per_client_max});
     turns_init(&groups->listing, broker->host, LISTINGS_MAX, 1);
+    brk_journal_time_init(&groups->time, broker->host);
     pthread_mutex_init(&groups->mu, NULL);
     pthread_mutex_init(&groups->lags_mu, NULL);
     brk_journal_topic_init(&groups->topic, broker, BRK_OFFSETS_TOPIC, (int32_t)conf->partitions,
@@ -68,6 +68,7 @@ void brk_groups_fini(struct broker *broker)
     ledger_fini(&groups->queries);
     ledger_fini(&groups->lookups);
     turns_fini(&groups->listing);
+    brk_journal_time_fini(&groups->time);
     quota_fini(&groups->matching);
     brk_journal_topic_fini(&groups->topic);
     sti_work_free(groups->pending);

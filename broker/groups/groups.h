@@ -36,11 +36,11 @@ struct brk_groups {
     struct sti_binding assignment;               /* the vtable is NULL if no plugin is loaded */
     struct sti_binding assignors[GRP_ASSIGNORS]; /* those that members can name; likewise */
     struct ledger state;                         /* the bytes of all groups: see charge.h */
-    struct ledger queries; /* the bytes of descriptions, listings and resets in progress */
-    struct ledger lookups; /* counts open queries for offsets: see grp_query_open */
-    struct turns listing;  /* one listing of each client at a time */
-    /* The steps of each owner: QUOTA_REQUESTS for matching, QUOTA_FETCH_BYTES for large calls. */
-    struct quota matching;
+    struct ledger queries;        /* the bytes of descriptions, listings and resets in progress */
+    struct ledger lookups;        /* counts open queries for offsets: see grp_query_open */
+    struct turns listing;         /* one listing of each client at a time */
+    struct brk_journal_time time; /* the coordinators of transactions use it too */
+    struct quota matching;        /* the steps of each owner, as QUOTA_REQUESTS */
     struct quota_rule matching_rule;
     const void *matching_rules[1];
     /* Protects `shards`, the flags, `rest_us`, and the `waiting` and `ended` of each shard. */

@@ -168,20 +168,22 @@ static bool needs_search(const struct grp_log_offset *row)
 static void lookup_searched(struct sti_list_offsets *list)
 {
     struct lookup *lookup = list->user;
-    turns_enter(&lookup->broker->requests->searching, &lookup->turn);
+    turns_enter(&lookup->broker->groups->time.turns, &lookup->turn);
 }
 
 static void lookup_run(struct sti_task *task)
 {
     struct lookup *lookup = STI_CONTAINER_OF(task, struct lookup, turn.task);
     const struct sti_host *host = lookup->broker->host;
-    uint64_t turn_ends_us = sti_now_us(host) + TURN_US;
-    for (bool more = true; more && lookup->resolved < lookup->count;) {
+    struct brk_journal_time *time = &lookup->broker->groups->time;
+    uint64_t began_us = sti_now_us(host), now = began_us;
+    while (now < began_us + TURN_US && lookup->resolved < lookup->count) {
         struct grp_log_offset *row = lookup->rows[lookup->resolved++];
         resolve_row(lookup, row, needs_search(row) ? &lookup->searches[lookup->found++] : NULL);
-        more = sti_now_us(host) < turn_ends_us;
+        now = sti_now_us(host);
     }
-    turns_leave(&lookup->broker->requests->searching, lookup->turn.owner);
+    brk_journal_time_charge(time, lookup->turn.owner, began_us, now);
+    turns_leave(&time->turns, lookup->turn.owner);
     if (lookup->resolved < lookup->count) {
         lookup_searched(&lookup->list);
     } else {

@@ -226,7 +226,6 @@ static int reset_admit(const struct grp_offset_query *query, struct sti_group_ca
     if (rc == STI_OK && group != NULL) {
         /* Keep the group from expiring before the offsets are stored. */
         group->active_ms = sti_now_ms(shard->broker->host);
-        grp_bulk_charge(shard->broker, call->request, grp_visit_steps(group));
         grp_refresh(shard, group);
         grp_mark_dirty(shard, group);
     }
@@ -326,10 +325,6 @@ void grp_reset(struct grp_shard *shard, struct sti_group_call *call)
     if (rc == STI_OK && len > GRP_WRITE_MAX) {
         rc = sti_err_set(&err, STI_E_RESOURCE_EXHAUSTED,
                          "a reset stores at most 8 MiB: reset fewer topics at once");
-    }
-    if (rc == STI_OK) {
-        rc = grp_bulk_admit(shard->broker, call->request, rows * GRP_LOOKUP_STEPS,
-                            &call->retry_after_ms, &err);
     }
     if (rc == STI_OK) {
         rc = grp_query_for(shard, call, rows, text, reset_resolved, &query, &err);

@@ -160,7 +160,7 @@ static void rows_find(const struct grp_group *group, const struct cat_image *ima
 }
 
 /* Complete the call with all offsets that the caller may see.
- * @return STI_OK, STI_E_THROTTLED, STI_E_UNAVAILABLE */
+ * @return STI_OK, STI_E_UNAVAILABLE */
 static int send_all(struct broker *broker, const struct grp_group *group,
                     const struct cat_image *image, struct sti_group_call *call, bool strict,
                     struct sti_err *err)
@@ -168,10 +168,6 @@ static int send_all(struct broker *broker, const struct grp_group *group,
     size_t max = 1;
     for (uint32_t t = 0; group != NULL && t < group->topic_count; t++) {
         max += (size_t)group->topics[t]->count;
-    }
-    int rc = grp_bulk_check(broker, call->request, max * GRP_ROW_STEPS, &call->retry_after_ms, err);
-    if (rc != STI_OK) {
-        return rc;
     }
     struct sti_group_row *rows = calloc(max, sizeof *rows + sizeof(void *));
     if (rows == NULL) {
@@ -196,16 +192,11 @@ static int send_all(struct broker *broker, const struct grp_group *group,
         }
     }
     const struct sti_group_info *const groups[] = {&info};
-    uint64_t steps =
-        grp_rows_steps(pointers, info.row_count) + (max - info.row_count) * GRP_ROW_STEPS;
-    rc = grp_bulk_admit(broker, call->request, steps, &call->retry_after_ms, err);
-    if (rc == STI_OK) {
-        call->groups = groups;
-        call->group_count = 1;
-        grp_call_end(call, STI_OK, -1, NULL);
-    }
+    call->groups = groups;
+    call->group_count = 1;
+    grp_call_end(call, STI_OK, -1, NULL);
     free(rows);
-    return rc;
+    return STI_OK;
 }
 
 /* Check the rows that rows_find has filled in. The response is encoded on the strand, so repeated
@@ -240,12 +231,7 @@ int grp_fetch_offsets(struct grp_shard *shard, struct sti_group_call *call, bool
         rc = send_all(shard->broker, group, image, call, strict, err);
     } else if (rc == STI_OK) {
         rows_find(group, image, call, strict);
-        uint64_t steps =
-            grp_rows_steps((const struct sti_group_row *const *)call->rows, call->row_count);
-        rc = grp_bulk_admit(shard->broker, call->request, steps, &call->retry_after_ms, err);
-        if (rc == STI_OK) {
-            rc = repeats_check(group, call, err);
-        }
+        rc = repeats_check(group, call, err);
         if (rc == STI_OK) {
             grp_call_end(call, STI_OK, -1, NULL);
         }
@@ -271,8 +257,6 @@ int grp_delete_partitions(struct grp_shard *shard, struct sti_group_call *call, 
     if (rc != STI_OK) {
         return rc;
     }
-    grp_bulk_charge(shard->broker, call->request,
-                    (uint64_t)call->row_count * GRP_ROW_STEPS + grp_visit_steps(group));
     bool refreshed = grp_refresh(shard, group);
     grp_mark_dirty(shard, group);
     if (!refreshed) {

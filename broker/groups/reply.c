@@ -99,7 +99,6 @@ static void send_assignment(struct grp_shard *shard, const struct grp_group *gro
             }
         }
     }
-    grp_bulk_charge(shard->broker, call->request, grp_rows_steps(pointers, count));
     member->poll = NULL;
     member->notified_epoch = member->epoch;
     call->epoch = member->epoch;

@@ -125,15 +125,6 @@ static void keep_session(struct grp_shard *shard, struct sti_group_poll *call, u
     }
 }
 
-/* True if a member asks for an assignment that it has already received. */
-static bool asks_again(const struct grp_group *group, const struct sti_group_poll *call)
-{
-    const struct grp_member *member = grp_find_caller(group, call);
-    return member != NULL && call->member_epoch >= 0 &&
-           (call->member_epoch < member->notified_epoch ||
-            (grp_is_heartbeat(call) && call->rebalance_timeout_ms != 0));
-}
-
 /* Apply a poll to its group. After STI_OK it is answered or waits. */
 static int poll_apply(struct grp_shard *shard, struct grp_group *group, struct sti_group_poll *call,
                       const struct grp_times *times, struct ledger_account *payer,
@@ -141,10 +132,6 @@ static int poll_apply(struct grp_shard *shard, struct grp_group *group, struct s
 {
     struct grp_member *member = NULL;
     char id[33];
-    if (asks_again(group, call) && grp_bulk_check(shard->broker, call->request, UINT64_MAX,
-                                                  &call->retry_after_ms, err) != STI_OK) {
-        return STI_E_THROTTLED;
-    }
     new_id(shard->broker, id);
     if (grp_is_heartbeat(call)) {
         return grp_heartbeat(shard, group, call, times, id, payer, err);
@@ -485,11 +472,6 @@ static int commit_begin(struct grp_shard *shard, struct sti_group_call *call, in
         rc = grp_quota_check(shard->broker, call->request, &call->retry_after_ms, err);
     }
     if (rc == STI_OK) {
-        uint64_t steps =
-            grp_rows_steps((const struct sti_group_row *const *)call->rows, call->row_count);
-        rc = grp_bulk_admit(shard->broker, call->request, steps, &call->retry_after_ms, err);
-    }
-    if (rc == STI_OK) {
         rc = grp_payer_open(shard->broker, call->request, &payer, err);
     }
     if (rc == STI_OK) {
@@ -590,7 +572,6 @@ static int delete_offsets_begin(struct grp_shard *shard, struct sti_group_call *
     if (group == NULL || group->deleting) {
         return sti_err_set(err, STI_E_NOT_FOUND, "there is no group %.80s", call->group);
     }
-    grp_bulk_charge(shard->broker, call->request, grp_visit_steps(group));
     bool refreshed = grp_refresh(shard, group);
     grp_mark_dirty(shard, group);
     if (!refreshed) {
@@ -627,17 +608,6 @@ static int delete_offsets_begin(struct grp_shard *shard, struct sti_group_call *
     return STI_OK;
 }
 
-/* Check the rate of large calls, before any row is visited. The operations charge what they do. */
-static int call_admit(struct grp_shard *shard, struct sti_group_call *call, struct sti_err *err)
-{
-    bool refreshes =
-        call->operation == STI_GROUP_RESET || call->operation == STI_GROUP_DELETE_OFFSETS;
-    const struct grp_group *group = refreshes ? grp_find(&shard->groups, call->group) : NULL;
-    uint64_t steps =
-        (uint64_t)call->row_count * GRP_ROW_STEPS + (group == NULL ? 0 : grp_visit_steps(group));
-    return grp_bulk_check(shard->broker, call->request, steps, &call->retry_after_ms, err);
-}
-
 static void call_execute(struct grp_shard *shard, struct sti_group_call *call, bool stable)
 {
     struct sti_err err;
@@ -645,9 +615,6 @@ static void call_execute(struct grp_shard *shard, struct sti_group_call *call, b
     int rc = grp_check_serving(shard, &leader, &err);
     if (shard->state == GRP_LOADING && is_kafka(call)) {
         leader = shard->broker->host->node->node_id;
-    }
-    if (rc == STI_OK) {
-        rc = call_admit(shard, call, &err);
     }
     int operation = rc == STI_OK ? call->operation : 0;
     bool ends = operation == 0; /* otherwise a successful operation completes the call itself */

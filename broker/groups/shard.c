@@ -543,9 +543,10 @@ static uint64_t check_timeouts(struct grp_shard *shard, struct grp_group *group,
                 member->revoke_due_us = session + member->rebalance_ms * UINT64_C(1000);
             }
         }
-        if (member->session_due_us <= now || member->revoke_due_us <= now) {
+        uint64_t session_us = grp_session_due(shard, member, now);
+        if (session_us <= now || member->revoke_due_us <= now) {
             grp_evict(shard, group, member,
-                      member->session_due_us <= now
+                      session_us <= now
                           ? "the member has not polled within its session timeout"
                           : "the member has not released a partition within its rebalance timeout");
             i--;
@@ -556,7 +557,7 @@ static uint64_t check_timeouts(struct grp_shard *shard, struct grp_group *group,
                 not_serving != NULL ? not_serving : wait_error(shard, group, member->poll);
             grp_poll_end(shard, member, err == NULL ? STI_OK : err->code, err);
         }
-        due = MIN(due, member->session_due_us);
+        due = MIN(due, session_us);
         due = MIN(due, member->revoke_due_us);
         if (member->poll != NULL) {
             due = MIN(due, member->poll_due_us);
@@ -820,7 +821,6 @@ static void calls_ran(struct brk_journal_queue *queue)
 static struct grp_shard *shard_new(struct broker *broker, int32_t index)
 {
     STI_ASSERT_LOCKED(&broker->groups->mu);
-    const struct sti_host *host = broker->host;
     struct grp_shard *shard = calloc(1, sizeof *shard);
     if (shard == NULL || !brk_journal_writer_init(&shard->writer, &shard->strand, grp_written)) {
         free(shard);
@@ -834,14 +834,13 @@ static struct grp_shard *shard_new(struct broker *broker, int32_t index)
     shard->end_task.run = end_run;
     shard->load =
         (struct brk_journal_load){.strand = &shard->strand, .replay = replay, .done = load_ended};
-    shard->waiting = (struct brk_journal_queue){
-        .host = host, .strand = &shard->strand, .mu = &broker->groups->mu, .ran = calls_ran};
     shard->timer.task.run = timer_run;
     shard->timer.strand = &shard->strand;
     shard->timer_us = GRP_NEVER;
     shard->backlog.broker = broker;
     ledger_init(&shard->queued, &(struct ledger_limits){.resource = "queued_commit_bytes"});
-    host->strand_init(host->ctx, &shard->strand);
+    brk_journal_queue_init(&shard->waiting, &broker->groups->time, &shard->strand,
+                           &broker->groups->mu, calls_ran);
     sti_work_begin(broker->groups->pending);
     return shard;
 }

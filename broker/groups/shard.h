@@ -23,8 +23,6 @@ enum {
     GRP_TICK_US = 1000000,      /* longest timer period while there are groups */
     GRP_RECONNECT_US = 1000000, /* time for a disconnected member to poll again */
     GRP_RETRY_US = 100000,      /* delay after a failure */
-    GRP_ROW_STEPS = 256,        /* the work for one row, member or group: see grp_bulk_admit */
-    GRP_LOOKUP_STEPS = 1024,    /* for a row that is looked up in the log of its partition */
     GRP_METADATA_MAX = 4096,    /* bytes of metadata for one committed offset */
     /* Bytes of members that a group writes at once, and of the offsets of a commit or reset. A batch
      * must fit into one message between nodes, or replication of its partition stops. */
@@ -167,9 +165,11 @@ int grp_check_serving(struct grp_shard *shard, int32_t *leader, struct sti_err *
 /* If the shard is stopping and idle, end its strand. The shard may be freed afterwards. */
 void grp_shard_finish_stop(struct grp_shard *shard);
 /* Run the task of a client's call on the strand: on this thread if it is `quick` and the strand is
- * idle. Otherwise clients take turns, and the calls of each client keep their order. @thread any */
+ * idle. Its client pays for the time: see brk_journal_enqueue. @thread any */
 void grp_shard_run(struct grp_shard *shard, const struct sti_request *request,
                    struct sti_task *task, bool quick);
+/* When the session of a member ends. That is later while a heartbeat may wait for its turn. */
+uint64_t grp_session_due(struct grp_shard *shard, const struct grp_member *member, uint64_t now);
 /* Put a group into the backlog, unless it is there. It takes the turn of the client of its first
  * call, or else of a member, or else of its creator. */
 void grp_await_turn(struct grp_shard *shard, struct grp_group *group);
@@ -227,19 +227,6 @@ int grp_work_admit(struct broker *broker, const struct sti_request *request, con
                    struct grp_work *work, uint32_t *retry_after_ms, struct sti_err *err);
 /* Charge the time since either of them, on the same thread. */
 void grp_work_end(struct broker *broker, const struct grp_work *work);
-/* Limit the time that the large calls of a client take. A call has GRP_ROW_STEPS for each row, and
- * a step for each byte. Small calls are free. The rate is that of matching, but is counted separately.
- * @return STI_OK, STI_E_THROTTLED @thread any */
-int grp_bulk_admit(struct broker *broker, const struct sti_request *request, uint64_t steps,
-                   uint32_t *retry_after_ms, struct sti_err *err);
-/* The two halves of grp_bulk_admit. UINT64_MAX checks a call whose size is not known yet. */
-int grp_bulk_check(struct broker *broker, const struct sti_request *request, uint64_t steps,
-                   uint32_t *retry_after_ms, struct sti_err *err);
-void grp_bulk_charge(struct broker *broker, const struct sti_request *request, uint64_t steps);
-/* The steps of a call that visits all members, topics and partitions of a group. */
-uint64_t grp_visit_steps(const struct grp_group *group);
-/* The steps for the rows of a call, with their metadata. */
-uint64_t grp_rows_steps(const struct sti_group_row *const *rows, uint32_t count);
 /* Check that the client has at most GRP_WRITE_MAX bytes in the queue of commits.
  * @return STI_OK, STI_E_THROTTLED, STI_E_UNAVAILABLE */
 int grp_admit_commit(struct grp_shard *shard, struct sti_group_call *call, struct sti_err *err);

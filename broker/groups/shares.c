@@ -21,11 +21,7 @@ enum {
     DEBT_MS = 10000, /* a rebalance may overdraw a quota this far, because producers use it up */
     FREE_US = 100,   /* shorter work is not charged */
     STEPS_PER_US = 250,
-    MEMBER_STEPS = 16, /* to visit a member, a topic and a partition of a group */
-    TOPIC_STEPS = 64,
-    PARTITION_STEPS = 4,
-    BULK_STEPS = 128 * GRP_ROW_STEPS, /* smaller calls are not charged */
-    LARGE_STEPS = 1 << 18             /* an assignment of this size can take a millisecond */
+    LARGE_STEPS = 1 << 18 /* an assignment of this size can take a millisecond */
 };
 
 /* ---- the produce quota ---------------------------------------------------------------------- */
@@ -346,9 +342,6 @@ int grp_admit_poll(struct grp_shard *shard, struct grp_group *group, struct sti_
         rc = grp_check_room(member == NULL ? NULL : &member->charge, payer,
                             poll_cost(group, member, call, len), err);
     }
-    if (rc == STI_OK) { /* the response has all partitions of the member */
-        rc = grp_bulk_check(broker, call->request, UINT64_MAX, &call->retry_after_ms, err);
-    }
     if (rc == STI_OK) {
         rc = grp_quota_check(broker, call->request, &call->retry_after_ms, err);
     }
@@ -567,67 +560,6 @@ bool grp_may_assign(struct grp_shard *shard, struct grp_group *group)
         grp_shard_schedule(shard, sti_now_us(broker->host) + wait_ms * UINT64_C(1000));
     }
     return wait_ms == 0;
-}
-
-/* ---- large calls ---------------------------------------------------------------------------- */
-
-int grp_bulk_check(struct broker *broker, const struct sti_request *request, uint64_t steps,
-                   uint32_t *retry_after_ms, struct sti_err *err)
-{
-    char owner[LEDGER_OWNER_SIZE];
-    struct quota_refusal refusal;
-    if (steps < BULK_STEPS) {
-        return STI_OK;
-    }
-    ledger_owner_of(request, owner);
-    const struct sti_request client = owner_request(owner);
-    if (quota_take(&broker->groups->matching, &client, QUOTA_FETCH_BYTES, 0,
-                   sti_now_us(broker->host), &refusal)) {
-        return STI_OK;
-    }
-    *retry_after_ms = refusal.retry_after_ms;
-    return sti_err_set(
-        err, STI_E_THROTTLED,
-        "the large group calls of %.80s exceed broker.group_match_steps_per_client_per_s", owner);
-}
-
-void grp_bulk_charge(struct broker *broker, const struct sti_request *request, uint64_t steps)
-{
-    if (steps >= BULK_STEPS) {
-        char owner[LEDGER_OWNER_SIZE];
-        ledger_owner_of(request, owner);
-        const struct sti_request client = owner_request(owner);
-        quota_charge(&broker->groups->matching, &client, QUOTA_FETCH_BYTES, steps,
-                     sti_now_us(broker->host));
-    }
-}
-
-int grp_bulk_admit(struct broker *broker, const struct sti_request *request, uint64_t steps,
-                   uint32_t *retry_after_ms, struct sti_err *err)
-{
-    int rc = grp_bulk_check(broker, request, steps, retry_after_ms, err);
-    if (rc == STI_OK) {
-        grp_bulk_charge(broker, request, steps);
-    }
-    return rc;
-}
-
-uint64_t grp_visit_steps(const struct grp_group *group)
-{
-    uint64_t steps = (uint64_t)group->member_count * MEMBER_STEPS;
-    for (uint32_t t = 0; t < group->topic_count; t++) {
-        steps += TOPIC_STEPS + (uint64_t)group->topics[t]->count * PARTITION_STEPS;
-    }
-    return steps;
-}
-
-uint64_t grp_rows_steps(const struct sti_group_row *const *rows, uint32_t count)
-{
-    uint64_t steps = 0;
-    for (uint32_t i = 0; i < count; i++) {
-        steps += GRP_ROW_STEPS + (rows[i]->status == STI_OK ? grp_metadata_len(rows[i]) : 0);
-    }
-    return steps;
 }
 
 /* ---- queries -------------------------------------------------------------------------------- */

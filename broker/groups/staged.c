@@ -257,7 +257,10 @@ void grp_write_staged(struct grp_shard *shard, int64_t now_ms)
     for (struct list_node *node; (node = list_pop_front(&shard->unwritten)) != NULL;) {
         struct grp_staged *staged = STI_CONTAINER_OF(node, struct grp_staged, node);
         list_push_back(&shard->writing, node);
+        uint64_t payer =
+            brk_journal_work_for(&shard->waiting, ledger_owner_key(staged->client->request));
         staged->writer.status = fill_batch(staged, now_ms, &staged->writer.err);
+        (void)brk_journal_work_for(&shard->waiting, payer);
         if (staged->writer.status != STI_OK ||
             brk_journal_write(&staged->writer, shard->part, &staged->transaction,
                               staged->client->request)) {
@@ -361,6 +364,9 @@ struct waiter {
     uint64_t serial, due_us;
     uint32_t row; /* each row before this one was stable at some time */
     struct grp_charge charge;
+    struct sti_task task; /* resumes the call in a turn of its client */
+    uint32_t generation;  /* of the shard, when the wait has ended */
+    bool stable;
 };
 
 static bool is_pending(const struct grp_group *group, const struct sti_group_row *row)
@@ -416,7 +422,17 @@ void grp_await_stable(struct grp_shard *shard, struct sti_group_call *call, grp_
     grp_shard_schedule(shard, w->due_us);
 }
 
-/* Resume a call and free its waiter, or let it wait for the next end in its group. */
+static void waiter_run(struct sti_task *task)
+{
+    struct waiter *w = STI_CONTAINER_OF(task, struct waiter, task);
+    struct grp_shard *shard = grp_call_state(w->call)->shard;
+    grp_charge_end(&w->charge);
+    w->resume(shard, w->call, w->stable && w->generation == shard->generation);
+    free(w);
+    grp_flush(shard);
+}
+
+/* End the wait of a call, or let it wait for the next end in its group. */
 static void waiter_check(struct grp_shard *shard, struct waiter *w, uint64_t now)
 {
     struct grp_group *group = grp_find(&shard->groups, w->call->group);
@@ -429,9 +445,10 @@ static void waiter_check(struct grp_shard *shard, struct waiter *w, uint64_t now
         return;
     }
     list_remove(&w->node);
-    grp_charge_end(&w->charge);
-    w->resume(shard, w->call, stable);
-    free(w);
+    w->task.run = waiter_run;
+    w->generation = shard->generation;
+    w->stable = stable;
+    grp_shard_run(shard, w->call->request, &w->task, false);
 }
 
 /* @param all  false: only those in shard->woken */

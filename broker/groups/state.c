@@ -54,7 +54,7 @@ void grp_shard_finish_stop(struct grp_shard *shard)
     struct broker *broker = shard->broker;
     if (!shard->ending || shard->writer.busy || shard->load.part != NULL || shard->queries > 0 ||
         !list_is_empty(&shard->writing) || shard->timer_us != GRP_NEVER ||
-        atomic_load(&shard->check_posted) || atomic_load(&shard->waiting.posted)) {
+        atomic_load(&shard->check_posted) || atomic_load(&shard->waiting.busy)) {
         return;
     }
     broker->host->strand_fini(broker->host->ctx, &shard->strand);
@@ -64,9 +64,7 @@ void grp_shard_finish_stop(struct grp_shard *shard)
 void grp_shard_run(struct grp_shard *shard, const struct sti_request *request,
                    struct sti_task *task, bool quick)
 {
-    const struct sti_host *host = shard->broker->host;
-    if (quick && !atomic_load(&shard->waiting.posted) &&
-        host->strand_try_run(host->ctx, &shard->strand, task)) {
+    if (quick && brk_journal_try_run(&shard->waiting, request, task)) {
         return;
     }
     pthread_mutex_lock(&shard->broker->groups->mu);
@@ -74,9 +72,24 @@ void grp_shard_run(struct grp_shard *shard, const struct sti_request *request,
     pthread_mutex_unlock(&shard->broker->groups->mu);
 }
 
+uint64_t grp_session_due(struct grp_shard *shard, const struct grp_member *member, uint64_t now)
+{
+    uint64_t due_us = member->session_due_us;
+    if (due_us > now) {
+        return due_us;
+    }
+    const struct sti_request client = {.principal = grp_owner(&member->charge)};
+    return brk_journal_is_behind(&shard->waiting, ledger_owner_key(&client), due_us)
+               ? now + GRP_RETRY_US
+               : due_us;
+}
+
 void grp_await_turn(struct grp_shard *shard, struct grp_group *group)
 {
     STI_ASSERT_ON_STRAND(&shard->strand);
+    if (shard->waiting.payer != BRK_JOURNAL_NOBODY) {
+        group->payer = shard->waiting.payer;
+    }
     if (list_is_linked(&group->turn)) {
         return;
     }

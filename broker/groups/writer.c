@@ -388,6 +388,7 @@ static int fill_batch(struct grp_shard *shard, int64_t now_ms, struct sti_err *e
     while (rc == STI_OK && brk_journal_has_room(&shard->writer) &&
            (node = brk_backlog_next(&shard->backlog)) != NULL) {
         struct grp_group *group = STI_CONTAINER_OF(node, struct grp_group, turn);
+        (void)brk_journal_work_for(&shard->waiting, group->payer);
         size_t len = sti_batch_builder_len(shard->writer.builder);
         if (group->cleared != NULL) {
             rc = send_call(shard, group, &sent_end, now_ms, err);
@@ -405,6 +406,7 @@ static int fill_batch(struct grp_shard *shard, int64_t now_ms, struct sti_err *e
             grp_await_turn(shard, group);
         }
     }
+    (void)brk_journal_work_for(&shard->waiting, BRK_JOURNAL_NOBODY);
     return rc;
 }
 
@@ -533,6 +535,14 @@ int grp_write_error(struct grp_shard *shard, const struct brk_journal_writer *wr
                : sti_err_set(err, STI_E_UNAVAILABLE, "not stored: %.200s", writer->err.msg);
 }
 
+/* The client of a call. For an internal call, it is the one that has caused the write. */
+static uint64_t payer_of(const struct grp_shard *shard, const struct sti_group_call *call)
+{
+    const struct grp_group *group =
+        call->request == NULL ? grp_find(&shard->groups, call->group) : NULL;
+    return group != NULL ? group->payer : ledger_owner_key(call->request);
+}
+
 static void write_done(struct grp_shard *shard)
 {
     struct sti_group_call *call = shard->sent, *next;
@@ -555,6 +565,7 @@ static void write_done(struct grp_shard *shard)
     }
     for (; call != NULL; call = next) {
         next = grp_call_state(call)->next;
+        (void)brk_journal_work_for(&shard->waiting, payer_of(shard, call));
         if (current) {
             grp_apply_call(shard, call, stored ? shard->writer.batch.entry.base_offset : -1,
                            sti_now_ms(shard->broker->host));
@@ -563,6 +574,7 @@ static void write_done(struct grp_shard *shard)
     }
     for (; groups != NULL; groups = next_group) { /* the list is empty after an unload */
         next_group = groups->sent_next;
+        (void)brk_journal_work_for(&shard->waiting, groups->payer);
         if (stored) {
             grp_set_stored(groups, groups->sent_epoch);
             struct grp_work work;
@@ -577,6 +589,7 @@ static void write_done(struct grp_shard *shard)
             grp_mark_dirty(shard, groups);
         }
     }
+    (void)brk_journal_work_for(&shard->waiting, BRK_JOURNAL_NOBODY);
 }
 
 void grp_flush(struct grp_shard *shard)
@@ -596,6 +609,7 @@ void grp_flush(struct grp_shard *shard)
             break;
         }
         int64_t now_ms = sti_now_ms(shard->broker->host);
+        uint64_t payer = shard->waiting.payer; /* nobody pays for the time of the disk */
         sti_batch_builder_reset(shard->writer.builder);
         int rc = fill_batch(shard, now_ms, &shard->writer.err);
         shard->write_generation = shard->generation;
@@ -605,6 +619,7 @@ void grp_flush(struct grp_shard *shard)
         if (ended) {
             write_done(shard);
         }
+        (void)brk_journal_work_for(&shard->waiting, payer);
     }
 }
 

@@ -3,6 +3,7 @@
 #define STREAMIT_BROKER_JOURNAL_JOURNAL_H
 
 #include "broker/partition/partition.h"
+#include "lib/base/turns.h"
 
 enum {
     BRK_JOURNAL_WAIT_US = 5000,       /* the pause before a load is tried again */
@@ -117,30 +118,77 @@ static inline bool brk_journal_is_appended(const struct brk_journal_writer *writ
 
 /* ---- queue.c --------------------------------------------------------------------------------- */
 
-enum { BRK_JOURNAL_LANES = 512 };
+enum { BRK_JOURNAL_LANES = 512, BRK_JOURNAL_CLIENTS = 2048, BRK_JOURNAL_NOBODY = 0 };
 
-/* The calls that wait for the strand of a coordinator. The caller sets the first four fields, and
- * zeroes the others. */
-struct brk_journal_queue {
-    const struct sti_host *host;
-    struct sti_strand *strand;
-    pthread_mutex_t *mu;                          /* protects `lanes`, `waiting` and `count` */
-    void (*ran)(struct brk_journal_queue *queue); /* runs on the strand, after some calls */
-    _Atomic uint64_t owners[BRK_JOURNAL_LANES];   /* of the lanes: see owner_slot */
-    struct brk_journal_lane {
-        struct sti_task *first, *last;
-        struct list_node node;
-    } lanes[BRK_JOURNAL_LANES];
-    struct list waiting;  /* the lanes that have calls, in the order of their turns */
-    uint32_t count;       /* the number of calls */
-    struct sti_task task; /* runs the calls */
-    _Atomic bool posted;  /* `task` is posted or running */
+/* The time that clients have used in all coordinators of a node. An owner is a ledger_owner_key. */
+struct brk_journal_time {
+    struct turns turns; /* the threads for heavy clients, and for lookups of offsets */
+    uint64_t nobody;    /* the owner of the node's own requests, which never wait */
+    _Atomic uint64_t owners[BRK_JOURNAL_CLIENTS], paid_us[BRK_JOURNAL_CLIENTS]; /* see owner_slot */
 };
 
-/* Run the task of a call on the strand. Clients take turns, and the calls of each keep their order.
- * @thread any @locks queue->mu held */
+/* The lifecycle of a zeroed struct. */
+void brk_journal_time_init(struct brk_journal_time *time, const struct sti_host *host);
+void brk_journal_time_fini(struct brk_journal_time *time);
+/* Charge work that a coordinator has passed to another thread. @thread any */
+void brk_journal_time_charge(struct brk_journal_time *time, uint64_t owner, uint64_t began_us,
+                             uint64_t now);
+
+/* The calls of one client that wait for a strand. @locks queue->mu, except for `paid_us` */
+struct brk_journal_lane {
+    struct sti_task *first, *last;
+    uint32_t count;
+    bool resting;
+    uint64_t owner;
+    uint64_t paid_us;      /* when its work on this strand is paid for. @thread the strand */
+    struct list_node node; /* in `waiting`, unless it has no calls or waits for a place */
+    struct brk_journal_queue *queue;
+    struct turn turn;
+    uint64_t placed_us;    /* when its place in time->turns ends; 0: it has none */
+    uint64_t served_us;    /* no waiting call has arrived before this time */
+    struct sti_task *mark; /* the last call that had arrived at `mark_us` */
+    uint64_t mark_us;
+};
+
+/* The calls that wait for the strand of a coordinator, and the time that their clients have used. */
+struct brk_journal_queue {
+    const struct sti_host *host;
+    struct brk_journal_time *time;
+    struct sti_strand *strand;
+    void (*ran)(struct brk_journal_queue *queue);
+    _Atomic bool busy;                          /* the strand must not end */
+    _Atomic uint64_t owners[BRK_JOURNAL_LANES]; /* of the lanes: see owner_slot */
+    pthread_mutex_t *mu;                        /* protects the fields from here to `posted` */
+    struct brk_journal_lane lanes[BRK_JOURNAL_LANES];
+    struct list waiting;                 /* lanes, in the order of their turns */
+    uint32_t count;                      /* the number of calls */
+    bool posted;                         /* `task` is posted or running */
+    struct sti_task task;                /* runs the calls */
+    struct sti_timer timer;              /* ends a rest */
+    uint64_t timer_us;                   /* its due time until its task runs, else BRK_NEVER */
+    uint64_t payer, began_us;            /* the owner for which the strand works, and since when */
+    const struct brk_journal_lane *last; /* the last one that has paid */
+    uint64_t last_active_us, others_active_us; /* until when it and any other one are active */
+};
+
+/* Initialize a zeroed queue and its strand. `ran` runs on the strand, after some calls. */
+void brk_journal_queue_init(struct brk_journal_queue *queue, struct brk_journal_time *time,
+                            struct sti_strand *strand, pthread_mutex_t *mu,
+                            void (*ran)(struct brk_journal_queue *queue));
+/* Run the task of a call on the strand, at the cost of its client. Clients take turns, and the
+ * calls of each keep their order. @thread any @locks queue->mu held */
 void brk_journal_enqueue(struct brk_journal_queue *queue, const struct sti_request *request,
                          struct sti_task *task);
+/* Like brk_journal_enqueue, but on this thread unless the client must wait. `ran` may not follow.
+ * @return false if the strand is busy; nothing has happened then @thread any @locks none */
+bool brk_journal_try_run(struct brk_journal_queue *queue, const struct sti_request *request,
+                         struct sti_task *task);
+/* Charge the time from now on to an owner, or to BRK_JOURNAL_NOBODY. For work outside of a call.
+ * @return the previous payer, which the caller must restore @thread the strand */
+uint64_t brk_journal_work_for(struct brk_journal_queue *queue, uint64_t owner);
+/* True if a call of an owner that has arrived before `at_us` may still be waiting.
+ * @thread any @locks none */
+bool brk_journal_is_behind(struct brk_journal_queue *queue, uint64_t owner, uint64_t at_us);
 
 /* ---- backlog.c: on the strand of the coordinator --------------------------------------------- */
 

@@ -449,64 +449,12 @@ static void a_missing_topic_is_authorized_like_a_hidden_one(void **state)
     assert_int_not_equal(checks, 0);
 }
 
-static void small_calls_that_search_a_large_group_have_a_rate(void **state)
-{
-    static const uint8_t id[16];
-    struct fixture *fix = *state;
-    struct member a, b, unknown;
-    struct offsets o;
-    fix->conf.groups.match_steps_per_client_per_s = 10000;
-    fix_restart(fix);
-    member_init(&a, "");
-    member_init(&b, "");
-    member_init(&unknown, "");
-    form(fix, &a, &b);
-    const struct broker *broker = fix->self;
-    struct grp_group *group = grp_find(&broker->groups->shards['g' % 2]->groups, "g");
-    for (int i = 0; i < 4000; i++) {
-        assert_true(grp_pending_add(group, "unused", GRP_NEVER, NULL));
-    }
-    snprintf(unknown.id, sizeof unknown.id, "none");
-    assert_int_equal(call(fix, &unknown, STI_CLASSIC_LEAVE), STI_E_UNKNOWN_MEMBER);
-    assert_int_equal(call(fix, &unknown, STI_CLASSIC_LEAVE), STI_E_THROTTLED);
-    assert_int_equal(call(fix, &b, STI_CLASSIC_LEAVE), STI_OK);
-    assert_non_null(grp_topic_put(group, "t", id, 10000, NULL));
-    offsets_init(&o, STI_GROUP_DELETE_OFFSETS, "g", NULL);
-    offsets_add(&o, "t", 0, 0);
-    o.call.request = &a.request;
-    assert_int_equal(fix->vt->group_call(fix->self, &o.call, NULL), STI_OK);
-    flag_wait(&o.done, 1);
-    assert_int_equal(o.call.status, STI_E_THROTTLED);
-}
-
-/* Each of them can make the coordinator refresh the topics of the group. */
-static void a_repeated_sync_pays_for_the_topics_of_its_group(void **state)
-{
-    static const uint8_t id[16];
-    struct fixture *fix = *state;
-    struct member a, b;
-    fix->conf.groups.match_steps_per_client_per_s = 10000;
-    fix_restart(fix);
-    assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
-    member_init(&a, "");
-    member_init(&b, "");
-    form(fix, &a, &b);
-    const struct broker *broker = fix->self;
-    struct grp_group *group = grp_find(&broker->groups->shards['g' % 2]->groups, "g");
-    struct grp_topic *topic = grp_topic_put(group, "t", id, 10000, NULL);
-    assert_non_null(topic);
-    topic->partitions[0].offset = 0;
-    assert_int_equal(call(fix, &b, STI_CLASSIC_SYNC), STI_OK);
-    assert_int_equal(call(fix, &b, STI_CLASSIC_SYNC), STI_E_THROTTLED);
-}
-
 int main(void)
 {
     const struct CMUnitTest tests[] = {
         TEST(a_commit_in_a_transaction_needs_only_the_generation),
         TEST(a_restart_keeps_the_generation_and_gives_a_full_session),
         TEST(members_that_do_not_join_or_sync_are_removed),
-        TEST(a_repeated_sync_pays_for_the_topics_of_its_group),
         TEST(an_id_that_is_never_used_expires),
         TEST(a_static_member_keeps_its_new_id_over_a_restart),
         TEST(a_static_member_that_returns_before_the_sync_starts_a_rebalance),
@@ -517,7 +465,6 @@ int main(void)
         TEST(the_leader_pays_for_reading_the_assignments),
         TEST(an_assignment_adds_no_topic_at_the_cost_of_a_member),
         TEST(a_missing_topic_is_authorized_like_a_hidden_one),
-        TEST(small_calls_that_search_a_large_group_have_a_rate),
         TEST(members_of_another_protocol_type_keep_their_offsets),
         TEST_FIRST_LEVEL(a_zero_byte_in_metadata_needs_the_feature_level),
         TEST_FIRST_LEVEL(classic_groups_need_the_feature_level)};

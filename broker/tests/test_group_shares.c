@@ -427,7 +427,6 @@ static void a_listing_does_not_pay_for_hidden_groups(void **state)
     struct offsets o[3];
     char name[16];
     fix->conf.groups.query_bytes_per_client_max = 10000;
-    fix->conf.groups.match_steps_per_client_per_s = 1000;
     fix_restart(fix);
     struct broker *broker = fix->self;
     broker->limits->auth.vtable = &guard.iface;
@@ -447,8 +446,6 @@ static void a_listing_does_not_pay_for_hidden_groups(void **state)
         assert_int_equal(o[i].call.status, STI_OK);
     }
     assert_int_equal(run_as(fix, &bob, STI_GROUP_LIST, NULL, NULL), STI_OK);
-    assert_int_equal(run_as(fix, &eve, STI_GROUP_LIST, NULL, NULL), STI_OK);
-    assert_int_equal(run_as(fix, &eve, STI_GROUP_LIST, NULL, NULL), STI_E_THROTTLED);
 }
 
 static void the_lookups_of_a_client_are_limited(void **state)
@@ -532,9 +529,10 @@ static void a_search_takes_the_turns_of_its_client_until_its_deadline(void **sta
 static void the_start_offsets_of_a_deleted_group_do_not_reach_its_successor(void **state)
 {
     struct fixture *fix = *state;
-    struct turns *turns = &((struct broker *)fix->self)->requests->searching;
+    struct turns *turns = &((struct broker *)fix->self)->groups->time.turns;
     struct turn turn = {.task.run = keep_turn, .owner = ledger_owner_key(&eve)};
     struct reader r;
+    turns->per_owner_max = 1;
     assert_int_equal(fix_create(fix, "t", 8, NULL, NULL), STI_OK);
     turns_enter(turns, &turn);
     reader_init(&r, "g", "t");
@@ -736,41 +734,6 @@ static void a_commit_with_many_rows_leaves_the_callers_thread(void **state)
     assert_int_equal(flag_get(&o.done), 0);
     flag_wait(&o.done, 1);
     assert_int_equal(o.call.status, STI_E_UNKNOWN_MEMBER);
-}
-
-static void large_calls_have_a_rate(void **state)
-{
-    enum { ROWS = 200 };
-    struct fixture *fix = *state;
-    struct sti_group_row *rows[ROWS];
-    struct reader member, late;
-    struct offsets o;
-    fix->conf.groups.match_steps_per_client_per_s = ROWS * GRP_ROW_STEPS / 3;
-    fix_restart(fix);
-    assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
-    assert_int_equal(join_as(fix, &member, &eve, "e", "t"), STI_OK);
-    reader_await(fix, &member, 1);
-    for (int i = 0; i < 4; i++) {
-        offsets_init(&o, i % 2 == 0 ? STI_GROUP_OFFSETS : STI_GROUP_COMMIT, "g", NULL);
-        offsets_add(&o, "t", 0, 1);
-        for (int k = 0; k < ROWS; k++) {
-            rows[k] = &o.rows[0];
-        }
-        o.call.rows = rows;
-        o.call.row_count = ROWS;
-        o.call.request = i == 3 ? &bob : &eve;
-        assert_int_equal(offsets_run(fix, &o), i == 0 || i == 3 ? STI_OK : STI_E_THROTTLED);
-        assert_true(o.call.status == STI_OK || o.call.retry_after_ms > 0);
-    }
-    assert_int_equal(run_as(fix, &eve, STI_GROUP_LIST, NULL, NULL), STI_E_THROTTLED);
-    assert_int_equal(join_as(fix, &late, &eve, "c", "t"), STI_E_THROTTLED);
-    member.epoch--;
-    assert_int_equal(reader_poll(fix, &member), STI_E_THROTTLED);
-    assert_int_equal(commit_as(fix, &eve, "g", 0, NULL), STI_OK); /* small calls are free */
-    assert_int_equal(run_as(fix, &eve, STI_GROUP_DESCRIBE, "g", NULL), STI_OK);
-    virtual_host_run(vh, 2 * TICK_US);
-    assert_int_equal(run_as(fix, &eve, STI_GROUP_LIST, NULL, NULL), STI_OK);
-    assert_int_equal(reader_poll(fix, &member), STI_OK);
 }
 
 static void a_large_shard_pauses_between_searches_for_cancelled_polls(void **state)
@@ -989,7 +952,6 @@ int main(void)
         TEST(clients_share_the_series_of_lag_and_only_a_large_one_waits),
         TEST(tombstones_count_while_they_wait),
         TEST_FIRST_LEVEL(owners_take_turns_and_a_group_keeps_its_order),
-        TEST(large_calls_have_a_rate),
         TEST(a_large_shard_pauses_between_searches_for_cancelled_polls),
         TEST(a_client_with_many_queued_commits_is_throttled),
         TEST_FIRST_LEVEL(a_large_group_that_keeps_changing_lets_commits_pass),

@@ -860,18 +860,6 @@ static void a_read_of_offsets_repeats_little_metadata(void **state)
     }
 }
 
-static void descriptions_of_some_dozen_partitions_have_a_rate(void **state)
-{
-    struct fixture *fix = *state;
-    struct offsets o;
-    fix->conf.groups.match_steps_per_client_per_s = 10000;
-    fix_restart(fix);
-    assert_int_equal(fix_create(fix, "t", 32, NULL, NULL), STI_OK);
-    assert_int_equal(commit(fix, NULL, 31, 0), STI_OK);
-    assert_int_equal(operate(fix, &o, STI_GROUP_DESCRIBE), STI_OK);
-    assert_int_equal(operate(fix, &o, STI_GROUP_DESCRIBE), STI_E_THROTTLED);
-}
-
 enum { FLOOD = 16 };
 static struct offsets descriptions[FLOOD + 1];
 static uint32_t described;
@@ -959,7 +947,6 @@ int main(void)
         TEST(a_repeated_listing_does_not_check_hidden_groups),
         TEST(a_lookup_of_start_offsets_needs_query_memory),
         TEST(a_read_of_offsets_repeats_little_metadata),
-        TEST(descriptions_of_some_dozen_partitions_have_a_rate),
         TEST(the_responses_to_descriptions_take_turns),
         TEST(a_reset_is_small_enough_to_be_replicated),
         TEST(joins_wait_while_many_removals_are_not_stored),

@@ -282,7 +282,9 @@ static bool fill_batch(struct txn_shard *shard)
     }
     while (changes && has_room(shard) && (node = brk_backlog_next(&shard->backlog)) != NULL) {
         struct txn *txn = STI_CONTAINER_OF(node, struct txn, unstored);
+        uint64_t payer = brk_journal_work_for(&shard->requests, txn_owner_key(txn));
         add_record(shard, txn, &shard->writing);
+        (void)brk_journal_work_for(&shard->requests, payer);
         brk_backlog_charge(&shard->backlog, txn_record_len(txn));
     }
     LIST_FOR_EACH_SAFE (request, &shard->waiting, struct txn_request, node) {
@@ -318,7 +320,10 @@ static void write_done(struct txn_shard *shard)
         answer(request);
     }
     for (struct list_node *node; (node = list_pop_front(&shard->writing)) != NULL;) {
-        txn_send_markers(shard, STI_CONTAINER_OF(node, struct txn, unstored));
+        struct txn *txn = STI_CONTAINER_OF(node, struct txn, unstored);
+        uint64_t payer = brk_journal_work_for(&shard->requests, txn_owner_key(txn));
+        txn_send_markers(shard, txn);
+        (void)brk_journal_work_for(&shard->requests, payer);
     }
 }
 
@@ -342,7 +347,7 @@ void txn_task_end(struct txn_shard *shard)
     }
     if (shard->ending && !shard->writer.busy && shard->load.part == NULL &&
         shard->deliveries == 0 && shard->timer_us == BRK_NEVER &&
-        !atomic_load(&shard->requests.posted)) {
+        !atomic_load(&shard->requests.busy)) {
         broker->host->strand_fini(broker->host->ctx, &shard->strand);
         sti_work_end(broker->transactions->pending);
     }
@@ -524,8 +529,6 @@ struct txn_shard *txn_shard_get(struct broker *broker, int32_t index)
     shard->broker = broker;
     shard->index = index;
     shard->backlog.broker = broker;
-    shard->requests = (struct brk_journal_queue){
-        .host = host, .strand = &shard->strand, .mu = &all->mu, .ran = requests_ran};
     shard->check_task.run = check_run;
     shard->end_task.run = end_run;
     shard->timer.task.run = timer_run;
@@ -534,7 +537,8 @@ struct txn_shard *txn_shard_get(struct broker *broker, int32_t index)
     shard->load =
         (struct brk_journal_load){.strand = &shard->strand, .replay = replay, .done = loaded};
     host->random(host->ctx, shard->secret, sizeof shard->secret);
-    host->strand_init(host->ctx, &shard->strand);
+    brk_journal_queue_init(&shard->requests, &broker->groups->time, &shard->strand, &all->mu,
+                           requests_ran);
     sti_work_begin(all->pending);
     all->shards[index] = shard;
     return shard;
