@@ -32,8 +32,8 @@ streamit_bench_program(storage streamit_batch streamit_test_host ${CMAKE_DL_LIBS
 
 # All that run.py needs besides `programs`.
 add_custom_target(bench_tools)
-add_dependencies(bench_tools fill raw_call raw_cpu raw_disk raw_grpc raw_kafka raw_open raw_paced raw_peer raw_sleep raw_tcp
-                 raw_transactions raw_write raw_zstd)
+add_dependencies(bench_tools fill raw_call raw_cpu raw_disk raw_grpc raw_kafka raw_open raw_paced raw_peer raw_replicas
+                 raw_sleep raw_tcp raw_transactions raw_write raw_zstd)
 
 streamit_test(bench_programs LABELS unit release COMMAND tests/test_run.py)
 streamit_test(bench_round LABELS integration release bench COMMAND tests/test_run.py --round)
