@@ -303,6 +303,22 @@ const struct cat_topic *cat_next(const struct cat_image *image, struct cat_curso
     return NULL;
 }
 
+/* A page is read from its end, because a deletion moves topics towards its start. */
+const struct cat_topic *cat_next_since(const struct cat_image *image, uint64_t since,
+                                       struct cat_cursor *at)
+{
+    for (; at->page < CAT_PAGES; at->page++, at->slot = 0) {
+        const struct cat_page *page = image->listed[at->page];
+        uint32_t left = page == NULL || page->index <= since ? 0 : page->count;
+        left = at->slot > 0 && at->slot - 1 < left ? at->slot - 1 : left;
+        if (left > 0) {
+            at->slot = left;
+            return page->slots[left - 1].topic;
+        }
+    }
+    return NULL;
+}
+
 uint32_t cat_replicas_on(const struct cat_image *image, int32_t node)
 {
     struct cat_cursor at = {0};

@@ -215,6 +215,10 @@ struct cat_cursor {
 /* Iterate over the topics in no particular order. Start with a zeroed cursor. Returns NULL after
  * the last topic. */
 const struct cat_topic *cat_next(const struct cat_image *image, struct cat_cursor *at);
+/* Like cat_next, but it may leave out topics that were created up to the metadata index `since`. The
+ * cursor stays valid in later images: it may then repeat a topic, and misses only new ones. */
+const struct cat_topic *cat_next_since(const struct cat_image *image, uint64_t since,
+                                       struct cat_cursor *at);
 /* Call `changed` for each topic that differs between two images, deleted topics first. A topic
  * whose ID was used again counts as deleted, and its successor as new.
  * @param before   NULL stands for an empty image

@@ -200,12 +200,12 @@ static uint64_t expire_pending(struct grp_group *group, uint64_t now)
 }
 
 uint64_t grp_classic_tick(struct grp_shard *shard, struct grp_group *group, uint64_t now,
-                          bool grace, const struct sti_err *not_serving)
+                          const struct sti_err *not_serving)
 {
     struct grp_classic *classic = group->classic;
     struct sti_err not_stored;
     uint64_t due = expire_pending(group, now);
-    if (grace) {
+    if (not_serving != NULL) {
         grp_classic_restart(group, now);
     }
     bool sync_is_over = classic->phase != GRP_JOINING && classic->phase_due_us <= now;

@@ -355,7 +355,7 @@ static void make_past(struct grp_group *group, struct grp_subscription *s,
     free(s->matches); /* a past subscription tracks no topics */
     s->matches = NULL;
     s->match_count = s->match_capacity = 0;
-    s->checked_index = 0;
+    s->checked_index = s->search.began_index = 0;
     grp_charge_set(&s->charge, payer, grp_subscription_cost(s->len, s->topic_count));
     group->past_epoch = grp_next_epoch(group);
 }

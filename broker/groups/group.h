@@ -48,6 +48,13 @@ struct grp_classic_member;
 enum grp_assignor { GRP_ASSIGNOR_DEFAULT, GRP_ASSIGNOR_UNIFORM, GRP_ASSIGNOR_RANGE, GRP_ASSIGNORS };
 extern const char *const grp_assignor_names[GRP_ASSIGNORS];
 
+/* A search for the topics that patterns or a regular expression match. It runs in slices. */
+struct grp_search {
+    uint64_t began_index; /* the metadata index at its start; 0: none is in progress */
+    uint64_t since_index; /* the `checked_index` at its start */
+    uint32_t page, slot;  /* its cursor in the catalog */
+};
+
 /* A list of topic names and patterns, shared by all members with that list. It outlives its last
  * member, so that the group skips no records of a matching topic that is created later. */
 struct grp_subscription {
@@ -61,6 +68,7 @@ struct grp_subscription {
     uint64_t since_index;   /* metadata index of the first use; 0: not known yet */
     uint64_t checked_index; /* topics created up to this metadata index were matched */
     uint64_t searched_index, searched_us; /* when all topics were last matched */
+    struct grp_search search;
     uint32_t match_count, match_capacity;
     struct grp_topic **matches; /* the matching topics, sorted by name */
     uint32_t *topic_indexes;    /* the index of each match in the plugin's input */
@@ -80,6 +88,7 @@ struct grp_member {
     struct grp_subscription *subscription;
     struct grp_classic_member *classic; /* in a classic group, in the place of `subscription` */
     uint64_t session_due_us;            /* deadline for the next poll */
+    uint64_t excused_us;                /* `session_due_us` after the last pause of the process */
     uint64_t revoke_due_us; /* deadline for releasing revoked partitions, or GRP_NEVER */
     char *id, *instance_id, *client_id, *host;
     struct grp_charge charge;

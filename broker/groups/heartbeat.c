@@ -22,6 +22,7 @@ struct beat {
     struct grp_group *group;
     struct grp_member *member; /* NULL for a new one */
     struct sti_group_poll *call, view;
+    const struct sti_group_heartbeat *fields; /* those of the call; none if it pauses */
     const char **topics; /* the array of the view, if the subscription may change */
     char *regex;         /* the entry for a new regular expression */
     enum grp_assignor assignor;
@@ -93,10 +94,8 @@ static int regex_entry(struct beat *beat, const char *text, struct sti_err *err)
 {
     const char *principal = beat->call->request == NULL ? "" : beat->call->request->principal;
     struct grp_regex *regex;
-    if (strlen(text) > GRP_REGEX_MAX || strchr(text, GRP_REGEX_MARK) != NULL) {
-        return sti_err_set(err, STI_E_CONFIG,
-                           "a regular expression has at most %d bytes, and no line breaks",
-                           GRP_REGEX_MAX);
+    if (strchr(text, GRP_REGEX_MARK) != NULL) {
+        return sti_err_set(err, STI_E_CONFIG, "a regular expression must not have line breaks");
     }
     int rc = grp_regex_new(text, &regex, err);
     grp_regex_free(regex);
@@ -122,10 +121,9 @@ static bool is_name(const char *name)
 /* Set the topics of the view. The names and the regular expression change independently. */
 static int view_subscribe(struct beat *beat, struct sti_err *err)
 {
-    const struct sti_group_poll *call = beat->call;
-    const char *regex = call->heartbeat->regex;
+    const char *regex = beat->fields->regex;
     const struct grp_subscription *old = is_known(beat) ? beat->member->subscription : NULL;
-    if (old != NULL && call->topics == NULL) {
+    if (old != NULL && beat->view.topics == NULL) {
         beat->view.topics = (const char *const *)old->topics;
         beat->view.topic_count = old->topic_count;
         if (regex == NULL) {
@@ -158,7 +156,7 @@ static int view_subscribe(struct beat *beat, struct sti_err *err)
 
 static int assignor_find(struct beat *beat, struct sti_err *err)
 {
-    const char *name = beat->call->heartbeat->assignor;
+    const char *name = beat->fields->assignor;
     beat->assignor = name == NULL && is_known(beat) ? beat->member->assignor : GRP_ASSIGNOR_DEFAULT;
     if (name == NULL || name[0] == '\0') {
         return STI_OK;
@@ -203,7 +201,7 @@ static void mark_owned(const struct beat *beat, bool reported)
 
 static bool rack_differs(const struct beat *beat)
 {
-    const char *rack = beat->call->heartbeat->rack, *old = beat->member->rack;
+    const char *rack = beat->fields->rack, *old = beat->member->rack;
     return rack != NULL && strncmp(rack, old == NULL ? "" : old, GRP_NAME_MAX) != 0;
 }
 
@@ -215,7 +213,7 @@ static void member_update(const struct beat *beat)
     bool pauses = beat->call->member_epoch == STI_MEMBER_PAUSES;
     if (rack_differs(beat) || member->assignor != beat->assignor || member->paused != pauses) {
         if (rack_differs(beat)) {
-            grp_set_rack(member, beat->call->heartbeat->rack);
+            grp_set_rack(member, beat->fields->rack);
         }
         group->stale = group->stale || member->assignor != beat->assignor;
         member->assignor = beat->assignor;
@@ -231,7 +229,7 @@ static int view_run(struct beat *beat, struct grp_times times, const char *new_i
 {
     struct sti_group_poll *call = beat->call;
     const struct grp_member *old = beat->member;
-    if (old != NULL && call->rebalance_timeout_ms == 0) {
+    if (old != NULL && (call->rebalance_timeout_ms == 0 || call->member_epoch < 0)) {
         times.rebalance_ms = old->rebalance_ms;
     }
     bool rewrites = old != NULL && (rack_differs(beat) || old->assignor != beat->assignor ||
@@ -283,7 +281,7 @@ static void respond(const struct beat *beat, uint64_t now)
     struct grp_shard *shard = beat->shard;
     struct grp_group *group = beat->group;
     struct grp_member *member = beat->member;
-    bool searches = beat->regex != NULL;
+    bool searches = beat->regex != NULL && member->subscription->checked_index == 0;
     if (member->poll != NULL) {
         grp_poll_end(shard, member, STI_OK, NULL);
     }
@@ -328,7 +326,8 @@ int grp_heartbeat(struct grp_shard *shard, struct grp_group *group, struct sti_g
                   const struct grp_times *times, const char *new_id, struct ledger_account *payer,
                   struct sti_err *err)
 {
-    struct beat beat = {.shard = shard, .group = group, .call = call};
+    static const struct sti_group_heartbeat unchanged = {.struct_size = sizeof unchanged};
+    struct beat beat = {.shard = shard, .group = group, .call = call, .fields = call->heartbeat};
     beat.view = (struct sti_group_poll){.struct_size = sizeof beat.view,
                                         .request = call->request,
                                         .group = call->group,
@@ -337,6 +336,10 @@ int grp_heartbeat(struct grp_shard *shard, struct grp_group *group, struct sti_g
                                         .topics = call->topics,
                                         .topic_count = call->topic_count,
                                         .heartbeat = call->heartbeat};
+    if (call->member_epoch == STI_MEMBER_PAUSES) { /* it is free, so it changes nothing else */
+        beat.fields = &unchanged;
+        beat.view.topics = NULL;
+    }
     if (group->classic != NULL && (group->member_count > 0 || call->member_epoch != 0)) {
         return sti_err_set(err, STI_E_PRECONDITION, "group %.80s uses the classic protocol",
                            group->name);

@@ -1,8 +1,10 @@
-/* regex.h -- matches topic names against the regular expression of a KIP-848 member, with PCRE2.
+/* regex.h -- matches names against a client's regular expression.
  *
- * An expression has RE2's syntax and must match the whole name. PCRE2 backtracks, so the work is
- * limited for each name and for each search through all topics (decision 0078). Never call this on
- * a network thread.
+ * An expression has RE2's syntax and must match the whole name, byte by byte. It is compiled to a
+ * small program. A match follows all paths of the program at once (Thompson: "Regular expression
+ * search algorithm", 1968), so it runs each instruction at most once for each byte of the name.
+ *
+ * No call takes much more than a millisecond, whatever the expression (decision 0078).
  */
 #ifndef STREAMIT_BROKER_GROUPS_REGEX_H
 #define STREAMIT_BROKER_GROUPS_REGEX_H
@@ -14,14 +16,15 @@
 
 struct grp_regex;
 
-/* Compile an expression for one search. `text` is borrowed until grp_regex_free.
- * @return STI_OK, STI_E_CONFIG, STI_E_NO_MEMORY */
+/* Compile an expression. One thread at a time may use the result.
+ * @return STI_OK, STI_E_CONFIG (not valid, or too large), STI_E_NO_MEMORY */
 int grp_regex_new(const char *text, struct grp_regex **out, struct sti_err *err);
 /* NULL is allowed. */
 void grp_regex_free(struct grp_regex *regex);
-/* @return STI_OK, STI_E_CONFIG (a limit on the work is exceeded), STI_E_NO_MEMORY */
-int grp_regex_match(struct grp_regex *regex, const char *topic, bool *matches, struct sti_err *err);
-/* The work so far, in the unit of grp_patterns.steps. NULL has done none. */
+/* @param name  has no control characters
+ * @return STI_OK, STI_E_CONFIG (too much work, which needs a program of over 1,000 instructions) */
+int grp_regex_match(struct grp_regex *regex, const char *name, bool *matches, struct sti_err *err);
+/* The work so far, with the compilation, in the unit of grp_patterns.steps. NULL has done none. */
 uint64_t grp_regex_steps(const struct grp_regex *regex);
 
 #endif /* STREAMIT_BROKER_GROUPS_REGEX_H */

@@ -4,7 +4,7 @@
  * while there are groups. Each tick also checks the leadership and the topics.
  *
  * A session must not expire while its member cannot reach the coordinator. So all sessions restart
- * after a pause of this process, and while the node is cut off from the cluster.
+ * while the node is cut off from the cluster, and after a pause of this process: see excuse_pause.
  */
 #include "broker/groups/shard.h"
 
@@ -14,6 +14,7 @@
 
 #include "broker/groups/regex.h"
 #include "broker/users/users.h"
+#include "lib/base/owner_key.h"
 
 enum {
     LATE_US = 500000,  /* a timer that is this late indicates a pause of the process */
@@ -24,7 +25,8 @@ enum {
     DAY_MS = 86400000,
     /* The work of matching, in steps of a pattern: to visit a topic, and to find one by name. */
     VISIT_STEPS = 8,
-    FIND_STEPS = 64
+    FIND_STEPS = 64,
+    SLICE_STEPS = 1 << 17 /* that the searches of one client take in a tick */
 };
 
 /* ---- roles --------------------------------------------------------------------------------- */
@@ -209,77 +211,120 @@ static int add_match(struct grp_group *group, const struct grp_member *member,
     return topic != NULL && grp_match_add(member->subscription, topic) ? STI_OK : STI_E_NO_MEMORY;
 }
 
-/* Add the new topics that match the regular expression of a member, and that it may describe.
- * @return as match_topics */
-static int find_regex_matches(struct grp_shard *shard, struct grp_group *group,
-                              const struct grp_member *member, const struct cat_image *image,
-                              struct sti_err *err)
+/* Check that a topic matches the regular expression of a member, and that it may describe the topic.
+ * @param regex  is compiled when it is first needed */
+static int match_regex(struct broker *broker, const struct grp_member *member,
+                       const struct sti_request *request, const char *topic,
+                       struct grp_regex **regex, bool *matches, struct sti_err *err)
 {
-    const struct grp_subscription *s = member->subscription;
+    if (sti_topic_is_internal(topic) ||
+        !brk_is_authorized(broker, request, STI_OP_DESCRIBE, STI_RESOURCE_TOPIC, topic)) {
+        return STI_OK;
+    }
+    int rc =
+        *regex != NULL ? STI_OK : grp_regex_new(grp_regex_of(member->subscription), regex, err);
+    return rc == STI_OK ? grp_regex_match(*regex, topic, matches, err) : rc;
+}
+
+/* Compare the next slice of the new topics with the patterns and the regular expression of a member.
+ * @param work  out: the steps @return as match_topics; STI_E_THROTTLED: topics are left */
+static int search_slice(struct grp_shard *shard, struct grp_group *group,
+                        const struct grp_member *member, struct grp_patterns *patterns,
+                        const struct cat_image *image, uint64_t *work, struct sti_err *err)
+{
+    struct grp_subscription *s = member->subscription;
     const struct sti_request request = grp_member_request(member);
-    const struct cat_topic *cat = NULL;
-    struct cat_cursor at = {0};
-    struct grp_regex *regex;
-    uint64_t steps = 0;
-    int rc = grp_regex_new(grp_regex_of(s), &regex, err);
-    while (rc == STI_OK && (cat = cat_next(image, &at)) != NULL) {
-        bool matches = false;
+    struct cat_cursor at = {s->search.page, s->search.slot};
+    bool has_regex = grp_regex_of(s) != NULL;
+    const struct cat_topic *cat;
+    struct grp_regex *regex = NULL;
+    uint64_t steps = CAT_PAGES;
+    int rc = STI_OK;
+    *work = steps;
+    while (rc == STI_OK && (cat = cat_next_since(image, s->checked_index, &at)) != NULL) {
+        bool is_new = cat_created_index(cat) > s->checked_index;
+        bool matches = is_new && grp_patterns_match(patterns, cat->name);
         steps += VISIT_STEPS;
-        if (cat_created_index(cat) > s->checked_index && !sti_topic_is_internal(cat->name)) {
+        if (is_new && has_regex && !matches) {
             steps += FIND_STEPS;
-            rc = brk_is_authorized(shard->broker, &request, STI_OP_DESCRIBE, STI_RESOURCE_TOPIC,
-                                   cat->name)
-                     ? grp_regex_match(regex, cat->name, &matches, err)
-                     : STI_OK;
+            rc = match_regex(shard->broker, member, &request, cat->name, &regex, &matches, err);
         }
         if (matches) {
+            steps += FIND_STEPS;
             rc = add_match(group, member, cat, err);
         }
+        *work = steps + patterns->steps + grp_regex_steps(regex);
+        rc = rc == STI_OK && *work >= SLICE_STEPS ? STI_E_THROTTLED : rc;
     }
-    grp_charge_matching(shard->broker, &member->charge, steps + grp_regex_steps(regex));
+    s->search.page = at.page;
+    s->search.slot = at.slot;
     grp_regex_free(regex);
     return rc;
 }
 
-/* Add the matching topics to the subscription of a member, if its owner may spend the time.
- * Patterns are compared with new topics only. @return as match_topics */
-static int find_matches(struct grp_shard *shard, struct grp_group *group,
+/* Start a search with the topics that the subscription names. @return as match_topics */
+static int search_begin(struct grp_shard *shard, struct grp_group *group,
                         const struct grp_member *member, const struct cat_image *image,
                         struct sti_err *err)
 {
     struct grp_subscription *s = member->subscription;
-    bool has_regex = grp_regex_of(s) != NULL;
-    const struct cat_topic *cat = NULL;
-    struct grp_patterns patterns;
-    struct cat_cursor at = {0};
-    uint64_t steps = (uint64_t)s->topic_count * FIND_STEPS;
     int rc = STI_OK;
-    if (!grp_may_match(shard->broker, group, member)) {
-        return STI_E_THROTTLED;
-    }
-    if (has_regex && !shard->on_executor) { /* the timer does it */
-        grp_shard_schedule(shard, sti_now_us(shard->broker->host));
-        return STI_E_THROTTLED;
-    }
-    if (has_regex && s->checked_index == 0) { /* permissions may have been withdrawn */
+    s->search = (struct grp_search){.began_index = image->index, .since_index = s->checked_index};
+    /* Permissions may have been withdrawn. */
+    if (grp_regex_of(s) != NULL && s->checked_index == 0) {
         s->match_count = 0;
         s->searched_index = image->index;
         s->searched_us = sti_now_us(shard->broker->host);
     }
     for (uint32_t i = 0; rc == STI_OK && i < s->topic_count; i++) {
-        cat = cat_find(image, s->topics[i]);
+        const struct cat_topic *cat = cat_find(image, s->topics[i]);
         rc = cat == NULL ? STI_OK : add_match(group, member, cat, err);
     }
-    grp_patterns_init(&patterns, (const char *const *)s->topics, s->topic_count);
-    while (patterns.word_count > 0 && rc == STI_OK && (cat = cat_next(image, &at)) != NULL) {
-        steps += VISIT_STEPS;
-        if (cat_created_index(cat) > s->checked_index && grp_patterns_match(&patterns, cat->name)) {
-            steps += FIND_STEPS;
-            rc = add_match(group, member, cat, err);
-        }
+    return rc;
+}
+
+/* Begin or continue the search for the topics of a member, if its owner may spend the time. Patterns
+ * are compared with new topics only. @return as match_topics */
+static int find_matches(struct grp_shard *shard, struct grp_group *group,
+                        const struct grp_member *member, const struct cat_image *image,
+                        struct sti_err *err)
+{
+    struct grp_subscription *s = member->subscription;
+    const char *owner = grp_owner(&member->charge);
+    uint64_t *spent = &shard->search_steps[owner_slot(shard->searchers, GRP_SEARCHERS,
+                                                      owner_key(owner, strlen(owner)))];
+    uint64_t work = 0, now = sti_now_us(shard->broker->host);
+    bool has_regex = grp_regex_of(s) != NULL;
+    struct grp_patterns patterns;
+    if (!grp_may_match(shard->broker, group, member)) {
+        return STI_E_THROTTLED;
     }
-    grp_charge_matching(shard->broker, &member->charge, steps + patterns.steps);
-    return rc == STI_OK && has_regex ? find_regex_matches(shard, group, member, image, err) : rc;
+    if (*spent >= SLICE_STEPS || (has_regex && !shard->on_executor)) { /* the timer does it */
+        grp_shard_schedule(shard, now);
+        return STI_E_THROTTLED;
+    }
+    bool resumes = s->search.began_index != 0 && s->search.since_index == s->checked_index;
+    int rc = resumes ? STI_OK : search_begin(shard, group, member, image, err);
+    grp_patterns_init(&patterns, (const char *const *)s->topics, s->topic_count);
+    if (rc == STI_OK && (has_regex || patterns.word_count > 0)) {
+        rc = search_slice(shard, group, member, &patterns, image, &work, err);
+    }
+    uint64_t steps = work + (uint64_t)s->topic_count * FIND_STEPS;
+    *spent += work > 0 ? steps : 0;
+    grp_charge_matching(shard->broker, &member->charge, steps);
+    if (rc == STI_OK) {
+        s->checked_index = s->search.began_index;
+    }
+    if (rc != STI_E_THROTTLED) {
+        s->search.began_index = 0;
+    }
+    if (rc == STI_OK && s->checked_index < image->index) { /* topics may have changed meanwhile */
+        rc = STI_E_THROTTLED;
+    }
+    if (rc == STI_E_THROTTLED) {
+        grp_shard_schedule(shard, now);
+    }
+    return rc;
 }
 
 /* Update the matches of a member's subscription, and charge them to its owner. Nothing is compared
@@ -298,13 +343,16 @@ static int match_topics(struct grp_shard *shard, struct grp_group *group, struct
     if (rc == STI_OK) {
         s->checked_index = image->index;
     }
-    if (rc == STI_OK && !member->restored) {
-        rc = grp_check_room(&member->charge, member->charge.account, grp_member_cost(s), err);
+    if (rc != STI_OK && rc != STI_E_THROTTLED) {
+        return rc;
     }
-    if (rc == STI_OK) {
-        grp_charge_set(&member->charge, member->charge.account, grp_member_cost(s));
-        member->restored = false;
+    /* The matches of an unfinished search count too. */
+    if (!member->restored && grp_check_room(&member->charge, member->charge.account,
+                                            grp_member_cost(s), err) != STI_OK) {
+        return STI_E_RESOURCE_EXHAUSTED;
     }
+    grp_charge_set(&member->charge, member->charge.account, grp_member_cost(s));
+    member->restored = member->restored && rc != STI_OK;
     return rc;
 }
 
@@ -412,6 +460,12 @@ static void assign(struct grp_shard *shard, struct grp_group *group, const struc
                 STI_F_STR("group", group->name));
     }
     init_offsets(shard, group, image);
+    /* A topic can have grown since a search that took several ticks has found it. */
+    for (uint32_t t = 0; t < group->topic_count && !group->stale; t++) {
+        const struct grp_topic *topic = group->topics[t];
+        const struct cat_topic *cat = topic->subscribed ? cat_find(image, topic->name) : NULL;
+        group->stale = cat != NULL && topic->count < cat->partition_count;
+    }
     grp_work_end(broker, &work);
 }
 
@@ -526,17 +580,39 @@ void grp_evict_denied(struct grp_shard *shard, struct grp_group *group)
     }
 }
 
+/* Move the deadlines of a group after a tick that is `late_us` late. A busy node looks like a paused
+ * one, and clients can make it busy. So a session restarts only once without a call of its member.
+ * After that, and for all other deadlines, only the lost time is added. */
+static void excuse_pause(struct grp_group *group, uint64_t now, uint64_t late_us)
+{
+    uint64_t longest = now;
+    for (uint32_t i = 0; i < group->member_count; i++) {
+        struct grp_member *member = group->members[i];
+        uint64_t session = now + member->session_ms * UINT64_C(1000);
+        uint64_t rebalance = session + member->rebalance_ms * UINT64_C(1000);
+        bool is_silent = member->session_due_us == member->excused_us;
+        member->session_due_us = member->excused_us =
+            is_silent ? MIN(member->session_due_us + late_us, session) : session;
+        if (member->revoke_due_us != GRP_NEVER) {
+            member->revoke_due_us = MIN(member->revoke_due_us + late_us, rebalance);
+        }
+        longest = MAX(longest, rebalance);
+    }
+    if (group->classic != NULL && group->classic->phase_due_us != GRP_NEVER) {
+        group->classic->phase_due_us = MIN(group->classic->phase_due_us + late_us, longest);
+    }
+}
+
 /* Evict the members that have missed a deadline, and answer the polls that have timed out.
- * @param grace  members could not reach this node: restart all sessions
- * @param not_serving  the error for polls if the shard cannot serve, else NULL
+ * @param not_serving  the error for polls if the shard cannot serve, else NULL; sessions then restart
  * @return the next deadline in the group */
 static uint64_t check_timeouts(struct grp_shard *shard, struct grp_group *group, uint64_t now,
-                               bool grace, const struct sti_err *not_serving)
+                               const struct sti_err *not_serving)
 {
     uint64_t due = GRP_NEVER;
     for (uint32_t i = 0; i < group->member_count; i++) {
         struct grp_member *member = group->members[i];
-        if (grace) {
+        if (not_serving != NULL) {
             uint64_t session = now + member->session_ms * UINT64_C(1000);
             member->session_due_us = MAX(member->session_due_us, session);
             if (member->revoke_due_us != GRP_NEVER) {
@@ -666,7 +742,6 @@ static void tick(struct grp_shard *shard)
     int32_t leader;
     const struct sti_err *not_serving =
         grp_check_serving(shard, &leader, &err) == STI_OK ? NULL : &err;
-    bool grace = not_serving != NULL || now > shard->tick_due_us + LATE_US;
     const struct cat_image *image = cat_get(shard->broker->catalog);
     bool changed = image->index != shard->image_index;
     shard->image_index = image->index;
@@ -674,6 +749,10 @@ static void tick(struct grp_shard *shard)
     bool expires = now >= shard->expire_us;
     bool retries = now >= shard->moving_us;
     uint64_t visited = 0;
+    for (int i = 0; i < GRP_SEARCHERS; i++) {
+        atomic_store_explicit(&shard->searchers[i], 0, memory_order_relaxed);
+        shard->search_steps[i] = 0;
+    }
     if (atomic_exchange(&shard->cancels, false)) {
         grp_end_cancelled_polls(shard);
     }
@@ -683,9 +762,12 @@ static void tick(struct grp_shard *shard)
         if (expires && not_serving == NULL) {
             grp_evict_denied(shard, group);
         }
+        if (now > shard->tick_due_us + LATE_US) {
+            excuse_pause(group, now, now - shard->tick_due_us);
+        }
         uint64_t group_due = group->classic != NULL
-                                 ? grp_classic_tick(shard, group, now, grace, not_serving)
-                                 : check_timeouts(shard, group, now, grace, not_serving);
+                                 ? grp_classic_tick(shard, group, now, not_serving)
+                                 : check_timeouts(shard, group, now, not_serving);
         due = MIN(due, group_due);
         if (changed || group->stale || (group->moving > 0 && retries)) {
             grp_refresh(shard, group);

@@ -85,7 +85,7 @@ struct grp_work {
     char owner[LEDGER_OWNER_SIZE];
 };
 
-enum { GRP_ENDED_MAX = 64, GRP_VIEWS = 8 };
+enum { GRP_ENDED_MAX = 64, GRP_VIEWS = 8, GRP_SEARCHERS = 64 };
 
 /* The producers whose transactions may have ended. */
 struct grp_ended {
@@ -127,6 +127,9 @@ struct grp_shard {
     uint64_t image_index; /* the metadata index at the last tick */
     /* At metadata index `topics_index`, the newest topic was created at `topics_added`. */
     uint64_t topics_index, topics_added;
+    /* The steps that searches for topics have taken since the last tick began, by owner_slot. */
+    _Atomic uint64_t searchers[GRP_SEARCHERS];
+    uint64_t search_steps[GRP_SEARCHERS];
     struct grp_table groups;
     uint32_t queries; /* number of offset queries in progress */
     struct brk_journal_load load;
@@ -312,10 +315,10 @@ void grp_classic_advance(struct grp_shard *shard, struct grp_group *group);
 /* Give all members a full session, and the rebalance its full time. */
 void grp_classic_restart(struct grp_group *group, uint64_t now);
 /* Evict the members that have missed a deadline. @return the next deadline of a member
- * @param grace  members could not reach this node: restart all deadlines
- * @param not_serving  the error for waiting calls if the shard cannot serve, else NULL */
+ * @param not_serving  the error for waiting calls if the shard cannot serve, else NULL; all deadlines
+ * then restart */
 uint64_t grp_classic_tick(struct grp_shard *shard, struct grp_group *group, uint64_t now,
-                          bool grace, const struct sti_err *not_serving);
+                          const struct sti_err *not_serving);
 /* Fail the cancelled calls of a classic group with `err`. */
 void grp_classic_end_cancelled(struct grp_shard *shard, struct grp_group *group,
                                const struct sti_err *err);

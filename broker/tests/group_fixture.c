@@ -5,6 +5,7 @@
 #include <string.h>
 
 struct virtual_host *vh;
+struct virtual_node *vnode;
 unsigned expired_groups;
 
 static void on_log(void *arg, int32_t node_id, const char *event)
@@ -24,7 +25,8 @@ static int setup_after(void **state, int32_t last_end)
     vh = virtual_host_new(1);
     virtual_host_watch(vh, on_log, NULL);
     expired_groups = 0;
-    struct virtual_node *node = virtual_node_new(vh, &facts, "00000000000000000000000000000001");
+    struct virtual_node *node = vnode =
+        virtual_node_new(vh, &facts, "00000000000000000000000000000001");
     struct fixture *fix = fix_new_on(virtual_node_host(node, "broker"));
     virtual_node_provide(node, "storage_mmap", &fix->fs->vtable.iface, fix->fs);
     virtual_node_provide(node, "metadata", &fix->fm->vtable.iface, fix->fm);

@@ -41,6 +41,7 @@ struct offsets {
 };
 
 extern struct virtual_host *vh;
+extern struct virtual_node *vnode;
 extern unsigned expired_groups;
 
 int setup(void **state);

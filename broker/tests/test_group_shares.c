@@ -251,7 +251,7 @@ static void a_client_that_has_used_its_matching_time_delays_only_itself(void **s
 {
     struct fixture *fix = *state;
     struct reader first, delayed, other;
-    fix->conf.groups.match_steps_per_client_per_s = 10;
+    fix->conf.groups.match_steps_per_client_per_s = 50;
     fix_restart(fix);
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     assert_int_equal(join_as(fix, &first, &eve, "e", "*"), STI_OK); /* c, e, g: the same shard */

@@ -2,6 +2,7 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "broker/groups/regex.h"
 #include "broker/groups/shard.h"
 #include "group_fixture.h"
 
@@ -125,13 +126,136 @@ static void members_do_not_pause_faster_than_they_are_stored(void **state)
     assert_int_equal(reader_poll(fix, &r[1]), STI_OK);
 }
 
+static void a_pause_changes_nothing_else(void **state)
+{
+    struct sti_group_heartbeat all = {.struct_size = sizeof all, .regex = "(", .assignor = "none"};
+    struct reader r;
+    kafka_init(&r, "k");
+    r.call.instance_id = "i";
+    assert_int_equal(reader_poll(*state, &r), STI_OK);
+    r.epoch = STI_MEMBER_PAUSES;
+    r.call.heartbeat = &all;
+    assert_int_equal(reader_poll(*state, &r), STI_OK);
+}
+
+static void repeated_pauses_of_the_node_do_not_keep_a_dead_member(void **state)
+{
+    struct fixture *fix = *state;
+    struct reader r;
+    kafka_init(&r, "k");
+    assert_int_equal(reader_poll(fix, &r), STI_OK);
+    for (int i = 0; i < 6; i++) {
+        virtual_node_pause(vnode, true);
+        virtual_host_run(vh, i < 2 ? 2 * SESSION_US : 2 * TICK_US);
+        virtual_node_pause(vnode, false);
+        virtual_host_run(vh, 2 * TICK_US);
+        assert_true(i >= 2 || member_count(fix) == 1);
+    }
+    assert_int_equal(member_count(fix), 0);
+}
+
+static void a_search_in_slices_finds_all_topics_while_they_change(void **state)
+{
+    enum { TOPICS = 20 };
+    struct sti_group_heartbeat slow = {.struct_size = sizeof slow, .regex = "(.?){1000}"};
+    struct fixture *fix = *state;
+    const struct broker *broker = fix->self;
+    struct reader r;
+    char name[32];
+    for (int i = 0; i < TOPICS; i++) {
+        snprintf(name, sizeof name, "%030d", i);
+        assert_int_equal(fix_create(fix, name, 1, NULL, NULL), STI_OK);
+    }
+    kafka_init(&r, "k");
+    assert_int_equal(reader_poll(fix, &r), STI_OK);
+    struct grp_shard *shard = broker->groups->shards['g' % 2];
+    shard->rest_us = sti_now_us(broker->host) + TICK_US / 2;
+    r.call.heartbeat = &slow;
+    assert_int_equal(reader_poll(fix, &r), STI_OK);
+    const struct grp_subscription *s = grp_find(&shard->groups, "g")->members[0]->subscription;
+    assert_in_range(s->match_count, 1, TOPICS / 2);
+    assert_int_equal(fix_create(fix, "new", 1, NULL, NULL), STI_OK);
+    r.call.heartbeat = &heartbeat;
+    r.call.topics = NULL;
+    r.call.topic_count = 0;
+    reader_await(fix, &r, TOPICS + 1);
+}
+
+/* @return 1 if it matches, 0 if not, or an error */
+static int match(const char *text, const char *name)
+{
+    struct grp_regex *regex;
+    struct sti_err err;
+    bool matches = false;
+    int rc = grp_regex_new(text, &regex, &err);
+    if (rc == STI_OK) {
+        rc = grp_regex_match(regex, name, &matches, &err);
+        assert_true(grp_regex_steps(regex) < 400000);
+    }
+    grp_regex_free(regex);
+    return rc == STI_OK ? matches : rc;
+}
+
+static void regular_expressions_match_whole_names(void **state)
+{
+    static const char *const rows[][3] = {/* the expression, a match, another name */
+                                          {"orders-.*", "orders-", "orders"},
+                                          {"(^a$)|(^b.*)|c", "bc", "ac"},
+                                          {"a|", "", "aa"},
+                                          {"(?:ab){2,3}?c", "abababc", "abc"},
+                                          {"(a|b+){2,}x{0}", "abba", "abx"},
+                                          {"a{,2}b{", "a{,2}b{", "ab"},
+                                          {"(a(?i)b|c)d", "Cd", "CD"},
+                                          {"(?i)[^a](?-i:b)", "bb", "Ab"},
+                                          {"(?P<a>t)(?<b>u)+", "tuu", "t"},
+                                          {"[]a-c-]+[^[:^alpha:]x]", "]b-y", "ax"},
+                                          {"\\Q(a+\\E+\\.\\_", "(a++._", "(aa._"},
+                                          {"\\A\\d\\B\\w+\\b\\W\\S\\z", "1a_-b", "1a_bb"},
+                                          {"\\pL\\p{Lu}\\P{^N}\\PL", "aB1-", "ab1-"},
+                                          {"\\x{74}\\x74\\164\\C", "tttt", "ttt"},
+                                          {"a^b|a$b|(a*)*", "aa", "ab"}};
+    (void)state;
+    for (size_t i = 0; i < sizeof rows / sizeof rows[0]; i++) {
+        assert_int_equal(match(rows[i][0], rows[i][1]), 1);
+        assert_int_equal(match(rows[i][0], rows[i][2]), 0);
+    }
+}
+
+static void regular_expressions_have_the_syntax_of_re2_and_bounded_work(void **state)
+{
+    char wrong[] =
+        "( ) [ [a [b-a] a\\ * a** a++ a|? a{2,1} a{1001} (a{100}){100} (a)\\1 (?R) (?=a) "
+        "(?<!a) (?>a) (?<>a) (?x)a (?i (*ACCEPT) \\K \\x \\x{100} \\x{1 \\p \\p{L "
+        "\\p{Greek} [[:<:]] [[:alpha] \\p{aaaaaaaaaaaaaaaaaaaa}";
+    char text[GRP_REGEX_MAX + 2] = "", name[STI_TOPIC_NAME_MAX + 1] = "", *rest = wrong;
+    (void)state;
+    for (const char *one; (one = strtok_r(rest, " ", &rest)) != NULL;) {
+        assert_int_equal(match(one, "a"), STI_E_CONFIG);
+    }
+    memset(name, 'a', sizeof name - 1);
+    assert_int_equal(match("(a+)+b|.*a.*a.*a.*b", name), 0);
+    assert_int_equal(match("(a|){0,1000}b", name), STI_E_CONFIG);
+    for (const char *c = "(|."; *c != '\0'; c++) {
+        memset(text, *c, GRP_REGEX_MAX);
+        assert_int_equal(match(text, name), *c == '.' ? 0 : STI_E_CONFIG);
+    }
+    text[GRP_REGEX_MAX] = '.';
+    assert_int_equal(match(text, name), STI_E_CONFIG);
+}
+
 int main(void)
 {
-    const struct CMUnitTest tests[] = {TEST(only_the_session_timeout_removes_a_member),
-                                       TEST(a_member_that_does_not_release_is_removed),
-                                       TEST(a_paused_member_gives_up_partitions_at_once),
-                                       TEST(members_do_not_pause_faster_than_they_are_stored),
-                                       TEST(in_a_mixed_group_only_other_members_get_start_offsets),
-                                       TEST_FIRST_LEVEL(heartbeats_need_the_feature_level)};
+    const struct CMUnitTest tests[] = {
+        TEST(only_the_session_timeout_removes_a_member),
+        TEST(a_member_that_does_not_release_is_removed),
+        TEST(a_paused_member_gives_up_partitions_at_once),
+        TEST(members_do_not_pause_faster_than_they_are_stored),
+        TEST(in_a_mixed_group_only_other_members_get_start_offsets),
+        TEST(a_pause_changes_nothing_else),
+        TEST(repeated_pauses_of_the_node_do_not_keep_a_dead_member),
+        TEST(a_search_in_slices_finds_all_topics_while_they_change),
+        cmocka_unit_test(regular_expressions_match_whole_names),
+        cmocka_unit_test(regular_expressions_have_the_syntax_of_re2_and_bounded_work),
+        TEST_FIRST_LEVEL(heartbeats_need_the_feature_level)};
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

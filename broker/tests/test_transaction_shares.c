@@ -376,11 +376,11 @@ static void a_listing_in_slices_shows_each_id_once(void **state)
     p.t.id = ""; /* no pattern */
     assert_int_equal(call(fix, &p, STI_TRANSACTION_LIST, 0), STI_OK);
     assert_int_equal(p.visits, IDS);
-    virtual_host_run(vh, TICK_US);
-    assert_int_equal(broker->transactions->shards[0]->row_count, IDS);
-    broker->transactions->shards[0]->row_count = UINT32_MAX; /* a slice for each bucket */
+    uint64_t began_us = virtual_host_now_us(vh);
+    p.t.id = "(.?){1000}"; /* it takes 2,000 steps for each byte, and the listing rests for them */
     assert_int_equal(call(fix, &p, STI_TRANSACTION_LIST, 0), STI_OK);
     assert_int_equal(p.visits, IDS);
+    assert_true(virtual_host_now_us(vh) - began_us > IDS * UINT64_C(100));
 }
 
 static void batches_with_a_stolen_producer_id_do_not_delay_its_owner(void **state)

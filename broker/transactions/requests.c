@@ -2,14 +2,20 @@
  *
  * An *inquiry* is a listing or a description. A small one can visit thousands of ids, partitions or
  * producers, and no pause holds it back. So a client runs one at a time, on the executor.
+ * A listing rests after each slice, so it takes about a fifth of a thread at most.
  */
 #include <stdlib.h>
 #include <string.h>
 
+#include "broker/groups/regex.h"
 #include "broker/groups/shard.h"
 #include "broker/transactions/shard.h"
 
 enum { TIMEOUT_DEFAULT_MS = 60000, STARTED = 1 /* the call completes later */ };
+enum {
+    REST_STEPS_PER_US = 64, /* a listing rests about four times as long as it has worked */
+    REST_US = 100           /* and this much more, for each turn on a strand */
+};
 
 static bool is_inquiry(const struct sti_transaction_call *call)
 {
@@ -49,6 +55,7 @@ static void request_end(struct txn_request *request)
     struct broker *broker = request->broker;
     call->err = request->err;
     call->leader_hint = request->leader;
+    grp_regex_free(request->listing.regex);
     free(request);
     call_end(broker, call);
 }
@@ -72,21 +79,21 @@ static struct txn_request *request_new(struct broker *broker, struct sti_transac
 /* ---- calls without an id --------------------------------------------------------------------- */
 
 /* Continue a listing with the next slice, or the next shard that this node leads. */
-static void listing_next(struct txn_request *request)
+static void listing_next(struct sti_task *task)
 {
+    struct txn_request *request = STI_CONTAINER_OF(task, struct txn_request, listing.rest.task);
     struct broker *broker = request->broker;
     const struct cat_image *image = cat_get(broker->catalog);
     const struct cat_topic *topic = cat_find(image, CAT_TRANSACTIONS_TOPIC);
-    if (++request->slice >= request->slices) {
-        request->slice = request->slices = 0;
-    }
-    int32_t index = request->shard == NULL ? 0 : request->shard->index + (request->slice == 0);
+    int32_t index = request->index + (request->listing.bucket == 0);
     int32_t count = topic == NULL || request->err.code != STI_OK ? 0 : topic->partition_count;
     while (index < count && topic->partitions[index].leader != broker->host->node->node_id) {
         index++;
     }
     cat_unref(image);
+    request->listing.steps = 0;
     if (index < count) {
+        request->listing.bucket = index == request->index ? request->listing.bucket : 0;
         txn_submit(request, index);
         return;
     }
@@ -96,16 +103,30 @@ static void listing_next(struct txn_request *request)
     request_end(request);
 }
 
+static void listing_rest(struct txn_request *request)
+{
+    const struct sti_host *host = request->broker->host;
+    uint64_t rest_us = REST_US + request->listing.steps / REST_STEPS_PER_US;
+    request->listing.rest.task.run = listing_next;
+    host->timer_arm(host->ctx, &request->listing.rest, sti_now_us(host) + rest_us);
+}
+
 static int list(struct broker *broker, struct sti_transaction_call *call)
 {
+    const char *pattern = call->transaction.id;
     int rc = brk_audit_unrestricted(broker, call->request, "list transactions",
                                     STI_RESOURCE_TRANSACTIONAL_ID, &call->err);
     struct txn_request *request = rc == STI_OK ? request_new(broker, call, 0) : NULL;
     if (request == NULL) {
         return rc != STI_OK ? rc : no_memory(call);
     }
-    request->done = listing_next;
-    listing_next(request);
+    if (pattern != NULL && pattern[0] != '\0') {
+        (void)grp_regex_new(pattern, &request->listing.regex, &request->err);
+    }
+    request->index = request->leader = -1;
+    request->listing.steps = grp_regex_steps(request->listing.regex);
+    request->done = listing_rest;
+    listing_rest(request);
     return STARTED;
 }
 

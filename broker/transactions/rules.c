@@ -5,16 +5,16 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "broker/groups/pattern.h"
 #include "broker/groups/regex.h"
 #include "broker/transactions/shard.h"
 
 enum {
-    SLICE_BUCKETS = 256, /* that a listing visits in one turn */
-    SLICE_ROWS = 2048,   /* and about as many partitions, unless one transaction has more */
-    /* The work of a listing's regular expression in one slice, and more for each id. */
-    MATCH_STEPS = 1 << 20,
-    MATCH_ID_STEPS = 4096
+    /* The work of a listing, in the steps of a regular expression. */
+    SLICE_STEPS = 1 << 15, /* of one turn */
+    BUCKET_STEPS = 2,
+    ID_STEPS = 64,  /* to check the rights on an id */
+    ROW_STEPS = 64, /* to show a partition */
+    SHOW_STEPS = 256
 };
 
 static bool is_same(struct txn_producer a, struct txn_producer b)
@@ -422,57 +422,49 @@ static int show(struct txn_shard *shard, struct sti_transaction_call *call, cons
     return STI_OK;
 }
 
-/* Show every `slices`th bucket of the table. An id stays in its slice when the table grows.
- * @param regex  NULL: every id matches */
-static int show_slice(struct txn_shard *shard, struct txn_request *request, struct grp_regex *regex)
+/* The next bucket of a listing, or 0 after the last one. It counts with the bits in reverse order.
+ * Then the ids that were visited stay in visited buckets when the table doubles. */
+static uint32_t bucket_after(const struct txn_shard *shard, uint32_t bucket)
+{
+    uint32_t bit = shard->bucket_count / 2;
+    for (; (bucket & bit) != 0; bit /= 2) {
+        bucket ^= bit;
+    }
+    return bucket | bit;
+}
+
+/* Show the next slice of the ids. */
+static int list_ids(struct txn_shard *shard, struct txn_request *request)
 {
     struct sti_transaction_call *call = request->call;
-    uint64_t steps_max = grp_regex_steps(regex) + MATCH_STEPS;
+    struct txn_listing *listing = &request->listing;
+    uint64_t steps = 0, before = grp_regex_steps(listing->regex);
     int rc = STI_OK;
-    if (request->slices == 0) {
-        request->slices = MAX(shard->bucket_count / SLICE_BUCKETS, 1u);
-        while (request->slices < shard->bucket_count &&
-               shard->row_count / request->slices > SLICE_ROWS) {
-            request->slices *= 2;
-        }
-    } else if (shard->bucket_count < request->slices) {
+    if (listing->bucket != 0 && listing->generation != shard->generation) {
         return sti_err_set(&request->err, STI_E_UNAVAILABLE,
                            "the ids were loaded again; try again");
     }
-    for (uint32_t i = request->slice; i < shard->bucket_count; i += request->slices) {
-        for (const struct txn *txn = shard->buckets[i]; rc == STI_OK && txn != NULL;
+    listing->generation = shard->generation;
+    for (bool more = shard->bucket_count > 0; more;) {
+        for (const struct txn *txn = shard->buckets[listing->bucket]; rc == STI_OK && txn != NULL;
              txn = txn->next) {
             bool shown = (call->age_min_ms < 0 || txn->state != STI_TRANSACTION_IDLE) &&
                          brk_is_authorized(shard->broker, call->request, STI_OP_DESCRIBE,
                                            STI_RESOURCE_TRANSACTIONAL_ID, txn->id);
-            if (shown && regex != NULL) {
-                steps_max += MATCH_ID_STEPS;
-                rc = grp_regex_steps(regex) <= steps_max
-                         ? grp_regex_match(regex, txn->id, &shown, &request->err)
-                         : sti_err_set(&request->err, STI_E_CONFIG,
-                                       "the regular expression takes too long to match");
+            steps += ID_STEPS;
+            if (shown && listing->regex != NULL) {
+                rc = grp_regex_match(listing->regex, txn->id, &shown, &request->err);
             }
-            if (shown && rc == STI_OK) {
+            if (shown) {
+                steps += SHOW_STEPS + (uint64_t)txn->row_count * ROW_STEPS;
                 rc = show(shard, call, txn, &request->err);
             }
         }
+        steps += BUCKET_STEPS;
+        listing->bucket = bucket_after(shard, listing->bucket);
+        listing->steps = steps + grp_regex_steps(listing->regex) - before;
+        more = rc == STI_OK && listing->bucket != 0 && listing->steps < SLICE_STEPS;
     }
-    return rc;
-}
-
-static int list_ids(struct txn_shard *shard, struct txn_request *request)
-{
-    const char *pattern = request->call->transaction.id;
-    struct grp_regex *regex = NULL;
-    int rc = pattern == NULL || pattern[0] == '\0' ? STI_OK
-             : strlen(pattern) <= GRP_REGEX_MAX
-                 ? grp_regex_new(pattern, &regex, &request->err)
-                 : sti_err_set(&request->err, STI_E_CONFIG,
-                               "a regular expression has at most %d bytes", GRP_REGEX_MAX);
-    if (rc == STI_OK) {
-        rc = show_slice(shard, request, regex);
-    }
-    grp_regex_free(regex);
     return rc;
 }
 

@@ -384,7 +384,6 @@ static void tick(struct txn_shard *shard)
     bool writes = check_serving(shard, true, &leader, &err) == STI_OK;
     sti_err_set(&concurrent, STI_E_CONCURRENT_TRANSACTIONS,
                 "the previous transaction has not ended in all of its partitions yet; try again");
-    shard->row_count = 0;
     list_move_all(&active, &shard->active); /* a change moves an id within the list */
     for (struct list_node *node; (node = list_pop_front(&active)) != NULL;) {
         struct txn *txn = STI_CONTAINER_OF(node, struct txn, node);
@@ -393,7 +392,6 @@ static void tick(struct txn_shard *shard)
             (open_count++ == 0 || txn->started_ms < oldest_ms)) {
             oldest_ms = txn->started_ms;
         }
-        shard->row_count += txn->row_count;
         next = fail_old(shard, &txn->blocked, TXN_BLOCKED_US, &concurrent);
         due = MIN(due, next);
         next = tick_id(shard, txn, writes, now);

@@ -88,6 +88,17 @@ struct txn {
     char id[];
 };
 
+struct grp_regex;
+
+/* The progress of a LIST, which visits each shard in slices. */
+struct txn_listing {
+    struct grp_regex *regex; /* NULL: every id matches */
+    uint32_t bucket;         /* the next one; 0 at the start and the end of a shard */
+    uint32_t generation;     /* of the shard, at the last slice */
+    uint64_t steps;          /* the work of the last slice */
+    struct sti_timer rest;
+};
+
 /* The call of a client, or the question of a leader. */
 struct txn_request {
     struct sti_task task;
@@ -100,7 +111,7 @@ struct txn_request {
     struct sti_request asker; /* the client of `question` */
     struct brk_load *load;    /* of its client; a call or a join counts there until its answer */
     uint64_t arrived_us;
-    uint32_t slice, slices;    /* a LIST visits this part of the table; 0 and 0 at first */
+    struct txn_listing listing;
     size_t marker_bytes;       /* result: what the partitions that it has added will cost */
     const struct txn *subject; /* in shard->waiting: the id that the answer is about, or NULL */
     bool applied;              /* an INIT has raised the epoch, and waits for the markers */
@@ -132,7 +143,6 @@ struct txn_shard {
     uint64_t counter;            /* the low bits of the last number */
     _Atomic int64_t oldest_ms;   /* the start of the oldest transaction, or 0. @thread any */
     _Atomic uint32_t open_count; /* transactions at the last tick. @thread any */
-    uint64_t row_count;          /* their partitions */
     /* ids.c */
     struct txn **buckets;
     uint32_t bucket_count, count;

@@ -154,7 +154,7 @@ class Wire(Case):
         self.assertEqual((listed(state_filters=["CompleteAbort", "other"]), listed(state_filters=["other"])), (["id"], []))
         self.assertEqual(listed(producer_id_filters=[first.producer_id, 1, 2]), [first.id])
         self.assertEqual([listed(transactional_id_pattern=text) for text in ("tool-[01]", "tool", "(", "(.*.*.*.*.*.*.*.*.*.*.*.*)*[xy]")],
-                         [names[:2], [], 128, 128])
+                         [names[:2], [], 128, []])
         state = first.state()
         self.assertEqual((state["producer_id"], state["transaction_timeout_ms"], state["topics"]),
                          (first.producer_id, 600000, [{"topic": "t", "partitions": [0, 1]}]))
