@@ -55,6 +55,7 @@ struct grp_classic {
     uint64_t delay_due_us;    /* the first rebalance waits for more members until then; else 0 */
     uint64_t store_due_us;    /* calls that wait for a write fail after this time */
     uint64_t parsed_index;    /* topics created before this metadata index are noted; 0: none */
+    uint32_t parsed_count;    /* the members whose topics are noted up to that index */
     struct grp_charge charge; /* for the assignments; the leader that has sent them pays */
 };
 

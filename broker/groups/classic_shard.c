@@ -13,7 +13,7 @@
 #include "broker/groups/fields.h"
 #include "broker/limits/limits.h"
 
-enum { TOPIC_STEPS = 64 /* the work of finding a topic by name: see grp_charge_matching */ };
+enum { TOPIC_STEPS = 64 /* the work of finding a topic by name: see grp_spend */ };
 
 /* ---- answers ------------------------------------------------------------------------------- */
 
@@ -157,11 +157,15 @@ void grp_classic_advance(struct grp_shard *shard, struct grp_group *group)
     STI_ASSERT_ON_STRAND(&shard->strand);
     uint64_t now = sti_now_us(shard->broker->host);
     if (grp_classic_join_is_over(group, now)) {
-        for (uint32_t i = group->member_count; i > 0; i--) {
-            if (grp_classic_is_absent(group->members[i - 1])) {
-                grp_evict(shard, group, group->members[i - 1],
-                          "the member has not joined again within the rebalance timeout");
+        for (uint32_t i = group->member_count, removed = 0; i > 0; i--) {
+            if (!grp_classic_is_absent(group->members[i - 1])) {
+                continue;
             }
+            if (!grp_may_evict(shard, &removed)) {
+                return;
+            }
+            grp_evict(shard, group, group->members[i - 1],
+                      "the member has not joined again within the rebalance timeout");
         }
         if (group->member_count > 0) {
             grp_classic_next_generation(group, now);
@@ -212,7 +216,7 @@ uint64_t grp_classic_tick(struct grp_shard *shard, struct grp_group *group, uint
     if (sync_is_over) {
         classic->phase_due_us = GRP_NEVER;
     }
-    for (uint32_t i = group->member_count; i > 0; i--) {
+    for (uint32_t i = group->member_count, removed = 0; i > 0; i--) {
         struct grp_member *member = group->members[i - 1];
         bool waits = member->classic->call != NULL;
         uint64_t session_us = waits ? GRP_NEVER : grp_session_due(shard, member, now);
@@ -221,10 +225,10 @@ uint64_t grp_classic_tick(struct grp_shard *shard, struct grp_group *group, uint
         } else if (waits && awaits_write(group, member) && classic->store_due_us <= now) {
             sti_err_set(&not_stored, STI_E_UNAVAILABLE, "the group is not stored yet; try again");
             grp_classic_fail(shard, member, -1, &not_stored);
-        } else if (session_us <= now) {
+        } else if (session_us <= now && grp_may_evict(shard, &removed)) {
             grp_evict(shard, group, member,
                       "the member has sent no heartbeat within its session timeout");
-        } else if (sync_is_over && !member->classic->synced) {
+        } else if (sync_is_over && !member->classic->synced && grp_may_evict(shard, &removed)) {
             grp_evict(shard, group, member,
                       "the member has not asked for its assignment within the rebalance timeout");
         } else {
@@ -256,7 +260,7 @@ void grp_classic_end_cancelled(struct grp_shard *shard, struct grp_group *group,
 
 /* Read the name of a topic, and add the topic to the group if the member's owner has room for it.
  * `request` must be allowed to describe the topic, or the group would reveal that it exists.
- * That is checked first: a member can repeat a name a million times, and measure the time.
+ * That is checked first: a member can repeat a name thousands of times, and measure the time.
  * @return NULL if the group does not have it */
 static struct grp_topic *read_topic(struct broker *broker, struct grp_group *group,
                                     const struct grp_member *member,
@@ -279,13 +283,22 @@ static struct grp_topic *read_topic(struct broker *broker, struct grp_group *gro
     return grp_find_topic(group, name);
 }
 
+/* Read the version and the number of topics. Those beyond the limit on names are ignored. */
+static int64_t read_count(const struct broker *broker, struct cursor *in)
+{
+    (void)cursor_get16(in);
+    int64_t count = (int32_t)cursor_get32(in);
+    return MIN(count, (int64_t)grp_names_max(broker));
+}
+
 /* Note the subscription and the partitions of a member. Both are in Kafka's consumer protocol, whose
  * versions all begin alike. Malformed bytes are no error: they only matter to the members.
  * The member pays for its subscription, and the client that has sent the assignments for those.
  * That can be any client of the group, so an assignment adds no topic. */
-static void note_member(struct broker *broker, struct grp_group *group, struct grp_member *member,
+static void note_member(struct grp_shard *shard, struct grp_group *group, struct grp_member *member,
                         const struct cat_image *image)
 {
+    struct broker *broker = shard->broker;
     const struct sti_classic_entry *metadata =
         grp_classic_metadata(member, group->classic->protocol);
     const struct sti_request request = grp_member_request(member);
@@ -293,18 +306,16 @@ static void note_member(struct broker *broker, struct grp_group *group, struct g
     uint64_t steps = 0;
     struct cursor in = metadata == NULL ? cursor_of_bytes(NULL, 0)
                                         : cursor_of_bytes(metadata->data, metadata->len);
-    (void)cursor_get16(&in);
-    for (int64_t t = (int32_t)cursor_get32(&in); t > 0 && !in.failed; t--, steps += TOPIC_STEPS) {
+    for (int64_t t = read_count(broker, &in); t > 0 && !in.failed; t--, steps += TOPIC_STEPS) {
         struct grp_topic *topic = read_topic(broker, group, member, &request, image, &in);
         if (topic != NULL) {
             topic->subscribed = true;
         }
     }
-    grp_charge_matching(broker, &member->charge, steps);
+    grp_spend(shard, &member->charge, steps + (metadata == NULL ? 0 : metadata->len - in.left));
     steps = member->classic->assignment_len;
     in = cursor_of_bytes(member->classic->assignment, member->classic->assignment_len);
-    (void)cursor_get16(&in);
-    for (int64_t t = (int32_t)cursor_get32(&in); t > 0 && !in.failed; t--, steps += TOPIC_STEPS) {
+    for (int64_t t = read_count(broker, &in); t > 0 && !in.failed; t--, steps += TOPIC_STEPS) {
         get_name(&in, name);
         struct grp_topic *topic = grp_find_topic(group, name);
         for (int64_t left = (int32_t)cursor_get32(&in); left > 0 && !in.failed; left--) {
@@ -314,35 +325,36 @@ static void note_member(struct broker *broker, struct grp_group *group, struct g
             }
         }
     }
-    grp_charge_matching(broker, &group->classic->charge, steps);
+    grp_spend(shard, &group->classic->charge, steps);
 }
 
 bool grp_classic_refresh(struct grp_shard *shard, struct grp_group *group,
-                         const struct cat_image *image, uint64_t created_index)
+                         const struct cat_image *image)
 {
     struct grp_classic *classic = group->classic;
     bool consumes = strcmp(classic->protocol_type, GRP_CONSUMER_TYPE) == 0;
-    if (classic->phase == GRP_JOINING || classic->parsed_index > created_index) {
+    if (classic->phase == GRP_JOINING) {
         group->stale = false;
         return true;
     }
-    for (uint32_t i = 0; consumes && i < group->member_count; i++) {
-        if (!grp_may_match(shard->broker, group, group->members[i])) {
-            group->stale = true; /* each tick tries again */
-            return false;
-        }
-    }
-    for (uint32_t t = 0; t < group->topic_count; t++) {
+    for (uint32_t t = 0; classic->parsed_index == 0 && t < group->topic_count; t++) {
         struct grp_topic *topic = group->topics[t];
         topic->subscribed = false;
         for (int32_t i = 0; i < topic->count; i++) {
             topic->partitions[i].assignee = topic->partitions[i].target = NULL;
         }
     }
-    for (uint32_t i = 0; consumes && i < group->member_count; i++) {
-        note_member(shard->broker, group, group->members[i], image);
+    if (classic->parsed_index <= group->created_index) {
+        classic->parsed_index = image->index + 1;
+        classic->parsed_count = 0;
     }
-    classic->parsed_index = image->index + 1;
+    for (; consumes && classic->parsed_count < group->member_count; classic->parsed_count++) {
+        struct grp_member *member = group->members[classic->parsed_count];
+        if (!grp_may_spend(shard, group, &member->charge)) {
+            return false;
+        }
+        note_member(shard, group, member, image);
+    }
     group->stale = false;
     return true;
 }

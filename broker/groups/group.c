@@ -870,23 +870,24 @@ bool grp_match_add(struct grp_subscription *subscription, struct grp_topic *topi
     return true;
 }
 
-bool grp_subscribed_before(const struct grp_group *group, const char *topic, uint64_t added)
+bool grp_subscribed_before(const struct grp_group *group, const struct grp_topic *topic,
+                           uint64_t added, uint64_t *steps)
 {
-    for (const struct grp_subscription *s = group->subscriptions; s != NULL; s = s->next) {
-        bool found = false;
-        if (s->since_index == 0 || s->since_index >= added) {
-            continue;
-        }
-        if (s->checked_index != 0 || s->match_count > 0) { /* the matches are faster to search */
-            (void)topic_index(s->matches, s->match_count, topic, &found);
+    enum { SUBSCRIPTION_STEPS = 64, NAME_STEPS = 16, PATTERN_STEPS = 8 };
+    bool found = false;
+    for (const struct grp_subscription *s = group->subscriptions; s != NULL && !found;
+         s = s->next) {
+        bool older = s->since_index != 0 && s->since_index < added;
+        *steps += SUBSCRIPTION_STEPS;
+        if (older && grp_is_past(s)) {
+            *steps += (uint64_t)s->topic_count * NAME_STEPS + s->len +
+                      MIN(s->len, (size_t)GRP_PATTERNS_LEN_MAX) * PATTERN_STEPS;
+            found = grp_matches((const char *const *)s->topics, s->topic_count, topic->name);
         } else {
-            found = grp_matches((const char *const *)s->topics, s->topic_count, topic);
-        }
-        if (found) {
-            return true;
+            found = older && grp_is_matched(s, topic);
         }
     }
-    return false;
+    return found;
 }
 
 void grp_topic_drop(struct grp_group *group, struct grp_topic *topic)

@@ -34,6 +34,7 @@ enum {
      * each. */
     GRP_PAST_MAX = 8,
     GRP_PAST_LEN_MAX = 16384,
+    GRP_NAMES_MAX = 10000, /* of a subscription, unless broker.topics_max is higher */
     /* Beyond this, the epochs restart. The rest of the range is for changes that wait for a write. */
     GRP_EPOCH_MAX = 1 << 30
 };
@@ -142,7 +143,7 @@ struct grp_topic {
     int32_t count;
     uint32_t index;  /* position in the input of the assignment plugin */
     bool subscribed; /* at least one member subscribes to the topic */
-    bool matched;    /* temporary mark of grp_mark_subscribed */
+    bool matched;    /* a temporary mark: each user sets it in all topics first */
     bool ready;      /* the start offsets are known, so partitions may be assigned */
     /* The query whose start offsets are being looked up or stored, or NULL. */
     const struct grp_offset_query *start_query;
@@ -180,10 +181,13 @@ struct grp_group {
     int64_t active_ms; /* wall-clock time of the last commit, or when the last member left */
     /* The shard manages the following fields. */
     struct grp_group *sent_next;
-    bool dirty;         /* the group must be reconciled, and any change stored */
-    char *cause;        /* principal, client ID and peer that pay for the rebalance, or NULL */
-    bool shrunk;        /* the last change since grp_assign has removed a member */
-    int32_t sent_epoch; /* the epoch that is being written */
+    bool dirty;             /* the group must be reconciled, and any change stored */
+    bool queued;            /* a task of grp_refresh_later waits */
+    bool behind;            /* the last grp_refresh has left work; only such a task continues it */
+    uint64_t created_index; /* subscriptions are matched with the topics up to this index */
+    char *cause;            /* principal, client ID and peer that pay for the rebalance, or NULL */
+    bool shrunk;            /* the last change since grp_assign has removed a member */
+    int32_t sent_epoch;     /* the epoch that is being written */
     uint64_t rebalance_start_us; /* 0: no rebalance is in progress */
     bool deleting;               /* the tombstone of the group is queued or being written */
     /* writer.c */
@@ -354,8 +358,10 @@ void grp_topic_drop(struct grp_group *group, struct grp_topic *topic);
 bool grp_match_add(struct grp_subscription *subscription, struct grp_topic *topic);
 /* True if the topic is among the matches of the subscription. */
 bool grp_is_matched(const struct grp_subscription *subscription, const struct grp_topic *topic);
-/* True if a subscription that is older than the metadata index `added` matches the topic. */
-bool grp_subscribed_before(const struct grp_group *group, const char *topic, uint64_t added);
+/* True if a subscription that is older than the metadata index `added` matches the topic. For those
+ * of members, only the known matches count. @param steps  the work is added to it */
+bool grp_subscribed_before(const struct grp_group *group, const struct grp_topic *topic,
+                           uint64_t added, uint64_t *steps);
 /* True if a member subscribes to the topic, or has not released one of its partitions yet. */
 bool grp_is_read(const struct grp_topic *topic);
 /* True if the partition lacks a start offset. Kafka members choose theirs themselves, and an open

@@ -122,8 +122,11 @@ static void init_resolved(struct grp_offset_query *query)
     grp_query_free(query);
 }
 
-void grp_init_offsets(struct grp_shard *shard, struct grp_group *group, struct grp_topic *topic,
-                      const struct grp_member *member, bool subscribed_before)
+/* Look up and store the start offsets of those partitions of a topic that have no offset. The
+ * start position of `member` applies only if the topic is not `ready` yet.
+ * @return false if its client must wait for a lookup; the timer retries */
+static bool start_topic(struct grp_shard *shard, struct grp_group *group, struct grp_topic *topic,
+                        const struct grp_member *member, uint64_t created_index)
 {
     const struct sti_group_start *from = &member->start;
     const struct sti_request request = grp_member_request(member);
@@ -135,7 +138,7 @@ void grp_init_offsets(struct grp_shard *shard, struct grp_group *group, struct g
                          &unused, &err);
     if (query == NULL) {
         grp_shard_schedule(shard, sti_now_us(shard->broker->host) + GRP_RETRY_US);
-        return;
+        return false;
     }
     const char *group_name = grp_query_text(query, group->name);
     const char *topic_name = grp_query_text(query, topic->name);
@@ -144,8 +147,11 @@ void grp_init_offsets(struct grp_shard *shard, struct grp_group *group, struct g
     if (!topic->ready) {
         bool latest = from->offset < 0 && from->timestamp_ms == STI_OFFSET_LATEST;
         bool earliest = from->offset < 0 && from->timestamp_ms == STI_OFFSET_EARLIEST;
+        uint64_t steps = 0;
         /* A topic that is newer than the subscription had no records at that time. */
-        topic->start_count = earliest || (latest && subscribed_before) ? 0 : topic->count;
+        bool is_newer = latest && grp_subscribed_before(group, topic, created_index, &steps);
+        grp_spend(shard, &member->charge, steps);
+        topic->start_count = earliest || is_newer ? 0 : topic->count;
         topic->start = *from;
         if (latest) {
             topic->start.timestamp_ms = sti_now_ms(shard->broker->host);
@@ -164,6 +170,78 @@ void grp_init_offsets(struct grp_shard *shard, struct grp_group *group, struct g
     }
     topic->start_query = query;
     grp_query_send(query);
+    return true;
+}
+
+/* True if a partition of the topic has an offset or an assignee.
+ * @param all  out: true if no partition needs a start offset */
+static bool is_started(const struct grp_topic *topic, bool *all)
+{
+    bool any = false;
+    *all = true;
+    for (int32_t i = 0; i < topic->count; i++) {
+        any = any || topic->partitions[i].offset >= 0 || topic->partitions[i].assignee != NULL;
+        *all = *all && !grp_needs_start(&topic->partitions[i]);
+    }
+    return any;
+}
+
+/* True if a partition that needs a start offset has a leader. */
+static bool can_start(const struct grp_topic *topic, const struct cat_topic *cat)
+{
+    for (int32_t i = 0; i < MIN(topic->count, cat->partition_count); i++) {
+        if (cat->partitions[i].leader >= 0 && grp_needs_start(&topic->partitions[i])) {
+            return true;
+        }
+    }
+    return false;
+}
+
+/* Set `matched` in the topics that need a lookup of start offsets. One that cannot succeed is left
+ * out: the same topics would use up the client's share of lookups in every attempt, and the others
+ * would never start. So is a topic that not all subscriptions were compared with.
+ * @return their number */
+static uint32_t mark_unstarted(struct grp_group *group, const struct cat_image *image)
+{
+    uint32_t count = 0;
+    for (uint32_t t = 0; t < group->topic_count; t++) {
+        struct grp_topic *topic = group->topics[t];
+        bool all;
+        topic->ready = is_started(topic, &all) || topic->ready;
+        bool waits = topic->subscribed && !all && topic->start_query == NULL;
+        const struct cat_topic *cat = waits ? cat_find(image, topic->name) : NULL;
+        topic->matched =
+            cat != NULL && cat_created_index(cat) <= group->created_index && can_start(topic, cat);
+        count += topic->matched;
+    }
+    return count;
+}
+
+bool grp_init_offsets(struct grp_shard *shard, struct grp_group *group,
+                      const struct cat_image *image)
+{
+    uint32_t left = mark_unstarted(group, image);
+    for (uint32_t i = 0; left > 0 && i < group->member_count; i++) {
+        const struct grp_member *member = group->members[i];
+        const struct grp_subscription *s = member->subscription;
+        for (uint32_t k = 0; member->polled && !member->kafka && k < s->match_count; k++) {
+            struct grp_topic *topic = s->matches[k];
+            if (!topic->matched) {
+                continue;
+            }
+            if (member->start.timestamp_ms == STI_OFFSET_LATEST && /* it searches subscriptions */
+                !grp_may_spend(shard, group, &member->charge)) {
+                return false;
+            }
+            if (!start_topic(shard, group, topic, member,
+                             cat_created_index(cat_find(image, topic->name)))) {
+                return true;
+            }
+            topic->matched = false;
+            left--;
+        }
+    }
+    return true;
 }
 
 /* ---- offsets that an operator sets --------------------------------------------------------- */
@@ -226,7 +304,10 @@ static int reset_admit(const struct grp_offset_query *query, struct sti_group_ca
     if (rc == STI_OK && group != NULL) {
         /* Keep the group from expiring before the offsets are stored. */
         group->active_ms = sti_now_ms(shard->broker->host);
-        grp_refresh(shard, group);
+        if (!grp_refresh(shard, group)) { /* it may still have a deleted topic of the same name */
+            rc = sti_err_set(err, STI_E_UNAVAILABLE,
+                             "the group's topics are not known yet; try again");
+        }
         grp_mark_dirty(shard, group);
     }
     for (uint32_t i = query->count; rc == STI_OK && i > 0; i--) { /* the highest partition first */

@@ -263,6 +263,11 @@ static int poll_check(struct broker *broker, const struct sti_group_poll *call, 
                          idle ? "a member must subscribe to at least one topic"
                               : "the id of a member has at most 255 bytes");
     }
+    if (rc == STI_OK && call->topic_count > grp_names_max(broker)) {
+        rc = sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                         "a member subscribes to at most %u topics by name: use a pattern",
+                         grp_names_max(broker));
+    }
     if (rc == STI_OK) {
         rc = brk_authorize_action(broker, call->request, STI_OP_READ, STI_RESOURCE_GROUP,
                                   call->group, NULL, err);

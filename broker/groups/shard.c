@@ -1,7 +1,8 @@
 /* shard.c -- loads and unloads a shard as leadership changes, and expires sessions and groups.
  *
  * Each shard has one timer. It fires at the next deadline of a member, and at least once a second
- * while there are groups. Each tick also checks the leadership and the topics.
+ * while there are groups. Each tick also checks the leadership and the topics. It leaves the refresh
+ * of each group to a task, which takes turns with the calls of clients.
  *
  * A session must not expire while its member cannot reach the coordinator. So all sessions restart
  * while the node is cut off from the cluster, and after a pause of this process: see excuse_pause.
@@ -14,7 +15,6 @@
 
 #include "broker/groups/regex.h"
 #include "broker/users/users.h"
-#include "lib/base/owner_key.h"
 
 enum {
     LATE_US = 500000,  /* a timer that is this late indicates a pause of the process */
@@ -25,8 +25,7 @@ enum {
     DAY_MS = 86400000,
     /* The work of matching, in steps of a pattern: to visit a topic, and to find one by name. */
     VISIT_STEPS = 8,
-    FIND_STEPS = 64,
-    SLICE_STEPS = 1 << 17 /* that the searches of one client take in a tick */
+    FIND_STEPS = 64
 };
 
 /* ---- roles --------------------------------------------------------------------------------- */
@@ -254,7 +253,7 @@ static int search_slice(struct grp_shard *shard, struct grp_group *group,
             rc = add_match(group, member, cat, err);
         }
         *work = steps + patterns->steps + grp_regex_steps(regex);
-        rc = rc == STI_OK && *work >= SLICE_STEPS ? STI_E_THROTTLED : rc;
+        rc = rc == STI_OK && shard->steps + *work >= GRP_SLICE_STEPS ? STI_E_THROTTLED : rc;
     }
     s->search.page = at.page;
     s->search.slot = at.slot;
@@ -290,17 +289,14 @@ static int find_matches(struct grp_shard *shard, struct grp_group *group,
                         struct sti_err *err)
 {
     struct grp_subscription *s = member->subscription;
-    const char *owner = grp_owner(&member->charge);
-    uint64_t *spent = &shard->search_steps[owner_slot(shard->searchers, GRP_SEARCHERS,
-                                                      owner_key(owner, strlen(owner)))];
-    uint64_t work = 0, now = sti_now_us(shard->broker->host);
+    uint64_t work = 0;
     bool has_regex = grp_regex_of(s) != NULL;
     struct grp_patterns patterns;
-    if (!grp_may_match(shard->broker, group, member)) {
+    if (!grp_may_spend(shard, group, &member->charge)) {
         return STI_E_THROTTLED;
     }
-    if (*spent >= SLICE_STEPS || (has_regex && !shard->on_executor)) { /* the timer does it */
-        grp_shard_schedule(shard, now);
+    if (has_regex && !shard->on_executor) {
+        grp_refresh_later(shard, group, grp_owner(&member->charge));
         return STI_E_THROTTLED;
     }
     bool resumes = s->search.began_index != 0 && s->search.since_index == s->checked_index;
@@ -309,9 +305,7 @@ static int find_matches(struct grp_shard *shard, struct grp_group *group,
     if (rc == STI_OK && (has_regex || patterns.word_count > 0)) {
         rc = search_slice(shard, group, member, &patterns, image, &work, err);
     }
-    uint64_t steps = work + (uint64_t)s->topic_count * FIND_STEPS;
-    *spent += work > 0 ? steps : 0;
-    grp_charge_matching(shard->broker, &member->charge, steps);
+    grp_spend(shard, &member->charge, work + (uint64_t)s->topic_count * FIND_STEPS + s->len);
     if (rc == STI_OK) {
         s->checked_index = s->search.began_index;
     }
@@ -320,9 +314,6 @@ static int find_matches(struct grp_shard *shard, struct grp_group *group,
     }
     if (rc == STI_OK && s->checked_index < image->index) { /* topics may have changed meanwhile */
         rc = STI_E_THROTTLED;
-    }
-    if (rc == STI_E_THROTTLED) {
-        grp_shard_schedule(shard, now);
     }
     return rc;
 }
@@ -335,12 +326,12 @@ static int match_topics(struct grp_shard *shard, struct grp_group *group, struct
                         const struct cat_image *image, struct sti_err *err)
 {
     struct grp_subscription *s = member->subscription;
-    bool changed = s->checked_index == 0 || s->checked_index < last_created_index(shard, image);
+    bool changed = s->checked_index == 0 || s->checked_index < group->created_index;
     int rc = changed ? find_matches(shard, group, member, image, err) : STI_OK;
     if (s->since_index == 0) {
         s->since_index = image->index;
     }
-    if (rc == STI_OK) {
+    if (rc == STI_OK && s->checked_index >= last_created_index(shard, image)) {
         s->checked_index = image->index;
     }
     if (rc != STI_OK && rc != STI_E_THROTTLED) {
@@ -358,18 +349,21 @@ static int match_topics(struct grp_shard *shard, struct grp_group *group, struct
 
 /* Match the subscriptions of all members. A member whose owner has no room for its topics is
  * removed: it would otherwise miss their records without an error.
- * @return false if a subscription must wait for the time of its owner */
+ * @return false if a subscription must wait for the time of its owner, or for the next slice */
 static bool match_members(struct grp_shard *shard, struct grp_group *group,
                           const struct cat_image *image)
 {
     struct sti_err err;
     bool all = true;
-    for (uint32_t i = 0; i < group->member_count; i++) {
+    for (uint32_t i = 0, removed = 0; i < group->member_count; i++) {
         struct grp_member *member = group->members[i];
         int rc = match_topics(shard, group, member, image, &err);
         all = all && rc != STI_E_THROTTLED;
         if (rc != STI_E_RESOURCE_EXHAUSTED && rc != STI_E_CONFIG) {
             continue;
+        }
+        if (!grp_may_evict(shard, &removed)) {
+            return false;
         }
         if (member->poll != NULL) {
             grp_poll_end(shard, member, rc, &err);
@@ -380,63 +374,6 @@ static bool match_members(struct grp_shard *shard, struct grp_group *group,
     return all;
 }
 
-/* True if a partition of the topic has an offset or an assignee.
- * @param all  out: true if no partition needs a start offset */
-static bool is_started(const struct grp_topic *topic, bool *all)
-{
-    bool any = false;
-    *all = true;
-    for (int32_t i = 0; i < topic->count; i++) {
-        any = any || topic->partitions[i].offset >= 0 || topic->partitions[i].assignee != NULL;
-        *all = *all && !grp_needs_start(&topic->partitions[i]);
-    }
-    return any;
-}
-
-/* The member whose start position applies to the topic. NULL if no subscriber has polled yet. */
-static const struct grp_member *starter_of(const struct grp_group *group,
-                                           const struct grp_topic *topic)
-{
-    for (uint32_t i = 0; i < group->member_count; i++) {
-        const struct grp_member *member = group->members[i];
-        if (member->polled && !member->kafka && grp_is_matched(member->subscription, topic)) {
-            return member;
-        }
-    }
-    return NULL;
-}
-
-/* True if a partition that needs a start offset has a leader. */
-static bool can_start(const struct grp_topic *topic, const struct cat_topic *cat)
-{
-    for (int32_t i = 0; i < MIN(topic->count, cat->partition_count); i++) {
-        if (cat->partitions[i].leader >= 0 && grp_needs_start(&topic->partitions[i])) {
-            return true;
-        }
-    }
-    return false;
-}
-
-/* Look up missing start offsets. A lookup that cannot succeed is not started: the same topics would
- * use up the client's share of lookups in every attempt, and the others would never start. */
-static void init_offsets(struct grp_shard *shard, struct grp_group *group,
-                         const struct cat_image *image)
-{
-    for (uint32_t t = 0; t < group->topic_count; t++) {
-        struct grp_topic *topic = group->topics[t];
-        bool all;
-        topic->ready = is_started(topic, &all) || topic->ready;
-        const struct grp_member *starter = topic->subscribed && !all && topic->start_query == NULL
-                                               ? starter_of(group, topic)
-                                               : NULL;
-        const struct cat_topic *cat = starter == NULL ? NULL : cat_find(image, topic->name);
-        if (cat != NULL && can_start(topic, cat)) {
-            grp_init_offsets(shard, group, topic, starter,
-                             grp_subscribed_before(group, topic->name, cat_created_index(cat)));
-        }
-    }
-}
-
 /* The plugin that the members ask for, or else that of this node. */
 static const struct sti_binding *assignment_of(const struct brk_groups *groups,
                                                const struct grp_group *group)
@@ -445,7 +382,7 @@ static const struct sti_binding *assignment_of(const struct brk_groups *groups,
     return wanted->vtable != NULL ? wanted : &groups->assignment;
 }
 
-/* Compute the assignment if it is stale, and look up the start offsets that it needs. */
+/* Compute the assignment if it is stale. */
 static void assign(struct grp_shard *shard, struct grp_group *group, const struct cat_image *image)
 {
     struct broker *broker = shard->broker;
@@ -459,8 +396,7 @@ static void assign(struct grp_shard *shard, struct grp_group *group, const struc
         sti_log(broker->host, STI_LOG_ERROR, "group_not_assigned", err.msg,
                 STI_F_STR("group", group->name));
     }
-    init_offsets(shard, group, image);
-    /* A topic can have grown since a search that took several ticks has found it. */
+    /* A topic can have grown since a search that took several slices has found it. */
     for (uint32_t t = 0; t < group->topic_count && !group->stale; t++) {
         const struct grp_topic *topic = group->topics[t];
         const struct cat_topic *cat = topic->subscribed ? cat_find(image, topic->name) : NULL;
@@ -469,43 +405,133 @@ static void assign(struct grp_shard *shard, struct grp_group *group, const struc
     grp_work_end(broker, &work);
 }
 
-bool grp_refresh(struct grp_shard *shard, struct grp_group *group)
+/* Drop the deleted topics. Have the subscribers of a topic with new partitions match again, which
+ * adds these at their cost. @return false if that has to wait for time */
+static bool follow_topics(struct grp_shard *shard, struct grp_group *group,
+                          const struct cat_image *image)
 {
-    STI_ASSERT_ON_STRAND(&shard->strand);
-    const struct cat_image *image = cat_get(shard->broker->catalog);
+    bool grown = false;
     for (uint32_t t = 0; t < group->topic_count; t++) {
         struct grp_topic *topic = group->topics[t];
         const struct cat_topic *cat = cat_find(image, topic->name);
         if (cat != NULL && brk_id_is_zero(topic->id)) {
             memcpy(topic->id, cat->id, sizeof topic->id);
         }
-        /* the topic was deleted */
-        if (cat == NULL || memcmp(cat->id, topic->id, sizeof topic->id) != 0) {
+        if (cat != NULL && memcmp(cat->id, topic->id, sizeof topic->id) == 0) {
+            topic->matched = topic->subscribed && topic->count < cat->partition_count;
+            grown = grown || topic->matched;
+        } else if (grp_may_spend(shard, group, &topic->charge)) {
             grp_delete_topic(shard, group, topic);
             t--;
-        } else if (topic->subscribed && topic->count < cat->partition_count) {
-            for (struct grp_subscription *s = group->subscriptions; s != NULL; s = s->next) {
-                /* Match again, which adds the partitions at the cost of a subscriber. */
-                s->checked_index = grp_is_matched(s, topic) ? 0 : s->checked_index;
-            }
+        } else {
+            return false;
         }
     }
-    if (group->classic != NULL) {
-        bool done = grp_classic_refresh(shard, group, image, last_created_index(shard, image));
-        cat_unref(image);
-        return done;
+    for (struct grp_subscription *s = group->subscriptions; grown && s != NULL; s = s->next) {
+        for (uint32_t i = 0; s->checked_index != 0 && i < s->match_count; i++) {
+            s->checked_index = s->matches[i]->matched ? 0 : s->checked_index;
+        }
     }
-    bool done = grp_may_assign(shard, group) && match_members(shard, group, image);
-    if (done) {
-        assign(shard, group, image);
+    return true;
+}
+
+bool grp_refresh(struct grp_shard *shard, struct grp_group *group)
+{
+    STI_ASSERT_ON_STRAND(&shard->strand);
+    const struct cat_image *image = cat_get(shard->broker->catalog);
+    uint64_t created_index = last_created_index(shard, image);
+    /* A refresh of several slices would never end if each new topic made it start again. */
+    group->created_index = group->behind ? group->created_index : created_index;
+    shard->spender[0] = '\0';
+    bool done = follow_topics(shard, group, image), started = true;
+    if (group->classic != NULL) {
+        done = done && grp_classic_refresh(shard, group, image);
     } else {
-        group->stale = true; /* each tick tries again */
+        done = done && grp_may_assign(shard, group) && match_members(shard, group, image);
+    }
+    if (done && group->classic == NULL) {
+        assign(shard, group, image);
+        started = grp_init_offsets(shard, group, image);
     }
     cat_unref(image);
+    group->behind = !done || !started;
+    group->stale = group->stale || !done || group->created_index < created_index;
+    if (group->behind && grp_slice_is_over(shard)) {
+        grp_refresh_later(shard, group, shard->spender);
+    } else if (group->behind || group->created_index < created_index) {
+        grp_shard_schedule(shard, MAX(shard->round_us, sti_now_us(shard->broker->host)));
+    }
     return done;
 }
 
+/* Note the time of a tick or a refresh. One client can keep all shards busy, so their rests add up.
+ * @return when these rests end */
+static uint64_t rest_add(struct brk_groups *groups, uint64_t began, uint64_t end)
+{
+    pthread_mutex_lock(&groups->mu);
+    uint64_t rest_us = groups->rest_us =
+        MIN(MAX(groups->rest_us, end) + (end - began) * REST_FACTOR, end + GRP_TICK_US / 2);
+    pthread_mutex_unlock(&groups->mu);
+    return rest_us;
+}
+
+/* The task of grp_refresh_later. Its group may be gone. */
+struct refresh {
+    struct sti_task task;
+    struct grp_shard *shard;
+    char group[];
+};
+
+static void refresh_run(struct sti_task *task)
+{
+    struct refresh *refresh = STI_CONTAINER_OF(task, struct refresh, task);
+    struct grp_shard *shard = refresh->shard;
+    struct grp_group *group =
+        shard->state == GRP_SERVING ? grp_find(&shard->groups, refresh->group) : NULL;
+    uint64_t began = sti_now_us(shard->broker->host);
+    free(refresh);
+    if (group == NULL) {
+        return;
+    }
+    group->queued = false;
+    shard->steps = 0;
+    shard->on_executor = true;
+    (void)grp_refresh(shard, group);
+    shard->on_executor = false;
+    grp_mark_dirty(shard, group);
+    grp_flush(shard);
+    uint64_t rest_us = rest_add(shard->broker->groups, began, sti_now_us(shard->broker->host));
+    shard->round_us = MAX(shard->round_us, rest_us);
+}
+
+void grp_refresh_later(struct grp_shard *shard, struct grp_group *group, const char *owner)
+{
+    size_t len = strlen(group->name) + 1;
+    struct refresh *refresh = group->queued ? NULL : malloc(sizeof *refresh + len);
+    if (refresh == NULL) {
+        group->behind = group->behind || !group->queued; /* the timer tries again */
+        return;
+    }
+    *refresh = (struct refresh){.task.run = refresh_run, .shard = shard};
+    memcpy(refresh->group, group->name, len);
+    group->queued = true;
+    const struct grp_charge *payer =
+        group->member_count > 0 ? &group->members[0]->charge : &group->charge;
+    const struct sti_request request = {.principal = owner[0] != '\0' ? owner : grp_owner(payer)};
+    grp_shard_run(shard, &request, &refresh->task, false);
+}
+
 /* ---- time ---------------------------------------------------------------------------------- */
+
+bool grp_may_evict(struct grp_shard *shard, uint32_t *removed)
+{
+    if (*removed > 0 && grp_slice_is_over(shard)) {
+        grp_shard_schedule(shard, sti_now_us(shard->broker->host));
+        return false;
+    }
+    ++*removed;
+    return true;
+}
 
 void grp_evict(struct grp_shard *shard, struct grp_group *group, struct grp_member *member,
                const char *reason)
@@ -528,6 +554,7 @@ void grp_evict(struct grp_shard *shard, struct grp_group *group, struct grp_memb
     if (reason != NULL) {
         grp_set_cause(group, &request);
     }
+    shard->steps += grp_scan_steps(group);
     if (group->classic != NULL) {
         grp_classic_remove(group, member, sti_now_us(shard->broker->host));
     } else {
@@ -610,7 +637,7 @@ static uint64_t check_timeouts(struct grp_shard *shard, struct grp_group *group,
                                const struct sti_err *not_serving)
 {
     uint64_t due = GRP_NEVER;
-    for (uint32_t i = 0; i < group->member_count; i++) {
+    for (uint32_t i = 0, removed = 0; i < group->member_count; i++) {
         struct grp_member *member = group->members[i];
         if (not_serving != NULL) {
             uint64_t session = now + member->session_ms * UINT64_C(1000);
@@ -620,7 +647,7 @@ static uint64_t check_timeouts(struct grp_shard *shard, struct grp_group *group,
             }
         }
         uint64_t session_us = grp_session_due(shard, member, now);
-        if (session_us <= now || member->revoke_due_us <= now) {
+        if (MIN(session_us, member->revoke_due_us) <= now && grp_may_evict(shard, &removed)) {
             grp_evict(shard, group, member,
                       session_us <= now
                           ? "the member has not polled within its session timeout"
@@ -723,16 +750,11 @@ static void expire(struct grp_shard *shard, uint64_t now)
     }
 }
 
-/* How long a shard rests after a tick. One client can keep the timers of all shards busy, so their
- * rests add up. A shard waits for the others only in proportion to its own tick. */
+/* How long a shard rests after a tick. It waits for the others only in proportion to its own. */
 static uint64_t rest_after(struct brk_groups *groups, uint64_t began, uint64_t end)
 {
-    uint64_t own = (end - began) * REST_FACTOR;
-    pthread_mutex_lock(&groups->mu);
-    groups->rest_us = MIN(MAX(groups->rest_us, end) + own, end + GRP_TICK_US / 2);
-    uint64_t all = groups->rest_us - end;
-    pthread_mutex_unlock(&groups->mu);
-    return MIN(all, own * (uint64_t)groups->conf->partitions);
+    uint64_t all = rest_add(groups, began, end) - end;
+    return MIN(all, (end - began) * REST_FACTOR * (uint64_t)groups->conf->partitions);
 }
 
 static void tick(struct grp_shard *shard)
@@ -744,15 +766,11 @@ static void tick(struct grp_shard *shard)
         grp_check_serving(shard, &leader, &err) == STI_OK ? NULL : &err;
     const struct cat_image *image = cat_get(shard->broker->catalog);
     bool changed = image->index != shard->image_index;
-    shard->image_index = image->index;
+    bool is_round = now >= shard->round_us;
+    shard->image_index = is_round ? image->index : shard->image_index;
     cat_unref(image);
     bool expires = now >= shard->expire_us;
-    bool retries = now >= shard->moving_us;
     uint64_t visited = 0;
-    for (int i = 0; i < GRP_SEARCHERS; i++) {
-        atomic_store_explicit(&shard->searchers[i], 0, memory_order_relaxed);
-        shard->search_steps[i] = 0;
-    }
     if (atomic_exchange(&shard->cancels, false)) {
         grp_end_cancelled_polls(shard);
     }
@@ -769,14 +787,14 @@ static void tick(struct grp_shard *shard)
                                  ? grp_classic_tick(shard, group, now, not_serving)
                                  : check_timeouts(shard, group, now, not_serving);
         due = MIN(due, group_due);
-        if (changed || group->stale || (group->moving > 0 && retries)) {
-            grp_refresh(shard, group);
-            grp_mark_dirty(shard, group);
-        } else if (group->moving > 0) {
-            due = MIN(due, shard->moving_us);
+        bool waits = changed || group->behind || group->moving > 0;
+        if ((waits && is_round) || (group->stale && !group->behind)) {
+            grp_refresh_later(shard, group, "");
+        } else if (waits) {
+            due = MIN(due, shard->round_us);
         }
     }
-    shard->moving_us = retries ? now + GRP_RETRY_US : shard->moving_us;
+    shard->round_us = is_round ? now + GRP_RETRY_US : shard->round_us;
     if (expires) {
         shard->expire_us = now + GRP_TICK_US / 2;
         expire(shard, now);
@@ -805,9 +823,7 @@ static void timer_run(struct sti_task *task)
     if (shard->state == GRP_SERVING && sti_now_us(shard->broker->host) < shard->rest_us) {
         grp_shard_schedule(shard, shard->rest_us); /* the timer was armed during the last tick */
     } else if (shard->state == GRP_SERVING) {
-        shard->on_executor = true;
         tick(shard);
-        shard->on_executor = false;
     }
     grp_shard_finish_stop(shard);
 }

@@ -8,6 +8,9 @@
  * acks=quorum, and the next batch takes what has gathered meanwhile. So several changes of a group
  * can result in a single record.
  *
+ * Work that grows with a product, such as members x topics, is counted in steps of a few
+ * nanoseconds. A task stops after GRP_SLICE_STEPS, and a later one continues.
+ *
  * With fewer in-sync replicas than min.insync.replicas, calls that must write fail with
  * NOT_ENOUGH_REPLICAS; offsets can still be read. A batch that was already appended stays in the
  * log, so copies of its calls wait for the outcome.
@@ -23,6 +26,7 @@ enum {
     GRP_TICK_US = 1000000,      /* longest timer period while there are groups */
     GRP_RECONNECT_US = 1000000, /* time for a disconnected member to poll again */
     GRP_RETRY_US = 100000,      /* delay after a failure */
+    GRP_SLICE_STEPS = 1 << 19,  /* about 2 ms: see grp_slice_is_over */
     GRP_METADATA_MAX = 4096,    /* bytes of metadata for one committed offset */
     /* Bytes of members that a group writes at once, and of the offsets of a commit or reset. A batch
      * must fit into one message between nodes, or replication of its partition stops. */
@@ -85,7 +89,7 @@ struct grp_work {
     char owner[LEDGER_OWNER_SIZE];
 };
 
-enum { GRP_ENDED_MAX = 64, GRP_VIEWS = 8, GRP_SEARCHERS = 64 };
+enum { GRP_ENDED_MAX = 64, GRP_VIEWS = 8 };
 
 /* The producers whose transactions may have ended. */
 struct grp_ended {
@@ -115,9 +119,11 @@ struct grp_shard {
     uint64_t timer_us; /* due time of the timer until its task runs, else GRP_NEVER */
     uint64_t tick_due_us;
     uint64_t rest_us;    /* no tick begins before this time */
-    uint64_t moving_us;  /* no tick refreshes a group before this time only because it is moving */
+    uint64_t round_us;   /* before this time, ticks refresh only groups that have just changed */
+    uint64_t steps;      /* the work of the running task; grp_flush resets it */
     uint64_t cancels_us; /* no search for cancelled polls begins before this time */
     uint64_t expire_us;  /* time of the next search for expired groups and lost permissions */
+    char spender[LEDGER_OWNER_SIZE]; /* the last payer of grp_spend in this refresh, or "" */
     enum grp_shard_state state;
     bool draining, ending;
     bool on_executor;           /* the running task is known not to be on a network thread */
@@ -127,9 +133,6 @@ struct grp_shard {
     uint64_t image_index; /* the metadata index at the last tick */
     /* At metadata index `topics_index`, the newest topic was created at `topics_added`. */
     uint64_t topics_index, topics_added;
-    /* The steps that searches for topics have taken since the last tick began, by owner_slot. */
-    _Atomic uint64_t searchers[GRP_SEARCHERS];
-    uint64_t search_steps[GRP_SEARCHERS];
     struct grp_table groups;
     uint32_t queries; /* number of offset queries in progress */
     struct brk_journal_load load;
@@ -156,6 +159,12 @@ struct grp_shard {
     struct list waiters;            /* calls that wait for the end of transactions */
     struct list woken; /* waiters in whose group a transaction has ended since their last check */
 };
+
+/* True if the running task should start no more costly work. */
+static inline bool grp_slice_is_over(const struct grp_shard *shard)
+{
+    return shard->steps >= GRP_SLICE_STEPS;
+}
 
 /* ---- state.c ---- */
 
@@ -213,11 +222,13 @@ int grp_admit_join(struct broker *broker, struct grp_group *group, const struct 
 int grp_admit_assignments(struct broker *broker, struct grp_group *group,
                           struct sti_group_classic *call, struct ledger_account *payer,
                           struct sti_err *err);
-/* True if the owner of a member has time left to match its subscription. Logs it if not. */
-bool grp_may_match(struct broker *broker, const struct grp_group *group,
-                   const struct grp_member *member);
-/* Charge the work of matching to the owner of `payer`. */
-void grp_charge_matching(struct broker *broker, const struct grp_charge *payer, uint64_t steps);
+/* The limit on the names and patterns of a subscription. @thread any */
+uint32_t grp_names_max(const struct broker *broker);
+/* True if the slice is not over, and the owner of `payer` has time left. Logs it if it has none. */
+bool grp_may_spend(struct grp_shard *shard, const struct grp_group *group,
+                   const struct grp_charge *payer);
+/* Count work in the slice, and charge it to the owner of `payer`. */
+void grp_spend(struct grp_shard *shard, const struct grp_charge *payer, uint64_t steps);
 /* True if the group is server-driven, and its assignment can take a millisecond or more. */
 bool grp_is_large(const struct grp_group *group);
 /* True if a server-driven group may get a new assignment now. A large one needs time, and one that
@@ -230,6 +241,8 @@ int grp_work_admit(struct broker *broker, const struct sti_request *request, con
                    struct grp_work *work, uint32_t *retry_after_ms, struct sti_err *err);
 /* Charge the time since either of them, on the same thread. */
 void grp_work_end(struct broker *broker, const struct grp_work *work);
+/* The steps to visit all partitions of a group once. */
+uint64_t grp_scan_steps(const struct grp_group *group);
 /* Check that the client has at most GRP_WRITE_MAX bytes in the queue of commits.
  * @return STI_OK, STI_E_THROTTLED, STI_E_UNAVAILABLE */
 int grp_admit_commit(struct grp_shard *shard, struct sti_group_call *call, struct sti_err *err);
@@ -259,8 +272,9 @@ struct sti_request grp_member_request(const struct grp_member *member);
 
 /* ---- reply.c ---- */
 
-/* Answer the waiting polls of members whose assignment has changed and is stored. */
-void grp_notify(struct grp_shard *shard, struct grp_group *group);
+/* Answer the waiting polls of members whose assignment has changed and is stored.
+ * @return false if the slice has ended first */
+bool grp_notify(struct grp_shard *shard, struct grp_group *group);
 /* The same for one member, which has a waiting poll. */
 void grp_notify_member(struct grp_shard *shard, const struct grp_group *group,
                        struct grp_member *member);
@@ -293,12 +307,18 @@ void grp_end_cancelled_polls(struct grp_shard *shard);
 /* Remove a member, and log it. @param reason  NULL if the member has asked to leave */
 void grp_evict(struct grp_shard *shard, struct grp_group *group, struct grp_member *member,
                const char *reason);
+/* For a loop that removes members: true for the first one, and for more until the slice is over.
+ * The timer continues after that. @param removed  counts them; 0 before the loop */
+bool grp_may_evict(struct grp_shard *shard, uint32_t *removed);
 /* Remove the members whose owner was deleted, or may no longer read the group. */
 void grp_evict_denied(struct grp_shard *shard, struct grp_group *group);
 /* Update the topics of a group from the cluster metadata, and compute a new assignment if
  * needed. A member is removed if its owner has no room for its topics.
- * @return false if that must wait (grp_may_match, grp_may_assign); the assignment then stays */
+ * @return false if that must wait (grp_may_spend, grp_may_assign); the assignment then stays */
 bool grp_refresh(struct grp_shard *shard, struct grp_group *group);
+/* Refresh and reconcile a group in a task of its own, which takes a turn of `owner`.
+ * @param owner  "": that of a member, or else the creator of the group */
+void grp_refresh_later(struct grp_shard *shard, struct grp_group *group, const char *owner);
 
 /* ---- classic_shard.c ---- */
 
@@ -323,9 +343,9 @@ uint64_t grp_classic_tick(struct grp_shard *shard, struct grp_group *group, uint
 void grp_classic_end_cancelled(struct grp_shard *shard, struct grp_group *group,
                                const struct sti_err *err);
 /* Set `subscribed` and the assignees from the bytes of the members, if these have changed or a
- * topic is new. @param created_index  of the newest topic @return as grp_refresh */
+ * topic is new. @return as grp_refresh */
 bool grp_classic_refresh(struct grp_shard *shard, struct grp_group *group,
-                         const struct cat_image *image, uint64_t created_index);
+                         const struct cat_image *image);
 
 /* ---- writer.c ---- */
 
@@ -368,7 +388,7 @@ void grp_written(struct brk_journal_writer *writer);
 /* Fail the queued commits. Commits that are being written get the result of that write. */
 void grp_fail_commits(struct grp_shard *shard, int status, int32_t leader,
                       const struct sti_err *err);
-/* Remove a deleted topic from the group, and queue tombstones for its offsets. */
+/* Remove a deleted topic from the group, and queue tombstones for its offsets. Its owner pays. */
 void grp_delete_topic(struct grp_shard *shard, struct grp_group *group, struct grp_topic *topic);
 
 /* ---- staged.c ---- */
@@ -466,11 +486,11 @@ void grp_query_send(struct grp_offset_query *query);
 
 /* ---- offset_reset.c ---- */
 
-/* Look up and store the start offsets of those partitions of a topic that have no offset. The
- * start position of `member` applies only if the topic is not `ready` yet.
- * @param subscribed_before  the subscription is older than the topic: "latest" means "earliest" */
-void grp_init_offsets(struct grp_shard *shard, struct grp_group *group, struct grp_topic *topic,
-                      const struct grp_member *member, bool subscribed_before);
+/* Look up and store the missing start offsets of a server-driven group, whose subscriptions are
+ * matched. The first subscriber that has polled decides, and pays.
+ * @return false if that has to wait (grp_may_spend) */
+bool grp_init_offsets(struct grp_shard *shard, struct grp_group *group,
+                      const struct cat_image *image);
 /* Run STI_GROUP_RESET on a group without members, and complete the call. */
 void grp_reset(struct grp_shard *shard, struct sti_group_call *call);
 

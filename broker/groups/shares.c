@@ -10,10 +10,13 @@
  */
 #include "broker/groups/shard.h"
 
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
 #include <time.h>
+
+#include "broker/topics/topics.h"
 
 enum {
     OFFSET_RECORD_BYTES = 64,
@@ -21,6 +24,8 @@ enum {
     DEBT_MS = 10000, /* a rebalance may overdraw a quota this far, because producers use it up */
     FREE_US = 100,   /* shorter work is not charged */
     STEPS_PER_US = 250,
+    SCAN_STEPS = 256, /* to visit a group, and a topic of it */
+    TOPIC_STEPS = 4,
     LARGE_STEPS = 1 << 18 /* an assignment of this size can take a millisecond */
 };
 
@@ -464,15 +469,23 @@ static void charge_steps(struct broker *broker, const char *owner, uint64_t step
                  sti_now_us(broker->host));
 }
 
-bool grp_may_match(struct broker *broker, const struct grp_group *group,
-                   const struct grp_member *member)
+uint32_t grp_names_max(const struct broker *broker)
 {
-    return time_wait_ms(broker, group->name, grp_owner(&member->charge)) == 0;
+    return (uint32_t)MAX(broker->topics->conf->topics_max, (int64_t)GRP_NAMES_MAX);
 }
 
-void grp_charge_matching(struct broker *broker, const struct grp_charge *payer, uint64_t steps)
+bool grp_may_spend(struct grp_shard *shard, const struct grp_group *group,
+                   const struct grp_charge *payer)
 {
-    charge_steps(broker, grp_owner(payer), steps);
+    return !grp_slice_is_over(shard) &&
+           time_wait_ms(shard->broker, group->name, grp_owner(payer)) == 0;
+}
+
+void grp_spend(struct grp_shard *shard, const struct grp_charge *payer, uint64_t steps)
+{
+    shard->steps += steps;
+    (void)snprintf(shard->spender, sizeof shard->spender, "%s", grp_owner(payer));
+    charge_steps(shard->broker, grp_owner(payer), steps);
 }
 
 static uint64_t thread_cpu_us(void)
@@ -560,6 +573,15 @@ bool grp_may_assign(struct grp_shard *shard, struct grp_group *group)
         grp_shard_schedule(shard, sti_now_us(broker->host) + wait_ms * UINT64_C(1000));
     }
     return wait_ms == 0;
+}
+
+uint64_t grp_scan_steps(const struct grp_group *group)
+{
+    uint64_t steps = SCAN_STEPS;
+    for (uint32_t t = 0; t < group->topic_count; t++) {
+        steps += TOPIC_STEPS + (uint64_t)group->topics[t]->count;
+    }
+    return steps;
 }
 
 /* ---- queries -------------------------------------------------------------------------------- */

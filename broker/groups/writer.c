@@ -11,6 +11,10 @@
 
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
+
+/* The work to find a topic by name, and for a tombstone or a subscription of a deleted topic. */
+enum { TOPIC_STEPS = 64, ROW_STEPS = 256 };
 
 /* The partition of a row. NULL if the row has failed, or if its topic was deleted. */
 static struct grp_partition *row_partition(const struct grp_group *group,
@@ -248,14 +252,16 @@ void grp_delete_topic(struct grp_shard *shard, struct grp_group *group, struct g
     /* Keep a past subscription, so that a new topic with this name is read from its start. This
      * also covers a topic that the group only committed offsets for. */
     const char *name = topic->name;
+    uint64_t steps = ((uint64_t)topic->count + group->member_count + 4) * ROW_STEPS;
     struct grp_subscription *subscription =
-        grp_subscribed_before(group, name, UINT64_MAX)
+        grp_subscribed_before(group, topic, UINT64_MAX, &steps)
             ? NULL
             : grp_subscribe(group, NULL, &name, 1, topic->charge.account);
     if (subscription != NULL) {
         subscription->since_index = 1;
         grp_subscriptions_trim(group);
     }
+    grp_spend(shard, &topic->charge, steps + group->topic_count / 8);
     grp_topic_drop(group, topic);
 }
 
@@ -304,6 +310,26 @@ static void restart_epochs(struct grp_shard *shard, struct grp_group *group)
     grp_restart_epochs(group);
 }
 
+/* Answer the waiting polls. A later task answers those that do not fit into the slice. */
+static void notify(struct grp_shard *shard, struct grp_group *group)
+{
+    if (!grp_notify(shard, group)) {
+        grp_refresh_later(shard, group, "");
+    }
+}
+
+/* Refresh a stale group if that is cheap. Otherwise the timer does it: not on a network thread, and
+ * once for many changes. */
+static void refresh(struct grp_shard *shard, struct grp_group *group, uint64_t now)
+{
+    if (!group->behind && !grp_slice_is_over(shard) && !grp_is_large(group)) {
+        grp_refresh(shard, group);
+        shard->steps += TOPIC_STEPS * (uint64_t)group->topic_count + grp_scan_steps(group);
+    } else if (!group->queued) {
+        grp_shard_schedule(shard, group->behind ? MAX(now, shard->round_us) : now);
+    }
+}
+
 /* Reconcile a group. Add it to the batch if it has changed, or else notify its members. */
 static int send_change(struct grp_shard *shard, struct grp_group *group, int64_t now_ms,
                        struct sti_err *err)
@@ -319,10 +345,8 @@ static int send_change(struct grp_shard *shard, struct grp_group *group, int64_t
     if (group->classic != NULL) {
         grp_classic_advance(shard, group);
     }
-    if (group->stale && !shard->on_executor && grp_is_large(group)) {
-        grp_shard_schedule(shard, now); /* not on a network thread, and once for many changes */
-    } else if (group->stale) {
-        grp_refresh(shard, group);
+    if (group->stale) {
+        refresh(shard, group, now);
     }
     if (group->dirty) {
         return STI_OK; /* a member was removed, which has queued the group again */
@@ -332,7 +356,7 @@ static int send_change(struct grp_shard *shard, struct grp_group *group, int64_t
     }
     grp_track_rebalance(shard, group, now);
     if (group->epoch == group->stored_epoch) {
-        grp_notify(shard, group);
+        notify(shard, group);
         return STI_OK;
     }
     int rc = write_group(shard, group, now_ms, err);
@@ -577,10 +601,7 @@ static void write_done(struct grp_shard *shard)
         (void)brk_journal_work_for(&shard->waiting, groups->payer);
         if (stored) {
             grp_set_stored(groups, groups->sent_epoch);
-            struct grp_work work;
-            grp_work_begin(shard->broker, groups, &work);
-            grp_notify(shard, groups);
-            grp_work_end(shard->broker, &work);
+            notify(shard, groups);
             grp_classic_notify(shard, groups);
         } else {
             groups->cleared = NULL; /* the change must go first again */
@@ -621,6 +642,7 @@ void grp_flush(struct grp_shard *shard)
         }
         (void)brk_journal_work_for(&shard->waiting, payer);
     }
+    shard->steps = 0;
 }
 
 void grp_written(struct brk_journal_writer *writer)

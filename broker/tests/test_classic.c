@@ -449,6 +449,32 @@ static void a_missing_topic_is_authorized_like_a_hidden_one(void **state)
     assert_int_not_equal(checks, 0);
 }
 
+static void a_subscription_is_read_up_to_the_limit_on_names(void **state)
+{
+    enum { NAMES = 1 << 16 };
+    static const struct sti_auth guard = {.iface.struct_size = sizeof guard,
+                                          .authorize = count_topic_checks};
+    static uint8_t large[6 + 3 * NAMES] = {0, 0, 0, 1, 0, 0};
+    static unsigned checks;
+    struct fixture *fix = *state;
+    struct broker *broker = fix->self;
+    struct member a;
+    for (int i = 0; i < NAMES; i++) {
+        memcpy(&large[6 + 3 * i], "\0\1x", 3);
+    }
+    member_init(&a, "");
+    assert_int_equal(call(fix, &a, STI_CLASSIC_HEARTBEAT), STI_E_UNKNOWN_MEMBER);
+    broker->limits->auth.vtable = &guard.iface;
+    broker->limits->auth.self = &checks;
+    broker->limits->has_auth = true;
+    a.entry = (struct sti_classic_entry){
+        .struct_size = sizeof a.entry, .len = sizeof large, .data = large, .name = "range"};
+    a.call.operation = STI_CLASSIC_JOIN;
+    assert_int_equal(fix->vt->group_classic(fix->self, &a.call, NULL), STI_OK);
+    virtual_host_run(vh, TICK_US);
+    assert_int_equal(checks, GRP_NAMES_MAX);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -465,6 +491,7 @@ int main(void)
         TEST(the_leader_pays_for_reading_the_assignments),
         TEST(an_assignment_adds_no_topic_at_the_cost_of_a_member),
         TEST(a_missing_topic_is_authorized_like_a_hidden_one),
+        TEST(a_subscription_is_read_up_to_the_limit_on_names),
         TEST(members_of_another_protocol_type_keep_their_offsets),
         TEST_FIRST_LEVEL(a_zero_byte_in_metadata_needs_the_feature_level),
         TEST_FIRST_LEVEL(classic_groups_need_the_feature_level)};

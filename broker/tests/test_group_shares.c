@@ -178,7 +178,7 @@ static void several_loaded_shares_do_not_stop_another_client(void **state)
 
 static void a_join_writes_what_has_changed_and_counts_against_the_quota(void **state)
 {
-    enum { NAMES = 20000 };
+    enum { NAMES = GRP_NAMES_MAX };
     static const struct quota_rule rule = {.principal = "User:eve", .rate = {100}};
     static const void *const rules[] = {&rule};
     static const char *topics[NAMES];

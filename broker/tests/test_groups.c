@@ -115,6 +115,10 @@ static void the_members_of_a_group_subscribe_to_a_limited_number_of_topics(void 
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     reader_init(&r, "g", "t");
     r.call.topics = topics;
+    r.call.topic_count = GRP_NAMES_MAX + 1;
+    assert_int_equal(reader_poll(fix, &r), STI_E_INVALID_ARGUMENT);
+    fix->conf.topics.topics_max = LONG + 1;
+    fix_restart(fix);
     r.call.topic_count = LONG + 1;
     assert_int_equal(reader_poll(fix, &r), STI_E_RESOURCE_EXHAUSTED);
     r.call.topic_count = LONG / 2;

@@ -104,6 +104,8 @@ static void members_do_not_pause_faster_than_they_are_stored(void **state)
     struct fixture *fix = *state;
     struct reader r[2];
     char name[STI_TOPIC_NAME_MAX + 1] = "";
+    fix->conf.topics.topics_max = NAMES;
+    fix_restart(fix);
     memset(name, 'x', sizeof name - 1);
     for (int i = 0; i < NAMES; i++) {
         topics[i] = name;
@@ -156,12 +158,14 @@ static void repeated_pauses_of_the_node_do_not_keep_a_dead_member(void **state)
 
 static void a_search_in_slices_finds_all_topics_while_they_change(void **state)
 {
-    enum { TOPICS = 20 };
+    enum { TOPICS = 50 };
     struct sti_group_heartbeat slow = {.struct_size = sizeof slow, .regex = "(.?){1000}"};
     struct fixture *fix = *state;
-    const struct broker *broker = fix->self;
     struct reader r;
     char name[32];
+    fix->conf.groups.match_steps_per_client_per_s = GRP_SLICE_STEPS;
+    fix_restart(fix);
+    const struct broker *broker = fix->self;
     for (int i = 0; i < TOPICS; i++) {
         snprintf(name, sizeof name, "%030d", i);
         assert_int_equal(fix_create(fix, name, 1, NULL, NULL), STI_OK);
@@ -169,7 +173,6 @@ static void a_search_in_slices_finds_all_topics_while_they_change(void **state)
     kafka_init(&r, "k");
     assert_int_equal(reader_poll(fix, &r), STI_OK);
     struct grp_shard *shard = broker->groups->shards['g' % 2];
-    shard->rest_us = sti_now_us(broker->host) + TICK_US / 2;
     r.call.heartbeat = &slow;
     assert_int_equal(reader_poll(fix, &r), STI_OK);
     const struct grp_subscription *s = grp_find(&shard->groups, "g")->members[0]->subscription;

@@ -1,0 +1,140 @@
+/* test_group_slices.c -- costly work for a group is paid by its client, and is done in slices. */
+#include <stdio.h>
+#include <string.h>
+
+#include "broker/groups/shard.h"
+#include "group_fixture.h"
+
+enum { TOPICS = 40, PAST_NAMES = 3000 };
+
+static const struct sti_request eve = {.struct_size = sizeof eve,
+                                       .principal = "User:eve",
+                                       .client_id = "",
+                                       .peer = "127.0.0.1:1",
+                                       .listener = "",
+                                       .trace_id = ""};
+
+static struct grp_shard *shard_of_g(struct fixture *fix)
+{
+    return ((struct broker *)fix->self)->groups->shards['g' % 2];
+}
+
+static void create_topics(struct fixture *fix, bool create)
+{
+    char name[16];
+    for (int i = 0; i < TOPICS; i++) {
+        snprintf(name, sizeof name, "t%d", i);
+        assert_int_equal(create ? fix_create(fix, name, 1, NULL, NULL) : fix_delete(fix, name),
+                         STI_OK);
+    }
+}
+
+/* Give "g" a member that reads "t*", and the longest past subscriptions. Eve may take a slice in
+ * each second. */
+static struct grp_group *group_with_a_past(struct fixture *fix, struct reader *r)
+{
+    static const char *names[PAST_NAMES];
+    fix->conf.groups.match_steps_per_client_per_s = GRP_SLICE_STEPS;
+    fix_restart(fix);
+    reader_init(r, "g", "t*");
+    r->call.request = &eve;
+    r->call.session_timeout_ms = 300000;
+    r->call.start.timestamp_ms = STI_OFFSET_LATEST;
+    assert_int_equal(reader_poll(fix, r), STI_OK);
+    struct grp_group *group = grp_find(&shard_of_g(fix)->groups, "g");
+    for (uint32_t i = 0; i < PAST_NAMES; i++) {
+        names[i] = "old";
+    }
+    for (uint32_t i = 0; i < GRP_PAST_MAX; i++) {
+        grp_subscribe(group, NULL, names, PAST_NAMES - i, NULL)->since_index = 1;
+    }
+    return group;
+}
+
+static uint32_t started(const struct grp_group *group)
+{
+    uint32_t count = 0;
+    for (uint32_t t = 0; t < group->topic_count; t++) {
+        count += grp_has_offsets(group->topics[t]);
+    }
+    return count;
+}
+
+static void new_and_deleted_topics_take_the_time_of_the_groups_client(void **state)
+{
+    struct fixture *fix = *state;
+    struct reader r, other;
+    const struct grp_group *group = group_with_a_past(fix, &r);
+    create_topics(fix, true);
+    virtual_host_run(vh, 2 * TICK_US);
+    assert_in_range(started(group), 1, TOPICS / 2);
+    reader_init(&other, "c", "t*"); /* in the same shard */
+    reader_await(fix, &other, TOPICS);
+    assert_in_range(started(group), 1, TOPICS - 1);
+    virtual_host_run(vh, TOPICS * TICK_US);
+    assert_int_equal(started(group), TOPICS);
+    create_topics(fix, false);
+    virtual_host_run(vh, 2 * TICK_US);
+    assert_in_range(group->topic_count, TOPICS / 2, TOPICS - 1);
+    virtual_host_run(vh, TOPICS * TICK_US);
+    assert_int_equal(group->topic_count, 0);
+    assert_false(group->stale || group->behind);
+}
+
+/* Runs on the strand between the other tasks, and notes the most members that one has removed. */
+static struct watcher {
+    struct sti_timer timer;
+    struct grp_shard *shard;
+    uint32_t members, most;
+} watcher;
+
+static void watch(struct sti_task *task)
+{
+    const struct sti_host *host = watcher.shard->broker->host;
+    uint32_t members = grp_find(&watcher.shard->groups, "g")->member_count;
+    (void)task;
+    if (watcher.members - members > watcher.most) {
+        watcher.most = watcher.members - members;
+    }
+    watcher.members = members;
+    if (members > 0) {
+        host->timer_arm(host->ctx, &watcher.timer, sti_now_us(host) + 1000);
+    }
+}
+
+static void a_tick_removes_only_some_of_many_members(void **state)
+{
+    enum { MEMBERS = 1000, PARTITIONS = 5000 };
+    struct fixture *fix = *state;
+    struct reader r;
+    char id[16];
+    assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
+    reader_init(&r, "g", "t");
+    reader_await(fix, &r, 1);
+    struct grp_group *group = grp_find(&shard_of_g(fix)->groups, "g");
+    assert_non_null(grp_topic_put(group, "t", r.rows[0].topic_id, PARTITIONS, NULL));
+    group->topics[0]->partitions[0].offset = 0;
+    for (int i = 1; i < MEMBERS; i++) {
+        snprintf(id, sizeof id, "m%d", i);
+        assert_non_null(
+            grp_subscribe(group, grp_add_member(group, id, "", "", ""), r.topics, 1, NULL));
+    }
+    for (int i = 0; i < MEMBERS; i++) {
+        group->members[i]->session_due_us = 0;
+    }
+    watcher = (struct watcher){.timer = {.task.run = watch, .strand = &shard_of_g(fix)->strand},
+                               .shard = shard_of_g(fix),
+                               .members = MEMBERS};
+    watch(NULL);
+    virtual_host_run(vh, 2 * TICK_US);
+    assert_int_equal(watcher.members, 0);
+    assert_in_range(watcher.most, 1, MEMBERS / 2);
+}
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        TEST(new_and_deleted_topics_take_the_time_of_the_groups_client),
+        TEST(a_tick_removes_only_some_of_many_members)};
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}
