@@ -3,6 +3,9 @@
  * The producers of an owner are in a hash table by ID, and in a list ordered by their last batches.
  * The remembered batches of a producer have no gaps, so next_sequence and the record counts give
  * their sequences.
+ *
+ * A client can send a new producer in every batch, and followers note those on a network thread. So
+ * adding or evicting a producer visits neither all tombstones nor all open transactions.
  */
 #include "broker/partition/producer_state.h"
 
@@ -33,28 +36,32 @@ struct producer {
 
 /* What remains of an evicted or expired producer. */
 struct producer_tombstone {
-    int64_t id;
+    int64_t id; /* or REMOVED */
     uint32_t since_s;
     int16_t epoch;
+    uint16_t next; /* the next slot in the bucket, plus 1; 0: none */
 };
 
 /* The producers of one owner. */
 struct producer_table {
-    struct producer **buckets;             /* a hash table by ID; its size is 0 or a power of two */
-    struct list by_age;                    /* ordered by their last batches, the oldest first */
+    struct producer **buckets; /* a hash table by ID; its size is 0 or a power of two */
+    struct list by_age;        /* ordered by their last batches, the oldest first */
+    struct list_node *skipped; /* all producers of by_age up to this one are pinned; or NULL */
     struct producer_tombstone *tombstones; /* the oldest first */
     struct ledger_account *account;        /* NULL without a ledger */
     uint64_t charged;                      /* what `account` holds for this table */
     uint32_t tag;
     uint32_t bucket_count, count;
-    uint32_t tombstone_count, tombstone_capacity;
+    uint32_t tombstone_count, tombstone_capacity; /* the capacity is 0 or a power of two */
+    uint32_t tombstone_first, tombstone_end; /* the slot of the oldest, and the next unused one */
 };
 
 enum {
     BUCKETS_MIN = 4,
     TOMBSTONES_MIN = PRODUCERS_MIN,
-    TOMBSTONES_MAX = 50000, /* each new producer searches them all */
-    MALLOC_BYTES = 16,      /* the overhead of an allocation */
+    TOMBSTONES_MAX = 50000, /* the number of a slot has 16 bits */
+    REMOVED = -1,
+    MALLOC_BYTES = 16, /* the overhead of an allocation */
     SMALL_TABLE_BYTES = 4096,
     PRODUCER_BYTES = sizeof(struct producer) + MALLOC_BYTES,
     TABLE_BYTES = sizeof(struct producer_table) + 128 /* with its slot, account and overheads */
@@ -62,11 +69,21 @@ enum {
 
 /* ---- memory -------------------------------------------------------------------------------- */
 
+/* An eighth more slots than tombstones, so that they are rarely packed. */
+static uint32_t slots_for(uint32_t capacity)
+{
+    return MIN(capacity + capacity / 8, UINT16_MAX);
+}
+
+static size_t tombstone_bytes(uint32_t capacity)
+{
+    return slots_for(capacity) * sizeof(struct producer_tombstone) + capacity * sizeof(uint16_t);
+}
+
 static uint64_t table_bytes(const struct producer_table *t)
 {
     return TABLE_BYTES + (uint64_t)t->count * PRODUCER_BYTES +
-           t->bucket_count * sizeof(struct producer *) +
-           t->tombstone_capacity * sizeof(struct producer_tombstone);
+           t->bucket_count * sizeof(struct producer *) + tombstone_bytes(t->tombstone_capacity);
 }
 
 /* Charge for `more` bytes than the table has now, unless that was done or exceeds a limit. */
@@ -232,12 +249,16 @@ static void table_put(struct producers *producers, struct producer_table *t)
 /* ---- one table ------------------------------------------------------------------------------- */
 
 /* Clients can choose IDs, but they do not know the address of the table. */
-static struct producer **bucket_of(const struct producer_table *t, int64_t id)
+static uint32_t hash_of(const struct producer_table *t, int64_t id)
 {
     const uint64_t golden = UINT64_C(0x9e3779b97f4a7c15);
     uint64_t hash = ((uint64_t)id ^ (uintptr_t)t) * golden;
-    hash = (hash ^ hash >> 32) * golden;
-    return &t->buckets[(hash >> 32) & (t->bucket_count - 1)];
+    return (uint32_t)((hash ^ hash >> 32) * golden >> 32);
+}
+
+static struct producer **bucket_of(const struct producer_table *t, int64_t id)
+{
+    return &t->buckets[hash_of(t, id) & (t->bucket_count - 1)];
 }
 
 /* `t` may be NULL. */
@@ -251,14 +272,15 @@ static struct producer *find(const struct producer_table *t, int64_t id)
 }
 
 /* Return the oldest producer that may be removed, or NULL. */
-static struct producer *oldest(const struct producer_table *t)
+static struct producer *oldest(struct producer_table *t)
 {
-    LIST_FOR_EACH (p, &t->by_age, struct producer, age) {
-        if (!p->pinned) {
-            return p;
-        }
+    struct list_node *node =
+        t->skipped == NULL ? list_first(&t->by_age) : list_next(&t->by_age, t->skipped);
+    while (node != NULL && STI_CONTAINER_OF(node, struct producer, age)->pinned) {
+        t->skipped = node;
+        node = list_next(&t->by_age, node);
     }
-    return NULL;
+    return LIST_OBJECT(node, struct producer, age);
 }
 
 static bool rehash(struct producer_table *t, uint32_t count)
@@ -297,30 +319,73 @@ static struct producer *add(struct producer_table *t, int64_t id)
 
 /* ---- tombstones ------------------------------------------------------------------------------ */
 
-static void tombstones_remove(struct producer_table *t, uint32_t at, uint32_t count)
+/* The buckets follow the slots in one allocation. Each has the number of a slot plus 1, or 0. */
+static uint16_t *tombstone_bucket(const struct producer_table *t, int64_t id)
 {
-    t->tombstone_count -= count;
-    memmove(t->tombstones + at, t->tombstones + at + count,
-            (t->tombstone_count - at) * sizeof *t->tombstones);
+    uint16_t *buckets = (uint16_t *)(void *)(t->tombstones + slots_for(t->tombstone_capacity));
+    return &buckets[hash_of(t, id) & (t->tombstone_capacity - 1)];
 }
 
-/* Return the index of a producer's tombstone, or tombstone_count if it has none. */
-static uint32_t tombstone_find(const struct producer_table *t, int64_t id)
+/* Return the tombstone of a producer, or NULL. `t` may be NULL. */
+static struct producer_tombstone *tombstone_find(const struct producer_table *t, int64_t id)
 {
-    uint32_t at = 0;
-    while (at < t->tombstone_count && t->tombstones[at].id != id) {
-        at++;
+    uint16_t at = t == NULL || t->tombstone_count == 0 ? 0 : *tombstone_bucket(t, id);
+    while (at != 0 && t->tombstones[at - 1].id != id) {
+        at = t->tombstones[at - 1].next;
     }
-    return at;
+    return at == 0 ? NULL : &t->tombstones[at - 1];
 }
 
-/* Does nothing if memory has run out. */
-static void tombstones_resize(struct producer_table *t, uint32_t capacity)
+/* Store a tombstone in the next slot, which must exist. */
+static void tombstone_append(struct producer_table *t, struct producer_tombstone tombstone)
 {
-    struct producer_tombstone *rows = realloc(t->tombstones, capacity * sizeof *rows);
-    if (rows != NULL) {
-        t->tombstones = rows;
+    uint16_t *bucket = tombstone_bucket(t, tombstone.id);
+    tombstone.next = *bucket;
+    t->tombstones[t->tombstone_end++] = tombstone;
+    *bucket = (uint16_t)t->tombstone_end;
+}
+
+/* The slot stays in its bucket, and is not used again before tombstones_pack. */
+static void tombstone_remove(struct producer_table *t, struct producer_tombstone *tombstone)
+{
+    tombstone->id = REMOVED;
+    t->tombstone_count--;
+    while (t->tombstone_first < t->tombstone_end &&
+           t->tombstones[t->tombstone_first].id == REMOVED) {
+        t->tombstone_first++;
+    }
+}
+
+/* Remove the oldest tombstones, until at most `kept` remain. */
+static void tombstones_keep(struct producer_table *t, uint32_t kept)
+{
+    while (t->tombstone_count > kept) {
+        tombstone_remove(t, &t->tombstones[t->tombstone_first]);
+    }
+}
+
+/* Move the tombstones to the first slots, and change the capacity unless memory has run out. */
+static void tombstones_pack(struct producer_table *t, uint32_t capacity)
+{
+    uint32_t count = 0;
+    for (uint32_t i = t->tombstone_first; i < t->tombstone_end; i++) {
+        if (t->tombstones[i].id != REMOVED) {
+            t->tombstones[count++] = t->tombstones[i];
+        }
+    }
+    struct producer_tombstone *slots = realloc(t->tombstones, tombstone_bytes(capacity));
+    if (slots != NULL) {
+        t->tombstones = slots;
         t->tombstone_capacity = capacity;
+    }
+    if (t->tombstones == NULL) {
+        return;
+    }
+    memset(t->tombstones + slots_for(t->tombstone_capacity), 0,
+           t->tombstone_capacity * sizeof(uint16_t));
+    t->tombstone_first = t->tombstone_end = 0;
+    for (uint32_t i = 0; i < count; i++) {
+        tombstone_append(t, t->tombstones[i]);
     }
 }
 
@@ -331,17 +396,19 @@ static void tombstone_add(struct producer_table *t, const struct producer_tombst
     uint32_t capacity = t->tombstone_capacity;
     max = MIN(max, TOMBSTONES_MAX);
     if (t->tombstone_count == capacity && capacity < max &&
-        (capacity == 0 || charge(t, capacity * sizeof *tombstone) == LEDGER_OK)) {
-        tombstones_resize(t, MAX(TOMBSTONES_MIN, capacity * 2));
+        (capacity == 0 || charge(t, tombstone_bytes(capacity)) == LEDGER_OK)) {
+        tombstones_pack(t, MAX(TOMBSTONES_MIN, capacity * 2));
     }
     max = MIN(max, t->tombstone_capacity);
     if (max == 0) {
         return;
     }
-    if (t->tombstone_count >= max) {
-        tombstones_remove(t, 0, t->tombstone_count - max + 1);
+    tombstones_keep(t, max - 1);
+    if (t->tombstone_end == slots_for(t->tombstone_capacity)) {
+        tombstones_pack(t, t->tombstone_capacity);
     }
-    t->tombstones[t->tombstone_count++] = *tombstone;
+    tombstone_append(t, *tombstone);
+    t->tombstone_count++;
 }
 
 static void evict_oldest(struct producers *producers, struct producer_table *t, uint32_t max,
@@ -374,22 +441,20 @@ static void shrink(struct producer_table *t)
         (void)rehash(t, buckets);
     }
     if (capacity < t->tombstone_capacity) {
-        tombstones_resize(t, capacity);
+        tombstones_pack(t, capacity);
     }
 }
 
 static void expire_table(struct producers *producers, struct producer_table *t,
                          const struct producers_limits *limits, uint32_t now_s)
 {
-    uint32_t expired = 0, idle_max_s = limits->idle_max_s;
+    uint32_t idle_max_s = limits->idle_max_s;
     if (t->account != NULL && ledger_is_crowded(t->account)) {
         idle_max_s = MIN(idle_max_s, PRODUCERS_CROWDED_IDLE_S);
     }
-    while (expired < t->tombstone_count && now_s - t->tombstones[expired].since_s > idle_max_s) {
-        expired++;
-    }
-    if (expired > 0) {
-        tombstones_remove(t, 0, expired);
+    while (t->tombstone_count > 0 &&
+           now_s - t->tombstones[t->tombstone_first].since_s > idle_max_s) {
+        tombstone_remove(t, &t->tombstones[t->tombstone_first]);
     }
     while (oldest(t) != NULL && now_s - oldest(t)->used_s > idle_max_s) {
         producers->evicted += now_s - oldest(t)->used_s <= limits->idle_max_s;
@@ -498,10 +563,7 @@ int producers_reserve(struct producers *producers, const struct producers_limits
         return STI_OK;
     }
     if (large) { /* take over only the newest tombstones: their producers may still retry a batch */
-        uint32_t kept = t->count + TOMBSTONES_MIN;
-        if (t->tombstone_count > kept) {
-            tombstones_remove(t, 0, t->tombstone_count - kept);
-        }
+        tombstones_keep(t, t->count + TOMBSTONES_MIN);
         shrink(t);
     }
     uint64_t more = t->count < limits->max ? PRODUCER_BYTES : 0;
@@ -544,10 +606,9 @@ int producers_follows(int32_t epoch, int32_t next, int32_t batch_epoch, int32_t 
 /* producers_check for a producer that is not in the table. */
 static int check_unknown(const struct producer_table *t, const struct sti_batch_header *header)
 {
-    uint32_t at = t == NULL ? 0 : tombstone_find(t, header->producer_id);
-    if (t != NULL && at < t->tombstone_count && header->producer_epoch <= t->tombstones[at].epoch) {
-        return header->producer_epoch < t->tombstones[at].epoch ? STI_E_FENCED
-                                                                : STI_E_UNKNOWN_PRODUCER;
+    const struct producer_tombstone *tombstone = tombstone_find(t, header->producer_id);
+    if (tombstone != NULL && header->producer_epoch <= tombstone->epoch) {
+        return header->producer_epoch < tombstone->epoch ? STI_E_FENCED : STI_E_UNKNOWN_PRODUCER;
     }
     return header->base_sequence == 0 ? STI_OK : STI_E_UNKNOWN_PRODUCER;
 }
@@ -605,9 +666,9 @@ static int note_new(struct producers *producers, const struct producers_limits *
     *out = room == 0 ? NULL : add(t, id);
     if (*out != NULL) {
         producers->count++;
-        uint32_t at = tombstone_find(t, id);
-        if (at < t->tombstone_count) {
-            tombstones_remove(t, at, 1);
+        struct producer_tombstone *tombstone = tombstone_find(t, id);
+        if (tombstone != NULL) {
+            tombstone_remove(t, tombstone);
         }
         /* More than one producer is evicted if the limit was lowered. */
         while (t->count > room && oldest(t) != *out) {
@@ -627,6 +688,9 @@ int producers_note(struct producers *producers, const struct producers_limits *l
     }
     struct producer_table *t = table_find(producers, header->producer_id);
     struct producer *p = find(t, header->producer_id);
+    if (p != NULL && p->pinned) {
+        t->skipped = NULL; /* it moves, or loses its pin */
+    }
     if ((header->attributes & STI_BATCH_CONTROL) != 0) { /* the coordinator fences old epochs */
         if (p != NULL) {
             p->pinned = false;
@@ -695,8 +759,10 @@ static void put_batches(struct buffer *buf, const struct producer *p)
 
 static void put_table(struct buffer *buf, const struct producer_table *t)
 {
-    for (uint32_t i = 0; i < t->tombstone_count; i++) {
-        put_row(buf, t->tombstones[i].id, t->tombstones[i].epoch, -1, -1, 0, false);
+    for (uint32_t i = t->tombstone_first; i < t->tombstone_end; i++) {
+        if (t->tombstones[i].id != REMOVED) {
+            put_row(buf, t->tombstones[i].id, t->tombstones[i].epoch, -1, -1, 0, false);
+        }
     }
     LIST_FOR_EACH (p, &t->by_age, struct producer, age) {
         put_batches(buf, p);
@@ -743,7 +809,7 @@ static int load_row(struct producers *producers, const struct producers_limits *
         mark_forgotten(producers, (uint64_t)header.producer_id, now_s);
         return STI_OK;
     }
-    if (last_offset < 0) {
+    if (last_offset < 0 && header.producer_id >= 0) {
         struct producer_table *t = table_get(producers, limits->ledger, header.producer_id);
         if (t == NULL) {
             return STI_E_NO_MEMORY;

@@ -132,6 +132,49 @@ static void test_evictions(void **state)
     producers_clear(&p);
 }
 
+static int note_and_check(struct producers *p, const struct producers_limits *limits,
+                          struct sti_batch_header header, int64_t checked_id)
+{
+    const struct sti_batch_header retry = batch(checked_id, 0, 0, 1);
+    int64_t first;
+    assert_int_equal(producers_note(p, limits, &header, 0, 0), STI_OK);
+    return producers_check(p, &retry, &first);
+}
+
+/* If each new producer visited the tombstones or the open transactions, this would take minutes. */
+static void test_a_flood_of_new_producers(void **state)
+{
+    enum { OPEN = 25000, IDLE = 25000, MAX = OPEN + IDLE, END_ID = OPEN + IDLE + 3 * MAX };
+    const struct producers_limits limits = {.max = MAX, .idle_max_s = 100};
+    struct producers p = {.tables = NULL};
+    (void)state;
+    for (int64_t id = 0; id < END_ID; id++) {
+        struct sti_batch_header header = batch(id, 0, 0, 1);
+        header.attributes = id < OPEN ? STI_BATCH_TRANSACTIONAL : 0;
+        int64_t last_tombstone = id - IDLE - MAX + 1;
+        if (last_tombstone > OPEN) {
+            assert_int_equal(note_and_check(&p, &limits, header, last_tombstone - id % 2),
+                             id % 2 == 0 ? STI_E_UNKNOWN_PRODUCER : STI_OK);
+        } else {
+            assert_int_equal(note_and_check(&p, &limits, header, 0), STI_E_IDEMPOTENT_REPLAY);
+        }
+    }
+    /* A producer that returns frees its own tombstone, so the oldest one stays. */
+    for (int64_t id = END_ID - MAX; id < END_ID; id++) {
+        assert_int_equal(note_and_check(&p, &limits, batch(id, 1, 0, 1), END_ID - IDLE - MAX),
+                         STI_E_UNKNOWN_PRODUCER);
+    }
+    /* After its marker, a producer is evicted first again. */
+    struct sti_batch_header marker = batch(7, 0, 0, 1);
+    marker.attributes = STI_BATCH_TRANSACTIONAL | STI_BATCH_CONTROL;
+    assert_int_equal(note_and_check(&p, &limits, marker, 7), STI_E_IDEMPOTENT_REPLAY);
+    assert_int_equal(note_and_check(&p, &limits, batch(END_ID, 0, 0, 1), 7),
+                     STI_E_UNKNOWN_PRODUCER);
+    producers_expire(&p, &limits, 101);
+    assert_int_equal(p.count, OPEN - 1);
+    producers_clear(&p);
+}
+
 static void test_expiry(void **state)
 {
     struct producers p = {.tables = NULL};
@@ -533,6 +576,7 @@ int main(void)
         cmocka_unit_test(test_epochs),
         cmocka_unit_test(test_sequences_wrap),
         cmocka_unit_test(test_evictions),
+        cmocka_unit_test(test_a_flood_of_new_producers),
         cmocka_unit_test(test_expiry),
         cmocka_unit_test(test_layout),
         cmocka_unit_test(test_damaged_snapshots),
