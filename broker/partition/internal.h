@@ -42,14 +42,22 @@ static inline void brk_strand_post(struct brk_partition *part, struct sti_task *
     host->strand_post(host->ctx, &part->strand, task);
 }
 
+/* Tell stall.c that a task has ended, so the strands that wait for a thread do not hang. */
+static inline void brk_stall_task_ended(const struct brk_partition *part)
+{
+    _Atomic bool *progressed = &part->broker->partitions->progressed;
+    if (!atomic_load_explicit(progressed, memory_order_relaxed)) {
+        atomic_store(progressed, true);
+    }
+}
+
 /* Tell stall.c that a task of this partition has ended work on the disk. @locks part->mu held */
 static inline void brk_stall_progress(struct brk_partition *part)
 {
     STI_ASSERT_LOCKED(&part->mu);
-    _Atomic bool *progressed = &part->broker->partitions->progressed;
     part->stall.append = 0;
-    if (!part->append.is_inline && !atomic_load_explicit(progressed, memory_order_relaxed)) {
-        atomic_store(progressed, true);
+    if (!part->append.is_inline) {
+        brk_stall_task_ended(part);
     }
 }
 

@@ -742,6 +742,7 @@ void brk_settings_run(struct sti_task *task)
                 STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index));
         return;
     }
+    brk_stall_task_ended(part);
     brk_retention_post(part);
     pthread_mutex_lock(&part->mu);
     /* Keep `durable` set if a newer change has requested it in the meantime. */

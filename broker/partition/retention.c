@@ -230,6 +230,7 @@ static void retention_run(struct sti_task *task)
     if (store != NULL && drop_oldest(part, store)) {
         brk_retention_post(part);
     }
+    brk_stall_task_ended(part);
     brk_partition_unref(part);
 }
 

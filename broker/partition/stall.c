@@ -3,8 +3,9 @@
  * A hung disk. An append has not ended, or a sync that acknowledgements wait for has not advanced.
  * An append that waits for a thread does not count while other partitions make progress: its owner
  * has a backlog. Nor does it count while it is paused, or while its log is being synced further.
- * A sync does not count while its storage instance completes other syncs. This file only counts hung
- * partitions; cluster/watchdog.c gets the node fenced.
+ * A sync does not count while its storage instance completes other syncs, or while the settings that
+ * ask for it wait in such a backlog. This file only counts hung partitions;
+ * cluster/watchdog.c gets the node fenced.
  *
  * A leader without followers. The ISR is too small to acknowledge records. Enough other replicas
  * are up, but none of them fetches, so they probably cannot reach this node. The leader then hands
@@ -58,7 +59,7 @@ static bool is_hung(struct brk_partition *part, const struct check *check)
     /* The sync still counts after the requests that waited for it have timed out. */
     bool awaited = part->acks.queue.head != NULL || part->stall.sync > 0;
     bool syncs = awaited && atomic_load(&part->config.durable) &&
-                 synced_end == part->stall.synced_end &&
+                 !(backlog && part->config.posted) && synced_end == part->stall.synced_end &&
                  synced_end < atomic_load(&part->offsets.written_end);
     uint32_t disk_syncs = part->disk == NULL ? 0 : atomic_load(&part->disk->syncs);
     if (disk_syncs != part->stall.disk_syncs) {

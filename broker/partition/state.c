@@ -289,6 +289,7 @@ void brk_log_release(struct brk_partition *part)
     pthread_mutex_lock(&part->mu);
     STI_ASSERT(part->append.holds > 0 && !part->append.active);
     part->append.holds--;
+    brk_stall_progress(part);
     if (part->state == BRK_PART_ONLINE) {
         brk_append_post(part);
     }

@@ -512,6 +512,63 @@ static void test_an_append_without_a_thread_hangs_only_if_all_do(void **state)
     brk_partition_unref(part);
 }
 
+/* Wait for the tasks that were posted. @return true if one has reported progress since the last call */
+static bool has_progressed(struct fixture *fix, struct brk_partition *part)
+{
+    test_host_settle(fix->th, NULL);
+    return atomic_exchange(&part->broker->partitions->progressed, false);
+}
+
+static void release_log(struct sti_task *task)
+{
+    brk_log_release(STI_CONTAINER_OF(task, struct brk_deletion, task)->part);
+}
+
+/* One request can post such tasks in thousands of partitions, and an append waits behind them. */
+static void test_tasks_that_write_nothing_are_progress(void **state)
+{
+    struct fixture *fix = *state;
+    struct brk_partition *part = filled_partition(fix);
+    struct brk_deletion job = {.task.run = release_log, .part = part};
+    (void)has_progressed(fix, part);
+    brk_retention_post(part);
+    assert_true(has_progressed(fix, part));
+    assert_true(brk_log_try_hold(part, &job.task));
+    assert_true(has_progressed(fix, part));
+    brk_partition_unref(part);
+}
+
+static void test_a_sync_does_not_hang_while_its_settings_wait_for_a_thread(void **state)
+{
+    struct fixture *fix = *state;
+    struct brk_partition *part = filled_partition(fix);
+    struct topic_config values = part->config.values;
+    struct blocker threads[THREADS];
+    uint32_t count = 0;
+    test_host_settle(fix->th, NULL);
+    for (int i = 0; i < THREADS; i++) {
+        threads[i] = (struct blocker){.task.run = blocker_run};
+        fix->host.post(fix->host.ctx, &threads[i].task);
+        flag_wait(&threads[i].begun, 1);
+    }
+    values.flush_policy = STI_FLUSH_COMMIT;
+    brk_partition_update_config(part, &values);
+    pthread_mutex_lock(&part->mu);
+    atomic_store(&part->offsets.synced_end, 0);
+    part->stall.synced_end = 0;
+    part->stall.sync = 1; /* a request has waited for the sync */
+    pthread_mutex_unlock(&part->mu);
+    for (int i = 0; i < BACKLOG; i++) {
+        atomic_store(&part->broker->partitions->progressed, true);
+        count += brk_stall_check(fix->self, false).hung;
+    }
+    for (int i = 0; i < THREADS; i++) {
+        blocker_release(&threads[i]);
+    }
+    assert_int_equal(count, 0);
+    brk_partition_unref(part);
+}
+
 static void test_a_sync_hangs_only_if_its_disk_completes_no_other(void **state)
 {
     struct fixture *fix = *state;
@@ -626,6 +683,8 @@ int main(void)
         TEST(deletions_take_turns),
         TEST(a_deletion_behind_a_failed_reopen),
         TEST(an_append_behind_deletions_does_not_hang),
+        TEST(tasks_that_write_nothing_are_progress),
+        TEST(a_sync_does_not_hang_while_its_settings_wait_for_a_thread),
         TEST(a_sync_hangs_only_if_its_disk_completes_no_other),
         TEST(an_append_without_a_thread_hangs_only_if_all_do),
     };
