@@ -20,7 +20,8 @@ enum {
     PENDING_FIRST = 8,
     PENDING_MAX = 128,
     SHORT_FACTOR = 4,
-    PROBE_ENTRIES = 32, /* entries in one read of an index file */
+    TAIL_BYTES = 64 << 10, /* so much of a segment may always follow its last entry */
+    PROBE_ENTRIES = 32,    /* entries in one read of an index file */
     PROBES_INTERPOLATED = 4
 };
 
@@ -321,7 +322,8 @@ bool smm_index_floor_pending(const struct smm_index *index, uint32_t key, bool b
 /* ---- checking and rebuilding --------------------------------------------------------------- */
 
 /* True if an index of `len` bytes covers its log: the last entry is within a few intervals of the
- * end of the segment. */
+ * end of the segment. The interval may have been lowered since. That must not cause rebuilds, because
+ * they read whole segments, and appends can wait for them. */
 static bool index_is_complete(struct smm_file *file, uint64_t len, uint32_t size, int64_t interval)
 {
     uint8_t last[SMM_INDEX_ENTRY] = {0};
@@ -333,7 +335,8 @@ static bool index_is_complete(struct smm_file *file, uint64_t len, uint32_t size
         got != sizeof last || sti_index_entry_get(last).pos >= size) {
         return false;
     }
-    uint64_t pos = sti_index_entry_get(last).pos, far = pos + SHORT_FACTOR * (uint64_t)interval;
+    uint64_t pos = sti_index_entry_get(last).pos;
+    uint64_t far = pos + MAX(SHORT_FACTOR * (uint64_t)interval, len > 0 ? TAIL_BYTES : 0u);
     smm_walk_init(&walk, file->log_fd, size, false);
     while (pos < far && pos < size) {
         if (smm_walk_header(&walk, pos, &header, NULL) != STI_OK) {

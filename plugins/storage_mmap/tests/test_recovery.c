@@ -287,6 +287,28 @@ static void test_indexes_are_not_trusted(void **unused)
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
 }
 
+static void test_a_lower_interval_causes_no_rebuild(void **unused)
+{
+    (void)unused;
+    struct sti_storage_state state;
+    struct fx_read read;
+    fx.settings.segment_bytes = 16384;
+    fx.settings.index_interval_bytes = 8192;
+    struct sti_storage_partition *part = filled("t");
+    for (int i = BATCHES; i < 3 * BATCHES; i++) {
+        assert_int_equal(fx_append(&fx, part, i * 2, 2, PAYLOAD, TIME_0 + i, 1), STI_OK);
+    }
+    assert_int_equal(fx.api->close(part, NULL), STI_OK);
+    fx.settings.index_interval_bytes = 1024;
+    assert_int_equal(fx_open(&fx, "t", 0, &part, &state), STI_OK);
+    assert_int_equal(fx_read(&fx, part, 60, 62, 1000, 0, &read), STI_OK);
+    fx_read_release(&read);
+    assert_int_equal(test_host_metric(fx.th, "streamit_storage_index_rebuilds_total",
+                                      "storage=\"storage_mmap\""),
+                     0);
+    assert_int_equal(fx.api->close(part, NULL), STI_OK);
+}
+
 /* The entry sought is found however the entries lie, and garbled ones end the search too. */
 static void test_index_floor(void **unused)
 {
@@ -784,6 +806,7 @@ int main(void)
         CASE(test_damage_across_segments),
         CASE(test_synced_bytes_are_never_cut),
         CASE(test_indexes_are_not_trusted),
+        CASE(test_a_lower_interval_causes_no_rebuild),
         CASE(test_index_floor),
         CASE(test_times_are_found_by_the_index),
         CASE(test_time_index_with_a_gap),
