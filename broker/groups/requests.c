@@ -621,6 +621,11 @@ static void call_execute(struct grp_shard *shard, struct sti_group_call *call, b
     if (shard->state == GRP_LOADING && is_kafka(call)) {
         leader = shard->broker->host->node->node_id;
     }
+    bool reads = call->operation == STI_GROUP_DESCRIBE || call->operation == STI_GROUP_OFFSETS;
+    if (rc == STI_OK && reads &&
+        (rc = brk_request_check_alive(shard->broker, call->request)) != STI_OK) {
+        sti_err_set(&err, rc, "the call waited too long for its turn");
+    }
     int operation = rc == STI_OK ? call->operation : 0;
     bool ends = operation == 0; /* otherwise a successful operation completes the call itself */
     bool counts_members = operation == STI_GROUP_DESCRIBE || operation == STI_GROUP_RESET ||

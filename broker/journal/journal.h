@@ -120,10 +120,16 @@ static inline bool brk_journal_is_appended(const struct brk_journal_writer *writ
 
 enum { BRK_JOURNAL_LANES = 512, BRK_JOURNAL_CLIENTS = 2048, BRK_JOURNAL_NOBODY = 0 };
 
+/* The client that a strand or node has last worked for, and until when it and others are active. */
+struct brk_journal_activity {
+    _Atomic uint64_t last, last_us, others_us;
+};
+
 /* The time that clients have used in all coordinators of a node. An owner is a ledger_owner_key. */
 struct brk_journal_time {
     struct turns turns; /* the threads for heavy clients, and for lookups of offsets */
     uint64_t nobody;    /* the owner of the node's own requests, which never wait */
+    struct brk_journal_activity activity;
     _Atomic uint64_t owners[BRK_JOURNAL_CLIENTS], paid_us[BRK_JOURNAL_CLIENTS]; /* see owner_slot */
 };
 
@@ -160,15 +166,14 @@ struct brk_journal_queue {
     _Atomic uint64_t owners[BRK_JOURNAL_LANES]; /* of the lanes: see owner_slot */
     pthread_mutex_t *mu;                        /* protects the fields from here to `posted` */
     struct brk_journal_lane lanes[BRK_JOURNAL_LANES];
-    struct list waiting;                 /* lanes, in the order of their turns */
-    uint32_t count;                      /* the number of calls */
-    bool posted;                         /* `task` is posted or running */
-    struct sti_task task;                /* runs the calls */
-    struct sti_timer timer;              /* ends a rest */
-    uint64_t timer_us;                   /* its due time until its task runs, else BRK_NEVER */
-    uint64_t payer, began_us;            /* the owner for which the strand works, and since when */
-    const struct brk_journal_lane *last; /* the last one that has paid */
-    uint64_t last_active_us, others_active_us; /* until when it and any other one are active */
+    struct list waiting;      /* lanes, in the order of their turns */
+    uint32_t count;           /* the number of calls */
+    bool posted;              /* `task` is posted or running */
+    struct sti_task task;     /* runs the calls */
+    struct sti_timer timer;   /* ends a rest */
+    uint64_t timer_us;        /* its due time until its task runs, else BRK_NEVER */
+    uint64_t payer, began_us; /* the owner for which the strand works, and since when */
+    struct brk_journal_activity activity;
 };
 
 /* Initialize a zeroed queue and its strand. `ran` runs on the strand, after some calls. */

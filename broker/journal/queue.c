@@ -1,13 +1,14 @@
 /* queue.c -- shares the time of the coordinators among clients.
  *
  * No cost is estimated. The strand notes for which client it works, and charges the time on the
- * host's clock. A charge moves two times of that client into the future:
+ * host's clock. A client may use SHARE_PERCENT of a strand, and of its places in time->turns. Beyond
+ * that it has a *debt*, on that strand or on the node: the time when its work is paid for is ahead
+ * of the clock.
  *
- * - One for this coordinator. While it is ahead of the clock and another client is active here, the
- *   calls of the client wait. Turns alone are not enough: a client that sends one call at a time
- *   would wait for a whole call of the other one each time.
- * - One for the node. While it is ahead, the client is *heavy*. Its calls then need a place in
- *   time->turns, so that it cannot keep a thread busy in each coordinator.
+ * - A client with a debt *rests* while another client is active there. Turns alone are not enough:
+ *   a client that sends one call at a time would wait for a whole call of the other one each time.
+ * - A client with a debt on the node is *heavy*. Even if it is alone, its calls need a place, so that
+ *   it cannot keep a thread busy in each coordinator.
  */
 #include "broker/journal/journal.h"
 
@@ -20,14 +21,37 @@ enum {
     /* After this time, waiting calls let the strand's other tasks run. The end of a write is one of
      * them, so each small write of another client can take this much longer. */
     SLICE_US = 100,
-    SHARE_PERCENT = 44, /* of a strand while another client is active; of a thread if not heavy */
-    ACTIVE_US = 100000, /* a client is active for this long after work for it */
-    FREE_US = 5000,     /* a smaller debt causes no rest */
-    DEBT_MAX_US = 2000000, /* a pause of the process is charged too */
-    HEAVY_US = 20000,      /* the debt on the node that makes a client heavy */
-    HEAVY_MAX_US = 60000000,
-    PLACES = 8 /* for all heavy clients. One client gets at most half of them */
+    SHARE_PERCENT = 33,     /* a client can have its share of a network thread in addition */
+    ACTIVE_US = 100000,     /* a client is active for this long after work for it */
+    FREE_US = 5000,         /* a smaller debt causes no rest */
+    DEBT_MAX_US = 2000000,  /* a pause of the process is charged too */
+    HEAVY_US = 20000,       /* the debt on the node that makes a client heavy */
+    KEPT_US = 2 * HEAVY_US, /* a rest leaves this much of it, or all strands would resume at once */
+    PLACES = 8              /* one client gets at most half of them */
 };
+
+/* The time at which work that ends now is paid for, after an earlier debt. */
+static uint64_t paid_after(uint64_t paid_us, uint64_t began_us, uint64_t now, uint32_t threads)
+{
+    uint64_t cost_us = (now - began_us) * 100 / SHARE_PERCENT / threads;
+    return MIN(MAX(paid_us, began_us) + cost_us, now + DEBT_MAX_US);
+}
+
+/* Threads can race here. That misjudges only who is active, and only until the next call. */
+static void note_active(struct brk_journal_activity *activity, uint64_t owner, uint64_t now)
+{
+    uint64_t last_us = atomic_exchange(&activity->last_us, now + ACTIVE_US);
+    if (atomic_exchange(&activity->last, owner) != owner) {
+        atomic_store(&activity->others_us, last_us);
+    }
+}
+
+/* Until when another client than `owner` is active. */
+static uint64_t others_active_us(const struct brk_journal_activity *activity, uint64_t owner)
+{
+    return atomic_load(atomic_load(&activity->last) == owner ? &activity->others_us
+                                                             : &activity->last_us);
+}
 
 /* ---- the node -------------------------------------------------------------------------------- */
 
@@ -42,12 +66,6 @@ void brk_journal_time_fini(struct brk_journal_time *time)
     turns_fini(&time->turns);
 }
 
-/* The time at which work between `began_us` and `now` is paid for, after an earlier debt. */
-static uint64_t paid_after(uint64_t paid_us, uint64_t began_us, uint64_t now, uint64_t debt_max_us)
-{
-    return MIN(MAX(paid_us, began_us) + (now - began_us) * 100 / SHARE_PERCENT, now + debt_max_us);
-}
-
 static _Atomic uint64_t *paid_on_node(struct brk_journal_time *time, uint64_t owner)
 {
     return &time->paid_us[owner_slot(time->owners, BRK_JOURNAL_CLIENTS, owner)];
@@ -56,16 +74,20 @@ static _Atomic uint64_t *paid_on_node(struct brk_journal_time *time, uint64_t ow
 void brk_journal_time_charge(struct brk_journal_time *time, uint64_t owner, uint64_t began_us,
                              uint64_t now)
 {
+    if (owner == time->nobody) {
+        return;
+    }
     _Atomic uint64_t *paid_us = paid_on_node(time, owner);
     uint64_t old = atomic_load(paid_us);
-    while (!atomic_compare_exchange_weak(paid_us, &old,
-                                         paid_after(old, began_us, now, HEAVY_MAX_US))) {
+    while (!atomic_compare_exchange_weak(
+        paid_us, &old, paid_after(old, began_us, now, time->turns.per_owner_max))) {
     }
+    note_active(&time->activity, owner, now);
 }
 
 static bool is_heavy(struct brk_journal_time *time, uint64_t owner, uint64_t now)
 {
-    return owner != time->nobody && atomic_load(paid_on_node(time, owner)) > now + HEAVY_US;
+    return atomic_load(paid_on_node(time, owner)) > now + HEAVY_US;
 }
 
 /* ---- one strand ------------------------------------------------------------------------------ */
@@ -81,13 +103,9 @@ uint64_t brk_journal_work_for(struct brk_journal_queue *queue, uint64_t owner)
     uint64_t payer = queue->payer, now = sti_now_us(queue->host);
     if (payer != BRK_JOURNAL_NOBODY) {
         struct brk_journal_lane *lane = lane_of(queue, payer);
-        lane->paid_us = paid_after(lane->paid_us, queue->began_us, now, DEBT_MAX_US);
+        lane->paid_us = paid_after(lane->paid_us, queue->began_us, now, 1);
         brk_journal_time_charge(queue->time, payer, queue->began_us, now);
-        if (lane != queue->last) {
-            queue->others_active_us = queue->last_active_us;
-            queue->last = lane;
-        }
-        queue->last_active_us = now + ACTIVE_US;
+        note_active(&queue->activity, payer, now);
     }
     queue->payer = owner == queue->time->nobody ? BRK_JOURNAL_NOBODY : owner;
     queue->began_us = now;
@@ -101,19 +119,18 @@ static void run_for(struct brk_journal_queue *queue, uint64_t owner, struct sti_
     (void)brk_journal_work_for(queue, BRK_JOURNAL_NOBODY);
 }
 
-/* The end of the rest of a lane, or 0 if it may run. A client that is alone loses its debt.
- * @locks queue->mu held */
+/* When the rest of a client ends, or 0 if it may run. @locks queue->mu held */
 static uint64_t rest_end(struct brk_journal_queue *queue, struct brk_journal_lane *lane,
-                         uint64_t now)
+                         uint64_t owner, uint64_t now)
 {
-    uint64_t active_us = queue->count > lane->count ? now + ACTIVE_US
-                         : lane == queue->last      ? queue->others_active_us
-                                                    : queue->last_active_us;
-    if (active_us <= now) {
-        lane->paid_us = 0;
-    }
-    lane->resting = lane->paid_us > now + (lane->resting ? 0 : FREE_US);
-    return lane->resting ? MIN(lane->paid_us, active_us) : 0;
+    struct brk_journal_time *time = queue->time;
+    uint64_t here_us =
+        queue->count > lane->count ? now + ACTIVE_US : others_active_us(&queue->activity, owner);
+    uint64_t node_paid_us = MAX(atomic_load(paid_on_node(time, owner)), KEPT_US) - KEPT_US;
+    uint64_t end_us = MAX(MIN(lane->paid_us, here_us),
+                          MIN(node_paid_us, others_active_us(&time->activity, owner)));
+    lane->resting = end_us > now + (lane->resting ? 0 : FREE_US);
+    return lane->resting ? end_us : 0;
 }
 
 /* @locks queue->mu held */
@@ -156,7 +173,7 @@ static struct brk_journal_lane *next_lane(struct brk_journal_queue *queue, uint6
 {
     *due_us = BRK_NEVER;
     LIST_FOR_EACH_SAFE (lane, &queue->waiting, struct brk_journal_lane, node) {
-        uint64_t end_us = rest_end(queue, lane, now);
+        uint64_t end_us = rest_end(queue, lane, lane->owner, now);
         if (end_us != 0) {
             *due_us = MIN(*due_us, end_us);
             place_leave(queue, lane);
@@ -282,7 +299,7 @@ static void attempt_run(struct sti_task *task)
     struct brk_journal_lane *lane = lane_of(queue, attempt->owner);
     uint64_t now = sti_now_us(queue->host);
     pthread_mutex_lock(queue->mu);
-    bool waits = lane->first != NULL || rest_end(queue, lane, now) != 0 ||
+    bool waits = lane->first != NULL || rest_end(queue, lane, attempt->owner, now) != 0 ||
                  is_heavy(queue->time, attempt->owner, now);
     if (waits) {
         push(queue, attempt->owner, attempt->call);

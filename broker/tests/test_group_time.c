@@ -68,7 +68,7 @@ static void a_client_alone_does_not_rest(void **state)
     assert_int_equal(answers, CALLS);
 }
 
-static void a_client_with_one_call_at_a_time_keeps_half_of_the_time(void **state)
+static void a_client_with_one_call_at_a_time_keeps_most_of_the_time(void **state)
 {
     struct fixture *fix = *state;
     unsigned served = 0;
@@ -80,7 +80,7 @@ static void a_client_with_one_call_at_a_time_keeps_half_of_the_time(void **state
     for (began_us = virtual_host_now_us(vh); answers < CALLS; served++) {
         assert_int_equal(run_as(fix, &bob, STI_GROUP_OFFSETS, "c"), STI_OK);
     }
-    assert_in_range(100 * served * alone_us / (virtual_host_now_us(vh) - began_us), 50, 60);
+    assert_in_range(100 * served * alone_us / (virtual_host_now_us(vh) - began_us), 60, 70);
 }
 
 static void a_heavy_client_gets_no_thread_in_each_coordinator(void **state)
@@ -94,6 +94,19 @@ static void a_heavy_client_gets_no_thread_in_each_coordinator(void **state)
     virtual_host_run(vh, CALLS * CALL_US);
     assert_int_equal(answers, CALLS);
     assert_int_equal(running_max, 1);
+}
+
+static void a_heavy_client_rests_for_the_clients_of_other_coordinators(void **state)
+{
+    struct fixture *fix = *state;
+    ((struct broker *)fix->self)->groups->time.turns.per_owner_max = 1;
+    prepare(fix);
+    uint64_t began_us = virtual_host_now_us(vh);
+    flood(fix, "g", "g");
+    while (answers < CALLS) {
+        assert_int_equal(run_as(fix, &bob, STI_GROUP_OFFSETS, "h"), STI_OK);
+    }
+    assert_in_range(100 * CALLS * CALL_US / (virtual_host_now_us(vh) - began_us), 30, 40);
 }
 
 static void a_session_lasts_while_its_poll_waits_for_a_turn(void **state)
@@ -120,8 +133,9 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         TEST(a_client_alone_does_not_rest),
-        TEST(a_client_with_one_call_at_a_time_keeps_half_of_the_time),
+        TEST(a_client_with_one_call_at_a_time_keeps_most_of_the_time),
         TEST(a_heavy_client_gets_no_thread_in_each_coordinator),
+        TEST(a_heavy_client_rests_for_the_clients_of_other_coordinators),
         TEST(a_session_lasts_while_its_poll_waits_for_a_turn),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
