@@ -313,15 +313,6 @@ static void leave(const struct beat *beat)
     grp_poll_complete(broker, beat->call, STI_OK, NULL);
 }
 
-/* True if the heartbeat names a field whose change makes the coordinator read the whole
- * subscription, which may be far longer than the request. */
-static bool is_costly(const struct sti_group_poll *call)
-{
-    return call->member_epoch >= 0 &&
-           (call->heartbeat->regex != NULL || call->heartbeat->rack != NULL ||
-            call->heartbeat->assignor != NULL || call->rebalance_timeout_ms != 0);
-}
-
 int grp_heartbeat(struct grp_shard *shard, struct grp_group *group, struct sti_group_poll *call,
                   const struct grp_times *times, const char *new_id, struct ledger_account *payer,
                   struct sti_err *err)
@@ -349,11 +340,6 @@ int grp_heartbeat(struct grp_shard *shard, struct grp_group *group, struct sti_g
         leave(&beat);
         return STI_OK;
     }
-    struct grp_work work = {.began_us = GRP_NEVER};
-    if (rc == STI_OK && is_costly(call)) {
-        rc = grp_work_admit(shard->broker, call->request, call->group, &work, &call->retry_after_ms,
-                            err);
-    }
     if (rc == STI_OK) {
         rc = assignor_find(&beat, err);
     }
@@ -363,7 +349,6 @@ int grp_heartbeat(struct grp_shard *shard, struct grp_group *group, struct sti_g
     if (rc == STI_OK) {
         rc = view_run(&beat, *times, new_id, payer, err);
     }
-    grp_work_end(shard->broker, &work);
     if (rc == STI_OK) {
         search_again(&beat, times->now_us);
         respond(&beat, times->now_us);
