@@ -53,7 +53,7 @@ if(SIM_CLUSTER)
       broker/catalog/elections.c broker/catalog/nodes.c broker/cluster/restart_election.c
       plugins/metadata_raft/voters.c plugins/metadata_raft/restored.c plugins/metadata_raft/message.c
       broker/cluster/controller.c broker/cluster/impairment.c broker/cluster/watchdog.c broker/partition/stall.c
-      broker/groups/assign.c broker/groups/shard.c broker/journal/writer.c broker/journal/load.c
+      broker/groups/assign.c broker/groups/offset_reset.c broker/journal/writer.c broker/journal/load.c
       broker/transactions/rules.c broker/transactions/shard.c broker/transactions/markers.c
       broker/partition/joins.c broker/partition/acks.c broker/partition/stable.c broker/partition/transaction_log.c
       broker/partition/producer_state.c broker/compaction/filter.c)
