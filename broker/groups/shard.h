@@ -401,8 +401,9 @@ int grp_stage(struct grp_shard *shard, struct grp_group *group, struct sti_group
 void grp_staged_dequeue(struct grp_shard *shard, struct sti_group_call *copy);
 /* Start the writes of those commits. The batch with the earlier commits must have been started. */
 void grp_write_staged(struct grp_shard *shard, int64_t now_ms);
-/* Fail the writes of a group. None of them follows a later write in the log. */
-void grp_cancel_staged(struct grp_group *group);
+/* Fail the writes of a group. None of them follows a later write in the log.
+ * @return the number of its commits in transactions */
+uint32_t grp_cancel_staged(struct grp_group *group);
 /* Apply a record of the load. */
 int grp_replay(struct brk_journal_load *load, const struct sti_batch_header *header,
                const struct sti_record *record, struct sti_err *err);

@@ -278,11 +278,14 @@ static void cancel(struct grp_staged *staged)
     }
 }
 
-void grp_cancel_staged(struct grp_group *group)
+uint32_t grp_cancel_staged(struct grp_group *group)
 {
+    uint32_t count = 0;
     LIST_FOR_EACH_SAFE (staged, &group->staged, struct grp_staged, in_group) {
         cancel(staged); /* has no effect before and after the write */
+        count++;
     }
+    return count;
 }
 
 /* ---- loading ------------------------------------------------------------------------------- */

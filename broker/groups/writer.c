@@ -13,8 +13,8 @@
 #include <string.h>
 #include <sys/param.h>
 
-/* The work to find a topic by name, and for a tombstone or a subscription of a deleted topic. */
-enum { TOPIC_STEPS = 64, ROW_STEPS = 256 };
+/* The work to find a topic or visit a commit, and for a tombstone or member of a deleted topic. */
+enum { FIND_STEPS = 64, ROW_STEPS = 256 };
 
 /* The partition of a row. NULL if the row has failed, or if its topic was deleted. */
 static struct grp_partition *row_partition(const struct grp_group *group,
@@ -247,12 +247,13 @@ void grp_delete_topic(struct grp_shard *shard, struct grp_group *group, struct g
     sti_log(shard->broker->host, STI_LOG_INFO, "group_topic_deleted",
             "a topic was deleted, and with it the offsets of the group",
             STI_F_STR("group", group->name), STI_F_STR("topic", topic->name));
-    grp_cancel_staged(group); /* or its offsets could follow their tombstones */
+    uint64_t staged = grp_cancel_staged(group); /* or offsets could follow their tombstones */
     delete_offsets(shard, group, topic, topic->charge.account);
     /* Keep a past subscription, so that a new topic with this name is read from its start. This
      * also covers a topic that the group only committed offsets for. */
     const char *name = topic->name;
-    uint64_t steps = ((uint64_t)topic->count + group->member_count + 4) * ROW_STEPS;
+    uint64_t steps =
+        ((uint64_t)topic->count + group->member_count + 4) * ROW_STEPS + staged * FIND_STEPS;
     struct grp_subscription *subscription =
         grp_subscribed_before(group, topic, UINT64_MAX, &steps)
             ? NULL
@@ -324,7 +325,7 @@ static void refresh(struct grp_shard *shard, struct grp_group *group, uint64_t n
 {
     if (!group->behind && !grp_slice_is_over(shard) && !grp_is_large(group)) {
         grp_refresh(shard, group);
-        shard->steps += TOPIC_STEPS * (uint64_t)group->topic_count + grp_scan_steps(group);
+        shard->steps += FIND_STEPS * (uint64_t)group->topic_count + grp_scan_steps(group);
     } else if (!group->queued) {
         grp_shard_schedule(shard, group->behind ? MAX(now, shard->round_us) : now);
     }
