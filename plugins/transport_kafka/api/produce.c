@@ -21,6 +21,8 @@ enum {
     HINT_VERSION = 10,
     JOIN_VERSION = 12, /* the first batch adds its partition to the transaction */
     ID_VERSION = 13,
+    WIDE_ROWS = 1024, /* the broker checks and appends more batches on other threads, */
+    ROW_US = 2,       /* which takes about this long for each */
     /* positions in a batch header */
     LENGTH_POS = 8,
     LENGTH_END = 12,
@@ -102,6 +104,9 @@ static void produce_done(struct sti_produce *call)
     struct produce *produce = request->state;
     struct kfk_leaders leaders;
     leaders.count = 0;
+    if (call->row_count > WIDE_ROWS) {
+        kfk_charge_work(request, (uint64_t)call->row_count * ROW_US);
+    }
     for (uint32_t i = 0; i < call->row_count; i++) {
         const struct row *row = &produce->rows[i];
         if (row->base.status == STI_OK || row->base.status == STI_E_IDEMPOTENT_REPLAY) {

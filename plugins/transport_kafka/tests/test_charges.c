@@ -72,6 +72,14 @@ static int group_call(void *self, struct sti_group_call *call, struct sti_err *e
     return STI_OK;
 }
 
+static int produce(void *self, struct sti_produce *call, struct sti_err *err)
+{
+    (void)self;
+    (void)err;
+    call->done(call);
+    return STI_OK;
+}
+
 /* The generation of the request is FAILS, or the error code of its response. */
 static void handle_heartbeat(struct kfk_request *request)
 {
@@ -86,10 +94,12 @@ static void handle_heartbeat(struct kfk_request *request)
     }
 }
 
-/* It is throttled once. */
+/* Version 0 is throttled once. */
 static void handle_produce(struct kfk_request *request)
 {
-    if (++steps == 1) {
+    if (request->version > 0) {
+        kfk_handle_produce(request);
+    } else if (++steps == 1) {
         kfk_continue(request, 1, handle_produce);
     } else {
         kfk_respond_nothing(request);
@@ -112,8 +122,10 @@ const struct kfk_served *kfk_served_find(int16_t key)
 
 static int setup(void **state)
 {
-    static const struct sti_broker broker = {
-        .authenticate = authenticate, .metadata = metadata, .group_call = group_call};
+    static const struct sti_broker broker = {.authenticate = authenticate,
+                                             .metadata = metadata,
+                                             .group_call = group_call,
+                                             .produce = produce};
     static uint8_t read_area[KFK_READ_BYTES];
     const struct net_conf net_conf = {.loops = 1, .loop_share_percent = PERCENT};
     (void)state;
@@ -201,6 +213,40 @@ static void test_a_listing_is_charged(void **state)
     assert_int_equal(charge_of(&kfk_schema_list_groups, 0, 0, 0), 500);
 }
 
+/* Have a Produce v3 with `rows` batches handled. @return the time for which it was charged */
+static uint64_t charge_of_batches(uint32_t rows)
+{
+    /* The body begins with no transactional id, acks=1, a timeout, and one topic without a name. */
+    enum { ROWS_POS = HEADER + 14, BATCH_LEN = 61, ROW_LEN = 8 + BATCH_LEN, ROWS_MAX = 1025 };
+    static uint8_t frame[ROWS_POS + 4 + ROWS_MAX * ROW_LEN], response[64 << 10];
+    struct net_fair_slot *slot = &conn->loop->fair.slots[CLIENT];
+    uint32_t len = ROWS_POS + 4 + rows * ROW_LEN;
+    store_be32(frame, len - KFK_SIZE_BYTES);
+    store_be16(frame + KFK_SIZE_BYTES + 2, 3);
+    store_be32(frame + HEADER, 0xffff0001);
+    store_be32(frame + HEADER + 8, 1);
+    store_be32(frame + ROWS_POS, rows);
+    for (uint8_t *batch = frame + ROWS_POS + 12; batch < frame + len; batch += ROW_LEN) {
+        store_be32(batch - 4, BATCH_LEN);
+        store_be32(batch + 8, BATCH_LEN - 12);
+        batch[16] = 2;            /* the magic byte */
+        batch[BATCH_LEN - 1] = 1; /* the number of records */
+    }
+    slot->paid_us = NOW_US;
+    assert_int_equal(write(pair[1], frame, len), len);
+    do {
+        net_loop_pass(conn->loop);
+    } while (read(pair[1], response, sizeof response) < 0);
+    return (slot->paid_us - NOW_US) * PERCENT / 100;
+}
+
+static void test_a_wide_produce_is_charged(void **state)
+{
+    (void)state;
+    assert_int_equal(charge_of_batches(1024), 0);
+    assert_int_equal(charge_of_batches(1025), 2050);
+}
+
 static void test_a_failed_request_keeps_no_memory(void **state)
 {
     const struct kfk_conn *kafka = STI_CONTAINER_OF(conn, struct kfk_conn, base);
@@ -253,6 +299,7 @@ int main(void)
         cmocka_unit_test_setup_teardown(test_a_request_of_a_closed_connection_waits_and_pays, setup,
                                         teardown),
         cmocka_unit_test_setup_teardown(test_a_listing_is_charged, setup, teardown),
+        cmocka_unit_test_setup_teardown(test_a_wide_produce_is_charged, setup, teardown),
         cmocka_unit_test_setup_teardown(test_denied_requests_are_charged, setup, teardown),
         cmocka_unit_test_setup_teardown(test_topics_that_metadata_refuses_are_charged, setup,
                                         teardown)};
