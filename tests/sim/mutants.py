@@ -160,7 +160,7 @@ MUTANTS = [
     # The last stable offset moves when the marker is below the high watermark.
     (79, SPANS, "int64_t first = at < log->ended.count ?", "int64_t first = at < log->ended.count && !MUTANT(79) ?"),
     # A producer with an open transaction is not evicted.
-    (80, PRODUCERS, "if (!p->pinned) {", "if (!p->pinned || MUTANT(80)) {"),
+    (80, PRODUCERS, "age)->pinned) {", "age)->pinned && !MUTANT(80)) {"),
     # Without the state of the producers, the last stable offset is not known.
     (81, STABLE, "if (!part->transactions.known) {", "if (!part->transactions.known && !MUTANT(81)) {"),
     # A commit is refused if a partition has lost records.
