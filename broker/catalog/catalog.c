@@ -230,6 +230,10 @@ static int apply_alter(struct cat_image *next, const Streamit__Internal__AlterTo
         return sti_err_set(err, STI_E_PRECONDITION,
                            "topic %s was changed by another client; try again", topic->name);
     }
+    /* An alteration visits all partitions, including those that were added since its proposal. */
+    if (c->paid_partitions != 0 && topic->partition_count > c->paid_partitions) {
+        return sti_err_set(err, STI_E_STALE_EPOCH, "topic %s has got more partitions", topic->name);
+    }
     int rc = replicas_check(next, c->replicas, c->n_replicas, err);
     if (rc == STI_OK) {
         rc = expected_check(topic, c, err);

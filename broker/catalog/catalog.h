@@ -106,6 +106,7 @@ struct cat_alter {
     /* The verdict is STI_E_STALE_EPOCH unless cat_setting still gives these values. */
     const struct cat_setting *expected;
     uint32_t expected_count;
+    int32_t paid_partitions; /* also if the topic has more partitions than this; 0: no limit */
     struct cat_limits limits;
 };
 

@@ -138,6 +138,7 @@ uint8_t *cat_encode_alter(const struct cat_alter *alter, size_t *len)
     m.n_replicas = alter->replica_count;
     m.replicas = numbers(alter->replicas);
     m.limits = limits_message(&alter->limits, &limits);
+    m.paid_partitions = alter->paid_partitions;
     m.n_expected = alter->expected_count;
     m.expected = cat_setting_rows(alter->expected, alter->expected_count);
     uint8_t *data =

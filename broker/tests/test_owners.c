@@ -300,6 +300,35 @@ static void test_rate(void **state)
     fix_free(fix);
 }
 
+static void test_rate_counts_partitions_that_were_added_meanwhile(void **state)
+{
+    struct fixture *fix = node_new();
+    struct topic_call growth, setting;
+    (void)state;
+    fix->conf.topics.changes_per_client_per_s = 1;
+    fix_start(fix);
+    assert_int_equal(create(fix, &root, "a", 1), STI_OK);
+    fix_clock_stop();
+    for (int i = 0; i < 52; i++) { /* leaves less than two changes and 10 partitions */
+        assert_int_equal(grow(fix, &eve, "a", 1), STI_OK);
+    }
+    FAKE_SET(fix->fm, hold, true);
+    topic_call_init(&growth, "a", 10);
+    topic_call_init(&setting, "a", -1);
+    topic_call_set(&setting, "retention.ms", "-1");
+    growth.call.request = setting.call.request = &eve;
+    topic_call_send(fix, fix->vt->alter_topic, &growth);
+    topic_call_send(fix, fix->vt->alter_topic, &setting);
+    FAKE_SET(fix->fm, hold, false);
+    assert_int_equal(fm_release(fix->fm), 2);
+    flag_wait(&setting.done, 1);
+    assert_int_equal(setting.call.status, STI_E_THROTTLED); /* when it ran again */
+    fix_clock_resume();
+    flag_wait(&growth.done, 1);
+    assert_int_equal(growth.call.status, STI_OK);
+    fix_free(fix);
+}
+
 /* Commit a deletion that another node has proposed for eve. It costs the changes of two minutes. */
 static void delete_elsewhere(struct fixture *fix, int64_t age_ms)
 {
@@ -487,6 +516,7 @@ int main(void)
         cmocka_unit_test(test_no_owner_before_the_level),
         cmocka_unit_test(test_a_repeat_cannot_be_larger),
         cmocka_unit_test(test_rate),
+        cmocka_unit_test(test_rate_counts_partitions_that_were_added_meanwhile),
         cmocka_unit_test(test_rate_counts_other_nodes),
         cmocka_unit_test(test_clients_share_the_series_of_topics),
         cmocka_unit_test(test_partitions_and_settings_have_separate_rights),

@@ -210,8 +210,8 @@ void brk_change_settled(struct brk_topic *topic, struct brk_change *waiting, boo
     }
 }
 
-/* Answer a call whose proposal has failed. An alteration that was computed from outdated settings
- * runs again instead. */
+/* Answer a call whose proposal has failed. An alteration that was computed from outdated settings,
+ * or paid for too few partitions, runs again instead. */
 static void call_rejected(struct sti_topic_change *call, int status, const struct sti_err *err)
 {
     const struct call_state state = *state_of(call);

@@ -8,6 +8,7 @@
 struct target {
     uint8_t id[16];
     int32_t partitions, more; /* it has these partitions, and gets `more` */
+    int32_t paid;             /* see cat_alter.paid_partitions */
     int32_t replication;
     uint32_t min_insync;
     struct cat_limits limits;
@@ -177,6 +178,10 @@ static int alter_check(struct broker *broker, struct sti_topic_change *call, con
     } else if ((rc = partitions_check(broker, call, cat, err)) == STI_OK) {
         target->partitions = cat->partition_count;
         target->more = call->partitions == -1 ? 0 : call->partitions - cat->partition_count;
+        if (caller[0] != '\0' &&
+            cat_level_finalized(broker->catalog->image, CAT_LEVEL_TOPIC_LIMITS)) {
+            target->paid = target->partitions + target->more;
+        }
         target->replication = cat->replication;
         target->min_insync = cat_min_insync(cat, (uint32_t)cat->replication);
         memcpy(target->id, cat->id, sizeof target->id);
@@ -211,6 +216,7 @@ static int alter_propose(struct broker *broker, struct sti_topic_change *call, c
                               .setting_count = settings->count,
                               .expected = settings->bases,
                               .expected_count = settings->base_count,
+                              .paid_partitions = target->paid,
                               .limits = target->limits};
     uint8_t *command = cat_encode_alter(&alter, &len);
     command = brk_owner_bill(broker, caller, target->partitions + more, command, &len);
