@@ -125,6 +125,33 @@ static void test_proposed_changes_count(void **state)
     fix_free(fix);
 }
 
+static void test_a_client_has_few_proposals_in_flight(void **state)
+{
+    enum { CALLS = 100, FLYING = 30 };
+    static struct topic_call t[CALLS + 1];
+    struct fixture *fix = node_new();
+    (void)state;
+    fix_start(fix);
+    assert_int_equal(create(fix, &root, "a", 1), STI_OK);
+    for (int round = 0; round < 2; round++) { /* first without a controller */
+        FAKE_SET(fix->fm, hold, true);
+        FAKE_SET(fix->fm, commit_status, round == 0 ? STI_E_TIMED_OUT : STI_OK);
+        for (int i = 0; i <= CALLS; i++) {
+            topic_call_init(&t[i], "a", 1);
+            t[i].call.request = i < CALLS ? &eve : &bob;
+            topic_call_send(fix, fix->vt->alter_topic, &t[i]);
+        }
+        FAKE_SET(fix->fm, hold, false);
+        assert_int_equal(fm_release(fix->fm), FLYING + 1);
+        for (int i = 0; i <= CALLS; i++) {
+            int failure = i < FLYING || i == CALLS ? STI_E_TIMED_OUT : STI_E_UNAVAILABLE;
+            flag_wait(&t[i].done, 1);
+            assert_int_equal(t[i].call.status, round == 0 ? failure : STI_OK);
+        }
+    }
+    fix_free(fix);
+}
+
 /* Commit a topic of one replica that another node has proposed, with the shares of node_new. */
 static int create_elsewhere(struct fixture *fix, const char *owner, const char *name,
                             int32_t partitions)
@@ -509,6 +536,7 @@ int main(void)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_shares),
         cmocka_unit_test(test_proposed_changes_count),
+        cmocka_unit_test(test_a_client_has_few_proposals_in_flight),
         cmocka_unit_test(test_nodes_cannot_exceed_a_limit_together),
         cmocka_unit_test(test_the_reserve_is_for_small_owners),
         cmocka_unit_test(test_automatic_creations_have_a_share),

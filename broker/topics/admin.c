@@ -5,6 +5,9 @@
  * The early checks give clear error messages. Those that protect the cluster state are repeated
  * when the command is applied. A successful answer means that this node serves the change.
  *
+ * A node applies all committed commands in one step, on the thread that also monitors the cluster.
+ * So a limited client has only a few proposals in flight, and its other changes wait here.
+ *
  * If a partition of a new topic cannot be opened, the creation is rolled back: the topic is deleted
  * before the call fails. Added partitions and topics that already have records cannot be rolled
  * back, and the deletion can fail too; the error then has the trait INDEFINITE. A topic that is
@@ -15,6 +18,10 @@
 #include <string.h>
 
 #include "broker/topics/admin.h"
+#include "lib/base/owner_key.h"
+
+/* A client's next change waits while those in flight cost this much: 30 small ones, or a large one. */
+enum { FLYING_COST_MAX = 330 };
 
 /* A change in progress. `call` is NULL for a deletion that rolls back a creation. */
 struct brk_change {
@@ -32,6 +39,8 @@ struct brk_change {
     int32_t reserved_topics, reserved_partitions;
     int32_t reserved_until; /* the topic's partition count after the change */
     bool committed, purged; /* a deletion is answered when both are true. @locks admin_mu */
+    uint64_t client, cost;  /* the key of a limited caller, and its bill; otherwise 0 */
+    struct list_node turn;  /* in topics->flying or topics->queued. @locks admin_mu */
 };
 
 /* The broker's use of sti_topic_change.state. */
@@ -277,6 +286,95 @@ static void change_done(struct sti_proposal *proposal, int status, const struct 
     brk_topic_unref(topic);
 }
 
+/* ---- proposals in flight -------------------------------------------------------------------- */
+
+static int change_submit(struct brk_change *change, struct sti_err *err)
+{
+    const struct sti_binding *metadata = &change->broker->metadata;
+    return sti_metadata_of(metadata)->propose(metadata->self, &change->proposal, err);
+}
+
+static void change_ended(struct brk_change *change, int status, const struct sti_err *err)
+{
+    (change->deletion ? deletion_done : change_done)(&change->proposal, status, err);
+}
+
+/* True if a client may propose another change. @locks admin_mu held */
+static bool client_has_room(struct broker *broker, uint64_t client)
+{
+    STI_ASSERT_LOCKED(&broker->admin_mu);
+    uint64_t cost = 0;
+    LIST_FOR_EACH (change, &broker->topics->flying, struct brk_change, turn) {
+        cost += change->client == client ? change->cost : 0;
+    }
+    return cost < FLYING_COST_MAX;
+}
+
+/* Count a change as in flight, or else queue it. @return false if it is queued */
+static bool turn_begin(struct brk_change *change)
+{
+    struct broker *broker = change->broker;
+    pthread_mutex_lock(&broker->admin_mu);
+    bool room = client_has_room(broker, change->client);
+    list_push_back(room ? &broker->topics->flying : &broker->topics->queued, &change->turn);
+    pthread_mutex_unlock(&broker->admin_mu);
+    return room;
+}
+
+/* Take `ended` out of flight, unless it is NULL.
+ * @return the next change of the client, which is now in flight; NULL if none can be */
+static struct brk_change *turn_next(struct broker *broker, uint64_t client,
+                                    struct brk_change *ended)
+{
+    struct brk_change *next = NULL;
+    pthread_mutex_lock(&broker->admin_mu);
+    if (ended != NULL) {
+        list_remove(&ended->turn);
+    }
+    LIST_FOR_EACH (change, &broker->topics->queued, struct brk_change, turn) {
+        if (change->client == client) {
+            next = client_has_room(broker, client) ? change : NULL;
+            break;
+        }
+    }
+    if (next != NULL) {
+        list_remove(&next->turn);
+        list_push_back(&broker->topics->flying, &next->turn);
+    }
+    pthread_mutex_unlock(&broker->admin_mu);
+    return next;
+}
+
+/* End the turn of a change whose proposal has ended with `status`, and propose the next ones of its
+ * client. Without a controller they fail instead: each group would wait for another timeout. */
+static void turn_end(struct brk_change *change, int status)
+{
+    struct broker *broker = change->broker;
+    bool stuck = status == STI_E_TIMED_OUT || status == STI_E_NOT_CONTROLLER;
+    struct brk_change *next = turn_next(broker, change->client, change);
+    while (next != NULL) {
+        struct sti_err err;
+        int rc = stuck ? sti_err_set(&err, STI_E_UNAVAILABLE,
+                                     "the cluster did not commit an earlier change; try again")
+                       : change_submit(next, &err);
+        struct brk_change *failed = rc == STI_OK ? NULL : next;
+        next = turn_next(broker, change->client, failed);
+        if (failed != NULL) {
+            change_ended(failed, rc, &err);
+        }
+    }
+}
+
+/* @thread the metadata plugin's */
+static void proposal_done(struct sti_proposal *proposal, int status, const struct sti_err *err)
+{
+    struct brk_change *change = STI_CONTAINER_OF(proposal, struct brk_change, proposal);
+    if (change->cost > 0) {
+        turn_end(change, status);
+    }
+    change_ended(change, status, err);
+}
+
 /* ---- the calls ------------------------------------------------------------------------------ */
 
 void brk_topic_call_init(struct broker *broker, struct sti_topic_change *call, int operation)
@@ -333,12 +431,11 @@ static struct brk_change *change_new(struct broker *broker, const uint8_t id[16]
     change->deletion = kind == BRK_CHANGE_DELETE;
     memcpy(change->id, id, sizeof change->id);
     change->adds = kind == BRK_CHANGE_CREATE || kind == BRK_CHANGE_ADD_PARTITIONS;
-    change->proposal =
-        (struct sti_proposal){.struct_size = sizeof change->proposal,
-                              .flags = change->adds ? 0 : STI_PROPOSAL_FREES_SPACE,
-                              .command = command,
-                              .len = len,
-                              .done = change->deletion ? deletion_done : change_done};
+    change->proposal = (struct sti_proposal){.struct_size = sizeof change->proposal,
+                                             .flags = change->adds ? 0 : STI_PROPOSAL_FREES_SPACE,
+                                             .command = command,
+                                             .len = len,
+                                             .done = proposal_done};
     return change;
 }
 
@@ -352,9 +449,11 @@ static int change_send(struct brk_change *change, int32_t more, struct sti_err *
         pthread_mutex_unlock(&broker->admin_mu);
     }
     int rc = more > 0 ? change_reserve(broker, change, more, err) : STI_OK;
-    if (rc == STI_OK) {
-        rc = sti_metadata_of(&broker->metadata)
-                 ->propose(broker->metadata.self, &change->proposal, err);
+    if (rc == STI_OK && (change->cost == 0 || turn_begin(change))) {
+        rc = change_submit(change, err);
+        if (rc != STI_OK && change->cost > 0) {
+            turn_end(change, rc);
+        }
     }
     if (rc != STI_OK) {
         pthread_mutex_lock(&broker->admin_mu);
@@ -366,14 +465,17 @@ static int change_send(struct brk_change *change, int32_t more, struct sti_err *
 }
 
 int brk_change_propose(struct broker *broker, struct sti_topic_change *call, const uint8_t id[16],
-                       uint8_t *command, size_t len, enum brk_change_kind kind, int32_t reserve,
-                       struct sti_err *err)
+                       uint8_t *command, size_t len, struct brk_bill bill,
+                       enum brk_change_kind kind, int32_t reserve, struct sti_err *err)
 {
+    command = brk_owner_bill(broker, bill, command, &len);
     struct brk_change *change = change_new(broker, id, command, len, kind);
     if (change == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "topic %s: out of memory", call->name);
     }
     change->call = call;
+    change->client = owner_key(bill.caller, strlen(bill.caller));
+    change->cost = brk_bill_cost(bill);
     return change_send(change, reserve, err);
 }
 

@@ -115,11 +115,20 @@ int brk_owner_shares_check(struct broker *broker, const char *owner, int32_t top
  * @return STI_OK, STI_E_THROTTLED (call->retry_after_ms is set) */
 int brk_owner_rate_take(struct broker *broker, struct sti_topic_change *call, const char *owner,
                         int32_t partitions, struct sti_err *err);
-/* Append the cost of a change to its command, with the arguments of brk_owner_rate_take.
+
+/* The arguments of brk_owner_rate_take for one change. */
+struct brk_bill {
+    const char *caller;
+    int32_t partitions;
+};
+
+/* The cost of a change, in partitions. It is 0 if the caller is not limited. */
+uint64_t brk_bill_cost(struct brk_bill bill);
+/* Append the cost of a change to its command.
  * @param command  given; may be NULL
  * @return the new command, or NULL if out of memory */
-uint8_t *brk_owner_bill(const struct broker *broker, const char *owner, int32_t partitions,
-                        uint8_t *command, size_t *len);
+uint8_t *brk_owner_bill(const struct broker *broker, struct brk_bill bill, uint8_t *command,
+                        size_t *len);
 /* Count a committed command of another node against the rate of its caller, if it has a bill. */
 void brk_owner_pay(struct broker *broker, const void *command, size_t len);
 /* Check that a caller may use settings in their stored form.
@@ -151,14 +160,15 @@ typedef int brk_topic_call_fn(struct broker *broker, struct sti_topic_change *ca
  * @return STI_OK; STI_E_UNAVAILABLE if the node is not serving: call->done does not run */
 int brk_topic_call_run(struct broker *broker, struct sti_topic_change *call, int operation,
                        brk_topic_call_fn *run, struct sti_err *err);
-/* Propose the command of a call. After STI_OK, the call is answered when the change is complete.
+/* Propose the command of a call with its bill, in the turn of the caller. After STI_OK, the call is
+ * answered when the change is complete.
  * @param command  given; NULL means that the caller ran out of memory while encoding it
  * @param reserve  the new partitions that count on this node until the command is applied. It is 0
  *                 for a command with shares: that may be refused, and must not displace others
  * @return STI_OK, STI_E_RESOURCE_EXHAUSTED, STI_E_NO_MEMORY, or an error of the metadata plugin */
 int brk_change_propose(struct broker *broker, struct sti_topic_change *call, const uint8_t id[16],
-                       uint8_t *command, size_t len, enum brk_change_kind kind, int32_t reserve,
-                       struct sti_err *err);
+                       uint8_t *command, size_t len, struct brk_bill bill,
+                       enum brk_change_kind kind, int32_t reserve, struct sti_err *err);
 /* Choose the nodes for new partitions, unless the call has replica lists. At least `min_insync` of
  * the chosen nodes of each partition are up.
  * @return node IDs, which the caller frees; NULL with STI_E_UNAVAILABLE or STI_E_NO_MEMORY in `err`

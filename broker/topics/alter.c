@@ -219,9 +219,9 @@ static int alter_propose(struct broker *broker, struct sti_topic_change *call, c
                               .paid_partitions = target->paid,
                               .limits = target->limits};
     uint8_t *command = cat_encode_alter(&alter, &len);
-    command = brk_owner_bill(broker, caller, target->partitions + more, command, &len);
+    const struct brk_bill bill = {caller, target->partitions + more};
     free(replicas);
-    return brk_change_propose(broker, call, id, command, len,
+    return brk_change_propose(broker, call, id, command, len, bill,
                               more > 0 ? BRK_CHANGE_ADD_PARTITIONS : BRK_CHANGE_SETTINGS,
                               target->limits.partitions_share != 0 ? 0 : more, err);
 }

@@ -151,11 +151,11 @@ static int create_propose(struct broker *broker, struct sti_topic_change *call, 
                                 .owner = owner,
                                 .limits = brk_topic_limits(broker, image, call, shares)};
     uint8_t *command = cat_encode_create(&create, &len);
-    command = brk_owner_bill(broker, owner, call->partitions, command, &len);
+    const struct brk_bill bill = {owner, call->partitions};
     free(replicas);
     /* A repeated creation is never rolled back: a log that is not open may have records. */
     enum brk_change_kind kind = more > 0 ? BRK_CHANGE_CREATE : BRK_CHANGE_ADD_PARTITIONS;
-    return brk_change_propose(broker, call, id, command, len, kind, shares ? 0 : more, err);
+    return brk_change_propose(broker, call, id, command, len, bill, kind, shares ? 0 : more, err);
 }
 
 /* Check that a creation may use its name. */

@@ -31,8 +31,8 @@ static int delete_run(struct broker *broker, struct sti_topic_change *call, cons
     } else if (rc == STI_OK) {
         size_t len = 0;
         uint8_t *command = cat_encode_delete(id, &len);
-        command = brk_owner_bill(broker, caller, partitions, command, &len);
-        rc = brk_change_propose(broker, call, id, command, len, BRK_CHANGE_DELETE, 0, err);
+        const struct brk_bill bill = {caller, partitions};
+        rc = brk_change_propose(broker, call, id, command, len, bill, BRK_CHANGE_DELETE, 0, err);
     }
     return rc;
 }

@@ -154,13 +154,18 @@ int brk_owner_shares_check(struct broker *broker, const char *owner, int32_t top
 
 /* ---- the rate of changes -------------------------------------------------------------------- */
 
+uint64_t brk_bill_cost(struct brk_bill bill)
+{
+    return bill.caller[0] == '\0' ? 0 : PARTITIONS_PER_CHANGE + (uint64_t)bill.partitions;
+}
+
 int brk_owner_rate_take(struct broker *broker, struct sti_topic_change *call, const char *owner,
                         int32_t partitions, struct sti_err *err)
 {
     const struct sti_request client = {.struct_size = sizeof client, .principal = owner};
     struct quota_refusal refusal;
     if (owner[0] == '\0' || quota_take(&broker->topics->owners.changes, &client, QUOTA_REQUESTS,
-                                       PARTITIONS_PER_CHANGE + (uint64_t)partitions,
+                                       brk_bill_cost((struct brk_bill){owner, partitions}),
                                        sti_now_us(broker->host), &refusal)) {
         return STI_OK;
     }
@@ -171,23 +176,23 @@ int brk_owner_rate_take(struct broker *broker, struct sti_topic_change *call, co
                        owner, (long long)broker->topics->conf->changes_per_client_per_s);
 }
 
-uint8_t *brk_owner_bill(const struct broker *broker, const char *owner, int32_t partitions,
-                        uint8_t *command, size_t *len)
+uint8_t *brk_owner_bill(const struct broker *broker, struct brk_bill bill, uint8_t *command,
+                        size_t *len)
 {
-    if (command == NULL || owner[0] == '\0' || !broker->clustered) {
+    if (command == NULL || bill.caller[0] == '\0' || !broker->clustered) {
         return command;
     }
-    Streamit__Internal__Bill bill = STREAMIT__INTERNAL__BILL__INIT;
-    bill.client = (char *)(uintptr_t)owner;
-    bill.cost = PARTITIONS_PER_CHANGE + (uint64_t)partitions;
-    bill.node_id = broker->host->node->node_id;
-    bill.time_ms = sti_now_ms(broker->host);
-    uint8_t *billed = realloc(command, *len + streamit__internal__bill__get_packed_size(&bill));
+    Streamit__Internal__Bill m = STREAMIT__INTERNAL__BILL__INIT;
+    m.client = (char *)(uintptr_t)bill.caller;
+    m.cost = brk_bill_cost(bill);
+    m.node_id = broker->host->node->node_id;
+    m.time_ms = sti_now_ms(broker->host);
+    uint8_t *billed = realloc(command, *len + streamit__internal__bill__get_packed_size(&m));
     if (billed == NULL) {
         free(command);
         return NULL;
     }
-    *len += streamit__internal__bill__pack(&bill, billed + *len);
+    *len += streamit__internal__bill__pack(&m, billed + *len);
     return billed;
 }
 

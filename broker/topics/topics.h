@@ -63,8 +63,9 @@ struct brk_topics {
     uint64_t index; /* the last command that has taken effect */
     /* Deletions that wait for their commit or for the removal of files. */
     struct list deletions;
-    struct list postponed; /* topics whose new partitions wait for removals (apply.c) */
-    struct list reserved;  /* changes that passed the limits, and are not applied yet */
+    struct list flying, queued; /* changes of limited clients: proposed, and not proposed yet */
+    struct list postponed;      /* topics whose new partitions wait for removals (apply.c) */
+    struct list reserved;       /* changes that passed the limits, and are not applied yet */
     int64_t reserved_topics, reserved_partitions; /* the sums over `reserved` */
     struct list auto_creations;                   /* topics that are being created on first use */
     int64_t auto_count;                           /* the length of that list */
