@@ -157,20 +157,21 @@ static void draft_reapply_rules(const struct cat_image *image, const struct cat_
                                 struct cat_topic *draft)
 {
     struct cat_partition *all = (struct cat_partition *)(uintptr_t)draft->partitions;
+    bool begins_syncs = cat_syncs_commits(draft) && !cat_syncs_commits(topic);
+    bool bans_unclean = cat_allows_unclean(topic) && !cat_allows_unclean(draft);
     for (int32_t i = 0; i < draft->partition_count; i++) {
         const struct cat_partition previous = all[i];
-        const struct cat_rules rules = cat_rules_of(draft, &all[i]);
-        all[i].min_insync = rules.min_insync;
-        if (rules.commit && i < topic->partition_count && !cat_rules_of(topic, &all[i]).commit) {
+        if (begins_syncs && i < topic->partition_count) {
             all[i].unsynced = cat_replica_mask(all[i].replica_count);
         }
         if (image->nodes != NULL) {
             cat_elect_leader(image, &all[i], -1);
             cat_finish_change(image, draft, &all[i]);
+        } else {
+            all[i].min_insync = cat_min_insync_of(draft, &all[i]);
         }
         /* A new partition epoch rejects an unclean election that was proposed before the ban. */
-        bool forbidden =
-            previous.leader < 0 && cat_allows_unclean(topic) && !cat_allows_unclean(draft);
+        bool forbidden = previous.leader < 0 && bans_unclean;
         all[i].epoch += forbidden || cat_partition_differs(&previous, &all[i]) ? 1 : 0;
     }
 }
@@ -587,7 +588,7 @@ static int topic_restore(struct cat_image *image, const Streamit__Internal__Topi
     }
     draft.partitions = partitions;
     for (size_t i = 0; partitions != NULL && settings != NULL && i < m->n_partitions; i++) {
-        partitions[i].min_insync = cat_rules_of(&draft, &partitions[i]).min_insync;
+        partitions[i].min_insync = cat_min_insync_of(&draft, &partitions[i]);
     }
     ok = partitions != NULL && settings != NULL &&
          (m->deleted != 0 ? cat_image_add_deleted(image, &draft)

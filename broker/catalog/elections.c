@@ -68,11 +68,15 @@ bool cat_allows_unclean(const struct cat_topic *topic)
     return setting_is(topic, "unclean.leader.election.enable", "true");
 }
 
-struct cat_rules cat_rules_of(const struct cat_topic *topic, const struct cat_partition *p)
+uint32_t cat_min_insync_of(const struct cat_topic *topic, const struct cat_partition *p)
 {
     /* Replicas that a reassignment adds count only after it is complete. */
-    uint32_t settled = p->replica_count - count_of(p->joining);
-    return (struct cat_rules){.min_insync = cat_min_insync(topic, settled),
+    return cat_min_insync(topic, p->replica_count - count_of(p->joining));
+}
+
+struct cat_rules cat_rules_of(const struct cat_topic *topic, const struct cat_partition *p)
+{
+    return (struct cat_rules){.min_insync = cat_min_insync_of(topic, p),
                               .commit = cat_syncs_commits(topic)};
 }
 
@@ -182,7 +186,7 @@ void cat_finish_change(const struct cat_image *image, const struct cat_topic *to
         p->eligible = p->doubtful = p->target = p->joining = 0;
         cat_elect_leader(image, p, -1);
     }
-    p->min_insync = cat_rules_of(topic, p).min_insync;
+    p->min_insync = cat_min_insync_of(topic, p);
     if (p->leader >= 0 && count_of(p->isr) >= p->min_insync) {
         p->eligible = p->doubtful = 0;
     }

@@ -57,6 +57,8 @@ struct cat_rules {
 };
 /* Returns the rules for one partition of a topic. */
 struct cat_rules cat_rules_of(const struct cat_topic *topic, const struct cat_partition *p);
+/* Like cat_rules_of(topic, p).min_insync, but searches only one setting. */
+uint32_t cat_min_insync_of(const struct cat_topic *topic, const struct cat_partition *p);
 /* Elect a leader, unless the current leader is up, in sync and not `avoid`. The leader becomes -1
  * if no replica can lead.
  * @param avoid  a node that leads only if no other can; -1: none */
