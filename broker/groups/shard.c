@@ -312,9 +312,6 @@ static int find_matches(struct grp_shard *shard, struct grp_group *group,
     if (rc != STI_E_THROTTLED) {
         s->search.began_index = 0;
     }
-    if (rc == STI_OK && s->checked_index < image->index) { /* topics may have changed meanwhile */
-        rc = STI_E_THROTTLED;
-    }
     return rc;
 }
 

@@ -229,6 +229,10 @@ bool grp_may_spend(struct grp_shard *shard, const struct grp_group *group,
                    const struct grp_charge *payer);
 /* Count work in the slice, and charge it to the owner of `payer`. */
 void grp_spend(struct grp_shard *shard, const struct grp_charge *payer, uint64_t steps);
+/* Charge a heartbeat that has a regular expression, if its client has time left.
+ * @return STI_OK, STI_E_THROTTLED */
+int grp_admit_regex(struct broker *broker, struct sti_group_poll *call,
+                    const struct ledger_account *payer, struct sti_err *err);
 /* True if the group is server-driven, and its assignment can take a millisecond or more. */
 bool grp_is_large(const struct grp_group *group);
 /* True if a server-driven group may get a new assignment now. A large one needs time, and one that

@@ -488,6 +488,21 @@ void grp_spend(struct grp_shard *shard, const struct grp_charge *payer, uint64_t
     charge_steps(shard->broker, grp_owner(payer), steps);
 }
 
+int grp_admit_regex(struct broker *broker, struct sti_group_poll *call,
+                    const struct ledger_account *payer, struct sti_err *err)
+{
+    enum { REGEX_STEPS = 1 << 17 }; /* mostly for passing the call between threads */
+    call->retry_after_ms = time_wait_ms(broker, call->group, payer->owner);
+    if (call->retry_after_ms > 0) {
+        return sti_err_set(err, STI_E_THROTTLED,
+                           "the regular expressions of %.80s exceed "
+                           "broker.group_match_steps_per_client_per_s",
+                           payer->owner);
+    }
+    charge_steps(broker, payer->owner, REGEX_STEPS);
+    return STI_OK;
+}
+
 static uint64_t thread_cpu_us(void)
 {
     struct timespec ts = {.tv_sec = 0};

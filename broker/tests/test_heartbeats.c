@@ -140,6 +140,21 @@ static void a_pause_changes_nothing_else(void **state)
     assert_int_equal(reader_poll(*state, &r), STI_OK);
 }
 
+static void heartbeats_with_a_regular_expression_have_a_rate(void **state)
+{
+    struct sti_group_heartbeat cheap = {.struct_size = sizeof cheap, .regex = "t"};
+    struct fixture *fix = *state;
+    struct reader r;
+    fix->conf.groups.match_steps_per_client_per_s = 100000;
+    fix_restart(fix);
+    kafka_init(&r, "k");
+    r.call.heartbeat = &cheap;
+    assert_int_equal(reader_poll(fix, &r), STI_OK);
+    assert_int_equal(reader_poll(fix, &r), STI_E_THROTTLED);
+    r.call.heartbeat = &heartbeat;
+    assert_int_equal(reader_poll(fix, &r), STI_OK);
+}
+
 static void repeated_pauses_of_the_node_do_not_keep_a_dead_member(void **state)
 {
     struct fixture *fix = *state;
@@ -255,6 +270,7 @@ int main(void)
         TEST(members_do_not_pause_faster_than_they_are_stored),
         TEST(in_a_mixed_group_only_other_members_get_start_offsets),
         TEST(a_pause_changes_nothing_else),
+        TEST(heartbeats_with_a_regular_expression_have_a_rate),
         TEST(repeated_pauses_of_the_node_do_not_keep_a_dead_member),
         TEST(a_search_in_slices_finds_all_topics_while_they_change),
         cmocka_unit_test(regular_expressions_match_whole_names),
