@@ -14,6 +14,6 @@ add_library(streamit_broker STATIC plugin.c options.c
   groups/groups.c groups/charge.c groups/pattern.c groups/index.c groups/group.c groups/assign.c groups/shares.c groups/records.c groups/state.c groups/reply.c groups/shard.c groups/writer.c groups/staged.c groups/regex.c groups/heartbeat.c groups/offsets.c groups/requests.c groups/log_offsets.c groups/offset_reset.c groups/lag.c groups/describe.c
   groups/classic.c groups/classic_records.c groups/classic_shard.c groups/classic_requests.c
   transactions/records.c transactions/ids.c transactions/rules.c transactions/relay.c transactions/markers.c transactions/shard.c transactions/questions.c transactions/requests.c transactions/transactions.c)
-target_link_libraries(streamit_broker PRIVATE streamit_flags streamit_proto_internal PUBLIC lib_base streamit_batch streamit_engine)
+target_link_libraries(streamit_broker PRIVATE streamit_flags streamit_proto_internal PkgConfig::PCRE2 PUBLIC lib_base streamit_batch streamit_engine)
 
 add_subdirectory(tests)

@@ -86,6 +86,7 @@ LIBRARIES = [
     (re.compile(r"^grpc/"), ("plugins/*", "client", "bench", "tests")),  # bench: a bare server, as a limit
     (re.compile(r"^microhttpd\.h"), ("plugins/*",)),
     (re.compile(r"^nghttp2/"), ("lib",)),
+    (re.compile(r"^pcre2\.h"), ("broker",)),
     (re.compile(r"^raft\.h"), ("plugins/*",)),
     (re.compile(r"^google/protobuf"), ("proto", "plugins/*", "client")),
 ]

@@ -1,494 +1,264 @@
-/* regex.c -- compiles a regular expression to a program, and runs it. */
+/* regex.c -- compiles and runs a regular expression within limits. */
 #include "broker/groups/regex.h"
 
 #include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
 
+#define PCRE2_CODE_UNIT_WIDTH 8
+#include <pcre2.h>
+
 #include "broker/groups/pattern.h"
 
+/* The limits count points. One point is about the work of trying one simple item of an expression. */
 enum {
-    PROGRAM_MAX = 8192, /* instructions */
-    DEPTH_MAX = 100,    /* of nested groups */
-    REPEAT_MAX = 1000,  /* as in RE2 */
-    NAME_STEPS_MAX = 1 << 18,
-    TEXT_STEPS = 8, /* to compile a byte of the expression */
-    UNLIMITED = -1,
-    NONE = -1
-};
-
-enum op {
-    OP_BYTE,  /* read the byte `arg` */
-    OP_SET,   /* read a byte of the set with the index `arg` */
-    OP_ANY,   /* read any byte */
-    OP_CHECK, /* continue if the position is as \A, \z, \b or \B demands; `arg` is the letter */
-    OP_JUMP,  /* continue `arg` instructions further */
-    OP_SPLIT, /* continue both there and with the next instruction */
-    OP_END
-};
-
-/* Jumps are relative, so that a part of a program can be moved and copied. */
-struct instruction {
-    int16_t op, arg;
-};
-
-struct set {
-    uint64_t bits[4];
+    NAME_LIMIT = 1 << 16,
+    NAME_POINTS = 8,             /* for starting a match */
+    ITEM_BYTES_PER_POINT = 8,    /* of an item that is compared with one character */
+    SKIPPED_BYTES_PER_POINT = 8, /* of alternatives that are passed over */
+    FRAME_BYTES_PER_POINT = 256, /* of the state that is saved for backtracking */
+    LEVELS_PER_POINT = 2,        /* of nested groups that end together */
+    POINT_STEPS = 4,             /* the steps that one point counts as */
+    HEAP_KIB_MAX = 1024,
+    DEPTH_MAX = 20, /* of nested parentheses */
+    /* The bounds of match_all_paths, which keep it below PATHS_POINTS. */
+    PATHS_MAX = 96,
+    PATHS_CODE_MAX = 8192,
+    PATHS_POINTS = 1 << 18
 };
 
 struct grp_regex {
-    uint64_t steps;
-    int count, set_count;
-    struct instruction program[PROGRAM_MAX];
-    uint32_t seen[PROGRAM_MAX]; /* the last `position` at which each instruction has run */
-    uint32_t position;          /* counts the bytes of all names */
-    int16_t paths[2][PROGRAM_MAX];
-    struct set sets[]; /* at most one for each byte of the expression */
+    char *text;
+    pcre2_code *code;
+    pcre2_match_data *data;
+    pcre2_match_context *context;
+    size_t code_bytes;
+    size_t item_points; /* the least that an item costs */
+    size_t pos;         /* of the last item that was tried */
+    uint64_t points, points_max;
 };
 
-struct parser {
-    struct grp_regex *regex;
-    const char *c;     /* the rest of the expression */
-    const char *error; /* the first one, or NULL */
-    bool folds;        /* the flag i: letters match in both cases */
-};
+/* ---- syntax -------------------------------------------------------------------------------- */
+
+/* The points hold only for RE2's syntax, so only its forms pass. Each skip function returns the end
+ * of the form at `c`, or NULL if RE2 has no such form. PCRE2 finds the remaining errors. */
 
 #define WORD "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789_"
-
-/* ---- reading --------------------------------------------------------------------------------- */
-
-/* Note an error. All loops then end, because no text is left. */
-static void fail(struct parser *p, const char *error)
-{
-    p->error = p->error == NULL ? error : p->error;
-    p->c = "";
-}
 
 static bool is_among(char c, const char *set)
 {
     return c != '\0' && strchr(set, c) != NULL;
 }
 
-/* Skip `text` if it comes next. */
-static bool take(struct parser *p, const char *text)
+/* Skip any number of characters of `set`, and then `end`. */
+static const char *skip_until(const char *c, const char *set, const char *end)
 {
-    size_t len = strlen(text);
-    bool found = p->c[0] == text[0] && strncmp(p->c, text, len) == 0;
-    p->c += found ? len : 0;
-    return found;
+    c += strspn(c, set);
+    return strncmp(c, end, strlen(end)) == 0 ? c + strlen(end) : NULL;
 }
 
-/* Read a number of at most `digits` digits. A large one is cut to INT16_MAX. @return it, or NONE */
-static int take_number(struct parser *p, int base, int digits)
+static const char *skip_escape(const char *c)
 {
-    int number = NONE;
-    for (; digits > 0 && is_among(*p->c, "0123456789abcdefABCDEF"); digits--, p->c++) {
-        int digit = *p->c <= '9' ? *p->c - '0' : (*p->c | 0x20) - 'a' + 10;
-        if (digit >= base) {
-            break;
-        }
-        number = MIN(MAX(number, 0) * base + digit, INT16_MAX);
+    if (is_among(c[1], "pPx") && c[2] == '{') {
+        return skip_until(c + 3, WORD "^", "}");
     }
-    return number;
+    bool is_octal = is_among(c[1], "1234567") && is_among(c[2], "01234567");
+    bool is_known = is_octal || is_among(c[1], "0aftnrvxdDsSwWpPAzbBC_");
+    return is_known || (c[1] != '\0' && !is_among(c[1], WORD)) ? c + 2 : NULL;
 }
 
-/* Read one byte, or the escape for one. */
-static int take_byte(struct parser *p)
+static const char *skip_class(const char *c)
 {
-    static const char letters[] = "aftnrv", controls[] = "\a\f\t\n\r\v";
-    bool escaped = take(p, "\\");
-    char c = *p->c;
-    int byte = NONE;
-    if (c != '\0' && (!escaped || c == '_' || !is_among(c, WORD))) {
-        byte = (uint8_t)*p->c++;
-    } else if (is_among(c, letters)) {
-        byte = (uint8_t)controls[strchr(letters, *p->c++) - letters];
-    } else if (c == '0' || (is_among(c, "1234567") && is_among(p->c[1], "01234567"))) {
-        byte = take_number(p, 8, 3);
-    } else if (take(p, "x{")) {
-        byte = take_number(p, 16, 8);
-        byte = take(p, "}") ? byte : NONE;
-    } else if (take(p, "x")) {
-        byte = take_number(p, 16, 2);
-    }
-    if (byte < 0 || byte > UINT8_MAX) {
-        fail(p, c == '\0' ? "it ends too early" : "an escape is not supported");
-        return 0;
-    }
-    return byte;
-}
-
-/* ---- sets of bytes --------------------------------------------------------------------------- */
-
-/* Each class has its names between spaces, and pairs of a first and a last byte. Unicode classes
- * have only their ASCII members. */
-static const struct {
-    const char *names, *ranges;
-} classes[] = {{" d digit N Nd ", "09"},        {" w word ", "09AZ__az"}, {" s space ", "\t\r  "},
-               {" alpha L Latin ", "AZaz"},     {" upper Lu ", "AZ"},     {" lower Ll ", "az"},
-               {" alnum ", "09AZaz"},           {" xdigit ", "09AFaf"},   {" punct ", "!/:@[`{~"},
-               {" blank Z Zs ", "\t\t  "},      {" graph ", "!~"},        {" print ", " ~"},
-               {" cntrl ", "\x01\x1f\x7f\x7f"}, {" ascii ", "\x01\x7f"},  {" Any ", "\x01\xff"},
-               {" P ", "!#%*,/:;?@[]__{{}}"},   {" Pc ", "__"},           {" Pd ", "--"}};
-
-static void set_add(struct set *set, int first, int last)
-{
-    for (int i = first / 64; i <= last / 64; i++) {
-        set->bits[i] |=
-            UINT64_MAX << MAX(first - i * 64, 0) & UINT64_MAX >> MAX(i * 64 + 63 - last, 0);
-    }
-}
-
-/* Add the members of `from`, or with `negated` all other bytes. */
-static void set_merge(const struct parser *p, struct set *to, struct set from, bool negated)
-{
-    uint64_t letters = (from.bits[1] | from.bits[1] >> 32) & 0x7fffffe; /* 'a' is 'A' + 32 */
-    from.bits[1] |= p->folds ? letters | letters << 32 : 0;
-    for (int i = 0; i < 4; i++) {
-        to->bits[i] |= negated ? ~from.bits[i] : from.bits[i];
-    }
-}
-
-/* Read a class such as \d, \pL, \P{Lu} or, `in_brackets`, [:alpha:], and add it to a set.
- * @return false if something else comes next */
-static bool take_class(struct parser *p, bool in_brackets, struct set *set)
-{
-    char name[16] = " ";
-    bool escaped = p->c[0] == '\\' && is_among(p->c[1], "dDwWsSpP");
-    bool negated = escaped && p->c[1] < 'a';
-    const char *end = take(p, "\\p{") || take(p, "\\P{") ? "}"
-                      : in_brackets && take(p, "[:")     ? ":]"
-                                                         : NULL;
-    if (end != NULL) {
-        negated ^= take(p, "^");
-        for (size_t len = 1; len < sizeof name - 2 && is_among(*p->c, WORD); len++) {
-            name[len] = *p->c++;
-        }
-    } else if (take(p, "\\p") || take(p, "\\P")) {
-        name[1] = (char)(is_among(*p->c, "LNPZ") ? *p->c++ : '?');
-    } else if (escaped) {
-        name[1] = (char)(p->c[1] | 0x20);
-        p->c += 2;
-    } else {
-        return false;
-    }
-    name[strlen(name)] = ' ';
-    bool closed = end == NULL || take(p, end);
-    for (size_t i = 0; closed && i < sizeof classes / sizeof classes[0]; i++) {
-        if (strstr(classes[i].names, name) != NULL) {
-            struct set members = {{0}};
-            for (const char *range = classes[i].ranges; *range != '\0'; range += 2) {
-                set_add(&members, (uint8_t)range[0], (uint8_t)range[1]);
-            }
-            set_merge(p, set, members, negated);
-            return true;
-        }
-    }
-    fail(p, "a class of characters is not supported");
-    return true;
-}
-
-/* Read what follows an opening bracket. */
-static void take_brackets(struct parser *p, struct set *set)
-{
-    struct set members = {{0}};
-    bool negated = take(p, "^");
+    c += c[1] == '^' ? 2 : 1;
     do { /* a bracket in the first place is a member */
-        if (!take_class(p, true, &members)) {
-            int first = take_byte(p);
-            int last = strncmp(p->c, "-]", 2) != 0 && take(p, "-") ? take_byte(p) : first;
-            if (last < first) {
-                fail(p, "a range is in the wrong order");
-            }
-            set_add(&members, first, last);
-        }
-    } while (p->error == NULL && !take(p, "]"));
-    set_merge(p, set, members, negated);
-}
-
-/* ---- compiling ------------------------------------------------------------------------------- */
-
-static bool has_room(struct parser *p, int count)
-{
-    if (p->regex->count + count > PROGRAM_MAX) {
-        fail(p, "it is too large with its repetitions");
-    }
-    return p->error == NULL;
-}
-
-static void insert(struct parser *p, int at, enum op op, int arg)
-{
-    struct grp_regex *regex = p->regex;
-    if (has_room(p, 1)) {
-        size_t moved = (size_t)(regex->count++ - at) * sizeof regex->program[0];
-        memmove(&regex->program[at + 1], &regex->program[at], moved);
-        regex->program[at] = (struct instruction){(int16_t)op, (int16_t)arg};
-        regex->steps += moved / 64;
-    }
-}
-
-static void emit(struct parser *p, enum op op, int arg)
-{
-    insert(p, p->regex->count, op, arg);
-}
-
-static void emit_set(struct parser *p, struct set set)
-{
-    p->regex->sets[p->regex->set_count] = set;
-    emit(p, OP_SET, p->regex->set_count++);
-}
-
-static void emit_byte(struct parser *p, int byte)
-{
-    struct set set = {{0}};
-    if (p->folds) {
-        set_add(&set, byte, byte);
-        set_merge(p, &set, set, false);
-        emit_set(p, set);
-    } else {
-        emit(p, OP_BYTE, byte);
-    }
-}
-
-/* Repeat the instructions from `start` on. */
-static void repeat(struct parser *p, int start, int min, int max)
-{
-    struct grp_regex *regex = p->regex;
-    int len = regex->count - start, copies = max == UNLIMITED ? min : max;
-    for (int i = 1; len > 0 && i < copies && has_room(p, len + 1); i++) {
-        if (i >= min) {
-            emit(p, OP_SPLIT, MIN((copies - i) * (len + 1), PROGRAM_MAX));
-        }
-        memcpy(&regex->program[regex->count], &regex->program[start],
-               (size_t)len * sizeof regex->program[0]);
-        regex->count += len;
-    }
-    if (max == UNLIMITED) {
-        emit(p, OP_SPLIT, -len);
-    }
-    if (min == 0) {
-        insert(p, start, max == 0 ? OP_JUMP : OP_SPLIT, regex->count - start + 1);
-    }
-}
-
-/* Compile a repetition of the item that begins at `start`. @return false if none comes next */
-static bool compile_repetition(struct parser *p, int start)
-{
-    const char *before = p->c;
-    int min = *before == '+', max = *before == '?' ? 1 : UNLIMITED;
-    if (take(p, "{")) {
-        min = take_number(p, 10, 8);
-        max = take(p, ",") ? take_number(p, 10, 8) : min; /* NONE is UNLIMITED */
-        if (min == NONE || !take(p, "}")) {
-            p->c = before; /* the brace stands for itself */
-            return false;
-        }
-    } else if (!take(p, "*") && !take(p, "+") && !take(p, "?")) {
-        return false;
-    }
-    (void)take(p, "?"); /* greed does not change which names match */
-    if (start == NONE || MAX(min, max) > REPEAT_MAX || (max != UNLIMITED && max < min)) {
-        fail(p, "a repetition has no item, or a wrong count");
-    } else {
-        repeat(p, start, min, max);
-    }
-    return true;
-}
-
-/* Compile an item that reads one byte, or checks the position. */
-static void compile_item(struct parser *p)
-{
-    struct set set = {{0}};
-    if (take(p, ".") || take(p, "\\C")) {
-        emit(p, OP_ANY, 0);
-    } else if (take(p, "^") || take(p, "$")) {
-        emit(p, OP_CHECK, p->c[-1] == '^' ? 'A' : 'z');
-    } else if (p->c[0] == '\\' && is_among(p->c[1], "AzbB")) {
-        p->c += 2;
-        emit(p, OP_CHECK, p->c[-1]);
-    } else if (take(p, "[")) {
-        take_brackets(p, &set);
-        emit_set(p, set);
-    } else if (take_class(p, false, &set)) {
-        emit_set(p, set);
-    } else {
-        emit_byte(p, take_byte(p));
-    }
-}
-
-/* Read what follows an opening parenthesis. Names have no line breaks, so only the flag i counts.
- * @return false if it has only changed flags */
-static bool take_opening(struct parser *p)
-{
-    bool on = true, valid = true;
-    if (take(p, "?P<") || take(p, "?<")) {
-        valid = is_among(*p->c, WORD);
-        p->c += strspn(p->c, WORD);
-        valid = valid && take(p, ">");
-    } else if (take(p, "?")) {
-        for (; is_among(*p->c, "imsU-"); p->c++) {
-            on = on && *p->c != '-';
-            p->folds = *p->c == 'i' ? on : p->folds;
-        }
-        if (take(p, ")")) {
-            return false;
-        }
-        valid = take(p, ":");
-    }
-    if (!valid) {
-        fail(p, "a group is not in RE2 syntax");
-    }
-    return true;
-}
-
-/* A group that is being compiled. The whole expression is one too. */
-struct group {
-    int start;
-    int branch; /* where its current alternative begins */
-    int jump;   /* the jump that ends the previous one, or NONE; its `arg` links to earlier ones */
-    bool outer_folds;
-};
-
-static void branch_end(struct parser *p, struct group *group)
-{
-    insert(p, group->branch, OP_SPLIT, p->regex->count - group->branch + 2);
-    emit(p, OP_JUMP, group->jump);
-    group->branch = p->regex->count;
-    group->jump = group->branch - 1;
-}
-
-static void group_end(struct parser *p, const struct group *group)
-{
-    for (int at = group->jump, earlier; p->error == NULL && at != NONE; at = earlier) {
-        earlier = p->regex->program[at].arg;
-        p->regex->program[at].arg = (int16_t)(p->regex->count - at);
-    }
-    p->folds = group->outer_folds;
-}
-
-static void compile(struct parser *p)
-{
-    struct group groups[DEPTH_MAX + 1] = {{.jump = NONE}};
-    int depth = 0, item = NONE; /* where the instructions begin that a repetition would repeat */
-    while (*p->c != '\0') {
-        int here = p->regex->count;
-        if (take(p, "|")) {
-            branch_end(p, &groups[depth]);
-            item = NONE;
-        } else if (depth < DEPTH_MAX && take(p, "(")) {
-            groups[depth + 1] = (struct group){here, here, NONE, p->folds};
-            depth += take_opening(p);
-            item = NONE;
-        } else if (depth > 0 && take(p, ")")) {
-            group_end(p, &groups[depth]);
-            item = groups[depth--].start;
-        } else if (is_among(*p->c, "()")) {
-            fail(p, depth == 0 ? "a parenthesis is not opened" : "it has too many nested groups");
-        } else if (take(p, "\\Q")) {
-            while (*p->c != '\0' && !take(p, "\\E")) {
-                item = p->regex->count;
-                emit_byte(p, (uint8_t)*p->c++);
-            }
-        } else if (compile_repetition(p, item)) {
-            item = NONE;
+        if (c[0] == '\\') {
+            c = skip_escape(c);
+        } else if (c[0] == '[' && c[1] == ':') {
+            c = skip_until(c + 2, WORD "^", ":]");
         } else {
-            compile_item(p);
-            item = here;
+            c = c[0] == '\0' ? NULL : c + 1;
+        }
+    } while (c != NULL && c[0] != ']');
+    return c == NULL ? NULL : c + 1;
+}
+
+/* Skip the start of a group, or a change of flags. */
+static const char *skip_opening(const char *c)
+{
+    if (c[1] != '?') {
+        return c[1] == '*' ? NULL : c + 1;
+    }
+    const char *name = c + (c[2] == 'P' ? 3 : 2);
+    if (name[0] == '<') {
+        return skip_until(name + 1, WORD, ">");
+    }
+    c += 2 + strspn(c + 2, "imsU-");
+    return is_among(c[0], ":)") ? c + 1 : NULL;
+}
+
+static bool is_re2(const char *c)
+{
+    bool repeats = false; /* the last form was a repetition, which a plus would make possessive */
+    while (c != NULL && c[0] != '\0') {
+        if (c[0] == '\\' && c[1] == 'Q') {
+            const char *end = strstr(c + 2, "\\E");
+            repeats = repeats && end == c + 2; /* PCRE2 ignores an empty quotation */
+            c = end == NULL ? "" : end + 2;
+        } else if (c[0] == '+' && repeats) {
+            return false;
+        } else {
+            repeats = is_among(c[0], "*+?}");
+            c = c[0] == '\\'  ? skip_escape(c)
+                : c[0] == '[' ? skip_class(c)
+                : c[0] == '(' ? skip_opening(c)
+                              : c + 1;
         }
     }
-    if (depth > 0) {
-        fail(p, "a parenthesis is not closed");
+    return c != NULL;
+}
+
+/* ---- matching ------------------------------------------------------------------------------ */
+
+/* PCRE2 compiles `(a){0,9}` as nine nested groups, and has no callouts between their ends.
+ * @return at least the depth to which groups are nested */
+static size_t count_levels(const char *text)
+{
+    size_t depth = 0, repeats = 0;
+    for (const char *c = text; *c != '\0'; c++) {
+        depth += *c == '(' && depth < DEPTH_MAX;
+        repeats += *c == ',' ? MIN(strtoul(c + 1, NULL, 10), (unsigned long)UINT16_MAX) : 0;
     }
-    group_end(p, &groups[0]);
-    emit(p, OP_END, 0);
+    return depth + repeats;
+}
+
+/* Charge the most that the next item can cost. PCRE2's own limit counts only backtracking, and a
+ * repeated class with a thousand members reads a whole name without any. */
+static int on_item(pcre2_callout_block *block, void *user)
+{
+    struct grp_regex *regex = user;
+    size_t pos = block->pattern_position, len = block->next_item_length, characters = 1;
+    for (const char *c = regex->text + pos; c < regex->text + pos + len && *c != '\0'; c++) {
+        if (*c == '*' || *c == '+' || *c == '{') {
+            characters = 1 + block->subject_length - block->current_position;
+        }
+    }
+    regex->points += regex->item_points + len * characters / ITEM_BYTES_PER_POINT +
+                     (pos > regex->pos ? pos - regex->pos : 0) / SKIPPED_BYTES_PER_POINT;
+    regex->pos = pos;
+    return regex->points > regex->points_max ? PCRE2_ERROR_CALLOUT : 0;
+}
+
+/* PCRE2's optimizations are off: they take quadratic time, and skip callouts. */
+static int compile(struct grp_regex *regex, struct sti_err *err)
+{
+    const uint32_t options = PCRE2_ANCHORED | PCRE2_NEVER_UTF | PCRE2_AUTO_CALLOUT |
+                             PCRE2_NO_AUTO_POSSESS | PCRE2_NO_START_OPTIMIZE;
+    PCRE2_UCHAR reason[128] = "back references are not supported";
+    PCRE2_SIZE pos = 0;
+    uint32_t references = 0; /* with enough groups, PCRE2 takes an octal escape for one */
+    int code = 0;
+    pcre2_compile_context *context = pcre2_compile_context_create(NULL);
+    if (context == NULL) {
+        return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
+    }
+    (void)pcre2_set_parens_nest_limit(context, DEPTH_MAX);
+    regex->code = pcre2_compile((PCRE2_SPTR)regex->text, PCRE2_ZERO_TERMINATED, options, &code,
+                                &pos, context);
+    pcre2_compile_context_free(context);
+    if (regex->code == NULL) {
+        (void)pcre2_get_error_message(code, reason, sizeof reason);
+    } else {
+        (void)pcre2_pattern_info(regex->code, PCRE2_INFO_BACKREFMAX, &references);
+    }
+    if (regex->code == NULL || references > 0) {
+        return sti_err_set(err, code == PCRE2_ERROR_HEAP_FAILED ? STI_E_NO_MEMORY : STI_E_CONFIG,
+                           "the regular expression is not valid: %s", (const char *)reason);
+    }
+    return STI_OK;
 }
 
 int grp_regex_new(const char *text, struct grp_regex **out, struct sti_err *err)
 {
-    size_t len = strnlen(text, GRP_REGEX_MAX + 1);
     *out = NULL;
-    if (len > GRP_REGEX_MAX) {
+    if (strnlen(text, GRP_REGEX_MAX + 1) > GRP_REGEX_MAX) {
         return sti_err_set(err, STI_E_CONFIG, "a regular expression has at most %d bytes",
                            GRP_REGEX_MAX);
     }
-    struct grp_regex *regex = malloc(sizeof *regex + len * sizeof regex->sets[0]);
-    if (regex == NULL) {
+    if (!is_re2(text)) {
+        return sti_err_set(err, STI_E_CONFIG, "the regular expression is not valid in RE2 syntax");
+    }
+    struct grp_regex *regex = calloc(1, sizeof *regex);
+    if (regex == NULL || (regex->data = pcre2_match_data_create(1, NULL)) == NULL ||
+        (regex->context = pcre2_match_context_create(NULL)) == NULL ||
+        (regex->text = strdup(text)) == NULL) {
+        grp_regex_free(regex);
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
-    struct parser parser = {.regex = regex, .c = text};
-    regex->steps = len * TEXT_STEPS;
-    regex->count = regex->set_count = 0;
-    compile(&parser);
-    if (parser.error != NULL) {
-        free(regex);
-        return sti_err_set(err, STI_E_CONFIG, "the regular expression is not valid: %s",
-                           parser.error);
+    int rc = compile(regex, err);
+    if (rc != STI_OK) {
+        grp_regex_free(regex);
+        return rc;
     }
-    regex->steps += (uint64_t)regex->count;
-    regex->position = 0;
-    memset(regex->seen, 0, (size_t)regex->count * sizeof regex->seen[0]);
+    size_t frame_bytes = 0;
+    (void)pcre2_pattern_info(regex->code, PCRE2_INFO_SIZE, &regex->code_bytes);
+    (void)pcre2_pattern_info(regex->code, PCRE2_INFO_FRAMESIZE, &frame_bytes);
+    (void)pcre2_set_heap_limit(regex->context, HEAP_KIB_MAX);
+    (void)pcre2_set_match_limit(regex->context, NAME_LIMIT);
+    (void)pcre2_set_callout(regex->context, on_item, regex);
+    regex->item_points =
+        1 + frame_bytes / FRAME_BYTES_PER_POINT + count_levels(text) / LEVELS_PER_POINT;
+    regex->points = regex->code_bytes; /* for the compilation */
     *out = regex;
     return STI_OK;
 }
 
 void grp_regex_free(struct grp_regex *regex)
 {
-    free(regex);
+    if (regex != NULL) {
+        pcre2_code_free(regex->code);
+        pcre2_match_data_free(regex->data);
+        pcre2_match_context_free(regex->context);
+        free(regex->text);
+        free(regex);
+    }
 }
 
-/* ---- matching -------------------------------------------------------------------------------- */
-
-/* Run `count` paths until they have read the byte at `c`. Paths that meet become one, so neither
- * list gets longer than the program. @return the number of paths that continue in `next` */
-static int advance(struct grp_regex *regex, const char *name, const char *c, int16_t *paths,
-                   int count, int16_t *next)
+/* Match without backtracking. A plain expression such as `.*a.*a.*b` needs this for a long name,
+ * which another client may have chosen. The time grows with the square of the number of paths, so
+ * only a small expression gets here. Unicode classes are lists, which each path would search.
+ * @return as pcre2_match */
+static int match_all_paths(struct grp_regex *regex, const char *name, size_t len)
 {
-    bool boundary = (c > name && is_among(c[-1], WORD)) != is_among(*c, WORD);
-    uint32_t position = ++regex->position, steps = 4;
-    uint8_t byte = (uint8_t)*c;
-    int next_count = 0;
-    while (count > 0) {
-        for (int at = paths[--count]; regex->seen[at] != position; steps++) {
-            int op = regex->program[at].op, arg = regex->program[at].arg;
-            regex->seen[at] = position;
-            if (op == OP_SPLIT) {
-                paths[count++] = (int16_t)(at++ + arg);
-            } else if (op == OP_JUMP) {
-                at += arg;
-            } else if (op == OP_CHECK) {
-                at += arg == 'A' ? c == name : arg == 'z' ? byte == 0 : boundary == (arg == 'b');
-            } else if (op == OP_BYTE  ? byte == arg
-                       : op == OP_SET ? (regex->sets[arg].bits[byte / 64] >> byte % 64 & 1) != 0
-                                      : op == OP_ANY) {
-                next[next_count++] = (int16_t)(at + 1);
-            }
-        }
+    int workspace[2 + 2 * 3 * PATHS_MAX]; /* two lists, with three numbers for a path */
+    if (regex->code_bytes > PATHS_CODE_MAX || strcasestr(regex->text, "\\p") != NULL) {
+        return PCRE2_ERROR_MATCHLIMIT;
     }
-    regex->steps += steps;
-    return next_count;
+    regex->points += PATHS_POINTS;
+    int result = pcre2_dfa_match(regex->code, (PCRE2_SPTR)name, len, 0, 0, regex->data, NULL,
+                                 workspace, sizeof workspace / sizeof workspace[0]);
+    bool is_partial = result >= 0 && pcre2_get_ovector_pointer(regex->data)[1] < len;
+    return is_partial ? PCRE2_ERROR_NOMATCH : result; /* the longest match comes first */
 }
 
 int grp_regex_match(struct grp_regex *regex, const char *name, bool *matches, struct sti_err *err)
 {
-    uint64_t steps_max = regex->steps + NAME_STEPS_MAX;
-    int count = 1, now = 0;
-    *matches = false;
-    regex->paths[now][0] = 0;
-    for (const char *c = name; count > 0; c++, now = 1 - now) {
-        if (regex->steps > steps_max) {
-            return sti_err_set(err, STI_E_CONFIG,
-                               "the regular expression takes too long to match: make it shorter");
-        }
-        count = advance(regex, name, c, regex->paths[now], count, regex->paths[1 - now]);
-        if (*c == '\0') {
-            *matches = regex->seen[regex->count - 1] == regex->position;
-            break;
-        }
+    size_t len = strlen(name);
+    regex->points += NAME_POINTS;
+    regex->points_max = regex->points + NAME_LIMIT;
+    regex->pos = 0;
+    int result = pcre2_match(regex->code, (PCRE2_SPTR)name, len, 0, PCRE2_ENDANCHORED, regex->data,
+                             regex->context);
+    if (result < 0 && result != PCRE2_ERROR_NOMATCH) {
+        result = match_all_paths(regex, name, len);
     }
-    return STI_OK;
+    *matches = result >= 0;
+    return result >= 0 || result == PCRE2_ERROR_NOMATCH
+               ? STI_OK
+               : sti_err_set(err, STI_E_CONFIG,
+                             "the regular expression takes too long to match: make it simpler");
 }
 
 uint64_t grp_regex_steps(const struct grp_regex *regex)
 {
-    return regex == NULL ? 0 : regex->steps;
+    return regex == NULL ? 0 : regex->points * POINT_STEPS;
 }

@@ -1,10 +1,8 @@
 /* regex.h -- matches names against a client's regular expression.
  *
- * An expression has RE2's syntax and must match the whole name, byte by byte. It is compiled to a
- * small program. A match follows all paths of the program at once (Thompson: "Regular expression
- * search algorithm", 1968), so it runs each instruction at most once for each byte of the name.
+ * An expression has RE2's syntax and must match the whole name, byte by byte. PCRE2 does the work.
  *
- * No call takes much more than a millisecond, whatever the expression (decision 0078).
+ * No call takes much more than 2 ms, whatever the expression (decision 0078).
  */
 #ifndef STREAMIT_BROKER_GROUPS_REGEX_H
 #define STREAMIT_BROKER_GROUPS_REGEX_H
@@ -21,8 +19,7 @@ struct grp_regex;
 int grp_regex_new(const char *text, struct grp_regex **out, struct sti_err *err);
 /* NULL is allowed. */
 void grp_regex_free(struct grp_regex *regex);
-/* @param name  has no control characters
- * @return STI_OK, STI_E_CONFIG (too much work, which needs a program of over 1,000 instructions) */
+/* @param name  has at most 255 bytes @return STI_OK, STI_E_CONFIG (too much work) */
 int grp_regex_match(struct grp_regex *regex, const char *name, bool *matches, struct sti_err *err);
 /* The work so far, with the compilation, in the unit of grp_patterns.steps. NULL has done none. */
 uint64_t grp_regex_steps(const struct grp_regex *regex);

@@ -377,7 +377,7 @@ static void a_listing_in_slices_shows_each_id_once(void **state)
     assert_int_equal(call(fix, &p, STI_TRANSACTION_LIST, 0), STI_OK);
     assert_int_equal(p.visits, IDS);
     uint64_t began_us = virtual_host_now_us(vh);
-    p.t.id = "(.?){1000}"; /* it takes 2,000 steps for each byte, and the listing rests for them */
+    p.t.id = "(.?){1000}"; /* it is slow, and the listing rests for that */
     assert_int_equal(call(fix, &p, STI_TRANSACTION_LIST, 0), STI_OK);
     assert_int_equal(p.visits, IDS);
     assert_true(virtual_host_now_us(vh) - began_us > IDS * UINT64_C(100));

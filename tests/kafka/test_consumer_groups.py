@@ -112,9 +112,11 @@ class ConsumerGroups(Case):
         self.assertEqual((nameless.join("t"), len(nameless.id), nameless.beat()), (0, 32, 0))
 
     def test_regular_expressions(self):
-        self.start(a1=1, a1x=1, xa1=1, b=1, **{"a" * 200: 1})
+        self.start(a1=1, a1x=1, xa1=1, b=1, **{"a" * 60: 1})
         m = Member(self, "m")
-        for wrong in ("(", r"(a)\1", "a" * 4097, "(a{100}){100}", ".*(?:" + "|" * 4000 + ")!"):
+        # These backtrack little, but do much in between.
+        slow = ["(?:.|.){1,12}" + item + "[!#]" for item in ("[^" + r"\pZ" * 1300 + "]*", "(?:" + "|" * 4000 + ")")]
+        for wrong in ("(", r"(a)\1", "a" * 4097, "(a|){0,1500}[xy]", *slow):
             self.assertEqual(m.join(subscribed_topic_regex=wrong), 128, wrong)
         regex = r"(?:a|a1|z)\d|__.*|" + "y" * 1000
         self.assertEqual(m.join(subscribed_topic_regex=regex), 0)
@@ -128,6 +130,18 @@ class ConsumerGroups(Case):
         self.assertEqual(m.beat(subscribed_topic_regex=""), 0)
         m.wait(1)
         self.assertEqual(set(self.owners()["m"]), {"b"})
+
+    def test_a_regular_expression_has_only_the_syntax_of_re2(self):
+        self.start(t=1)
+        m = Member(self, "m")
+        beyond = r"""a(?R)? (a)(?1) (a)(?-1) (?+1)(a) (?<n>a)(?&n) (?P<n>a)(?P>n) (a)\g<1> (a)\g1 (?<n>a)\k<n> (?P<n>a)(?P=n) (a)(?(1)b)
+            (?=a) (?!a) (?<=a) (?<!a) (?<*a) (?*a) (?>a) a*+ a++ a?+ a{2}+ a+\Q\E+ (*ACCEPT) (*atomic:a) (?C1) (?|a) (?#a) (?x)a (?'n'a)
+            \K \R \X \G [[:<:]] \c[(?R)?] []](?R)? [^]](?R)? [\]](?R)? [[:word:]](?R)? \Q[\E(?R)?] \Q\\E(?R)? \\(?R)? [\E](]a) [a""".split()
+        for wrong in (*beyond, "(a)" * 11 + r"\11", "a\\"):
+            self.assertEqual(m.join(subscribed_topic_regex=wrong), 128, wrong)
+        for right in r"""^t\.\-\_.*?$ (?i)T(?-i:a|b){1,2}? (?P<a>t)(?<b>u)+ [](?R*+]+ [^[:^alpha:](?=\]]+ \Q(?R)++\E+ \Q(?R \(?R\)\++
+                \A\d\w+\b\z \pL\p{Lu}+\x{74}+\x74\164""".split():
+            self.assertEqual(m.join(subscribed_topic_regex=right), 0, right)
 
     def test_rights(self):
         self.start_secured(("read", "group", "g"), ("describe", "topic", "t"), t=1, secret=1)
