@@ -22,7 +22,7 @@
 #include "streamit/auth.h"
 #include "streamit/slice.h"
 
-enum { CLOSED_MAX = 64, FILE_BYTES = 64 << 10, FILES_PART = 4, FEW_PART = 64 };
+enum { CLOSED_MAX = 64, PINNED_MAX = 256, FILE_BYTES = 64 << 10, FILES_PART = 4, FEW_PART = 64 };
 
 struct net_client {
     struct net_shares_shard *shard; /* constant; its lock guards the other fields */
@@ -89,16 +89,20 @@ static struct net_client *client_get(struct net_shares_shard *shard, uint64_t ke
 }
 
 /* The request that has made no progress for the longest time, or NULL if all are busy or pinned.
+ * @param pinned_max  give up after this many pinned ones; the next search continues behind them
  * @locks client->shard->mu held */
-static struct net_share *find_idle_request(struct net_client *client)
+static struct net_share *find_idle_request(struct net_client *client, uint32_t pinned_max)
 {
     STI_ASSERT_LOCKED(&client->shard->mu);
-    for (uint32_t i = 0; i < 2 * client->request_count; i++) {
+    for (uint32_t i = 0;
+         i < 2 * client->request_count && pinned_max > 0 && !list_is_empty(&client->requests);
+         i++) {
         struct net_share *share =
             STI_CONTAINER_OF(list_first(&client->requests), struct net_share, node);
         bool progressed = atomic_exchange_explicit(&share->progressed, false, memory_order_relaxed);
-        if (!progressed && !share->displaced &&
-            !atomic_load_explicit(&share->pinned, memory_order_relaxed)) {
+        if (atomic_load_explicit(&share->pinned, memory_order_relaxed)) {
+            pinned_max--;
+        } else if (!progressed && !share->displaced) {
             return share;
         }
         list_remove(&share->node);
@@ -131,7 +135,7 @@ static struct net_share *find_idle_of_largest(struct net_client *client, uint64_
         for (struct net_client *c = client->shard->buckets[b]; c != NULL; c = c->next) {
             uint64_t count = MAX(c->request_count, few);
             bool loses = count > most || (count == most && c->entered < oldest);
-            struct net_share *idle = loses ? find_idle_request(c) : NULL;
+            struct net_share *idle = loses ? find_idle_request(c, UINT32_MAX) : NULL;
             if (idle != NULL) {
                 found = idle;
                 most = count;
@@ -158,7 +162,7 @@ static int enter(struct net_shares_shard *shard, bool common, struct net_share *
     } else if (requests_max > 0 &&
                (common ? count_requests(shard) : client->request_count) >= requests_max) {
         *displaced = common ? find_idle_of_largest(client, requests_max / FEW_PART)
-                            : find_idle_request(client);
+                            : find_idle_request(client, PINNED_MAX);
         rc = *displaced != NULL ? STI_OK : STI_E_THROTTLED;
     }
     if (*displaced != NULL) {

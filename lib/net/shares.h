@@ -59,7 +59,7 @@ uint64_t net_share_key(const char *principal, uint64_t address_hash);
  * new one displaces the request that has made no progress for the longest time.
  * @param ref        called with the displaced request, under the lock, to take a reference to it
  * @param displaced  out: the request that the caller must now cancel, or NULL
- * @return STI_OK; STI_E_THROTTLED if the client is at its limit and no request can be displaced,
+ * @return STI_OK; STI_E_THROTTLED if the client is at its limit and no request to displace is found,
  * or many of its requests are closed; STI_E_NO_MEMORY */
 int net_share_enter(struct net_shares *shares, struct net_share *share, uint64_t key,
                     uint64_t requests_max, void (*ref)(struct net_share *displaced),

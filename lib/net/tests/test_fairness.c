@@ -159,6 +159,29 @@ static void test_the_oldest_of_equal_addresses_loses_its_request(void **state)
     net_shares_fini(&shares);
 }
 
+static void test_a_search_passes_only_some_pinned_requests(void **state)
+{
+    enum { PINNED = 300, LIMIT = PINNED + 1 };
+    static struct net_shares shares;
+    static struct net_share requests[LIMIT + 1];
+    struct net_share *displaced;
+    (void)state;
+    net_shares_init(&shares);
+    for (int i = 0; i <= LIMIT; i++) {
+        assert_int_equal(
+            net_share_enter(&shares, &requests[i], 1, LIMIT, ignore_displaced, &displaced),
+            i < LIMIT ? STI_OK : STI_E_THROTTLED);
+        net_share_pin(&requests[i], i < PINNED);
+    }
+    assert_int_equal(
+        net_share_enter(&shares, &requests[LIMIT], 1, LIMIT, ignore_displaced, &displaced), STI_OK);
+    assert_ptr_equal(displaced, &requests[PINNED]);
+    for (int i = 0; i <= LIMIT; i++) {
+        net_share_leave(&requests[i]);
+    }
+    net_shares_fini(&shares);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -170,6 +193,7 @@ int main(void)
         cmocka_unit_test(test_no_client_pays_the_debt_of_another),
         cmocka_unit_test(test_guests_have_one_share_together),
         cmocka_unit_test(test_the_oldest_of_equal_addresses_loses_its_request),
+        cmocka_unit_test(test_a_search_passes_only_some_pinned_requests),
         cmocka_unit_test(test_one_client_is_not_measured)};
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
