@@ -9,6 +9,10 @@
 #include "status_map.h"
 #include "streamit/record_batch.h"
 
+enum { INLINE_ERRORS_MAX = 8 };
+
+static _Thread_local const struct sti_produce *submitting; /* in gsv_produce_submit */
+
 struct unary {
     struct sti_task task; /* first */
     struct gsv_rpc *rpc;
@@ -84,6 +88,56 @@ void gsv_produce_charge_failed(struct gsv_rpc *rpc, const struct gsv_produce *pr
     if (bytes > 0) {
         gsv_rpc_work(rpc, produce->encode_us * bytes / produce->record_bytes);
     }
+}
+
+static void on_answer_turn(struct sti_task *task)
+{
+    struct gsv_produce *produce = STI_CONTAINER_OF(task, struct gsv_produce, turn.task);
+    struct gsv_rpc *rpc = produce->rpc;
+    uint64_t owner = produce->turn.owner, began_us = sti_now_us(rpc->gsv->host);
+    produce->answer(&produce->call); /* it may free `produce` */
+    gsv_rpc_work(rpc, sti_now_us(rpc->gsv->host) - began_us);
+    turns_leave(&rpc->gsv->turns, owner);
+    gsv_rpc_unref(rpc);
+}
+
+/* This can run on the thread that replicates for all clients. An error costs its client almost
+ * nothing but takes long to encode, so many of them wait for a turn of the client. */
+static void on_done(struct sti_produce *call)
+{
+    struct gsv_produce *produce = STI_CONTAINER_OF(call, struct gsv_produce, call);
+    uint32_t errors = 0;
+    for (uint32_t i = 0; i < call->row_count && errors <= INLINE_ERRORS_MAX; i++) {
+        errors += call->rows[i]->status != STI_OK;
+    }
+    if (errors <= INLINE_ERRORS_MAX || call == submitting) {
+        produce->answer(call);
+        return;
+    }
+    gsv_rpc_ref(produce->rpc);
+    produce->turn =
+        (struct turn){.task.run = on_answer_turn, .owner = ledger_owner_key(call->request)};
+    turns_enter(&produce->rpc->gsv->turns, &produce->turn);
+}
+
+void gsv_produce_bind(struct gsv_rpc *rpc, struct gsv_produce *produce,
+                      const struct sti_request *request, void (*answer)(struct sti_produce *call),
+                      void *user)
+{
+    produce->rpc = rpc;
+    produce->answer = answer;
+    produce->call.request = request;
+    produce->call.done = on_done;
+    produce->call.user = user;
+}
+
+int gsv_produce_submit(struct gsv_produce *produce, struct sti_err *err)
+{
+    struct gsv *gsv = produce->rpc->gsv;
+    submitting = &produce->call;
+    int rc = gsv_broker(gsv)->produce(gsv->broker.self, &produce->call, err);
+    submitting = NULL;
+    return rc;
 }
 
 static bool result_fill(struct gsv_rpc *rpc, struct net_arena *arena,
@@ -175,7 +229,7 @@ static void submit(struct gsv_rpc *rpc, struct unary *unary)
         fail(rpc, unary, rc, &err);
         return;
     }
-    rc = gsv_broker(gsv)->produce(gsv->broker.self, &unary->produce->call, &err);
+    rc = gsv_produce_submit(unary->produce, &err);
     if (rc != STI_OK) {
         gsv_rpc_work(rpc, unary->produce->encode_us);
         fail(rpc, unary, rc, &err);
@@ -194,9 +248,7 @@ static bool decode(struct gsv_rpc *rpc, struct unary *unary)
         fail(rpc, unary, rc, &err);
         return false;
     }
-    unary->produce->call.request = &rpc->request;
-    unary->produce->call.done = on_produced;
-    unary->produce->call.user = unary;
+    gsv_produce_bind(rpc, unary->produce, &rpc->request, on_produced, unary);
     return true;
 }
 

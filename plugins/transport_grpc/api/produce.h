@@ -23,5 +23,11 @@ void gsv_produce_charge_failed(struct gsv_rpc *rpc, const struct gsv_produce *pr
  * has run out */
 Streamit__V1__ProduceResult **gsv_produce_results(struct gsv_rpc *rpc, struct net_arena *arena,
                                                   const struct sti_produce *call);
+/* Fill in the rest of the call. `answer` runs after its `done`, at once or on the executor. */
+void gsv_produce_bind(struct gsv_rpc *rpc, struct gsv_produce *produce,
+                      const struct sti_request *request, void (*answer)(struct sti_produce *call),
+                      void *user);
+/* Call the broker. @return as sti_broker.produce */
+int gsv_produce_submit(struct gsv_produce *produce, struct sti_err *err);
 
 #endif /* STREAMIT_TRANSPORT_GRPC_API_PRODUCE_H */

@@ -3,6 +3,7 @@
 #ifndef STREAMIT_TRANSPORT_GRPC_API_PRODUCE_DECODE_H
 #define STREAMIT_TRANSPORT_GRPC_API_PRODUCE_DECODE_H
 
+#include "lib/base/turns.h"
 #include "lib/net/arena.h"
 #include "streamit/broker.h"
 #include "wire.h"
@@ -33,6 +34,10 @@ struct gsv_produce {
     uint64_t record_bytes;               /* bytes of all partitions that have plain records */
     uint64_t encode_us;                  /* the time that their encoding took, if `slow` is set */
     bool slow; /* encoding the plain records is too much work for a network thread */
+    /* see gsv_produce_bind */
+    struct gsv_rpc *rpc;
+    void (*answer)(struct sti_produce *call);
+    struct turn turn;
 };
 
 /* The type of the message. The two differ only in the fields before the partitions. */

@@ -399,9 +399,7 @@ static int decode(struct stream *stream, struct item *item, struct sti_err *err)
     if (item->produce->call.transaction != NULL) {
         atomic_store_explicit(&rpc->transactional, true, memory_order_relaxed);
     }
-    item->produce->call.request = &item->request;
-    item->produce->call.done = on_produced;
-    item->produce->call.user = item;
+    gsv_produce_bind(rpc, item->produce, &item->request, on_produced, item);
     pthread_mutex_lock(&rpc->mu);
     rc = check_numbers(stream, item->produce, err);
     if (rc == STI_OK) {
@@ -441,13 +439,12 @@ static void refuse(struct stream *stream, struct item *item, int rc, const struc
     pthread_mutex_unlock(&rpc->mu);
 }
 
-static void submit(struct stream *stream, struct item *item)
+static void submit(struct item *item)
 {
-    struct gsv *gsv = stream->rpc->gsv;
     struct sti_produce *call = &item->produce->call;
     struct sti_err err;
     sti_err_clear(&err);
-    int rc = gsv_broker(gsv)->produce(gsv->broker.self, call, &err);
+    int rc = gsv_produce_submit(item->produce, &err);
     if (rc == STI_OK) {
         return; /* the item may be gone */
     }
@@ -549,7 +546,7 @@ static bool advance(struct stream *stream, struct item *item, enum place place)
         return false;
     }
     stream->current = NULL;
-    submit(stream, item);
+    submit(item);
     return true;
 }
 

@@ -24,7 +24,7 @@ struct call {
 };
 
 static struct call calls[CALLS];
-static atomic_int answered, freed;
+static atomic_int answered, freed, charged;
 
 static void no_event(struct gsv_rpc *rpc)
 {
@@ -57,8 +57,19 @@ static void wire_free(struct gsv_rpc *rpc)
     (void)atomic_fetch_add(&freed, 1);
 }
 
-static const struct gsv_wire wire = {
-    .read = no_event, .open = no_event, .finish = wire_finish, .cut = wire_cut, .free = wire_free};
+static void wire_work(struct gsv_rpc *rpc, uint64_t work_us)
+{
+    (void)rpc;
+    (void)work_us;
+    (void)atomic_fetch_add(&charged, 1);
+}
+
+static const struct gsv_wire wire = {.work = wire_work,
+                                     .read = no_event,
+                                     .open = no_event,
+                                     .finish = wire_finish,
+                                     .cut = wire_cut,
+                                     .free = wire_free};
 
 /* A message that stays until the end of the test. */
 static void owner_count(struct sti_slice_owner *owner)
@@ -158,8 +169,49 @@ static void test_order(void **state)
     }
 }
 
+static void test_many_errors_are_encoded_in_a_turn(void **state)
+{
+    enum { ROWS = 9, ROW_LEN = 5 };
+    const struct gsv_conf conf = {.host = "127.0.0.1",
+                                  .max_message_bytes = 1 << 20,
+                                  .calls_in_flight_max = 2 * CALLS,
+                                  .partitions_per_call_max = ROWS};
+    const struct h2_request request = {.path = "/streamit.v1.StreamIt/Produce",
+                                       .authority = "",
+                                       .peer = "",
+                                       .deadline_us = UINT64_MAX};
+    struct test_host *th = test_host_new("/", 4);
+    struct fake_broker *fb = fake_broker_new(test_host_for(th, "broker"));
+    uint8_t rows[ROWS][ROW_LEN];
+    struct sti_slice message = sti_slice_borrow(rows, sizeof rows);
+    struct gsv *gsv;
+    (void)state;
+    for (int i = 0; i < ROWS; i++) { /* partition 0 of the unknown topic x */
+        memcpy(rows[i], (uint8_t[]){0x7a, 3, 0x0a, 1, 'x'}, ROW_LEN);
+    }
+    memset(calls, 0, sizeof calls);
+    answered = freed = charged = 0;
+    test_host_provide(th, "broker", fake_broker_iface(), fb);
+    assert_int_equal(gsv_new(test_host_for(th, "transport"), &conf, &wire, &gsv, NULL), STI_OK);
+    assert_int_equal(gsv_start(gsv, NULL), STI_OK);
+    for (int i = 0; i < CALLS; i++) {
+        gsv_begin(gsv, &calls[i].rpc, &request);
+        gsv_received(&calls[i].rpc, &message, 1);
+    }
+    await(&charged);
+    for (int i = 0; i < CALLS; i++) {
+        gsv_closed(&calls[i].rpc);
+    }
+    await(&freed);
+    assert_int_equal(gsv_wait(gsv, 5000, NULL), STI_OK);
+    gsv_free(gsv);
+    test_host_free(th);
+    fake_broker_free(fb);
+}
+
 int main(void)
 {
-    const struct CMUnitTest tests[] = {cmocka_unit_test(test_order)};
+    const struct CMUnitTest tests[] = {cmocka_unit_test(test_order),
+                                       cmocka_unit_test(test_many_errors_are_encoded_in_a_turn)};
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
