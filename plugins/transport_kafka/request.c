@@ -50,6 +50,11 @@ static bool overlaps(const struct kfk_request *request)
     return (request->api->flags & KFK_API_OVERLAPS) != 0;
 }
 
+static bool has_work_left(const struct kfk_request *request)
+{
+    return request->step != NULL && request->step != kfk_respond;
+}
+
 static struct kfk_api_metrics *metrics_of(const struct kfk_request *request)
 {
     return kfk_metrics_of(request->listener, request->api->schema);
@@ -156,7 +161,7 @@ static void finish(struct kfk_request *request)
     sti_metric_add(metrics_of(request)->sent_bytes, request->out_bytes);
     sti_histogram_record(metrics_of(request)->duration_us, now_us - request->context.received_us);
     if (overlaps(request) && (conn->base.closed || conn->ending) &&
-        (request->step != NULL || request->close_reason != NULL)) {
+        (has_work_left(request) || request->close_reason != NULL)) {
         kfk_conn_log_drop(conn, request->close_reason != NULL ? request->close_reason : closing);
     }
     if (conn->base.closed) {
@@ -217,7 +222,7 @@ static void post(struct kfk_request *request)
     request->task.run = on_posted;
     net_conn_ref(base);
     if (!net_post(base, &request->task)) {
-        if (request->orphaned && request->step != NULL) {
+        if (request->orphaned && has_work_left(request)) {
             kfk_conn_log_drop(request->conn, "the node is stopping");
         }
         destroy(request);

@@ -155,7 +155,11 @@ void kfk_charge_listing(struct kfk_request *request, uint64_t count);
 
 /* Encode request->response now, so it may point to borrowed memory. Only its records must last
  * until `release`. A long response that is not reserved and exceeds the client's share closes the
- * connection. */
+ * connection.
+ *
+ * A `done` of the broker may run on a thread that other clients wait for, such as a coordinator, and
+ * no share limits that time. So a response that repeats the items of its request is encoded in a
+ * later step. */
 void kfk_respond(struct kfk_request *request);
 
 /* Like kfk_respond, and close the connection afterwards. `reason` is for the log, and must last as

@@ -275,14 +275,30 @@ static bool filter_passes(struct filter *filter, const char *name)
     return passes;
 }
 
-static void list_answer(struct kfk_request *request)
+/* A step of its own, so that the coordinator does not search the filters. */
+static void list_filter(struct kfk_request *request)
 {
-    const struct kfk_group_call *state = request->state;
-    const struct sti_group_call *call = &state->call;
     const struct kfk_list_groups_request *body = request->body;
     struct kfk_list_groups_response *response = request->response;
     struct filter states = {.names = body->states_filter, .count = body->states_filter_count};
     struct filter types = {.names = body->types_filter, .count = body->types_filter_count};
+    uint32_t count = response->groups_count;
+    response->groups_count = 0;
+    for (uint32_t i = 0; i < count; i++) {
+        const struct kfk_list_groups_response_groups *group = &response->groups[i];
+        if (filter_passes(&states, group->group_state) &&
+            filter_passes(&types, group->group_type)) {
+            response->groups[response->groups_count++] = *group;
+        }
+    }
+    kfk_respond(request);
+}
+
+static void list_answer(struct kfk_request *request)
+{
+    const struct kfk_group_call *state = request->state;
+    const struct sti_group_call *call = &state->call;
+    struct kfk_list_groups_response *response = request->response;
     uint32_t count = call->status == STI_OK ? call->group_count : 0;
     uint64_t bytes = count * sizeof *response->groups;
     for (uint32_t i = 0; i < count; i++) {
@@ -300,7 +316,7 @@ static void list_answer(struct kfk_request *request)
     }
     for (uint32_t i = 0; i < count; i++) {
         const struct sti_group_info *group = call->groups[i];
-        struct kfk_list_groups_response_groups *out = &response->groups[response->groups_count];
+        struct kfk_list_groups_response_groups *out = &response->groups[i];
         out->group_id = kfk_shown(request, group->name);
         out->protocol_type = kfk_shown(request, protocol_type(group));
         if (out->group_id == NULL || out->protocol_type == NULL) {
@@ -309,10 +325,9 @@ static void list_answer(struct kfk_request *request)
         }
         out->group_state = state_name(group, false);
         out->group_type = group->kind == STI_GROUP_CLASSIC ? "classic" : CONSUMER;
-        response->groups_count +=
-            filter_passes(&states, out->group_state) && filter_passes(&types, out->group_type);
     }
-    kfk_respond(request);
+    response->groups_count = count;
+    kfk_continue(request, 0, list_filter);
 }
 
 void kfk_handle_list_groups(struct kfk_request *request)

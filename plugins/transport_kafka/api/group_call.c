@@ -7,6 +7,8 @@ static void on_done(struct sti_group_call *call)
     const struct kfk_group_call *state = request->state;
     if (call->status == STI_E_THROTTLED) {
         kfk_retry_after(request, call->retry_after_ms, kfk_group_call_run);
+    } else if (call->operation == STI_GROUP_COMMIT || call->operation == STI_GROUP_DELETE_OFFSETS) {
+        kfk_continue(request, 0, state->answer); /* nothing is borrowed; see kfk_respond */
     } else {
         state->answer(request);
     }

@@ -345,7 +345,9 @@ static bool fetch_copy(struct kfk_request *request, const struct sti_group_row *
                        uint32_t count, int16_t code,
                        struct kfk_offset_fetch_response_groups_topics *out)
 {
-    out->name = kfk_strdup(request, rows[0]->topic);
+    const struct kfk_group_call *state = request->state;
+    bool is_borrowed = state->call.rows == NULL; /* a name from the request may be long */
+    out->name = is_borrowed ? kfk_strdup(request, rows[0]->topic) : rows[0]->topic;
     out->partitions = KFK_NEW(request, kfk_offset_fetch_response_groups_topics_partitions, count);
     out->partitions_count = count;
     bool ok = out->name != NULL && out->partitions != NULL;

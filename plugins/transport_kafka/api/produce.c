@@ -2,7 +2,7 @@
  *
  * A batch goes to the broker as a slice of the frame, so it is not copied before it is written. The
  * response is built first, and each row points to its place there. A partition that breaks a rule
- * of this protocol gets no row. The response is encoded on the thread that completes the call.
+ * of this protocol gets no row. A short response without errors is encoded on the thread that completes the call.
  *
  * The broker keeps the order of a connection's calls, also while it waits for a throttled row
  * (STI_REQUEST_DELAY). If it refuses the whole call, no later request is read until it accepts.
@@ -21,8 +21,9 @@ enum {
     HINT_VERSION = 10,
     JOIN_VERSION = 12, /* the first batch adds its partition to the transaction */
     ID_VERSION = 13,
-    WIDE_ROWS = 1024, /* the broker checks and appends more batches on other threads, */
-    ROW_US = 2,       /* which takes about this long for each */
+    WIDE_ROWS = 1024,            /* the broker checks and appends more batches on other threads, */
+    ROW_US = 2,                  /* which takes about this long for each */
+    INLINE_BYTES_MAX = 64 << 10, /* of names and rows; a longer response is encoded on the loop */
     /* positions in a batch header */
     LENGTH_POS = 8,
     LENGTH_END = 12,
@@ -51,7 +52,9 @@ static void respond(struct kfk_request *request)
 {
     const struct kfk_produce_request *body = request->body;
     const struct produce *produce = request->state;
-    if (body->acks != 0) {
+    if (body->acks != 0 && (produce->failed || request->arena.spent > INLINE_BYTES_MAX)) {
+        kfk_continue(request, 0, kfk_respond);
+    } else if (body->acks != 0) {
         kfk_respond(request);
     } else if (produce->failed) {
         kfk_disconnect(request, "a Produce request with acks=0 has failed");

@@ -41,7 +41,7 @@ static void on_done(struct sti_transaction_call *call)
         kfk_continue(request, 0, kfk_transaction_call_visit);
     } else {
         state->count = status == STI_OK ? state->count : 0;
-        state->answer(request);
+        kfk_continue(request, 0, state->answer); /* not in the coordinator; see kfk_respond */
     }
 }
 

@@ -36,7 +36,7 @@ struct sti_transaction kfk_transaction_of(struct kfk_request *request, const cha
 struct kfk_transaction_call *kfk_transaction_call_new(struct kfk_request *request, int operation,
                                                       struct sti_transaction transaction,
                                                       void (*answer)(struct kfk_request *request));
-/* A step that makes the call. `answer` runs on any thread, also if the broker refuses the call. */
+/* A step that makes the call. `answer` is a later step, also if the broker refuses the call. */
 void kfk_transaction_call_run(struct kfk_request *request);
 /* The same for a call with a visitor. */
 void kfk_transaction_call_visit(struct kfk_request *request);

@@ -98,6 +98,11 @@ static void put_bytes(struct encoder *enc, const struct kfk_field *field,
     }
 }
 
+static bool is_zero(const uint8_t *text)
+{
+    return text[0] == KFK_ZERO_FIRST && text[1] == KFK_ZERO_SECOND;
+}
+
 /* Write a string, and restore the zero bytes that the decoder has replaced. */
 static void put_string(struct encoder *enc, const struct kfk_field *field, const char *text)
 {
@@ -106,17 +111,19 @@ static void put_string(struct encoder *enc, const struct kfk_field *field, const
         put_len(enc, field, NULL_LEN);
         return;
     }
-    const char *end = text + strlen(text);
-    size_t zeros = 0;
-    for (const char *at = strstr(text, zero); at != NULL; at = strstr(at + 2, zero)) {
-        zeros++;
+    const uint8_t *bytes = (const uint8_t *)text;
+    size_t len = strlen(text), zeros = 0;
+    for (size_t i = strstr(text, zero) != NULL ? 0 : len; i < len; i++) {
+        zeros += is_zero(bytes + i);
     }
-    put_len(enc, field, end - text - (int64_t)zeros);
-    for (const char *at; zeros > 0 && (at = strstr(text, zero)) != NULL; text = at + 2) {
-        put(enc, text, (size_t)(at - text));
-        put8(enc, 0);
+    put_len(enc, field, (int64_t)(len - zeros));
+    if (zeros == 0 || enc->memory == NULL) {
+        put(enc, text, len - zeros);
+        return;
     }
-    put(enc, text, (size_t)(end - text));
+    for (size_t i = 0; i < len; i += 1 + is_zero(bytes + i)) {
+        put8(enc, is_zero(bytes + i) ? 0 : bytes[i]);
+    }
 }
 
 /* Make a slice of the memory that was written since the last one. */

@@ -16,6 +16,7 @@
 #include "../connection.h"
 #include "lib/base/encoding.h"
 #include "lib/net/net_internal.h"
+#include "streamit/record_batch.h"
 #include "test_host.h"
 
 enum { CLIENT = 1, OTHER = 2, NOW_US = 1000000, PERCENT = 50, REFUSAL_US = 250, HEADER = 14 };
@@ -30,6 +31,10 @@ static struct net_conn *conn;
 static int pair[2];
 static struct sti_timer *armed;
 static int steps;
+/* The calls that the broker has not completed. */
+static struct sti_produce *open_produce;
+static struct sti_group_call *open_deletion;
+static struct sti_transaction_call *open_transaction;
 
 static uint64_t frozen_clock(void *ctx, int clock_id)
 {
@@ -68,7 +73,11 @@ static int group_call(void *self, struct sti_group_call *call, struct sti_err *e
 {
     (void)self;
     (void)err;
-    call->done(call);
+    if (call->operation == STI_GROUP_DELETE_OFFSETS) {
+        open_deletion = call;
+    } else {
+        call->done(call);
+    }
     return STI_OK;
 }
 
@@ -76,7 +85,19 @@ static int produce(void *self, struct sti_produce *call, struct sti_err *err)
 {
     (void)self;
     (void)err;
-    call->done(call);
+    if (call->row_count == 1) {
+        open_produce = call;
+    } else {
+        call->done(call);
+    }
+    return STI_OK;
+}
+
+static int transaction(void *self, struct sti_transaction_call *call, struct sti_err *err)
+{
+    (void)self;
+    (void)err;
+    open_transaction = call;
     return STI_OK;
 }
 
@@ -111,6 +132,8 @@ const struct kfk_served *kfk_served_find(int16_t key)
     static const struct kfk_served apis[] = {
         {&kfk_schema_heartbeat, handle_heartbeat, 0},
         {&kfk_schema_produce, handle_produce, KFK_API_OVERLAPS},
+        {&kfk_schema_offset_delete, kfk_handle_offset_delete, 0},
+        {&kfk_schema_end_txn, kfk_handle_end_txn, 0},
         {&kfk_schema_metadata, kfk_handle_metadata, 0},
         {&kfk_schema_list_groups, kfk_handle_list_groups, 0}};
     const struct kfk_served *api = apis;
@@ -125,7 +148,8 @@ static int setup(void **state)
     static const struct sti_broker broker = {.authenticate = authenticate,
                                              .metadata = metadata,
                                              .group_call = group_call,
-                                             .produce = produce};
+                                             .produce = produce,
+                                             .transaction = transaction};
     static uint8_t read_area[KFK_READ_BYTES];
     const struct net_conf net_conf = {.loops = 1, .loop_share_percent = PERCENT};
     (void)state;
@@ -292,9 +316,65 @@ static void test_a_request_of_a_closed_connection_waits_and_pays(void **state)
     assert_int_equal(fair->slots[CLIENT].paid_us, NOW_US + WORK_US * 100 / PERCENT);
 }
 
+/* Let the request reach the broker, and then act as another thread. */
+static void leave_loop(void)
+{
+    net_loop_pass(conn->loop);
+    net_current_loop = NULL;
+}
+
+static void assert_that_the_loop_encodes(const struct kfk_request *request)
+{
+    uint8_t response[256];
+    assert_int_equal(request->out_bytes, 0);
+    net_current_loop = conn->loop;
+    do {
+        net_loop_pass(conn->loop);
+    } while (read(pair[1], response, sizeof response) < 0);
+}
+
+static void test_coordinators_encode_no_items_of_a_request(void **state)
+{
+    (void)state;
+    send_request(&kfk_schema_offset_delete, 0, 0, 6);
+    leave_loop();
+    open_deletion->done(open_deletion);
+    assert_that_the_loop_encodes(open_deletion->user);
+
+    send_request(&kfk_schema_end_txn, 0, 0, 13);
+    leave_loop();
+    open_transaction->done(open_transaction);
+    assert_that_the_loop_encodes(open_transaction->user);
+}
+
+static void test_the_loop_encodes_the_errors_of_a_produce_request(void **state)
+{
+    /* Version 3 with acks=1: one topic, one partition, and the header of a batch. */
+    enum { BATCH = HEADER + 26, LEN = BATCH + STI_BATCH_HEADER_LEN };
+    static const uint8_t frame[LEN] = {[3] = LEN - KFK_SIZE_BYTES,
+                                       [7] = 3,
+                                       [HEADER + 3] = 1,
+                                       [HEADER + 11] = 1,
+                                       [HEADER + 17] = 1,
+                                       [BATCH - 1] = STI_BATCH_HEADER_LEN,
+                                       [BATCH + 11] = STI_BATCH_HEADER_LEN - 12,
+                                       [BATCH + 16] = STI_BATCH_MAGIC,
+                                       [LEN - 1] = 1};
+    (void)state;
+    assert_int_equal(write(pair[1], frame, LEN), LEN);
+    leave_loop();
+    open_produce->rows[0]->status = STI_E_UNKNOWN_TOPIC;
+    open_produce->done(open_produce);
+    assert_that_the_loop_encodes(open_produce->user);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
+        cmocka_unit_test_setup_teardown(test_coordinators_encode_no_items_of_a_request, setup,
+                                        teardown),
+        cmocka_unit_test_setup_teardown(test_the_loop_encodes_the_errors_of_a_produce_request,
+                                        setup, teardown),
         cmocka_unit_test_setup_teardown(test_a_failed_request_keeps_no_memory, setup, teardown),
         cmocka_unit_test_setup_teardown(test_a_request_of_a_closed_connection_waits_and_pays, setup,
                                         teardown),
