@@ -17,6 +17,7 @@
 #include "wire.h"
 
 enum {
+    INLINE_ROWS_MAX = 128, /* more offsets are not encoded in the coordinator */
     ROW_EXTRA_BYTES = 384, /* memory for the broker's copy of a row, and for its result */
     SURVEY_BYTES = 2 << 20 /* the broker's rows for all groups, or for all partitions of a group */
 };
@@ -584,6 +585,39 @@ static void reply_description(struct gsv_rpc *rpc, const struct sti_group_info *
     }
 }
 
+struct operation {
+    struct sti_group_call call; /* first */
+    struct sti_task reply;
+};
+
+static void on_reply_turn(struct sti_task *task)
+{
+    const struct sti_group_call *call = &STI_CONTAINER_OF(task, struct operation, reply)->call;
+    struct gsv_rpc *rpc = call->user;
+    uint64_t began_us = sti_now_us(rpc->gsv->host);
+    reply_rows(rpc, call->row_count, (const struct sti_group_row *const *)call->rows);
+    gsv_rpc_work(rpc, sti_now_us(rpc->gsv->host) - began_us);
+    gsv_rpc_unref(rpc);
+}
+
+/* Copy the metadata that a read has borrowed from the group. @return false without memory for it */
+static bool keep_metadata(struct gsv_rpc *rpc, const struct sti_group_call *call)
+{
+    bool ok = true;
+    for (uint32_t i = 0; ok && i < call->row_count; i++) {
+        struct sti_group_row *row = call->rows[i];
+        size_t len = row->metadata == NULL ? 0 : strlen(row->metadata);
+        const char *copy = len > 0 && net_arena_check(&rpc->arena, len, NULL) == STI_OK
+                               ? net_arena_strndup(&rpc->arena, row->metadata, len)
+                               : NULL;
+        ok = len == 0 || copy != NULL;
+        if (ok) {
+            row->metadata = copy;
+        }
+    }
+    return ok;
+}
+
 static void on_called(struct sti_group_call *call)
 {
     struct gsv_rpc *rpc = call->user;
@@ -592,6 +626,13 @@ static void on_called(struct sti_group_call *call)
     if (call->status != STI_OK) {
         fail(rpc, call->status, &call->err, call->leader_hint, call->retry_after_ms);
     } else if (call->operation == STI_GROUP_COMMIT || call->operation == STI_GROUP_OFFSETS) {
+        if (call->row_count > INLINE_ROWS_MAX &&
+            (call->operation == STI_GROUP_COMMIT || keep_metadata(rpc, call))) {
+            struct operation *op = STI_CONTAINER_OF(call, struct operation, call);
+            op->reply.run = on_reply_turn;
+            gsv_rpc_post(rpc, &op->reply);
+            return;
+        }
         reply_rows(rpc, call->row_count, (const struct sti_group_row *const *)call->rows);
     } else if (call->operation == STI_GROUP_RESET) {
         reply_rows(rpc, call->groups[0]->row_count, call->groups[0]->rows);
@@ -614,7 +655,7 @@ static void call_begin(struct gsv_rpc *rpc, const struct sti_group_call *given, 
     const struct sti_broker *broker = gsv_broker(rpc->gsv);
     struct sti_err err;
     (void)sti_err_set(&err, STI_E_NO_MEMORY, "no memory for a request");
-    struct sti_group_call *call = net_arena_alloc(&rpc->arena, 1, sizeof *call);
+    struct sti_group_call *call = net_arena_alloc(&rpc->arena, 1, sizeof(struct operation));
     struct sti_group_row **rows = call == NULL ? NULL : rows_in(rpc, count, partitions, &err);
     bool surveys = given->operation == STI_GROUP_LIST || given->operation == STI_GROUP_DESCRIBE ||
                    given->operation == STI_GROUP_RESET;

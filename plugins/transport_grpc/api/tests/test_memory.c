@@ -211,6 +211,19 @@ static void test_unread_answers_keep_no_rows(void **state)
     flood("Produce");
 }
 
+static void test_many_offsets_are_encoded_in_a_turn(void **state)
+{
+    (void)state;
+    ADD("\x0a\x01g", 1);
+    ADD("\x12\x03\x0a\x01t", 129);
+    struct call *call = start("10.0.0.1:1", "FetchOffsets");
+    while (atomic_load(&call->code) == -1) {
+        (void)sched_yield();
+    }
+    assert_int_equal(atomic_load(&call->code), GSV_GRPC_OK);
+    assert_non_null(call->rpc.posted);
+}
+
 static void test_request_above_the_share_is_served_alone(void **state)
 {
     (void)state;
@@ -729,6 +742,7 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         TEST(test_unread_answers_keep_no_rows),
+        TEST(test_many_offsets_are_encoded_in_a_turn),
         TEST(test_request_above_the_share_is_served_alone),
         TEST(test_unread_refusals_take_no_place),
         TEST(test_cancelled_calls_stay_in_the_share),
