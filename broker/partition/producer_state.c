@@ -283,6 +283,18 @@ static struct producer *oldest(struct producer_table *t)
     return LIST_OBJECT(node, struct producer, age);
 }
 
+/* Move a producer to the end of by_age. It is not skipped afterwards, so its pin may change. */
+static void make_newest(struct producer_table *t, struct producer *p)
+{
+    if (t->skipped == &p->age) {
+        t->skipped = list_prev(&t->by_age, &p->age);
+    }
+    if (&p->age != list_last(&t->by_age)) {
+        list_remove(&p->age);
+        list_push_back(&t->by_age, &p->age);
+    }
+}
+
 static bool rehash(struct producer_table *t, uint32_t count)
 {
     struct producer **buckets = (struct producer **)calloc(count, sizeof(struct producer *));
@@ -688,12 +700,10 @@ int producers_note(struct producers *producers, const struct producers_limits *l
     }
     struct producer_table *t = table_find(producers, header->producer_id);
     struct producer *p = find(t, header->producer_id);
-    if (p != NULL && p->pinned) {
-        t->skipped = NULL; /* it moves, or loses its pin */
-    }
     if ((header->attributes & STI_BATCH_CONTROL) != 0) { /* the coordinator fences old epochs */
-        if (p != NULL) {
+        if (p != NULL && p->pinned) {
             p->pinned = false;
+            t->skipped = NULL;
         }
         return STI_OK;
     }
@@ -702,9 +712,8 @@ int producers_note(struct producers *producers, const struct producers_limits *l
         if (p == NULL) {
             return rc;
         }
-    } else if (&p->age != list_last(&t->by_age)) {
-        list_remove(&p->age);
-        list_push_back(&t->by_age, &p->age);
+    } else {
+        make_newest(t, p);
     }
     if (p->epoch != header->producer_epoch || p->next_sequence != header->base_sequence) {
         p->batches = 0; /* the epoch is new, or compaction has removed batches in between */

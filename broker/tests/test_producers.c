@@ -175,6 +175,28 @@ static void test_a_flood_of_new_producers(void **state)
     producers_clear(&p);
 }
 
+/* This would take minutes if a batch in a transaction made the next eviction visit them all. */
+static void test_new_producers_between_transactional_batches(void **state)
+{
+    enum { OPEN = 50000 };
+    const struct producers_limits limits = {.max = OPEN + 1, .idle_max_s = 100};
+    struct producers p = {.tables = NULL};
+    (void)state;
+    for (int32_t i = 0; i < 3 * OPEN; i++) { /* open all, then write twice in each */
+        int32_t round = i / OPEN, id = round == 1 ? OPEN - 1 - i % OPEN : i % OPEN;
+        struct sti_batch_header header = batch(id, 0, round, 1);
+        header.attributes = STI_BATCH_TRANSACTIONAL;
+        assert_int_equal(producers_note(&p, &limits, &header, i, 0), STI_OK);
+        if (round > 0) {
+            header = batch(i, 0, 0, 1);
+            assert_int_equal(producers_note(&p, &limits, &header, i, 0), STI_OK);
+            assert_int_equal(p.count, OPEN + 1);
+            assert_true(producers_has(&p, id));
+        }
+    }
+    producers_clear(&p);
+}
+
 static void test_expiry(void **state)
 {
     struct producers p = {.tables = NULL};
@@ -577,6 +599,7 @@ int main(void)
         cmocka_unit_test(test_sequences_wrap),
         cmocka_unit_test(test_evictions),
         cmocka_unit_test(test_a_flood_of_new_producers),
+        cmocka_unit_test(test_new_producers_between_transactional_batches),
         cmocka_unit_test(test_expiry),
         cmocka_unit_test(test_layout),
         cmocka_unit_test(test_damaged_snapshots),
