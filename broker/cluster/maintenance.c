@@ -584,17 +584,24 @@ static void evacuate_node(struct broker *broker, const struct cat_image *image,
     }
 }
 
-static void balance_leaders(struct broker *broker, const struct cat_image *image, uint64_t term)
+/* Propose the next command of a round of elections. A round has at most as many rows as were due at
+ * its start, so it also ends if the elections fail. @return true if the round has ended */
+static bool balance_leaders(struct broker *broker, const struct cat_image *image, uint64_t term)
 {
+    uint32_t *left = &broker->cluster->maintenance.balance_rows;
     uint32_t count;
     size_t len = 0;
     const struct elect_filter filter = {.drained = -1, .unless_impaired = broker};
     struct cat_elect *rows = elect_rows(image, &filter, &count);
+    *left = *left == 0 ? count : MIN(*left, count);
+    count = MIN(*left, ROWS_MAX);
+    *left -= count;
     if (count > 0) {
-        uint8_t *command = cat_encode_elect(rows, MIN(count, ROWS_MAX), term, &len);
+        uint8_t *command = cat_encode_elect(rows, count, term, &len);
         maintenance_propose(broker, command, len);
     }
     free(rows);
+    return *left == 0;
 }
 
 uint64_t brk_maintenance_run(void *ctx)
@@ -604,6 +611,7 @@ uint64_t brk_maintenance_run(void *ctx)
     uint64_t now = sti_now_us(broker->host), term;
     if (!brk_is_controller(broker, &term)) {
         broker->cluster->maintenance.balance_us = 0;
+        broker->cluster->maintenance.balance_rows = 0;
         return BRK_NEVER;
     }
     if (broker->cluster->maintenance.balance_us == 0) {
@@ -616,8 +624,7 @@ uint64_t brk_maintenance_run(void *ctx)
         }
     }
     if (now >= broker->cluster->maintenance.balance_us &&
-        !atomic_load(&broker->cluster->maintenance.busy)) {
-        balance_leaders(broker, image, term);
+        !atomic_load(&broker->cluster->maintenance.busy) && balance_leaders(broker, image, term)) {
         broker->cluster->maintenance.balance_us = now + interval;
     }
     cat_unref(image);

@@ -246,6 +246,58 @@ static void test_a_leader_that_lost_its_followers_is_not_preferred(void **state)
     fix_free(fix);
 }
 
+/* Run the controller's background work once. @return the partitions of t that SECOND leads then */
+static int maintain(struct fixture *fix)
+{
+    struct broker *broker = fix->self;
+    int count = 0;
+    (void)brk_maintenance_run(broker);
+    for (int i = 0; atomic_load(&broker->cluster->maintenance.busy); i++) {
+        pause_or_fail(i);
+    }
+    const struct cat_image *image = cat_get(broker->catalog);
+    const struct cat_topic *topic = cat_find(image, "t");
+    for (int32_t i = 0; i < topic->partition_count; i++) {
+        count += topic->partitions[i].leader == SECOND;
+    }
+    cat_unref(image);
+    return count;
+}
+
+static void test_one_interval_elects_all_preferred_leaders(void **state)
+{
+    enum { PARTITIONS = 1001 }; /* more than one command has */
+    static int32_t replicas[2 * PARTITIONS];
+    static struct cat_elect rows[PARTITIONS];
+    const struct cat_create topic = {.name = "t",
+                                     .id = topic_id,
+                                     .partitions = PARTITIONS,
+                                     .replication = 2,
+                                     .replicas = replicas};
+    struct fixture *fix = cluster_new();
+    struct broker *broker = fix->self;
+    size_t len = 0;
+    (void)state;
+    brk_ticker_stop(&broker->cluster->maintenance.ticker);
+    fix->conf.cluster.leader_rebalance_interval_ms = 86400000;
+    for (int32_t i = 0; i < 2 * PARTITIONS; i++) {
+        replicas[i] = i % 2 == 0 ? SECOND : THIRD;
+    }
+    commit(fix, cat_encode_create(&topic, &len), &len);
+    for (int32_t i = 0, epoch = second_partition(fix).epoch; i < PARTITIONS; i++) {
+        rows[i] = (struct cat_elect){
+            .id = topic_id, .partition = i, .partition_epoch = epoch, .leader = THIRD};
+    }
+    commit(fix, cat_encode_elect(rows, PARTITIONS, 0, &len), &len);
+    fix->fm->fsm->leadership(fix->fm->fsm_ctx, true, 5);
+    assert_int_equal(maintain(fix), 0);
+    broker->cluster->maintenance.balance_us = 1; /* the interval has passed */
+    assert_int_equal(maintain(fix), PARTITIONS - 1);
+    assert_int_equal(maintain(fix), PARTITIONS);
+    assert_true(broker->cluster->maintenance.balance_us > sti_now_us(broker->host));
+    fix_free(fix);
+}
+
 /* ---- the queries of clients ---------------------------------------------------------------- */
 
 struct positions {
@@ -340,6 +392,7 @@ int main(void)
         cmocka_unit_test(test_keeps_a_partition_whose_other_replicas_have_all_restarted),
         cmocka_unit_test(test_keeps_a_partition_that_is_being_opened),
         cmocka_unit_test(test_a_leader_that_lost_its_followers_is_not_preferred),
+        cmocka_unit_test(test_one_interval_elects_all_preferred_leaders),
         cmocka_unit_test(test_searches_for_other_nodes_take_the_turns_of_their_clients),
         cmocka_unit_test(test_queries_have_their_own_connection),
     };
