@@ -600,7 +600,8 @@ static void on_reply_turn(struct sti_task *task)
     gsv_rpc_unref(rpc);
 }
 
-/* Copy the metadata that a read has borrowed from the group. @return false without memory for it */
+/* Copy the metadata that a read has borrowed from the group. The messages of rows need no copy,
+ * because the broker uses only string literals for them. @return false without memory */
 static bool keep_metadata(struct gsv_rpc *rpc, const struct sti_group_call *call)
 {
     bool ok = true;

@@ -2,7 +2,8 @@
  *
  * A batch goes to the broker as a slice of the frame, so it is not copied before it is written. The
  * response is built first, and each row points to its place there. A partition that breaks a rule
- * of this protocol gets no row. A short response without errors is encoded on the thread that completes the call.
+ * of this protocol gets no row. A short response without errors is encoded on the thread that
+ * completes the call.
  *
  * The broker keeps the order of a connection's calls, also while it waits for a throttled row
  * (STI_REQUEST_DELAY). If it refuses the whole call, no later request is read until it accepts.
