@@ -601,7 +601,7 @@ static void on_reply_turn(struct sti_task *task)
 }
 
 /* Copy the metadata that a read has borrowed from the group. The messages of rows need no copy,
- * because the broker uses only string literals for them. @return false without memory */
+ * because they are string literals or call->err.msg. @return false without memory */
 static bool keep_metadata(struct gsv_rpc *rpc, const struct sti_group_call *call)
 {
     bool ok = true;
