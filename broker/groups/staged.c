@@ -450,7 +450,8 @@ static void waiter_check(struct grp_shard *shard, struct waiter *w, uint64_t now
     list_remove(&w->node);
     w->task.run = waiter_run;
     w->generation = shard->generation;
-    w->stable = stable;
+    /* An unload discards the staged commits, and the next load can end before the task runs. */
+    w->stable = stable && shard->state == GRP_SERVING;
     grp_shard_run(shard, w->call->request, &w->task, false);
 }
 

@@ -227,6 +227,37 @@ static void later_transactions_do_not_starve_a_read(void **state)
     assert_true(o.rows[0].status == STI_OK && o.rows[0].offset == 1);
 }
 
+static void keep_turn(struct sti_task *task)
+{
+    (void)task;
+}
+
+static void a_read_that_resumes_after_a_reload_is_not_stable(void **state)
+{
+    struct fixture *fix = *state;
+    struct brk_groups *groups = ((struct broker *)fix->self)->groups;
+    struct producer p = start(fix, "a", 0);
+    struct sti_request heavy = p.request;
+    struct offsets o;
+    heavy.principal = "User:heavy";
+    struct turn turn = {.task.run = keep_turn, .owner = ledger_owner_key(&heavy)};
+    STAGE(&p, NULL, 0, 1);
+    offsets_init(&o, STI_GROUP_OFFSETS, "g", NULL);
+    offsets_add(&o, "t", 0, 0);
+    o.call.flags = STI_GROUP_AWAIT_STABLE;
+    o.call.request = &heavy;
+    send_call(fix, &o);
+    groups->time.turns.per_owner_max = 1;
+    turns_enter(&groups->time.turns, &turn);
+    brk_journal_time_charge(&groups->time, turn.owner, 0, sti_now_us(&fix->host) + TICK_US);
+    groups->shards['g' % 2]->leader_epoch--;
+    virtual_host_run(vh, TICK_US);
+    assert_true(groups->shards['g' % 2]->state == GRP_SERVING && flag_get(&o.done) == 0);
+    turns_leave(&groups->time.turns, turn.owner);
+    flag_wait(&o.done, 1);
+    assert_int_equal(o.rows[0].status, STI_E_UNSTABLE_OFFSET);
+}
+
 /* A check would find that the caller has gone. The timer is kept from running. */
 static void a_marker_checks_only_the_waiting_calls_of_its_group(void **state)
 {
@@ -495,6 +526,7 @@ int main(void)
         TEST(a_kafka_member_gets_a_pending_partition),
         TEST(reset_deletion_and_expiry_wait),
         TEST(later_transactions_do_not_starve_a_read),
+        TEST(a_read_that_resumes_after_a_reload_is_not_stable),
         TEST(a_marker_checks_only_the_waiting_calls_of_its_group),
         TEST(many_waiting_calls_of_a_group_are_resumed),
         TEST(a_deleted_topic_takes_its_pending_offsets_along),
