@@ -183,7 +183,7 @@ struct grp_group {
     struct grp_group *sent_next;
     bool dirty;             /* the group must be reconciled, and any change stored */
     bool queued;            /* a task of grp_refresh_later waits */
-    bool behind;            /* the last grp_refresh has left work; only such a task continues it */
+    bool behind;            /* the last grp_refresh has left work for such a task */
     uint64_t created_index; /* subscriptions are matched with the topics up to this index */
     char *cause;            /* principal, client ID and peer that pay for the rebalance, or NULL */
     bool shrunk;            /* the last change since grp_assign has removed a member */

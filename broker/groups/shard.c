@@ -325,7 +325,7 @@ static int match_topics(struct grp_shard *shard, struct grp_group *group, struct
     struct grp_subscription *s = member->subscription;
     bool changed = s->checked_index == 0 || s->checked_index < group->created_index;
     int rc = changed ? find_matches(shard, group, member, image, err) : STI_OK;
-    if (s->since_index == 0) {
+    if (s->since_index == 0) { /* it was loaded without one */
         s->since_index = image->index;
     }
     if (rc == STI_OK && s->checked_index >= last_created_index(shard, image)) {
@@ -379,8 +379,8 @@ static const struct sti_binding *assignment_of(const struct brk_groups *groups,
     return wanted->vtable != NULL ? wanted : &groups->assignment;
 }
 
-/* Compute the assignment if it is stale. */
-static void assign(struct grp_shard *shard, struct grp_group *group, const struct cat_image *image)
+/* Compute the assignment if it is stale. @return false if the plugin has failed */
+static bool assign(struct grp_shard *shard, struct grp_group *group, const struct cat_image *image)
 {
     struct broker *broker = shard->broker;
     struct grp_work work;
@@ -388,8 +388,9 @@ static void assign(struct grp_shard *shard, struct grp_group *group, const struc
     grp_work_begin(broker, group, &work);
     group->shrunk = false;
     group->stale = grp_mark_subscribed(group) || group->stale;
-    if (group->stale && broker->groups->assignment.vtable != NULL &&
-        grp_assign(group, assignment_of(broker->groups, group), &err) != STI_OK) {
+    bool failed = group->stale && broker->groups->assignment.vtable != NULL &&
+                  grp_assign(group, assignment_of(broker->groups, group), &err) != STI_OK;
+    if (failed) {
         sti_log(broker->host, STI_LOG_ERROR, "group_not_assigned", err.msg,
                 STI_F_STR("group", group->name));
     }
@@ -400,6 +401,7 @@ static void assign(struct grp_shard *shard, struct grp_group *group, const struc
         group->stale = cat != NULL && topic->count < cat->partition_count;
     }
     grp_work_end(broker, &work);
+    return !failed;
 }
 
 /* Drop the deleted topics. Have the subscribers of a topic with new partitions match again, which
@@ -440,18 +442,18 @@ bool grp_refresh(struct grp_shard *shard, struct grp_group *group)
     /* A refresh of several slices would never end if each new topic made it start again. */
     group->created_index = group->behind ? group->created_index : created_index;
     shard->spender[0] = '\0';
-    bool done = follow_topics(shard, group, image), started = true;
+    bool done = follow_topics(shard, group, image), assigned = true, started = true;
     if (group->classic != NULL) {
         done = done && grp_classic_refresh(shard, group, image);
     } else {
         done = done && grp_may_assign(shard, group) && match_members(shard, group, image);
     }
     if (done && group->classic == NULL) {
-        assign(shard, group, image);
+        assigned = assign(shard, group, image);
         started = grp_init_offsets(shard, group, image);
     }
     cat_unref(image);
-    group->behind = !done || !started;
+    group->behind = !done || !assigned || !started;
     group->stale = group->stale || !done || group->created_index < created_index;
     if (group->behind && grp_slice_is_over(shard)) {
         grp_refresh_later(shard, group, shard->spender);
@@ -498,7 +500,8 @@ static void refresh_run(struct sti_task *task)
     grp_mark_dirty(shard, group);
     grp_flush(shard);
     uint64_t rest_us = rest_add(shard->broker->groups, began, sti_now_us(shard->broker->host));
-    shard->round_us = MAX(shard->round_us, rest_us);
+    /* Without a limit, the refreshes of one group could delay those of all others forever. */
+    shard->round_us = MAX(shard->round_us, MIN(rest_us, shard->last_round_us + GRP_TICK_US));
 }
 
 void grp_refresh_later(struct grp_shard *shard, struct grp_group *group, const char *owner)
@@ -791,7 +794,10 @@ static void tick(struct grp_shard *shard)
             due = MIN(due, shard->round_us);
         }
     }
-    shard->round_us = is_round ? now + GRP_RETRY_US : shard->round_us;
+    if (is_round) {
+        shard->last_round_us = now;
+        shard->round_us = now + GRP_RETRY_US;
+    }
     if (expires) {
         shard->expire_us = now + GRP_TICK_US / 2;
         expire(shard, now);

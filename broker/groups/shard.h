@@ -118,8 +118,10 @@ struct grp_shard {
     struct sti_timer timer;
     uint64_t timer_us; /* due time of the timer until its task runs, else GRP_NEVER */
     uint64_t tick_due_us;
-    uint64_t rest_us;    /* no tick begins before this time */
-    uint64_t round_us;   /* before this time, ticks refresh only groups that have just changed */
+    uint64_t rest_us; /* no tick begins before this time */
+    /* A round is a tick that refreshes all groups with work left, not only those that have just
+     * changed. These are the time of the last one, and the earliest time of the next. */
+    uint64_t last_round_us, round_us;
     uint64_t steps;      /* the work of the running task; grp_flush resets it */
     uint64_t cancels_us; /* no search for cancelled polls begins before this time */
     uint64_t expire_us;  /* time of the next search for expired groups and lost permissions */

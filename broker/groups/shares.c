@@ -372,6 +372,12 @@ int grp_run_poll(struct broker *broker, struct grp_group *group, const struct st
     if (rc == STI_OK && (*out)->revoking > 0 && (*out)->revoking < revoking) {
         grp_set_cause(group, call->request);
     }
+    /* The first refresh can come after the response. A topic created in between is still new. */
+    if (rc == STI_OK && (*out)->subscription->since_index == 0) {
+        const struct cat_image *image = cat_get(broker->catalog);
+        (*out)->subscription->since_index = image->index;
+        cat_unref(image);
+    }
     return rc;
 }
 

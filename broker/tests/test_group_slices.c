@@ -131,10 +131,59 @@ static void a_tick_removes_only_some_of_many_members(void **state)
     assert_in_range(watcher.most, 1, MEMBERS / 2);
 }
 
+static void a_topic_created_before_the_first_refresh_is_read_from_its_start(void **state)
+{
+    struct fixture *fix = *state;
+    struct reader first, r;
+    assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
+    reader_init(&first, "g", "t");
+    reader_await(fix, &first, 1);
+    virtual_host_run(vh, TICK_US);
+    struct grp_group *group = grp_find(&shard_of_g(fix)->groups, "g");
+    group->behind = true;
+    shard_of_g(fix)->round_us = GRP_NEVER;
+    reader_init(&r, "g", "u");
+    r.call.start.timestamp_ms = STI_OFFSET_LATEST;
+    assert_int_equal(reader_poll(fix, &r), STI_OK);
+    assert_int_equal(fix_create(fix, "u", 1, NULL, NULL), STI_OK);
+    shard_of_g(fix)->round_us = 0;
+    reader_await(fix, &r, 1);
+    assert_int_equal(grp_find_topic(group, "u")->start_count, 0);
+}
+
+/* Refresh "g" on a node whose coordinators have the longest rest ahead. */
+static void refresh_busily(struct sti_task *task)
+{
+    (void)task;
+    watcher.shard->broker->groups->rest_us = virtual_host_now_us(vh) + TICK_US;
+    grp_refresh_later(watcher.shard, grp_find(&watcher.shard->groups, "g"), "");
+}
+
+static void a_busy_group_does_not_keep_others_from_new_topics(void **state)
+{
+    struct fixture *fix = *state;
+    struct reader busy, r;
+    reader_init(&busy, "g", "t");
+    reader_init(&r, "c", "u"); /* in the same shard */
+    assert_int_equal(reader_poll(fix, &busy), STI_OK);
+    assert_int_equal(reader_poll(fix, &r), STI_OK);
+    watcher = (struct watcher){.timer.task.run = refresh_busily, .shard = shard_of_g(fix)};
+    for (int i = 0; i < 30; i++) {
+        fix->host.strand_post(fix->host.ctx, &watcher.shard->strand, &watcher.timer.task);
+        virtual_host_run(vh, GRP_RETRY_US);
+        if (i == 0) {
+            assert_int_equal(fix_create(fix, "u", 1, NULL, NULL), STI_OK);
+        }
+    }
+    assert_non_null(grp_find_topic(grp_find(&watcher.shard->groups, "c"), "u"));
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
         TEST(new_and_deleted_topics_take_the_time_of_the_groups_client),
+        TEST(a_topic_created_before_the_first_refresh_is_read_from_its_start),
+        TEST(a_busy_group_does_not_keep_others_from_new_topics),
         TEST(a_tick_removes_only_some_of_many_members)};
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
