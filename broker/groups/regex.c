@@ -12,7 +12,6 @@
 
 /* The limits count points. One point is about the work of trying one simple item of an expression. */
 enum {
-    NAME_LIMIT = 1 << 16,
     NAME_POINTS = 8,             /* for starting a match */
     ITEM_BYTES_PER_POINT = 8,    /* of an item that is compared with one character */
     SKIPPED_BYTES_PER_POINT = 8, /* of alternatives that are passed over */
@@ -21,11 +20,19 @@ enum {
     POINT_STEPS = 4,             /* the steps that one point counts as */
     HEAP_KIB_MAX = 1024,
     DEPTH_MAX = 20, /* of nested parentheses */
-    /* The bounds of match_all_paths, which keep it below PATHS_POINTS. */
-    PATHS_MAX = 96,
-    PATHS_CODE_MAX = 8192,
-    PATHS_POINTS = 1 << 18
+    PATHS_MAX = 176,
+    PATHS_POINTS_MAX = 300000,
+    /* For each byte of a name, the DFA matcher compares all pairs of paths, can search a Unicode
+     * class on each path, and can pass over all alternatives. */
+    PAIRS_PER_POINT = 32,
+    PROPERTY_PAIRS = 8,
+    CODE_BYTES_PER_POINT = 64
 };
+
+/* A name gets these attempts in turn, each with backtracking and then without. */
+static const struct {
+    uint32_t points, paths;
+} attempts[] = {{1 << 11, 24}, {1 << 14, 64}, {1 << 16, PATHS_MAX}};
 
 struct grp_regex {
     char *text;
@@ -33,6 +40,7 @@ struct grp_regex {
     pcre2_match_data *data;
     pcre2_match_context *context;
     size_t code_bytes;
+    size_t properties;  /* at least the number of Unicode classes */
     size_t item_points; /* the least that an item costs */
     size_t pos;         /* of the last item that was tried */
     uint64_t points, points_max;
@@ -43,7 +51,8 @@ struct grp_regex {
 /* The points hold only for RE2's syntax, so only its forms pass. Each skip function returns the end
  * of the form at `c`, or NULL if RE2 has no such form. PCRE2 finds the remaining errors. */
 
-#define WORD "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789_"
+#define OCTAL "01234567"
+#define WORD  "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789_"
 
 static bool is_among(char c, const char *set)
 {
@@ -62,8 +71,16 @@ static const char *skip_escape(const char *c)
     if (is_among(c[1], "pPx") && c[2] == '{') {
         return skip_until(c + 3, WORD "^", "}");
     }
-    bool is_octal = is_among(c[1], "1234567") && is_among(c[2], "01234567");
-    bool is_known = is_octal || is_among(c[1], "0aftnrvxdDsSwWpPAzbBC_");
+    if (c[1] == 'x') {
+        return c + 2 + MIN(strspn(c + 2, OCTAL "89abcdefABCDEF"), 2u);
+    }
+    if (c[1] == '0' || strspn(c + 1, OCTAL) > 1) {
+        return c + 1 + MIN(strspn(c + 1, OCTAL), 3u);
+    }
+    if (is_among(c[1], "pP")) {
+        return is_among(c[2], WORD) ? c + 3 : NULL;
+    }
+    bool is_known = is_among(c[1], "aftnrvdDsSwWAzbBC_");
     return is_known || (c[1] != '\0' && !is_among(c[1], WORD)) ? c + 2 : NULL;
 }
 
@@ -96,25 +113,40 @@ static const char *skip_opening(const char *c)
     return is_among(c[0], ":)") ? c + 1 : NULL;
 }
 
-static bool is_re2(const char *c)
+/* Check the syntax, and copy the expression with `aa*` for `a+`. The DFA matcher would otherwise
+ * follow a separate path for each number of repetitions.
+ * @param out  has room for twice the text, and is filled with zeros @return false if not RE2's */
+static bool translate(const char *c, char *out)
 {
+    const char *item = NULL; /* the last form, if it reads one byte */
     bool repeats = false; /* the last form was a repetition, which a plus would make possessive */
-    while (c != NULL && c[0] != '\0') {
-        if (c[0] == '\\' && c[1] == 'Q') {
-            const char *end = strstr(c + 2, "\\E");
+    for (const char *end; c[0] != '\0'; c = end) {
+        bool quotes = c[0] == '\\' && c[1] == 'Q';
+        if (quotes) {
+            end = strstr(c + 2, "\\E");
             repeats = repeats && end == c + 2; /* PCRE2 ignores an empty quotation */
-            c = end == NULL ? "" : end + 2;
+            end = end == NULL ? c + strlen(c) : end + 2;
         } else if (c[0] == '+' && repeats) {
             return false;
         } else {
             repeats = is_among(c[0], "*+?}");
-            c = c[0] == '\\'  ? skip_escape(c)
-                : c[0] == '[' ? skip_class(c)
-                : c[0] == '(' ? skip_opening(c)
-                              : c + 1;
+            end = c[0] == '\\'  ? skip_escape(c)
+                  : c[0] == '[' ? skip_class(c)
+                  : c[0] == '(' ? skip_opening(c)
+                                : c + 1;
         }
+        if (end == NULL) {
+            return false;
+        }
+        if (c[0] == '+' && item != NULL) {
+            out = mempcpy(out, item, (size_t)(c - item));
+            *out++ = '*';
+        } else {
+            out = mempcpy(out, c, (size_t)(end - c));
+        }
+        item = quotes || is_among(c[0], "()|*+?{}") ? NULL : c;
     }
-    return c != NULL;
+    return true;
 }
 
 /* ---- matching ------------------------------------------------------------------------------ */
@@ -184,17 +216,17 @@ int grp_regex_new(const char *text, struct grp_regex **out, struct sti_err *err)
         return sti_err_set(err, STI_E_CONFIG, "a regular expression has at most %d bytes",
                            GRP_REGEX_MAX);
     }
-    if (!is_re2(text)) {
-        return sti_err_set(err, STI_E_CONFIG, "the regular expression is not valid in RE2 syntax");
-    }
     struct grp_regex *regex = calloc(1, sizeof *regex);
     if (regex == NULL || (regex->data = pcre2_match_data_create(1, NULL)) == NULL ||
         (regex->context = pcre2_match_context_create(NULL)) == NULL ||
-        (regex->text = strdup(text)) == NULL) {
+        (regex->text = calloc(2, strlen(text) + 1)) == NULL) {
         grp_regex_free(regex);
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
-    int rc = compile(regex, err);
+    int rc =
+        translate(text, regex->text)
+            ? compile(regex, err)
+            : sti_err_set(err, STI_E_CONFIG, "the regular expression is not valid in RE2 syntax");
     if (rc != STI_OK) {
         grp_regex_free(regex);
         return rc;
@@ -203,10 +235,12 @@ int grp_regex_new(const char *text, struct grp_regex **out, struct sti_err *err)
     (void)pcre2_pattern_info(regex->code, PCRE2_INFO_SIZE, &regex->code_bytes);
     (void)pcre2_pattern_info(regex->code, PCRE2_INFO_FRAMESIZE, &frame_bytes);
     (void)pcre2_set_heap_limit(regex->context, HEAP_KIB_MAX);
-    (void)pcre2_set_match_limit(regex->context, NAME_LIMIT);
     (void)pcre2_set_callout(regex->context, on_item, regex);
     regex->item_points =
         1 + frame_bytes / FRAME_BYTES_PER_POINT + count_levels(text) / LEVELS_PER_POINT;
+    for (const char *c = regex->text; (c = strcasestr(c, "\\p")) != NULL; c += 2) {
+        regex->properties++;
+    }
     regex->points = regex->code_bytes; /* for the compilation */
     *out = regex;
     return STI_OK;
@@ -223,36 +257,53 @@ void grp_regex_free(struct grp_regex *regex)
     }
 }
 
-/* Match without backtracking. A plain expression such as `.*a.*a.*b` needs this for a long name,
- * which another client may have chosen. The time grows with the square of the number of paths, so
- * only a small expression gets here. Unicode classes are lists, which each path would search.
- * @return as pcre2_match */
-static int match_all_paths(struct grp_regex *regex, const char *name, size_t len)
+/* Match with backtracking, which is fastest for most names. @return as pcre2_match */
+static int match_one_path(struct grp_regex *regex, const char *name, size_t len, uint32_t points)
 {
-    int workspace[2 + 2 * 3 * PATHS_MAX]; /* two lists, with three numbers for a path */
-    if (regex->code_bytes > PATHS_CODE_MAX || strcasestr(regex->text, "\\p") != NULL) {
+    regex->points_max = regex->points + points;
+    regex->pos = 0;
+    (void)pcre2_set_match_limit(regex->context, points);
+    return pcre2_match(regex->code, (PCRE2_SPTR)name, len, 0, PCRE2_ENDANCHORED, regex->data,
+                       regex->context);
+}
+
+/* Match without backtracking. A plain expression such as `.*a.*a.*b` needs this for a long name,
+ * which another client may have chosen. It is charged the most that it can cost.
+ * @return as pcre2_match */
+static int match_all_paths(struct grp_regex *regex, const char *name, size_t len, size_t paths)
+{
+    enum { HEADER = 2, PER_PATH = 6 }; /* the numbers in the workspace */
+    int workspace[HEADER + PER_PATH * PATHS_MAX];
+    size_t pairs = paths * (paths + regex->properties * PROPERTY_PAIRS);
+    size_t points = len * (pairs / PAIRS_PER_POINT + regex->code_bytes / CODE_BYTES_PER_POINT);
+    if (points > PATHS_POINTS_MAX) {
         return PCRE2_ERROR_MATCHLIMIT;
     }
-    regex->points += PATHS_POINTS;
+    regex->points += points;
     int result = pcre2_dfa_match(regex->code, (PCRE2_SPTR)name, len, 0, 0, regex->data, NULL,
-                                 workspace, sizeof workspace / sizeof workspace[0]);
+                                 workspace, HEADER + PER_PATH * paths);
     bool is_partial = result >= 0 && pcre2_get_ovector_pointer(regex->data)[1] < len;
     return is_partial ? PCRE2_ERROR_NOMATCH : result; /* the longest match comes first */
+}
+
+static bool is_decided(int result)
+{
+    return result >= 0 || result == PCRE2_ERROR_NOMATCH;
 }
 
 int grp_regex_match(struct grp_regex *regex, const char *name, bool *matches, struct sti_err *err)
 {
     size_t len = strlen(name);
+    int result = PCRE2_ERROR_MATCHLIMIT;
     regex->points += NAME_POINTS;
-    regex->points_max = regex->points + NAME_LIMIT;
-    regex->pos = 0;
-    int result = pcre2_match(regex->code, (PCRE2_SPTR)name, len, 0, PCRE2_ENDANCHORED, regex->data,
-                             regex->context);
-    if (result < 0 && result != PCRE2_ERROR_NOMATCH) {
-        result = match_all_paths(regex, name, len);
+    for (size_t i = 0; i < sizeof attempts / sizeof attempts[0] && !is_decided(result); i++) {
+        result = match_one_path(regex, name, len, attempts[i].points);
+        if (!is_decided(result)) {
+            result = match_all_paths(regex, name, len, attempts[i].paths);
+        }
     }
     *matches = result >= 0;
-    return result >= 0 || result == PCRE2_ERROR_NOMATCH
+    return is_decided(result)
                ? STI_OK
                : sti_err_set(err, STI_E_CONFIG,
                              "the regular expression takes too long to match: make it simpler");

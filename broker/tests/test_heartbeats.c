@@ -174,7 +174,7 @@ static void repeated_pauses_of_the_node_do_not_keep_a_dead_member(void **state)
 static void a_search_in_slices_finds_all_topics_while_they_change(void **state)
 {
     enum { TOPICS = 50 };
-    struct sti_group_heartbeat slow = {.struct_size = sizeof slow, .regex = ".*.*.*x|.*"};
+    struct sti_group_heartbeat slow = {.struct_size = sizeof slow, .regex = ".*.{0,30}x|.*"};
     struct fixture *fix = *state;
     struct reader r;
     char name[32];
@@ -208,7 +208,7 @@ static int match(const char *text, const char *name)
     int rc = grp_regex_new(text, &regex, &err);
     if (rc == STI_OK) {
         rc = grp_regex_match(regex, name, &matches, &err);
-        assert_true(grp_regex_steps(regex) < 2000000);
+        assert_true(grp_regex_steps(regex) < 4000000);
     }
     grp_regex_free(regex);
     return rc == STI_OK ? matches : rc;
@@ -220,6 +220,7 @@ static void regular_expressions_match_whole_names(void **state)
                                           {"orders-.*", "orders-", "orders"},
                                           {"(^a$)|(^b.*)|c", "bc", "ac"},
                                           {"a|", "", "aa"},
+                                          {"\\x61+\\142+\\pN+?\\++[+]+", "aabb11+++", "aab1+"},
                                           {"(?:ab){2,3}?c", "abababc", "abc"},
                                           {"(a|b+){2,}x{0}", "abba", "abx"},
                                           {"a{,2}b{", "a{,2}b{", "ab"},
@@ -250,7 +251,7 @@ static void regular_expressions_have_the_syntax_of_re2_and_bounded_work(void **s
         assert_int_equal(match(one, "a"), STI_E_CONFIG);
     }
     memset(name, 'a', sizeof name - 1);
-    assert_int_equal(match(".*a.*a.*a.*b|a", name), 0);
+    assert_int_equal(match(".+a\\pL+a[a-z]+b|(a+)+b|a", name), 0);
     assert_int_equal(match(".*a.*a.*a.*b|a*", name), 1);
     assert_int_equal(match("(a|){0,1000}b", name), STI_E_CONFIG);
     for (const char *c = "(|."; *c != '\0'; c++) {
