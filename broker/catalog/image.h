@@ -184,6 +184,12 @@ struct catalog {
 
 /* Returns the current image, with a reference. Any thread. */
 const struct cat_image *cat_get(struct catalog *catalog);
+/* Take another reference. Returns `image`. */
+static inline const struct cat_image *cat_ref(const struct cat_image *image)
+{
+    atomic_fetch_add(&((struct cat_image *)(uintptr_t)image)->refs, 1);
+    return image;
+}
 /* Release a reference. `image` may be NULL. */
 void cat_unref(const struct cat_image *image);
 /* Find a topic by name or by ID. It lives as long as the image. Returns NULL if there is none. */

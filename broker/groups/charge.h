@@ -4,6 +4,7 @@
  * | a group | the client that has created it |
  * | a member with its subscription | the client that polls for it |
  * | a classic member with its metadata, or an id that is not used yet | the client that joins |
+ * | the hashes of subscribed names without a topic | the owner of the member that was matched |
  * | the assignments of a classic group | the leader that has sent them |
  * | a past subscription | the owner of its last member |
  * | a topic of a group, with its offsets | the client that has added it, or its last partitions |

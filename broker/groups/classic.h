@@ -32,6 +32,7 @@ struct grp_classic_member {
     bool joined;     /* it has joined for the next generation */
     bool synced;     /* it has asked for its assignment in this generation */
     char *former_id; /* of a leader that has restarted in this generation, until it is answered */
+    struct grp_names missing;       /* the subscribed names for which the group got no topic */
     struct sti_group_classic *call; /* the waiting JOIN or SYNC; the shard sets it */
 };
 

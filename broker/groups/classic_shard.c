@@ -261,7 +261,7 @@ void grp_classic_end_cancelled(struct grp_shard *shard, struct grp_group *group,
 /* Read the name of a topic, and add the topic to the group if the member's owner has room for it.
  * `request` must be allowed to describe the topic, or the group would reveal that it exists.
  * That is checked first: a member can repeat a name thousands of times, and measure the time.
- * @return NULL if the group does not have it */
+ * @return NULL if the group does not have it; the name is then noted as missing */
 static struct grp_topic *read_topic(struct broker *broker, struct grp_group *group,
                                     const struct grp_member *member,
                                     const struct sti_request *request,
@@ -277,10 +277,14 @@ static struct grp_topic *read_topic(struct broker *broker, struct grp_group *gro
         brk_is_authorized(broker, request, STI_OP_DESCRIBE, STI_RESOURCE_TOPIC, name)
             ? cat_find(image, name)
             : NULL;
-    if (cat != NULL && grp_topic_check(group, name, cat->partition_count, payer, NULL) == STI_OK) {
-        return grp_topic_put(group, name, cat->id, cat->partition_count, payer);
+    struct grp_topic *topic =
+        cat != NULL && grp_topic_check(group, name, cat->partition_count, payer, NULL) == STI_OK
+            ? grp_topic_put(group, name, cat->id, cat->partition_count, payer)
+            : grp_find_topic(group, name);
+    if (topic == NULL) {
+        grp_names_add(&member->classic->missing, name);
     }
-    return grp_find_topic(group, name);
+    return topic;
 }
 
 /* Read the version and the number of topics. Those beyond the limit on names are ignored. */
@@ -306,12 +310,14 @@ static void note_member(struct grp_shard *shard, struct grp_group *group, struct
     uint64_t steps = 0;
     struct cursor in = metadata == NULL ? cursor_of_bytes(NULL, 0)
                                         : cursor_of_bytes(metadata->data, metadata->len);
+    grp_names_free(&member->classic->missing);
     for (int64_t t = read_count(broker, &in); t > 0 && !in.failed; t--, steps += TOPIC_STEPS) {
         struct grp_topic *topic = read_topic(broker, group, member, &request, image, &in);
         if (topic != NULL) {
             topic->subscribed = true;
         }
     }
+    grp_names_seal(&member->classic->missing, member->charge.account);
     grp_spend(shard, &member->charge, steps + (metadata == NULL ? 0 : metadata->len - in.left));
     steps = member->classic->assignment_len;
     in = cursor_of_bytes(member->classic->assignment, member->classic->assignment_len);

@@ -88,6 +88,7 @@ static void member_free(struct grp_member *member)
         free(member->classic->protocols);
         free(member->classic->assignment);
         free(member->classic->former_id);
+        grp_names_free(&member->classic->missing);
         free(member->classic);
     }
     grp_free_loaded(member);
@@ -103,6 +104,7 @@ static void member_free(struct grp_member *member)
 static void subscription_free(struct grp_subscription *subscription)
 {
     grp_charge_end(&subscription->charge);
+    grp_names_free(&subscription->missing);
     free(subscription->topics);
     free(subscription->matches);
     free(subscription);
@@ -322,6 +324,7 @@ static struct grp_subscription *subscription_get(struct grp_group *group, const 
     made->topics = copy;
     made->topic_count = count;
     made->len = bytes;
+    made->searches = grp_common_prefix(topics, count, made->prefix);
     made->hash = grp_topics_hash(topics, count);
     subscription_place(group, made);
     return made;
@@ -355,7 +358,8 @@ static void make_past(struct grp_group *group, struct grp_subscription *s,
     free(s->matches); /* a past subscription tracks no topics */
     s->matches = NULL;
     s->match_count = s->match_capacity = 0;
-    s->checked_index = s->search.began_index = 0;
+    s->named_index = s->checked_index = s->search.began_index = 0;
+    grp_names_free(&s->missing);
     grp_charge_set(&s->charge, payer, grp_subscription_cost(s->len, s->topic_count));
     group->past_epoch = grp_next_epoch(group);
 }
@@ -906,6 +910,7 @@ void grp_topic_drop(struct grp_group *group, struct grp_topic *topic)
     for (struct grp_subscription *s = group->subscriptions; s != NULL; s = s->next) {
         uint32_t k = topic_index(s->matches, s->match_count, topic->name, &found);
         if (found) {
+            s->named_index = 0; /* its name may be missing now */
             s->match_count--;
             memmove(&s->matches[k], &s->matches[k + 1], (s->match_count - k) * sizeof(*s->matches));
             s->matches = pointers_fit(s->matches, s->match_count);
@@ -951,21 +956,14 @@ bool grp_has_pending_commits(const struct grp_topic *topic)
     return any;
 }
 
-bool grp_mark_subscribed(struct grp_group *group)
+void grp_mark_subscribed(struct grp_group *group)
 {
-    bool changed = false;
     for (uint32_t t = 0; t < group->topic_count; t++) {
-        group->topics[t]->matched = false;
+        group->topics[t]->subscribed = false;
     }
     for (const struct grp_subscription *s = group->subscriptions; s != NULL; s = s->next) {
         for (uint32_t i = 0; i < s->match_count; i++) {
-            s->matches[i]->matched = true;
+            s->matches[i]->subscribed = true;
         }
     }
-    for (uint32_t t = 0; t < group->topic_count; t++) {
-        struct grp_topic *topic = group->topics[t];
-        changed = changed || topic->matched != topic->subscribed;
-        topic->subscribed = topic->matched;
-    }
-    return changed;
 }

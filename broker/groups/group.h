@@ -49,6 +49,14 @@ struct grp_classic_member;
 enum grp_assignor { GRP_ASSIGNOR_DEFAULT, GRP_ASSIGNOR_UNIFORM, GRP_ASSIGNOR_RANGE, GRP_ASSIGNORS };
 extern const char *const grp_assignor_names[GRP_ASSIGNORS];
 
+/* A set of topic names, as secret hashes. All zero is the empty set. */
+struct grp_names {
+    uint32_t *hashes; /* sorted by grp_names_seal */
+    uint32_t count;
+    bool any; /* there was no room for the hashes, so any name may be in the set */
+    struct grp_charge charge;
+};
+
 /* A search for the topics that patterns or a regular expression match. It runs in slices. */
 struct grp_search {
     uint64_t began_index; /* the metadata index at its start; 0: none is in progress */
@@ -63,11 +71,16 @@ struct grp_subscription {
     struct grp_subscription *next_in_slot; /* see index.c */
     uint32_t members;
     uint32_t topic_count;
-    char **topics;          /* names and patterns */
-    size_t len;             /* grp_topics_len of `topics` */
-    uint64_t hash;          /* grp_topics_hash of `topics` */
-    uint64_t since_index;   /* metadata index of the first use; 0: not known yet */
-    uint64_t checked_index; /* topics created up to this metadata index were matched */
+    char **topics;        /* names and patterns */
+    size_t len;           /* grp_topics_len of `topics` */
+    uint64_t hash;        /* grp_topics_hash of `topics` */
+    uint64_t since_index; /* metadata index of the first use; 0: not known yet */
+    /* Topics created up to these metadata indexes were compared with the names, and with the patterns
+     * and the regular expression. 0: none were. */
+    uint64_t named_index, checked_index;
+    struct grp_names missing;             /* the names that had no topic */
+    bool searches;                        /* it has a pattern or a regular expression */
+    char prefix[GRP_PREFIX_SIZE];         /* see grp_common_prefix */
     uint64_t searched_index, searched_us; /* when all topics were last matched */
     struct grp_search search;
     uint32_t match_count, match_capacity;
@@ -181,13 +194,15 @@ struct grp_group {
     int64_t active_ms; /* wall-clock time of the last commit, or when the last member left */
     /* The shard manages the following fields. */
     struct grp_group *sent_next;
-    bool dirty;             /* the group must be reconciled, and any change stored */
-    bool queued;            /* a task of grp_refresh_later waits */
-    bool behind;            /* the last grp_refresh has left work for such a task */
-    uint64_t created_index; /* subscriptions are matched with the topics up to this index */
-    char *cause;            /* principal, client ID and peer that pay for the rebalance, or NULL */
-    bool shrunk;            /* the last change since grp_assign has removed a member */
-    int32_t sent_epoch;     /* the epoch that is being written */
+    bool dirty;              /* the group must be reconciled, and any change stored */
+    bool queued;             /* a task of grp_refresh_later waits */
+    bool behind;             /* the last grp_refresh has left work for such a task */
+    bool following;          /* that work, or the task, is only due to changes of topics */
+    uint64_t refresh_serial; /* shard->refresh_serial after its last complete refresh */
+    uint64_t created_index;  /* subscriptions are matched with the topics up to this index */
+    char *cause;             /* principal, client ID and peer that pay for the rebalance, or NULL */
+    bool shrunk;             /* the last change since grp_assign has removed a member */
+    int32_t sent_epoch;      /* the epoch that is being written */
     uint64_t rebalance_start_us; /* 0: no rebalance is in progress */
     bool deleting;               /* the tombstone of the group is queued or being written */
     /* writer.c */
@@ -280,6 +295,14 @@ void grp_index_add_subscription(struct grp_group *group, struct grp_subscription
 void grp_index_remove_subscription(struct grp_group *group, const struct grp_subscription *s);
 /* A hash of the names of a subscription. It differs from run to run. */
 uint64_t grp_topics_hash(const char *const *topics, uint32_t count);
+/* Add a name to a set that is not sealed yet. */
+void grp_names_add(struct grp_names *names, const char *name);
+/* Finish a set, and charge it to `payer`, which may be NULL. */
+void grp_names_seal(struct grp_names *names, struct ledger_account *payer);
+/* False if two sealed sets have no name in common. Rarely true although they have none. */
+bool grp_names_overlap(const struct grp_names *a, const struct grp_names *b);
+/* Make a set empty. */
+void grp_names_free(struct grp_names *names);
 /* Find a member by its id. @return NULL if there is none */
 struct grp_member *grp_find_member(const struct grp_group *group, const char *id);
 /* Find a static member. @return NULL if there is none, or if `instance_id` is "" */
@@ -371,8 +394,8 @@ bool grp_needs_start(const struct grp_partition *p);
 bool grp_has_offsets(const struct grp_topic *topic);
 /* True if a partition of the topic has a pending commit. */
 bool grp_has_pending_commits(const struct grp_topic *topic);
-/* Update `subscribed` in all topics. @return true if any of them has changed */
-bool grp_mark_subscribed(struct grp_group *group);
+/* Update `subscribed` in all topics. */
+void grp_mark_subscribed(struct grp_group *group);
 
 /* The assignor that most members ask for. */
 enum grp_assignor grp_assignor_of(const struct grp_group *group);

@@ -155,3 +155,56 @@ bool grp_index_fit(struct grp_group *group)
     }
     return true;
 }
+
+/* ---- sets of names ------------------------------------------------------------------------- */
+
+static int compare_hashes(const void *a, const void *b)
+{
+    uint32_t x = *(const uint32_t *)a, y = *(const uint32_t *)b;
+    return (x > y) - (x < y);
+}
+
+void grp_names_add(struct grp_names *names, const char *name)
+{
+    uint32_t *hashes = names->hashes;
+    if (!names->any && (names->count & (names->count - 1)) == 0) { /* 0 or a power of two: full */
+        hashes = realloc(hashes, (names->count * 2 + 1) * sizeof *hashes);
+        names->any = hashes == NULL;
+    }
+    if (!names->any) {
+        names->hashes = hashes;
+        hashes[names->count++] = (uint32_t)siphash_slot(0, name, strlen(name));
+    }
+}
+
+void grp_names_seal(struct grp_names *names, struct ledger_account *payer)
+{
+    size_t bytes = names->count * sizeof *names->hashes;
+    if (names->any || (bytes > 0 && grp_check_room(NULL, payer, bytes, NULL) != STI_OK)) {
+        grp_names_free(names);
+        names->any = true;
+    } else if (bytes > 0) {
+        uint32_t *fitted = realloc(names->hashes, bytes);
+        names->hashes = fitted != NULL ? fitted : names->hashes;
+        qsort(names->hashes, names->count, sizeof *names->hashes, compare_hashes);
+        grp_charge_set(&names->charge, payer, bytes);
+    }
+}
+
+bool grp_names_overlap(const struct grp_names *a, const struct grp_names *b)
+{
+    const struct grp_names *few = a->count < b->count ? a : b, *many = few == a ? b : a;
+    bool found = a->any || b->any;
+    for (uint32_t i = 0; !found && i < few->count; i++) {
+        found = bsearch(&few->hashes[i], many->hashes, many->count, sizeof *many->hashes,
+                        compare_hashes) != NULL;
+    }
+    return found;
+}
+
+void grp_names_free(struct grp_names *names)
+{
+    free(names->hashes);
+    grp_charge_end(&names->charge);
+    *names = (struct grp_names){.hashes = NULL};
+}

@@ -257,12 +257,6 @@ int grp_delete_partitions(struct grp_shard *shard, struct sti_group_call *call, 
     if (rc != STI_OK) {
         return rc;
     }
-    bool refreshed = grp_refresh(shard, group);
-    grp_mark_dirty(shard, group);
-    if (!refreshed) {
-        return sti_err_set(err, STI_E_UNAVAILABLE,
-                           "the group's topics are not known yet; try again");
-    }
     const struct cat_image *image = cat_get(shard->broker->catalog);
     size_t len = 0;
     for (uint32_t i = 0; i < call->row_count; i++) {

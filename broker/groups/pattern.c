@@ -2,6 +2,7 @@
 #include "broker/groups/pattern.h"
 
 #include <string.h>
+#include <sys/param.h>
 
 #include "streamit/auth.h"
 
@@ -92,4 +93,34 @@ bool grp_matches(const char *const *names, uint32_t count, const char *topic)
     }
     grp_patterns_init(&patterns, names, count);
     return grp_patterns_match(&patterns, topic);
+}
+
+/* The length of a text that starts every name that a pattern or regular expression matches. */
+static size_t literal_len(const char *text, bool is_regex)
+{
+    size_t len = strcspn(text, is_regex ? "\\^$.[()*+?{" : "*?");
+    if (is_regex && strchr(text, '|') != NULL) {
+        return 0;
+    }
+    return is_regex && len > 0 ? len - 1 : len; /* a repetition may follow the last character */
+}
+
+bool grp_common_prefix(const char *const *names, uint32_t count, char prefix[GRP_PREFIX_SIZE])
+{
+    bool found = false;
+    memset(prefix, 0, GRP_PREFIX_SIZE);
+    for (uint32_t i = 0; i < count; i++) {
+        const char *mark = names[i][0] == GRP_REGEX_MARK ? strrchr(names[i], GRP_REGEX_MARK) : NULL;
+        if (mark == NULL && !grp_is_pattern(names[i])) {
+            continue;
+        }
+        const char *text = mark == NULL ? names[i] : mark + 1 + (mark[1] == '^');
+        size_t len = MIN(literal_len(text, mark != NULL), (size_t)GRP_PREFIX_SIZE - 1), k = 0;
+        for (; k < len && (!found || prefix[k] == text[k]); k++) {
+            prefix[k] = text[k];
+        }
+        prefix[k] = '\0';
+        found = true;
+    }
+    return found;
 }

@@ -577,12 +577,6 @@ static int delete_offsets_begin(struct grp_shard *shard, struct sti_group_call *
     if (group == NULL || group->deleting) {
         return sti_err_set(err, STI_E_NOT_FOUND, "there is no group %.80s", call->group);
     }
-    bool refreshed = grp_refresh(shard, group);
-    grp_mark_dirty(shard, group);
-    if (!refreshed) {
-        return sti_err_set(err, STI_E_UNAVAILABLE,
-                           "the group's topics are not known yet; try again");
-    }
     const struct grp_topic *topic = grp_find_topic(group, name);
     if (topic != NULL && grp_is_read(topic)) {
         return sti_err_set(err, STI_E_PRECONDITION,
@@ -659,6 +653,42 @@ static void call_execute(struct grp_shard *shard, struct sti_group_call *call, b
     }
 }
 
+/* Continue a call that has waited for a refresh. It does not wait for topics that were created since,
+ * because other clients could starve it. A stale classic group has forgotten its subscriptions. */
+static void call_refreshed(struct grp_shard *shard, struct sti_group_call *call, bool refreshed)
+{
+    const struct grp_group *group = grp_find(&shard->groups, call->group);
+    struct sti_err err;
+    if (shard->state != GRP_SERVING || group == NULL ||
+        (refreshed && (group->classic == NULL || !group->stale))) {
+        call_execute(shard, call, false);
+    } else {
+        sti_err_set(&err, STI_E_UNAVAILABLE, "the group's topics are not known yet; try again");
+        grp_call_end(call, err.code, -1, &err);
+    }
+}
+
+/* Execute a call. One that deletes or resets offsets needs the group's topics first. */
+static void call_prepare(struct grp_shard *shard, struct sti_group_call *call, bool stable)
+{
+    bool deletes = call->operation == STI_GROUP_DELETE_OFFSETS, refreshed = true;
+    struct grp_group *group =
+        shard->state == GRP_SERVING && (deletes || call->operation == STI_GROUP_RESET)
+            ? grp_find(&shard->groups, call->group)
+            : NULL;
+    if (group != NULL && !group->deleting && (deletes || group->member_count == 0)) {
+        shard->on_executor = deletes; /* see brk_group_call */
+        refreshed = grp_refresh(shard, group);
+        shard->on_executor = false;
+        grp_mark_dirty(shard, group);
+    }
+    if (refreshed) {
+        call_execute(shard, call, stable);
+    } else {
+        grp_await_refresh(shard, call, call_refreshed);
+    }
+}
+
 static void call_run(struct sti_task *task)
 {
     struct sti_group_call *call = STI_CONTAINER_OF(task, struct sti_group_call, state);
@@ -668,9 +698,9 @@ static void call_run(struct sti_task *task)
                   (operation == STI_GROUP_DELETE_OFFSETS && !is_kafka(call)) ||
                   (operation == STI_GROUP_OFFSETS && (call->flags & STI_GROUP_AWAIT_STABLE) != 0);
     if (awaits && shard->state == GRP_SERVING) {
-        grp_await_stable(shard, call, call_execute);
+        grp_await_stable(shard, call, call_prepare);
     } else {
-        call_execute(shard, call, false);
+        call_prepare(shard, call, false);
     }
     grp_flush(shard);
 }
@@ -822,8 +852,11 @@ int brk_group_call(void *self, struct sti_group_call *call, struct sti_err *err)
         return STI_OK;
     }
     if (rc == STI_OK) {
-        rc = grp_dispatch(broker, call->request, call->group, &state->task,
-                          call->row_count <= QUICK_ROWS_MAX, &state->shard, &leader, &reason);
+        /* A deletion of offsets may have to match a regular expression. */
+        bool quick =
+            call->row_count <= QUICK_ROWS_MAX && call->operation != STI_GROUP_DELETE_OFFSETS;
+        rc = grp_dispatch(broker, call->request, call->group, &state->task, quick, &state->shard,
+                          &leader, &reason);
     }
     if (rc != STI_OK) {
         grp_call_end(call, rc, leader, &reason);

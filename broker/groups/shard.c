@@ -13,7 +13,6 @@
 #include <string.h>
 #include <sys/param.h>
 
-#include "broker/groups/regex.h"
 #include "broker/users/users.h"
 
 enum {
@@ -22,10 +21,7 @@ enum {
     REST_FACTOR = 3,   /* the pause is also at least this many times as long as the tick */
     SEARCH_FREE = 256, /* a search for cancelled polls that visits no more needs no pause */
     ROOM_RECORDS = 8,  /* a load checks the memory of the node after this many records */
-    DAY_MS = 86400000,
-    /* The work of matching, in steps of a pattern: to visit a topic, and to find one by name. */
-    VISIT_STEPS = 8,
-    FIND_STEPS = 64
+    DAY_MS = 86400000
 };
 
 /* ---- roles --------------------------------------------------------------------------------- */
@@ -84,6 +80,7 @@ static void unload(struct grp_shard *shard)
     }
     grp_fail_commits(shard, rc, leader, &err);
     grp_staged_clear(shard);
+    grp_changes_reset(shard, NULL);
     grp_clear(&shard->groups);
     shard->sent_groups = NULL;
     grp_lags_clear(shard);
@@ -144,7 +141,7 @@ static void loaded(struct grp_shard *shard, int status, const struct sti_err *er
         return;
     }
     shard->state = GRP_SERVING;
-    shard->image_index = 0; /* the next tick refreshes all groups */
+    shard->changes.since_index = 0; /* the next tick refreshes all groups */
     GRP_FOR_EACH (group, &shard->groups) {
         /* The last members may have read any of the topics. */
         for (uint32_t t = 0; group->member_count == 0 && t < group->topic_count; t++) {
@@ -186,164 +183,6 @@ static void load_ended(struct brk_journal_load *from, int status, const struct s
 
 /* ---- topics -------------------------------------------------------------------------------- */
 
-/* The metadata index at which the newest topic was created. The result is cached for each image. */
-static uint64_t last_created_index(struct grp_shard *shard, const struct cat_image *image)
-{
-    struct cat_cursor at = {0};
-    for (const struct cat_topic *cat = NULL;
-         shard->topics_index != image->index && (cat = cat_next(image, &at)) != NULL;) {
-        shard->topics_added = MAX(shard->topics_added, cat_created_index(cat));
-    }
-    shard->topics_index = image->index;
-    return shard->topics_added;
-}
-
-static int add_match(struct grp_group *group, const struct grp_member *member,
-                     const struct cat_topic *cat, struct sti_err *err)
-{
-    struct ledger_account *payer = member->charge.account;
-    int rc = grp_topic_check(group, cat->name, cat->partition_count, payer, err);
-    if (rc != STI_OK) {
-        return rc;
-    }
-    struct grp_topic *topic = grp_topic_put(group, cat->name, cat->id, cat->partition_count, payer);
-    return topic != NULL && grp_match_add(member->subscription, topic) ? STI_OK : STI_E_NO_MEMORY;
-}
-
-/* Check that a topic matches the regular expression of a member, and that it may describe the topic.
- * @param regex  is compiled when it is first needed */
-static int match_regex(struct broker *broker, const struct grp_member *member,
-                       const struct sti_request *request, const char *topic,
-                       struct grp_regex **regex, bool *matches, struct sti_err *err)
-{
-    if (sti_topic_is_internal(topic) ||
-        !brk_is_authorized(broker, request, STI_OP_DESCRIBE, STI_RESOURCE_TOPIC, topic)) {
-        return STI_OK;
-    }
-    int rc =
-        *regex != NULL ? STI_OK : grp_regex_new(grp_regex_of(member->subscription), regex, err);
-    return rc == STI_OK ? grp_regex_match(*regex, topic, matches, err) : rc;
-}
-
-/* Compare the next slice of the new topics with the patterns and the regular expression of a member.
- * @param work  out: the steps @return as match_topics; STI_E_THROTTLED: topics are left */
-static int search_slice(struct grp_shard *shard, struct grp_group *group,
-                        const struct grp_member *member, struct grp_patterns *patterns,
-                        const struct cat_image *image, uint64_t *work, struct sti_err *err)
-{
-    struct grp_subscription *s = member->subscription;
-    const struct sti_request request = grp_member_request(member);
-    struct cat_cursor at = {s->search.page, s->search.slot};
-    bool has_regex = grp_regex_of(s) != NULL;
-    const struct cat_topic *cat;
-    struct grp_regex *regex = NULL;
-    uint64_t steps = CAT_PAGES;
-    int rc = STI_OK;
-    *work = steps;
-    while (rc == STI_OK && (cat = cat_next_since(image, s->checked_index, &at)) != NULL) {
-        bool is_new = cat_created_index(cat) > s->checked_index;
-        bool matches = is_new && grp_patterns_match(patterns, cat->name);
-        steps += VISIT_STEPS;
-        if (is_new && has_regex && !matches) {
-            steps += FIND_STEPS;
-            rc = match_regex(shard->broker, member, &request, cat->name, &regex, &matches, err);
-        }
-        if (matches) {
-            steps += FIND_STEPS;
-            rc = add_match(group, member, cat, err);
-        }
-        *work = steps + patterns->steps + grp_regex_steps(regex);
-        rc = rc == STI_OK && shard->steps + *work >= GRP_SLICE_STEPS ? STI_E_THROTTLED : rc;
-    }
-    s->search.page = at.page;
-    s->search.slot = at.slot;
-    grp_regex_free(regex);
-    return rc;
-}
-
-/* Start a search with the topics that the subscription names. @return as match_topics */
-static int search_begin(struct grp_shard *shard, struct grp_group *group,
-                        const struct grp_member *member, const struct cat_image *image,
-                        struct sti_err *err)
-{
-    struct grp_subscription *s = member->subscription;
-    int rc = STI_OK;
-    s->search = (struct grp_search){.began_index = image->index, .since_index = s->checked_index};
-    /* Permissions may have been withdrawn. */
-    if (grp_regex_of(s) != NULL && s->checked_index == 0) {
-        s->match_count = 0;
-        s->searched_index = image->index;
-        s->searched_us = sti_now_us(shard->broker->host);
-    }
-    for (uint32_t i = 0; rc == STI_OK && i < s->topic_count; i++) {
-        const struct cat_topic *cat = cat_find(image, s->topics[i]);
-        rc = cat == NULL ? STI_OK : add_match(group, member, cat, err);
-    }
-    return rc;
-}
-
-/* Begin or continue the search for the topics of a member, if its owner may spend the time. Patterns
- * are compared with new topics only. @return as match_topics */
-static int find_matches(struct grp_shard *shard, struct grp_group *group,
-                        const struct grp_member *member, const struct cat_image *image,
-                        struct sti_err *err)
-{
-    struct grp_subscription *s = member->subscription;
-    uint64_t work = 0;
-    bool has_regex = grp_regex_of(s) != NULL;
-    struct grp_patterns patterns;
-    if (!grp_may_spend(shard, group, &member->charge)) {
-        return STI_E_THROTTLED;
-    }
-    if (has_regex && !shard->on_executor) {
-        grp_refresh_later(shard, group, grp_owner(&member->charge));
-        return STI_E_THROTTLED;
-    }
-    bool resumes = s->search.began_index != 0 && s->search.since_index == s->checked_index;
-    int rc = resumes ? STI_OK : search_begin(shard, group, member, image, err);
-    grp_patterns_init(&patterns, (const char *const *)s->topics, s->topic_count);
-    if (rc == STI_OK && (has_regex || patterns.word_count > 0)) {
-        rc = search_slice(shard, group, member, &patterns, image, &work, err);
-    }
-    grp_spend(shard, &member->charge, work + (uint64_t)s->topic_count * FIND_STEPS + s->len);
-    if (rc == STI_OK) {
-        s->checked_index = s->search.began_index;
-    }
-    if (rc != STI_E_THROTTLED) {
-        s->search.began_index = 0;
-    }
-    return rc;
-}
-
-/* Update the matches of a member's subscription, and charge them to its owner. Nothing is compared
- * unless a topic is new.
- * @return STI_OK, STI_E_RESOURCE_EXHAUSTED, STI_E_CONFIG (a slow regular expression);
- * STI_E_THROTTLED, STI_E_NO_MEMORY (`err` is not set) */
-static int match_topics(struct grp_shard *shard, struct grp_group *group, struct grp_member *member,
-                        const struct cat_image *image, struct sti_err *err)
-{
-    struct grp_subscription *s = member->subscription;
-    bool changed = s->checked_index == 0 || s->checked_index < group->created_index;
-    int rc = changed ? find_matches(shard, group, member, image, err) : STI_OK;
-    if (s->since_index == 0) { /* it was loaded without one */
-        s->since_index = image->index;
-    }
-    if (rc == STI_OK && s->checked_index >= last_created_index(shard, image)) {
-        s->checked_index = image->index;
-    }
-    if (rc != STI_OK && rc != STI_E_THROTTLED) {
-        return rc;
-    }
-    /* The matches of an unfinished search count too. */
-    if (!member->restored && grp_check_room(&member->charge, member->charge.account,
-                                            grp_member_cost(s), err) != STI_OK) {
-        return STI_E_RESOURCE_EXHAUSTED;
-    }
-    grp_charge_set(&member->charge, member->charge.account, grp_member_cost(s));
-    member->restored = member->restored && rc != STI_OK;
-    return rc;
-}
-
 /* Match the subscriptions of all members. A member whose owner has no room for its topics is
  * removed: it would otherwise miss their records without an error.
  * @return false if a subscription must wait for the time of its owner, or for the next slice */
@@ -354,7 +193,7 @@ static bool match_members(struct grp_shard *shard, struct grp_group *group,
     bool all = true;
     for (uint32_t i = 0, removed = 0; i < group->member_count; i++) {
         struct grp_member *member = group->members[i];
-        int rc = match_topics(shard, group, member, image, &err);
+        int rc = grp_match_topics(shard, group, member, image, &err);
         all = all && rc != STI_E_THROTTLED;
         if (rc != STI_E_RESOURCE_EXHAUSTED && rc != STI_E_CONFIG) {
             continue;
@@ -379,7 +218,7 @@ static const struct sti_binding *assignment_of(const struct brk_groups *groups,
     return wanted->vtable != NULL ? wanted : &groups->assignment;
 }
 
-/* Compute the assignment if it is stale. @return false if the plugin has failed */
+/* Compute the assignment of a stale group. @return false if the plugin has failed */
 static bool assign(struct grp_shard *shard, struct grp_group *group, const struct cat_image *image)
 {
     struct broker *broker = shard->broker;
@@ -387,8 +226,8 @@ static bool assign(struct grp_shard *shard, struct grp_group *group, const struc
     struct sti_err err;
     grp_work_begin(broker, group, &work);
     group->shrunk = false;
-    group->stale = grp_mark_subscribed(group) || group->stale;
-    bool failed = group->stale && broker->groups->assignment.vtable != NULL &&
+    grp_mark_subscribed(group);
+    bool failed = broker->groups->assignment.vtable != NULL &&
                   grp_assign(group, assignment_of(broker->groups, group), &err) != STI_OK;
     if (failed) {
         sti_log(broker->host, STI_LOG_ERROR, "group_not_assigned", err.msg,
@@ -420,6 +259,9 @@ static bool follow_topics(struct grp_shard *shard, struct grp_group *group,
             topic->matched = topic->subscribed && topic->count < cat->partition_count;
             grown = grown || topic->matched;
         } else if (grp_may_spend(shard, group, &topic->charge)) {
+            if (topic->subscribed && group->classic != NULL) { /* its name is missing now */
+                group->classic->parsed_index = MIN(group->classic->parsed_index, UINT64_C(1));
+            }
             grp_delete_topic(shard, group, topic);
             t--;
         } else {
@@ -438,7 +280,8 @@ bool grp_refresh(struct grp_shard *shard, struct grp_group *group)
 {
     STI_ASSERT_ON_STRAND(&shard->strand);
     const struct cat_image *image = cat_get(shard->broker->catalog);
-    uint64_t created_index = last_created_index(shard, image);
+    uint64_t created_index = grp_last_created(shard, image);
+    (void)grp_skip_new_topics(shard, group, image);
     /* A refresh of several slices would never end if each new topic made it start again. */
     group->created_index = group->behind ? group->created_index : created_index;
     shard->spender[0] = '\0';
@@ -449,12 +292,14 @@ bool grp_refresh(struct grp_shard *shard, struct grp_group *group)
         done = done && grp_may_assign(shard, group) && match_members(shard, group, image);
     }
     if (done && group->classic == NULL) {
-        assigned = assign(shard, group, image);
+        assigned = !group->stale || assign(shard, group, image);
         started = grp_init_offsets(shard, group, image);
     }
     cat_unref(image);
     group->behind = !done || !assigned || !started;
     group->stale = group->stale || !done || group->created_index < created_index;
+    group->following = group->following && group->behind;
+    group->refresh_serial = done ? ++shard->refresh_serial : group->refresh_serial;
     if (group->behind && grp_slice_is_over(shard)) {
         grp_refresh_later(shard, group, shard->spender);
     } else if (group->behind || group->created_index < created_index) {
@@ -517,7 +362,10 @@ void grp_refresh_later(struct grp_shard *shard, struct grp_group *group, const c
     group->queued = true;
     const struct grp_charge *payer =
         group->member_count > 0 ? &group->members[0]->charge : &group->charge;
-    const struct sti_request request = {.principal = owner[0] != '\0' ? owner : grp_owner(payer)};
+    char name[LEDGER_OWNER_SIZE];
+    owner = owner[0] != '\0' ? owner : grp_owner(payer);
+    const struct sti_request request = {
+        .principal = group->following ? grp_second_account(owner, name) : owner};
     grp_shard_run(shard, &request, &refresh->task, false);
 }
 
@@ -757,6 +605,24 @@ static uint64_t rest_after(struct brk_groups *groups, uint64_t began, uint64_t e
     return MIN(all, (end - began) * REST_FACTOR * (uint64_t)groups->conf->partitions);
 }
 
+/* Queue the refresh of a group, if it needs one. @return true if that is left to the next round */
+static bool plan_refresh(struct grp_shard *shard, struct grp_group *group,
+                         const struct cat_image *image, bool is_round)
+{
+    bool waits = group->behind || group->moving > 0;
+    if (image->index != shard->changes.since_index &&
+        (!is_round || grp_is_concerned(shard, group, image))) {
+        bool is_idle = !waits && !group->stale && shard->changes.since_index != 0;
+        group->following = group->following || (is_round && is_idle);
+        waits = true;
+    }
+    if ((waits && is_round) || (group->stale && !group->behind)) {
+        grp_refresh_later(shard, group, "");
+        return false;
+    }
+    return waits;
+}
+
 static void tick(struct grp_shard *shard)
 {
     uint64_t now = sti_now_us(shard->broker->host), due = now + GRP_TICK_US;
@@ -765,10 +631,7 @@ static void tick(struct grp_shard *shard)
     const struct sti_err *not_serving =
         grp_check_serving(shard, &leader, &err) == STI_OK ? NULL : &err;
     const struct cat_image *image = cat_get(shard->broker->catalog);
-    bool changed = image->index != shard->image_index;
     bool is_round = now >= shard->round_us;
-    shard->image_index = is_round ? image->index : shard->image_index;
-    cat_unref(image);
     bool expires = now >= shard->expire_us;
     uint64_t visited = 0;
     if (atomic_exchange(&shard->cancels, false)) {
@@ -787,10 +650,7 @@ static void tick(struct grp_shard *shard)
                                  ? grp_classic_tick(shard, group, now, not_serving)
                                  : check_timeouts(shard, group, now, not_serving);
         due = MIN(due, group_due);
-        bool waits = changed || group->behind || group->moving > 0;
-        if ((waits && is_round) || (group->stale && !group->behind)) {
-            grp_refresh_later(shard, group, "");
-        } else if (waits) {
+        if (plan_refresh(shard, group, image, is_round)) {
             due = MIN(due, shard->round_us);
         }
     }
@@ -804,6 +664,8 @@ static void tick(struct grp_shard *shard)
     }
     grp_lag_refresh(shard, now);
     grp_flush(shard);
+    grp_changes_reset(shard, is_round ? image : NULL);
+    cat_unref(image);
     uint64_t end = sti_now_us(shard->broker->host);
     shard->rest_us = end + MAX(MIN(visited * VISIT_US, (uint64_t)GRP_RETRY_US),
                                rest_after(shard->broker->groups, now, end));

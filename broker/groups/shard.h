@@ -107,6 +107,19 @@ struct grp_view {
     struct buffer names; /* of the visible groups, each with its terminator */
 };
 
+/* The topics that have changed since the last round of a shard: see changes.c. */
+struct grp_changes {
+    uint64_t since_index; /* the metadata index at that round; 0: there was none */
+    uint32_t topic_count; /* of the cluster at that round */
+    /* The changes up to this image are cached. It is NULL, or has a reference until the next tick. */
+    const struct cat_image *image;
+    bool complete;
+    /* Sorted names, in one allocation. New and deleted topics count as changed. */
+    const char **changed, **created;
+    uint32_t changed_count, created_count;
+    struct grp_names hashes; /* of `created` */
+};
+
 struct grp_shard {
     struct broker *broker;
     int32_t index; /* the partition of the offsets topic */
@@ -128,11 +141,13 @@ struct grp_shard {
     char spender[LEDGER_OWNER_SIZE]; /* the last payer of grp_spend in this refresh, or "" */
     enum grp_shard_state state;
     bool draining, ending;
-    bool on_executor;           /* the running task is known not to be on a network thread */
-    uint32_t generation;        /* grows with each unload; detects stale completions */
+    bool on_executor;    /* the running task is known not to be on a network thread */
+    bool following;      /* steps are charged to the second account: see grp_second_account */
+    uint32_t generation; /* grows with each unload; detects stale completions */
     struct brk_partition *part; /* holds a reference; NULL while UNLOADED */
     int32_t leader_epoch;
-    uint64_t image_index; /* the metadata index at the last tick */
+    struct grp_changes changes;
+    uint64_t refresh_serial; /* counts complete refreshes */
     /* At metadata index `topics_index`, the newest topic was created at `topics_added`. */
     uint64_t topics_index, topics_added;
     struct grp_table groups;
@@ -190,6 +205,21 @@ void grp_await_turn(struct grp_shard *shard, struct grp_group *group);
 /* Queue a group, so that grp_flush reconciles it and stores any change. */
 void grp_mark_dirty(struct grp_shard *shard, struct grp_group *group);
 
+/* ---- changes.c ---- */
+
+/* The metadata index at which the newest topic was created. */
+uint64_t grp_last_created(struct grp_shard *shard, const struct cat_image *image);
+/* Mark the new topics as compared, in each subscription of the group that cannot match any of them.
+ * @return true if nothing is left to compare */
+bool grp_skip_new_topics(struct grp_shard *shard, struct grp_group *group,
+                         const struct cat_image *image);
+/* Call grp_skip_new_topics. @return true if the changes since the last round need a refresh */
+bool grp_is_concerned(struct grp_shard *shard, struct grp_group *group,
+                      const struct cat_image *image);
+/* Free the cached changes, and release their image.
+ * @param round  the image that all groups were compared with; NULL: keep the last one */
+void grp_changes_reset(struct grp_shard *shard, const struct cat_image *round);
+
 /* ---- shares.c ---- */
 
 /* Open the caller's account for the state of groups. @return STI_OK, STI_E_UNAVAILABLE */
@@ -226,6 +256,9 @@ int grp_admit_assignments(struct broker *broker, struct grp_group *group,
                           struct sti_err *err);
 /* The limit on the names and patterns of a subscription. @thread any */
 uint32_t grp_names_max(const struct broker *broker);
+/* The name under which an owner pays for work that other clients can cause by changing topics. It has
+ * its own share of steps and of time, so that work delays no call of the owner. @return `name` */
+const char *grp_second_account(const char *owner, char name[LEDGER_OWNER_SIZE]);
 /* True if the slice is not over, and the owner of `payer` has time left. Logs it if it has none. */
 bool grp_may_spend(struct grp_shard *shard, const struct grp_group *group,
                    const struct grp_charge *payer);
@@ -297,6 +330,15 @@ uint64_t grp_answer_due(const struct sti_request *request, uint64_t now_us, uint
 void grp_call_end(struct sti_group_call *call, int status, int32_t leader,
                   const struct sti_err *err);
 
+/* ---- matching.c ---- */
+
+/* Update the matches of a member's subscription, and charge them to its owner. Nothing is compared
+ * unless a topic is new.
+ * @return STI_OK, STI_E_RESOURCE_EXHAUSTED, STI_E_CONFIG (a slow regular expression);
+ * STI_E_THROTTLED, STI_E_NO_MEMORY (`err` is not set) */
+int grp_match_topics(struct grp_shard *shard, struct grp_group *group, struct grp_member *member,
+                     const struct cat_image *image, struct sti_err *err);
+
 /* ---- shard.c ---- */
 
 /* Find or create a shard. @return NULL if the node is stopping or memory has run out
@@ -322,7 +364,8 @@ void grp_evict_denied(struct grp_shard *shard, struct grp_group *group);
  * needed. A member is removed if its owner has no room for its topics.
  * @return false if that must wait (grp_may_spend, grp_may_assign); the assignment then stays */
 bool grp_refresh(struct grp_shard *shard, struct grp_group *group);
-/* Refresh and reconcile a group in a task of its own, which takes a turn of `owner`.
+/* Refresh and reconcile a group in a task of its own, which takes a turn of `owner`, or of its
+ * second account if the group is `following`.
  * @param owner  "": that of a member, or else the creator of the group */
 void grp_refresh_later(struct grp_shard *shard, struct grp_group *group, const char *owner);
 
@@ -418,6 +461,8 @@ typedef void grp_resume_fn(struct grp_shard *shard, struct sti_group_call *call,
 /* Resume a call when the transactions that affect it have ended, possibly at once. It fails instead
  * if its client has too many waiting calls. */
 void grp_await_stable(struct grp_shard *shard, struct sti_group_call *call, grp_resume_fn *resume);
+/* The same until the group of the call, whose refresh has just been incomplete, has had a complete one. */
+void grp_await_refresh(struct grp_shard *shard, struct sti_group_call *call, grp_resume_fn *resume);
 /* Check that a group, which may be NULL, has no pending offsets.
  * @return STI_OK, STI_E_UNSTABLE_OFFSET */
 int grp_check_stable(const struct grp_group *group, struct sti_err *err);

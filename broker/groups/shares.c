@@ -480,18 +480,34 @@ uint32_t grp_names_max(const struct broker *broker)
     return (uint32_t)MAX(broker->topics->conf->topics_max, (int64_t)GRP_NAMES_MAX);
 }
 
+const char *grp_second_account(const char *owner, char name[LEDGER_OWNER_SIZE])
+{
+    static const char suffix[] = " (topic changes)";
+    (void)snprintf(name, LEDGER_OWNER_SIZE, "%.*s%s", (int)(LEDGER_OWNER_SIZE - sizeof suffix),
+                   owner, suffix);
+    return name;
+}
+
+static const char *account_of(const struct grp_shard *shard, const struct grp_charge *payer,
+                              char name[LEDGER_OWNER_SIZE])
+{
+    return shard->following ? grp_second_account(grp_owner(payer), name) : grp_owner(payer);
+}
+
 bool grp_may_spend(struct grp_shard *shard, const struct grp_group *group,
                    const struct grp_charge *payer)
 {
+    char name[LEDGER_OWNER_SIZE];
     return !grp_slice_is_over(shard) &&
-           time_wait_ms(shard->broker, group->name, grp_owner(payer)) == 0;
+           time_wait_ms(shard->broker, group->name, account_of(shard, payer, name)) == 0;
 }
 
 void grp_spend(struct grp_shard *shard, const struct grp_charge *payer, uint64_t steps)
 {
+    char name[LEDGER_OWNER_SIZE];
     shard->steps += steps;
     (void)snprintf(shard->spender, sizeof shard->spender, "%s", grp_owner(payer));
-    charge_steps(shard->broker, grp_owner(payer), steps);
+    charge_steps(shard->broker, account_of(shard, payer, name), steps);
 }
 
 int grp_admit_regex(struct broker *broker, struct sti_group_poll *call,

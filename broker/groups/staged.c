@@ -358,7 +358,8 @@ int grp_replay(struct brk_journal_load *load, const struct sti_batch_header *hea
 
 /* ---- calls that wait ----------------------------------------------------------------------- */
 
-/* A call that waits for the commits that were staged before it. Later ones could starve it. */
+/* A call that waits for the commits that were staged before it. Later ones could starve it.
+ * With `refreshes`, it waits for a refresh of its group instead, which each tick checks. */
 struct waiter {
     struct list_node node;     /* in shard->waiters */
     struct list_node in_group; /* in group->waiters or shard->woken */
@@ -369,7 +370,7 @@ struct waiter {
     struct grp_charge charge;
     struct sti_task task; /* resumes the call in a turn of its client */
     uint32_t generation;  /* of the shard, when the wait has ended */
-    bool stable;
+    bool stable, refreshes;
 };
 
 static bool is_pending(const struct grp_group *group, const struct sti_group_row *row)
@@ -383,6 +384,9 @@ static bool is_pending(const struct grp_group *group, const struct sti_group_row
 static bool must_wait(const struct grp_group *group, struct waiter *w)
 {
     const struct sti_group_call *call = w->call;
+    if (w->refreshes) {
+        return group != NULL && group->stale && group->refresh_serial <= w->serial;
+    }
     const struct grp_staged *oldest =
         group == NULL ? NULL : LIST_OBJECT(list_first(&group->staged), struct grp_staged, in_group);
     if (oldest == NULL || oldest->serial > w->serial) {
@@ -398,13 +402,23 @@ static bool must_wait(const struct grp_group *group, struct waiter *w)
     return call->rows == NULL || w->row < call->row_count;
 }
 
-void grp_await_stable(struct grp_shard *shard, struct sti_group_call *call, grp_resume_fn *resume)
+static void waiter_park(struct grp_shard *shard, struct grp_group *group, struct waiter *w)
 {
-    struct waiter wanted = {.call = call, .resume = resume, .serial = shard->staged_serial};
+    if (w->refreshes) {
+        grp_shard_schedule(shard, sti_now_us(shard->broker->host) + GRP_RETRY_US);
+    } else {
+        list_push_back(&group->waiters, &w->in_group);
+    }
+    grp_shard_schedule(shard, w->due_us);
+}
+
+static void wait_begin(struct grp_shard *shard, struct waiter wanted)
+{
+    struct sti_group_call *call = wanted.call;
     struct grp_group *group = grp_find(&shard->groups, call->group);
     struct sti_err err;
     if (!must_wait(group, &wanted)) {
-        resume(shard, call, true);
+        wanted.resume(shard, call, true);
         return;
     }
     if (grp_admit_query(shard->broker, call->request, WAITER_BYTES, &wanted.charge,
@@ -415,14 +429,27 @@ void grp_await_stable(struct grp_shard *shard, struct sti_group_call *call, grp_
     struct waiter *w = malloc(sizeof *w);
     if (w == NULL) {
         grp_charge_end(&wanted.charge);
-        resume(shard, call, false);
+        wanted.resume(shard, call, false);
         return;
     }
     *w = wanted;
     w->due_us = grp_answer_due(call->request, sti_now_us(shard->broker->host), WAIT_US);
     list_push_back(&shard->waiters, &w->node);
-    list_push_back(&group->waiters, &w->in_group);
-    grp_shard_schedule(shard, w->due_us);
+    waiter_park(shard, group, w);
+}
+
+void grp_await_stable(struct grp_shard *shard, struct sti_group_call *call, grp_resume_fn *resume)
+{
+    wait_begin(shard,
+               (struct waiter){.call = call, .resume = resume, .serial = shard->staged_serial});
+}
+
+void grp_await_refresh(struct grp_shard *shard, struct sti_group_call *call, grp_resume_fn *resume)
+{
+    wait_begin(shard, (struct waiter){.call = call,
+                                      .resume = resume,
+                                      .serial = shard->refresh_serial,
+                                      .refreshes = true});
 }
 
 static void waiter_run(struct sti_task *task)
@@ -443,8 +470,7 @@ static void waiter_check(struct grp_shard *shard, struct waiter *w, uint64_t now
     list_remove(&w->in_group);
     if (!stable && now < w->due_us &&
         brk_request_check_alive(shard->broker, w->call->request) == STI_OK) {
-        list_push_back(&group->waiters, &w->in_group);
-        grp_shard_schedule(shard, w->due_us);
+        waiter_park(shard, group, w);
         return;
     }
     list_remove(&w->node);

@@ -475,9 +475,34 @@ static void a_subscription_is_read_up_to_the_limit_on_names(void **state)
     assert_int_equal(checks, GRP_NAMES_MAX);
 }
 
+static void only_a_subscribed_topic_makes_a_group_parse_again(void **state)
+{
+    struct fixture *fix = *state;
+    struct member a, b;
+    member_init(&a, "");
+    member_init(&b, "");
+    form(fix, &a, &b);
+    virtual_host_run(vh, TICK_US);
+    const struct broker *broker = fix->self;
+    const struct grp_group *group = grp_find(&broker->groups->shards['g' % 2]->groups, "g");
+    for (int i = 0; i < 2; i++) {
+        uint64_t serial = group->refresh_serial;
+        assert_int_equal(fix_create(fix, i == 0 ? "u" : "v", 1, NULL, NULL), STI_OK);
+        virtual_host_run(vh, TICK_US);
+        assert_int_equal(group->refresh_serial, serial);
+        assert_int_equal(fix_create(fix, "t", 2, NULL, NULL), STI_OK);
+        virtual_host_run(vh, TICK_US);
+        assert_true(grp_find_topic(group, "t")->subscribed);
+        assert_int_equal(fix_delete(fix, "t"), STI_OK);
+        virtual_host_run(vh, TICK_US);
+        assert_null(grp_find_topic(group, "t"));
+    }
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
+        TEST(only_a_subscribed_topic_makes_a_group_parse_again),
         TEST(a_commit_in_a_transaction_needs_only_the_generation),
         TEST(a_restart_keeps_the_generation_and_gives_a_full_session),
         TEST(members_that_do_not_join_or_sync_are_removed),

@@ -189,10 +189,8 @@ static void work(struct world *w)
             }
         }
     }
-    group->stale = grp_mark_subscribed(group) || group->stale;
-    if (group->stale) {
-        assert_int_equal(grp_assign(group, &plugin, NULL), STI_OK);
-    }
+    grp_mark_subscribed(group);
+    assert_int_equal(grp_assign(group, &plugin, NULL), STI_OK);
     grp_reconcile(group, w->now_us);
 }
 

@@ -178,11 +178,43 @@ static void a_busy_group_does_not_keep_others_from_new_topics(void **state)
     assert_non_null(grp_find_topic(grp_find(&watcher.shard->groups, "c"), "u"));
 }
 
+static void only_changes_of_its_own_topics_refresh_a_group(void **state)
+{
+    static const char *const subscriptions[] = {"late", "la*"};
+    struct fixture *fix = *state;
+    struct reader r;
+    for (int i = 0; i < 2; i++) {
+        reader_init(&r, "g", subscriptions[i]);
+        r.call.session_timeout_ms = 300000;
+        assert_int_equal(reader_poll(fix, &r), STI_OK);
+        virtual_host_run(vh, TICK_US);
+        const struct grp_group *group = grp_find(&shard_of_g(fix)->groups, "g");
+        uint64_t serial = group->refresh_serial;
+        create_topics(fix, true);
+        virtual_host_run(vh, TICK_US);
+        assert_int_equal(fix_alter(fix, "t0", 2, NULL, NULL), STI_OK);
+        create_topics(fix, false);
+        virtual_host_run(vh, TICK_US);
+        assert_int_equal(group->refresh_serial, serial);
+        assert_int_equal(fix_create(fix, "late", 1, NULL, NULL), STI_OK);
+        reader_await(fix, &r, 1);
+        assert_int_equal(fix_alter(fix, "late", 2, NULL, NULL), STI_OK);
+        reader_await(fix, &r, 2);
+        assert_int_equal(fix_delete(fix, "late"), STI_OK); /* and again before the next round */
+        assert_int_equal(fix_create(fix, "late", 3, NULL, NULL), STI_OK);
+        reader_await(fix, &r, 3);
+        assert_int_equal(fix_delete(fix, "late"), STI_OK);
+        reader_await(fix, &r, 0);
+        leave(fix, &r);
+    }
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
         TEST(new_and_deleted_topics_take_the_time_of_the_groups_client),
         TEST(a_topic_created_before_the_first_refresh_is_read_from_its_start),
+        TEST(only_changes_of_its_own_topics_refresh_a_group),
         TEST(a_busy_group_does_not_keep_others_from_new_topics),
         TEST(a_tick_removes_only_some_of_many_members)};
     return cmocka_run_group_tests(tests, NULL, NULL);

@@ -262,6 +262,50 @@ static void regular_expressions_have_the_syntax_of_re2_and_bounded_work(void **s
     assert_int_equal(match(text, name), STI_E_CONFIG);
 }
 
+static void the_prefix_of_an_expression_starts_all_its_matches(void **state)
+{
+    static const char *const rows[][3] = {
+        {"t", "\nu\n^orders-.*", "orders"}, {"t", "\nu\nab?c", "a"},  {"t", "\nu\nabc|d", ""},
+        {"t", "\nu\n(?i)abc", ""},          {"ab*", "\nu\nacd", "a"}, {"abc?", "ab*", "ab"}};
+    char prefix[GRP_PREFIX_SIZE];
+    (void)state;
+    for (size_t i = 0; i < sizeof rows / sizeof rows[0]; i++) {
+        assert_true(grp_common_prefix(rows[i], 2, prefix));
+        assert_string_equal(prefix, rows[i][2]);
+    }
+}
+
+/* Another client creates topics that are slow to match, more than the member has time for. */
+static void a_deletion_of_offsets_waits_for_new_topics(void **state)
+{
+    struct sti_group_heartbeat slow = {.struct_size = sizeof slow, .regex = ".*.{0,30}x"};
+    struct fixture *fix = *state;
+    struct reader r;
+    struct offsets o;
+    char name[32];
+    fix->conf.groups.match_steps_per_client_per_s = GRP_SLICE_STEPS;
+    fix_restart(fix);
+    kafka_init(&r, "k");
+    r.call.heartbeat = &slow;
+    assert_int_equal(reader_poll(fix, &r), STI_OK);
+    for (int i = 0; i < 40; i++) {
+        snprintf(name, sizeof name, "%030d", i);
+        assert_int_equal(fix_create(fix, name, 1, NULL, NULL), STI_OK);
+    }
+    const struct grp_shard *shard = ((struct broker *)fix->self)->groups->shards['g' % 2];
+    offsets_init(&o, STI_GROUP_DELETE_OFFSETS, "g", NULL);
+    offsets_add(&o, name, 0, 0);
+    o.call.flags = STI_GROUP_KAFKA;
+    assert_int_equal(fix->vt->group_call(fix->self, &o.call, NULL), STI_OK);
+    virtual_host_run(vh, RETRY_US);
+    assert_true(grp_find(&shard->groups, "g")->behind);
+    flag_wait(&o.done, 1);
+    assert_int_equal(o.call.status, STI_OK);
+    reader_send(fix, &r); /* the search has not used up the steps for its calls */
+    flag_wait(&r.done, r.polls);
+    assert_int_equal(r.call.status, STI_OK);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -274,6 +318,8 @@ int main(void)
         TEST(heartbeats_with_a_regular_expression_have_a_rate),
         TEST(repeated_pauses_of_the_node_do_not_keep_a_dead_member),
         TEST(a_search_in_slices_finds_all_topics_while_they_change),
+        TEST(a_deletion_of_offsets_waits_for_new_topics),
+        cmocka_unit_test(the_prefix_of_an_expression_starts_all_its_matches),
         cmocka_unit_test(regular_expressions_match_whole_names),
         cmocka_unit_test(regular_expressions_have_the_syntax_of_re2_and_bounded_work),
         TEST_FIRST_LEVEL(heartbeats_need_the_feature_level)};

@@ -1,0 +1,172 @@
+/* matching.c -- finds the topics of a subscription: by name, and by a search that runs in slices. */
+#include "broker/groups/regex.h"
+#include "broker/groups/shard.h"
+
+#include <sys/param.h>
+
+/* The work of matching, in steps of a pattern: to visit a topic, and to find one by name. */
+enum { VISIT_STEPS = 8, FIND_STEPS = 64 };
+
+static int add_match(struct grp_group *group, const struct grp_member *member,
+                     const struct cat_topic *cat, struct sti_err *err)
+{
+    struct ledger_account *payer = member->charge.account;
+    int rc = grp_topic_check(group, cat->name, cat->partition_count, payer, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+    struct grp_topic *topic = grp_topic_put(group, cat->name, cat->id, cat->partition_count, payer);
+    group->stale = group->stale || (topic != NULL && !grp_is_matched(member->subscription, topic));
+    return topic != NULL && grp_match_add(member->subscription, topic) ? STI_OK : STI_E_NO_MEMORY;
+}
+
+/* Check that a topic matches the regular expression of a member, and that it may describe the topic.
+ * @param regex  is compiled when it is first needed */
+static int match_regex(struct broker *broker, const struct grp_member *member,
+                       const struct sti_request *request, const char *topic,
+                       struct grp_regex **regex, bool *matches, struct sti_err *err)
+{
+    if (sti_topic_is_internal(topic) ||
+        !brk_is_authorized(broker, request, STI_OP_DESCRIBE, STI_RESOURCE_TOPIC, topic)) {
+        return STI_OK;
+    }
+    int rc =
+        *regex != NULL ? STI_OK : grp_regex_new(grp_regex_of(member->subscription), regex, err);
+    return rc == STI_OK ? grp_regex_match(*regex, topic, matches, err) : rc;
+}
+
+/* Compare the next slice of the new topics with the patterns and the regular expression of a member.
+ * @param work  out: the steps @return as grp_match_topics; STI_E_THROTTLED: topics are left */
+static int search_slice(struct grp_shard *shard, struct grp_group *group,
+                        const struct grp_member *member, struct grp_patterns *patterns,
+                        const struct cat_image *image, uint64_t *work, struct sti_err *err)
+{
+    struct grp_subscription *s = member->subscription;
+    const struct sti_request request = grp_member_request(member);
+    struct cat_cursor at = {s->search.page, s->search.slot};
+    bool has_regex = grp_regex_of(s) != NULL;
+    const struct cat_topic *cat;
+    struct grp_regex *regex = NULL;
+    uint64_t steps = CAT_PAGES;
+    int rc = STI_OK;
+    *work = steps;
+    while (rc == STI_OK && (cat = cat_next_since(image, s->checked_index, &at)) != NULL) {
+        bool is_new = cat_created_index(cat) > s->checked_index;
+        bool matches = is_new && grp_patterns_match(patterns, cat->name);
+        steps += VISIT_STEPS;
+        if (is_new && has_regex && !matches) {
+            steps += FIND_STEPS;
+            rc = match_regex(shard->broker, member, &request, cat->name, &regex, &matches, err);
+        }
+        if (matches) {
+            steps += FIND_STEPS;
+            rc = add_match(group, member, cat, err);
+        }
+        *work = steps + patterns->steps + grp_regex_steps(regex);
+        rc = rc == STI_OK && shard->steps + *work >= GRP_SLICE_STEPS ? STI_E_THROTTLED : rc;
+    }
+    s->search.page = at.page;
+    s->search.slot = at.slot;
+    grp_regex_free(regex);
+    return rc;
+}
+
+/* Look up the topics that a subscription names, and note the missing ones. @return as grp_match_topics */
+static int match_names(struct grp_shard *shard, struct grp_group *group,
+                       const struct grp_member *member, const struct cat_image *image,
+                       struct sti_err *err)
+{
+    struct grp_subscription *s = member->subscription;
+    int rc = STI_OK;
+    grp_names_free(&s->missing);
+    for (uint32_t i = 0; rc == STI_OK && i < s->topic_count; i++) {
+        const struct cat_topic *cat = cat_find(image, s->topics[i]);
+        if (cat != NULL) {
+            rc = add_match(group, member, cat, err);
+        } else if (s->topics[i][0] != GRP_REGEX_MARK && !grp_is_pattern(s->topics[i])) {
+            grp_names_add(&s->missing, s->topics[i]);
+        }
+    }
+    grp_names_seal(&s->missing, member->charge.account);
+    s->named_index = rc == STI_OK ? image->index : 0;
+    grp_spend(shard, &member->charge, (uint64_t)s->topic_count * FIND_STEPS + s->len);
+    return rc;
+}
+
+static void search_begin(struct grp_shard *shard, struct grp_group *group,
+                         struct grp_subscription *s, const struct cat_image *image)
+{
+    s->search = (struct grp_search){.began_index = image->index, .since_index = s->checked_index};
+    if (s->checked_index == 0) {
+        s->named_index = 0;
+        group->stale = true;
+    }
+    /* Permissions may have been withdrawn. */
+    if (grp_regex_of(s) != NULL && s->checked_index == 0) {
+        s->match_count = 0;
+        s->searched_index = image->index;
+        s->searched_us = sti_now_us(shard->broker->host);
+    }
+}
+
+/* Begin or continue the search for the topics of a member, if its owner may spend the time. Patterns
+ * are compared with new topics only. @return as grp_match_topics */
+static int find_matches(struct grp_shard *shard, struct grp_group *group,
+                        const struct grp_member *member, const struct cat_image *image,
+                        struct sti_err *err)
+{
+    struct grp_subscription *s = member->subscription;
+    uint64_t work = 0;
+    bool has_regex = grp_regex_of(s) != NULL;
+    struct grp_patterns patterns;
+    if (!grp_may_spend(shard, group, &member->charge)) {
+        return STI_E_THROTTLED;
+    }
+    if (has_regex && !shard->on_executor) {
+        grp_refresh_later(shard, group, grp_owner(&member->charge));
+        return STI_E_THROTTLED;
+    }
+    if (s->search.began_index == 0 || s->search.since_index != s->checked_index) {
+        search_begin(shard, group, s, image);
+    }
+    bool has_names = s->named_index != 0 && s->named_index >= group->created_index;
+    int rc = has_names ? STI_OK : match_names(shard, group, member, image, err);
+    if (rc == STI_OK && s->searches) {
+        grp_patterns_init(&patterns, (const char *const *)s->topics, s->topic_count);
+        rc = search_slice(shard, group, member, &patterns, image, &work, err);
+        grp_spend(shard, &member->charge, work + s->len);
+    }
+    if (rc == STI_OK) {
+        s->checked_index = s->search.began_index;
+    }
+    if (rc != STI_E_THROTTLED) {
+        s->search.began_index = 0;
+    }
+    return rc;
+}
+
+int grp_match_topics(struct grp_shard *shard, struct grp_group *group, struct grp_member *member,
+                     const struct cat_image *image, struct sti_err *err)
+{
+    struct grp_subscription *s = member->subscription;
+    uint64_t index = MIN(s->named_index, s->checked_index);
+    shard->following = s->checked_index != 0;
+    int rc = index == 0 || index < group->created_index
+                 ? find_matches(shard, group, member, image, err)
+                 : STI_OK;
+    shard->following = false;
+    if (s->since_index == 0) { /* it was loaded without one */
+        s->since_index = image->index;
+    }
+    if (rc != STI_OK && rc != STI_E_THROTTLED) {
+        return rc;
+    }
+    /* The matches of an unfinished search count too. */
+    if (!member->restored && grp_check_room(&member->charge, member->charge.account,
+                                            grp_member_cost(s), err) != STI_OK) {
+        return STI_E_RESOURCE_EXHAUSTED;
+    }
+    grp_charge_set(&member->charge, member->charge.account, grp_member_cost(s));
+    member->restored = member->restored && rc != STI_OK;
+    return rc;
+}
