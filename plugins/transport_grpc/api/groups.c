@@ -600,23 +600,41 @@ static void on_reply_turn(struct sti_task *task)
     gsv_rpc_unref(rpc);
 }
 
-/* Copy the metadata that a read has borrowed from the group. The messages of rows need no copy,
- * because they are string literals or call->err.msg. @return false without memory */
-static bool keep_metadata(struct gsv_rpc *rpc, const struct sti_group_call *call)
+/* Replace a borrowed string, which may be NULL, with a copy. @return false without memory */
+static bool keep_text(struct gsv_rpc *rpc, const char **borrowed)
 {
-    bool ok = true;
-    for (uint32_t i = 0; ok && i < call->row_count; i++) {
+    size_t len = *borrowed == NULL ? 0 : strlen(*borrowed);
+    const char *copy = len > 0 && net_arena_check(&rpc->arena, len, NULL) == STI_OK
+                           ? net_arena_strndup(&rpc->arena, *borrowed, len)
+                           : NULL;
+    if (len > 0 && copy == NULL) {
+        return false;
+    }
+    *borrowed = copy;
+    return true;
+}
+
+/* Copy the strings of the rows that are valid only during `done`: the error messages, and the
+ * metadata of a read. Consecutive errors with one message share a copy.
+ * @return false without memory */
+static bool keep_rows(struct gsv_rpc *rpc, const struct sti_group_call *call)
+{
+    const char *message = NULL, *copy = NULL;
+    for (uint32_t i = 0; i < call->row_count; i++) {
         struct sti_group_row *row = call->rows[i];
-        size_t len = row->metadata == NULL ? 0 : strlen(row->metadata);
-        const char *copy = len > 0 && net_arena_check(&rpc->arena, len, NULL) == STI_OK
-                               ? net_arena_strndup(&rpc->arena, row->metadata, len)
-                               : NULL;
-        ok = len == 0 || copy != NULL;
-        if (ok) {
-            row->metadata = copy;
+        if (row->status != STI_OK && row->message != message) {
+            message = copy = row->message;
+            if (!keep_text(rpc, &copy)) {
+                return false;
+            }
+        }
+        if (row->status != STI_OK) {
+            row->message = copy;
+        } else if (call->operation == STI_GROUP_OFFSETS && !keep_text(rpc, &row->metadata)) {
+            return false;
         }
     }
-    return ok;
+    return true;
 }
 
 static void on_called(struct sti_group_call *call)
@@ -627,8 +645,7 @@ static void on_called(struct sti_group_call *call)
     if (call->status != STI_OK) {
         fail(rpc, call->status, &call->err, call->leader_hint, call->retry_after_ms);
     } else if (call->operation == STI_GROUP_COMMIT || call->operation == STI_GROUP_OFFSETS) {
-        if (call->row_count > INLINE_ROWS_MAX &&
-            (call->operation == STI_GROUP_COMMIT || keep_metadata(rpc, call))) {
+        if (call->row_count > INLINE_ROWS_MAX && keep_rows(rpc, call)) {
             struct operation *op = STI_CONTAINER_OF(call, struct operation, call);
             op->reply.run = on_reply_turn;
             gsv_rpc_post(rpc, &op->reply);
