@@ -9,6 +9,8 @@
  *
  * The disk can be slower than the network, and each partition may have an append in memory. So the
  * next fetch waits while too many received bytes are not appended yet. State calls continue.
+ * One owner's appends can also wait behind its other work on this node. So that it cannot stop the
+ * fetches for all, the requests ask the leader to hold back an owner that has half of these bytes.
  *
  * A failed call starts a new session, in which all partitions send their positions again.
  */
@@ -16,6 +18,7 @@
 #include <string.h>
 
 #include "isr.h"
+#include "lib/base/owner_key.h"
 
 enum {
     STREAMING_BYTES = 16 << 10, /* a response of this size is likely to be followed by another */
@@ -23,6 +26,7 @@ enum {
      * its wait delays the acknowledgements of all owners. */
     LIVE_RESPONSES = 16,
     CATCH_UP_RESPONSES = 4,
+    OWNER_RESPONSES = LIVE_RESPONSES / 2, /* the share of one owner */
     RETRY_MIN_US = 5000,
     RETRY_MAX_US = 500000,
     RETRY_RESET_US = 1000000 /* the backoff is reset after this time without a retry */
@@ -35,8 +39,9 @@ struct isr_job {
         struct sti_replica_truncate truncate;
     };
     struct isr_fetcher *fetcher;
-    struct isr_partition *part; /* holds a reference */
-    uint32_t generation;        /* the partition's generation at the start */
+    struct isr_partition *part;      /* holds a reference */
+    uint32_t generation;             /* the partition's generation at the start */
+    _Atomic uint64_t *owner_backlog; /* in fetcher->owner_backlogs */
     struct isr_row row;
     uint8_t *joined; /* the batch, if it has arrived in pieces; the only slice borrows it */
     uint32_t slice_count;
@@ -205,7 +210,7 @@ void isr_fetcher_on_state(void *ctx, struct sti_peer_connection *connection,
     fetcher->ready = false;
     if (fetcher->connected) {
         fetcher->connection = connection; /* `dial` may not have returned yet */
-        atomic_store(&fetcher->old_leader, false);
+        atomic_store(&fetcher->version, ISR_WIRE_HOLD);
         session_begin(fetcher);
     }
     pthread_mutex_unlock(&fetcher->mu);
@@ -275,11 +280,22 @@ static bool position_fill(struct isr_partition *part, const struct isr_fetcher *
     return true;
 }
 
-/* Fill a request with the queued positions. */
+static _Atomic uint64_t *backlog_of(struct isr_fetcher *fetcher, uint64_t owner)
+{
+    return &fetcher->owner_backlogs[owner_slot(fetcher->owners, ISR_QUEUES, owner)];
+}
+
+/* True if an owner has filled its share of the backlog. */
+static bool is_owner_full(struct isr_fetcher *fetcher, uint64_t owner)
+{
+    return owner != 0 && atomic_load(backlog_of(fetcher, owner)) >=
+                             OWNER_RESPONSES * (uint64_t)fetcher->node->isr->conf->fetch_bytes;
+}
+
+/* Fill a request with the queued positions, and with the owner that must wait. */
 static void call_fill(struct isr_fetcher *fetcher, struct isr_call *call)
 {
-    bool old = atomic_load(&fetcher->old_leader);
-    call->head = (struct isr_head){.version = old ? ISR_WIRE_VERSION : ISR_WIRE_STARTS,
+    call->head = (struct isr_head){.version = atomic_load(&fetcher->version),
                                    .lane = (uint16_t)lane_of(fetcher),
                                    .session = call->session,
                                    .incarnation = fetcher->node->isr->host->node->incarnation};
@@ -301,6 +317,8 @@ static void call_fill(struct isr_fetcher *fetcher, struct isr_call *call)
         pthread_mutex_unlock(&part->mu);
         isr_unref(part);
     }
+    uint64_t owner = atomic_load(&fetcher->full_owner);
+    call->held_owner = is_owner_full(fetcher, owner) ? owner : 0;
 }
 
 static void call_done(struct sti_peer_call *op, int status, const struct sti_err *err);
@@ -310,10 +328,15 @@ static bool call_send(struct isr_fetcher *fetcher, struct isr_call *call, bool i
 {
     struct isr *isr = fetcher->node->isr;
     size_t count = call->head.count;
-    const struct sti_slice request[] = {
-        sti_slice_borrow(&call->head, sizeof call->head + count * sizeof *call->rows),
-        sti_slice_borrow(call->log_starts, count * sizeof *call->log_starts)};
-    bool has_starts = call->head.version == ISR_WIRE_STARTS && count > 0;
+    struct sti_slice request[3] = {
+        sti_slice_borrow(&call->head, sizeof call->head + count * sizeof *call->rows)};
+    uint32_t slices = 1;
+    if (call->head.version >= ISR_WIRE_STARTS && count > 0) {
+        request[slices++] = sti_slice_borrow(call->log_starts, count * sizeof *call->log_starts);
+    }
+    if (call->head.version >= ISR_WIRE_HOLD) {
+        request[slices++] = sti_slice_borrow(&call->held_owner, sizeof call->held_owner);
+    }
     uint32_t timeout_ms =
         (uint32_t)(isr->conf->replica_lag_max_ms + (is_fetch ? isr->conf->fetch_wait_ms : 0));
     call->fetcher = fetcher;
@@ -322,7 +345,7 @@ static bool call_send(struct isr_fetcher *fetcher, struct isr_call *call, bool i
                                         .service = ISR_SERVICE,
                                         .method = is_fetch ? ISR_FETCH : ISR_STATE,
                                         .request = request,
-                                        .request_count = has_starts ? 2 : 1,
+                                        .request_count = slices,
                                         .done = call_done};
     return isr->peer->call(fetcher->connection, &call->call, NULL) == STI_OK;
 }
@@ -444,6 +467,8 @@ static void job_end(struct isr_job *job, bool failed)
 {
     struct isr_partition *part = job->part;
     struct isr_fetcher *fetcher = job->fetcher;
+    /* This comes first, because the call with the new position also ends the hold of its owner. */
+    (void)atomic_fetch_sub(job->owner_backlog, job->row.bytes);
     pthread_mutex_lock(&part->mu);
     STI_ASSERT(part->busy); /* only one job at a time changes a log */
     part->busy = false;
@@ -545,6 +570,11 @@ static void job_begin(struct isr_job *job)
     int rc = STI_E_UNAVAILABLE;
     bool append = job->row.bytes > 0;
     (void)atomic_fetch_add(&job->fetcher->backlog, job->row.bytes);
+    job->owner_backlog = backlog_of(job->fetcher, part->owner);
+    (void)atomic_fetch_add(job->owner_backlog, job->row.bytes);
+    if (is_owner_full(job->fetcher, part->owner)) {
+        atomic_store(&job->fetcher->full_owner, part->owner);
+    }
     if (append) {
         job->append = (struct sti_replica_append){.struct_size = sizeof job->append,
                                                   .leader_epoch = job->row.leader_epoch,
@@ -727,8 +757,8 @@ static void call_done(struct sti_peer_call *op, int status, const struct sti_err
         fetcher->streaming = bytes >= STREAMING_BYTES;
         list_move_all(&fetcher->changed, &fetcher->after_fetch);
     }
-    if (status == STI_E_INVALID_ARGUMENT) {
-        atomic_store(&fetcher->old_leader, true);
+    if (status == STI_E_INVALID_ARGUMENT && call->head.version > ISR_WIRE_VERSION) {
+        atomic_store(&fetcher->version, (uint16_t)(call->head.version - 1));
     }
     if (!ok) {
         session_lost(fetcher, call->session, status);

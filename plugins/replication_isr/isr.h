@@ -154,6 +154,7 @@ struct isr_call {
     struct isr_head head; /* the request; `rows` follows without padding */
     struct isr_position rows[ISR_ROWS_MAX];
     int64_t log_starts[ISR_ROWS_MAX];
+    uint64_t held_owner;
 };
 
 /* This node as a follower of another node, on one lane. */
@@ -161,13 +162,13 @@ struct isr_fetcher {
     struct isr_node *node;
     pthread_mutex_t mu;
     struct sti_peer_connection *connection; /* NULL: not dialed */
-    char *dialed;            /* the dialed address; only the task isr->connect uses it */
-    bool needed;             /* the connection has been needed at least once */
-    bool closing;            /* the connection is being closed, or waits to be closed */
-    bool connected, ready;   /* ready: connected, and the session is valid */
-    bool timed_out;          /* the last failed call has timed out */
-    bool streaming;          /* the last fetch has returned at least STREAMING_BYTES */
-    _Atomic bool old_leader; /* the leader does not accept ISR_WIRE_STARTS */
+    char *dialed;             /* the dialed address; only the task isr->connect uses it */
+    bool needed;              /* the connection has been needed at least once */
+    bool closing;             /* the connection is being closed, or waits to be closed */
+    bool connected, ready;    /* ready: connected, and the session is valid */
+    bool timed_out;           /* the last failed call has timed out */
+    bool streaming;           /* the last fetch has returned at least STREAMING_BYTES */
+    _Atomic uint16_t version; /* of requests: the highest that the leader has not refused */
     bool sending, send_posted;
     bool processing;          /* a fetch response is being processed; positions wait for its end */
     uint32_t range_calls;     /* threads of range_fetch.c that use the connection */
@@ -180,6 +181,9 @@ struct isr_fetcher {
     struct sti_timer throttle_timer, retry_timer;
     bool throttle_armed, retry_armed;
     uint64_t retry_us, retried_us;
+    _Atomic uint64_t owners[ISR_QUEUES];         /* of owner_backlogs: see owner_slot */
+    _Atomic uint64_t owner_backlogs[ISR_QUEUES]; /* the parts of `backlog` */
+    _Atomic uint64_t full_owner;                 /* the last owner that has filled its share */
 };
 
 /* The replicas of one owner, or of a few, that have urgent updates for a follower. */
@@ -197,7 +201,8 @@ struct isr_responder {
     uint64_t number;                   /* the follower's number for the session */
     uint64_t incarnation;              /* the follower's process */
     struct list updates;               /* the queues that are not empty; they take turns */
-    struct list paused;                /* queues that wait for the timer `pause` */
+    struct list paused;                /* queues that wait for the timer `pause`, and `held` */
+    struct isr_queue *held;            /* the follower has no room for its records; NULL: none */
     struct list watermarks;            /* replicas whose updates are not urgent */
     struct sti_peer_incoming *waiting; /* the parked fetch, answered by deadline_us */
     uint64_t deadline_us;

@@ -7,7 +7,7 @@
  * The owners of topics take turns in `updates`. A new record must still wait until the follower has
  * appended the previous response. So while owners compete, a response has only as many rows as can
  * be handled in one round trip. Fewer would leave both nodes waiting for the network. While
- * the broker pauses an owner, its queue takes no turns.
+ * the broker pauses an owner, or the follower has no room for it, its queue takes no turns.
  *
  * A responder builds one response at a time. It takes replicas from the queues, reads the log for
  * those that want records, and adds their rows until the response is full. A read may complete
@@ -127,10 +127,38 @@ bool isr_was_paused(const struct isr_replica *r)
     return until_us != 0 && sti_now_us(isr->host) < until_us + isr_tick_us(isr);
 }
 
+/* Post a task if a parked fetch can be answered. @locks responder->mu held */
+static void schedule_response(struct isr_responder *responder)
+{
+    STI_ASSERT_LOCKED(&responder->mu);
+    if (responder->waiting != NULL && !responder->responding && !responder->posted &&
+        !list_is_empty(&responder->updates)) {
+        responder->posted = true;
+        isr_post(responder->node->isr, &responder->task);
+    }
+}
+
+/* Hold back the queue of `owner` (0: none), and release the previous one.
+ * @locks responder->mu held */
+static void hold_owner(struct isr_responder *responder, uint64_t owner)
+{
+    STI_ASSERT_LOCKED(&responder->mu);
+    struct isr_queue *previous = responder->held;
+    responder->held =
+        owner != 0 ? &responder->queues[owner_slot(responder->owners, ISR_QUEUES, owner)] : NULL;
+    if (previous != NULL && previous != responder->held && list_is_linked(&previous->turn)) {
+        isr_move_to(&responder->updates, &previous->turn);
+        schedule_response(responder);
+    }
+}
+
 /* Dequeue the next replica with a pending update, and take a reference to its partition. */
 static struct isr_replica *pop_update(struct isr_responder *responder)
 {
     pthread_mutex_lock(&responder->mu);
+    if (responder->held != NULL && list_first(&responder->updates) == &responder->held->turn) {
+        isr_move_to(&responder->paused, &responder->held->turn);
+    }
     struct isr_queue *queue = LIST_OBJECT(list_first(&responder->updates), struct isr_queue, turn);
     struct list *list = &responder->watermarks;
     if (queue != NULL) {
@@ -383,10 +411,7 @@ static void response_send(struct isr_response *resp)
     pthread_mutex_lock(&responder->mu);
     STI_ASSERT(responder->responding);
     responder->responding = false;
-    if (responder->waiting != NULL && !responder->posted && !list_is_empty(&responder->updates)) {
-        responder->posted = true;
-        isr_post(isr, &responder->task);
-    }
+    schedule_response(responder);
     pthread_mutex_unlock(&responder->mu);
     isr_task_ended(isr);
 }
@@ -564,11 +589,11 @@ static void refuse(struct isr *isr, struct sti_peer_incoming *incoming, int stat
     isr->peer->respond(incoming, status, NULL, NULL, 0);
 }
 
-/* Find or start the session of a request.
+/* Find or start the session of a request, and apply its hold.
  * @param left  out: the parked fetch of a replaced session, which the caller refuses
  * @return STI_OK, STI_E_UNAVAILABLE (unknown incarnation), STI_E_CANCELLED (old session) */
 static int session_find(struct isr_responder *responder, const struct isr_head *head,
-                        uint64_t *session, struct sti_peer_incoming **left)
+                        uint64_t held_owner, uint64_t *session, struct sti_peer_incoming **left)
 {
     int rc = STI_OK;
     *left = NULL;
@@ -586,6 +611,9 @@ static int session_find(struct isr_responder *responder, const struct isr_head *
         responder->round_trip_us = UINT64_MAX;
         responder->incarnation = head->incarnation;
         (void)atomic_fetch_add(&responder->session, 1);
+    }
+    if (rc == STI_OK) {
+        hold_owner(responder, held_owner);
     }
     *session = atomic_load(&responder->session);
     pthread_mutex_unlock(&responder->mu);
@@ -644,17 +672,26 @@ static void fetch_park(struct isr_responder *responder, uint64_t session,
 }
 
 /* Read the head of a request, and check its length.
- * @param starts  out: the log starts after the positions; empty if the request has none */
-static bool request_parse(struct cursor *cursor, struct isr_head *head, struct cursor *starts)
+ * @param starts  out: the log starts after the positions; empty if the request has none
+ * @param held_owner  out: 0 if the request has none */
+static bool request_parse(struct cursor *cursor, struct isr_head *head, struct cursor *starts,
+                          uint64_t *held_owner)
 {
+    *held_owner = 0;
     if (!cursor_copy(cursor, head, sizeof *head) || head->lane >= ISR_LANES ||
-        head->count > ISR_ROWS_MAX ||
-        (head->version != ISR_WIRE_VERSION && head->version != ISR_WIRE_STARTS)) {
+        head->count > ISR_ROWS_MAX || head->version < ISR_WIRE_VERSION ||
+        head->version > ISR_WIRE_HOLD) {
         return false;
     }
     *starts = *cursor;
-    return cursor_copy(starts, NULL, head->count * sizeof(struct isr_position)) &&
-           starts->left == (head->version == ISR_WIRE_STARTS ? head->count * sizeof(int64_t) : 0);
+    if (!cursor_copy(starts, NULL, head->count * sizeof(struct isr_position))) {
+        return false;
+    }
+    struct cursor rest = *starts;
+    return (head->version < ISR_WIRE_STARTS ||
+            cursor_copy(&rest, NULL, head->count * sizeof(int64_t))) &&
+           (head->version < ISR_WIRE_HOLD || cursor_copy(&rest, held_owner, sizeof *held_owner)) &&
+           rest.left == 0;
 }
 
 /* Return the next log start of a request, or INT64_MAX if it has none. */
@@ -679,18 +716,18 @@ void isr_handle_request(void *ctx, struct sti_peer_incoming *incoming)
     struct isr_responder *responder;
     struct isr_position position;
     struct isr_head head;
-    uint64_t session = 0;
+    uint64_t session = 0, held_owner;
     if (strcmp(incoming->method, ISR_RANGE) == 0) {
         isr_range_handle(isr, incoming);
         return;
     }
     int rc = node == NULL ? STI_E_NO_MEMORY : STI_OK;
     struct cursor cursor = cursor_of_slices(incoming->request, incoming->request_count), starts;
-    if (!request_parse(&cursor, &head, &starts)) {
+    if (!request_parse(&cursor, &head, &starts, &held_owner)) {
         rc = STI_E_INVALID_ARGUMENT;
     }
-    if (rc != STI_OK || (rc = session_find(responder = &node->responder[head.lane], &head, &session,
-                                           &left)) != STI_OK) {
+    if (rc != STI_OK || (rc = session_find(responder = &node->responder[head.lane], &head,
+                                           held_owner, &session, &left)) != STI_OK) {
         refuse(isr, incoming, rc);
         return;
     }

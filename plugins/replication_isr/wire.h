@@ -17,8 +17,10 @@
  * repeats the id. A row with id 0 only reports the high watermark and the log start.
  *
  * A request with the version ISR_WIRE_STARTS ends with the follower's log start for each position,
- * as int64_t. An older leader refuses it with STI_E_INVALID_ARGUMENT, and the follower then uses
- * ISR_WIRE_VERSION until it reconnects.
+ * as int64_t. With ISR_WIRE_HOLD, a uint64_t follows them: an owner of topics whose records the
+ * leader must hold back until a request names another one, or 0 for none. An older leader refuses a
+ * request with STI_E_INVALID_ARGUMENT. The follower then uses the previous version until it
+ * reconnects.
  *
  * A batch that does not fit into a response is sent in pieces, one for each request of its offset.
  * The row of a piece has the status STI_E_MESSAGE_TOO_LARGE, so an older follower ignores its
@@ -38,7 +40,8 @@
 #define ISR_STATE   "state"
 #define ISR_RANGE   "part"
 
-enum { ISR_WIRE_VERSION = 1, ISR_WIRE_STARTS = 2, ISR_ROWS_MAX = 1024 /* in one message */ };
+enum { ISR_WIRE_VERSION = 1, ISR_WIRE_STARTS = 2, ISR_WIRE_HOLD = 3 };
+enum { ISR_ROWS_MAX = 1024 }; /* in one message */
 
 #define ISR_VALIDATE 0x1u
 

@@ -87,15 +87,17 @@ static void test_small_answers(void **state)
     finish(w);
 }
 
-/* Two followers whose disks do not keep up stop fetching, however many partitions have records. */
+/* Two followers whose disks do not keep up stop fetching, however many partitions have records.
+ * Two owners are needed to fill the backlog. */
 static void test_a_slow_disk_limits_fetches(void **state)
 {
-    enum { PARTITIONS = 120, RESPONSE = 65536 };
+    enum { PARTITIONS = 180, RESPONSE = 65536 };
     (void)state;
     const char *const options[] = {"fetch_bytes", "65536", NULL};
-    struct world *w = start_with((struct world_conf){.options = options, .partitions = PARTITIONS});
+    struct world *w = start_with((struct world_conf){
+        .options = options, .partitions = PARTITIONS, .second_topic = PARTITIONS / 2});
     world_run(w, SECOND);
-    w->holds_appends = true;
+    w->holds_appends = PARTITIONS;
     for (int i = 0; i < PARTITIONS; i += 3) {
         assert_true(world_produce(w, 0, i, RESPONSE / ENTRY) > 0);
     }
@@ -103,6 +105,36 @@ static void test_a_slow_disk_limits_fetches(void **state)
     assert_in_range(w->held_bytes, 2 * 16 * RESPONSE, 2 * 17 * RESPONSE + 2 * ENTRY);
     world_release_appends(w);
     world_run(w, 500 * MS);
+    assert_int_equal(committed(w, PARTITIONS - 3), RESPONSE / ENTRY);
+    assert_int_equal(w->isr_changes, 0);
+    finish(w);
+}
+
+/* An owner whose appends wait on the followers gets half of their backlog. The fetches for another
+ * owner continue. The first one resumes when it has room, and does not wait for a parked fetch. */
+static void test_a_slow_owner_does_not_stop_fetches(void **state)
+{
+    enum { PARTITIONS = 120, RESPONSE = 65536 };
+    (void)state;
+    const char *const options[] = {"fetch_bytes", "65536", NULL};
+    struct world *w = start_with((struct world_conf){
+        .options = options, .partitions = PARTITIONS + 1, .second_topic = PARTITIONS});
+    world_run(w, SECOND);
+    w->holds_appends = PARTITIONS;
+    for (int i = 0; i < PARTITIONS; i += 3) {
+        assert_true(world_produce(w, 0, i, RESPONSE / ENTRY) > 0);
+    }
+    uint64_t messages = world_messages(w);
+    world_run(w, SECOND);
+    assert_in_range(world_messages(w) - messages, 0, 200); /* no loop of empty responses */
+    for (int round = 1; round <= 3; round++) {
+        assert_int_equal(world_produce(w, 0, PARTITIONS, 1), round);
+        world_run(w, 20 * MS);
+        assert_int_equal(committed(w, PARTITIONS), round);
+    }
+    assert_in_range(w->held_bytes, 2 * 8 * RESPONSE, 2 * 9 * RESPONSE + 2 * ENTRY);
+    world_release_appends(w);
+    world_run(w, 200 * MS);
     assert_int_equal(committed(w, PARTITIONS - 3), RESPONSE / ENTRY);
     assert_int_equal(w->isr_changes, 0);
     finish(w);
@@ -660,6 +692,7 @@ int main(void)
         cmocka_unit_test(test_durable_ends),
         cmocka_unit_test(test_small_answers),
         cmocka_unit_test(test_a_slow_disk_limits_fetches),
+        cmocka_unit_test(test_a_slow_owner_does_not_stop_fetches),
         cmocka_unit_test(test_one_batch_in_pieces_at_a_time),
         cmocka_unit_test(test_owners_take_turns),
         cmocka_unit_test(test_a_paused_owner_waits),

@@ -69,7 +69,7 @@ struct world {
     struct process *processes[WORLD_NODES_MAX];
     uint64_t incarnations[WORLD_NODES_MAX];
     uint64_t paused_until_us; /* the broker pauses the owner of the first topic */
-    bool holds_appends;       /* of followers, until world_release_appends */
+    int holds_appends; /* of followers, in the partitions below this one; see world_release_appends */
     struct job *held;
     uint64_t held_bytes;
     bool up[WORLD_NODES_MAX];

@@ -187,7 +187,7 @@ static void job_post(struct replica *r, void (*run)(struct sti_task *task), stru
     job->replica = r;
     if (what.read != NULL) {
         host->post(host->ctx, &job->task);
-    } else if (what.append != NULL && w->holds_appends) {
+    } else if (what.append != NULL && r->partition < w->holds_appends) {
         job->next = w->held;
         w->held = job;
         w->held_bytes += sti_slices_len(what.append->slices, what.append->slice_count);
@@ -198,7 +198,7 @@ static void job_post(struct replica *r, void (*run)(struct sti_task *task), stru
 
 void world_release_appends(struct world *w)
 {
-    w->holds_appends = false;
+    w->holds_appends = 0;
     w->held_bytes = 0;
     while (w->held != NULL) {
         struct job *job = w->held;
