@@ -356,9 +356,7 @@ static struct grp_view *view_of(struct grp_shard *shard, const struct sti_reques
         brk_managed_auth(shard->broker) == NULL) {
         return NULL;
     }
-    const struct cat_image *image = cat_get(shard->broker->catalog);
-    uint64_t version = image->access == NULL ? 0 : image->access->version;
-    cat_unref(image);
+    uint64_t version = grp_rules_version(shard->broker);
     uint64_t now = sti_now_us(shard->broker->host);
     struct grp_view *view = shard->views;
     bool found = false;

@@ -81,7 +81,7 @@ struct grp_subscription {
     struct grp_names missing;             /* the names that had no topic */
     bool searches;                        /* it has a pattern or a regular expression */
     char prefix[GRP_PREFIX_SIZE];         /* see grp_common_prefix */
-    uint64_t searched_index, searched_us; /* when all topics were last matched */
+    uint64_t searched_rules, searched_us; /* at the last search of all topics: grp_rules_version */
     struct grp_search search;
     uint32_t match_count, match_capacity;
     struct grp_topic **matches; /* the matching topics, sorted by name */

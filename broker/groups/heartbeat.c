@@ -12,8 +12,6 @@
 #include <string.h>
 #include <sys/param.h>
 
-#include "broker/users/users.h"
-
 enum {
     WAIT_US = 5000000,   /* longest wait for the write */
     SEARCH_US = 10000000 /* shortest time between searches for topics with changed permissions */
@@ -270,14 +268,8 @@ static void search_again(const struct beat *beat, uint64_t now)
 {
     struct grp_subscription *s = beat->member->subscription;
     struct broker *broker = beat->shard->broker;
-    if (!broker->limits->has_auth || grp_regex_of(s) == NULL || now <= s->searched_us + SEARCH_US) {
-        return;
-    }
-    const struct cat_image *image = cat_get(broker->catalog);
-    bool is_managed = brk_managed_auth(broker) != NULL && image->access != NULL;
-    bool has_changed = !is_managed || image->access->version > s->searched_index;
-    cat_unref(image);
-    if (has_changed && s->searched_index < s->checked_index) {
+    if (broker->limits->has_auth && grp_regex_of(s) != NULL && s->checked_index != 0 &&
+        now > s->searched_us + SEARCH_US && s->searched_rules != grp_rules_version(broker)) {
         s->checked_index = 0;
         beat->group->stale = true;
     }

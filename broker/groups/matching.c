@@ -4,8 +4,21 @@
 
 #include <sys/param.h>
 
+#include "broker/users/users.h"
+
 /* The work of matching, in steps of a pattern: to visit a topic, and to find one by name. */
 enum { VISIT_STEPS = 8, FIND_STEPS = 64 };
+
+uint64_t grp_rules_version(struct broker *broker)
+{
+    if (brk_managed_auth(broker) != NULL) {
+        return atomic_load(&broker->users->loaded);
+    }
+    const struct cat_image *image = cat_get(broker->catalog);
+    uint64_t index = image->index;
+    cat_unref(image);
+    return index;
+}
 
 static int add_match(struct grp_group *group, const struct grp_member *member,
                      const struct cat_topic *cat, struct sti_err *err)
@@ -104,7 +117,7 @@ static void search_begin(struct grp_shard *shard, struct grp_group *group,
     /* Permissions may have been withdrawn. */
     if (grp_regex_of(s) != NULL && s->checked_index == 0) {
         s->match_count = 0;
-        s->searched_index = image->index;
+        s->searched_rules = grp_rules_version(shard->broker);
         s->searched_us = sti_now_us(shard->broker->host);
     }
 }

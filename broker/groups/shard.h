@@ -332,6 +332,9 @@ void grp_call_end(struct sti_group_call *call, int status, int32_t leader,
 
 /* ---- matching.c ---- */
 
+/* A number that changes after permissions have changed. If the cluster does not manage the rules,
+ * that is not known, and each change of the metadata counts. @thread any */
+uint64_t grp_rules_version(struct broker *broker);
 /* Update the matches of a member's subscription, and charge them to its owner. Nothing is compared
  * unless a topic is new.
  * @return STI_OK, STI_E_RESOURCE_EXHAUSTED, STI_E_CONFIG (a slow regular expression);

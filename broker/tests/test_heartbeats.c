@@ -4,6 +4,7 @@
 
 #include "broker/groups/regex.h"
 #include "broker/groups/shard.h"
+#include "broker/users/users.h"
 #include "group_fixture.h"
 
 enum { SESSION_US = 10000000 };
@@ -199,6 +200,43 @@ static void a_search_in_slices_finds_all_topics_while_they_change(void **state)
     reader_await(fix, &r, TOPICS + 1);
 }
 
+static int allow_topics_if(void *self, const struct sti_request *request, int operation,
+                           int resource, const char *name, struct sti_err *err)
+{
+    (void)request, (void)operation, (void)name, (void)err;
+    return resource != STI_RESOURCE_TOPIC || *(bool *)self ? STI_OK : STI_E_PERMISSION_DENIED;
+}
+
+/* The metadata has new rules before the plugin does. A search in between must not be the last one. */
+static void a_search_is_repeated_when_the_plugin_has_loaded_new_rules(void **state)
+{
+    static const struct sti_auth guard = {
+        .iface = {.struct_size = sizeof guard, .minor = 3, .caps = STI_AUTH_MANAGED},
+        .authorize = allow_topics_if};
+    static bool allowed;
+    struct sti_group_heartbeat any = {.struct_size = sizeof any, .regex = ".*"};
+    struct fixture *fix = *state;
+    struct broker *broker = fix->self;
+    struct reader r;
+    assert_int_equal(fix_create(fix, "u", 1, NULL, NULL), STI_OK);
+    kafka_init(&r, "k");
+    r.call.session_timeout_ms = 300000;
+    assert_int_equal(reader_poll(fix, &r), STI_OK);
+    broker->limits->auth.vtable = &guard.iface;
+    broker->limits->auth.self = &allowed;
+    broker->limits->has_auth = true;
+    r.call.heartbeat = &any;
+    r.call.topics = NULL;
+    r.call.topic_count = 0;
+    assert_int_equal(reader_poll(fix, &r), STI_OK);
+    allowed = true;
+    virtual_host_run(vh, SESSION_US + TICK_US);
+    assert_int_equal(reader_poll(fix, &r), STI_OK);
+    assert_null(grp_find_topic(grp_find(&broker->groups->shards['g' % 2]->groups, "g"), "u"));
+    atomic_store(&broker->users->loaded, 1);
+    reader_await(fix, &r, 1);
+}
+
 /* @return 1 if it matches, 0 if not, or an error */
 static int match(const char *text, const char *name)
 {
@@ -318,6 +356,7 @@ int main(void)
         TEST(heartbeats_with_a_regular_expression_have_a_rate),
         TEST(repeated_pauses_of_the_node_do_not_keep_a_dead_member),
         TEST(a_search_in_slices_finds_all_topics_while_they_change),
+        TEST(a_search_is_repeated_when_the_plugin_has_loaded_new_rules),
         TEST(a_deletion_of_offsets_waits_for_new_topics),
         cmocka_unit_test(the_prefix_of_an_expression_starts_all_its_matches),
         cmocka_unit_test(regular_expressions_match_whole_names),

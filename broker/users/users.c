@@ -371,7 +371,7 @@ int brk_users_load(struct broker *broker, struct sti_err *err)
         atomic_exchange(&broker->users->upgrade_due, false)) {
         (void)enqueue(broker, &broker->users->upgrade, 0, NULL);
     }
-    if (now == NULL || now->version == broker->users->loaded) {
+    if (now == NULL || now->version == atomic_load(&broker->users->loaded)) {
         return STI_OK;
     }
     uint32_t own = brk_quotas_count(now);
@@ -383,12 +383,14 @@ int brk_users_load(struct broker *broker, struct sti_err *err)
         broker->host->health(broker->host->ctx, "users_ignored", STI_HEALTH_ADVICE, open);
         sti_log(broker->host, STI_LOG_WARN, "users_ignored", open);
     }
-    broker->users->loaded = now->version;
     sti_err_clear(err);
     int rc = brk_quotas_load(broker, now, err);
-    return rc != STI_OK || auth == NULL ? rc
-                                        : auth->load(broker->limits->auth.self, now->version,
-                                                     now->entries + own, now->count - own, err);
+    if (rc == STI_OK && auth != NULL) {
+        rc = auth->load(broker->limits->auth.self, now->version, now->entries + own,
+                        now->count - own, err);
+    }
+    atomic_store(&broker->users->loaded, now->version);
+    return rc;
 }
 
 static void on_bootstrapped(struct sti_access *call)

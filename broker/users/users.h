@@ -52,7 +52,8 @@ struct brk_found {
 
 struct brk_users {
     struct brk_logins logins;
-    uint64_t loaded;     /* the version of the entries in the plugin. @thread state machine */
+    /* The version of the entries in the plugin. They get there after their image is published. */
+    _Atomic uint64_t loaded;
     bool warned;         /* that users and rules are ignored. @thread state machine */
     uint32_t transports; /* transports that have not called `offer` yet. @thread main */
     uint32_t offers;     /* STI_OFFERS_* of the transports so far. @thread main */
