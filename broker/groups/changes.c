@@ -5,6 +5,7 @@
  * its patterns. Each comparison walks the shorter list, and searches the longer one.
  *
  * A wrong "yes" only causes a refresh. So it is the answer whenever something is not known.
+ * A client can notice a refresh. So missing names and prefixes cover only what it may describe.
  */
 #include "broker/groups/shard.h"
 

@@ -261,7 +261,7 @@ void grp_classic_end_cancelled(struct grp_shard *shard, struct grp_group *group,
 /* Read the name of a topic, and add the topic to the group if the member's owner has room for it.
  * `request` must be allowed to describe the topic, or the group would reveal that it exists.
  * That is checked first: a member can repeat a name thousands of times, and measure the time.
- * @return NULL if the group does not have it; the name is then noted as missing */
+ * @return NULL if the group does not have it; an allowed name is then noted as missing */
 static struct grp_topic *read_topic(struct broker *broker, struct grp_group *group,
                                     const struct grp_member *member,
                                     const struct sti_request *request,
@@ -273,15 +273,13 @@ static struct grp_topic *read_topic(struct broker *broker, struct grp_group *gro
     if (in->failed || name[0] == '\0') {
         return NULL;
     }
-    const struct cat_topic *cat =
-        brk_is_authorized(broker, request, STI_OP_DESCRIBE, STI_RESOURCE_TOPIC, name)
-            ? cat_find(image, name)
-            : NULL;
+    bool allowed = brk_is_authorized(broker, request, STI_OP_DESCRIBE, STI_RESOURCE_TOPIC, name);
+    const struct cat_topic *cat = allowed ? cat_find(image, name) : NULL;
     struct grp_topic *topic =
         cat != NULL && grp_topic_check(group, name, cat->partition_count, payer, NULL) == STI_OK
             ? grp_topic_put(group, name, cat->id, cat->partition_count, payer)
             : grp_find_topic(group, name);
-    if (topic == NULL) {
+    if (topic == NULL && allowed) {
         grp_names_add(&member->classic->missing, name);
     }
     return topic;

@@ -107,8 +107,15 @@ static int match_names(struct grp_shard *shard, struct grp_group *group,
 }
 
 static void search_begin(struct grp_shard *shard, struct grp_group *group,
-                         struct grp_subscription *s, const struct cat_image *image)
+                         const struct grp_member *member, const struct cat_image *image)
 {
+    struct grp_subscription *s = member->subscription;
+    const struct sti_request request = grp_member_request(member);
+    /* A client can notice a refresh, so the name of a hidden topic must not decide about it. */
+    if (s->prefix[0] != '\0' && !brk_is_authorized(shard->broker, &request, STI_OP_DESCRIBE,
+                                                   STI_RESOURCE_TOPIC_PREFIX, s->prefix)) {
+        s->prefix[0] = '\0';
+    }
     s->search = (struct grp_search){.began_index = image->index, .since_index = s->checked_index};
     if (s->checked_index == 0) {
         s->named_index = 0;
@@ -140,7 +147,7 @@ static int find_matches(struct grp_shard *shard, struct grp_group *group,
         return STI_E_THROTTLED;
     }
     if (s->search.began_index == 0 || s->search.since_index != s->checked_index) {
-        search_begin(shard, group, s, image);
+        search_begin(shard, group, member, image);
     }
     bool has_names = s->named_index != 0 && s->named_index >= group->created_index;
     int rc = has_names ? STI_OK : match_names(shard, group, member, image, err);

@@ -237,6 +237,38 @@ static void a_search_is_repeated_when_the_plugin_has_loaded_new_rules(void **sta
     reader_await(fix, &r, 1);
 }
 
+static int allow_no_prefix(void *self, const struct sti_request *request, int operation,
+                           int resource, const char *name, struct sti_err *err)
+{
+    (void)self, (void)request, (void)operation, (void)name, (void)err;
+    return resource == STI_RESOURCE_TOPIC_PREFIX ? STI_E_PERMISSION_DENIED : STI_OK;
+}
+
+/* Otherwise a member could guess the start of a new name, and see whether its group is refreshed. */
+static void a_prefix_with_hidden_topics_does_not_filter_new_topics(void **state)
+{
+    static const struct sti_auth guard = {.iface = {.struct_size = sizeof guard, .minor = 3},
+                                          .authorize = allow_no_prefix};
+    struct sti_group_heartbeat beat = {.struct_size = sizeof beat, .regex = "merger.*"};
+    struct fixture *fix = *state;
+    struct broker *broker = fix->self;
+    struct reader r;
+    kafka_init(&r, "k");
+    assert_int_equal(reader_poll(fix, &r), STI_OK);
+    const struct grp_group *group = grp_find(&broker->groups->shards['g' % 2]->groups, "g");
+    r.call.heartbeat = &beat;
+    r.call.topics = NULL;
+    r.call.topic_count = 0;
+    assert_int_equal(reader_poll(fix, &r), STI_OK);
+    assert_string_equal(group->members[0]->subscription->prefix, "merge");
+    broker->limits->auth.vtable = &guard.iface;
+    broker->limits->has_auth = true;
+    beat.regex = "payroll.*";
+    assert_int_equal(reader_poll(fix, &r), STI_OK);
+    virtual_host_run(vh, TICK_US);
+    assert_string_equal(group->members[0]->subscription->prefix, "");
+}
+
 /* @return 1 if it matches, 0 if not, or an error */
 static int match(const char *text, const char *name)
 {
@@ -357,6 +389,7 @@ int main(void)
         TEST(repeated_pauses_of_the_node_do_not_keep_a_dead_member),
         TEST(a_search_in_slices_finds_all_topics_while_they_change),
         TEST(a_search_is_repeated_when_the_plugin_has_loaded_new_rules),
+        TEST(a_prefix_with_hidden_topics_does_not_filter_new_topics),
         TEST(a_deletion_of_offsets_waits_for_new_topics),
         cmocka_unit_test(the_prefix_of_an_expression_starts_all_its_matches),
         cmocka_unit_test(regular_expressions_match_whole_names),
