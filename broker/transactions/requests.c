@@ -87,8 +87,8 @@ static void listing_next(struct sti_task *task)
     const struct cat_topic *topic = cat_find(image, CAT_TRANSACTIONS_TOPIC);
     int32_t index = request->index + (request->listing.bucket == 0);
     int32_t count = topic == NULL || request->err.code != STI_OK ? 0 : topic->partition_count;
-    STI_ASSERT(index >= 0);
-    while (index < count && topic->partitions[index].leader != broker->host->node->node_id) {
+    while (topic != NULL && index < count &&
+           topic->partitions[index].leader != broker->host->node->node_id) {
         index++;
     }
     cat_unref(image);
