@@ -515,7 +515,7 @@ static void test_an_append_without_a_thread_hangs_only_if_all_do(void **state)
 /* Wait for the tasks that were posted. @return true if one has reported progress since the last call */
 static bool has_progressed(struct fixture *fix, struct brk_partition *part)
 {
-    test_host_settle(fix->th, NULL);
+    test_host_settle(fix->th, &part->strand);
     return atomic_exchange(&part->broker->partitions->progressed, false);
 }
 
