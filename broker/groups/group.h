@@ -102,7 +102,8 @@ struct grp_member {
     struct grp_subscription *subscription;
     struct grp_classic_member *classic; /* in a classic group, in the place of `subscription` */
     uint64_t session_due_us;            /* deadline for the next poll */
-    uint64_t excused_us;                /* `session_due_us` after the last pause of the process */
+    uint64_t allowed_rules; /* grp_rules_version with which its topics were last allowed */
+    uint64_t excused_us;    /* `session_due_us` after the last pause of the process */
     uint64_t revoke_due_us; /* deadline for releasing revoked partitions, or GRP_NEVER */
     char *id, *instance_id, *client_id, *host;
     struct grp_charge charge;
@@ -194,10 +195,11 @@ struct grp_group {
     int64_t active_ms; /* wall-clock time of the last commit, or when the last member left */
     /* The shard manages the following fields. */
     struct grp_group *sent_next;
-    bool dirty;              /* the group must be reconciled, and any change stored */
-    bool queued;             /* a task of grp_refresh_later waits */
-    bool behind;             /* the last grp_refresh has left work for such a task */
-    bool following;          /* that work, or the task, is only due to changes of topics */
+    bool dirty;     /* the group must be reconciled, and any change stored */
+    bool queued;    /* a task of grp_refresh_later waits */
+    bool starting;  /* topics wait for a lookup of start offsets, because others are running */
+    bool behind;    /* the last grp_refresh has left work for such a task */
+    bool following; /* that work, or the task, is only due to changes of topics */
     uint64_t refresh_serial; /* shard->refresh_serial after its last complete refresh */
     uint64_t created_index;  /* subscriptions are matched with the topics up to this index */
     char *cause;             /* principal, client ID and peer that pay for the rebalance, or NULL */

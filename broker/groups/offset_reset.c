@@ -73,6 +73,9 @@ static void init_stored(struct sti_group_call *call)
         grp_charge_cause(query->shard->broker, group,
                          query->count * grp_offset_len(group->name, topic->name));
         grp_mark_dirty(query->shard, group);
+        if (group->starting) { /* the next round can be late, because other clients delay it */
+            grp_refresh_later(query->shard, group, "");
+        }
     }
     grp_query_free(query);
 }
@@ -221,6 +224,7 @@ bool grp_init_offsets(struct grp_shard *shard, struct grp_group *group,
                       const struct cat_image *image)
 {
     uint32_t left = mark_unstarted(group, image);
+    group->starting = false;
     for (uint32_t i = 0; left > 0 && i < group->member_count; i++) {
         const struct grp_member *member = group->members[i];
         const struct grp_subscription *s = member->subscription;
@@ -235,6 +239,7 @@ bool grp_init_offsets(struct grp_shard *shard, struct grp_group *group,
             }
             if (!start_topic(shard, group, topic, member,
                              cat_created_index(cat_find(image, topic->name)))) {
+                group->starting = true;
                 return true;
             }
             topic->matched = false;

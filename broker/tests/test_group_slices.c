@@ -151,6 +151,26 @@ static void a_topic_created_before_the_first_refresh_is_read_from_its_start(void
     assert_int_equal(grp_find_topic(group, "u")->start_count, 0);
 }
 
+static void lookups_of_start_offsets_do_not_wait_for_rounds(void **state)
+{
+    enum { MANY = 300 }; /* more than a client may look up at once */
+    struct fixture *fix = *state;
+    struct reader r;
+    char name[16];
+    for (int i = 0; i < MANY; i++) {
+        snprintf(name, sizeof name, "t%d", i);
+        assert_int_equal(fix_create(fix, name, 1, NULL, NULL), STI_OK);
+    }
+    reader_init(&r, "g", "u");
+    assert_int_equal(reader_poll(fix, &r), STI_OK);
+    virtual_host_run(vh, TICK_US);
+    shard_of_g(fix)->round_us = GRP_NEVER;
+    reader_init(&r, "g", "t*");
+    assert_int_equal(reader_poll(fix, &r), STI_OK);
+    virtual_host_run(vh, TICK_US);
+    assert_int_equal(started(grp_find(&shard_of_g(fix)->groups, "g")), MANY);
+}
+
 /* Refresh "g" on a node whose coordinators have the longest rest ahead. */
 static void refresh_busily(struct sti_task *task)
 {
@@ -215,6 +235,7 @@ int main(void)
         TEST(new_and_deleted_topics_take_the_time_of_the_groups_client),
         TEST(a_topic_created_before_the_first_refresh_is_read_from_its_start),
         TEST(only_changes_of_its_own_topics_refresh_a_group),
+        TEST(lookups_of_start_offsets_do_not_wait_for_rounds),
         TEST(a_busy_group_does_not_keep_others_from_new_topics),
         TEST(a_tick_removes_only_some_of_many_members)};
     return cmocka_run_group_tests(tests, NULL, NULL);
