@@ -165,6 +165,31 @@ static int find_matches(struct grp_shard *shard, struct grp_group *group,
     return rc;
 }
 
+bool grp_may_keep_topics(struct grp_shard *shard, const struct grp_group *group,
+                         struct grp_member *member)
+{
+    const struct grp_subscription *s = member->subscription;
+    uint64_t rules = grp_rules_version(shard->broker);
+    if (group->classic != NULL || member->allowed_rules == rules ||
+        !grp_may_spend(shard, group, &member->charge)) {
+        return true;
+    }
+    const struct sti_request request = grp_member_request(member);
+    int operation = member->kafka ? STI_OP_DESCRIBE : STI_OP_READ; /* as when it joined */
+    bool allowed = true;
+    for (uint32_t i = 0; allowed && i < s->topic_count; i++) {
+        char name[STI_TOPIC_NAME_MAX + 1];
+        int len = (int)strcspn(s->topics[i], "*?");
+        int resource = s->topics[i][len] == '\0' ? STI_RESOURCE_TOPIC : STI_RESOURCE_TOPIC_PREFIX;
+        (void)snprintf(name, sizeof name, "%.*s", len, s->topics[i]);
+        allowed = name[0] == GRP_REGEX_MARK ||
+                  brk_is_authorized(shard->broker, &request, operation, resource, name);
+    }
+    grp_spend(shard, &member->charge, (uint64_t)s->topic_count * FIND_STEPS + s->len);
+    member->allowed_rules = allowed ? rules : member->allowed_rules;
+    return allowed;
+}
+
 int grp_match_topics(struct grp_shard *shard, struct grp_group *group, struct grp_member *member,
                      const struct cat_image *image, struct sti_err *err)
 {

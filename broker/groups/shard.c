@@ -426,6 +426,13 @@ static const struct sti_err *wait_error(const struct grp_shard *shard,
     return waits && shard->failure.code != STI_OK ? &shard->failure : NULL;
 }
 
+static bool may_read_group(struct broker *broker, const struct grp_group *group,
+                           const struct grp_member *member)
+{
+    const struct sti_request request = grp_member_request(member);
+    return brk_is_authorized(broker, &request, STI_OP_READ, STI_RESOURCE_GROUP, group->name);
+}
+
 void grp_evict_denied(struct grp_shard *shard, struct grp_group *group)
 {
     struct broker *broker = shard->broker;
@@ -436,21 +443,26 @@ void grp_evict_denied(struct grp_shard *shard, struct grp_group *group)
     }
     for (uint32_t i = 0; i < group->member_count; i++) {
         struct grp_member *member = group->members[i];
-        if (member->charge.account == allowed || grp_owner(&member->charge)[0] == '\0') {
+        struct sti_err err;
+        if (grp_owner(&member->charge)[0] == '\0') {
             continue;
         }
-        const struct sti_request request = grp_member_request(member);
-        if (brk_is_authorized(broker, &request, STI_OP_READ, STI_RESOURCE_GROUP, group->name)) {
+        if (member->charge.account != allowed && may_read_group(broker, group, member)) {
             allowed = member->charge.account;
+        }
+        bool may_read = member->charge.account == allowed;
+        if (may_read && grp_may_keep_topics(shard, group, member)) {
             continue;
         }
         if (member->poll != NULL) {
-            struct sti_err err;
-            sti_err_set(&err, STI_E_PERMISSION_DENIED, "%.60s may not read group %.120s",
-                        request.principal, group->name);
+            sti_err_set(&err, STI_E_PERMISSION_DENIED, "%.60s may not read %sgroup %.120s",
+                        grp_member_request(member).principal, may_read ? "its topics in " : "",
+                        group->name);
             grp_poll_end(shard, member, STI_E_PERMISSION_DENIED, &err);
         }
-        grp_evict(shard, group, member, "the user was deleted, or may no longer read the group");
+        grp_evict(shard, group, member,
+                  may_read ? "the user may no longer use a topic of its subscription"
+                           : "the user was deleted, or may no longer read the group");
         i--;
     }
 }

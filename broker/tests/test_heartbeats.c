@@ -237,6 +237,39 @@ static void a_search_is_repeated_when_the_plugin_has_loaded_new_rules(void **sta
     reader_await(fix, &r, 1);
 }
 
+/* Its epoch would otherwise reveal when a hidden topic is created. */
+static void a_member_is_removed_when_new_rules_hide_its_topic(void **state)
+{
+    static const struct sti_auth guard = {
+        .iface = {.struct_size = sizeof guard, .minor = 3, .caps = STI_AUTH_MANAGED},
+        .authorize = allow_topics_if};
+    static const struct sti_request eve = {.struct_size = sizeof eve,
+                                           .principal = "User:eve",
+                                           .client_id = "",
+                                           .peer = "127.0.0.1:1",
+                                           .listener = "",
+                                           .trace_id = ""};
+    static bool allowed = true;
+    struct fixture *fix = *state;
+    struct broker *broker = fix->self;
+    struct reader r;
+    kafka_init(&r, "k");
+    r.call.request = &eve;
+    assert_int_equal(reader_poll(fix, &r), STI_OK);
+    const struct grp_group *group = grp_find(&broker->groups->shards['g' % 2]->groups, "g");
+    broker->limits->auth.vtable = &guard.iface;
+    broker->limits->auth.self = &allowed;
+    broker->limits->has_auth = true;
+    atomic_store(&broker->users->loaded, 1);
+    virtual_host_run(vh, 2 * TICK_US);
+    assert_int_equal(group->member_count, 1);
+    allowed = false;
+    atomic_store(&broker->users->loaded, 2);
+    virtual_host_run(vh, 2 * TICK_US);
+    group = grp_find(&broker->groups->shards['g' % 2]->groups, "g");
+    assert_true(group == NULL || group->member_count == 0);
+}
+
 static int allow_no_prefix(void *self, const struct sti_request *request, int operation,
                            int resource, const char *name, struct sti_err *err)
 {
@@ -389,6 +422,7 @@ int main(void)
         TEST(repeated_pauses_of_the_node_do_not_keep_a_dead_member),
         TEST(a_search_in_slices_finds_all_topics_while_they_change),
         TEST(a_search_is_repeated_when_the_plugin_has_loaded_new_rules),
+        TEST(a_member_is_removed_when_new_rules_hide_its_topic),
         TEST(a_prefix_with_hidden_topics_does_not_filter_new_topics),
         TEST(a_deletion_of_offsets_waits_for_new_topics),
         cmocka_unit_test(the_prefix_of_an_expression_starts_all_its_matches),
