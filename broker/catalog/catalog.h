@@ -106,7 +106,8 @@ struct cat_alter {
     /* The verdict is STI_E_STALE_EPOCH unless cat_setting still gives these values. */
     const struct cat_setting *expected;
     uint32_t expected_count;
-    int32_t paid_partitions; /* also if the topic has more partitions than this; 0: no limit */
+    /* The verdict is also STI_E_STALE_EPOCH if the topic has more partitions. 0: no limit. */
+    int32_t paid_partitions;
     struct cat_limits limits;
 };
 

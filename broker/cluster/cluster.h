@@ -174,7 +174,7 @@ struct brk_cluster {
         struct brk_proposal proposal; /* the command in flight while `busy` */
         _Atomic bool busy;
         uint64_t balance_us;   /* when to elect preferred leaders again. @thread ticker */
-        uint32_t balance_rows; /* the elections that remain of this round. @thread ticker */
+        uint32_t balance_rows; /* the elections left in this round. @thread ticker */
     } maintenance;             /* maintenance.c */
 };
 

@@ -4,8 +4,8 @@
  * round once, and each group compares that list with its topics, its missing names and the start of
  * its patterns. Each comparison walks the shorter list, and searches the longer one.
  *
- * A wrong "yes" only causes a refresh. So it is the answer whenever something is not known.
- * A client can notice a refresh. So missing names and prefixes cover only what it may describe.
+ * An unnecessary refresh is harmless, so a group is refreshed whenever the list may be incomplete.
+ * A client can notice a refresh, so missing names and prefixes cover only topics it may describe.
  */
 #include "broker/groups/shard.h"
 

@@ -260,7 +260,7 @@ void grp_classic_end_cancelled(struct grp_shard *shard, struct grp_group *group,
 
 /* Read the name of a topic, and add the topic to the group if the member's owner has room for it.
  * `request` must be allowed to describe the topic, or the group would reveal that it exists.
- * That is checked first: a member can repeat a name thousands of times, and measure the time.
+ * That is checked before the lookup, whose time would reveal the topic if a member repeats its name.
  * @return NULL if the group does not have it; an allowed name is then noted as missing */
 static struct grp_topic *read_topic(struct broker *broker, struct grp_group *group,
                                     const struct grp_member *member,

@@ -81,7 +81,7 @@ struct grp_subscription {
     struct grp_names missing;             /* the names that had no topic */
     bool searches;                        /* it has a pattern or a regular expression */
     char prefix[GRP_PREFIX_SIZE];         /* see grp_common_prefix */
-    uint64_t searched_rules, searched_us; /* at the last search of all topics: grp_rules_version */
+    uint64_t searched_rules, searched_us; /* grp_rules_version and time of the last full search */
     struct grp_search search;
     uint32_t match_count, match_capacity;
     struct grp_topic **matches; /* the matching topics, sorted by name */
@@ -157,7 +157,7 @@ struct grp_topic {
     int32_t count;
     uint32_t index;  /* position in the input of the assignment plugin */
     bool subscribed; /* at least one member subscribes to the topic */
-    bool matched;    /* a temporary mark: each user sets it in all topics first */
+    bool matched;    /* a temporary mark: a function sets it in all topics before reading it */
     bool ready;      /* the start offsets are known, so partitions may be assigned */
     /* The query whose start offsets are being looked up or stored, or NULL. */
     const struct grp_offset_query *start_query;
@@ -198,8 +198,8 @@ struct grp_group {
     bool dirty;     /* the group must be reconciled, and any change stored */
     bool queued;    /* a task of grp_refresh_later waits */
     bool starting;  /* topics wait for a lookup of start offsets, because others are running */
-    bool behind;    /* the last grp_refresh has left work for such a task */
-    bool following; /* that work, or the task, is only due to changes of topics */
+    bool behind;    /* the last grp_refresh has left work for a later task */
+    bool following; /* only changes of topics have caused the pending refresh */
     uint64_t refresh_serial; /* shard->refresh_serial after its last complete refresh */
     uint64_t created_index;  /* subscriptions are matched with the topics up to this index */
     char *cause;             /* principal, client ID and peer that pay for the rebalance, or NULL */
@@ -208,9 +208,9 @@ struct grp_group {
     uint64_t rebalance_start_us; /* 0: no rebalance is in progress */
     bool deleting;               /* the tombstone of the group is queued or being written */
     /* writer.c */
-    struct list_node turn; /* in shard->backlog, while it is dirty or has calls */
-    uint64_t payer;        /* of the time for its writes: the last client that has caused one */
-    struct list_node committing;              /* in shard->committing, while it has calls */
+    struct list_node turn;       /* in shard->backlog, while it is dirty or has calls */
+    uint64_t payer;              /* the last client that caused a write; it pays for the time */
+    struct list_node committing; /* in shard->committing, while it has calls */
     struct sti_group_call *calls, *last_call; /* commits and deletions that wait for a batch */
     struct sti_group_call *cleared; /* the last of them that waits for no change, or NULL */
     /* lag.c */
@@ -301,7 +301,7 @@ uint64_t grp_topics_hash(const char *const *topics, uint32_t count);
 void grp_names_add(struct grp_names *names, const char *name);
 /* Finish a set, and charge it to `payer`, which may be NULL. */
 void grp_names_seal(struct grp_names *names, struct ledger_account *payer);
-/* False if two sealed sets have no name in common. Rarely true although they have none. */
+/* True if two sealed sets may have a name in common. False positives are possible. */
 bool grp_names_overlap(const struct grp_names *a, const struct grp_names *b);
 /* Make a set empty. */
 void grp_names_free(struct grp_names *names);

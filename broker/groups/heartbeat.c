@@ -327,7 +327,8 @@ int grp_heartbeat(struct grp_shard *shard, struct grp_group *group, struct sti_g
                                         .topics = call->topics,
                                         .topic_count = call->topic_count,
                                         .heartbeat = call->heartbeat};
-    if (call->member_epoch == STI_MEMBER_PAUSES) { /* it is free, so it changes nothing else */
+    /* A pause is not charged, so it changes nothing else. */
+    if (call->member_epoch == STI_MEMBER_PAUSES) {
         beat.fields = &unchanged;
         beat.view.topics = NULL;
     }

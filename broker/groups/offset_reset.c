@@ -200,9 +200,9 @@ static bool can_start(const struct grp_topic *topic, const struct cat_topic *cat
     return false;
 }
 
-/* Set `matched` in the topics that need a lookup of start offsets. One that cannot succeed is left
- * out: the same topics would use up the client's share of lookups in every attempt, and the others
- * would never start. So is a topic that not all subscriptions were compared with.
+/* Set `matched` in the topics that need a lookup of start offsets. A topic is left out until all
+ * subscriptions were compared with it. It is also left out if its lookup cannot succeed: it would
+ * use up the client's share of lookups in every attempt, and other topics would never start.
  * @return their number */
 static uint32_t mark_unstarted(struct grp_group *group, const struct cat_image *image)
 {

@@ -95,7 +95,7 @@ bool grp_matches(const char *const *names, uint32_t count, const char *topic)
     return grp_patterns_match(&patterns, topic);
 }
 
-/* The length of a text that starts every name that a pattern or regular expression matches. */
+/* The length of a prefix that all matches of a pattern or regular expression have in common. */
 static size_t literal_len(const char *text, bool is_regex)
 {
     size_t len = strcspn(text, is_regex ? "\\^$.[()*+?{" : "*?");

@@ -43,8 +43,8 @@ void grp_patterns_init(struct grp_patterns *patterns, const char *const *names, 
 bool grp_patterns_match(struct grp_patterns *patterns, const char *topic);
 /* True if one of the names or patterns matches the topic. */
 bool grp_matches(const char *const *names, uint32_t count, const char *topic);
-/* Find a text, possibly "", that starts every name that the patterns and the regular expression among
- * `names` match. @return false if there are only plain names */
+/* Find a common prefix, possibly "", of all matches of the patterns and the regular expression among
+ * `names`. @return false if there are only plain names */
 bool grp_common_prefix(const char *const *names, uint32_t count, char prefix[GRP_PREFIX_SIZE]);
 
 #endif /* STREAMIT_BROKER_GROUPS_PATTERN_H */

@@ -29,7 +29,7 @@ enum {
     CODE_BYTES_PER_POINT = 64
 };
 
-/* A name gets these attempts in turn, each with backtracking and then without. */
+/* The limits of the attempts to match a name. Each tries backtracking, and then the DFA matcher. */
 static const struct {
     uint32_t points, paths;
 } attempts[] = {{1 << 11, 24}, {1 << 14, 64}, {1 << 16, PATHS_MAX}};
@@ -115,7 +115,8 @@ static const char *skip_opening(const char *c)
 
 /* Check the syntax, and copy the expression with `aa*` for `a+`. The DFA matcher would otherwise
  * follow a separate path for each number of repetitions.
- * @param out  has room for twice the text, and is filled with zeros @return false if not RE2's */
+ * @param out  a zeroed buffer with room for twice the text
+ * @return false if the syntax is not RE2's */
 static bool translate(const char *c, char *out)
 {
     const char *item = NULL; /* the last form, if it reads one byte */

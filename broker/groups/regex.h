@@ -19,9 +19,9 @@ struct grp_regex;
 int grp_regex_new(const char *text, struct grp_regex **out, struct sti_err *err);
 /* NULL is allowed. */
 void grp_regex_free(struct grp_regex *regex);
-/* @param name  has at most 255 bytes @return STI_OK, STI_E_CONFIG (too much work) */
+/* Match a name of at most 255 bytes. @return STI_OK, STI_E_CONFIG (too much work) */
 int grp_regex_match(struct grp_regex *regex, const char *name, bool *matches, struct sti_err *err);
-/* The work so far, with the compilation, in the unit of grp_patterns.steps. NULL has done none. */
+/* The work so far, including the compilation, in the unit of grp_patterns.steps. 0 for NULL. */
 uint64_t grp_regex_steps(const struct grp_regex *regex);
 
 #endif /* STREAMIT_BROKER_GROUPS_REGEX_H */

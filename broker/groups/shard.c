@@ -243,8 +243,8 @@ static bool assign(struct grp_shard *shard, struct grp_group *group, const struc
     return !failed;
 }
 
-/* Drop the deleted topics. Have the subscribers of a topic with new partitions match again, which
- * adds these at their cost. @return false if that has to wait for time */
+/* Drop the deleted topics. If a topic has new partitions, its subscriptions are matched again, which
+ * adds them at the cost of the members. @return false if that has to wait (grp_may_spend) */
 static bool follow_topics(struct grp_shard *shard, struct grp_group *group,
                           const struct cat_image *image)
 {
@@ -610,7 +610,8 @@ static void expire(struct grp_shard *shard, uint64_t now)
     }
 }
 
-/* How long a shard rests after a tick. It waits for the others only in proportion to its own. */
+/* How long a shard rests after a tick. The rests of other shards extend that only in proportion
+ * to the length of this tick. */
 static uint64_t rest_after(struct brk_groups *groups, uint64_t began, uint64_t end)
 {
     uint64_t all = rest_add(groups, began, end) - end;

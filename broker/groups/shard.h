@@ -333,7 +333,7 @@ void grp_call_end(struct sti_group_call *call, int status, int32_t leader,
 /* ---- matching.c ---- */
 
 /* A number that changes after permissions have changed. If the cluster does not manage the rules,
- * that is not known, and each change of the metadata counts. @thread any */
+ * it changes with each change of the metadata instead. @thread any */
 uint64_t grp_rules_version(struct broker *broker);
 /* False if new rules forbid a name or pattern that a member has subscribed to. Its group would reveal
  * the changes of those topics. The check waits while the member's owner has no time. */
@@ -363,7 +363,7 @@ void grp_end_cancelled_polls(struct grp_shard *shard);
 void grp_evict(struct grp_shard *shard, struct grp_group *group, struct grp_member *member,
                const char *reason);
 /* For a loop that removes members: true for the first one, and for more until the slice is over.
- * The timer continues after that. @param removed  counts them; 0 before the loop */
+ * The timer removes the rest. @param removed  counts the removals; 0 before the loop */
 bool grp_may_evict(struct grp_shard *shard, uint32_t *removed);
 /* Remove the members whose owner was deleted, or may no longer read the group or name their topics. */
 void grp_evict_denied(struct grp_shard *shard, struct grp_group *group);
@@ -373,7 +373,7 @@ void grp_evict_denied(struct grp_shard *shard, struct grp_group *group);
 bool grp_refresh(struct grp_shard *shard, struct grp_group *group);
 /* Refresh and reconcile a group in a task of its own, which takes a turn of `owner`, or of its
  * second account if the group is `following`.
- * @param owner  "": that of a member, or else the creator of the group */
+ * @param owner  "" selects the owner of the first member, or else the creator of the group */
 void grp_refresh_later(struct grp_shard *shard, struct grp_group *group, const char *owner);
 
 /* ---- classic_shard.c ---- */
@@ -468,7 +468,7 @@ typedef void grp_resume_fn(struct grp_shard *shard, struct sti_group_call *call,
 /* Resume a call when the transactions that affect it have ended, possibly at once. It fails instead
  * if its client has too many waiting calls. */
 void grp_await_stable(struct grp_shard *shard, struct sti_group_call *call, grp_resume_fn *resume);
-/* The same until the group of the call, whose refresh has just been incomplete, has had a complete one. */
+/* Like grp_await_stable, but wait for a complete refresh of the group. Call it after an incomplete one. */
 void grp_await_refresh(struct grp_shard *shard, struct sti_group_call *call, grp_resume_fn *resume);
 /* Check that a group, which may be NULL, has no pending offsets.
  * @return STI_OK, STI_E_UNSTABLE_OFFSET */

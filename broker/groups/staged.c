@@ -369,7 +369,7 @@ struct waiter {
     uint32_t row; /* each row before this one was stable at some time */
     struct grp_charge charge;
     struct sti_task task; /* resumes the call in a turn of its client */
-    uint32_t generation;  /* of the shard, when the wait has ended */
+    uint32_t generation;  /* of the shard, at the end of the wait */
     bool stable, refreshes;
 };
 
@@ -462,7 +462,7 @@ static void waiter_run(struct sti_task *task)
     grp_flush(shard);
 }
 
-/* End the wait of a call, or let it wait for the next end in its group. */
+/* End the wait of a call, or let it wait until the next check. */
 static void waiter_check(struct grp_shard *shard, struct waiter *w, uint64_t now)
 {
     struct grp_group *group = grp_find(&shard->groups, w->call->group);

@@ -120,7 +120,7 @@ static inline bool brk_journal_is_appended(const struct brk_journal_writer *writ
 
 enum { BRK_JOURNAL_LANES = 512, BRK_JOURNAL_CLIENTS = 2048, BRK_JOURNAL_NOBODY = 0 };
 
-/* The client that a strand or node has last worked for, and until when it and others are active. */
+/* The last client of a strand or node, and the times until which it and other clients are active. */
 struct brk_journal_activity {
     _Atomic uint64_t last, last_us, others_us;
 };
@@ -133,7 +133,7 @@ struct brk_journal_time {
     _Atomic uint64_t owners[BRK_JOURNAL_CLIENTS], paid_us[BRK_JOURNAL_CLIENTS]; /* see owner_slot */
 };
 
-/* The lifecycle of a zeroed struct. */
+/* Initialize a zeroed struct, and release its resources. */
 void brk_journal_time_init(struct brk_journal_time *time, const struct sti_host *host);
 void brk_journal_time_fini(struct brk_journal_time *time);
 /* Charge work that a coordinator has passed to another thread. @thread any */
@@ -184,8 +184,9 @@ void brk_journal_queue_init(struct brk_journal_queue *queue, struct brk_journal_
  * calls of each keep their order. @thread any @locks queue->mu held */
 void brk_journal_enqueue(struct brk_journal_queue *queue, const struct sti_request *request,
                          struct sti_task *task);
-/* Like brk_journal_enqueue, but on this thread unless the client must wait. `ran` may not follow.
- * @return false if the strand is busy; nothing has happened then @thread any @locks none */
+/* Like brk_journal_enqueue, but on this thread unless the client must wait. `ran` is not always called.
+ * @return false if the strand is busy; the task is then not queued
+ * @thread any @locks none */
 bool brk_journal_try_run(struct brk_journal_queue *queue, const struct sti_request *request,
                          struct sti_task *task);
 /* Charge the time from now on to an owner, or to BRK_JOURNAL_NOBODY. For work outside of a call.

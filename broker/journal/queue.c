@@ -2,8 +2,8 @@
  *
  * No cost is estimated. The strand notes for which client it works, and charges the time on the
  * host's clock. A client may use SHARE_PERCENT of a strand, and of its places in time->turns. Beyond
- * that it has a *debt*, on that strand or on the node: the time when its work is paid for is ahead
- * of the clock.
+ * that it has a *debt*, on that strand or on the node: the time at which its work is paid for is in
+ * the future.
  *
  * - A client with a debt *rests* while another client is active there. Turns alone are not enough:
  *   a client that sends one call at a time would wait for a whole call of the other one each time.
@@ -26,7 +26,7 @@ enum {
     FREE_US = 5000,         /* a smaller debt causes no rest */
     DEBT_MAX_US = 2000000,  /* a pause of the process is charged too */
     HEAVY_US = 20000,       /* the debt on the node that makes a client heavy */
-    KEPT_US = 2 * HEAVY_US, /* a rest leaves this much of it, or all strands would resume at once */
+    KEPT_US = 2 * HEAVY_US, /* debt left after a rest, so that the strands do not resume at once */
     PLACES = 8              /* one client gets at most half of them */
 };
 
@@ -37,7 +37,7 @@ static uint64_t paid_after(uint64_t paid_us, uint64_t began_us, uint64_t now, ui
     return MIN(MAX(paid_us, began_us) + cost_us, now + DEBT_MAX_US);
 }
 
-/* Threads can race here. That misjudges only who is active, and only until the next call. */
+/* Threads can race here. The wrong client may then count as active, until the next call. */
 static void note_active(struct brk_journal_activity *activity, uint64_t owner, uint64_t now)
 {
     uint64_t last_us = atomic_exchange(&activity->last_us, now + ACTIVE_US);
@@ -46,7 +46,7 @@ static void note_active(struct brk_journal_activity *activity, uint64_t owner, u
     }
 }
 
-/* Until when another client than `owner` is active. */
+/* The time until which a client other than `owner` is active. */
 static uint64_t others_active_us(const struct brk_journal_activity *activity, uint64_t owner)
 {
     return atomic_load(atomic_load(&activity->last) == owner ? &activity->others_us
@@ -166,7 +166,7 @@ static void place_leave(struct brk_journal_queue *queue, struct brk_journal_lane
 }
 
 /* Find the first lane that may run. A heavy one leaves the list until it has a place.
- * @param due_us  out, with NULL: the end of the first rest, or BRK_NEVER
+ * @param due_us  out, if the result is NULL: the end of the first rest, or BRK_NEVER
  * @locks queue->mu held */
 static struct brk_journal_lane *next_lane(struct brk_journal_queue *queue, uint64_t now,
                                           uint64_t *due_us)

@@ -42,7 +42,7 @@ static inline void brk_strand_post(struct brk_partition *part, struct sti_task *
     host->strand_post(host->ctx, &part->strand, task);
 }
 
-/* Tell stall.c that a task has ended, so the strands that wait for a thread do not hang. */
+/* Tell stall.c that a task has ended, so strands that wait for a thread do not count as hung. */
 static inline void brk_stall_task_ended(const struct brk_partition *part)
 {
     _Atomic bool *progressed = &part->broker->partitions->progressed;

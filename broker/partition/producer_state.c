@@ -283,7 +283,7 @@ static struct producer *oldest(struct producer_table *t)
     return LIST_OBJECT(node, struct producer, age);
 }
 
-/* Move a producer to the end of by_age. It is not skipped afterwards, so its pin may change. */
+/* Move a producer to the end of by_age. It is then after `skipped`, so `pinned` may change. */
 static void make_newest(struct producer_table *t, struct producer *p)
 {
     if (t->skipped == &p->age) {

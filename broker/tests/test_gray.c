@@ -266,7 +266,7 @@ static int maintain(struct fixture *fix)
 
 static void test_one_interval_elects_all_preferred_leaders(void **state)
 {
-    enum { PARTITIONS = 1001 }; /* more than one command has */
+    enum { PARTITIONS = 1001 }; /* more than fit into one command */
     static int32_t replicas[2 * PARTITIONS];
     static struct cat_elect rows[PARTITIONS];
     const struct cat_create topic = {.name = "t",

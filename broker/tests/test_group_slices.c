@@ -171,7 +171,7 @@ static void lookups_of_start_offsets_do_not_wait_for_rounds(void **state)
     assert_int_equal(started(grp_find(&shard_of_g(fix)->groups, "g")), MANY);
 }
 
-/* Refresh "g" on a node whose coordinators have the longest rest ahead. */
+/* Refresh "g" while the node's coordinators have the longest possible rest. */
 static void refresh_busily(struct sti_task *task)
 {
     (void)task;

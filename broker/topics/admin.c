@@ -321,7 +321,7 @@ static bool turn_begin(struct brk_change *change)
     return room;
 }
 
-/* Take `ended` out of flight, unless it is NULL.
+/* Remove `ended` from the changes in flight, unless it is NULL.
  * @return the next change of the client, which is now in flight; NULL if none can be */
 static struct brk_change *turn_next(struct broker *broker, uint64_t client,
                                     struct brk_change *ended)
@@ -346,7 +346,7 @@ static struct brk_change *turn_next(struct broker *broker, uint64_t client,
 }
 
 /* End the turn of a change whose proposal has ended with `status`, and propose the next ones of its
- * client. Without a controller they fail instead: each group would wait for another timeout. */
+ * client. Without a controller they fail at once, instead of timing out one after another. */
 static void turn_end(struct brk_change *change, int status)
 {
     struct broker *broker = change->broker;

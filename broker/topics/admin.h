@@ -116,7 +116,7 @@ int brk_owner_shares_check(struct broker *broker, const char *owner, int32_t top
 int brk_owner_rate_take(struct broker *broker, struct sti_topic_change *call, const char *owner,
                         int32_t partitions, struct sti_err *err);
 
-/* The arguments of brk_owner_rate_take for one change. */
+/* The client that pays for a change, and the number of partitions that it pays for. */
 struct brk_bill {
     const char *caller;
     int32_t partitions;

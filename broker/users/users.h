@@ -52,7 +52,7 @@ struct brk_found {
 
 struct brk_users {
     struct brk_logins logins;
-    /* The version of the entries in the plugin. They get there after their image is published. */
+    /* The version of the entries in the plugin. It loads them after their image is published. */
     _Atomic uint64_t loaded;
     bool warned;         /* that users and rules are ignored. @thread state machine */
     uint32_t transports; /* transports that have not called `offer` yet. @thread main */

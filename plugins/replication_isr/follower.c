@@ -9,8 +9,8 @@
  *
  * The disk can be slower than the network, and each partition may have an append in memory. So the
  * next fetch waits while too many received bytes are not appended yet. State calls continue.
- * One owner's appends can also wait behind its other work on this node. So that it cannot stop the
- * fetches for all, the requests ask the leader to hold back an owner that has half of these bytes.
+ * One owner's appends can also wait behind its other work on this node. That must not stop the
+ * fetches for all owners, so the leader is told to hold back an owner with half of these bytes.
  *
  * A failed call starts a new session, in which all partitions send their positions again.
  */

@@ -17,7 +17,7 @@
 #include "wire.h"
 
 enum {
-    INLINE_ROWS_MAX = 128, /* more offsets are not encoded in the coordinator */
+    INLINE_ROWS_MAX = 128, /* a response with more offsets is encoded on the executor */
     ROW_EXTRA_BYTES = 384, /* memory for the broker's copy of a row, and for its result */
     SURVEY_BYTES = 2 << 20 /* the broker's rows for all groups, or for all partitions of a group */
 };

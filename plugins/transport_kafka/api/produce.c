@@ -22,8 +22,8 @@ enum {
     HINT_VERSION = 10,
     JOIN_VERSION = 12, /* the first batch adds its partition to the transaction */
     ID_VERSION = 13,
-    WIDE_ROWS = 1024,            /* the broker checks and appends more batches on other threads, */
-    ROW_US = 2,                  /* which takes about this long for each */
+    WIDE_ROWS = 1024,            /* with more batches, the work on other threads is charged */
+    ROW_US = 2,                  /* that work, for each batch */
     INLINE_BYTES_MAX = 64 << 10, /* of names and rows; a longer response is encoded on the loop */
     /* positions in a batch header */
     LENGTH_POS = 8,

@@ -237,7 +237,7 @@ static void test_a_listing_is_charged(void **state)
     assert_int_equal(charge_of(&kfk_schema_list_groups, 0, 0, 0), 500);
 }
 
-/* Have a Produce v3 with `rows` batches handled. @return the time for which it was charged */
+/* Handle a Produce v3 with `rows` batches. @return the time for which it was charged */
 static uint64_t charge_of_batches(uint32_t rows)
 {
     /* The body begins with no transactional id, acks=1, a timeout, and one topic without a name. */
