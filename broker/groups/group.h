@@ -64,6 +64,12 @@ struct grp_search {
     uint32_t page, slot;  /* its cursor in the catalog */
 };
 
+/* The last client for which the topics of a subscription were authorized, and with which rules. */
+struct grp_allowance {
+    uint64_t rules, owner;
+    int operation;
+};
+
 /* A list of topic names and patterns, shared by all members with that list. It outlives its last
  * member, so that the group skips no records of a matching topic that is created later. */
 struct grp_subscription {
@@ -78,6 +84,7 @@ struct grp_subscription {
     /* Topics created up to these metadata indexes were compared with the names, and with the patterns
      * and the regular expression. 0: none were. */
     uint64_t named_index, checked_index;
+    struct grp_allowance allowed;
     struct grp_names missing;             /* the names that had no topic */
     bool searches;                        /* it has a pattern or a regular expression */
     char prefix[GRP_PREFIX_SIZE];         /* see grp_common_prefix */

@@ -165,29 +165,46 @@ static int find_matches(struct grp_shard *shard, struct grp_group *group,
     return rc;
 }
 
-bool grp_may_keep_topics(struct grp_shard *shard, const struct grp_group *group,
-                         struct grp_member *member)
+bool grp_has_old_rules(struct broker *broker, const struct grp_member *member)
 {
-    const struct grp_subscription *s = member->subscription;
-    uint64_t rules = grp_rules_version(shard->broker);
-    if (group->classic != NULL || member->allowed_rules == rules ||
-        !grp_may_spend(shard, group, &member->charge)) {
-        return true;
-    }
+    return brk_managed_auth(broker) != NULL && member->classic == NULL &&
+           grp_owner(&member->charge)[0] != '\0' &&
+           member->allowed_rules != grp_rules_version(broker);
+}
+
+/* Authorize the names and patterns of a member as its join did. Its group would otherwise reveal the
+ * changes of topics that new rules hide from it. @return as grp_match_topics */
+static int authorize_again(struct grp_shard *shard, const struct grp_group *group,
+                           struct grp_member *member, struct sti_err *err)
+{
+    struct grp_subscription *s = member->subscription;
     const struct sti_request request = grp_member_request(member);
-    int operation = member->kafka ? STI_OP_DESCRIBE : STI_OP_READ; /* as when it joined */
-    bool allowed = true;
-    for (uint32_t i = 0; allowed && i < s->topic_count; i++) {
+    const struct grp_allowance now = {.rules = grp_rules_version(shard->broker),
+                                      .owner = ledger_owner_key(&request),
+                                      .operation = member->kafka ? STI_OP_DESCRIBE : STI_OP_READ};
+    bool is_known = s->allowed.rules == now.rules && s->allowed.owner == now.owner &&
+                    s->allowed.operation == now.operation;
+    if (!is_known && !grp_may_spend(shard, group, &member->charge)) {
+        return STI_E_THROTTLED;
+    }
+    if (!is_known) {
+        grp_spend(shard, &member->charge, (uint64_t)s->topic_count * FIND_STEPS + s->len);
+    }
+    for (uint32_t i = 0; !is_known && i < s->topic_count; i++) {
         char name[STI_TOPIC_NAME_MAX + 1];
         int len = (int)strcspn(s->topics[i], "*?");
         int resource = s->topics[i][len] == '\0' ? STI_RESOURCE_TOPIC : STI_RESOURCE_TOPIC_PREFIX;
         (void)snprintf(name, sizeof name, "%.*s", len, s->topics[i]);
-        allowed = name[0] == GRP_REGEX_MARK ||
-                  brk_is_authorized(shard->broker, &request, operation, resource, name);
+        if (name[0] != GRP_REGEX_MARK &&
+            !brk_is_authorized(shard->broker, &request, now.operation, resource, name)) {
+            return sti_err_set(err, STI_E_PERMISSION_DENIED,
+                               "%.60s may no longer subscribe to %.120s", request.principal,
+                               s->topics[i]);
+        }
     }
-    grp_spend(shard, &member->charge, (uint64_t)s->topic_count * FIND_STEPS + s->len);
-    member->allowed_rules = allowed ? rules : member->allowed_rules;
-    return allowed;
+    s->allowed = now;
+    member->allowed_rules = now.rules;
+    return STI_OK;
 }
 
 int grp_match_topics(struct grp_shard *shard, struct grp_group *group, struct grp_member *member,
@@ -196,9 +213,11 @@ int grp_match_topics(struct grp_shard *shard, struct grp_group *group, struct gr
     struct grp_subscription *s = member->subscription;
     uint64_t index = MIN(s->named_index, s->checked_index);
     shard->following = s->checked_index != 0;
-    int rc = index == 0 || index < group->created_index
-                 ? find_matches(shard, group, member, image, err)
-                 : STI_OK;
+    int rc = grp_has_old_rules(shard->broker, member) ? authorize_again(shard, group, member, err)
+                                                      : STI_OK;
+    if (rc == STI_OK && (index == 0 || index < group->created_index)) {
+        rc = find_matches(shard, group, member, image, err);
+    }
     shard->following = false;
     if (s->since_index == 0) { /* it was loaded without one */
         s->since_index = image->index;

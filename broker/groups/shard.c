@@ -184,7 +184,7 @@ static void load_ended(struct brk_journal_load *from, int status, const struct s
 /* ---- topics -------------------------------------------------------------------------------- */
 
 /* Match the subscriptions of all members. A member whose owner has no room for its topics is
- * removed: it would otherwise miss their records without an error.
+ * removed: it would otherwise miss their records without an error. So is one whose topics are forbidden.
  * @return false if a subscription must wait for the time of its owner, or for the next slice */
 static bool match_members(struct grp_shard *shard, struct grp_group *group,
                           const struct cat_image *image)
@@ -195,7 +195,7 @@ static bool match_members(struct grp_shard *shard, struct grp_group *group,
         struct grp_member *member = group->members[i];
         int rc = grp_match_topics(shard, group, member, image, &err);
         all = all && rc != STI_E_THROTTLED;
-        if (rc != STI_E_RESOURCE_EXHAUSTED && rc != STI_E_CONFIG) {
+        if (rc != STI_E_RESOURCE_EXHAUSTED && rc != STI_E_CONFIG && rc != STI_E_PERMISSION_DENIED) {
             continue;
         }
         if (!grp_may_evict(shard, &removed)) {
@@ -426,13 +426,6 @@ static const struct sti_err *wait_error(const struct grp_shard *shard,
     return waits && shard->failure.code != STI_OK ? &shard->failure : NULL;
 }
 
-static bool may_read_group(struct broker *broker, const struct grp_group *group,
-                           const struct grp_member *member)
-{
-    const struct sti_request request = grp_member_request(member);
-    return brk_is_authorized(broker, &request, STI_OP_READ, STI_RESOURCE_GROUP, group->name);
-}
-
 void grp_evict_denied(struct grp_shard *shard, struct grp_group *group)
 {
     struct broker *broker = shard->broker;
@@ -443,26 +436,23 @@ void grp_evict_denied(struct grp_shard *shard, struct grp_group *group)
     }
     for (uint32_t i = 0; i < group->member_count; i++) {
         struct grp_member *member = group->members[i];
-        struct sti_err err;
-        if (grp_owner(&member->charge)[0] == '\0') {
+        group->behind = group->behind || grp_has_old_rules(broker, member);
+        if (member->charge.account == allowed || grp_owner(&member->charge)[0] == '\0') {
             continue;
         }
-        if (member->charge.account != allowed && may_read_group(broker, group, member)) {
+        const struct sti_request request = grp_member_request(member);
+        if (brk_is_authorized(broker, &request, STI_OP_READ, STI_RESOURCE_GROUP, group->name)) {
             allowed = member->charge.account;
-        }
-        bool may_read = member->charge.account == allowed;
-        if (may_read && grp_may_keep_topics(shard, group, member)) {
             continue;
         }
         if (member->poll != NULL) {
-            sti_err_set(&err, STI_E_PERMISSION_DENIED, "%.60s may not read %sgroup %.120s",
-                        grp_member_request(member).principal, may_read ? "its topics in " : "",
+            struct sti_err err;
+            sti_err_set(&err, STI_E_PERMISSION_DENIED,
+                        "%.60s was deleted, or may no longer read group %.120s", request.principal,
                         group->name);
             grp_poll_end(shard, member, STI_E_PERMISSION_DENIED, &err);
         }
-        grp_evict(shard, group, member,
-                  may_read ? "the user may no longer use a topic of its subscription"
-                           : "the user was deleted, or may no longer read the group");
+        grp_evict(shard, group, member, "the user was deleted, or may no longer read the group");
         i--;
     }
 }

@@ -335,13 +335,12 @@ void grp_call_end(struct sti_group_call *call, int status, int32_t leader,
 /* A number that changes after permissions have changed. If the cluster does not manage the rules,
  * it changes with each change of the metadata instead. @thread any */
 uint64_t grp_rules_version(struct broker *broker);
-/* False if new rules forbid a name or pattern that a member has subscribed to. Its group would reveal
- * the changes of those topics. The check waits while the member's owner has no time. */
-bool grp_may_keep_topics(struct grp_shard *shard, const struct grp_group *group,
-                         struct grp_member *member);
+/* True if the rules have changed since the topics of a member were authorized. */
+bool grp_has_old_rules(struct broker *broker, const struct grp_member *member);
 /* Update the matches of a member's subscription, and charge them to its owner. Nothing is compared
  * unless a topic is new.
- * @return STI_OK, STI_E_RESOURCE_EXHAUSTED, STI_E_CONFIG (a slow regular expression);
+ * @return STI_OK, STI_E_RESOURCE_EXHAUSTED, STI_E_CONFIG (a slow regular expression),
+ * STI_E_PERMISSION_DENIED (new rules forbid one of its topics);
  * STI_E_THROTTLED, STI_E_NO_MEMORY (`err` is not set) */
 int grp_match_topics(struct grp_shard *shard, struct grp_group *group, struct grp_member *member,
                      const struct cat_image *image, struct sti_err *err);
@@ -365,7 +364,8 @@ void grp_evict(struct grp_shard *shard, struct grp_group *group, struct grp_memb
 /* For a loop that removes members: true for the first one, and for more until the slice is over.
  * The timer removes the rest. @param removed  counts the removals; 0 before the loop */
 bool grp_may_evict(struct grp_shard *shard, uint32_t *removed);
-/* Remove the members whose owner was deleted, or may no longer read the group or name their topics. */
+/* Remove the members whose owner was deleted, or may no longer read the group. After a change of the
+ * rules, have the group refreshed, which authorizes their topics again. */
 void grp_evict_denied(struct grp_shard *shard, struct grp_group *group);
 /* Update the topics of a group from the cluster metadata, and compute a new assignment if
  * needed. A member is removed if its owner has no room for its topics.

@@ -203,8 +203,10 @@ static void a_search_in_slices_finds_all_topics_while_they_change(void **state)
 static int allow_topics_if(void *self, const struct sti_request *request, int operation,
                            int resource, const char *name, struct sti_err *err)
 {
-    (void)request, (void)operation, (void)name, (void)err;
-    return resource != STI_RESOURCE_TOPIC || *(bool *)self ? STI_OK : STI_E_PERMISSION_DENIED;
+    (void)request, (void)name, (void)err;
+    return resource != STI_RESOURCE_TOPIC || operation == STI_OP_CREATE || *(bool *)self
+               ? STI_OK
+               : STI_E_PERMISSION_DENIED;
 }
 
 /* The metadata has new rules before the plugin does. A search in between must not be the last one. */
@@ -238,7 +240,7 @@ static void a_search_is_repeated_when_the_plugin_has_loaded_new_rules(void **sta
 }
 
 /* Its epoch would otherwise reveal when a hidden topic is created. */
-static void a_member_is_removed_when_new_rules_hide_its_topic(void **state)
+static void hide_the_topic_of_a_member(struct fixture *fix, bool with_new_topic)
 {
     static const struct sti_auth guard = {
         .iface = {.struct_size = sizeof guard, .minor = 3, .caps = STI_AUTH_MANAGED},
@@ -249,8 +251,8 @@ static void a_member_is_removed_when_new_rules_hide_its_topic(void **state)
                                            .peer = "127.0.0.1:1",
                                            .listener = "",
                                            .trace_id = ""};
-    static bool allowed = true;
-    struct fixture *fix = *state;
+    static bool allowed;
+    allowed = true;
     struct broker *broker = fix->self;
     struct reader r;
     kafka_init(&r, "k");
@@ -265,9 +267,23 @@ static void a_member_is_removed_when_new_rules_hide_its_topic(void **state)
     assert_int_equal(group->member_count, 1);
     allowed = false;
     atomic_store(&broker->users->loaded, 2);
+    if (with_new_topic) { /* other groups can keep the periodic check busy */
+        broker->groups->shards['g' % 2]->expire_us = GRP_NEVER;
+        assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
+    }
     virtual_host_run(vh, 2 * TICK_US);
     group = grp_find(&broker->groups->shards['g' % 2]->groups, "g");
     assert_true(group == NULL || group->member_count == 0);
+}
+
+static void a_member_is_removed_when_new_rules_hide_its_topic(void **state)
+{
+    hide_the_topic_of_a_member(*state, false);
+}
+
+static void a_member_is_authorized_again_before_it_gets_a_new_topic(void **state)
+{
+    hide_the_topic_of_a_member(*state, true);
 }
 
 static int allow_no_prefix(void *self, const struct sti_request *request, int operation,
@@ -423,6 +439,7 @@ int main(void)
         TEST(a_search_in_slices_finds_all_topics_while_they_change),
         TEST(a_search_is_repeated_when_the_plugin_has_loaded_new_rules),
         TEST(a_member_is_removed_when_new_rules_hide_its_topic),
+        TEST(a_member_is_authorized_again_before_it_gets_a_new_topic),
         TEST(a_prefix_with_hidden_topics_does_not_filter_new_topics),
         TEST(a_deletion_of_offsets_waits_for_new_topics),
         cmocka_unit_test(the_prefix_of_an_expression_starts_all_its_matches),
