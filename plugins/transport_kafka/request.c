@@ -383,18 +383,23 @@ void kfk_continue(struct kfk_request *request, uint32_t delay_ms,
     end_step(request, step);
 }
 
+void kfk_warn(const struct kfk_request *request, const char *event, const char *reason)
+{
+    sti_log(request->listener->host, STI_LOG_WARN, event, reason,
+            STI_F_STR("api", request->api->schema->name),
+            STI_F_STR("principal", request->context.principal),
+            STI_F_STR("peer", request->context.peer));
+}
+
 void kfk_retry_after(struct kfk_request *request, uint32_t retry_after_ms,
                      void (*step)(struct kfk_request *request))
 {
     const struct sti_host *host = request->listener->host;
     if (retry_after_ms == 0 && request->starved_us == 0) { /* the client is told nothing */
         request->starved_us = sti_now_us(host);
-        sti_log(host, STI_LOG_WARN, "request_delayed",
-                "a Kafka request waits because its client has used up a share, for example "
-                "node.audit_bytes_per_client_max",
-                STI_F_STR("api", request->api->schema->name),
-                STI_F_STR("principal", request->context.principal),
-                STI_F_STR("peer", request->context.peer));
+        kfk_warn(request, "request_delayed",
+                 "a Kafka request waits because its client has used up a share, for example "
+                 "node.audit_bytes_per_client_max");
     }
     kfk_continue(request, retry_after_ms > 0 ? retry_after_ms : THROTTLED_MS, step);
 }

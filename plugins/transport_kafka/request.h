@@ -183,6 +183,9 @@ void kfk_throttle(struct kfk_request *request, uint32_t ms);
 void kfk_continue(struct kfk_request *request, uint32_t delay_ms,
                   void (*step)(struct kfk_request *request));
 
+/* Log a warning about a request whose response has no place for the reason. @thread any */
+void kfk_warn(const struct kfk_request *request, const char *event, const char *reason);
+
 /* kfk_continue for a call that the broker has throttled. `retry_after_ms` is the broker's time, or 0
  * if it has given none, as when its audit log is full. */
 void kfk_retry_after(struct kfk_request *request, uint32_t retry_after_ms,

@@ -60,6 +60,9 @@ static void done(struct sti_group_classic *call)
 {
     struct kfk_request *request = call->user;
     const struct member_call *state = request->state;
+    if (call->status == STI_E_RESOURCE_EXHAUSTED) {
+        kfk_warn(request, "group_refused", call->err.msg);
+    }
     if (call->status == STI_E_THROTTLED) {
         kfk_retry_after(request, call->retry_after_ms, submit);
     } else {

@@ -1,10 +1,29 @@
 /* group_call.c -- runs sti_broker.group_call for a request, and translates parts of its result. */
 #include "group_call.h"
 
+/* @return the message of the first limit that has refused a call or a row of a commit, or NULL */
+static const char *limit_of(const struct sti_group_call *call)
+{
+    if (call->status == STI_E_RESOURCE_EXHAUSTED) {
+        return call->err.msg;
+    }
+    bool has_results = call->status == STI_OK && call->operation == STI_GROUP_COMMIT;
+    for (uint32_t i = 0; has_results && i < call->row_count; i++) {
+        if (call->rows[i]->status == STI_E_RESOURCE_EXHAUSTED) {
+            return call->rows[i]->message;
+        }
+    }
+    return NULL;
+}
+
 static void on_done(struct sti_group_call *call)
 {
     struct kfk_request *request = call->user;
     const struct kfk_group_call *state = request->state;
+    const char *limit = limit_of(call);
+    if (limit != NULL) {
+        kfk_warn(request, "group_refused", limit);
+    }
     if (call->status == STI_E_THROTTLED) {
         kfk_retry_after(request, call->retry_after_ms, kfk_group_call_run);
     } else if (call->operation == STI_GROUP_COMMIT || call->operation == STI_GROUP_DELETE_OFFSETS) {

@@ -27,10 +27,7 @@ static void on_done(struct sti_transaction_call *call)
     int status = call->status;
     if (status == STI_E_INVALID_ARGUMENT || status == STI_E_RESOURCE_EXHAUSTED ||
         status == STI_E_UNSUPPORTED) { /* most responses have no place for the reason */
-        sti_log(request->listener->host, STI_LOG_WARN, "transaction_refused", call->err.msg,
-                STI_F_STR("api", request->api->schema->name),
-                STI_F_STR("principal", request->context.principal),
-                STI_F_STR("peer", request->context.peer));
+        kfk_warn(request, "transaction_refused", call->err.msg);
     }
     if (state->no_memory) {
         kfk_disconnect(request, "out of memory");
