@@ -7,6 +7,7 @@
 
 #include "broker/groups/classic.h"
 #include "lib/base/assert.h"
+#include "lib/base/hash.h"
 #include "lib/base/siphash.h"
 
 /* ---- the table ----------------------------------------------------------------------------- */
@@ -894,16 +895,23 @@ bool grp_subscribed_before(const struct grp_group *group, const struct grp_topic
     return found;
 }
 
+uint64_t grp_name_bit(const char *name)
+{
+    return UINT64_C(1) << hash32_text(HASH32_INIT, name) % 64;
+}
+
 void grp_topic_drop(struct grp_group *group, struct grp_topic *topic)
 {
     bool found;
     uint32_t at = topic_index(group->topics, group->topic_count, topic->name, &found);
+    uint64_t bit = grp_name_bit(topic->name);
     (void)grp_raise_epoch(group);
     group->stale = true;
     for (int32_t i = 0; i < topic->count; i++) {
         struct grp_partition *p = &topic->partitions[i];
         if (p->assignee != NULL) {
-            p->assignee->epoch = group->epoch;
+            p->assignee->epoch = p->assignee->dropped_epoch = group->epoch;
+            p->assignee->dropped |= p->assignee->kafka ? bit : 0;
             grp_release(group, p);
         }
     }

@@ -220,6 +220,9 @@ static void member_update(const struct beat *beat)
         member->paused = pauses;
         member->join_epoch = grp_raise_epoch(group);
     }
+    if (beat->call->member_epoch == 0 || beat->call->member_epoch >= member->dropped_epoch) {
+        member->dropped = 0;
+    }
     group->epoch = MAX(group->epoch, member->release_epoch);
     member->awaited_epoch = MAX(member->join_epoch, member->release_epoch);
 }

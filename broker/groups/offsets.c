@@ -113,7 +113,8 @@ int grp_kafka_committer_check(const struct grp_group *group, const struct sti_gr
     if (call->member_epoch > member->notified_epoch) {
         return stale_epoch(member, call->member_epoch, err);
     }
-    *limited = call->member_epoch < member->notified_epoch ? member : NULL;
+    /* With `dropped`, an offset could belong to a deleted topic that has the same name. */
+    *limited = call->member_epoch < member->notified_epoch || member->dropped != 0 ? member : NULL;
     return STI_OK;
 }
 

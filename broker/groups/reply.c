@@ -110,6 +110,23 @@ static void send_assignment(struct grp_shard *shard, const struct grp_group *gro
     free(rows);
 }
 
+/* True if a member would get a topic with the name of one that it still takes for its own. Clients
+ * compare assignments by name, so it would keep its offsets and skip the first records. */
+static bool gets_recreated_topic(const struct grp_group *group, const struct grp_member *member)
+{
+    for (uint32_t t = 0; member->dropped != 0 && t < group->topic_count; t++) {
+        const struct grp_topic *topic = group->topics[t];
+        int32_t count = (member->dropped & grp_name_bit(topic->name)) != 0 ? topic->count : 0;
+        for (int32_t i = 0; i < count; i++) {
+            const struct grp_partition *p = &topic->partitions[i];
+            if (p->assignee == member && p->assign_epoch > member->poll->member_epoch) {
+                return true;
+            }
+        }
+    }
+    return false;
+}
+
 /* Answer a heartbeat if its changes are stored. An assignment that is not stored yet is left to
  * the next one. */
 static void notify_heartbeat(struct grp_shard *shard, const struct grp_group *group,
@@ -118,6 +135,13 @@ static void notify_heartbeat(struct grp_shard *shard, const struct grp_group *gr
     struct sti_group_poll *call = member->poll;
     bool stored = member->epoch <= group->stored_epoch;
     if (member->awaited_epoch > group->stored_epoch || (call->member_epoch == 0 && !stored)) {
+        return;
+    }
+    if (call->member_epoch > 0 && gets_recreated_topic(group, member)) {
+        struct sti_err err;
+        sti_err_set(&err, STI_E_UNKNOWN_EPOCH,
+                    "a topic was deleted and created again: give up all partitions and join again");
+        grp_poll_end(shard, member, err.code, &err);
         return;
     }
     bool moving = group->moving > 0 || group->stale || !stored;

@@ -393,6 +393,10 @@ static size_t rows_admit(struct grp_shard *shard, struct grp_group *group,
         int rc = row_admit(group, member, call->member_epoch, row, payer, &call->err);
         if (rc == STI_OK) {
             len += grp_offset_len(group->name, row->topic) + owner_len + grp_metadata_len(row);
+        } else if (rc == STI_E_FENCED && member != NULL && member->dropped != 0) {
+            /* librdkafka would repeat a stale commit forever, and not join again meanwhile. */
+            grp_row_fail(row, STI_E_UNKNOWN_TOPIC,
+                         "the topic of this offset may have been deleted");
         } else {
             grp_row_fail(row, rc == STI_E_FENCED && is_kafka(call) ? STI_E_STALE_EPOCH : rc,
                          rc == STI_E_FENCED      ? "the partition is not this member's"

@@ -489,6 +489,9 @@ static void a_waiting_commit_of_a_deleted_topic_is_not_written(void **state)
     assert_int_equal(fix_delete(fix, "t"), STI_OK);
     assert_int_equal(fix_create(fix, "t", 2, NULL, NULL), STI_OK);
     flag_wait(&o.done, 1);
+    virtual_host_run(vh, 3 * TICK_US);
+    assert_int_equal(reader_poll(fix, &r), STI_E_UNKNOWN_EPOCH); /* it has missed the deletion */
+    r.epoch = 0;
     reader_await(fix, &r, 2);
     fix_restart(fix);
     assert_int_equal(commit(fix, &r, 0, 1), STI_OK);

@@ -111,6 +111,19 @@ class ConsumerGroups(Case):
         nameless = Member(self, "", version=0, group_id="old")
         self.assertEqual((nameless.join("t"), len(nameless.id), nameless.beat()), (0, 32, 0))
 
+    def test_a_member_that_has_missed_the_deletion_of_its_topic_is_fenced(self):
+        self.start(t=1)
+        m = Member(self, "m")
+        self.assertEqual(m.join("t"), 0)
+        m.wait(1)
+        self.cli_admin("delete-topic", "t")
+        self.create("t", 2)
+        harness.until("the new topic", lambda: self.owners()["m"] == {"t": [0, 1]})
+        self.assertEqual(self.commit(("t", 0, 7), member="m", epoch=m.epoch), [3])
+        self.assertEqual((m.beat(), m.join("t")), (110, 0))
+        m.wait(2)
+        self.assertEqual(self.commit(("t", 0, 1), member="m", epoch=m.epoch), [0])
+
     def test_regular_expressions(self):
         self.start(a1=1, a1x=1, xa1=1, b=1, **{"a" * 60: 1})
         m = Member(self, "m")
