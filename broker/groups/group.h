@@ -206,8 +206,9 @@ struct grp_group {
     int64_t active_ms; /* wall-clock time of the last commit, or when the last member left */
     /* The shard manages the following fields. */
     struct grp_group *sent_next;
-    bool dirty;     /* the group must be reconciled, and any change stored */
-    bool queued;    /* a task of grp_refresh_later waits */
+    bool dirty;             /* the group must be reconciled, and any change stored */
+    bool queued;            /* a task of grp_refresh_later waits */
+    int32_t assigned_epoch; /* `epoch` when the targets were last computed */
     bool starting;  /* topics wait for a lookup of start offsets, because others are running */
     bool behind;    /* the last grp_refresh has left work for a later task */
     bool following; /* only changes of topics have caused the pending refresh */

@@ -226,6 +226,7 @@ static bool assign(struct grp_shard *shard, struct grp_group *group, const struc
     struct sti_err err;
     grp_work_begin(broker, group, &work);
     group->shrunk = false;
+    group->assigned_epoch = group->epoch;
     grp_mark_subscribed(group);
     bool failed = broker->groups->assignment.vtable != NULL &&
                   grp_assign(group, assignment_of(broker->groups, group), &err) != STI_OK;
@@ -276,6 +277,19 @@ static bool follow_topics(struct grp_shard *shard, struct grp_group *group,
     return true;
 }
 
+/* True if a group has changed since its last assignment, and only searches among new topics are
+ * unfinished. Other clients can make those long, so its known topics do not wait for them. */
+static bool may_assign_early(struct broker *broker, const struct grp_group *group)
+{
+    bool may = group->epoch != group->assigned_epoch;
+    for (uint32_t i = 0; may && i < group->member_count; i++) {
+        const struct grp_member *member = group->members[i];
+        may = member->subscription->checked_index != 0 && member->subscription->named_index != 0 &&
+              !grp_has_old_rules(broker, member);
+    }
+    return may;
+}
+
 bool grp_refresh(struct grp_shard *shard, struct grp_group *group)
 {
     STI_ASSERT_ON_STRAND(&shard->strand);
@@ -288,12 +302,14 @@ bool grp_refresh(struct grp_shard *shard, struct grp_group *group)
     bool done = follow_topics(shard, group, image), assigned = true, started = true;
     if (group->classic != NULL) {
         done = done && grp_classic_refresh(shard, group, image);
+    } else if (done && grp_may_assign(shard, group)) {
+        done = match_members(shard, group, image);
+        if (group->stale && (done || may_assign_early(shard->broker, group))) {
+            assigned = assign(shard, group, image);
+        }
+        started = !done || grp_init_offsets(shard, group, image);
     } else {
-        done = done && grp_may_assign(shard, group) && match_members(shard, group, image);
-    }
-    if (done && group->classic == NULL) {
-        assigned = !group->stale || assign(shard, group, image);
-        started = grp_init_offsets(shard, group, image);
+        done = false;
     }
     cat_unref(image);
     group->behind = !done || !assigned || !started;

@@ -369,7 +369,7 @@ bool grp_may_evict(struct grp_shard *shard, uint32_t *removed);
 void grp_evict_denied(struct grp_shard *shard, struct grp_group *group);
 /* Update the topics of a group from the cluster metadata, and compute a new assignment if
  * needed. A member is removed if its owner has no room for its topics.
- * @return false if that must wait (grp_may_spend, grp_may_assign); the assignment then stays */
+ * @return false if that must wait (grp_may_spend, grp_may_assign); only known topics may then move */
 bool grp_refresh(struct grp_shard *shard, struct grp_group *group);
 /* Refresh and reconcile a group in a task of its own, which takes a turn of `owner`, or of its
  * second account if the group is `following`.

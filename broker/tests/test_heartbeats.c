@@ -200,6 +200,34 @@ static void a_search_in_slices_finds_all_topics_while_they_change(void **state)
     reader_await(fix, &r, TOPICS + 1);
 }
 
+static void a_search_among_new_topics_does_not_delay_a_rebalance(void **state)
+{
+    struct sti_group_heartbeat slow = {.struct_size = sizeof slow, .regex = "t|.*.{0,30}x"};
+    struct fixture *fix = *state;
+    struct reader first, second;
+    char name[64];
+    fix->conf.groups.match_steps_per_client_per_s = GRP_SLICE_STEPS;
+    fix_restart(fix);
+    assert_int_equal(fix_create(fix, "t", 2, NULL, NULL), STI_OK);
+    kafka_init(&first, "k");
+    kafka_init(&second, "l");
+    first.call.heartbeat = second.call.heartbeat = &slow;
+    assert_int_equal(reader_poll(fix, &first), STI_OK);
+    assert_int_equal(reader_poll(fix, &second), STI_OK);
+    first.call.heartbeat = second.call.heartbeat = &heartbeat;
+    reader_await(fix, &first, 1);
+    for (int i = 0; i < 100; i++) {
+        snprintf(name, sizeof name, "%040d", i);
+        assert_int_equal(fix_create(fix, name, 1, NULL, NULL), STI_OK);
+    }
+    virtual_host_run(vh, TICK_US);
+    second.epoch = STI_MEMBER_LEAVES;
+    assert_int_equal(reader_poll(fix, &second), STI_OK);
+    reader_await(fix, &first, 2);
+    const struct broker *broker = fix->self;
+    assert_true(grp_find(&broker->groups->shards['g' % 2]->groups, "g")->behind);
+}
+
 static int allow_topics_if(void *self, const struct sti_request *request, int operation,
                            int resource, const char *name, struct sti_err *err)
 {
@@ -440,6 +468,7 @@ int main(void)
         TEST(a_search_is_repeated_when_the_plugin_has_loaded_new_rules),
         TEST(a_member_is_removed_when_new_rules_hide_its_topic),
         TEST(a_member_is_authorized_again_before_it_gets_a_new_topic),
+        TEST(a_search_among_new_topics_does_not_delay_a_rebalance),
         TEST(a_prefix_with_hidden_topics_does_not_filter_new_topics),
         TEST(a_deletion_of_offsets_waits_for_new_topics),
         cmocka_unit_test(the_prefix_of_an_expression_starts_all_its_matches),
