@@ -657,6 +657,7 @@ int grp_poll(struct grp_group *group, const struct sti_group_poll *call,
         return rc;
     }
     member->kafka = grp_is_heartbeat(call);
+    member->dropped = member->kafka ? member->dropped : 0;
     if (member->subscription == NULL ||
         !grp_has_topics(member->subscription, call->topics, call->topic_count)) {
         if (grp_subscribe(group, member, call->topics, call->topic_count, payer) == NULL) {

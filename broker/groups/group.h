@@ -128,7 +128,7 @@ struct grp_member {
     enum grp_assignor assignor;
     char *rack;            /* or NULL */
     int32_t awaited_epoch; /* the waiting heartbeat is answered when this epoch is stored */
-    /* It has lost partitions of deleted topics, and has not acknowledged `dropped_epoch` yet: one
+    /* It has lost partitions of deleted topics, and has not reported their release yet: one
      * grp_name_bit for each such topic. This is not stored. */
     uint64_t dropped;
     int32_t dropped_epoch;

@@ -205,6 +205,20 @@ static bool rack_differs(const struct beat *beat)
     return rack != NULL && strncmp(rack, old == NULL ? "" : old, GRP_NAME_MAX) != 0;
 }
 
+/* True if a heartbeat shows that its member has given up the deleted topics. The epoch alone does not:
+ * clients send it while they still revoke, and then commit their last offsets. */
+static bool has_dropped_topics(const struct beat *beat)
+{
+    const struct sti_group_poll *call = beat->call;
+    const struct cat_image *image = cat_get(beat->shard->broker->catalog);
+    bool all = call->owned != NULL && call->member_epoch >= beat->member->dropped_epoch;
+    for (uint32_t i = 0; all && i < call->owned_count; i++) {
+        all = cat_find_id(image, call->owned[i]->topic_id) != NULL;
+    }
+    cat_unref(image);
+    return all;
+}
+
 /* Apply what a poll does not have, and note the epoch that the response waits for. */
 static void member_update(const struct beat *beat)
 {
@@ -220,7 +234,7 @@ static void member_update(const struct beat *beat)
         member->paused = pauses;
         member->join_epoch = grp_raise_epoch(group);
     }
-    if (beat->call->member_epoch == 0 || beat->call->member_epoch >= member->dropped_epoch) {
+    if (member->dropped != 0 && (beat->call->member_epoch == 0 || has_dropped_topics(beat))) {
         member->dropped = 0;
     }
     group->epoch = MAX(group->epoch, member->release_epoch);

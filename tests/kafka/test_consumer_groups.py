@@ -124,6 +124,17 @@ class ConsumerGroups(Case):
         m.wait(2)
         self.assertEqual(self.commit(("t", 0, 1), member="m", epoch=m.epoch), [0])
 
+    def test_a_member_that_still_revokes_a_deleted_topic_cannot_commit_to_its_successor(self):
+        self.start(t=1)
+        m = Member(self, "m")
+        self.assertEqual(m.join("t"), 0)
+        m.wait(1)
+        self.cli_admin("delete-topic", "t")
+        m.wait(0, acknowledge=False)
+        self.assertEqual(m.beat(), 0)
+        self.create("t", 1)
+        self.assertEqual(self.commit(("t", 0, 7), member="m", epoch=m.epoch), [3])
+
     def test_regular_expressions(self):
         self.start(a1=1, a1x=1, xa1=1, b=1, **{"a" * 60: 1})
         m = Member(self, "m")
