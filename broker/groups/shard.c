@@ -183,23 +183,35 @@ static void load_ended(struct brk_journal_load *from, int status, const struct s
 
 /* ---- topics -------------------------------------------------------------------------------- */
 
-/* Match the subscriptions of all members. A member whose owner has no room for its topics is
- * removed: it would otherwise miss their records without an error. So is one whose topics are forbidden.
+/* True if the topics of a member are authorized and matched, except perhaps for new ones. */
+static bool is_settled(struct broker *broker, const struct grp_member *member)
+{
+    return member->subscription->checked_index != 0 && member->subscription->named_index != 0 &&
+           !grp_has_old_rules(broker, member);
+}
+
+/* Match the subscriptions of all members, or of those that are not settled. A member whose topics are
+ * forbidden is removed. So is one whose owner has no room for them: it would miss their records.
  * @return false if a subscription must wait for the time of its owner, or for the next slice */
 static bool match_members(struct grp_shard *shard, struct grp_group *group,
-                          const struct cat_image *image)
+                          const struct cat_image *image, bool with_settled)
 {
     struct sti_err err;
     bool all = true;
     for (uint32_t i = 0, removed = 0; i < group->member_count; i++) {
         struct grp_member *member = group->members[i];
-        int rc = grp_match_topics(shard, group, member, image, &err);
+        int rc = with_settled || !is_settled(shard->broker, member)
+                     ? grp_match_topics(shard, group, member, image, &err)
+                     : STI_OK;
         all = all && rc != STI_E_THROTTLED;
         if (rc != STI_E_RESOURCE_EXHAUSTED && rc != STI_E_CONFIG && rc != STI_E_PERMISSION_DENIED) {
             continue;
         }
         if (!grp_may_evict(shard, &removed)) {
             return false;
+        }
+        if (member->poll != NULL && grp_is_heartbeat(member->poll)) {
+            member->poll->heartbeat->topic_denied = rc == STI_E_PERMISSION_DENIED;
         }
         if (member->poll != NULL) {
             grp_poll_end(shard, member, rc, &err);
@@ -277,19 +289,6 @@ static bool follow_topics(struct grp_shard *shard, struct grp_group *group,
     return true;
 }
 
-/* True if a group has changed since its last assignment, and only searches among new topics are
- * unfinished. Other clients can make those long, so its known topics do not wait for them. */
-static bool may_assign_early(struct broker *broker, const struct grp_group *group)
-{
-    bool may = group->epoch != group->assigned_epoch;
-    for (uint32_t i = 0; may && i < group->member_count; i++) {
-        const struct grp_member *member = group->members[i];
-        may = member->subscription->checked_index != 0 && member->subscription->named_index != 0 &&
-              !grp_has_old_rules(broker, member);
-    }
-    return may;
-}
-
 bool grp_refresh(struct grp_shard *shard, struct grp_group *group)
 {
     STI_ASSERT_ON_STRAND(&shard->strand);
@@ -303,8 +302,10 @@ bool grp_refresh(struct grp_shard *shard, struct grp_group *group)
     if (group->classic != NULL) {
         done = done && grp_classic_refresh(shard, group, image);
     } else if (done && grp_may_assign(shard, group)) {
-        done = match_members(shard, group, image);
-        if (group->stale && (done || may_assign_early(shard->broker, group))) {
+        /* Other clients can make a search among new topics long. Known topics do not wait for it. */
+        bool settled = match_members(shard, group, image, false);
+        done = settled && match_members(shard, group, image, true);
+        if (group->stale && (done || (settled && group->epoch != group->assigned_epoch))) {
             assigned = assign(shard, group, image);
         }
         started = !done || grp_init_offsets(shard, group, image);
