@@ -101,8 +101,8 @@ static void on_answer_turn(struct sti_task *task)
     gsv_rpc_unref(rpc);
 }
 
-/* This can run on the thread that replicates for all clients. An error costs its client almost
- * nothing but takes long to encode, so many of them wait for a turn of the client. */
+/* This can run on the thread that replicates for all clients. A client can cause many errors
+ * cheaply, and they take long to encode. So such a response waits for a turn of the client. */
 static void on_done(struct sti_produce *call)
 {
     struct gsv_produce *produce = STI_CONTAINER_OF(call, struct gsv_produce, call);
