@@ -9,7 +9,10 @@ endif()
 set(STREAMIT_TEST_ENVIRONMENT "STREAMIT_BUILD=${CMAKE_BINARY_DIR}" "STREAMIT_FAULT_BUILD=${STREAMIT_FAULT_BUILD}"
   "STREAMIT_SANITIZED=$<BOOL:${STREAMIT_SANITIZED}>" PYTHONDONTWRITEBYTECODE=1)
 if(STREAMIT_ASAN)
-  list(APPEND STREAMIT_TEST_ENVIRONMENT "LSAN_OPTIONS=suppressions=${PROJECT_SOURCE_DIR}/tests/lib/lsan.supp:print_suppressions=0")
+  # The sanitizers of GCC 12 and clang 14 guess where the thread-local block of a loaded library is. The guess is wrong if the block
+  # begins 16 bytes into a page, and the leak check then crashes at exit. Without the guess, the check still scans these blocks.
+  list(APPEND STREAMIT_TEST_ENVIRONMENT
+    "LSAN_OPTIONS=suppressions=${PROJECT_SOURCE_DIR}/tests/lib/lsan.supp:print_suppressions=0:intercept_tls_get_addr=0")
 endif()
 
 # streamit_test(NAME LABELS labels... [TIMEOUT seconds] [SERIAL] COMMAND command...)
