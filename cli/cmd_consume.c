@@ -209,7 +209,8 @@ static void warn_or_fail(struct reader *r, const char *topic, int32_t partition,
     }
 }
 
-/* Write the buffer, then commit. It is not an error if another member now owns a partition. */
+/* Write the buffer, then commit. It is not an error if another member now owns a partition, or if
+ * its topic was deleted. */
 static void commit(struct reader *r)
 {
     struct sti_err err;
@@ -218,7 +219,8 @@ static void commit(struct reader *r)
     bool written = !r->all->pipe_closed;
     pthread_mutex_unlock(&r->all->mu);
     int rc = written ? sti_consumer_commit(r->consumer, NULL, 0, &err) : STI_OK;
-    if (rc != STI_OK && rc != STI_E_FENCED && rc != STI_E_UNKNOWN_MEMBER) {
+    if (rc != STI_OK && rc != STI_E_FENCED && rc != STI_E_UNKNOWN_MEMBER &&
+        rc != STI_E_UNKNOWN_TOPIC && rc != STI_E_UNKNOWN_PARTITION) {
         warn_or_fail(r, NULL, -1, &err);
     }
     r->committed_us = cli_now_us();

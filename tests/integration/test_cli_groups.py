@@ -64,6 +64,20 @@ class Groups(harness.TestCase):
         self.produce(8, 16)
         self.assertEqual(self.read(), list(range(8, 16)))
 
+    def test_a_member_outlives_a_topic_whose_records_it_has_not_committed(self):
+        self.produce(0, 8)
+        member, out = self.start("--from", "beginning")
+        harness.until("all is read", lambda: len(harness.read(out).split()) == 8)
+        member.send_signal(signal.SIGSTOP)
+        self.cli(self.server, "delete-topic", "t")
+        self.cli(self.server, "create-topic", "t", "--partitions", 4)
+        self.produce(8, 16)
+        member.send_signal(signal.SIGCONT)
+        harness.until("the new topic is read", lambda: member.poll() is not None or len(harness.read(out).split()) == 16)
+        member.terminate()
+        self.assertNotIn(b"error:", member.communicate()[1])
+        self.assertEqual(sorted(map(int, harness.read(out).split())), list(range(16)))
+
     def test_members_of_a_running_group(self):
         self.produce(0, 8)
         member, out = self.start("--from", "beginning", "--parallel", "2")
