@@ -129,7 +129,7 @@ struct grp_member {
     char *rack;            /* or NULL */
     int32_t awaited_epoch; /* the waiting heartbeat is answered when this epoch is stored */
     /* It has lost partitions of deleted topics, and has not reported their release yet: one
-     * grp_name_bit for each such topic. This is not stored. */
+     * grp_name_bit for each such topic. */
     uint64_t dropped;
     int32_t dropped_epoch;
     /* The shard sets these fields: the waiting poll, and when it times out. */
@@ -401,7 +401,7 @@ bool grp_subscribed_before(const struct grp_group *group, const struct grp_topic
                            uint64_t added, uint64_t *steps);
 /* True if a member subscribes to the topic, or has not released one of its partitions yet. */
 bool grp_is_read(const struct grp_topic *topic);
-/* One of 64 bits, chosen by a hash that is the same in every run. */
+/* One of 64 bits, chosen by a hash that must never change, because the bits are stored. */
 uint64_t grp_name_bit(const char *name);
 /* True if the partition lacks a start offset. Kafka members choose theirs themselves, and an open
  * transaction may bring one. */

@@ -236,6 +236,7 @@ static void member_update(const struct beat *beat)
     }
     if (member->dropped != 0 && (beat->call->member_epoch == 0 || has_dropped_topics(beat))) {
         member->dropped = 0;
+        member->release_epoch = grp_next_epoch(group);
     }
     group->epoch = MAX(group->epoch, member->release_epoch);
     member->awaited_epoch = MAX(member->join_epoch, member->release_epoch);

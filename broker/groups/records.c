@@ -311,6 +311,10 @@ static void write_member(struct writing *w, const struct holdings *h,
         buffer_put32(&w->value, member->rebalance_ms);
         buffer_put32(&w->value, member->session_ms);
         put_assignment(&w->value, h, member);
+        if (member->dropped != 0) {
+            buffer_put64(&w->value, member->dropped);
+            buffer_put32(&w->value, (uint32_t)member->dropped_epoch);
+        }
         write_part(w, KEY_ASSIGNED, member);
     }
 }
@@ -857,7 +861,10 @@ static int read_assigned(struct grp_table *table, struct grp_group *group,
 {
     int64_t rebalance_ms = (int32_t)cursor_get32(value), session_ms = (int32_t)cursor_get32(value);
     struct cursor assignment = get_block(value);
+    bool has_dropped = value->left > 0;
     release_loaded(group, member);
+    member->dropped = has_dropped ? cursor_get64(value) : 0;
+    member->dropped_epoch = has_dropped ? (int32_t)cursor_get32(value) : 0;
     member->rebalance_ms = (uint32_t)rebalance_ms;
     member->session_ms = (uint32_t)session_ms;
     int rc = value->failed || rebalance_ms < 0 || session_ms < 0

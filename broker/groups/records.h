@@ -21,7 +21,8 @@
  *              value  int16 0, str id, str client id, str host, subscription; for a member of
  *                     KIP-848 also int8 paused, int8 assignor, str rack or null
  *     assigned key    int16 1001, and the rest as in the key of the member
- *              value  int16 0, int32 rebalance timeout, int32 session timeout, assignment
+ *              value  int16 0, int32 rebalance timeout, int32 session timeout, assignment; for a
+ *                     member with `dropped` topics also int64 dropped, int32 dropped_epoch
  *     past     key    int16 1002, str group
  *              value  int16 0, int32 count, past subscriptions
  *

@@ -111,7 +111,7 @@ class ConsumerGroups(Case):
         nameless = Member(self, "", version=0, group_id="old")
         self.assertEqual((nameless.join("t"), len(nameless.id), nameless.beat()), (0, 32, 0))
 
-    def test_a_member_that_has_missed_the_deletion_of_its_topic_is_fenced(self):
+    def miss_a_deletion(self, restart):
         self.start(t=1)
         m = Member(self, "m")
         self.assertEqual(m.join("t"), 0)
@@ -119,10 +119,21 @@ class ConsumerGroups(Case):
         self.cli_admin("delete-topic", "t")
         self.create("t", 2)
         harness.until("the new topic", lambda: self.owners()["m"] == {"t": [0, 1]})
+        if restart:
+            self.assertEqual(self.commit(("t", 0, 0), group="other"), [0])  # it is stored after the assignment
+            self.restart()
         self.assertEqual(self.commit(("t", 0, 7), member="m", epoch=m.epoch), [3])
         self.assertEqual((m.beat(), m.join("t")), (110, 0))
         m.wait(2)
-        self.assertEqual(self.commit(("t", 0, 1), member="m", epoch=m.epoch), [0])
+        if restart:
+            self.restart()
+        self.assertEqual((m.beat(), self.commit(("t", 0, 1), member="m", epoch=m.epoch)), (0, [0]))
+
+    def test_a_member_that_has_missed_the_deletion_of_its_topic_is_fenced(self):
+        self.miss_a_deletion(restart=False)
+
+    def test_a_new_coordinator_fences_that_member_too(self):
+        self.miss_a_deletion(restart=True)
 
     def test_a_member_that_still_revokes_a_deleted_topic_cannot_commit_to_its_successor(self):
         self.start(t=1)
