@@ -6,8 +6,7 @@
 
 #include "broker/users/users.h"
 
-/* The work of matching, in steps of a pattern: to visit a topic, and to find one by name. */
-enum { VISIT_STEPS = 8, FIND_STEPS = 64 };
+enum { VISIT_STEPS = 8 /* to visit a topic */ };
 
 uint64_t grp_rules_version(struct broker *broker)
 {
@@ -34,18 +33,34 @@ static int add_match(struct grp_group *group, const struct grp_member *member,
 }
 
 /* Check that a topic matches the regular expression of a member, and that it may describe the topic.
+ * A name that takes too long is an error, unless another client owns the topic: that client could
+ * otherwise remove the member.
  * @param regex  is compiled when it is first needed */
-static int match_regex(struct broker *broker, const struct grp_member *member,
-                       const struct sti_request *request, const char *topic,
+static int match_regex(struct broker *broker, const struct grp_group *group,
+                       const struct grp_member *member, const struct cat_topic *cat,
                        struct grp_regex **regex, bool *matches, struct sti_err *err)
 {
-    if (sti_topic_is_internal(topic) ||
-        !brk_is_authorized(broker, request, STI_OP_DESCRIBE, STI_RESOURCE_TOPIC, topic)) {
+    const struct sti_request request = grp_member_request(member);
+    if (sti_topic_is_internal(cat->name) ||
+        !brk_is_authorized(broker, &request, STI_OP_DESCRIBE, STI_RESOURCE_TOPIC, cat->name)) {
         return STI_OK;
     }
     int rc =
         *regex != NULL ? STI_OK : grp_regex_new(grp_regex_of(member->subscription), regex, err);
-    return rc == STI_OK ? grp_regex_match(*regex, topic, matches, err) : rc;
+    if (rc != STI_OK) {
+        return rc;
+    }
+    rc = grp_regex_match(*regex, cat->name, matches, err);
+    if (rc == STI_OK || cat->owner[0] == '\0' ||
+        strcmp(cat->owner, grp_owner(&member->charge)) == 0) {
+        return rc;
+    }
+    sti_log(broker->host, STI_LOG_WARN, "group_topic_not_matched",
+            "a regular expression takes too long for the name of another client's topic, so the "
+            "group does not read that topic: simplify the expression, or subscribe by name",
+            STI_F_STR("group", group->name), STI_F_STR("topic", cat->name),
+            STI_F_STR("principal", cat->owner));
+    return STI_OK;
 }
 
 /* Compare the next slice of the new topics with the patterns and the regular expression of a member.
@@ -55,7 +70,6 @@ static int search_slice(struct grp_shard *shard, struct grp_group *group,
                         const struct cat_image *image, uint64_t *work, struct sti_err *err)
 {
     struct grp_subscription *s = member->subscription;
-    const struct sti_request request = grp_member_request(member);
     struct cat_cursor at = {s->search.page, s->search.slot};
     bool has_regex = grp_regex_of(s) != NULL;
     const struct cat_topic *cat;
@@ -68,11 +82,11 @@ static int search_slice(struct grp_shard *shard, struct grp_group *group,
         bool matches = is_new && grp_patterns_match(patterns, cat->name);
         steps += VISIT_STEPS;
         if (is_new && has_regex && !matches) {
-            steps += FIND_STEPS;
-            rc = match_regex(shard->broker, member, &request, cat->name, &regex, &matches, err);
+            steps += GRP_FIND_STEPS;
+            rc = match_regex(shard->broker, group, member, cat, &regex, &matches, err);
         }
         if (matches) {
-            steps += FIND_STEPS;
+            steps += GRP_FIND_STEPS;
             rc = add_match(group, member, cat, err);
         }
         *work = steps + patterns->steps + grp_regex_steps(regex);
@@ -102,7 +116,7 @@ static int match_names(struct grp_shard *shard, struct grp_group *group,
     }
     grp_names_seal(&s->missing, member->charge.account);
     s->named_index = rc == STI_OK ? image->index : 0;
-    grp_spend(shard, &member->charge, (uint64_t)s->topic_count * FIND_STEPS + s->len);
+    grp_spend(shard, &member->charge, (uint64_t)s->topic_count * GRP_FIND_STEPS + s->len);
     return rc;
 }
 
@@ -188,7 +202,7 @@ static int authorize_again(struct grp_shard *shard, const struct grp_group *grou
         return STI_E_THROTTLED;
     }
     if (!is_known) {
-        grp_spend(shard, &member->charge, (uint64_t)s->topic_count * FIND_STEPS + s->len);
+        grp_spend(shard, &member->charge, (uint64_t)s->topic_count * GRP_FIND_STEPS + s->len);
     }
     for (uint32_t i = 0; !is_known && i < s->topic_count; i++) {
         char name[STI_TOPIC_NAME_MAX + 1];

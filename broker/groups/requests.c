@@ -682,7 +682,9 @@ static void call_prepare(struct grp_shard *shard, struct sti_group_call *call, b
             : NULL;
     if (group != NULL && !group->deleting && (deletes || group->member_count == 0)) {
         shard->on_executor = deletes; /* see brk_group_call */
-        refreshed = grp_refresh(shard, group);
+        /* Work that other clients have caused stays in its own tasks, or the caller would pay. */
+        refreshed =
+            !(group->following && group->behind && group->stale) && grp_refresh(shard, group);
         shard->on_executor = false;
         grp_mark_dirty(shard, group);
     }

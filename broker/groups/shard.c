@@ -299,6 +299,7 @@ bool grp_refresh(struct grp_shard *shard, struct grp_group *group)
     group->created_index = group->behind ? group->created_index : created_index;
     shard->spender[0] = '\0';
     bool done = follow_topics(shard, group, image), assigned = true, started = true;
+    bool searches = false; /* only the search among new topics is left */
     if (group->classic != NULL) {
         done = done && grp_classic_refresh(shard, group, image);
     } else if (done && grp_may_assign(shard, group)) {
@@ -308,6 +309,7 @@ bool grp_refresh(struct grp_shard *shard, struct grp_group *group)
         if (group->stale && (done || (settled && group->epoch != group->assigned_epoch))) {
             assigned = assign(shard, group, image);
         }
+        searches = settled && !done && assigned;
         started = !done || grp_init_offsets(shard, group, image);
     } else {
         done = false;
@@ -315,7 +317,7 @@ bool grp_refresh(struct grp_shard *shard, struct grp_group *group)
     cat_unref(image);
     group->behind = !done || !assigned || !started;
     group->stale = group->stale || !done || group->created_index < created_index;
-    group->following = group->following && group->behind;
+    group->following = (group->following || searches) && group->behind;
     group->refresh_serial = done ? ++shard->refresh_serial : group->refresh_serial;
     if (group->behind && grp_slice_is_over(shard)) {
         grp_refresh_later(shard, group, shard->spender);

@@ -13,8 +13,8 @@
 #include <string.h>
 #include <sys/param.h>
 
-/* The work to find a topic or visit a commit, and for a tombstone or member of a deleted topic. */
-enum { FIND_STEPS = 64, ROW_STEPS = 256 };
+/* The work for a tombstone or member of a deleted topic. */
+enum { ROW_STEPS = 256 };
 
 /* The partition of a row. NULL if the row has failed, or if its topic was deleted. */
 static struct grp_partition *row_partition(const struct grp_group *group,
@@ -253,7 +253,7 @@ void grp_delete_topic(struct grp_shard *shard, struct grp_group *group, struct g
      * also covers a topic that the group only committed offsets for. */
     const char *name = topic->name;
     uint64_t steps =
-        ((uint64_t)topic->count + group->member_count + 4) * ROW_STEPS + staged * FIND_STEPS;
+        ((uint64_t)topic->count + group->member_count + 4) * ROW_STEPS + staged * GRP_FIND_STEPS;
     struct grp_subscription *subscription =
         grp_subscribed_before(group, topic, UINT64_MAX, &steps)
             ? NULL
@@ -325,7 +325,7 @@ static void refresh(struct grp_shard *shard, struct grp_group *group, uint64_t n
 {
     if (!group->behind && !grp_slice_is_over(shard) && !grp_is_large(group)) {
         grp_refresh(shard, group);
-        shard->steps += FIND_STEPS * (uint64_t)group->topic_count + grp_scan_steps(group);
+        shard->steps += GRP_FIND_STEPS * (uint64_t)group->topic_count + grp_scan_steps(group);
     } else if (!group->queued) {
         grp_shard_schedule(shard, group->behind ? MAX(now, shard->round_us) : now);
     }

@@ -10,6 +10,12 @@
 enum { SESSION_US = 10000000 };
 
 static struct sti_group_heartbeat heartbeat = {.struct_size = sizeof heartbeat};
+static const struct sti_request eve = {.struct_size = sizeof eve,
+                                       .principal = "User:eve",
+                                       .client_id = "",
+                                       .peer = "127.0.0.1:1",
+                                       .listener = "",
+                                       .trace_id = ""};
 
 static void kafka_init(struct reader *r, const char *id)
 {
@@ -225,7 +231,43 @@ static void a_search_among_new_topics_does_not_delay_a_rebalance(void **state)
     assert_int_equal(reader_poll(fix, &second), STI_OK);
     reader_await(fix, &first, 2);
     const struct broker *broker = fix->self;
-    assert_true(grp_find(&broker->groups->shards['g' % 2]->groups, "g")->behind);
+    const struct grp_group *group = grp_find(&broker->groups->shards['g' % 2]->groups, "g");
+    assert_true(group->behind && group->following);
+}
+
+static int allow_no_cluster(void *self, const struct sti_request *request, int operation,
+                            int resource, const char *name, struct sti_err *err)
+{
+    (void)self, (void)request, (void)operation, (void)name, (void)err;
+    return resource == STI_RESOURCE_CLUSTER ? STI_E_PERMISSION_DENIED : STI_OK;
+}
+
+static void a_slow_name_removes_only_the_members_of_its_owner(void **state)
+{
+    static const struct sti_auth guard = {.iface = {.struct_size = sizeof guard, .minor = 3},
+                                          .authorize = allow_no_cluster};
+    struct sti_group_heartbeat slow = {.struct_size = sizeof slow, .regex = ".*[a-z]{1,100}-1"};
+    struct fixture *fix = *state;
+    struct broker *broker = fix->self;
+    struct topic_call long_name;
+    struct reader r;
+    char name[STI_TOPIC_NAME_MAX + 1] = "";
+    memset(name, 'a', sizeof name - 1);
+    assert_int_equal(fix_create(fix, "t-1", 1, NULL, NULL), STI_OK);
+    kafka_init(&r, "k");
+    r.call.heartbeat = &slow;
+    reader_await(fix, &r, 1);
+    broker->limits->auth.vtable = &guard.iface;
+    broker->limits->has_auth = true;
+    topic_call_init(&long_name, name, 1);
+    long_name.call.request = &eve;
+    assert_int_equal(topic_call_run(fix, fix->vt->create_topic, &long_name), STI_OK);
+    assert_int_equal(fix_create(fix, "u-1", 1, NULL, NULL), STI_OK);
+    reader_await(fix, &r, 2);
+    kafka_init(&r, "e");
+    r.call.heartbeat = &slow;
+    r.call.request = &eve;
+    assert_int_equal(reader_poll(fix, &r), STI_E_CONFIG);
 }
 
 static int allow_topics_if(void *self, const struct sti_request *request, int operation,
@@ -273,12 +315,6 @@ static void hide_the_topic_of_a_member(struct fixture *fix, bool with_new_topic)
     static const struct sti_auth guard = {
         .iface = {.struct_size = sizeof guard, .minor = 3, .caps = STI_AUTH_MANAGED},
         .authorize = allow_topics_if};
-    static const struct sti_request eve = {.struct_size = sizeof eve,
-                                           .principal = "User:eve",
-                                           .client_id = "",
-                                           .peer = "127.0.0.1:1",
-                                           .listener = "",
-                                           .trace_id = ""};
     static bool allowed;
     allowed = true;
     struct broker *broker = fix->self;
@@ -469,6 +505,7 @@ int main(void)
         TEST(a_member_is_removed_when_new_rules_hide_its_topic),
         TEST(a_member_is_authorized_again_before_it_gets_a_new_topic),
         TEST(a_search_among_new_topics_does_not_delay_a_rebalance),
+        TEST(a_slow_name_removes_only_the_members_of_its_owner),
         TEST(a_prefix_with_hidden_topics_does_not_filter_new_topics),
         TEST(a_deletion_of_offsets_waits_for_new_topics),
         cmocka_unit_test(the_prefix_of_an_expression_starts_all_its_matches),
