@@ -17,6 +17,7 @@
 #include "streamit_commit.h"
 
 #include "kernel/node_internal.h"
+#include "lib/base/cores.h"
 #include "lib/base/option_row.h"
 #include "lib/datadir/clean_shutdown.h"
 #include "lib/datadir/plugin_marker.h"
@@ -414,7 +415,7 @@ static int prepare(struct krn_node *node, struct sti_err *err)
     struct krn_services *s = &node->services;
     int64_t threads = node->conf.executor_threads;
     if (threads == 0) {
-        long cores = sysconf(_SC_NPROCESSORS_ONLN);
+        int64_t cores = cores_available();
         threads = MIN(MAX(cores * THREADS_PER_CORE, THREADS_MIN), THREADS_MAX);
     }
     s->metrics = krn_metrics_new((size_t)node->conf.metrics_max);

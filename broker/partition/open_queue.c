@@ -16,9 +16,9 @@
  * (recovery_done). /ready shows how many partitions are left.
  */
 #include <sched.h>
-#include <unistd.h>
 
 #include "broker/partition/internal.h"
+#include "lib/base/cores.h"
 #include "lib/base/owner_key.h"
 
 enum { PROGRESS_US = 1000000, HEALTH_US = 100000, PARALLEL_MIN = 2, PARALLEL_MAX = 64 };
@@ -28,7 +28,7 @@ static void resume_run(struct sti_task *task);
 void brk_open_queue_init(struct broker *broker)
 {
     struct brk_open_queue *queue = &broker->partitions->open_queue;
-    long cores = sysconf(_SC_NPROCESSORS_ONLN);
+    int32_t cores = cores_available();
     int64_t parallel = broker->partitions->conf->opening_parallel;
     if (parallel == 0) {
         parallel = MIN(MAX(cores, PARALLEL_MIN), PARALLEL_MAX) + 1; /* one more for urgent ones */

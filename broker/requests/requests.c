@@ -1,7 +1,7 @@
 /* requests.c -- initializes and destroys the state of this folder. */
 #include "broker/requests/requests.h"
 
-#include <unistd.h>
+#include "lib/base/cores.h"
 
 enum {
     DELETIONS_MAX = 4, /* partitions whose records are deleted at the same time */
@@ -19,7 +19,7 @@ void brk_requests_init(struct broker *broker, const struct brk_requests_conf *co
     turns_init(&requests->scanning, broker->host, BRK_SEARCHES_MAX, turns_cores_but_one());
     turns_init(&requests->deleting, broker->host, DELETIONS_MAX, DELETIONS_MAX / 2);
     /* These turns never wait for the disk, so each one keeps a core busy. */
-    long cores = sysconf(_SC_NPROCESSORS_ONLN);
+    int32_t cores = cores_available();
     uint32_t half = (uint32_t)MIN(MAX(cores / 2, 1), TURNS_MAX / 2);
     turns_init(&requests->fetching, broker->host, 2 * half, half);
     /* Three quarters of the executor's default size. */

@@ -1,13 +1,12 @@
 /* turns.c -- a list of waiting owners, each represented by its first turn. */
 #include "lib/base/turns.h"
 
-#include <unistd.h>
-
 #include "lib/base/assert.h"
+#include "lib/base/cores.h"
 
 uint32_t turns_cores_but_one(void)
 {
-    long cores = sysconf(_SC_NPROCESSORS_ONLN);
+    int32_t cores = cores_available();
     return cores > 2 ? (uint32_t)(cores - 1) : 1;
 }
 

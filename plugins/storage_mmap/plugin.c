@@ -4,6 +4,7 @@
 #include <sys/resource.h>
 #include <unistd.h>
 
+#include "lib/base/cores.h"
 #include "lib/base/option_row.h"
 #include "storage_mmap.h"
 
@@ -122,7 +123,7 @@ static int64_t files_max(const struct smm_conf *conf)
 static uint32_t turns_max(void)
 {
     enum { LEAST = 8 };
-    long cores = sysconf(_SC_NPROCESSORS_ONLN);
+    int32_t cores = cores_available();
     return (uint32_t)MIN(MAX(cores, LEAST), TURNS_MAX);
 }
 

@@ -1,0 +1,60 @@
+/* test_cores.c -- the affinity and the quota of a cgroup limit the cores. */
+#include <sched.h>
+#include <setjmp.h>
+#include <stdarg.h>
+#include <stddef.h>
+#include <stdint.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <sys/stat.h>
+#include <unistd.h>
+
+#include <cmocka.h>
+
+#include "lib/base/cores.h"
+
+static void set_quota(const char *path, const char *text)
+{
+    FILE *file = fopen(path, "we");
+    assert_non_null(file);
+    assert_true(fputs(text, file) >= 0);
+    assert_int_equal(fclose(file), 0);
+}
+
+static void the_lowest_quota_on_the_path_counts(void **state)
+{
+    char root[] = "/tmp/streamit-cores-XXXXXX";
+    (void)state;
+    assert_non_null(mkdtemp(root));
+    assert_true(chdir(root) == 0 && mkdir("pod", 0700) == 0);
+    assert_int_equal(cores_quota(root, "/pod/node"), INT32_MAX);
+    set_quota("cpu.max", "max 100000\n");
+    set_quota("pod/cpu.max", "250000 100000\n");
+    assert_int_equal(cores_quota(root, "/"), INT32_MAX);
+    assert_int_equal(cores_quota(root, "/pod/node"), 3);
+    assert_int_equal(cores_quota(root, "/pods"), INT32_MAX);
+    set_quota("cpu.max", "200000 100000\n");
+    assert_int_equal(cores_quota(root, "/"), 2);
+    assert_int_equal(cores_quota(root, "/pod"), 2);
+    set_quota("cpu.max", "5 0\n");
+    assert_int_equal(cores_quota(root, "/pod"), 3);
+    assert_true(unlink("cpu.max") == 0 && unlink("pod/cpu.max") == 0);
+    assert_true(rmdir("pod") == 0 && rmdir(root) == 0);
+}
+
+static void a_pinned_process_has_one_core(void **state)
+{
+    cpu_set_t one;
+    (void)state;
+    CPU_ZERO(&one);
+    CPU_SET((size_t)sched_getcpu(), &one);
+    assert_int_equal(sched_setaffinity(0, sizeof one, &one), 0);
+    assert_int_equal(cores_available(), 1);
+}
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {cmocka_unit_test(the_lowest_quota_on_the_path_counts),
+                                       cmocka_unit_test(a_pinned_process_has_one_core)};
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}
