@@ -128,6 +128,14 @@ struct isr_partition {
     char topic[];
 };
 
+/* True if a new leader waits for the validation of this replica. That validation takes no turn and
+ * no pause, so that a failover is quick. Others do: a client causes thousands if its replicas lag,
+ * because each change of the ISR or of the lane needs one. @locks part->mu held */
+static inline bool isr_is_takeover(const struct isr_replica *r)
+{
+    return r->validate && !r->part->watermark_reported;
+}
+
 /* Work that is collected under partition->mu, and that isr_run_deferred does after unlocking. */
 struct isr_deferred {
     struct isr_change *change;       /* a change of the ISR to propose */

@@ -552,7 +552,7 @@ int isr_lead_position(struct isr_partition *part, struct isr_responder *responde
         r->last_epoch = position->last_epoch;
     }
     if (validate) {
-        isr_queue_update(r, ISR_FIRST, deferred);
+        isr_queue_update(r, isr_is_takeover(r) ? ISR_FIRST : ISR_RECORDS, deferred);
         reevaluate(part, deferred); /* the replica lags until it is validated */
         return STI_OK;
     }

@@ -201,13 +201,12 @@ static struct isr_row *row_add(struct isr_response *resp, const struct isr_parti
     return row;
 }
 
-/* True if the read for `r` must wait for the next response. Validations do not take turns, because
- * a failover waits for all of them. */
+/* True if the read for `r` must wait for the next response. */
 static bool is_full(const struct isr_response *resp, const struct isr_replica *r)
 {
     return resp->bytes >= resp->fetch_bytes || resp->slice_count + 1 >= STI_PEER_SLICE_MAX ||
            (resp->begun_us < resp->compete_until_us && resp->head.count >= resp->turn_rows &&
-            !r->validate);
+            !isr_is_takeover(r));
 }
 
 /* Note that the response has records of `owner`. */
@@ -257,7 +256,7 @@ static void read_init(struct isr_response *resp, const struct isr_replica *r)
                  .max_bytes = MIN(left, limit),
                  .slices = &resp->slices[resp->slice_count + 1],
                  .slice_max = STI_PEER_SLICE_MAX - 1 - resp->slice_count}};
-    if (!r->validate) {
+    if (!isr_is_takeover(r)) {
         resp->read.flags = STI_REPLICA_MAY_WAIT;
     }
 }

@@ -201,6 +201,29 @@ static void test_owners_take_turns(void **state)
     check_turns(0, 100);
 }
 
+/* A thousand replicas of one owner leave the ISR, and each is validated again. */
+static void test_validations_take_turns(void **state)
+{
+    enum { WIDE = 3000 };
+    (void)state;
+    struct world *w = start_with(
+        (struct world_conf){.partitions = WIDE + 1, .second_topic = WIDE, .read_us = 100});
+    world_run(w, SECOND);
+    assert_int_equal(world_produce(w, 0, WIDE, 1), 1);
+    world_run(w, SECOND);
+    unsigned changes = w->isr_changes;
+    w->paused_until_us = UINT64_MAX;
+    produce_wide(w, WIDE);
+    for (int round = 2; round < 6 * LAG_MAX / (20 * MS); round++) {
+        w->paused_until_us = w->isr_changes > changes ? 0 : UINT64_MAX;
+        assert_int_equal(world_produce(w, 0, WIDE, 1), round);
+        world_run(w, 20 * MS);
+        assert_int_equal(committed(w, WIDE), round);
+    }
+    assert_true(w->isr_changes > changes);
+    finish(w);
+}
+
 /* The records of a paused owner wait until the pause ends, and those of another owner do not. */
 static void test_a_paused_owner_waits(void **state)
 {
@@ -695,6 +718,7 @@ int main(void)
         cmocka_unit_test(test_a_slow_owner_does_not_stop_fetches),
         cmocka_unit_test(test_one_batch_in_pieces_at_a_time),
         cmocka_unit_test(test_owners_take_turns),
+        cmocka_unit_test(test_validations_take_turns),
         cmocka_unit_test(test_a_paused_owner_waits),
         cmocka_unit_test(test_pauses_do_not_shrink_the_isr),
         cmocka_unit_test(test_one_owner_takes_no_turns),
