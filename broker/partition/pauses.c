@@ -21,7 +21,8 @@
  * the calls of the owner at transaction coordinators, and the deletion of old records. Each move of a
  * log start replaces and syncs files, so it counts as TRIM_LOAD partitions.
  *
- * Large batches that are in progress would take much of a pause. So the pause of their owner begins
+ * Large batches that are in progress would take much of a pause. So would the tasks of thousands of
+ * partitions, which must each run once to begin their wait. So the pause of their owner begins
  * earlier, by up to LEAD_MAX_US.
  *
  * A pause must be useful. After FREE_MISSES pauses in which a light owner did not append clearly
@@ -49,6 +50,8 @@ enum {
     PAUSE_TICKS = BRK_PERIOD_TICKS - BRK_OPEN_TICKS,
     OPEN_US = BRK_OPEN_TICKS * BRK_SAMPLE_US,
     LEAD_MAX_US = BRK_PERIOD_US * 15 / 100,
+    PARTITION_LEAD_US = 5, /* for each busy partition */
+    WIDE_PARTITIONS = 256,
     HEAVY_TIMES = 4,
     TRIM_LOAD = 2,
     BUSY_BYTES = 64 << 10,
@@ -375,14 +378,17 @@ static void sample(struct brk_pauses *pauses, uint32_t from, uint32_t to)
     }
 }
 
-/* Let the next pause of an owner with many bytes begin earlier, by the time for which its work went
- * on in the last one. */
+/* Let the next pause of an owner with many bytes or partitions begin earlier, by the time for which
+ * its work went on in the last one. A first pause has only the partitions for an estimate. */
 static void lead_update(struct brk_load *load, uint64_t open_bytes)
 {
     uint32_t end_us = atomic_exchange(&load->worked_us, 0) + atomic_load(&load->lead_us);
-    bool leads = atomic_load(&load->paused) && open_bytes >= HEAVY_BYTES * BRK_OPEN_TICKS;
-    atomic_store(&load->lead_us,
-                 leads && end_us > OPEN_US ? MIN(end_us - OPEN_US, LEAD_MAX_US) : 0);
+    uint64_t partitions = load->open_sum / BRK_OPEN_TICKS;
+    bool leads = atomic_load(&load->paused) &&
+                 (open_bytes >= HEAVY_BYTES * BRK_OPEN_TICKS || partitions >= WIDE_PARTITIONS);
+    uint64_t lead_us =
+        MAX(leads && end_us > OPEN_US ? end_us - OPEN_US : 0, partitions * PARTITION_LEAD_US);
+    atomic_store(&load->lead_us, (uint32_t)MIN(lead_us, LEAD_MAX_US));
 }
 
 /* Add the bytes of the last period to the samples. The appends of an owner may have waited for its
@@ -405,7 +411,8 @@ static void add_bytes(struct brk_load *load)
 }
 
 /* Take the appends of the last period. If it had a pause for their owner, judge that pause. Most of
- * its ticks must show a gain, so that a burst does not count.
+ * its ticks must show a gain, so that a burst does not count. One append more is no gain, unless the
+ * owner had almost none in the open part: a slow writer could otherwise never show one.
  * @return true if the owner has appended or waited */
 static bool judge(struct brk_load *load, bool had_pause)
 {
@@ -416,7 +423,7 @@ static bool judge(struct brk_load *load, bool had_pause)
         all += count;
         if (i < BRK_OPEN_TICKS) {
             open += count;
-        } else if (count > open * GAIN_PERCENT / 100 / BRK_OPEN_TICKS + 1) {
+        } else if (count > open * GAIN_PERCENT / 100 / BRK_OPEN_TICKS + (open > 1)) {
             faster++;
         }
     }

@@ -13,6 +13,7 @@ enum { LARGE = 512 << 10 }; /* the length of a large record */
 enum writer {
     STEADY,   /* one in each step */
     SUFFERS,  /* as STEADY in a pause of "wide", and otherwise one in every fourth step */
+    STARVES,  /* one in each tick of a pause of "wide", and otherwise none */
     SPORADIC, /* one in every second period */
     BURSTS    /* many in one step of each period, at the time of the pause */
 };
@@ -67,6 +68,8 @@ static unsigned records_due(enum writer writer, uint64_t step, bool paused)
     switch (writer) {
     case SUFFERS:
         return paused || step % 4 == 0;
+    case STARVES:
+        return paused && step % (STEPS / BRK_PERIOD_TICKS) == 1;
     case SPORADIC:
         return step % (2 * STEPS) == STEPS + 3;
     case BURSTS:
@@ -129,6 +132,29 @@ static void pauses_last_while_they_help(void **state)
     virtual_host_run(vh, 3 * BRK_PERIOD_US);
     assert_int_equal(atomic_load(&part_of(fix, "wide", 0)->load->busy), 0);
     assert_false(atomic_load(&pauses_of(fix)->ticking));
+}
+
+static void a_slow_writer_can_show_a_gain(void **state)
+{
+    struct fixture *fix = *state;
+    struct produce_call backlog;
+    pause_begin(fix, &backlog);
+    (void)paused_percent(fix, STARVES, 16);
+    assert_in_range(paused_percent(fix, STARVES, 8), 46, 52);
+    backlog_end(fix, &backlog, "wide");
+}
+
+static void the_pause_of_thousands_of_partitions_begins_earlier(void **state)
+{
+    struct fixture *fix = *state;
+    struct produce_call backlog;
+    pause_begin(fix, &backlog);
+    struct brk_load *load = part_of(fix, "wide", 0)->load;
+    atomic_fetch_add(&load->busy, 3000);
+    (void)paused_percent(fix, SUFFERS, 2);
+    assert_in_range(paused_percent(fix, SUFFERS, 8), 61, 67);
+    atomic_fetch_sub(&load->busy, 3000);
+    backlog_end(fix, &backlog, "wide");
 }
 
 static void check_few_pauses(struct fixture *fix, enum writer writer)
@@ -753,6 +779,8 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         TEST_PAUSES(pauses_last_while_they_help),
+        TEST_PAUSES(a_slow_writer_can_show_a_gain),
+        TEST_PAUSES(the_pause_of_thousands_of_partitions_begins_earlier),
         TEST_PAUSES(a_sporadic_writer_causes_few_pauses),
         TEST_PAUSES(bursts_are_no_gain),
         TEST(a_node_without_authentication_does_not_pause),
