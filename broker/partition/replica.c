@@ -116,7 +116,7 @@ static int replica_read(void *ctx, struct sti_replica_read *op)
     op->read.done = read_done;
     op->read.slice_count = 0;
     op->read.bytes = 0;
-    /* Validations, repairs and comparisons of replicas do not set the flag, and read the log. */
+    /* Repairs and comparisons of replicas do not set the flag, and read the log. */
     if (rc == STI_OK && (op->diverging_offset >= 0 || (may_wait(op) && brk_forward(part, op)))) {
         read_done(&op->read, STI_OK, NULL);
         return STI_OK;

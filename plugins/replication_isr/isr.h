@@ -128,14 +128,6 @@ struct isr_partition {
     char topic[];
 };
 
-/* True if a new leader waits for the validation of this replica. That validation takes no turn and
- * no pause, so that a failover is quick. Others do: a client causes thousands if its replicas lag,
- * because each change of the ISR or of the lane needs one. @locks part->mu held */
-static inline bool isr_is_takeover(const struct isr_replica *r)
-{
-    return r->validate && !r->part->watermark_reported;
-}
-
 /* Work that is collected under partition->mu, and that isr_run_deferred does after unlocking. */
 struct isr_deferred {
     struct isr_change *change;       /* a change of the ISR to propose */
@@ -314,7 +306,7 @@ void isr_lead_end(struct isr_partition *part);
 void isr_lead_progress(struct isr_partition *part, struct isr_deferred *deferred);
 /* Record the position of a follower.
  * @return STI_OK, STI_E_NOT_LEADER, STI_E_STALE_EPOCH, STI_E_UNKNOWN_EPOCH, STI_E_PRECONDITION (not
- * a replica, an old session, or the position needs validation)
+ * a replica, an old session, an overtaken position, or one that needs validation)
  * @locks part->mu held */
 int isr_lead_position(struct isr_partition *part, struct isr_responder *responder, uint64_t session,
                       const struct isr_position *position, int64_t log_start,

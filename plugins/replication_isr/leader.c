@@ -513,6 +513,15 @@ void isr_lead_matched(struct isr_replica *r, struct isr_deferred *deferred)
     on_position_changed(r, deferred);
 }
 
+/* True if a position on the catch-up lane was overtaken by a later one on the live lane. A follower
+ * returns to the live lane at any time when its log is renewed. But it leaves that lane only after
+ * its request there was answered. */
+static bool is_overtaken(const struct isr_replica *r, const struct isr_responder *responder)
+{
+    return responder == &r->node->responder[ISR_CATCH_UP] && r->responder != responder &&
+           r->wants_records;
+}
+
 int isr_lead_position(struct isr_partition *part, struct isr_responder *responder, uint64_t session,
                       const struct isr_position *position, int64_t log_start,
                       struct isr_deferred *deferred)
@@ -528,6 +537,7 @@ int isr_lead_position(struct isr_partition *part, struct isr_responder *responde
                                                            : STI_E_UNKNOWN_EPOCH;
     }
     if (r == NULL || !r->is_replica || session != atomic_load(&responder->session) ||
+        is_overtaken(r, responder) ||
         (!validate && (r->responder != responder || r->session != session))) {
         return STI_E_PRECONDITION;
     }
@@ -552,7 +562,10 @@ int isr_lead_position(struct isr_partition *part, struct isr_responder *responde
         r->last_epoch = position->last_epoch;
     }
     if (validate) {
-        isr_queue_update(r, isr_is_takeover(r) ? ISR_FIRST : ISR_RECORDS, deferred);
+        /* A replica that has just caught up must not wait until it is behind again. On the other
+         * lane, validations must not starve the reads of their owner. */
+        bool is_live = responder == &r->node->responder[ISR_LIVE];
+        isr_queue_update(r, is_live ? ISR_FIRST : ISR_RECORDS, deferred);
         reevaluate(part, deferred); /* the replica lags until it is validated */
         return STI_OK;
     }

@@ -201,12 +201,20 @@ static struct isr_row *row_add(struct isr_response *resp, const struct isr_parti
     return row;
 }
 
+/* True for a validation before the first high watermark of a leader epoch. A failover waits for these,
+ * so they skip turns and pauses. Other validations must not: each change of the ISR or of the lane
+ * needs one, so a client causes thousands when its replicas lag. */
+static bool is_takeover(const struct isr_replica *r)
+{
+    return r->validate && !r->part->watermark_reported;
+}
+
 /* True if the read for `r` must wait for the next response. */
 static bool is_full(const struct isr_response *resp, const struct isr_replica *r)
 {
     return resp->bytes >= resp->fetch_bytes || resp->slice_count + 1 >= STI_PEER_SLICE_MAX ||
            (resp->begun_us < resp->compete_until_us && resp->head.count >= resp->turn_rows &&
-            !isr_is_takeover(r));
+            !is_takeover(r));
 }
 
 /* Note that the response has records of `owner`. */
@@ -256,7 +264,7 @@ static void read_init(struct isr_response *resp, const struct isr_replica *r)
                  .max_bytes = MIN(left, limit),
                  .slices = &resp->slices[resp->slice_count + 1],
                  .slice_max = STI_PEER_SLICE_MAX - 1 - resp->slice_count}};
-    if (!isr_is_takeover(r)) {
+    if (!is_takeover(r)) {
         resp->read.flags = STI_REPLICA_MAY_WAIT;
     }
 }

@@ -201,7 +201,7 @@ static void test_owners_take_turns(void **state)
     check_turns(0, 100);
 }
 
-/* A thousand replicas of one owner leave the ISR, and each is validated again. */
+/* The followers of a wide owner leave the ISR, and each replica is validated again. */
 static void test_validations_take_turns(void **state)
 {
     enum { WIDE = 3000 };
@@ -221,6 +221,51 @@ static void test_validations_take_turns(void **state)
         assert_int_equal(committed(w, WIDE), round);
     }
     assert_true(w->isr_changes > changes);
+    finish(w);
+}
+
+/* If a validation on the live lane waited for the records of all other partitions, its replica would
+ * be behind again by then. */
+static void test_busy_partitions_rejoin_the_isr(void **state)
+{
+    enum { WIDE = 600 };
+    (void)state;
+    struct world *w = start_with(
+        (struct world_conf){.partitions = WIDE + 1, .second_topic = WIDE, .read_us = 500});
+    world_run(w, SECOND);
+    world_cut(w, 2);
+    for (int round = 0; round < 500; round++) {
+        if (round == 400) {
+            assert_int_equal(w->agreed[0].isr, 3);
+            world_heal(w);
+        }
+        produce_wide(w, WIDE + 1);
+        world_run(w, 10 * MS);
+    }
+    for (int i = 0; i < WIDE; i += 3) {
+        assert_int_equal(w->agreed[i].isr, 7);
+    }
+    finish(w);
+}
+
+/* The follower has sent this position on the catch-up lane before it returned to the live lane. */
+static void test_an_overtaken_position_is_refused(void **state)
+{
+    (void)state;
+    const struct sti_replication_role *role;
+    struct isr_deferred deferred = {.change = NULL};
+    struct world *w = start();
+    struct isr_partition *part = (void *)world_opened(w, 0, 0, &role);
+    struct isr_responder *lane = &part->replicas->node->responder[ISR_CATCH_UP];
+    const struct isr_position old = {.leader_epoch = role->leader_epoch,
+                                     .last_epoch = -1,
+                                     .request_id = 99,
+                                     .flags = ISR_VALIDATE};
+    pthread_mutex_lock(&part->mu);
+    int rc = isr_lead_position(part, lane, atomic_load(&lane->session), &old, 0, &deferred);
+    pthread_mutex_unlock(&part->mu);
+    assert_int_equal(rc, STI_E_PRECONDITION);
+    assert_int_equal(world_produce(w, 0, 0, 1), 1);
     finish(w);
 }
 
@@ -719,6 +764,8 @@ int main(void)
         cmocka_unit_test(test_one_batch_in_pieces_at_a_time),
         cmocka_unit_test(test_owners_take_turns),
         cmocka_unit_test(test_validations_take_turns),
+        cmocka_unit_test(test_busy_partitions_rejoin_the_isr),
+        cmocka_unit_test(test_an_overtaken_position_is_refused),
         cmocka_unit_test(test_a_paused_owner_waits),
         cmocka_unit_test(test_pauses_do_not_shrink_the_isr),
         cmocka_unit_test(test_one_owner_takes_no_turns),
