@@ -101,7 +101,7 @@ struct grp_member {
     int32_t epoch;          /* the epoch in which its assignment last changed */
     int32_t notified_epoch; /* the epoch of the last assignment sent to the member */
     int32_t join_epoch;     /* the epoch that stores its ids, owner and subscription */
-    int32_t release_epoch;  /* the epoch that stores its timeouts and released partitions */
+    int32_t release_epoch;  /* the epoch that stores its timeouts, releases and `dropped` */
     uint32_t revoking;      /* number of partitions that the member must release */
     bool in_debt;        /* it may only release all revoked partitions at once: see grp_run_poll */
     uint32_t unreadable; /* number of its partitions with a `read_status` */
@@ -211,7 +211,7 @@ struct grp_group {
     int32_t assigned_epoch; /* `epoch` when the targets were last computed */
     bool starting;  /* topics wait for a lookup of start offsets, because others are running */
     bool behind;    /* the last grp_refresh has left work for a later task */
-    bool following; /* only changes of topics have caused the pending refresh */
+    bool following; /* changes of topics cause the work of the pending refresh */
     uint64_t refresh_serial; /* shard->refresh_serial after its last complete refresh */
     uint64_t created_index;  /* subscriptions are matched with the topics up to this index */
     char *cause;             /* principal, client ID and peer that pay for the rebalance, or NULL */

@@ -27,7 +27,7 @@ enum {
     GRP_RECONNECT_US = 1000000, /* time for a disconnected member to poll again */
     GRP_RETRY_US = 100000,      /* delay after a failure */
     GRP_SLICE_STEPS = 1 << 19,  /* about 2 ms: see grp_slice_is_over */
-    GRP_FIND_STEPS = 64,        /* to find a topic by name */
+    GRP_FIND_STEPS = 64,        /* to find a topic by name, or visit a commit */
     GRP_METADATA_MAX = 4096,    /* bytes of metadata for one committed offset */
     /* Bytes of members that a group writes at once, and of the offsets of a commit or reset. A batch
      * must fit into one message between nodes, or replication of its partition stops. */

@@ -379,7 +379,7 @@ static void sample(struct brk_pauses *pauses, uint32_t from, uint32_t to)
 }
 
 /* Let the next pause of an owner with many bytes or partitions begin earlier, by the time for which
- * its work went on in the last one. A first pause has only the partitions for an estimate. */
+ * its work went on in the last one. PARTITION_LEAD_US is the minimum, also for a first pause. */
 static void lead_update(struct brk_load *load, uint64_t open_bytes)
 {
     uint32_t end_us = atomic_exchange(&load->worked_us, 0) + atomic_load(&load->lead_us);
@@ -411,8 +411,8 @@ static void add_bytes(struct brk_load *load)
 }
 
 /* Take the appends of the last period. If it had a pause for their owner, judge that pause. Most of
- * its ticks must show a gain, so that a burst does not count. One append more is no gain, unless the
- * owner had almost none in the open part: a slow writer could otherwise never show one.
+ * its ticks must show a gain, so that a burst does not count. A tick must exceed the expected count by
+ * two appends. One is enough if the open part had at most one, or a slow writer could never gain.
  * @return true if the owner has appended or waited */
 static bool judge(struct brk_load *load, bool had_pause)
 {
