@@ -12,9 +12,9 @@
 static const struct sti_option *const options[] = {
     OPTION_INT(CONF, "max_open_files", max_open_files, "1024", 8, 1000000, NULL,
                "Limit on open segments. Each uses two file descriptors and at most one memory map; "
-               "the least recently used segment is closed first. Slow readers can keep as many "
-               "closed segments open again; beyond that, reads return copies. Never more than a "
-               "sixteenth of the open files that the process may have."),
+               "the least recently used segment is closed first. While slow readers keep as many "
+               "closed segments open again, reads return copies. Never more than a "
+               "48th of the open files that the process may have."),
     OPTION_INT(
         CONF, "flush_group_bytes_max", flush_group_bytes_max, "4M", 4096, 1073741824, "bytes",
         "With flush.policy=commit: limit on the bytes that are written but not synced yet; a "
@@ -105,11 +105,12 @@ static void make_metrics(struct smm_store *store)
                                  "Duration of a sync (fdatasync).");
 }
 
-/* The limit on open segments. Each has two descriptors, and slow readers may hold as many segments
- * again. Together they use at most a quarter of RLIMIT_NOFILE; the rest is for connections. */
+/* The limit on open segments. Each has two descriptors. Slow readers can hold twice as many segments
+ * in addition: up to their limit, and those that were still open then. Together that is an eighth
+ * of RLIMIT_NOFILE. Connections can have 80 %, and the rest is for other files. */
 static int64_t files_max(const struct smm_conf *conf)
 {
-    enum { SHARE = 16, LEAST = 16 };
+    enum { SHARE = 48, LEAST = 16 };
     struct rlimit files;
     int64_t most = conf->max_open_files;
     if (getrlimit(RLIMIT_NOFILE, &files) == 0 && files.rlim_cur / SHARE < (uint64_t)most) {

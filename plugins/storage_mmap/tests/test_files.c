@@ -157,7 +157,7 @@ static void test_few_descriptors(void **state)
     fx_stop(&fx);
     assert_int_equal(getrlimit(RLIMIT_NOFILE, &before), 0);
     low = before;
-    low.rlim_cur = 256;
+    low.rlim_cur = 768;
     fx_option(&fx, "max_open_files", 1024);
     assert_int_equal(setrlimit(RLIMIT_NOFILE, &low), 0);
     fx_start(&fx);
