@@ -189,6 +189,7 @@ enum {
 /* The work of one owner of topics: pauses.c. Only the ticker uses the fields that are not atomic. */
 struct brk_load {
     _Atomic uint32_t busy;                      /* partitions, and calls at coordinators */
+    _Atomic uint32_t appending;                 /* busy partitions with a batch to append */
     _Atomic uint32_t markers;                   /* the sum of `markers` of its partitions */
     _Atomic uint64_t snapshot_bytes;            /* that wait to be written: idempotence.c */
     _Atomic uint32_t appends[BRK_PERIOD_TICKS]; /* in each tick of this period */
@@ -215,6 +216,7 @@ struct brk_pauses {
     _Atomic bool shared;             /* several owners have appended since the ticker last ended */
     _Atomic(struct brk_load *) last; /* the first of them */
     bool pausing;                    /* this period has a pause. @thread ticker */
+    uint64_t appending_sum;          /* of all loads in each open tick. @thread ticker */
     uint64_t tick;                   /* of the last run; 0: it has ended. @thread ticker */
     pthread_mutex_t mu;              /* a leaf; protects the queue */
     struct sti_task *first, *newest; /* the queue of tasks that wait for the end of the pause */
@@ -470,7 +472,7 @@ struct brk_partition {
         uint32_t holds;        /* brk_log_hold: no append starts while this is above 0 */
         bool posted;           /* `task` is posted, or `paused` is set */
         bool paused;           /* `resume_task` waits for the end of a pause, with a reference */
-        bool busy;             /* the partition counts in load->busy */
+        bool busy, appending;  /* the partition counts in these fields of its load */
         bool active;           /* an append is in progress */
         bool is_inline;        /* the active append runs on the thread of its request */
         bool deferred;         /* the active append was passed on to the strand */

@@ -27,7 +27,9 @@
  *
  * A pause must be useful. After FREE_MISSES pauses in which a light owner did not append clearly
  * faster, it gets half as many each time, down to one in 2^RARITY_MAX periods. A commit of offsets
- * or a change of a group counts as an append of its client.
+ * or a change of a group counts as an append of its client. A node that cannot keep up with the
+ * appends of a wide owner is an exception: one pause is too short there to show a gain. So a light
+ * owner whose writes take SLOW_TICKS needs none.
  *
  * Pauses slow the followers down, so an owner must not run far ahead of them. While it is heavy,
  * its backlog is limited to what they replicate in BACKLOG_PERIODS. Beyond that, its appends wait
@@ -52,6 +54,7 @@ enum {
     LEAD_MAX_US = BRK_PERIOD_US * 15 / 100,
     PARTITION_LEAD_US = 5, /* for each busy partition */
     WIDE_PARTITIONS = 256,
+    SLOW_TICKS = 2,
     HEAVY_TIMES = 4,
     TRIM_LOAD = 2,
     BUSY_BYTES = 64 << 10,
@@ -126,8 +129,13 @@ void brk_load_update(struct brk_partition *part)
     bool replicating =
         part->leads && part->state == BRK_PART_ONLINE &&
         atomic_load(&part->offsets.high_watermark) < atomic_load(&part->offsets.written_end);
-    bool busy = replicating || part->append.queue.head != NULL || part->append.active ||
-                part->acks.queue.head != NULL || part->file_jobs > 0;
+    bool appending = part->append.queue.head != NULL || part->append.active;
+    bool busy = replicating || appending || part->acks.queue.head != NULL || part->file_jobs > 0;
+    if (appending != part->append.appending) {
+        part->append.appending = appending;
+        atomic_fetch_add_explicit(&part->load->appending, appending ? 1 : UINT32_MAX,
+                                  memory_order_relaxed);
+    }
     if (busy != part->append.busy) {
         part->append.busy = busy;
         atomic_fetch_add_explicit(&part->load->busy, busy ? 1 : UINT32_MAX, memory_order_relaxed);
@@ -374,6 +382,7 @@ static void sample(struct brk_pauses *pauses, uint32_t from, uint32_t to)
         if (busy > 0) {
             load->open_sum += busy * open;
             load->period_sum += busy * (to - from);
+            pauses->appending_sum += atomic_load(&load->appending) * (uint64_t)open;
         }
     }
 }
@@ -413,8 +422,9 @@ static void add_bytes(struct brk_load *load)
 /* Take the appends of the last period. If it had a pause for their owner, judge that pause. Most of
  * its ticks must show a gain, so that a burst does not count. A tick must exceed the expected count by
  * two appends. One is enough if the open part had at most one, or a slow writer could never gain.
+ * @param overloaded  WIDE_PARTITIONS waited for an append on average, outside the pause
  * @return true if the owner has appended or waited */
-static bool judge(struct brk_load *load, bool had_pause)
+static bool judge(struct brk_load *load, bool had_pause, bool overloaded)
 {
     uint64_t open = 0, all = 0, faster = 0;
     for (uint32_t i = 0; i < BRK_PERIOD_TICKS; i++) {
@@ -427,7 +437,9 @@ static bool judge(struct brk_load *load, bool had_pause)
             faster++;
         }
     }
-    if (had_pause && load->asks && !atomic_load(&load->paused)) {
+    if (overloaded && load->period_sum >= MAX(all, 1) * SLOW_TICKS) {
+        load->misses = 0;
+    } else if (had_pause && load->asks && !atomic_load(&load->paused)) {
         load->misses = faster * 2 >= PAUSE_TICKS ? MAX(load->misses, GAIN_CREDIT) - GAIN_CREDIT
                                                  : MIN(load->misses + 1, FREE_MISSES + RARITY_MAX);
     }
@@ -515,10 +527,12 @@ static bool period_next(struct brk_pauses *pauses, uint64_t tick)
         add_bytes(load);
     }
     bool had_pause = has_held_back(pauses);
+    bool overloaded = pauses->appending_sum >= (uint64_t)WIDE_PARTITIONS * BRK_OPEN_TICKS;
+    pauses->appending_sum = 0;
     double heavy = DBL_MAX, limited = DBL_MAX, peak = 0;
     uint32_t owners = 0;
     for (struct brk_load *load = pauses->loads; load < pauses->loads + BRK_LOADS; load++) {
-        bool active = judge(load, had_pause);
+        bool active = judge(load, had_pause, overloaded);
         uint32_t rarity = MAX(load->misses, FREE_MISSES) - FREE_MISSES;
         owners += active;
         peak = MAX(peak, open_load(load));

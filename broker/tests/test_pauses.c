@@ -157,6 +157,29 @@ static void the_pause_of_thousands_of_partitions_begins_earlier(void **state)
     backlog_end(fix, &backlog, "wide");
 }
 
+/* The writer shows no gain, and always has partitions that wait. */
+static void a_slow_writer_needs_no_gain_on_an_overloaded_node(void **state)
+{
+    struct fixture *fix = *state;
+    struct produce_call backlog;
+    pause_begin(fix, &backlog);
+    struct brk_load *wide = part_of(fix, "wide", 0)->load, *light = part_of(fix, "light", 0)->load;
+    atomic_fetch_add(&wide->busy, 300);
+    atomic_fetch_add(&light->busy, 1);
+    (void)paused_percent(fix, SPORADIC, 36);
+    assert_in_range(paused_percent(fix, SPORADIC, 32), 0, 2); /* as with distant followers */
+    atomic_fetch_add(&wide->appending, 300);
+    (void)paused_percent(fix, SPORADIC, 2);
+    assert_in_range(paused_percent(fix, SPORADIC, 8), 46, 67);
+    atomic_fetch_sub(&light->busy, 1);
+    (void)paused_percent(fix, STEADY, 36);
+    assert_in_range(paused_percent(fix, STEADY, 32), 0, 2);
+    atomic_fetch_sub(&wide->appending, 300);
+    atomic_fetch_sub(&wide->busy, 300);
+    backlog_end(fix, &backlog, "wide");
+    assert_int_equal(atomic_load(&wide->appending), 0);
+}
+
 static void check_few_pauses(struct fixture *fix, enum writer writer)
 {
     struct produce_call backlog;
@@ -781,6 +804,7 @@ int main(void)
         TEST_PAUSES(pauses_last_while_they_help),
         TEST_PAUSES(a_slow_writer_can_show_a_gain),
         TEST_PAUSES(the_pause_of_thousands_of_partitions_begins_earlier),
+        TEST_PAUSES(a_slow_writer_needs_no_gain_on_an_overloaded_node),
         TEST_PAUSES(a_sporadic_writer_causes_few_pauses),
         TEST_PAUSES(bursts_are_no_gain),
         TEST(a_node_without_authentication_does_not_pause),
