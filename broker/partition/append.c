@@ -474,6 +474,7 @@ void brk_append_resume(struct sti_task *task)
     pthread_mutex_lock(&part->mu);
     part->append.posted = part->append.paused = false;
     brk_append_post(part);
+    brk_load_update(part);
     pthread_mutex_unlock(&part->mu);
     brk_partition_unref(part);
 }
@@ -489,6 +490,7 @@ static bool append_pause(struct brk_partition *part)
     }
     brk_partition_ref(part);
     part->append.posted = part->append.paused = true;
+    brk_load_update(part);
     return true;
 }
 

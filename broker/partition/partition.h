@@ -189,7 +189,7 @@ enum {
 /* The work of one owner of topics: pauses.c. Only the ticker uses the fields that are not atomic. */
 struct brk_load {
     _Atomic uint32_t busy;                      /* partitions, and calls at coordinators */
-    _Atomic uint32_t appending;                 /* busy partitions with a batch to append */
+    _Atomic uint32_t appending;                 /* those with a batch to append, unless paused */
     _Atomic uint32_t markers;                   /* the sum of `markers` of its partitions */
     _Atomic uint64_t snapshot_bytes;            /* that wait to be written: idempotence.c */
     _Atomic uint32_t appends[BRK_PERIOD_TICKS]; /* in each tick of this period */
@@ -202,6 +202,7 @@ struct brk_load {
     _Atomic int64_t allowance;     /* bytes that it may append while they catch up */
     _Atomic bool catching_up;      /* `allowance` applies in this period */
     uint64_t open_sum, period_sum; /* of the load in each tick: in the open part, and in all */
+    uint64_t busy_sum;             /* `period_sum` of the last period, without the bytes */
     uint32_t misses;               /* pauses that did not help it, less a credit for the others */
     bool asks;                     /* heavier owners may be paused for it in this period */
     _Atomic uint32_t worked_us;    /* when bytes were last done, from the start of this period */

@@ -29,7 +29,7 @@
  * faster, it gets half as many each time, down to one in 2^RARITY_MAX periods. A commit of offsets
  * or a change of a group counts as an append of its client. A node that cannot keep up with the
  * appends of a wide owner is an exception: one pause is too short there to show a gain. So a light
- * owner whose writes take SLOW_TICKS needs none.
+ * owner whose writes take SLOW_TICKS needs no gain.
  *
  * Pauses slow the followers down, so an owner must not run far ahead of them. While it is heavy,
  * its backlog is limited to what they replicate in BACKLOG_PERIODS. Beyond that, its appends wait
@@ -131,6 +131,7 @@ void brk_load_update(struct brk_partition *part)
         atomic_load(&part->offsets.high_watermark) < atomic_load(&part->offsets.written_end);
     bool appending = part->append.queue.head != NULL || part->append.active;
     bool busy = replicating || appending || part->acks.queue.head != NULL || part->file_jobs > 0;
+    appending = appending && !part->append.paused;
     if (appending != part->append.appending) {
         part->append.appending = appending;
         atomic_fetch_add_explicit(&part->load->appending, appending ? 1 : UINT32_MAX,
@@ -404,6 +405,7 @@ static void lead_update(struct brk_load *load, uint64_t open_bytes)
  * followers, so it stays as heavy as their work. */
 static void add_bytes(struct brk_load *load)
 {
+    load->busy_sum = load->period_sum;
     uint64_t copied = (atomic_load(&load->backlog_max) > 0 ? atomic_load(&load->replicated) : 0) +
                       (atomic_load(&load->catching_up) ? atomic_load(&load->caught_up) : 0);
     if (atomic_load(&load->open_bytes) < copied) {
@@ -422,7 +424,7 @@ static void add_bytes(struct brk_load *load)
 /* Take the appends of the last period. If it had a pause for their owner, judge that pause. Most of
  * its ticks must show a gain, so that a burst does not count. A tick must exceed the expected count by
  * two appends. One is enough if the open part had at most one, or a slow writer could never gain.
- * @param overloaded  WIDE_PARTITIONS waited for an append on average, outside the pause
+ * @param overloaded  on average, WIDE_PARTITIONS waited for a thread or the disk
  * @return true if the owner has appended or waited */
 static bool judge(struct brk_load *load, bool had_pause, bool overloaded)
 {
@@ -437,7 +439,7 @@ static bool judge(struct brk_load *load, bool had_pause, bool overloaded)
             faster++;
         }
     }
-    if (overloaded && load->period_sum >= MAX(all, 1) * SLOW_TICKS) {
+    if (overloaded && all > 0 && load->busy_sum >= all * SLOW_TICKS) {
         load->misses = 0;
     } else if (had_pause && load->asks && !atomic_load(&load->paused)) {
         load->misses = faster * 2 >= PAUSE_TICKS ? MAX(load->misses, GAIN_CREDIT) - GAIN_CREDIT

@@ -169,7 +169,7 @@ static void a_slow_writer_needs_no_gain_on_an_overloaded_node(void **state)
     (void)paused_percent(fix, SPORADIC, 36);
     assert_in_range(paused_percent(fix, SPORADIC, 32), 0, 2); /* as with distant followers */
     atomic_fetch_add(&wide->appending, 300);
-    (void)paused_percent(fix, SPORADIC, 2);
+    (void)paused_percent(fix, SPORADIC, 4);
     assert_in_range(paused_percent(fix, SPORADIC, 8), 46, 67);
     atomic_fetch_sub(&light->busy, 1);
     (void)paused_percent(fix, STEADY, 36);
