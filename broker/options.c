@@ -229,7 +229,8 @@ const struct sti_option *const brk_options[] = {
     OPTION_BOOL(
         CONF, "pause_heavy_owners", partitions.pause_heavy_owners, "true",
         "With authentication, a client with a heavy write load waits for about half of every "
-        "97 ms while that speeds up the writes of a much lighter client. Turn this off if "
+        "97 ms while that speeds up the writes of a much lighter client, or while they are slow "
+        "on an overloaded node. Turn this off if "
         "the users trust each other and the total rate matters most."),
     OPTION_STRING(CONF, "peer", cluster.peer, NULL, 1, TOPIC_CONFIG_STORAGE_MAX,
                   "Peer instance for calls to other nodes; needed only if several are configured.",

@@ -20,7 +20,7 @@
 
 /* The least that a node needs. */
 enum {
-    FILES = 4096,       /* a 48th is for segments, three quarters for connections */
+    FILES = 4096,       /* an eighth is for segments, three quarters for connections */
     MAPS = 65530,       /* the default of Linux */
     MEMORY_MIB = 512,   /* requests in flight, partitions, connections, some page cache */
     SWAPPED_MIB = 16,   /* a smaller amount is only unused pages */

@@ -514,8 +514,8 @@ void isr_lead_matched(struct isr_replica *r, struct isr_deferred *deferred)
 }
 
 /* True if a position on the catch-up lane was overtaken by a later one on the live lane. A follower
- * returns to the live lane at any time when its log is renewed. But it leaves that lane only after
- * its request there was answered. */
+ * returns to the live lane whenever its log is truncated or reset. But it leaves the live lane
+ * only after its request there was answered. */
 static bool is_overtaken(const struct isr_replica *r, const struct isr_responder *responder)
 {
     return responder == &r->node->responder[ISR_CATCH_UP] && r->responder != responder &&

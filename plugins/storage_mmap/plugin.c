@@ -12,8 +12,8 @@
 static const struct sti_option *const options[] = {
     OPTION_INT(CONF, "max_open_files", max_open_files, "1024", 8, 1000000, NULL,
                "Limit on open segments. Each uses two file descriptors and at most one memory map; "
-               "the least recently used segment is closed first. While slow readers keep as many "
-               "closed segments open again, reads return copies. Never more than a "
+               "the least recently used segment is closed first. If slow readers hold this many "
+               "more segments open, reads return copies. Never more than a "
                "48th of the open files that the process may have."),
     OPTION_INT(
         CONF, "flush_group_bytes_max", flush_group_bytes_max, "4M", 4096, 1073741824, "bytes",
@@ -105,9 +105,9 @@ static void make_metrics(struct smm_store *store)
                                  "Duration of a sync (fdatasync).");
 }
 
-/* The limit on open segments. Each has two descriptors. Slow readers can hold twice as many segments
- * in addition: up to their limit, and those that were still open then. Together that is an eighth
- * of RLIMIT_NOFILE. Connections can have 80 %, and the rest is for other files. */
+/* The limit on open segments. Each has two descriptors. Slow readers can hold twice as many more,
+ * because they can still pin all open segments just below their own limit. Together that is an eighth
+ * of RLIMIT_NOFILE. The rest is for connections and other files. */
 static int64_t files_max(const struct smm_conf *conf)
 {
     enum { SHARE = 48, LEAST = 16 };
