@@ -4,7 +4,6 @@
 #include "lib/datadir/system_limits.h"
 
 #include <inttypes.h>
-#include <limits.h>
 #include <linux/magic.h>
 #include <stdbool.h>
 #include <stdio.h>
@@ -14,6 +13,7 @@
 #include <sys/resource.h>
 #include <sys/vfs.h>
 
+#include "lib/base/cgroup.h"
 #include "streamit/plugin.h"
 
 #define MIB (1024u * 1024u)
@@ -37,7 +37,7 @@ static uint64_t number_in(const char *path, const char *key, uint64_t other)
     while (file != NULL && fgets(line, sizeof line, file) != NULL) {
         if (strncmp(line, key, len) == 0) {
             uint64_t value = strtoull(line + len, &end, 10);
-            if (end > line + len) { /* "max" is no number */
+            if (end > line + len) {
                 other = value;
             }
             break;
@@ -55,25 +55,6 @@ static uint64_t kib_in(const char *path, const char *key, uint64_t other)
     return value == SYSTEM_LIMITS_UNLIMITED ? other : value * 1024u;
 }
 
-/* The memory limit of the control group (version 2), as containers and services have one. */
-static uint64_t group_memory(void)
-{
-    char line[PATH_MAX], path[PATH_MAX + 64];
-    uint64_t most = SYSTEM_LIMITS_UNLIMITED;
-    FILE *file = fopen("/proc/self/cgroup", "re");
-    while (file != NULL && fgets(line, sizeof line, file) != NULL) {
-        if (strncmp(line, "0::", 3) == 0) {
-            line[strcspn(line, "\n")] = '\0';
-            (void)snprintf(path, sizeof path, "/sys/fs/cgroup%s/memory.max", line + 3);
-            most = number_in(path, "", SYSTEM_LIMITS_UNLIMITED);
-        }
-    }
-    if (file != NULL) {
-        (void)fclose(file);
-    }
-    return most;
-}
-
 /* The hard limit of a resource. The daemon raises its soft limit to it at the start. */
 static uint64_t limit_of(int resource)
 {
@@ -86,7 +67,7 @@ static uint64_t limit_of(int resource)
 void system_limits_measure(const char *data_dir, struct system_limits *out)
 {
     struct statfs disk;
-    uint64_t group = group_memory();
+    uint64_t group = cgroup_limit("memory.max");
     *out = (struct system_limits){
         .files_max = limit_of(RLIMIT_NOFILE),
         .file_bytes_max = limit_of(RLIMIT_FSIZE),

@@ -11,6 +11,7 @@
 
 #include <cmocka.h>
 
+#include "lib/base/cgroup.h"
 #include "lib/base/cores.h"
 
 static void set_quota(const char *path, const char *text)
@@ -27,17 +28,20 @@ static void the_lowest_quota_on_the_path_counts(void **state)
     (void)state;
     assert_non_null(mkdtemp(root));
     assert_true(chdir(root) == 0 && mkdir("pod", 0700) == 0);
-    assert_int_equal(cores_quota(root, "/pod/node"), INT32_MAX);
+    assert_int_equal(cgroup_limit_at(root, "/pod/node", "cpu.max"), UINT64_MAX);
     set_quota("cpu.max", "max 100000\n");
     set_quota("pod/cpu.max", "250000 100000\n");
-    assert_int_equal(cores_quota(root, "/"), INT32_MAX);
-    assert_int_equal(cores_quota(root, "/pod/node"), 3);
-    assert_int_equal(cores_quota(root, "/pods"), INT32_MAX);
+    assert_int_equal(cgroup_limit_at(root, "/", "cpu.max"), UINT64_MAX);
+    assert_int_equal(cgroup_limit_at(root, "/pod/node", "cpu.max"), 3);
+    assert_int_equal(cgroup_limit_at(root, "/pods", "cpu.max"), UINT64_MAX);
     set_quota("cpu.max", "200000 100000\n");
-    assert_int_equal(cores_quota(root, "/"), 2);
-    assert_int_equal(cores_quota(root, "/pod"), 2);
+    assert_int_equal(cgroup_limit_at(root, "/", "cpu.max"), 2);
+    assert_int_equal(cgroup_limit_at(root, "/pod", "cpu.max"), 2);
     set_quota("cpu.max", "5 0\n");
-    assert_int_equal(cores_quota(root, "/pod"), 3);
+    assert_int_equal(cgroup_limit_at(root, "/pod", "cpu.max"), 3);
+    set_quota("pod/memory.max", "8589934592\n");
+    assert_int_equal(cgroup_limit_at(root, "/pod/node", "memory.max"), UINT64_C(8) << 30);
+    assert_true(unlink("pod/memory.max") == 0);
     assert_true(unlink("cpu.max") == 0 && unlink("pod/cpu.max") == 0);
     assert_true(rmdir("pod") == 0 && rmdir(root) == 0);
 }
