@@ -11,6 +11,7 @@
 #include <string.h>
 
 #include "http2_internal.h"
+#include "lib/net/shares.h"
 #include "lib/tls/tls.h"
 
 enum { MESSAGE_SIZE = 256 };
@@ -490,6 +491,7 @@ static void put_slices(struct message *message, uint8_t *text, struct sti_slice 
     }
     message->count = (uint32_t)(last - message->slices) + 1;
     message->len = message->left = len + PREFIX;
+    message->memory_bytes = net_share_memory(message->slices, message->count);
 }
 
 /* Allocate a message. With count == 0 and a status, it carries only the end of the call.
@@ -521,9 +523,9 @@ static void on_message_done(struct net_mark *mark, bool sent)
 {
     struct message *message = STI_CONTAINER_OF(mark, struct message, mark);
     struct h2_call *call = message->call;
-    call->output_bytes -= message->len;
+    call->output_bytes -= message->memory_bytes;
     if (call->closed && call->account != NULL) {
-        ledger_give(call->account, message->len);
+        ledger_give(call->account, message->memory_bytes);
     }
     if (sent && !call->closed) {
         call->out_us = h2_now_us(call->conn);
@@ -544,7 +546,7 @@ void h2_message_queued(struct h2_call *call)
     if (call->out == NULL) {
         call->out_end = &call->out;
     }
-    call->output_bytes += message->len;
+    call->output_bytes += message->memory_bytes;
     net_out_mark(&call->conn->base, &message->mark, on_message_done);
 }
 

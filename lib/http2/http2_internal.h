@@ -126,6 +126,7 @@ struct message {
     struct h2_call *call;              /* holds a reference */
     struct final_status *final_status; /* follows the message; NULL unless `last` is set */
     uint64_t len, left;                /* bytes in total; bytes that are not yet in the output */
+    uint64_t memory_bytes;             /* the part of `len` that may take memory */
     uint64_t pos;                      /* the position in the current slice */
     uint32_t at, count;                /* the index of the current slice; the number of slices */
     bool last;                         /* from h2_call_finish; may have no bytes */
@@ -174,7 +175,8 @@ struct h2_call {
 
     /* Outgoing messages that are not completely in the output. */
     struct message *out, **out_end;
-    uint64_t output_bytes; /* of those in the output; charged to the account once it is closed */
+    uint64_t
+        output_bytes; /* memory of those in the output; charged to the account after the close */
     int64_t window_out;
     unsigned sents; /* events `sent` that are due */
 

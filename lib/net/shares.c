@@ -279,6 +279,15 @@ uint64_t net_share_small_bytes(const struct sti_slice *slices, size_t count)
     return bytes;
 }
 
+uint64_t net_share_memory(const struct sti_slice *slices, size_t count)
+{
+    uint64_t bytes = 0;
+    for (size_t i = 0; i < count; i++) {
+        bytes += keeps_file(&slices[i]) && slices[i].len >= FILE_BYTES ? 0 : slices[i].len;
+    }
+    return bytes;
+}
+
 void net_share_copy_small(struct sti_slice *slices, size_t count, struct net_arena *arena)
 {
     for (struct sti_slice *slice = slices; slice < slices + count; slice++) {

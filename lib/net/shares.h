@@ -105,6 +105,10 @@ bool net_share_has_many_files(uint64_t files, uint64_t unread_bytes_max);
 /* The bytes that net_share_copy_small would allocate. */
 uint64_t net_share_small_bytes(const struct sti_slice *slices, size_t count);
 
+/* The bytes of the slices that may be in the process's own memory: all but parts of files of 64 KiB
+ * or more. Storage may have copied a smaller part. */
+uint64_t net_share_memory(const struct sti_slice *slices, size_t count);
+
 /* Release each slice of less than 64 KiB that keeps a file open, and replace it with a copy in the
  * arena. A slice stays as it is if memory has run out, or its file cannot be read. */
 struct net_arena;

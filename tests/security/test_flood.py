@@ -6,13 +6,16 @@ the floods, the table that is printed, and the mode for measuring.
 """
 
 import collections
+import contextlib
 import functools
 import itertools
 import math
 import multiprocessing
 import os
 import re
+import select
 import shutil
+import ssl
 import sys
 import time
 
@@ -445,6 +448,32 @@ def is_quick(row):
 class Quick(FloodCase):
     def test_unread_calls_hurt_nobody(self):
         self.check(filter(is_quick, all_floods()), node_of=lambda row: 0)
+
+    def test_fetches_that_are_cancelled_on_full_sockets_hurt_nobody(self):
+        target = Target(self)
+        for _ in range(24):
+            target.admin.call("Produce", partitions=[{"topic": "eve", "batch": STORED_BATCH}])
+        request = pb.FetchRequest(max_wait_ms=30000, max_bytes=16 * MB, partitions=[{"topic": "eve"}]).SerializeToString()
+        wires = [self.enterContext(http2.Wire(target.node.server, receive_buffer=4096, tls=target.tls)) for _ in range(6)]
+        for wire in wires:
+            wire.begin(initial_window=http2.WINDOW_MOST)
+            wire.headers(1, http2.request("/streamit.v1.StreamIt/FetchStream", target.metadata("eve")))
+            wire.data(1, http2.message(request), end=True)
+        received = dict.fromkeys(wires, 0)
+        OTHER.start(target.job)
+        while received:  # the share of unread bytes lets one response begin at a time
+            ready = select.select([wire.socket for wire in received], [], [], harness.WAIT_S)[0]
+            self.assertTrue(ready, "no further response begins")
+            for wire in [wire for wire in received if wire.socket in ready]:
+                with contextlib.suppress(ssl.SSLWantReadError):
+                    wire.socket.setblocking(False)
+                    received[wire] += len(wire.socket.recv(65536))
+                if received[wire] > 2000:
+                    OTHER.wait_rounds(3)  # the socket fills up meanwhile
+                    wire.send(http2.frame(http2.RST_STREAM, 0, 1, bytes(4)))
+                    del received[wire]
+        OTHER.wait_rounds(3)
+        self.assertEqual(OTHER.stop(), [])
 
 
 class Complete(FloodCase):
