@@ -34,6 +34,7 @@ enum {
     INFLATED_PER_BYTE = 200,       /* and this many more for each byte that it has read */
     HEADERS = 2000,                /* batch headers that one task reads */
     GROUP_BYTES = 512 << 20,       /* limit on segments that are rewritten together */
+    GROUP_SEGMENTS = 32,           /* and on their number: appends wait while they are deleted */
     RETRY_CANCELLED_US = 1000000,  /* delay before the next run, after a cancellation */
     RETRY_POSTPONED_US = 60000000, /* delay before the next run, after giving way */
     RETRY_FAILED_US = 600000000    /* delay before the next run, after a failure */
@@ -495,9 +496,11 @@ static void stage(struct run *run)
                   NULL);
         return;
     }
-    while (to < run->filter.end &&
-           run->vt->segment(run->store, to, &end, &bytes, &newest_ms) == STI_OK &&
-           sum + bytes <= GROUP_BYTES && sum + bytes <= space.free_bytes / 2) {
+    for (int count = 1; count < GROUP_SEGMENTS && to < run->filter.end; count++) {
+        if (run->vt->segment(run->store, to, &end, &bytes, &newest_ms) != STI_OK ||
+            sum + bytes > GROUP_BYTES || sum + bytes > space.free_bytes / 2) {
+            break;
+        }
         to = end;
         sum += bytes;
     }

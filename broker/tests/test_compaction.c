@@ -486,6 +486,45 @@ static void test_a_false_base_timestamp_does_not_delay_compaction(void **state)
     }
 }
 
+static atomic_int largest_group;
+
+static int stage_and_count(struct sti_storage_partition *store, int64_t *from, int64_t *to,
+                           struct sti_storage_partition **staged, struct sti_err *err)
+{
+    const struct sti_storage *vt = (const void *)sti_plugin.provides[0];
+    int64_t newest_ms;
+    uint64_t bytes;
+    int count = 0;
+    for (int64_t at = *from;
+         at < *to && vt->segment(store, at, &at, &bytes, &newest_ms) == STI_OK;) {
+        count++;
+    }
+    atomic_store(&largest_group, MAX(count, atomic_load(&largest_group)));
+    return vt->stage(store, from, to, staged, err);
+}
+
+/* Appends wait while old segments are deleted. Thousands at once would look like a hung disk. */
+static void test_many_segments_are_replaced_in_steps(void **state)
+{
+    enum { SEGMENTS = 80 };
+    struct fixture *fix = *state;
+    held.vtable.stage = stage_and_count;
+    assert_int_equal(fix_create(fix, "t", 1, "cleanup.policy", "delete"), STI_OK);
+    for (int i = 0; i < SEGMENTS; i++) {
+        struct produce_call p;
+        produce_init(&p, STI_ACKS_LEADER);
+        p.key = "key";
+        produce_add(&p, "t", 0, 1, 10000, sti_now_ms(&fix->host));
+        produce_send(fix, &p);
+        produce_wait(&p);
+        assert_int_equal(p.rows[0].status, STI_OK);
+        produce_fini(&p);
+    }
+    assert_int_equal(fix_alter(fix, "t", -1, "cleanup.policy", "compact"), STI_OK);
+    wait_for_metric(fix, "streamit_compaction_removed_records_total", SEGMENTS - 2);
+    assert_int_equal(atomic_load(&largest_group), 32);
+}
+
 /* Tombstones become longer at their first compaction. A read-only disk has no space for that. */
 static void test_growth_does_not_use_the_reserve(void **state)
 {
@@ -559,6 +598,7 @@ int main(void)
                                         teardown),
         cmocka_unit_test_setup_teardown(test_a_long_run_does_not_block_another_topic, setup,
                                         teardown),
+        cmocka_unit_test_setup_teardown(test_many_segments_are_replaced_in_steps, setup, teardown),
         cmocka_unit_test_setup_teardown(test_growth_does_not_use_the_reserve, setup, teardown),
         cmocka_unit_test_setup_teardown(test_a_run_that_inflates_much_gives_way, setup, teardown),
         cmocka_unit_test_setup_teardown(test_a_false_base_timestamp_does_not_delay_compaction,
