@@ -298,6 +298,7 @@ struct brk_batch {
     int32_t replicas_min, replicas_synced_min; /* as in struct sti_produce */
     uint64_t started_us;
     int state;                /* enum brk_batch_state: @locks part->mu */
+    bool append_time;         /* its timestamps were not checked, so they must be replaced */
     bool restamped;           /* timestamp.c has rewritten the header into `stamp` */
     bool timed_out;           /* the request timed out during the write. @locks part->mu */
     bool replicated;          /* the batch comes from the leader */
@@ -842,10 +843,8 @@ int brk_read_header(struct brk_partition *part, struct sti_storage_partition *st
 /* ---- changing the log ------------------------------------------------------------------------ */
 
 /* Check the timestamps of a batch against the topic's limits, and warn about implausible ones.
- * @param request  identifies the client in the warning; may be NULL
  * @return STI_OK, STI_E_INVALID_TIMESTAMP */
-int brk_timestamp_check(struct brk_partition *part, const struct sti_request *request,
-                        const struct sti_batch_header *header, struct sti_err *err);
+int brk_timestamp_check(struct brk_batch *batch, struct sti_err *err);
 /* The size of the largest batch that replication can send to other nodes, or UINT64_MAX. */
 static inline uint64_t brk_replicable_bytes_max(const struct broker *broker)
 {

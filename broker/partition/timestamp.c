@@ -7,7 +7,8 @@
  * Some clients set it wrongly, so it is corrected, as in Kafka.
  *
  * With LogAppendTime, the max timestamp becomes the time of the append, and attribute bit 3 is set,
- * as in Kafka. The producer's timestamps are ignored, so no limits apply.
+ * as in Kafka. The producer's timestamps are ignored, so no limits apply. A batch that was accepted
+ * in this way gets the append time even if the setting changes before it is appended.
  *
  * Both changes affect only the 61-byte header. Bytes 16-60 are copied and changed, the records are
  * not copied, and the new CRC is derived from the old one.
@@ -48,13 +49,20 @@ static void warn_early_timestamp(struct brk_partition *part, const struct sti_re
     }
 }
 
-int brk_timestamp_check(struct brk_partition *part, const struct sti_request *request,
-                        const struct sti_batch_header *header, struct sti_err *err)
+static bool uses_append_time(const struct brk_partition *part)
 {
+    return atomic_load_explicit(&part->config.timestamp_type, memory_order_relaxed) ==
+           TOPIC_LOG_APPEND_TIME;
+}
+
+int brk_timestamp_check(struct brk_batch *batch, struct sti_err *err)
+{
+    struct brk_partition *part = batch->part;
+    const struct sti_batch_header *header = &batch->header;
     int64_t before = atomic_load_explicit(&part->config.timestamp_before, memory_order_relaxed);
     int64_t after = atomic_load_explicit(&part->config.timestamp_after, memory_order_relaxed);
-    if (atomic_load_explicit(&part->config.timestamp_type, memory_order_relaxed) ==
-        TOPIC_LOG_APPEND_TIME) {
+    batch->append_time = uses_append_time(part);
+    if (batch->append_time) {
         return STI_OK;
     }
     int64_t now = sti_now_ms(part->broker->host);
@@ -66,7 +74,7 @@ int brk_timestamp_check(struct brk_partition *part, const struct sti_request *re
     bool early = first != -1 && first < now && (uint64_t)now - (uint64_t)first > (uint64_t)before;
     if (!late && !early) {
         if (newest < STI_TIMESTAMP_MS_MIN && newest != -1) {
-            warn_early_timestamp(part, request, newest);
+            warn_early_timestamp(part, batch->request, newest);
         }
         return STI_OK;
     }
@@ -100,8 +108,7 @@ static uint32_t take_header(struct sti_slice *slices, uint8_t out[BRK_STAMP_LEN]
 void brk_timestamp_append(struct brk_partition *part, struct brk_batch *batch)
 {
     struct sti_slice *slices = batch->slices;
-    bool append_time = atomic_load_explicit(&part->config.timestamp_type, memory_order_relaxed) ==
-                       TOPIC_LOG_APPEND_TIME;
+    bool append_time = batch->append_time || uses_append_time(part);
     /* A deferred append keeps its first timestamp. */
     if (batch->restamped || (!append_time && batch->header.restamp == 0)) {
         return;

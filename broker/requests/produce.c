@@ -206,7 +206,7 @@ static int batch_check(struct brk_produce *p, struct brk_batch *batch, bool queu
         (rc = brk_transaction_check(batch, err)) != STI_OK) {
         return rc;
     }
-    return brk_timestamp_check(part, p->call->request, &batch->header, err);
+    return brk_timestamp_check(batch, err);
 }
 
 static int batch_submit(struct brk_produce *p, struct brk_batch *batch, bool queued,

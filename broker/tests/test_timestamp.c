@@ -100,6 +100,31 @@ static void test_altered_while_it_serves(void **state)
     assert_int_equal(stored(fix, "t", 2, &record_ms).attributes, 0);
 }
 
+/* The second batch is accepted without limits, and waits while the setting changes. */
+static void test_altered_while_a_batch_waits(void **state)
+{
+    struct fixture *fix = *state;
+    struct produce_call p[2];
+    int64_t record_ms = 0;
+    assert_int_equal(fix_create(fix, "t", 1, "message.timestamp.type", "LogAppendTime"), STI_OK);
+    FAKE_SET(fix->fs, hold_appends, true);
+    for (int i = 0; i < 2; i++) {
+        produce_init(&p[i], STI_ACKS_LEADER);
+        produce_add(&p[i], "t", 0, 1, 10, INT64_MAX / 2);
+        produce_send(fix, &p[i]);
+        fs_wait(fix->fs, &fix->fs->appends_held, 1);
+    }
+    assert_int_equal(fix_alter(fix, "t", -1, "message.timestamp.type", NULL), STI_OK);
+    fs_release_appends(fix->fs);
+    for (int i = 0; i < 2; i++) {
+        produce_wait(&p[i]);
+        assert_int_equal(p[i].rows[0].status, STI_OK);
+        produce_fini(&p[i]);
+    }
+    int64_t stored_ms = stored(fix, "t", 1, &record_ms).max_timestamp;
+    assert_true(stored_ms <= sti_now_ms(&fix->host));
+}
+
 /* @return the row's status */
 static int produce_at(struct fixture *fix, int64_t timestamp_ms, struct sti_err *err)
 {
@@ -182,8 +207,11 @@ static void test_bounds_with_a_false_base(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        TEST(log_append_time),          TEST(scattered),
-        TEST(altered_while_it_serves),  TEST(bounds),
+        TEST(log_append_time),
+        TEST(scattered),
+        TEST(altered_while_it_serves),
+        TEST(altered_while_a_batch_waits),
+        TEST(bounds),
         TEST(bounds_with_a_false_base),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
