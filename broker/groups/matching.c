@@ -221,6 +221,18 @@ static int authorize_again(struct grp_shard *shard, const struct grp_group *grou
     return STI_OK;
 }
 
+/* A loaded member keeps its topics, although its client may have had a share on each node. But it
+ * may never have been matched before, so there is a limit. One more share allows for a lower setting. */
+static bool may_exceed_share(const struct grp_member *member, const struct cat_image *image)
+{
+    const struct ledger_account *account = member->charge.account;
+    if (!member->restored || account == NULL || account->ledger->limits.share == 0) {
+        return member->restored;
+    }
+    uint64_t shares = (image->nodes == NULL ? 1 : MAX(image->nodes->count, 1u)) + 1;
+    return ledger_held(account) / shares <= account->ledger->limits.share;
+}
+
 int grp_match_topics(struct grp_shard *shard, struct grp_group *group, struct grp_member *member,
                      const struct cat_image *image, struct sti_err *err)
 {
@@ -240,8 +252,8 @@ int grp_match_topics(struct grp_shard *shard, struct grp_group *group, struct gr
         return rc;
     }
     /* The matches of an unfinished search count too. */
-    if (!member->restored && grp_check_room(&member->charge, member->charge.account,
-                                            grp_member_cost(s), err) != STI_OK) {
+    if (!may_exceed_share(member, image) && grp_check_room(&member->charge, member->charge.account,
+                                                           grp_member_cost(s), err) != STI_OK) {
         return STI_E_RESOURCE_EXHAUSTED;
     }
     grp_charge_set(&member->charge, member->charge.account, grp_member_cost(s));

@@ -268,6 +268,31 @@ static void a_client_that_has_used_its_matching_time_delays_only_itself(void **s
     assert_int_equal(group_g(fix)->moving, 0);
 }
 
+static void members_that_were_never_matched_are_limited_after_a_load(void **state)
+{
+    enum { SHARE = 1000000, TOPICS = 400 };
+    struct fixture *fix = *state;
+    struct reader r;
+    char name[16];
+    for (int i = 0; i < TOPICS; i++) {
+        snprintf(name, sizeof name, "t%d", i);
+        assert_int_equal(fix_create(fix, name, 1, NULL, NULL), STI_OK);
+    }
+    fix->conf.groups.bytes_per_client_max = SHARE;
+    fix->conf.groups.match_steps_per_client_per_s = 1;
+    fix_restart(fix);
+    struct broker *broker = fix->self;
+    quota_charge(&broker->groups->matching, &eve, QUOTA_REQUESTS, 100, sti_now_us(broker->host));
+    while (held(fix, &eve) < SHARE - SHARE / 4) { /* the rest is for the topics of the group */
+        assert_int_equal(join_as(fix, &r, &eve, "g", "t*"), STI_OK);
+    }
+    fix->conf.groups.match_steps_per_client_per_s = 0;
+    fix_restart(fix);
+    assert_int_equal(run_as(fix, &bob, STI_GROUP_LIST, NULL, NULL), STI_OK);
+    virtual_host_run(vh, 10 * TICK_US);
+    assert_in_range(held(fix, &eve), SHARE / 2, 2 * SHARE + SHARE / 10);
+}
+
 static void the_assignment_after_a_departure_needs_quota(void **state)
 {
     static const struct quota_rule rule = {.principal = "User:eve", .rate = {1000}};
@@ -933,6 +958,7 @@ int main(void)
         TEST(one_client_cannot_use_up_the_groups_or_members),
         TEST(the_offsets_topic_is_created_beyond_the_limits),
         TEST(several_loaded_shares_do_not_stop_another_client),
+        TEST(members_that_were_never_matched_are_limited_after_a_load),
         TEST(the_assignment_after_a_departure_needs_quota),
         TEST(the_assignment_of_a_large_group_needs_time),
         TEST(a_release_in_parts_needs_quota),
