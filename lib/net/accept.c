@@ -215,21 +215,22 @@ static struct net_conn *first_of(struct list *list, const struct net_address *ad
     return NULL;
 }
 
-static void evict_idle(struct net_conn *conn)
+static void evict(struct net_conn *conn)
 {
     (void)atomic_fetch_add(&conn->net->evicted, 1);
+    if (!list_is_linked(&conn->idle_node)) {
+        net_conn_set_error(conn,
+                           list_is_linked(&conn->stranger_node) && conn->net->conf.authenticates
+                               ? "the node has too many connections that have not authenticated"
+                               : "the node has too many connections, most of them of this client");
+        net_conn_abort(conn, NET_ABORT_CROWDED);
+        return;
+    }
     sti_log(conn->net->host, STI_LOG_WARN, "connection_evicted",
             "closed the connection that was idle for the longest time, to accept a new one: the "
             "limit on connections, or on open files of the process, is reached",
             STI_F_STR("peer", conn->peer));
     net_conn_abort(conn, NET_ABORT_IDLE);
-}
-
-static void evict_busy(struct net_conn *conn, const char *reason)
-{
-    (void)atomic_fetch_add(&conn->net->evicted, 1);
-    net_conn_set_error(conn, reason);
-    net_conn_abort(conn, NET_ABORT_CROWDED);
 }
 
 /* True if over an eighth of the loop's connections never sent a request. */
@@ -244,37 +245,27 @@ static bool has_many_unused(struct net_loop *loop)
     return false;
 }
 
-static bool evict_idle_of(struct net_loop *loop, const struct net_address *address)
+/* The idle connection of an address to evict, or NULL. NULL stands for any address. */
+static struct net_conn *find_idle_of(struct net_loop *loop, const struct net_address *address)
 {
     struct net_conn *conn = first_of(&loop->unused, address);
     bool spared = conn == NULL || (conn->known && !has_many_unused(loop));
     struct net_conn *idle = spared ? first_of(&loop->idle, address) : NULL;
-    conn = idle != NULL ? idle : conn;
-    if (conn == NULL) {
-        return false;
-    }
-    evict_idle(conn);
-    return true;
-}
-
-static bool evict_stranger(struct net_loop *loop)
-{
-    struct net_conn *conn = find_stranger(loop);
-    if (conn != NULL && list_is_linked(&conn->idle_node)) {
-        evict_idle(conn);
-    } else if (conn != NULL) {
-        evict_busy(conn, "the node has too many connections that have not authenticated");
-    }
-    return conn != NULL;
+    return idle != NULL ? idle : conn;
 }
 
 bool net_evict_idle(struct net_loop *loop)
 {
-    return evict_stranger(loop) || evict_idle_of(loop, NULL);
+    struct net_conn *conn = find_stranger(loop);
+    if (conn == NULL && (conn = find_idle_of(loop, NULL)) == NULL) {
+        return false;
+    }
+    evict(conn);
+    return true;
 }
 
-/* Close the longest silent connection of an address. @return false if there is none */
-static bool evict_crowded(struct net_loop *loop, const struct net_address *address)
+/* The longest silent connection of an address, or NULL. */
+static struct net_conn *find_silent(struct net_loop *loop, const struct net_address *address)
 {
     struct net_conn *victim = NULL;
     LIST_FOR_EACH (conn, &loop->conns, struct net_conn, loop_node) {
@@ -283,11 +274,7 @@ static bool evict_crowded(struct net_loop *loop, const struct net_address *addre
             victim = conn;
         }
     }
-    if (victim == NULL) {
-        return false;
-    }
-    evict_busy(victim, "the node has too many connections, most of them from this address");
-    return true;
+    return victim;
 }
 
 /* The user of a connection; 0 if it has none. */
@@ -298,9 +285,9 @@ static uint64_t user_of(const struct net_conn *conn)
     return !conn->closing && is_user ? client : 0;
 }
 
-/* Close a connection of the user that has more than `most` on this loop: an idle one, or else the
- * longest silent one. @return false if there is no such user */
-static bool evict_greedy(struct net_loop *loop, uint64_t most)
+/* A connection of the user that has more than `most` on this loop: an idle one, or else the longest
+ * silent one. @return NULL if there is no such user */
+static struct net_conn *find_greedy(struct net_loop *loop, uint64_t most)
 {
     uint64_t user = 0, lead = 0, count = 0;
     struct net_conn *victim = NULL;
@@ -315,34 +302,58 @@ static bool evict_greedy(struct net_loop *loop, uint64_t most)
         }
     }
     if (count <= most) {
-        return false;
+        return NULL;
     }
     LIST_FOR_EACH (conn, &loop->idle, struct net_conn, idle_node) {
         if (user_of(conn) == user) {
-            evict_idle(conn);
-            return true;
+            return conn;
         }
     }
-    evict_busy(victim, "the node has too many connections, most of them of this user");
-    return true;
+    return victim;
 }
 
-/* Make room for a new connection. @return false if no other one may be evicted */
-static bool evict_for(const struct net_conn *conn, uint64_t max)
+/* The connection to evict for a new one, or NULL. If there is none here but the new one may evict
+ * those of other addresses, the other loops are asked to make room for the next attempt. */
+static struct net_conn *find_victim(const struct net_conn *conn, uint64_t max)
 {
-    uint64_t count, loop_max = max / conn->net->conf.loops;
-    if (evict_stranger(conn->loop) ||
-        (conn->net->conf.authenticates && evict_greedy(conn->loop, loop_max / 2))) {
-        return true;
+    struct net_loop *loop = conn->loop;
+    struct net_conn *victim = find_stranger(loop);
+    uint64_t count;
+    if (victim == NULL && conn->net->conf.authenticates) {
+        victim = find_greedy(loop, max / conn->net->conf.loops / 2);
+    }
+    if (victim != NULL) {
+        return victim;
     }
     const struct net_address *busiest = busiest_address(conn, &count);
-    if (count > max / 16 && evict_idle_of(conn->loop, busiest)) {
-        return true;
+    victim = count > max / 16 ? find_idle_of(loop, busiest) : NULL;
+    if (victim != NULL || (busiest == conn->address && count > max / 2 + 1)) {
+        return victim;
     }
-    if (busiest == conn->address) {
-        return count <= max / 2 + 1 && net_evict_idle(conn->loop);
+    victim = find_idle_of(loop, NULL);
+    if (victim == NULL && busiest != conn->address) {
+        victim = find_silent(loop, busiest);
     }
-    return net_evict_idle(conn->loop) || evict_crowded(conn->loop, busiest);
+    if (victim == NULL) {
+        net_signal(conn->net, loop, SIGNAL_EVICT);
+    }
+    return victim;
+}
+
+/* Make room for a new connection, which is one of `count`. Refused connections are among them, but
+ * have taken nobody's place. So the eviction of one frees no place either.
+ * @return false if there is no room */
+static bool evict_for(const struct net_conn *conn, uint64_t count, uint64_t max)
+{
+    for (bool freed = false; count > max && !freed; count--) {
+        struct net_conn *victim = find_victim(conn, max);
+        if (victim == NULL) {
+            return false;
+        }
+        freed = victim->refusal == NULL;
+        evict(victim);
+    }
+    return true;
 }
 
 /* ---- accept ---------------------------------------------------------------------------------- */
@@ -389,9 +400,8 @@ void net_accept_admit(struct net_task *task)
     if (!address_enter(conn)) {
         conn->refusal = "the node takes no more connections from this address";
         (void)atomic_fetch_add(&net->refused_address, 1);
-    } else if (count > max && !evict_for(conn, max)) {
+    } else if (!evict_for(conn, count, max)) {
         conn->refusal = "the node takes no more connections";
-        net_signal(net, loop, SIGNAL_EVICT); /* other loops can make room for the next one */
         (void)atomic_fetch_add(&net->refused, 1);
     }
     if (conn->refusal != NULL) {

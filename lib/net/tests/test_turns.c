@@ -38,14 +38,19 @@ static void pass(void)
     net_loop_pass(net->loops);
 }
 
-/* Open a connection of CLIENT. @param fds  out: its socket, and that of the peer */
-static struct net_conn *admit(int fds[2])
+/* Open a connection. @param fds  out: its socket, and that of the peer */
+static struct net_conn *admit_from(uint64_t address, int fds[2])
 {
     assert_int_equal(socketpair(AF_UNIX, SOCK_STREAM | SOCK_NONBLOCK, 0, fds), 0);
     struct net_conn *opened = net_conn_new(net, fds[0]);
-    opened->address_hash = CLIENT;
+    opened->address_hash = address;
     net_accept_admit(&opened->task);
     return opened;
+}
+
+static struct net_conn *admit(int fds[2])
+{
+    return admit_from(CLIENT, fds);
 }
 
 static size_t length_of(const struct list *list)
@@ -57,11 +62,12 @@ static size_t length_of(const struct list *list)
     return count;
 }
 
-/* Open one connection, on a loop that has another client too. */
+/* Open one connection, on a loop that has another client too.
+ * @param state  points to the number of loops, or to NULL for one. Only the first loop runs. */
 static int setup(void **state)
 {
-    const struct net_conf conf = {.loops = 1, .loop_share_percent = 50};
-    (void)state;
+    const unsigned *loops = *state;
+    const struct net_conf conf = {.loops = loops == NULL ? 1 : *loops, .loop_share_percent = 50};
     th = test_host_new("/tmp", 1);
     host = *test_host_for(th, "net");
     host.clock_us = frozen_clock;
@@ -220,6 +226,52 @@ static void test_a_full_address_keeps_few_refused_connections(void **state)
     }
 }
 
+static void test_a_refused_connection_frees_no_place(void **state)
+{
+    enum { MAX = 4, PAIRS = 12 };
+    int fds[2 * PAIRS][2];
+    (void)state;
+    net->conf.connections_max = MAX;
+    net->conf.connections_per_address_max = 1;
+    frames.ignores_refusal = true;
+    for (size_t i = 0; i < PAIRS; i++) {
+        size_t admitted = 0;
+        (void)admit(fds[2 * i]);
+        (void)admit_from(1000 + i, fds[2 * i + 1]);
+        LIST_FOR_EACH (open, &net->loops->conns, struct net_conn, loop_node) {
+            if (open->refusal == NULL) {
+                net_stranger_leave(open, 0);
+                net_conn_set_busy(open);
+                admitted++;
+            }
+        }
+        assert_in_range(admitted, 2, MAX);
+    }
+    frames.ignores_refusal = false;
+    for (int i = 0; i < 2 * PAIRS; i++) {
+        (void)close(fds[i][1]);
+    }
+}
+
+static void test_an_address_with_most_connections_evicts_none_on_other_loops(void **state)
+{
+    int fds[4][2];
+    (void)state;
+    net->conf.connections_max = 4;
+    for (int i = 0; i < 4; i++) {
+        LIST_FOR_EACH (open, &net->loops->conns, struct net_conn, loop_node) {
+            net_stranger_leave(open, 0);
+            net_conn_set_busy(open);
+        }
+        (void)admit(fds[i]);
+    }
+    assert_int_equal(atomic_load(&net->refused), 1);
+    assert_int_equal(atomic_load(&net->loops[1].signals), 0);
+    for (int i = 0; i < 4; i++) {
+        (void)close(fds[i][1]);
+    }
+}
+
 /* The account has room for a small buffer, but not for those that wait. */
 static void test_waiting_buffers_cost_no_memory_and_little_time(void **state)
 {
@@ -284,6 +336,7 @@ static void test_unused_sizes_cannot_fill_the_pool(void **state)
 
 int main(void)
 {
+    static unsigned two_loops = 2;
     const struct CMUnitTest tests[] = {
         TEST(test_a_long_response_is_sent_in_steps),
         TEST(test_another_thread_charges_a_client),
@@ -292,6 +345,10 @@ int main(void)
         TEST(test_a_reset_is_no_way_around_a_turn),
         TEST(test_waiting_connections_of_a_client_have_one_place),
         TEST(test_a_full_address_keeps_few_refused_connections),
+        TEST(test_a_refused_connection_frees_no_place),
+        cmocka_unit_test_prestate_setup_teardown(
+            test_an_address_with_most_connections_evicts_none_on_other_loops, setup, teardown,
+            &two_loops),
         TEST(test_waiting_buffers_cost_no_memory_and_little_time),
         TEST(test_a_reset_closes_a_connection_that_is_no_longer_read),
         TEST(test_unused_sizes_cannot_fill_the_pool)};
