@@ -29,6 +29,7 @@
 
 enum {
     RESIDENT_PAGES = 1024,
+    COLD_APPENDS = 3,     /* appends to a reopened file before space is reserved in it */
     VICTIM_SCAN_MAX = 32, /* files looked at to find one to close */
     SWEEP_MAX = 32        /* files that one turn of the idle sweep closes */
 };
@@ -508,6 +509,7 @@ int smm_file_acquire(struct sti_storage_partition *part, int64_t base_offset, ui
     }
     if (rc == 0) {
         atomic_store(&file->dirty, dirty);
+        file->cold_appends = COLD_APPENDS;
         *out = attach(part, NULL, base_offset, serial, file);
         smm_file_unref(file);
     } else {

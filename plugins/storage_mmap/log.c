@@ -367,7 +367,13 @@ static int write_run(struct sti_storage_partition *part, const struct sti_storag
         }
     }
     atomic_store_explicit(&run->file->dirty, true, memory_order_relaxed);
-    int rc = smm_segment_reserve(part, seg, run->file->log_fd, run->len);
+    int rc = 0;
+    if (run->file->cold_appends > 0) {
+        /* With more busy partitions than open files, the next eviction would free the space again. */
+        run->file->cold_appends--;
+    } else {
+        rc = smm_segment_reserve(part, seg, run->file->log_fd, run->len);
+    }
     if (rc == 0) {
         rc = write_groups(part, op, run);
         /* Set it again: a sync that began before the write may have cleared it. */

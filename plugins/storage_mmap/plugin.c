@@ -153,6 +153,12 @@ static int start(void *self, struct sti_err *err)
 {
     struct smm_store *store = self;
     make_metrics(store);
+    if (store->files_max < store->conf->max_open_files) {
+        sti_log(store->host, STI_LOG_INFO, "open_segments_limited",
+                "ulimit -n allows fewer open segments than max_open_files",
+                STI_F_INT("segments", store->files_max),
+                STI_F_INT("max_open_files", store->conf->max_open_files));
+    }
     int rc = smm_store_start(store, err);
     if (rc == STI_OK && STI_HAS(store->host, collector_add)) {
         store->collector.collect = smm_collect;

@@ -142,7 +142,8 @@ struct smm_file {
     uint64_t queued_us;                 /* @locks files_mu; used_us at the last insertion */
     struct smm_segment *unreserve_seg;  /* after eviction: the segment to unreserve */
     struct sti_storage_partition *unreserve_part; /* its partition, with write_mu held; or NULL */
-    bool released; /* removed from the LRU list; counted in held_count */
+    uint8_t cold_appends; /* @locks write_mu; appends that still reserve nothing, after a reopen */
+    bool released;        /* removed from the LRU list; counted in held_count */
 };
 
 /* A segment. Fields are written under part->mu; only the writer uses those marked (w). */

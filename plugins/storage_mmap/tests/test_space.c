@@ -166,6 +166,22 @@ static void test_quiet_partitions_give_back(void **state)
     assert_int_equal(fx.api->close(busy, NULL), STI_OK);
 }
 
+static void test_reopened_segment_reserves_only_if_it_stays_open(void **state)
+{
+    (void)state;
+    struct sti_storage_partition *part = partition_with("wide", 1);
+    struct sti_storage_state opened;
+    assert_int_equal(fx.api->close(part, NULL), STI_OK);
+    assert_int_equal(fx_open(&fx, "wide", 0, &part, &opened), STI_OK);
+    smm_file_drop(part, smm_segment_active(part)); /* as an eviction does */
+    for (int64_t offset = 1; offset <= 4; offset++) {
+        assert_true(reserved("wide") < 4096);
+        assert_int_equal(fx_append(&fx, part, offset, 1, 1000, 1000, 1), STI_OK);
+    }
+    assert_true(reserved("wide") >= 65536);
+    assert_int_equal(fx.api->close(part, NULL), STI_OK);
+}
+
 /* A sixty-fourth of what is free at the most; with nothing free, exactly what is written. */
 static void test_reserves_less_when_scarce(void **state)
 {
@@ -434,6 +450,8 @@ int main(void)
         cmocka_unit_test_setup_teardown(test_tells_the_file_system, setup, teardown),
         cmocka_unit_test_setup_teardown(test_scarce_inodes_count_as_space, setup, teardown),
         cmocka_unit_test_setup_teardown(test_quiet_partitions_give_back, setup, teardown),
+        cmocka_unit_test_setup_teardown(test_reopened_segment_reserves_only_if_it_stays_open, setup,
+                                        teardown),
         cmocka_unit_test_setup_teardown(test_reserves_less_when_scarce, setup, teardown),
         cmocka_unit_test_setup_teardown(test_opens_when_nothing_can_be_written, setup, teardown),
         cmocka_unit_test_setup_teardown(test_trims_when_nothing_can_be_written, setup, teardown),

@@ -241,11 +241,10 @@ int gsv_client_charge(struct gsv_rpc *rpc, uint64_t bytes, bool made, struct sti
     uint64_t before = rpc->share.unread_bytes;
     STI_ASSERT(before == 0 || rpc->made == made);
     int rc = STI_OK;
-    /* Check other responses too: they count as memory if their call ends before they are sent. */
-    if (bytes > before) {
+    if (made && bytes > before) {
         struct net_arena with_response = rpc->arena;
-        with_response.message_bytes += made ? before : 0;
-        rc = net_arena_check(&with_response, made ? bytes : 0, err);
+        with_response.message_bytes += before;
+        rc = net_arena_check(&with_response, bytes, err);
     }
     if (rc != STI_OK || bytes <= before) {
         pthread_mutex_unlock(&rpc->mu);
