@@ -14,7 +14,7 @@
 #include "lib/net/shares.h"
 #include "lib/tls/tls.h"
 
-enum { MESSAGE_SIZE = 256 };
+enum { MESSAGE_SIZE = 256, SMALL_OUTPUT_BYTES = 4096 };
 
 /* The value of call->requests: two flags, and above them the number of reads. */
 enum { REQUEST_OPEN = 1, REQUEST_ABORT = 2, REQUEST_READ = 4 };
@@ -132,6 +132,23 @@ static void message_free(struct message *message)
     free(message);
 }
 
+/* Charge the messages of a closed call that are still in the output. If its client has no room for
+ * them, close the connection, which frees them. */
+static void charge_output(struct h2_call *call)
+{
+    if (call->account == NULL || call->output_bytes == 0 || call->conn->base.closed) {
+        return;
+    }
+    call->output_charged = true;
+    if (call->output_bytes <= SMALL_OUTPUT_BYTES) {
+        ledger_force(call->account, call->output_bytes);
+    } else if (ledger_take(call->account, call->output_bytes) != LEDGER_OK) {
+        call->output_charged = false;
+        net_conn_set_error(&call->conn->base, "no memory for the unsent response of an ended call");
+        net_conn_close(&call->conn->base);
+    }
+}
+
 /* Drop all queued messages, run `closed`, and release the loop's reference. */
 static void call_close(struct h2_call *call, const struct h2_status *status)
 {
@@ -161,9 +178,6 @@ static void call_close(struct h2_call *call, const struct h2_status *status)
         message_free(message);
     }
     call->out_end = &call->out;
-    if (call->account != NULL && call->output_bytes > 0) {
-        ledger_force(call->account, call->output_bytes); /* the user's charge ends with `closed` */
-    }
     free(call->trailers); /* they will not be delivered */
     call->trailers = NULL;
     list_remove(&call->sending_node);
@@ -177,6 +191,7 @@ static void call_close(struct h2_call *call, const struct h2_status *status)
         h2_conn_resume(conn);
     }
     conn->h2->events->closed(call, status);
+    charge_output(call); /* the user's charge has ended */
     if (call->dialed) {
         h2_conn_goaway(conn, NGHTTP2_NO_ERROR);
     } else if (list_is_empty(&conn->calls)) {
@@ -524,7 +539,7 @@ static void on_message_done(struct net_mark *mark, bool sent)
     struct message *message = STI_CONTAINER_OF(mark, struct message, mark);
     struct h2_call *call = message->call;
     call->output_bytes -= message->memory_bytes;
-    if (call->closed && call->account != NULL) {
+    if (call->output_charged) {
         ledger_give(call->account, message->memory_bytes);
     }
     if (sent && !call->closed) {

@@ -175,8 +175,8 @@ struct h2_call {
 
     /* Outgoing messages that are not completely in the output. */
     struct message *out, **out_end;
-    uint64_t
-        output_bytes; /* memory of those in the output; charged to the account after the close */
+    uint64_t output_bytes; /* the memory of those in the output */
+    bool output_charged;   /* the call is closed, and the account pays for output_bytes */
     int64_t window_out;
     unsigned sents; /* events `sent` that are due */
 

@@ -106,7 +106,7 @@ bool net_share_has_many_files(uint64_t files, uint64_t unread_bytes_max);
 uint64_t net_share_small_bytes(const struct sti_slice *slices, size_t count);
 
 /* The bytes of the slices that may be in the process's own memory: all but parts of files of 64 KiB
- * or more. Storage may have copied a smaller part. */
+ * or more. Smaller parts count, because storage may have copied them. */
 uint64_t net_share_memory(const struct sti_slice *slices, size_t count);
 
 /* Release each slice of less than 64 KiB that keeps a file open, and replace it with a copy in the
