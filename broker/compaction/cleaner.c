@@ -33,7 +33,7 @@ enum {
     RUN_INFLATED = 64 << 20,       /* a run is heavy once it has decompressed this, */
     INFLATED_PER_BYTE = 200,       /* and this many more for each byte that it has read */
     HEADERS = 2000,                /* batch headers that one task reads */
-    GROUP_BYTES = 512 << 20,       /* limit on segments that are rewritten together */
+    GROUP_BYTES = 512 << 20,       /* limit on the bytes of segments that are rewritten together */
     GROUP_SEGMENTS = 32,           /* and on their number: appends wait while they are deleted */
     RETRY_CANCELLED_US = 1000000,  /* delay before the next run, after a cancellation */
     RETRY_POSTPONED_US = 60000000, /* delay before the next run, after giving way */
@@ -58,7 +58,9 @@ struct run {
     int64_t offset;               /* the next offset to read */
     int64_t segment, segment_end; /* offsets of the current segment */
     uint64_t segment_bytes;
-    uint64_t room; /* bytes until the staged log is as large as the old segments */
+    int64_t empty_from; /* the start of the previous segment if it has only gaps; otherwise -1 */
+    bool kept;          /* a batch of the current segments stays */
+    uint64_t room;      /* bytes until the staged log is as large as the old segments */
     uint32_t headers;
     bool needs_markers; /* it has read batches whose markers may not be synced */
     bool heavy;         /* counted in compaction->heavy */
@@ -376,6 +378,7 @@ static int swap_segments(struct run *run)
     if (rc == STI_OK) {
         brk_producers_compacted(run->part, end);
         run->offset = end;
+        run->empty_from = run->kept ? -1 : run->segment;
         run->vt->state(run->store, &after);
         run->removed_bytes += before.bytes > after.bytes ? before.bytes - after.bytes : 0;
     }
@@ -455,6 +458,7 @@ static int write_batch(struct run *run, const uint8_t *data, const struct sti_ba
     size_t len;
     int rc = filter_batch(&run->filter, header, data, &rewritten, &len, &run->err);
     run->offset = sti_batch_last_offset(header) + 1;
+    run->kept = run->kept || rc != FILTER_DROP;
     return rc == FILTER_KEEP      ? output_add(&run->output, data, (size_t)header->total_len)
            : rc == FILTER_REWRITE ? output_add(&run->output, rewritten, len)
            : rc == FILTER_DROP    ? output_skip(&run->output, run->offset, header->leader_epoch)
@@ -478,7 +482,8 @@ static void write_batches(struct run *run)
     }
 }
 
-/* Start to rewrite the current segment, and as many following ones as the limits allow. */
+/* Start to rewrite the current segment, and as many following ones as the limits allow. An empty
+ * segment before them is included: it has nothing to remove, so it would otherwise stay forever. */
 static void stage(struct run *run)
 {
     struct sti_storage_space space = {.struct_size = sizeof space, .free_bytes = UINT64_MAX};
@@ -504,6 +509,11 @@ static void stage(struct run *run)
         to = end;
         sum += bytes;
     }
+    if (run->empty_from >= 0 &&
+        run->vt->segment(run->store, run->empty_from, &end, &bytes, &newest_ms) == STI_OK) {
+        from = run->segment = run->empty_from;
+        sum += bytes;
+    }
     int rc = run->vt->stage(run->store, &from, &to, &run->staged, &run->err);
     if (rc != STI_OK) {
         step_done(run, rc == STI_E_NOT_FOUND ? STI_E_CANCELLED : rc, NULL);
@@ -521,6 +531,7 @@ static int scan_batch(struct run *run, const uint8_t *data, const struct sti_bat
 {
     int rc = filter_batch(&run->filter, header, data, NULL, NULL, &run->err);
     run->offset = sti_batch_last_offset(header) + 1;
+    run->kept = run->kept || rc != FILTER_DROP;
     return rc == FILTER_REWRITE || (rc == FILTER_DROP && header->record_count > 0) ? STI_E_END
            : rc > 0                                                                ? STI_OK
                                                                                    : rc;
@@ -536,6 +547,7 @@ static void scan_segment(struct run *run)
         step_done(run, rc, NULL);
     } else if (last) {
         run->offset = run->segment_end;
+        run->empty_from = run->kept ? -1 : run->segment;
         next_segment(run);
     } else {
         read_next(run, run->segment_end, scan_segment);
@@ -550,6 +562,7 @@ static void next_segment(struct run *run)
         return;
     }
     run->segment = run->offset;
+    run->kept = false;
     int rc = run->vt->segment(run->store, run->offset, &run->segment_end, &run->segment_bytes,
                               &newest_ms);
     if (rc != STI_OK) { /* the segment has disappeared, so the log was reset */
@@ -598,6 +611,7 @@ static void build_map(struct run *run)
         step_done(run, rc, NULL);
     } else if (last || rc == STI_E_END) {
         run->offset = atomic_load(&run->part->offsets.log_start);
+        run->empty_from = -1;
         next_segment(run);
     } else {
         read_next(run, run->filter.end, build_map);

@@ -487,6 +487,7 @@ static void test_a_false_base_timestamp_does_not_delay_compaction(void **state)
 }
 
 static atomic_int largest_group;
+static _Atomic int64_t latest_from;
 
 static int stage_and_count(struct sti_storage_partition *store, int64_t *from, int64_t *to,
                            struct sti_storage_partition **staged, struct sti_err *err)
@@ -500,6 +501,7 @@ static int stage_and_count(struct sti_storage_partition *store, int64_t *from, i
         count++;
     }
     atomic_store(&largest_group, MAX(count, atomic_load(&largest_group)));
+    atomic_store(&latest_from, *from);
     return vt->stage(store, from, to, staged, err);
 }
 
@@ -522,7 +524,9 @@ static void test_many_segments_are_replaced_in_steps(void **state)
     }
     assert_int_equal(fix_alter(fix, "t", -1, "cleanup.policy", "compact"), STI_OK);
     wait_for_metric(fix, "streamit_compaction_removed_records_total", SEGMENTS - 2);
-    assert_int_equal(atomic_load(&largest_group), 32);
+    assert_int_equal(atomic_load(&largest_group), 32 + 1);
+    assert_int_equal(atomic_load(&latest_from),
+                     0); /* each step includes the empty result of the last */
 }
 
 /* Tombstones become longer at their first compaction. A read-only disk has no space for that. */
