@@ -520,11 +520,11 @@ static int check_marker(struct brk_partition *part, const struct brk_marker *mar
     return STI_OK;
 }
 
-/* True if a client has more than `limit` joins. */
+/* True if a client may have more than `limit` joins. After a load, some owners are not known yet. */
 static bool has_more(const struct brk_partition *part, uint64_t owner, int64_t limit)
 {
     LIST_FOR_EACH (join, &part->transactions.joins, struct join, node) {
-        if (join->owner == owner && limit-- == 0) {
+        if ((join->owner == owner || join->owner == 0) && limit-- == 0) {
             return true;
         }
     }

@@ -216,6 +216,27 @@ static const struct brk_partitions_callbacks *keep_questions(struct brk_partitio
     return usual;
 }
 
+static void transactions_of_unknown_owners_keep_the_reserve_closed(void **state)
+{
+    struct fixture *fix = *state;
+    struct brk_partitions *parts = ((struct broker *)fix->self)->partitions;
+    struct producer eve = start_as(fix, "User:eve", "first"); /* creates the topic for id_of */
+    int count = 0;
+    fix->conf.partitions.transactions_open_max = 16;
+    do {
+        eve = start_as(fix, "User:eve", id_of(fix, ++count));
+    } while (send_one(fix, &eve, 0) == STI_OK);
+    const struct brk_partitions_callbacks *usual = keep_questions(parts);
+    fix_role(fix, "t", 0, 1, 1);
+    virtual_host_run(vh, MOMENT_US);
+    parts->callbacks = usual;
+    assert_int_equal(send_one(fix, &eve, 0), STI_E_THROTTLED);
+    for (unsigned i = 0; i < question_count; i++) {
+        questions[i]->status = STI_E_UNAVAILABLE;
+        questions[i]->done(questions[i]);
+    }
+}
+
 /* The first questions fail. They must not keep the other transactions from their turn. */
 static void a_new_leader_asks_about_a_few_transactions_at_a_time(void **state)
 {
@@ -381,6 +402,8 @@ static void a_listing_in_slices_shows_each_id_once(void **state)
     assert_int_equal(call(fix, &p, STI_TRANSACTION_LIST, 0), STI_OK);
     assert_int_equal(p.visits, IDS);
     assert_true(virtual_host_now_us(vh) - began_us > IDS * UINT64_C(100));
+    p.request.deadline_us = virtual_host_now_us(vh) + IDS * UINT64_C(50);
+    assert_int_equal(call(fix, &p, STI_TRANSACTION_LIST, 0), STI_E_TIMED_OUT);
 }
 
 static void batches_with_a_stolen_producer_id_do_not_delay_its_owner(void **state)
@@ -934,6 +957,7 @@ int main(void)
         TEST(ids_and_questions_have_shares),
         TEST(several_loaded_shares_do_not_stop_another_client),
         TEST(open_transactions_keep_their_owner_after_a_restart),
+        TEST(transactions_of_unknown_owners_keep_the_reserve_closed),
         TEST(a_new_leader_asks_about_a_few_transactions_at_a_time),
         TEST(a_batch_that_has_timed_out_causes_no_question),
         TEST(writes_count_against_the_quota),

@@ -83,6 +83,10 @@ static void listing_next(struct sti_task *task)
 {
     struct txn_request *request = STI_CONTAINER_OF(task, struct txn_request, listing.rest.task);
     struct broker *broker = request->broker;
+    int rc = brk_request_check_alive(broker, request->call->request);
+    if (rc != STI_OK && request->err.code == STI_OK) {
+        (void)sti_err_set(&request->err, rc, "the call ended before the listing was complete");
+    }
     const struct cat_image *image = cat_get(broker->catalog);
     const struct cat_topic *topic = cat_find(image, CAT_TRANSACTIONS_TOPIC);
     int32_t index = request->index + (request->listing.bucket == 0);
