@@ -166,8 +166,8 @@ static void call_close(struct h2_call *call, const struct h2_status *status)
         call->has_stream = false;
     }
     h2_call_drop_in(call);
-    if (message != NULL && message->left < message->len) {
-        /* The output may still point into the first slices. The others could keep files open. */
+    if (message != NULL && message->output_end > conn->base.sent_bytes) {
+        /* The output still points into the first slices. The others could keep files open. */
         while (message->count > message->at + (message->pos > 0 ? 1 : 0)) {
             sti_slice_release(&message->slices[--message->count]);
         }
@@ -191,7 +191,7 @@ static void call_close(struct h2_call *call, const struct h2_status *status)
         h2_conn_resume(conn);
     }
     conn->h2->events->closed(call, status);
-    charge_output(call); /* the user's charge has ended */
+    charge_output(call); /* after `closed`, which releases the charge for the response */
     if (call->dialed) {
         h2_conn_goaway(conn, NGHTTP2_NO_ERROR);
     } else if (list_is_empty(&conn->calls)) {
@@ -506,7 +506,6 @@ static void put_slices(struct message *message, uint8_t *text, struct sti_slice 
     }
     message->count = (uint32_t)(last - message->slices) + 1;
     message->len = message->left = len + PREFIX;
-    message->memory_bytes = net_share_memory(message->slices, message->count);
 }
 
 /* Allocate a message. With count == 0 and a status, it carries only the end of the call.
@@ -530,6 +529,8 @@ static struct message *message_new(struct h2_call *call, struct sti_slice *slice
     if (count > 0 || status == NULL) {
         put_slices(message, (uint8_t *)message + head + final_status, slices, count);
     }
+    message->memory_bytes =
+        sizeof *call + head + final_status + net_share_memory(message->slices, message->count);
     h2_call_ref(call);
     return message;
 }
@@ -556,11 +557,15 @@ static void on_message_done(struct net_mark *mark, bool sent)
 
 void h2_message_queued(struct h2_call *call)
 {
+    const struct net_conn *base = &call->conn->base;
     struct message *message = call->out;
     call->out = message->next;
     if (call->out == NULL) {
         call->out_end = &call->out;
     }
+    /* The output may have copied short pieces of files. */
+    message->memory_bytes +=
+        MIN(message->len - message->left, base->queued_bytes - base->sent_bytes);
     call->output_bytes += message->memory_bytes;
     net_out_mark(&call->conn->base, &message->mark, on_message_done);
 }

@@ -126,7 +126,8 @@ struct message {
     struct h2_call *call;              /* holds a reference */
     struct final_status *final_status; /* follows the message; NULL unless `last` is set */
     uint64_t len, left;                /* bytes in total; bytes that are not yet in the output */
-    uint64_t memory_bytes;             /* the part of `len` that may take memory */
+    uint64_t memory_bytes;             /* at most this much is held while it is in the output */
+    uint64_t output_end;               /* queued_bytes of the connection after its latest piece */
     uint64_t pos;                      /* the position in the current slice */
     uint32_t at, count;                /* the index of the current slice; the number of slices */
     bool last;                         /* from h2_call_finish; may have no bytes */

@@ -81,6 +81,7 @@ static int64_t put_slice(struct conn *conn, struct message *message, uint64_t le
     if (!net_out_slice(&conn->base, slice, message->pos, len)) {
         return -1;
     }
+    message->output_end = conn->base.queued_bytes;
     message->pos += len;
     message->left -= len;
     if (message->pos == slice->len) {

@@ -770,29 +770,6 @@ static void test_unfinished_messages(void **state)
     end(&s);
 }
 
-static void test_cancelled_response_beyond_the_share(void **state)
-{
-    struct service s;
-    struct h2_conf conf;
-    struct raw_frame frame;
-    struct ledger ledger;
-    (void)state;
-    ledger_init(&ledger, &(struct ledger_limits){.share = 100000});
-    struct ledger_account *account = ledger_open(&ledger, "a");
-    service_defaults(&conf);
-    service_start(&s, &conf);
-    atomic_store(&s.account, account);
-    int fd = raw_open(s.port);
-    assert_true(raw_call(fd, 1, "/t/flood", false) && raw_message(fd, 1, "x", 1, 1, true));
-    assert_true(raw_until(fd, &frame, RAW_DATA, 1, WAIT_MS)); /* the window stops it */
-    assert_true(raw_frame(fd, RAW_RST, 0, 1, "\0\0\0\10", 4));
-    assert_true(raw_closed(fd, WAIT_MS));
-    (void)close(fd);
-    end(&s);
-    ledger_close(account);
-    ledger_fini(&ledger);
-}
-
 /* The messages of a client count together, on any connection. Another client is not affected. */
 static void test_share_of_a_client(void **state)
 {
@@ -970,7 +947,6 @@ int main(void)
         cmocka_unit_test(test_beside_bulk),
         cmocka_unit_test(test_unfinished_messages),
         cmocka_unit_test(test_share_of_a_client),
-        cmocka_unit_test(test_cancelled_response_beyond_the_share),
         cmocka_unit_test(test_tight_client_is_slowed_down),
         cmocka_unit_test(test_empty_messages),
         cmocka_unit_test(test_unread_messages),

@@ -384,10 +384,56 @@ static void test_a_client_pays_for_the_end_of_its_expired_calls(void **state)
 
 #define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
 
+/* Send a response of `len` bytes, of which the window allows 64 KiB, and let the client cancel it.
+ * @return what the client is charged then, of its share of 500,000 bytes; UINT64_MAX if the
+ * connection was closed */
+static uint64_t cancel_response(size_t len, int socket_bytes)
+{
+    static uint8_t bytes[1 << 20];
+    struct ledger ledger;
+    struct sti_slice slice = sti_slice_borrow(bytes, len);
+    ledger_init(&ledger, &(struct ledger_limits){.share = 500000});
+    struct ledger_account *account = ledger_open(&ledger, "a");
+    h2_call_set_account(last_call, account, 0);
+    assert_int_equal(setsockopt(pair[0], SOL_SOCKET, SO_SNDBUF, &socket_bytes, sizeof(int)), 0);
+    assert_int_equal(h2_call_send(last_call, &slice, 1), STI_OK);
+    passes(2);
+    assert_true(raw_frame(pair[1], RAW_RST, 0, 1, "\0\0\0\10", 4));
+    passes(2);
+    assert_int_equal(closed, 1);
+    uint64_t held = conn->closed ? UINT64_MAX : ledger_held(account);
+    net_conn_close(conn);
+    passes(1);
+    ledger_close(account);
+    ledger_fini(&ledger);
+    return held;
+}
+
+static void test_a_cancelled_response_is_charged_with_its_call(void **state)
+{
+    (void)state;
+    assert_in_range(cancel_response(60000, 4096), 60000 + sizeof(struct h2_call), 130000);
+}
+
+static void test_a_cancelled_response_beyond_the_share_closes_the_connection(void **state)
+{
+    (void)state;
+    assert_true(cancel_response(1 << 20, 4096) == UINT64_MAX);
+}
+
+static void test_a_cancelled_response_that_waits_for_the_window_is_freed(void **state)
+{
+    (void)state;
+    assert_int_equal(cancel_response(1 << 20, 200000), 0);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
         TEST(test_a_stream_waits_for_its_turn),
+        TEST(test_a_cancelled_response_is_charged_with_its_call),
+        TEST(test_a_cancelled_response_beyond_the_share_closes_the_connection),
+        TEST(test_a_cancelled_response_that_waits_for_the_window_is_freed),
         TEST(test_buffered_messages_wait_for_their_turn),
         TEST(test_messages_of_one_read_take_several_passes_in_order),
         TEST(test_calls_of_one_read_take_several_passes),
