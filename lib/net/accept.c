@@ -11,6 +11,7 @@
  *    An address with over half of them evicts only its own.
  * 4. If all are busy: the longest silent connection of the address with the most connections,
  *    unless that is the address of the new connection.
+ * If that was a refused connection, and the limit is still exceeded, another one follows.
  * If none exists, or the address has connections_per_address_max connections, the new connection
  * is opened with `refusal` set, so that the protocol can send an error. A connection from an address
  * at its limit evicts no other one, and can wait for a TLS handshake. So a loop keeps at most
@@ -219,10 +220,10 @@ static void evict(struct net_conn *conn)
 {
     (void)atomic_fetch_add(&conn->net->evicted, 1);
     if (!list_is_linked(&conn->idle_node)) {
-        net_conn_set_error(conn,
-                           list_is_linked(&conn->stranger_node) && conn->net->conf.authenticates
-                               ? "the node has too many connections that have not authenticated"
-                               : "the node has too many connections, most of them of this client");
+        net_conn_set_error(
+            conn, list_is_linked(&conn->stranger_node) && conn->net->conf.authenticates
+                      ? "the node has too many connections that have not authenticated"
+                      : "the node has too many connections, and this user or address has the most");
         net_conn_abort(conn, NET_ABORT_CROWDED);
         return;
     }
@@ -340,22 +341,6 @@ static struct net_conn *find_victim(const struct net_conn *conn, uint64_t max)
     return victim;
 }
 
-/* Make room for a new connection, which is one of `count`. Refused connections are among them, but
- * have taken nobody's place. So the eviction of one frees no place either.
- * @return false if there is no room */
-static bool evict_for(const struct net_conn *conn, uint64_t count, uint64_t max)
-{
-    for (bool freed = false; count > max && !freed; count--) {
-        struct net_conn *victim = find_victim(conn, max);
-        if (victim == NULL) {
-            return false;
-        }
-        freed = victim->refusal == NULL;
-        evict(victim);
-    }
-    return true;
-}
-
 /* ---- accept ---------------------------------------------------------------------------------- */
 
 /* The connections that may be open now, of which there are `count`.
@@ -387,6 +372,24 @@ static void choose_loop(struct net_conn *conn)
     }
 }
 
+/* Evict until an admitted connection has gone, or `count` is within the limit. `count` includes the
+ * new connection, and refused ones, which hold no place.
+ * @return false if there is no room for the new connection */
+static bool evict_for(const struct net_conn *conn, uint64_t count)
+{
+    uint64_t max;
+    for (bool freed = false; !freed && count > (max = connections_max(&conn->net->conf, count, 0));
+         count--) {
+        struct net_conn *victim = find_victim(conn, max);
+        if (victim == NULL) {
+            return false;
+        }
+        freed = victim->refusal == NULL;
+        evict(victim);
+    }
+    return true;
+}
+
 void net_accept_admit(struct net_task *task)
 {
     struct net_conn *conn = STI_CONTAINER_OF(task, struct net_conn, task);
@@ -394,13 +397,12 @@ void net_accept_admit(struct net_task *task)
     struct net *net = conn->net;
     uint64_t count = atomic_fetch_add(&net->connections, 1) + 1;
     sti_metric_add(net->conf.all_connections, 1);
-    uint64_t max = connections_max(&net->conf, count, 0);
     (void)atomic_fetch_add(&loop->conn_count, 1);
     list_push_back(&loop->conns, &conn->loop_node);
     if (!address_enter(conn)) {
         conn->refusal = "the node takes no more connections from this address";
         (void)atomic_fetch_add(&net->refused_address, 1);
-    } else if (!evict_for(conn, count, max)) {
+    } else if (!evict_for(conn, count)) {
         conn->refusal = "the node takes no more connections";
         (void)atomic_fetch_add(&net->refused, 1);
     }

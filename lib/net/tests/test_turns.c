@@ -226,12 +226,11 @@ static void test_a_full_address_keeps_few_refused_connections(void **state)
     }
 }
 
-static void test_a_refused_connection_frees_no_place(void **state)
+/* Let a refused connection precede each other one. */
+static void check_admitted(size_t max)
 {
-    enum { MAX = 4, PAIRS = 12 };
+    enum { PAIRS = 12 };
     int fds[2 * PAIRS][2];
-    (void)state;
-    net->conf.connections_max = MAX;
     net->conf.connections_per_address_max = 1;
     frames.ignores_refusal = true;
     for (size_t i = 0; i < PAIRS; i++) {
@@ -245,12 +244,29 @@ static void test_a_refused_connection_frees_no_place(void **state)
                 admitted++;
             }
         }
-        assert_in_range(admitted, 2, MAX);
+        assert_in_range(admitted, 2, max);
     }
     frames.ignores_refusal = false;
     for (int i = 0; i < 2 * PAIRS; i++) {
         (void)close(fds[i][1]);
     }
+}
+
+static void test_a_refused_connection_frees_no_place(void **state)
+{
+    (void)state;
+    net->conf.connections_max = 4;
+    check_admitted(4);
+}
+
+static void test_a_refused_connection_frees_no_place_of_all_listeners(void **state)
+{
+    (void)state;
+    net->conf.all_connections =
+        host.metric(host.ctx, STI_METRIC_GAUGE, "streamit_connections", NULL, "All.");
+    net->conf.all_connections_max = 4;
+    sti_metric_add(net->conf.all_connections, 1); /* that of setup */
+    check_admitted(4);
 }
 
 static void test_an_address_with_most_connections_evicts_none_on_other_loops(void **state)
@@ -346,6 +362,7 @@ int main(void)
         TEST(test_waiting_connections_of_a_client_have_one_place),
         TEST(test_a_full_address_keeps_few_refused_connections),
         TEST(test_a_refused_connection_frees_no_place),
+        TEST(test_a_refused_connection_frees_no_place_of_all_listeners),
         cmocka_unit_test_prestate_setup_teardown(
             test_an_address_with_most_connections_evicts_none_on_other_loops, setup, teardown,
             &two_loops),
