@@ -28,13 +28,13 @@
 #include "lib/base/assert.h"
 
 enum {
-    READ_BYTES = 256 << 10,        /* bytes that one task reads */
-    TASK_INFLATED = 4 << 20,       /* a task takes no more batches after it has decompressed this */
-    RUN_INFLATED = 64 << 20,       /* a run is heavy once it has decompressed this, */
-    INFLATED_PER_BYTE = 200,       /* and this many more for each byte that it has read */
-    HEADERS = 2000,                /* batch headers that one task reads */
-    GROUP_BYTES = 512 << 20,       /* limit on the bytes of segments that are rewritten together */
-    GROUP_SEGMENTS = 32,           /* and on their number: appends wait while they are deleted */
+    READ_BYTES = 256 << 10,  /* bytes that one task reads */
+    TASK_INFLATED = 4 << 20, /* a task takes no more batches after it has decompressed this */
+    RUN_INFLATED = 64 << 20, /* a run is heavy once it has decompressed this, */
+    INFLATED_PER_BYTE = 200, /* and this many more for each byte that it has read */
+    HEADERS = 2000,          /* batch headers that one task reads */
+    GROUP_BYTES = 512 << 20, /* limit on the bytes of segments that are rewritten together */
+    GROUP_SEGMENTS = 32,     /* and on their number, plus an empty one: appends wait for the swap */
     RETRY_CANCELLED_US = 1000000,  /* delay before the next run, after a cancellation */
     RETRY_POSTPONED_US = 60000000, /* delay before the next run, after giving way */
     RETRY_FAILED_US = 600000000    /* delay before the next run, after a failure */
