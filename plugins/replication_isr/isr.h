@@ -104,6 +104,7 @@ struct isr_partition {
     int64_t early_written, early_synced;
 
     /* The state of a leader. */
+    int64_t confirmed_start; /* clients may rely on the deletion of the records below it */
     struct isr_replica *replicas;
     uint32_t isr_count, next_count; /* next_count: size of the pending ISR; 0: none */
     bool under_replicated;          /* the metric counts this partition */
@@ -313,8 +314,9 @@ int isr_lead_position(struct isr_partition *part, struct isr_responder *responde
                       struct isr_deferred *deferred);
 /* Record that a follower's log agrees with this log up to its position. @locks part->mu held */
 void isr_lead_matched(struct isr_replica *replica, struct isr_deferred *deferred);
-/* Return the lowest log start of the replicas that could be elected, or -1. @locks part->mu held */
-int64_t isr_lead_lowest_start(const struct isr_partition *part);
+/* Return the lowest log start of the replicas that could be elected, or -1. No replica with a lower
+ * one joins the ISR afterwards. @locks part->mu held */
+int64_t isr_lead_confirm_start(struct isr_partition *part);
 /* Do the work that was collected under part->mu. @locks none */
 void isr_run_deferred(struct isr_partition *part, struct isr_deferred *deferred);
 /* The task of isr->tick: check the lag of all watched partitions. */

@@ -100,7 +100,15 @@ static void advance_high_watermark(struct isr_partition *part, struct isr_deferr
 
 /* ---- the log start -------------------------------------------------------------------------- */
 
-int64_t isr_lead_lowest_start(const struct isr_partition *part)
+/* True if a replica outside the ISR has the records that it needs to join. */
+static bool is_joining(const struct isr_partition *part, const struct isr_replica *r)
+{
+    return r->is_replica && position_counts(r) && atomic_load(&r->node->up) &&
+           (r->almost_in_sync ||
+            end_of(part, r->written_end, r->synced_end) >= part->high_watermark);
+}
+
+int64_t isr_lead_confirm_start(struct isr_partition *part)
 {
     STI_ASSERT_LOCKED(&part->mu);
     int64_t start = part->log_start;
@@ -108,12 +116,18 @@ int64_t isr_lead_lowest_start(const struct isr_partition *part)
     for (const struct isr_replica *r = part->replicas; r != NULL; r = r->next) {
         if (r->in_isr || (part->next_count > 0 && r->in_next)) {
             start = MIN(start, position_counts(r) ? r->log_start : -1);
+        } else if (is_joining(part, r)) { /* or continuous deletions would keep it out */
+            start = MIN(start, MAX(r->log_start, part->confirmed_start));
         }
         members += r->in_isr ? 1 : 0;
     }
     /* Below min.insync.replicas, replicas outside the ISR may be eligible. */
     bool all_known = members == part->isr_count && (int64_t)members >= part->min_insync;
-    return all_known ? start : -1;
+    if (!all_known) {
+        return -1;
+    }
+    part->confirmed_start = MAX(part->confirmed_start, start);
+    return start;
 }
 
 /* ---- the ISR -------------------------------------------------------------------------------- */
@@ -140,7 +154,7 @@ static bool can_join_isr(const struct isr_partition *part, const struct isr_repl
     int64_t end = end_of(part, r->written_end, r->synced_end);
     return r->is_replica && incarnation != 0 && r->reported_epoch >= r->out_since &&
            r->ticks <= 1 && end >= part->high_watermark && end >= part->takeover_end &&
-           r->log_start >= part->log_start && atomic_load(&r->node->up) &&
+           r->log_start >= part->confirmed_start && atomic_load(&r->node->up) &&
            atomic_load(&r->node->incarnation) == incarnation;
 }
 
@@ -454,6 +468,7 @@ void isr_lead(struct isr_partition *part, const struct sti_replication_role *rol
         }
         part->high_watermark = role->high_watermark;
         part->takeover_end = part->written_end;
+        part->confirmed_start = part->log_start; /* an earlier leader may have confirmed it */
         part->watermark_reported = part->refused = false;
     }
     if (changed) {

@@ -269,7 +269,7 @@ int64_t isr_replicated_start(struct sti_replication_partition *opaque)
 {
     struct isr_partition *part = partition_of(opaque);
     pthread_mutex_lock(&part->mu);
-    int64_t start = part->leads ? isr_lead_lowest_start(part) : -1;
+    int64_t start = part->leads ? isr_lead_confirm_start(part) : -1;
     pthread_mutex_unlock(&part->mu);
     return start;
 }

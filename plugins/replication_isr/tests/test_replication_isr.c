@@ -560,6 +560,24 @@ static void test_a_slow_link(void **state)
     finish(w);
 }
 
+static void test_continuous_deletions_keep_no_replica_out(void **state)
+{
+    (void)state;
+    struct world *w = start();
+    (void)world_produce(w, 0, 0, 2000);
+    world_run(w, 200 * MS);
+    world_kill(w, 2, 10 * MS);
+    world_run(w, 100 * MS);
+    world_start(w, 2);
+    for (int64_t offset = 1; offset < 2000; offset++) { /* faster than a round trip */
+        world_trim(w, 0, 0, offset);
+        (void)world_replicated_start(w, 0, 0);
+        world_run(w, 100);
+    }
+    assert_int_equal(w->agreed[0].isr, 7);
+    finish(w);
+}
+
 /* A new start counts when all that could be elected have it, and a replica joins only with it. */
 static void test_replicated_start(void **state)
 {
@@ -782,6 +800,7 @@ int main(void)
         cmocka_unit_test(test_throttled),
         cmocka_unit_test(test_a_slow_link),
         cmocka_unit_test(test_replicated_start),
+        cmocka_unit_test(test_continuous_deletions_keep_no_replica_out),
         cmocka_unit_test(test_joins_under_load),
         cmocka_unit_test(test_replaced_while_joining),
         cmocka_unit_test(test_a_position_from_before),
