@@ -253,7 +253,13 @@ static int fake_close(struct sti_storage_partition *part, struct sti_err *err)
 static int fake_remove(void *self, const struct sti_partition_id *id, struct sti_err *err)
 {
     struct fake_storage *fs = self;
+    const struct timespec moment = {.tv_nsec = 1000000};
     pthread_mutex_lock(&fs->mu);
+    while (fs->hold_removes) {
+        pthread_mutex_unlock(&fs->mu);
+        nanosleep(&moment, NULL);
+        pthread_mutex_lock(&fs->mu);
+    }
     struct fs_log *log = fs_log_find(fs, id->topic, id->partition);
     int rc = fs->remove_status;
     /* Another topic's is left alone. */

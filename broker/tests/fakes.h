@@ -57,6 +57,7 @@ struct fake_storage {
     bool sync_on_close;       /* close reports a final sync */
     bool fail_on_open;        /* the next open is poisoned before it returns */
     bool hold_configures;     /* configure waits */
+    bool hold_removes;        /* remove waits */
     bool damage_untold;       /* the log is corrupted, but no event has been sent yet */
     bool unsynced_on_open;    /* open reports no records as synced */
     int append_status;        /* of the next appends */

@@ -337,6 +337,31 @@ static void test_close_fails(void **state)
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
 }
 
+/* An open would rename the old folder, and the removal would then leave its records for good. */
+static void test_successor_waits_for_a_removal_at_the_start(void **state)
+{
+    struct fixture *fix = *state;
+    commit_foreign(fix, "the first topic.", true);
+    fix_wait_idle(fix);
+    FAKE_SET(fix->fs, remove_status, STI_E_IO);
+    FAKE_SET(fix->fs, open_status, STI_E_IO);
+    commit_foreign(fix, "the first topic.", false);
+    commit_foreign(fix, "the second topic", true);
+    fix_wait_idle(fix);
+    fix_stop(fix);
+    FAKE_SET(fix->fs, open_status, STI_OK);
+    FAKE_SET(fix->fs, remove_status, STI_OK);
+    FAKE_SET(fix->fs, hold_removes, true);
+    unsigned opens = fs_get(fix->fs, &fix->fs->opens_begun);
+    fix->lazy = true;
+    fix_start(fix);
+    fix_settle(fix, "t", 0);
+    unsigned early = fs_get(fix->fs, &fix->fs->opens_begun) - opens;
+    FAKE_SET(fix->fs, hold_removes, false);
+    fix_produce(fix, "t", 0, 1);
+    assert_int_equal(early, 0);
+}
+
 static void test_remove_fails(void **state)
 {
     struct fixture *fix = with_topic(state, NULL, NULL);
@@ -461,6 +486,7 @@ int main(void)
         TEST(last_append_is_answered),
         TEST(reads_under_way),
         TEST(close_fails),
+        TEST(successor_waits_for_a_removal_at_the_start),
         TEST(remove_fails),
         TEST(no_lock_across_done),
         TEST(stop_with_rows),

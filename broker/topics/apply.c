@@ -365,7 +365,7 @@ static void partition_alter(struct brk_topic *topic, const struct cat_topic *aft
 static void topic_add_local(struct broker *broker, const struct cat_topic *from, bool urgent)
 {
     struct brk_topic *topic = topic_new(broker, from);
-    brk_local_of(topic)->held = broker->topics->booted && name_is_closing(broker, from->name);
+    brk_local_of(topic)->held = name_is_closing(broker, from->name);
     topic_extend(topic, from, broker->topics->booted && has_backlog(broker, topic->owner));
     brk_topic_metrics_add(broker, topic, from->owner);
     topic_open(topic, 0, urgent);
@@ -690,10 +690,10 @@ void brk_topics_open_all(struct broker *broker)
     pthread_mutex_lock(&broker->admin_mu);
     const struct cat_image *image = broker->catalog->image;
     brk_open_queue_pause(broker);
+    purge_missed(broker, image->deleted); /* first, so that a new topic of the same name is held */
     while ((topic = cat_next(image, &at)) != NULL) {
         topic_add_local(broker, topic, false);
     }
-    purge_missed(broker, image->deleted);
     brk_applied_index_unload(broker);
     broker->topics->index = image->index;
     broker->topics->booted = true;
