@@ -34,7 +34,7 @@
  * Turns. One append or one tick can wake all fetches of a client. So if a fetch, or the other fetches
  * of its client, hold more than BRK_FETCH_ROWS_FREE partitions, it begins and continues in the turns
  * of that client. So does one that reads the same records again, after it has waited for min_bytes.
- * Reads that must wait for the disk have other turns, with more threads. The thread that moves a high
+ * Reads that must wait for the disk have other turns (fetch_disk.c). The thread that moves a high
  * watermark also replicates other topics, so it checks only BRK_FETCH_CHECKS_MAX waiting rows. If
  * there are more, they move to the list `unchecked`, and come back in turns of that size.
  *
@@ -213,18 +213,6 @@ static void fetch_turn_run(struct sti_task *task)
         fetch_begin_in_turn(f);
     }
     turn_leave(broker, &broker->requests->fetching, owner);
-}
-
-/* Continue at the row that must wait for the disk. */
-static void read_turn_run(struct sti_task *task)
-{
-    struct brk_fetch *f = STI_CONTAINER_OF(task, struct brk_fetch, turn.task);
-    struct broker *broker = f->broker;
-    uint64_t owner = f->turn.owner;
-    f->may_block = true;
-    f->next_row = fetch_cancelled(f) ? f->row_count : f->next_row;
-    read_rows(f);
-    turn_leave(broker, &broker->requests->reading, owner);
 }
 
 /* Continue a claimed fetch on another thread. */
@@ -709,25 +697,26 @@ static void read_rows(struct brk_fetch *f)
             return;
         }
         if (f->would_block && !f->may_block) {
-            turn_enter(f->broker, &f->broker->requests->reading, &f->turn, f->claim.owner,
-                       read_turn_run);
+            brk_fetch_post_read(f);
             return;
         }
         f->would_block = false;
         atomic_store(&f->read_step, 0);
+        uint64_t began_us = f->may_block ? sti_now_us(f->broker->host) : 0;
         if (!read_start(f, memory | (f->may_block ? 0u : STI_READ_NO_WAIT))) {
             f->next_row += f->would_block ? 0 : 1;
         } else if (atomic_exchange(&f->read_step, 1) == 0) {
             return; /* read_done continues */
+        } else if (f->may_block) {
+            brk_fetch_count_read(f, sti_now_us(f->broker->host) - began_us);
         }
     }
     fetch_finish(f);
 }
 
-void brk_fetch_scan(struct brk_fetch *f)
+void brk_fetch_read_blocking(struct brk_fetch *f)
 {
-    f->may_block = f->may_scan = true;
-    f->needs_scan = false;
+    f->may_block = true;
     f->next_row = fetch_cancelled(f) ? f->row_count : f->next_row;
     read_rows(f);
 }

@@ -120,8 +120,15 @@ int brk_fetch_list_aborted(struct brk_fetch_row *row, struct sti_storage_partiti
 /* Read the current row again in a turn of its client, in which it may read headers to find its
  * aborted transactions. That can take long even for one small batch. */
 void brk_fetch_post_scan(struct brk_fetch *f);
-/* The work of that turn, in fetch.c. The fetch may be freed when this returns. */
-void brk_fetch_scan(struct brk_fetch *f);
+
+/* ---- fetch_disk.c */
+
+/* Read the remaining rows in a turn of the client, in which it may wait for the disk. */
+void brk_fetch_post_read(struct brk_fetch *f);
+/* Record how long a read took that was allowed to wait. */
+void brk_fetch_count_read(const struct brk_fetch *f, uint64_t duration_us);
+/* The work of such a turn or of a scan, in fetch.c. The fetch may be freed when this returns. */
+void brk_fetch_read_blocking(struct brk_fetch *f);
 
 /* ---- fields that older transports lack */
 

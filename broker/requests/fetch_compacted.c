@@ -178,7 +178,9 @@ static void scan_turn_run(struct sti_task *task)
     struct brk_fetch *f = STI_CONTAINER_OF(task, struct brk_fetch, turn.task);
     struct broker *broker = f->broker;
     uint64_t owner = f->turn.owner;
-    brk_fetch_scan(f);
+    f->may_scan = true;
+    f->needs_scan = false;
+    brk_fetch_read_blocking(f);
     turns_leave(&broker->requests->scanning, owner);
     sti_work_end(broker->pending);
 }

@@ -15,6 +15,7 @@ enum {
     BRK_FETCH_ROWS_FREE = 1024,   /* the partitions that a client's fetches hold without turns */
     BRK_FETCH_CHECKS_MAX = 128,   /* the most waiting rows that are checked under one lock */
     BRK_AWAIT_SLOTS = 1024,       /* for the clients whose requests wait in await.c */
+    BRK_READER_SLOTS = 1024,      /* for the clients whose fetches wait for the disk */
     BRK_SEARCHES_MAX = 4 /* threads for searches by timestamp; again for scans of headers */
 };
 
@@ -40,6 +41,9 @@ struct brk_requests {
     struct turns inflating, large, searching, scanning, deleting, fetching, reading;
     struct ledger copies; /* fetch_compacted.c */
     struct gate gate;     /* for the large batches of all requests */
+    /* fetch_disk.c: for each client, its recent fast reads less its slow ones. */
+    _Atomic uint64_t readers[BRK_READER_SLOTS];
+    _Atomic int32_t reader_scores[BRK_READER_SLOTS];
     /* await.c: for each client, the number of its requests that wait for their next check. */
     _Atomic uint64_t paused_owners[BRK_AWAIT_SLOTS];
     _Atomic uint32_t paused_counts[BRK_AWAIT_SLOTS];

@@ -624,6 +624,34 @@ static void test_reads_from_disk_take_turns(void **state)
     assert_int_equal(done, 0);
 }
 
+static void test_fast_reads_leave_a_core(void **state)
+{
+    struct fixture *fix = with_topic(state, 1);
+    struct turns *reading = &((struct broker *)fix->self)->requests->reading;
+    const struct brk_fetch earlier = {.broker = fix->self, .claim.owner = ledger_owner_key(NULL)};
+    uint32_t count = MIN(turns_cores_but_one(), reading->per_owner_max);
+    struct turn running[TURNS_MAX];
+    struct fetch_call f;
+    fix_produce(fix, "t", 0, 1);
+    brk_fetch_count_read(&earlier, 20);
+    for (uint32_t i = 0; i < count; i++) {
+        running[i] = (struct turn){.task.run = do_nothing, .owner = earlier.claim.owner};
+        turns_enter(reading, &running[i]);
+    }
+    FAKE_SET(fix->fs, would_block, 1);
+    fetch_init(&f, 0);
+    fetch_add(&f, "t", 0, 0);
+    fetch_send(fix, &f);
+    test_host_settle(fix->th, NULL);
+    unsigned done = flag_get(&f.done);
+    for (uint32_t i = 0; i < count; i++) {
+        turns_leave(reading, earlier.claim.owner);
+    }
+    fetch_wait(&f);
+    fetch_fini(&f);
+    assert_int_equal(done, 0);
+}
+
 static void test_a_woken_fetch_waits_for_the_disk_in_a_turn(void **state)
 {
     struct fixture *fix = with_topic(state, 1);
@@ -787,6 +815,7 @@ int main(void)
         TEST(drain_wakes),
         TEST(many_wait),
         TEST(reads_from_disk_take_turns),
+        TEST(fast_reads_leave_a_core),
         TEST(a_woken_fetch_waits_for_the_disk_in_a_turn),
         TEST(reading_the_same_records_again_takes_turns),
         TEST(a_client_with_many_fetches_takes_turns),

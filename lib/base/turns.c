@@ -24,13 +24,13 @@ void turns_fini(struct turns *turns)
 }
 
 /* @locks turns->mu held */
-static bool may_start(const struct turns *turns, uint64_t owner)
+static bool may_start(const struct turns *turns, const struct turn *turn)
 {
     uint32_t own = 0;
     for (uint32_t i = 0; i < turns->running; i++) {
-        own += turns->owners[i] == owner;
+        own += turns->owners[i] == turn->owner;
     }
-    return own < turns->per_owner_max && turns->running + (own > 0) < turns->max;
+    return own < turn->owner_max && turns->running + (own > 0) < turns->max;
 }
 
 /* @return the link to the first waiting turn of `owner`, or else the NULL that ends its bucket
@@ -54,7 +54,7 @@ static struct turn *take_next(struct turns *turns)
     }
     LIST_FOR_EACH (turn, &turns->waiting, struct turn, node) {
         /* NOLINTNEXTLINE(clang-analyzer-core.CallAndMessage): it takes the sentinel for a turn */
-        if (may_start(turns, turn->owner)) {
+        if (may_start(turns, turn)) {
             struct turn *next = LIST_OBJECT(list_pop_front(&turn->later), struct turn, node);
             list_remove(&turn->node);
             *find_first(turns, turn->owner) = next != NULL ? next : turn->in_bucket;
@@ -87,6 +87,13 @@ static void start_and_unlock(struct turns *turns)
 
 void turns_enter(struct turns *turns, struct turn *turn)
 {
+    turns_enter_limited(turns, turn, turns->per_owner_max);
+}
+
+void turns_enter_limited(struct turns *turns, struct turn *turn, uint32_t owner_max)
+{
+    STI_ASSERT(owner_max >= 1);
+    turn->owner_max = owner_max < turns->per_owner_max ? owner_max : turns->per_owner_max;
     turn->node = (struct list_node){0};
     turn->later = (struct list){0};
     turn->in_bucket = NULL;

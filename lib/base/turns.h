@@ -22,7 +22,8 @@ enum { TURNS_MAX = 64, TURN_US = 1000, TURNS_BUCKETS = 251 };
 /* A piece of work, in the caller's memory. The queue does not use it once its task is posted. */
 struct turn {
     struct sti_task task;
-    uint64_t owner; /* ledger_owner_key */
+    uint64_t owner;     /* ledger_owner_key */
+    uint32_t owner_max; /* it starts while its owner has fewer running turns */
     struct list_node node;
     struct list later;      /* in an owner's first waiting turn: its other ones */
     struct turn *in_bucket; /* there too: the first turn of the next owner in its bucket */
@@ -50,6 +51,9 @@ void turns_fini(struct turns *turns);
 
 /* Post turn->task to the executor when it is the turn of turn->owner. */
 void turns_enter(struct turns *turns, struct turn *turn);
+
+/* The same, but the turn also waits until its owner has fewer than `owner_max` running ones. */
+void turns_enter_limited(struct turns *turns, struct turn *turn, uint32_t owner_max);
 
 /* End a running turn of `owner`. */
 void turns_leave(struct turns *turns, uint64_t owner);

@@ -72,6 +72,17 @@ static void test_limit_of_an_owner(void **state)
     finish(&b);
 }
 
+static void test_limit_of_a_turn(void **state)
+{
+    struct bench b;
+    (void)state;
+    begin(&b, 4, 4, "a");
+    b.all[1].owner = 'a';
+    turns_enter_limited(&b.turns, &b.all[b.entered++], 1);
+    assert_string_equal(b.started, "a");
+    finish(&b);
+}
+
 static void test_owners_in_one_bucket_alternate(void **state)
 {
     static const uint64_t owners[] = {1, 1 + TURNS_BUCKETS, 1 + 2 * TURNS_BUCKETS};
@@ -96,6 +107,7 @@ int main(void)
     const struct CMUnitTest tests[] = {cmocka_unit_test(test_owners_alternate),
                                        cmocka_unit_test(test_last_place_is_for_a_newcomer),
                                        cmocka_unit_test(test_owners_in_one_bucket_alternate),
-                                       cmocka_unit_test(test_limit_of_an_owner)};
+                                       cmocka_unit_test(test_limit_of_an_owner),
+                                       cmocka_unit_test(test_limit_of_a_turn)};
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
