@@ -13,7 +13,8 @@
  * the others share one more. New partitions do not start while their owner is paused (pauses.c).
  *
  * Progress is logged at most once per second (recovery_progress), and once at the end
- * (recovery_done). /ready shows how many partitions are left.
+ * (recovery_done). /ready shows how many partitions are left. Neither counts a topic that waits for
+ * the removal of a deleted one of its name; it is opened like a new topic.
  */
 #include <sched.h>
 

@@ -700,14 +700,15 @@ static void read_rows(struct brk_fetch *f)
             brk_fetch_post_read(f);
             return;
         }
+        bool was_refused = f->would_block;
         f->would_block = false;
         atomic_store(&f->read_step, 0);
-        uint64_t began_us = f->may_block ? sti_now_us(f->broker->host) : 0;
+        uint64_t began_us = was_refused ? sti_now_us(f->broker->host) : 0;
         if (!read_start(f, memory | (f->may_block ? 0u : STI_READ_NO_WAIT))) {
             f->next_row += f->would_block ? 0 : 1;
         } else if (atomic_exchange(&f->read_step, 1) == 0) {
             return; /* read_done continues */
-        } else if (f->may_block) {
+        } else if (was_refused) {
             brk_fetch_count_read(f, sti_now_us(f->broker->host) - began_us);
         }
     }

@@ -125,7 +125,7 @@ void brk_fetch_post_scan(struct brk_fetch *f);
 
 /* Read the remaining rows in a turn of the client, in which it may wait for the disk. */
 void brk_fetch_post_read(struct brk_fetch *f);
-/* Record how long a read took that was allowed to wait. */
+/* Record how long a read took that storage had first refused, because it might wait. */
 void brk_fetch_count_read(const struct brk_fetch *f, uint64_t duration_us);
 /* The work of such a turn or of a scan, in fetch.c. The fetch may be freed when this returns. */
 void brk_fetch_read_blocking(struct brk_fetch *f);

@@ -12,6 +12,7 @@ enum {
     SCORE_MAX = 16          /* about this many reads change the judgement */
 };
 
+/* The score is positive if most recent reads of the client were fast. */
 static _Atomic int32_t *score_of(const struct brk_fetch *f)
 {
     struct brk_requests *requests = f->broker->requests;

@@ -177,10 +177,10 @@ static void partition_prepare_close(struct brk_topic *topic, struct brk_partitio
 }
 
 /* True if partitions of a deleted topic of this name are still closing. Unlike with
- * brk_is_being_deleted, a removal that has failed does not count. */
-static bool name_is_closing(const struct broker *broker, const char *name)
+ * brk_is_being_deleted, a removal that has failed does not count.
+ * @param old  the first topic to look at, in the list `undone` */
+static bool name_is_closing(const struct brk_topic *old, const char *name)
 {
-    const struct brk_topic *old = broker->topics->undone;
     while (old != NULL && !(old->deleted && old->pending > 0 && strcmp(old->name, name) == 0)) {
         old = old->undone_next;
     }
@@ -191,7 +191,8 @@ static bool name_is_closing(const struct broker *broker, const char *name)
 static void topic_release(struct broker *broker, const char *name)
 {
     struct brk_topic *topic = brk_topic_get(broker, name);
-    if (topic != NULL && brk_local_of(topic)->held && !name_is_closing(broker, name)) {
+    if (topic != NULL && brk_local_of(topic)->held &&
+        !name_is_closing(broker->topics->undone, name)) {
         brk_local_of(topic)->held = false;
         for (int32_t i = 0; i < topic->partition_count; i++) {
             if (topic->partitions[i] != NULL && !topic->partitions[i]->leaving) {
@@ -362,10 +363,12 @@ static void partition_alter(struct brk_topic *topic, const struct cat_topic *aft
 
 /* ---- what a command changes ----------------------------------------------------------------- */
 
-static void topic_add_local(struct broker *broker, const struct cat_topic *from, bool urgent)
+/* @param undone  the part of that list which has all deleted topics */
+static void topic_add_local(struct broker *broker, const struct cat_topic *from,
+                            const struct brk_topic *undone, bool urgent)
 {
     struct brk_topic *topic = topic_new(broker, from);
-    brk_local_of(topic)->held = name_is_closing(broker, from->name);
+    brk_local_of(topic)->held = name_is_closing(undone, from->name);
     topic_extend(topic, from, broker->topics->booted && has_backlog(broker, topic->owner));
     brk_topic_metrics_add(broker, topic, from->owner);
     topic_open(topic, 0, urgent);
@@ -431,7 +434,7 @@ static void on_changed(void *ctx, const struct cat_topic *before, const struct c
     }
     brk_change_applied(broker, after);
     if (before == NULL) {
-        topic_add_local(broker, after, true);
+        topic_add_local(broker, after, broker->topics->undone, true);
     } else {
         topic_alter(broker, before, after);
     }
@@ -691,8 +694,9 @@ void brk_topics_open_all(struct broker *broker)
     const struct cat_image *image = broker->catalog->image;
     brk_open_queue_pause(broker);
     purge_missed(broker, image->deleted); /* first, so that a new topic of the same name is held */
+    const struct brk_topic *purged = broker->topics->undone; /* the others go in front of these */
     while ((topic = cat_next(image, &at)) != NULL) {
-        topic_add_local(broker, topic, false);
+        topic_add_local(broker, topic, purged, false);
     }
     brk_applied_index_unload(broker);
     broker->topics->index = image->index;

@@ -59,6 +59,7 @@ struct isr_replica {
     bool matched;                    /* its log agrees with this log up to its position */
     bool wants_records;              /* it has requested records from written_end on */
     bool validate;                   /* its position waits for validation */
+    uint8_t start_ticks;             /* lag checks since its log start has moved */
     bool almost_in_sync;             /* not in the ISR yet, but holds back the high watermark */
     bool lost;                       /* it has lost committed records, and must leave the ISR */
     uint8_t ticks;                   /* lag checks since lag_target was set */
@@ -314,8 +315,8 @@ int isr_lead_position(struct isr_partition *part, struct isr_responder *responde
                       struct isr_deferred *deferred);
 /* Record that a follower's log agrees with this log up to its position. @locks part->mu held */
 void isr_lead_matched(struct isr_replica *replica, struct isr_deferred *deferred);
-/* Return the lowest log start of the replicas that could be elected, or -1. No replica with a lower
- * one joins the ISR afterwards. @locks part->mu held */
+/* Return the lowest log start of the replicas that could be elected or are about to join, or -1.
+ * Record it as confirmed: no replica with a lower one may join afterwards. @locks part->mu held */
 int64_t isr_lead_confirm_start(struct isr_partition *part);
 /* Do the work that was collected under part->mu. @locks none */
 void isr_run_deferred(struct isr_partition *part, struct isr_deferred *deferred);

@@ -100,10 +100,11 @@ static void advance_high_watermark(struct isr_partition *part, struct isr_deferr
 
 /* ---- the log start -------------------------------------------------------------------------- */
 
-/* True if a replica outside the ISR has the records that it needs to join. */
+/* True if a replica outside the ISR has the records that it needs to join, and follows the start. */
 static bool is_joining(const struct isr_partition *part, const struct isr_replica *r)
 {
-    return r->is_replica && position_counts(r) && atomic_load(&r->node->up) &&
+    return r->is_replica && r->start_ticks <= 1 && position_counts(r) &&
+           atomic_load(&r->node->up) &&
            (r->almost_in_sync ||
             end_of(part, r->written_end, r->synced_end) >= part->high_watermark);
 }
@@ -116,7 +117,8 @@ int64_t isr_lead_confirm_start(struct isr_partition *part)
     for (const struct isr_replica *r = part->replicas; r != NULL; r = r->next) {
         if (r->in_isr || (part->next_count > 0 && r->in_next)) {
             start = MIN(start, position_counts(r) ? r->log_start : -1);
-        } else if (is_joining(part, r)) { /* or continuous deletions would keep it out */
+        } else if (is_joining(part, r)) {
+            /* Wait for it too. Otherwise continuous deletions would keep it out of the ISR. */
             start = MIN(start, MAX(r->log_start, part->confirmed_start));
         }
         members += r->in_isr ? 1 : 0;
@@ -340,6 +342,7 @@ static uint64_t check_lag(struct isr_partition *part, bool late)
             int ticks = r->ticks + (r->excused == 0 ? 1 : 0);
             r->ticks = late || r->lag_target < 0 ? 0 : (uint8_t)MIN(ticks, UINT8_MAX);
             r->almost_in_sync = r->almost_in_sync && r->ticks <= 1 && atomic_load(&r->node->up);
+            r->start_ticks = (uint8_t)MIN(r->start_ticks + 1, UINT8_MAX);
             int64_t records = r->is_replica ? part->written_end - r->written_end : 0;
             lag = MAX(lag, records);
         }
@@ -570,7 +573,10 @@ int isr_lead_position(struct isr_partition *part, struct isr_responder *responde
     }
     r->written_end = MAX(r->written_end, position->written_end);
     r->synced_end = MAX(r->synced_end, position->synced_end);
-    r->log_start = MAX(r->log_start, log_start);
+    if (log_start > r->log_start) {
+        r->log_start = log_start;
+        r->start_ticks = 0;
+    }
     if (position->request_id != 0) {
         r->request_id = position->request_id;
         r->wants_records = true;

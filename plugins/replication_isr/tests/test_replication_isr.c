@@ -600,6 +600,9 @@ static void test_replicated_start(void **state)
     world_start(w, 2);
     world_run(w, SECOND);
     assert_int_equal(w->agreed[0].isr, 3);
+    world_trim(w, 0, 0, 45);
+    world_run(w, 5 * SECOND);
+    assert_int_equal(world_replicated_start(w, 0, 0), 45); /* it is no longer awaited */
     world_kill(w, 1, 10 * MS);
     world_run(w, 100 * MS);
     assert_int_equal(world_replicated_start(w, 0, 0), -1); /* too few replicas */
