@@ -99,7 +99,7 @@ const struct sti_option *const brk_options[] = {
     OPTION_INT(CONF, "fetch_copy_bytes_max", requests.fetch_copy_bytes_max, "1G", 0, INT64_MAX,
                "bytes",
                "Limit on the memory that fetches use for lists of aborted transactions, and for "
-               "compacted batches that Kafka clients have not read yet. 0: no limit."),
+               "copies of batches that clients have not read yet. 0: no limit."),
     OPTION_INT(CONF, "fetch_copy_bytes_per_client_max", requests.fetch_copy_bytes_per_client_max,
                "256M", 0, INT64_MAX, "bytes",
                "Share of fetch_copy_bytes_max for one principal, or for one address without "

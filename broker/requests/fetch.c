@@ -592,7 +592,10 @@ static void read_done(struct sti_storage_read *op, int status, const struct sti_
     brk_partition_read_end(row->part);
     if (status == STI_OK && row->compacted && op->bytes > 0) {
         status = drop_empty(f, row, &own);
+    } else if (status == STI_OK && op->bytes > 0) {
+        status = brk_fetch_charge_stored(f, row->part, &own);
     }
+    f->lacks_memory = status == STI_E_THROTTLED && f->bytes > 0;
     if (status == STI_OK && f->bytes > 0 && f->bytes + op->bytes > fetch_limit(f)) {
         /* The batch exceeds the limit, and only the first one may do that. */
         for (uint32_t i = 0; i < op->slice_count; i++) {
@@ -608,6 +611,8 @@ static void read_done(struct sti_storage_read *op, int status, const struct sti_
         f->bytes += op->bytes;
     } else if (status == STI_E_OFFSET_OUT_OF_RANGE) {
         row_fail_out_of_range(row, atomic_load(&row->part->offsets.log_start), op->end_offset);
+    } else if (f->lacks_memory) {
+        f->respond_now = true;
     } else if (status == STI_E_THROTTLED && !sti_request_delays(f->call->request)) {
         row_fail(row, status, &own); /* a Kafka client gets the row without records instead */
     } else if (status != STI_E_WOULD_BLOCK && status != STI_E_THROTTLED) {
@@ -663,7 +668,8 @@ static bool read_start(struct brk_fetch *f, uint32_t flags)
         flags |= STI_READ_MEMORY;
     }
     /* One small batch can come with a list of a thousand aborted transactions. */
-    if (f->bytes > 0 && (left == 0 || f->listed >= MIN(limit, (uint64_t)LISTED_BYTES_MAX))) {
+    if (f->bytes > 0 &&
+        (left == 0 || f->lacks_memory || f->listed >= MIN(limit, (uint64_t)LISTED_BYTES_MAX))) {
         f->respond_now = true;
         return false;
     }
@@ -727,8 +733,8 @@ static void read_begin(struct brk_fetch *f)
 {
     struct quota *quota = &f->broker->limits->quota;
     f->next_row = 0;
-    f->copied = f->listed = 0;
-    f->may_scan = false;
+    f->copied = f->stored = f->listed = 0;
+    f->may_scan = f->lacks_memory = false;
     for (uint32_t i = 0; i < f->row_count; i++) {
         f->rows[i]->from = f->rows[i]->row->offset;
     }

@@ -46,7 +46,9 @@ struct brk_fetch {
     uint64_t started_us, due_us, open_due_us, bytes;
     struct brk_fetch_times times;
     uint64_t copied;                     /* bytes that fetch_compacted.c has copied */
+    uint64_t stored;                     /* bytes that storage may have copied */
     uint64_t listed;                     /* bytes of the lists of aborted transactions */
+    bool lacks_memory;                   /* its client may not hold more copies */
     bool needs_scan, may_scan;           /* the current row: see brk_fetch_post_scan */
     uint64_t quota_left;                 /* the client's remaining quota when reading began */
     struct sti_storage_read read;        /* the read of row next_row */
@@ -108,6 +110,12 @@ void brk_watch_list_all(struct sti_watch *watch, struct sti_fetch *call);
  * @param err  set only with STI_E_THROTTLED
  * @return STI_OK; STI_E_THROTTLED, STI_E_NO_MEMORY, STI_E_DATA_LOSS: the slices were released */
 int brk_fetch_drop_empty(struct brk_fetch *f, bool is_last, struct sti_err *err);
+
+/* Charge the slices of a completed read that storage may have copied, until they are released.
+ * @param err  set only with STI_E_THROTTLED
+ * @return STI_OK; STI_E_THROTTLED, STI_E_NO_MEMORY: the slices were released */
+int brk_fetch_charge_stored(struct brk_fetch *f, const struct brk_partition *part,
+                            struct sti_err *err);
 
 /* Set row->aborted for a completed read that has batches.
  * @param store  NULL if this thread must not read headers

@@ -7,32 +7,40 @@
  * read this way.
  *
  * Copies and lists are charged to their client until they are released. A fetch can wait in several
- * queues while it holds them, before its transport counts them as an unread response.
+ * queues while it holds them, before its transport counts them as an unread response. The same
+ * goes for the copies that a storage with files returns: of small reads, and when it cannot keep a
+ * file open.
  */
 #include <stdlib.h>
 #include <string.h>
 
 #include "broker/requests/fetch.h"
 
-enum { CODEC_POS = 22 }; /* the low byte of the attributes in a batch header */
+enum {
+    CODEC_POS = 22,        /* the low byte of the attributes in a batch header */
+    SMALL_BYTES = 32 << 10 /* storage may copy a slice of this size; so much is free in a fetch */
+};
 
 struct copy {
     struct sti_slice_owner owner; /* must be first */
     _Atomic uint32_t refs;
     struct ledger_account *account; /* holds a reference */
-    size_t len;                     /* of `bytes`, which are charged */
+    size_t len;                     /* what is charged: for `bytes`, or for the read of `stored` */
+    struct sti_slice stored;        /* a slice from storage, or all zero */
     _Alignas(struct sti_aborted) uint8_t bytes[];
 };
 
-/* Allocate `len` bytes for the client of a fetch.
+/* Charge `len` bytes to the client of a fetch, and allocate `capacity` bytes.
  * @param rc  out, with NULL: STI_E_THROTTLED, STI_E_NO_MEMORY */
-static struct copy *copy_new(const struct brk_fetch *f, size_t len, int *rc, struct sti_err *err)
+static struct copy *copy_new(const struct brk_fetch *f, size_t len, size_t capacity, int *rc,
+                             struct sti_err *err)
 {
     char owner[LEDGER_OWNER_SIZE];
     ledger_owner_of(f->call->request, owner);
     struct ledger_account *account = ledger_open(&f->broker->requests->copies, owner);
     enum ledger_verdict verdict = account == NULL ? LEDGER_OK : ledger_check(account, len, 0);
-    struct copy *copy = account != NULL && verdict == LEDGER_OK ? malloc(sizeof *copy + len) : NULL;
+    struct copy *copy =
+        account != NULL && verdict == LEDGER_OK ? malloc(sizeof *copy + capacity) : NULL;
     if (copy == NULL) {
         *rc = verdict == LEDGER_OK ? STI_E_NO_MEMORY
                                    : ledger_refusal(account, verdict, STI_E_THROTTLED, err);
@@ -42,11 +50,13 @@ static struct copy *copy_new(const struct brk_fetch *f, size_t len, int *rc, str
     ledger_force(account, len);
     copy->account = account;
     copy->len = len;
+    copy->stored = (struct sti_slice){0};
     return copy;
 }
 
 static void copy_free(struct copy *copy)
 {
+    sti_slice_release(&copy->stored);
     ledger_give(copy->account, copy->len);
     ledger_close(copy->account);
     free(copy);
@@ -116,7 +126,7 @@ int brk_fetch_drop_empty(struct brk_fetch *f, bool is_last, struct sti_err *err)
     struct sti_storage_read *read = &f->read;
     size_t len = read->bytes, kept = 0;
     int rc = STI_OK;
-    struct copy *copy = copy_new(f, len, &rc, err);
+    struct copy *copy = copy_new(f, len, len, &rc, err);
     copy_take(copy, read);
     if (copy == NULL) {
         return rc;
@@ -148,6 +158,32 @@ int brk_fetch_drop_empty(struct brk_fetch *f, bool is_last, struct sti_err *err)
     return STI_OK;
 }
 
+int brk_fetch_charge_stored(struct brk_fetch *f, const struct brk_partition *part,
+                            struct sti_err *err)
+{
+    struct sti_storage_read *read = &f->read;
+    size_t len = 0;
+    int rc = STI_OK;
+    for (uint32_t i = 0; i < read->slice_count; i++) {
+        const struct sti_slice *slice = &read->slices[i];
+        len += slice->data != NULL && (slice->fd < 0 || slice->len <= SMALL_BYTES) ? slice->len : 0;
+    }
+    f->stored += len;
+    if (len == 0 || f->stored <= SMALL_BYTES ||
+        (sti_storage_of(&part->storage)->iface.caps & STI_STORAGE_FILES) == 0) {
+        return STI_OK;
+    }
+    struct copy *copy = copy_new(f, len, 0, &rc, err);
+    if (copy == NULL) {
+        copy_take(NULL, read);
+        return rc;
+    }
+    struct sti_slice *last = &read->slices[read->slice_count - 1]; /* it carries the whole charge */
+    copy->stored = *last;
+    last->owner = copy_slice(copy, 0).owner;
+    return STI_OK;
+}
+
 int brk_fetch_list_aborted(struct brk_fetch_row *row, struct sti_storage_partition *store,
                            struct sti_err *err)
 {
@@ -160,7 +196,7 @@ int brk_fetch_list_aborted(struct brk_fetch_row *row, struct sti_storage_partiti
     if (rc == STI_OK && found.len > 0 && !row_has_aborted(row->row)) {
         rc = STI_E_UNSUPPORTED;
     } else if (rc == STI_OK && found.len > 0) {
-        struct copy *copy = copy_new(row->fetch, found.len, &rc, err);
+        struct copy *copy = copy_new(row->fetch, found.len, found.len, &rc, err);
         if (copy != NULL) {
             memcpy(copy->bytes, found.data, found.len);
             row->row->aborted = copy_slice(copy, found.len);

@@ -624,6 +624,43 @@ static void test_reads_from_disk_take_turns(void **state)
     assert_int_equal(done, 0);
 }
 
+/* The fake's slices have no file, so they are copies if it claims to have files. */
+static void test_copies_of_storage_have_a_share(void **state)
+{
+    struct fixture *fix = *state;
+    struct fetch_call f[3];
+    fix->conf.requests.fetch_copy_bytes_per_client_max = 100000;
+    fix_stop(fix);
+    fix->fs->vtable.iface.caps |= STI_STORAGE_FILES;
+    fix_start(fix);
+    (void)with_topic(state, 3);
+    for (int32_t i = 0; i < 3; i++) {
+        struct produce_call p;
+        produce_init(&p, STI_ACKS_LEADER);
+        produce_add(&p, "t", i, 1, 40000, 0);
+        produce_send(fix, &p);
+        produce_wait(&p);
+        produce_fini(&p);
+    }
+    for (int i = 0; i < 3; i++) {
+        fetch_init(&f[i], 0);
+        f[i].call.request = i == 2 ? &bob : NULL;
+        for (int32_t partition = 0; partition < 3; partition++) {
+            fetch_add(&f[i], "t", partition, 0);
+        }
+        fetch_send(fix, &f[i]);
+        fetch_wait(&f[i]);
+    }
+    assert_true(f[0].rows[1].slice_count == 1 && f[0].rows[2].slice_count == 0);
+    assert_int_equal(f[0].rows[2].status, STI_OK); /* the response only ends early */
+    assert_int_equal(f[1].rows[0].status, STI_E_THROTTLED);
+    assert_int_equal(f[2].rows[1].slice_count, 1);
+    for (int i = 0; i < 3; i++) {
+        fetch_fini(&f[i]);
+    }
+    assert_int_equal(atomic_load(&((struct broker *)fix->self)->requests->copies.used), 0);
+}
+
 static void test_fast_reads_leave_a_core(void **state)
 {
     struct fixture *fix = with_topic(state, 1);
@@ -815,6 +852,7 @@ int main(void)
         TEST(drain_wakes),
         TEST(many_wait),
         TEST(reads_from_disk_take_turns),
+        TEST(copies_of_storage_have_a_share),
         TEST(fast_reads_leave_a_core),
         TEST(a_woken_fetch_waits_for_the_disk_in_a_turn),
         TEST(reading_the_same_records_again_takes_turns),
