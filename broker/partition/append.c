@@ -319,7 +319,7 @@ static void append_succeeded(struct brk_partition *part, struct brk_batch *batch
     __atomic_store_n(&part->counts.bytes, part->counts.bytes + part->append.bytes,
                      __ATOMIC_RELAXED);
     atomic_store(&part->offsets.written_end, part->append.next_offset);
-    brk_load_written(part, part->append.bytes);
+    brk_load_written(part, part->append.bytes, count);
     int64_t synced = atomic_load(&part->offsets.synced_end);
     uint32_t generation = part->offsets.generation;
     /* A sync may have failed before these batches were in the queue. */

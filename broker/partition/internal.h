@@ -92,8 +92,8 @@ static inline const struct sti_replication *brk_replication(const struct broker 
 
 /* Count batches that were added to the queue. @locks part->mu held */
 void brk_load_append(struct brk_partition *part);
-/* Count the bytes of an append that has succeeded. @locks part->mu held */
-void brk_load_written(struct brk_partition *part, uint64_t bytes);
+/* Count the bytes and batches of an append that has succeeded. @locks part->mu held */
+void brk_load_written(struct brk_partition *part, uint64_t bytes, uint32_t batches);
 /* Count a sync that has succeeded. @locks part->mu held */
 void brk_load_synced(struct brk_partition *part);
 /* Count a read for a follower that has succeeded. @locks none */

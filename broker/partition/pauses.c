@@ -10,7 +10,7 @@
  * requests at transaction coordinators. One partition can occupy a node too, so each BUSY_BYTES
  * that are appended or decompressed in a tick add one. A coordinator writes one batch at a time, so
  * the bytes of a backlog there count JOURNAL_TIMES. No request waits for the syncs of the
- * policy `interval`, so each counts as SYNC_BYTES.
+ * policy `interval`, so each counts as SYNC_BYTES. Tiny batches cost time too, so each adds BATCH_BYTES.
  *
  * An owner is paused if its load in the last open part was HEAVY_TIMES that of a light owner, which
  * must be light in the whole period. Its new appends, the checks of its compressed batches, the
@@ -58,6 +58,7 @@ enum {
     HEAVY_TIMES = 4,
     TRIM_LOAD = 2,
     BUSY_BYTES = 64 << 10,
+    BATCH_BYTES = 512,
     SYNC_BYTES = BUSY_BYTES / 4, /* one partition with the shortest interval is not heavy */
     HEAVY_BYTES = HEAVY_TIMES * BUSY_BYTES,
     JOURNAL_TIMES = 4,
@@ -252,13 +253,13 @@ void brk_load_served(struct brk_partition *part, const struct sti_storage_read *
     pthread_mutex_unlock(&part->mu);
 }
 
-void brk_load_written(struct brk_partition *part, uint64_t bytes)
+void brk_load_written(struct brk_partition *part, uint64_t bytes, uint32_t batches)
 {
     STI_ASSERT_LOCKED(&part->mu);
     if (part->load == NULL) {
         return;
     }
-    count_bytes(part->broker, part->load, bytes);
+    count_bytes(part->broker, part->load, bytes + (uint64_t)batches * BATCH_BYTES);
     if (atomic_load(&part->load->catching_up) && is_under_replicated(part)) {
         atomic_fetch_sub(&part->load->allowance, (int64_t)bytes);
     }

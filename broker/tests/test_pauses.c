@@ -651,6 +651,22 @@ static void large_batches_are_a_load(void **state)
     large_pause_begin(*state, STI_CODEC_NONE);
 }
 
+static void tiny_batches_are_a_load(void **state)
+{
+    enum { BATCHES_PER_S = 100000 }; /* less than 10 MB/s */
+    struct fixture *fix = *state;
+    assert_int_equal(fix_create(fix, "light", 1, NULL, NULL), STI_OK);
+    assert_int_equal(fix_create(fix, "wide", 1, NULL, NULL), STI_OK);
+    for (int i = 0; brk_pause_left_us(part_of(fix, "wide", 0)) == 0; i++) {
+        assert_true(i < 3 * STEPS);
+        for (int k = 0; k < BATCHES_PER_S / (1000000 / STEP_US); k++) {
+            (void)fix_produce(fix, "wide", 0, 1);
+        }
+        (void)fix_produce(fix, "light", 0, 1);
+        virtual_host_run(vh, STEP_US);
+    }
+}
+
 static void compressed_batches_are_a_load_and_wait(void **state)
 {
     struct fixture *fix = *state;
@@ -826,6 +842,7 @@ int main(void)
         TEST_PAUSES(a_client_that_only_commits_causes_a_pause),
         TEST_PAUSES(only_a_backlog_at_a_coordinator_waits),
         TEST_PAUSES(large_batches_are_a_load),
+        TEST_PAUSES(tiny_batches_are_a_load),
         TEST_PAUSES(compressed_batches_are_a_load_and_wait),
         TEST_PAUSES(a_heavy_owner_waits_for_followers_that_work),
         TEST_PAUSES(a_pause_begins_early_after_a_slow_append),
