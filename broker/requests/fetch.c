@@ -595,13 +595,14 @@ static void read_done(struct sti_storage_read *op, int status, const struct sti_
     } else if (status == STI_OK && op->bytes > 0) {
         status = brk_fetch_charge_stored(f, row->part, &own);
     }
-    f->lacks_memory = status == STI_E_THROTTLED && f->bytes > 0;
+    f->is_full = status == STI_E_THROTTLED;
     if (status == STI_OK && f->bytes > 0 && f->bytes + op->bytes > fetch_limit(f)) {
         /* The batch exceeds the limit, and only the first one may do that. */
         for (uint32_t i = 0; i < op->slice_count; i++) {
             sti_slice_release(&op->slices[i]);
         }
         f->respond_now = true;
+        f->is_full = f->stored > f->bytes + BRK_FETCH_DROPPED_MAX;
     } else if (status == STI_OK) {
         /* There is more than fits, so waiting would not help. */
         f->respond_now = f->respond_now || (op->bytes > 0 && op->next_offset < op->end_offset);
@@ -611,7 +612,7 @@ static void read_done(struct sti_storage_read *op, int status, const struct sti_
         f->bytes += op->bytes;
     } else if (status == STI_E_OFFSET_OUT_OF_RANGE) {
         row_fail_out_of_range(row, atomic_load(&row->part->offsets.log_start), op->end_offset);
-    } else if (f->lacks_memory) {
+    } else if (f->is_full && f->bytes > 0) {
         f->respond_now = true;
     } else if (status == STI_E_THROTTLED && !sti_request_delays(f->call->request)) {
         row_fail(row, status, &own); /* a Kafka client gets the row without records instead */
@@ -659,7 +660,7 @@ static bool read_start(struct brk_fetch *f, uint32_t flags)
     if (step == ROW_LOAD && row_load(row)) {
         step = row_prepare(row, true);
     }
-    if (step != ROW_READ) {
+    if (step != ROW_READ || f->is_full) {
         return false;
     }
     uint64_t left = f->bytes < limit ? limit - f->bytes : 0;
@@ -668,8 +669,7 @@ static bool read_start(struct brk_fetch *f, uint32_t flags)
         flags |= STI_READ_MEMORY;
     }
     /* One small batch can come with a list of a thousand aborted transactions. */
-    if (f->bytes > 0 &&
-        (left == 0 || f->lacks_memory || f->listed >= MIN(limit, (uint64_t)LISTED_BYTES_MAX))) {
+    if (f->bytes > 0 && (left == 0 || f->listed >= MIN(limit, (uint64_t)LISTED_BYTES_MAX))) {
         f->respond_now = true;
         return false;
     }
@@ -709,13 +709,13 @@ static void read_rows(struct brk_fetch *f)
         bool was_refused = f->would_block;
         f->would_block = false;
         atomic_store(&f->read_step, 0);
-        uint64_t began_us = was_refused ? sti_now_us(f->broker->host) : 0;
+        uint64_t began_us = f->may_block ? sti_now_us(f->broker->host) : 0;
         if (!read_start(f, memory | (f->may_block ? 0u : STI_READ_NO_WAIT))) {
             f->next_row += f->would_block ? 0 : 1;
         } else if (atomic_exchange(&f->read_step, 1) == 0) {
             return; /* read_done continues */
-        } else if (was_refused) {
-            brk_fetch_count_read(f, sti_now_us(f->broker->host) - began_us);
+        } else if (f->may_block) {
+            brk_fetch_count_read(f, was_refused, sti_now_us(f->broker->host) - began_us);
         }
     }
     fetch_finish(f);
@@ -734,7 +734,7 @@ static void read_begin(struct brk_fetch *f)
     struct quota *quota = &f->broker->limits->quota;
     f->next_row = 0;
     f->copied = f->stored = f->listed = 0;
-    f->may_scan = f->lacks_memory = false;
+    f->may_scan = f->is_full = false;
     for (uint32_t i = 0; i < f->row_count; i++) {
         f->rows[i]->from = f->rows[i]->row->offset;
     }

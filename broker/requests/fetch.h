@@ -6,7 +6,10 @@
 #include "broker/requests/requests.h"
 #include "broker/requests/timings.h"
 
-enum { BRK_FETCH_COPY_MAX = 1 << 20 }; /* what one response reads from compacted parts of logs */
+enum {
+    BRK_FETCH_COPY_MAX = 1 << 20,    /* what one response reads from compacted parts of logs */
+    BRK_FETCH_DROPPED_MAX = 16 << 20 /* what it copies of batches that then do not fit */
+};
 
 enum fetch_state { FETCH_RUNNING = 0, FETCH_PARKED = 1 };
 
@@ -45,13 +48,14 @@ struct brk_fetch {
     uint32_t row_count, next_row;
     uint64_t started_us, due_us, open_due_us, bytes;
     struct brk_fetch_times times;
-    uint64_t copied;                     /* bytes that fetch_compacted.c has copied */
-    uint64_t stored;                     /* bytes that storage may have copied */
-    uint64_t listed;                     /* bytes of the lists of aborted transactions */
-    bool lacks_memory;                   /* its client may not hold more copies */
-    bool needs_scan, may_scan;           /* the current row: see brk_fetch_post_scan */
-    uint64_t quota_left;                 /* the client's remaining quota when reading began */
-    struct sti_storage_read read;        /* the read of row next_row */
+    uint64_t copied;              /* bytes that fetch_compacted.c has copied */
+    uint64_t cached_us;           /* time of fast reads that fetch_disk.c has not counted yet */
+    uint64_t stored;              /* bytes that storage may have copied */
+    uint64_t listed;              /* bytes of the lists of aborted transactions */
+    bool is_full;                 /* no further row is read, for lack of memory or of room */
+    bool needs_scan, may_scan;    /* the current row: see brk_fetch_post_scan */
+    uint64_t quota_left;          /* the client's remaining quota when reading began */
+    struct sti_storage_read read; /* the read of row next_row */
     struct sti_storage_partition *store; /* the log of that row */
     struct brk_fetch_row **rows;
     struct brk_fetch_row own[]; /* the rows of a fetch without a watch; `rows` follows them */
@@ -133,8 +137,9 @@ void brk_fetch_post_scan(struct brk_fetch *f);
 
 /* Read the remaining rows in a turn of the client, in which it may wait for the disk. */
 void brk_fetch_post_read(struct brk_fetch *f);
-/* Record how long a read took that storage had first refused, because it might wait. */
-void brk_fetch_count_read(const struct brk_fetch *f, uint64_t duration_us);
+/* Record how long a read took that was allowed to wait.
+ * @param was_refused  storage had refused to try it without waiting */
+void brk_fetch_count_read(struct brk_fetch *f, bool was_refused, uint64_t duration_us);
 /* The work of such a turn or of a scan, in fetch.c. The fetch may be freed when this returns. */
 void brk_fetch_read_blocking(struct brk_fetch *f);
 

@@ -9,6 +9,7 @@
 
 enum {
     DISK_READ_MIN_US = 100, /* a faster read has hardly waited */
+    CACHED_US = 200,        /* the further rows of a fetch count as one fast read in this time */
     SCORE_MAX = 16          /* about this many reads change the judgement */
 };
 
@@ -20,8 +21,15 @@ static _Atomic int32_t *score_of(const struct brk_fetch *f)
                 ->reader_scores[owner_slot(requests->readers, BRK_READER_SLOTS, f->claim.owner)];
 }
 
-void brk_fetch_count_read(const struct brk_fetch *f, uint64_t duration_us)
+void brk_fetch_count_read(struct brk_fetch *f, bool was_refused, uint64_t duration_us)
 {
+    if (!was_refused) { /* a few cached rows must not outweigh the one that has waited */
+        f->cached_us += duration_us < DISK_READ_MIN_US ? duration_us : 0;
+        if (f->cached_us < CACHED_US) {
+            return;
+        }
+        f->cached_us = duration_us = 0;
+    }
     _Atomic int32_t *score = score_of(f);
     /* If two threads count at once, one of the reads may be left out. */
     int32_t next = atomic_load_explicit(score, memory_order_relaxed) +

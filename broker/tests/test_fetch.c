@@ -665,12 +665,15 @@ static void test_fast_reads_leave_a_core(void **state)
 {
     struct fixture *fix = with_topic(state, 1);
     struct turns *reading = &((struct broker *)fix->self)->requests->reading;
-    const struct brk_fetch earlier = {.broker = fix->self, .claim.owner = ledger_owner_key(NULL)};
+    struct brk_fetch earlier = {.broker = fix->self, .claim.owner = ledger_owner_key(NULL)};
     uint32_t count = MIN(turns_cores_but_one(), reading->per_owner_max);
     struct turn running[TURNS_MAX];
     struct fetch_call f;
     fix_produce(fix, "t", 0, 1);
-    brk_fetch_count_read(&earlier, 20);
+    brk_fetch_count_read(&earlier, true, 5000); /* one row from the disk, and many cached ones */
+    for (int i = 0; i < 20; i++) {
+        brk_fetch_count_read(&earlier, false, 20);
+    }
     for (uint32_t i = 0; i < count; i++) {
         running[i] = (struct turn){.task.run = do_nothing, .owner = earlier.claim.owner};
         turns_enter(reading, &running[i]);
