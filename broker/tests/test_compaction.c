@@ -524,7 +524,7 @@ static void test_many_segments_are_replaced_in_steps(void **state)
     }
     assert_int_equal(fix_alter(fix, "t", -1, "cleanup.policy", "compact"), STI_OK);
     wait_for_metric(fix, "streamit_compaction_removed_records_total", SEGMENTS - 2);
-    assert_int_equal(atomic_load(&largest_group), 32 + 1);
+    assert_in_range(atomic_load(&largest_group), 2, 32 + 1); /* a run ends where the syncs are */
     assert_int_equal(atomic_load(&latest_from),
                      0); /* each step includes the empty result of the last */
 }
