@@ -9,7 +9,7 @@ add_library(streamit_broker STATIC plugin.c options.c
   users/users.c users/logins.c users/filters.c users/quotas.c
   compaction/compaction.c compaction/cleaner.c compaction/filter.c compaction/offset_map.c compaction/output.c compaction/tombstone_horizon.c compaction/stale_replica.c
   topics/apply.c topics/admin.c topics/validate.c topics/settings.c topics/owners.c topics/create.c topics/alter.c topics/delete.c topics/autocreate.c topics/declared.c topics/applied_index.c topics/describe.c topics/orphans.c topics/metrics.c
-  requests/requests.c requests/produce.c requests/produce_queue.c requests/fetch.c requests/fetch_compacted.c requests/fetch_disk.c requests/watch.c requests/await.c requests/list_offsets.c requests/timings.c requests/topology.c
+  requests/requests.c requests/produce.c requests/produce_queue.c requests/fetch.c requests/fetch_copies.c requests/fetch_disk.c requests/watch.c requests/await.c requests/list_offsets.c requests/timings.c requests/topology.c
   journal/backlog.c journal/load.c journal/queue.c journal/topic.c journal/writer.c
   groups/groups.c groups/charge.c groups/pattern.c groups/index.c groups/group.c groups/assign.c groups/shares.c groups/records.c groups/state.c groups/changes.c groups/reply.c groups/matching.c groups/shard.c groups/writer.c groups/staged.c groups/regex.c groups/heartbeat.c groups/offsets.c groups/requests.c groups/log_offsets.c groups/offset_reset.c groups/lag.c groups/describe.c
   groups/classic.c groups/classic_records.c groups/classic_shard.c groups/classic_requests.c

@@ -103,7 +103,7 @@ const struct sti_option *const brk_options[] = {
     OPTION_INT(CONF, "fetch_copy_bytes_per_client_max", requests.fetch_copy_bytes_per_client_max,
                "256M", 0, INT64_MAX, "bytes",
                "Share of fetch_copy_bytes_max for one principal, or for one address without "
-               "authentication. A fetch needs up to 2 MiB and one batch. 0: no limit."),
+               "authentication. A response ends where it is used up. 0: no limit."),
     OPTION_INT(CONF, "fetch_partitions_max", limits.fetch_partitions_max, "200000", 1, 100000000,
                NULL,
                "Limit on the partitions of fetch requests in flight, including waiting ones; "

@@ -186,22 +186,6 @@ static uint64_t fetch_due(const struct brk_fetch *f)
     return fetch_opening(f) ? MAX(f->open_due_us, f->due_us) : f->due_us;
 }
 
-/* A turn ends after its fetch has responded, so the broker's stop must wait for it. */
-static void turn_enter(struct broker *broker, struct turns *turns, struct turn *turn,
-                       uint64_t owner, void (*run)(struct sti_task *))
-{
-    turn->task.run = run;
-    turn->owner = owner;
-    sti_work_begin(broker->pending);
-    turns_enter(turns, turn);
-}
-
-static void turn_leave(struct broker *broker, struct turns *turns, uint64_t owner)
-{
-    turns_leave(turns, owner);
-    sti_work_end(broker->pending);
-}
-
 static void fetch_turn_run(struct sti_task *task)
 {
     struct brk_fetch *f = STI_CONTAINER_OF(task, struct brk_fetch, turn.task);

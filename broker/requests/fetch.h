@@ -1,4 +1,4 @@
-/* fetch.h -- the state of a fetch request, shared with watch.c and fetch_compacted.c, and access to
+/* fetch.h -- the state of a fetch request, shared with watch.c and fetch_copies.c, and access to
  * the fields that the rows of an older transport lack. */
 #ifndef STREAMIT_BROKER_REQUESTS_FETCH_H
 #define STREAMIT_BROKER_REQUESTS_FETCH_H
@@ -8,7 +8,7 @@
 
 enum {
     BRK_FETCH_COPY_MAX = 1 << 20,    /* what one response reads from compacted parts of logs */
-    BRK_FETCH_DROPPED_MAX = 16 << 20 /* what it copies of batches that then do not fit */
+    BRK_FETCH_DROPPED_MAX = 16 << 20 /* limit on the bytes that are copied and then dropped */
 };
 
 enum fetch_state { FETCH_RUNNING = 0, FETCH_PARKED = 1 };
@@ -48,7 +48,7 @@ struct brk_fetch {
     uint32_t row_count, next_row;
     uint64_t started_us, due_us, open_due_us, bytes;
     struct brk_fetch_times times;
-    uint64_t copied;              /* bytes that fetch_compacted.c has copied */
+    uint64_t copied;              /* bytes that fetch_copies.c has copied */
     uint64_t cached_us;           /* time of fast reads that fetch_disk.c has not counted yet */
     uint64_t stored;              /* bytes that storage may have copied */
     uint64_t listed;              /* bytes of the lists of aborted transactions */
@@ -83,6 +83,22 @@ static inline bool fetch_claim(struct brk_fetch *f)
     return atomic_compare_exchange_strong(&f->state, &expected, FETCH_RUNNING);
 }
 
+/* A turn ends after its fetch has responded, so the broker's stop must wait for it. */
+static inline void turn_enter(struct broker *broker, struct turns *turns, struct turn *turn,
+                              uint64_t owner, void (*run)(struct sti_task *))
+{
+    turn->task.run = run;
+    turn->owner = owner;
+    sti_work_begin(broker->pending);
+    turns_enter(turns, turn);
+}
+
+static inline void turn_leave(struct broker *broker, struct turns *turns, uint64_t owner)
+{
+    turns_leave(turns, owner);
+    sti_work_end(broker->pending);
+}
+
 /* ---- watch.c */
 
 /* Add a row that was read to the list of its partition. Its fetch must not be parked. */
@@ -107,7 +123,7 @@ void brk_watch_return(struct brk_fetch *f);
 /* Make all rows the results of a call that reads nothing. The next fetch reads all of them. */
 void brk_watch_list_all(struct sti_watch *watch, struct sti_fetch *call);
 
-/* ---- fetch_compacted.c */
+/* ---- fetch_copies.c */
 
 /* Replace the slices of a completed read by one copy without the batches that have no records. If
  * no batch is left and no other read follows (`is_last`), the last one stays, with codec 0.
@@ -138,7 +154,7 @@ void brk_fetch_post_scan(struct brk_fetch *f);
 /* Read the remaining rows in a turn of the client, in which it may wait for the disk. */
 void brk_fetch_post_read(struct brk_fetch *f);
 /* Record how long a read took that was allowed to wait.
- * @param was_refused  storage had refused to try it without waiting */
+ * @param was_refused  the non-blocking read had returned STI_E_WOULD_BLOCK */
 void brk_fetch_count_read(struct brk_fetch *f, bool was_refused, uint64_t duration_us);
 /* The work of such a turn or of a scan, in fetch.c. The fetch may be freed when this returns. */
 void brk_fetch_read_blocking(struct brk_fetch *f);

@@ -1,6 +1,6 @@
 /* fetch_disk.c -- the turns in which fetches wait for the disk.
  *
- * There are many of them, because a waiting thread needs no core. But storage also refuses a
+ * Many can run at once, because a waiting thread needs no core. But storage also refuses a
  * non-blocking read that only has to reopen a cached file, and such reads keep a core busy. So a
  * client whose recent reads were mostly faster than a disk leaves one core to the others.
  */
@@ -10,7 +10,7 @@
 enum {
     DISK_READ_MIN_US = 100, /* a faster read has hardly waited */
     CACHED_US = 200,        /* the further rows of a fetch count as one fast read in this time */
-    SCORE_MAX = 16          /* about this many reads change the judgement */
+    SCORE_MAX = 16          /* limit on the score, in both directions */
 };
 
 /* The score is positive if most recent reads of the client were fast. */
@@ -45,8 +45,7 @@ static void read_run(struct sti_task *task)
     struct broker *broker = f->broker;
     uint64_t owner = f->turn.owner;
     brk_fetch_read_blocking(f);
-    turns_leave(&broker->requests->reading, owner);
-    sti_work_end(broker->pending);
+    turn_leave(broker, &broker->requests->reading, owner);
 }
 
 void brk_fetch_post_read(struct brk_fetch *f)

@@ -39,9 +39,9 @@ struct brk_requests {
     pthread_mutex_t parked_mu[BRK_SHARDS];
     struct brk_produce_queue queues[BRK_SHARDS];
     struct turns inflating, large, searching, scanning, deleting, fetching, reading;
-    struct ledger copies; /* fetch_compacted.c */
+    struct ledger copies; /* fetch_copies.c */
     struct gate gate;     /* for the large batches of all requests */
-    /* fetch_disk.c: for each client, its recent fast reads less its slow ones. */
+    /* fetch_disk.c: for each client, recent fast reads minus slow reads. */
     _Atomic uint64_t readers[BRK_READER_SLOTS];
     _Atomic int32_t reader_scores[BRK_READER_SLOTS];
     /* await.c: for each client, the number of its requests that wait for their next check. */

@@ -522,6 +522,7 @@ static void test_many_segments_are_replaced_in_steps(void **state)
         assert_int_equal(p.rows[0].status, STI_OK);
         produce_fini(&p);
     }
+    assert_int_equal(fix_alter(fix, "t", -1, "min.cleanable.dirty.ratio", "0"), STI_OK);
     assert_int_equal(fix_alter(fix, "t", -1, "cleanup.policy", "compact"), STI_OK);
     wait_for_metric(fix, "streamit_compaction_removed_records_total", SEGMENTS - 2);
     assert_in_range(atomic_load(&largest_group), 2, 32 + 1); /* a run ends where the syncs are */

@@ -337,7 +337,7 @@ static void test_close_fails(void **state)
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
 }
 
-/* An open would rename the old folder, and the removal would then leave its records for good. */
+/* An open would rename the old folder, and the removal would then leave its records permanently. */
 static void test_successor_waits_for_a_removal_at_the_start(void **state)
 {
     struct fixture *fix = *state;

@@ -363,7 +363,7 @@ static void partition_alter(struct brk_topic *topic, const struct cat_topic *aft
 
 /* ---- what a command changes ----------------------------------------------------------------- */
 
-/* @param undone  the part of that list which has all deleted topics */
+/* @param undone  the tail of topics->undone that contains all deleted topics */
 static void topic_add_local(struct broker *broker, const struct cat_topic *from,
                             const struct brk_topic *undone, bool urgent)
 {

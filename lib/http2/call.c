@@ -132,19 +132,24 @@ static void message_free(struct message *message)
     free(message);
 }
 
-/* Charge the messages of a closed call that are still in the output. If its client has no room for
+/* Charge the messages of a closed call that are still in the output. If the ledger refuses
  * them, close the connection, which frees them. */
 static void charge_output(struct h2_call *call)
 {
     if (call->account == NULL || call->output_bytes == 0 || call->conn->base.closed) {
         return;
     }
-    call->output_charged = true;
+    enum ledger_verdict verdict = LEDGER_OK;
     if (call->output_bytes <= SMALL_OUTPUT_BYTES) {
         ledger_force(call->account, call->output_bytes);
-    } else if (ledger_take(call->account, call->output_bytes) != LEDGER_OK) {
-        call->output_charged = false;
-        net_conn_set_error(&call->conn->base, "no memory for the unsent response of an ended call");
+    } else {
+        verdict = ledger_take(call->account, call->output_bytes);
+    }
+    call->output_charged = verdict == LEDGER_OK;
+    if (!call->output_charged) {
+        struct sti_err err;
+        (void)ledger_refusal(call->account, verdict, STI_E_THROTTLED, &err);
+        net_conn_set_error(&call->conn->base, err.msg);
         net_conn_close(&call->conn->base);
     }
 }
@@ -564,8 +569,8 @@ void h2_message_queued(struct h2_call *call)
         call->out_end = &call->out;
     }
     /* The output may have copied short pieces of files. */
-    message->memory_bytes +=
-        MIN(message->len - message->left, base->queued_bytes - base->sent_bytes);
+    uint64_t uncounted = message->len - MIN(message->memory_bytes, message->len);
+    message->memory_bytes += MIN(uncounted, base->queued_bytes - base->sent_bytes);
     call->output_bytes += message->memory_bytes;
     net_out_mark(&call->conn->base, &message->mark, on_message_done);
 }

@@ -168,7 +168,7 @@ void *h2_call_user(const struct h2_call *call);
  * if its unread messages exceed twice the limit. @thread the loop of the call */
 void h2_call_set_message_max(struct h2_call *call, uint64_t bytes);
 /* Charge the call's incoming messages to a client, and also outgoing ones that outlast the call.
- * If the account has no room for those, the connection is closed.
+ * If those exceed the share or the ledger's total, the connection is closed.
  * The call takes a reference; the ledger must outlive the call, the slices that it delivers, and
  * its connection.
  * @param key  identifies the account for h2_call_last_account

@@ -11,8 +11,8 @@
  *    An address with over half of them evicts only its own.
  * 4. If all are busy: the longest silent connection of the address with the most connections,
  *    unless that is the address of the new connection.
- * If that was a refused connection, and the limit is still exceeded, another one follows.
- * If none exists, or the address has connections_per_address_max connections, the new connection
+ * If that was a refused connection, and the limit is still exceeded, another one is evicted.
+ * If none can be evicted, or the address has connections_per_address_max connections, the new connection
  * is opened with `refusal` set, so that the protocol can send an error. A connection from an address
  * at its limit evicts no other one, and can wait for a TLS handshake. So a loop keeps at most
  * REFUSED_MAX such connections, and closes further ones at once.

@@ -467,7 +467,9 @@ class Quick(FloodCase):
             for wire in [wire for wire in received if wire.socket in ready]:
                 with contextlib.suppress(ssl.SSLWantReadError):
                     wire.socket.setblocking(False)
-                    received[wire] += len(wire.socket.recv(65536))
+                    piece = wire.socket.recv(65536)
+                    self.assertTrue(piece, "the node has closed the connection")
+                    received[wire] += len(piece)
                 if received[wire] > 2000:
                     OTHER.wait_rounds(3)  # the socket fills up meanwhile
                     wire.send(http2.frame(http2.RST_STREAM, 0, 1, bytes(4)))

@@ -14,7 +14,7 @@
 #include "lib/base/cgroup.h"
 #include "lib/base/cores.h"
 
-static void set_quota(const char *path, const char *text)
+static void set_limit(const char *path, const char *text)
 {
     FILE *file = fopen(path, "we");
     assert_non_null(file);
@@ -29,17 +29,17 @@ static void the_lowest_quota_on_the_path_counts(void **state)
     assert_non_null(mkdtemp(root));
     assert_true(chdir(root) == 0 && mkdir("pod", 0700) == 0);
     assert_int_equal(cgroup_limit_at(root, "/pod/node", "cpu.max"), UINT64_MAX);
-    set_quota("cpu.max", "max 100000\n");
-    set_quota("pod/cpu.max", "250000 100000\n");
+    set_limit("cpu.max", "max 100000\n");
+    set_limit("pod/cpu.max", "250000 100000\n");
     assert_int_equal(cgroup_limit_at(root, "/", "cpu.max"), UINT64_MAX);
     assert_int_equal(cgroup_limit_at(root, "/pod/node", "cpu.max"), 3);
     assert_int_equal(cgroup_limit_at(root, "/pods", "cpu.max"), UINT64_MAX);
-    set_quota("cpu.max", "200000 100000\n");
+    set_limit("cpu.max", "200000 100000\n");
     assert_int_equal(cgroup_limit_at(root, "/", "cpu.max"), 2);
     assert_int_equal(cgroup_limit_at(root, "/pod", "cpu.max"), 2);
-    set_quota("cpu.max", "5 0\n");
+    set_limit("cpu.max", "5 0\n");
     assert_int_equal(cgroup_limit_at(root, "/pod", "cpu.max"), 3);
-    set_quota("pod/memory.max", "8589934592\n");
+    set_limit("pod/memory.max", "8589934592\n");
     assert_int_equal(cgroup_limit_at(root, "/pod/node", "memory.max"), UINT64_C(8) << 30);
     assert_true(unlink("pod/memory.max") == 0);
     assert_true(unlink("cpu.max") == 0 && unlink("pod/cpu.max") == 0);

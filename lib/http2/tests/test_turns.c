@@ -382,8 +382,6 @@ static void test_a_client_pays_for_the_end_of_its_expired_calls(void **state)
     assert_true(other_works());
 }
 
-#define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
-
 /* Send a response of `len` bytes, of which the window allows 64 KiB, and let the client cancel it.
  * @return what the client is charged then, of its share of 500,000 bytes; UINT64_MAX if the
  * connection was closed */
@@ -392,7 +390,8 @@ static uint64_t cancel_response(size_t len, int socket_bytes)
     static uint8_t bytes[1 << 20];
     struct ledger ledger;
     struct sti_slice slice = sti_slice_borrow(bytes, len);
-    ledger_init(&ledger, &(struct ledger_limits){.share = 500000});
+    ledger_init(&ledger,
+                &(struct ledger_limits){.what = "bytes", .share_option = "share", .share = 500000});
     struct ledger_account *account = ledger_open(&ledger, "a");
     h2_call_set_account(last_call, account, 0);
     assert_int_equal(setsockopt(pair[0], SOL_SOCKET, SO_SNDBUF, &socket_bytes, sizeof(int)), 0);
@@ -412,7 +411,7 @@ static uint64_t cancel_response(size_t len, int socket_bytes)
 static void test_a_cancelled_response_is_charged_with_its_call(void **state)
 {
     (void)state;
-    assert_in_range(cancel_response(60000, 4096), 60000 + sizeof(struct h2_call), 130000);
+    assert_in_range(cancel_response(60000, 4096), 60000 + sizeof(struct h2_call), 62000);
 }
 
 static void test_a_cancelled_response_beyond_the_share_closes_the_connection(void **state)
@@ -426,6 +425,8 @@ static void test_a_cancelled_response_that_waits_for_the_window_is_freed(void **
     (void)state;
     assert_int_equal(cancel_response(1 << 20, 200000), 0);
 }
+
+#define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
 
 int main(void)
 {

@@ -259,7 +259,7 @@ static void test_a_refused_connection_frees_no_place(void **state)
     check_admitted(4);
 }
 
-static void test_a_refused_connection_frees_no_place_of_all_listeners(void **state)
+static void test_refused_connections_do_not_raise_the_limit_of_all_listeners(void **state)
 {
     (void)state;
     net->conf.all_connections =
@@ -362,7 +362,7 @@ int main(void)
         TEST(test_waiting_connections_of_a_client_have_one_place),
         TEST(test_a_full_address_keeps_few_refused_connections),
         TEST(test_a_refused_connection_frees_no_place),
-        TEST(test_a_refused_connection_frees_no_place_of_all_listeners),
+        TEST(test_refused_connections_do_not_raise_the_limit_of_all_listeners),
         cmocka_unit_test_prestate_setup_teardown(
             test_an_address_with_most_connections_evicts_none_on_other_loops, setup, teardown,
             &two_loops),

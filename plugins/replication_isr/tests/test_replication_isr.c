@@ -560,7 +560,7 @@ static void test_a_slow_link(void **state)
     finish(w);
 }
 
-static void test_continuous_deletions_keep_no_replica_out(void **state)
+static void test_a_replica_joins_during_continuous_deletions(void **state)
 {
     (void)state;
     struct world *w = start();
@@ -803,7 +803,7 @@ int main(void)
         cmocka_unit_test(test_throttled),
         cmocka_unit_test(test_a_slow_link),
         cmocka_unit_test(test_replicated_start),
-        cmocka_unit_test(test_continuous_deletions_keep_no_replica_out),
+        cmocka_unit_test(test_a_replica_joins_during_continuous_deletions),
         cmocka_unit_test(test_joins_under_load),
         cmocka_unit_test(test_replaced_while_joining),
         cmocka_unit_test(test_a_position_from_before),

@@ -1,5 +1,5 @@
-/* fetch_compacted.c -- removes the batches without records from the result of a read, and lists
- * its aborted transactions.
+/* fetch_copies.c -- removes the batches without records from the result of a read, lists its
+ * aborted transactions, and charges the memory of copies.
  *
  * Compaction leaves such batches, to cover offsets and to keep the state of producers. Several Kafka
  * clients stall or crash on them (STI_FETCH_NO_EMPTY). They may alternate with other batches, so
@@ -17,8 +17,9 @@
 #include "broker/requests/fetch.h"
 
 enum {
-    CODEC_POS = 22,        /* the low byte of the attributes in a batch header */
-    SMALL_BYTES = 32 << 10 /* storage may copy a slice of this size; so much is free in a fetch */
+    CODEC_POS = 22,         /* the low byte of the attributes in a batch header */
+    SMALL_BYTES = 32 << 10, /* a slice with a file may be a copy up to this size */
+    FREE_BYTES = 32 << 10   /* this many bytes of a fetch are not charged */
 };
 
 struct copy {
@@ -169,7 +170,7 @@ int brk_fetch_charge_stored(struct brk_fetch *f, const struct brk_partition *par
         len += slice->data != NULL && (slice->fd < 0 || slice->len <= SMALL_BYTES) ? slice->len : 0;
     }
     f->stored += len;
-    if (len == 0 || f->stored <= SMALL_BYTES ||
+    if (len == 0 || f->stored <= FREE_BYTES ||
         (sti_storage_of(&part->storage)->iface.caps & STI_STORAGE_FILES) == 0) {
         return STI_OK;
     }
@@ -217,14 +218,10 @@ static void scan_turn_run(struct sti_task *task)
     f->may_scan = true;
     f->needs_scan = false;
     brk_fetch_read_blocking(f);
-    turns_leave(&broker->requests->scanning, owner);
-    sti_work_end(broker->pending);
+    turn_leave(broker, &broker->requests->scanning, owner);
 }
 
 void brk_fetch_post_scan(struct brk_fetch *f)
 {
-    f->turn.task.run = scan_turn_run;
-    f->turn.owner = f->claim.owner;
-    sti_work_begin(f->broker->pending); /* the turn ends after the fetch has responded */
-    turns_enter(&f->broker->requests->scanning, &f->turn);
+    turn_enter(f->broker, &f->broker->requests->scanning, &f->turn, f->claim.owner, scan_turn_run);
 }
