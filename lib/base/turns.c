@@ -53,7 +53,6 @@ static struct turn *take_next(struct turns *turns)
         return NULL;
     }
     LIST_FOR_EACH (turn, &turns->waiting, struct turn, node) {
-        /* NOLINTNEXTLINE(clang-analyzer-core.CallAndMessage): it takes the sentinel for a turn */
         if (may_start(turns, turn)) {
             struct turn *next = LIST_OBJECT(list_pop_front(&turn->later), struct turn, node);
             list_remove(&turn->node);
@@ -74,14 +73,14 @@ static struct turn *take_next(struct turns *turns)
 static void start_and_unlock(struct turns *turns)
 {
     const struct sti_host *host = turns->host;
-    struct list started = {0};
-    struct turn *turn;
-    while ((turn = take_next(turns)) != NULL) {
-        list_push_back(&started, &turn->node);
+    struct turn *started[TURNS_MAX];
+    uint32_t count = 0;
+    for (struct turn *turn; (turn = take_next(turns)) != NULL;) {
+        started[count++] = turn;
     }
     pthread_mutex_unlock(&turns->mu);
-    while ((turn = LIST_OBJECT(list_pop_front(&started), struct turn, node)) != NULL) {
-        host->post(host->ctx, &turn->task);
+    for (uint32_t i = 0; i < count; i++) {
+        host->post(host->ctx, &started[i]->task);
     }
 }
 
