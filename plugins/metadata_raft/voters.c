@@ -35,14 +35,16 @@ static bool is_reachable(struct mra *mra, uint64_t raft_id)
 }
 
 /* True if the member was removed, or its node has rejoined with another disk. In the second case
- * the member stays while it is reachable, because two machines then use the same node id. */
+ * the member stays while it is reachable, because two machines then use the same node id. It also
+ * stays while the later member is unreachable: a join can commit long after its sender has died. */
 static bool is_leaving(struct mra *mra, const struct mra_member *member)
 {
     if (member->leaving) {
         return true;
     }
     for (size_t i = (size_t)(member - mra->members.items) + 1; i < mra->members.count; i++) {
-        if (mra->members.items[i].identity.node_id == member->identity.node_id) {
+        const struct mra_identity *later = &mra->members.items[i].identity;
+        if (later->node_id == member->identity.node_id && is_reachable(mra, later->raft_id)) {
             return !is_reachable(mra, member->identity.raft_id);
         }
     }

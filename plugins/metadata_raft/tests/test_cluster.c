@@ -185,6 +185,32 @@ static void test_replaced_twice(void **state)
     cluster_free(cluster);
 }
 
+/* A later member with the same node id is gone. The node must not be removed in its favour. */
+static void test_a_dead_namesake_removes_nobody(void **state)
+{
+    (void)state;
+    unsigned removals = 0;
+    struct cluster *cluster = cluster_new(1, 4, 3, NULL);
+    virtual_host_watch(cluster->vh, count_removals, &removals);
+    for (unsigned i = 0; i < 3; i++) {
+        node_start(&cluster->nodes[i]);
+    }
+    cluster_wait_members(cluster, 3, 3, 5000);
+    struct node *node = &cluster->nodes[cluster_leader(cluster)->id % 3];
+    struct node *namesake = &cluster->nodes[3];
+    namesake->id = node->id;
+    node_start(namesake);
+    cluster_wait_members(cluster, 3, 4, 5000);
+    node_kill(namesake);
+    node_kill(node);
+    cluster_run(cluster, 5000);
+    node_start(node);
+    cluster_run(cluster, 5000);
+    assert_int_equal(removals, 0);
+    assert_true(cluster_has_members(cluster, 3, 4));
+    cluster_free(cluster);
+}
+
 static void test_two_of_five_replaced(void **state)
 {
     (void)state;
@@ -621,6 +647,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(test_a_long_message_is_split),
         cmocka_unit_test(test_proposals_leave_room_on_the_link_to_the_leader),
         cmocka_unit_test(test_replaced_twice),
+        cmocka_unit_test(test_a_dead_namesake_removes_nobody),
         cmocka_unit_test(test_two_of_five_replaced),
         cmocka_unit_test(test_removal_outlasts_a_timeout),
         cmocka_unit_test(test_unlisted_voters),
