@@ -1,8 +1,11 @@
 # The daemon exports nothing: plugins get every service from the host table.
-add_executable(streamitd main.c notify.c)
+add_executable(streamitd main.c heap.c notify.c)
 target_link_libraries(streamitd PRIVATE streamit_flags streamit_kernel streamit_broker)
 target_include_directories(streamitd PRIVATE "${PROJECT_SOURCE_DIR}")
 install(TARGETS streamitd RUNTIME DESTINATION "${CMAKE_INSTALL_BINDIR}")
+
+# The sanitizers replace malloc.
+streamit_unit_test(test_daemon_heap tests/test_heap.c heap.c LABELS release)
 
 # The generator of documents links what the daemon links.
 add_subdirectory("${PROJECT_SOURCE_DIR}/tools" "${CMAKE_BINARY_DIR}/tools")

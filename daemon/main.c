@@ -2,14 +2,13 @@
  *
  * The daemon reads the command line, blocks signals before any thread exists, tunes the allocator,
  * and starts the node. The main thread then waits for signals. SIGHUP reloads the configuration.
- * SIGTERM and SIGINT drain and stop the node; a second one ends the process at once. While the node
- * is idle, the main thread returns free memory to the system.
+ * SIGTERM and SIGINT drain and stop the node; a second one ends the process at once. Between
+ * signals, the main thread returns free memory to the system.
  *
  * Exit status: 0 normal shutdown; 2 configuration or plugin refused; 1 any other error.
  */
 #include <errno.h>
 #include <getopt.h>
-#include <malloc.h>
 #include <pthread.h>
 #include <signal.h>
 #include <stdlib.h>
@@ -19,25 +18,13 @@
 #include <unistd.h>
 
 #include "broker/broker_plugin.h"
+#include "heap.h"
 #include "kernel/node.h"
 #include "lib/base/secret.h"
 #include "lib/base/stdfds.h"
 #include "notify.h"
 
 enum { EXIT_STOPPED = 0, EXIT_OTHER = 1, EXIT_REFUSED = 2 };
-
-/* gRPC takes its read blocks from malloc; without these thresholds each block of more than 128 KB
- * costs page faults. malloc_trim returns memory while the node is idle. Blocks from 8 MB on return
- * to the system at once: otherwise each arena would keep the buffers of a decompressed batch. */
-enum {
-    MALLOC_MMAP_BYTES = 8 << 20,
-    MALLOC_TRIM_BYTES = 512 << 20,
-    MALLOC_TOP_PAD_BYTES = 1 << 20,
-    MALLOC_ARENAS = 4,
-    TRIM_PERIOD_S = 2,
-    TRIM_FREE_BYTES = 2 << 20, /* less free memory is not worth a malloc_trim */
-    TRIM_TASKS = 200           /* with more tasks in one period the node is not idle */
-};
 
 struct args {
     const char *program; /* argv[0] */
@@ -156,39 +143,10 @@ static void block_signals(sigset_t *waited)
 static void tune_process(void)
 {
     struct rlimit files;
-    (void)mallopt(M_ARENA_MAX, MALLOC_ARENAS);
+    heap_limit_arenas();
     if (getrlimit(RLIMIT_NOFILE, &files) == 0 && files.rlim_cur < files.rlim_max) {
         files.rlim_cur = files.rlim_max;
         (void)setrlimit(RLIMIT_NOFILE, &files);
-    }
-}
-
-/* Let malloc keep free memory. Call this only after the start: calloc clears memory that was kept,
- * which would make the large, empty tables of an idle node resident. */
-static void keep_free_memory(void)
-{
-    (void)mallopt(M_MMAP_THRESHOLD, MALLOC_MMAP_BYTES);
-    (void)mallopt(M_TRIM_THRESHOLD, MALLOC_TRIM_BYTES);
-    (void)mallopt(M_TOP_PAD, MALLOC_TOP_PAD_BYTES);
-}
-
-/* Return free memory to the system if few tasks have run since the last call. */
-static void trim_when_idle(struct krn_node *node)
-{
-    static uint64_t activity;
-    static size_t trimmed_to;
-    uint64_t now = krn_node_activity(node);
-    bool idle = now - activity < TRIM_TASKS;
-    activity = now;
-    if (!idle) {
-        trimmed_to = 0;
-        return;
-    }
-    size_t free_bytes = mallinfo2().fordblks;
-    /* Memory that the last trim could not return stays free, so wait until there is more. */
-    if (free_bytes > TRIM_FREE_BYTES && free_bytes > trimmed_to + TRIM_FREE_BYTES / 2) {
-        (void)malloc_trim(MALLOC_TOP_PAD_BYTES);
-        trimmed_to = mallinfo2().fordblks;
     }
 }
 
@@ -234,9 +192,11 @@ static int exit_status(int status)
  * because without them the node cannot respond to the controller either. */
 static void serve(struct krn_node *node, const sigset_t *waited)
 {
-    const struct timespec period = {.tv_sec = TRIM_PERIOD_S};
+    struct heap heap = {0};
+    long wait_ms = heap_trim(&heap, krn_node_activity(node));
     for (;;) {
-        int sig = sigtimedwait(waited, NULL, &period);
+        const struct timespec wait = {wait_ms / 1000, wait_ms % 1000 * 1000000};
+        int sig = sigtimedwait(waited, NULL, &wait);
         if (sig == SIGTERM || sig == SIGINT) {
             return;
         }
@@ -244,7 +204,7 @@ static void serve(struct krn_node *node, const sigset_t *waited)
             struct sti_err err = {0};
             (void)krn_node_reload(node, &err);
         } else if (sig < 0 && errno == EAGAIN) {
-            trim_when_idle(node);
+            wait_ms = heap_trim(&heap, krn_node_activity(node));
         }
         if (notify_wanted() && krn_node_responds(node)) {
             notify("WATCHDOG=1");
@@ -286,7 +246,7 @@ static int run(struct krn_node *node, const struct args *args, struct krn_log *l
     if (status != STI_OK) {
         return status;
     }
-    keep_free_memory();
+    heap_keep_free_memory();
     notify("READY=1");
     if (args->first_steps) {
         print_first_steps(node, args->program);

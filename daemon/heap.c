@@ -1,0 +1,91 @@
+/* heap.c -- the settings of glibc's malloc, and the times at which malloc_trim runs. */
+#include "heap.h"
+
+#include <fcntl.h>
+#include <malloc.h>
+#include <stdbool.h>
+#include <stdlib.h>
+#include <sys/param.h>
+#include <unistd.h>
+
+/* gRPC takes its read blocks from malloc; without these thresholds each block of more than 128 KB
+ * costs page faults. Blocks from 8 MB on return to the system at once: otherwise each arena would
+ * keep the buffers of a decompressed batch. */
+enum {
+    MALLOC_MMAP_BYTES = 8 << 20,
+    MALLOC_TRIM_BYTES = 512 << 20,
+    MALLOC_TOP_PAD_BYTES = 1 << 20,
+    MALLOC_ARENAS = 4,
+    PERIOD_MS = 2000,
+    BUSY_WAIT_MS = 100,       /* a flood can allocate 100 MB in this time */
+    IDLE_TASKS = 200,         /* with more tasks in one period the node is not idle */
+    IDLE_FREE_BYTES = 2 << 20 /* less free memory is not worth a malloc_trim */
+};
+
+void heap_limit_arenas(void)
+{
+    (void)mallopt(M_ARENA_MAX, MALLOC_ARENAS);
+}
+
+void heap_keep_free_memory(void)
+{
+    (void)mallopt(M_MMAP_THRESHOLD, MALLOC_MMAP_BYTES);
+    (void)mallopt(M_TRIM_THRESHOLD, MALLOC_TRIM_BYTES);
+    (void)mallopt(M_TOP_PAD, MALLOC_TOP_PAD_BYTES);
+}
+
+/* The file starts with three numbers of pages: mapped, resident, and resident but not anonymous. */
+size_t heap_resident_bytes(void)
+{
+    char text[128] = {0}, *at = text;
+    int fd = open("/proc/self/statm", O_RDONLY | O_CLOEXEC);
+    if (fd < 0) {
+        return 0;
+    }
+    ssize_t len = read(fd, text, sizeof text - 1);
+    (void)close(fd);
+    (void)strtoul(at, &at, 10);
+    size_t resident = strtoul(at, &at, 10), shared = strtoul(at, &at, 10);
+    return len > 0 ? (resident - shared) * (size_t)sysconf(_SC_PAGESIZE) : 0;
+}
+
+static void trim_idle(struct heap *heap)
+{
+    size_t free_bytes = mallinfo2().fordblks;
+    /* Memory that the last trim could not return stays free, so wait until there is more. */
+    if (free_bytes > IDLE_FREE_BYTES && free_bytes > heap->free_bytes + IDLE_FREE_BYTES / 2) {
+        (void)malloc_trim(MALLOC_TOP_PAD_BYTES);
+        heap->free_bytes = mallinfo2().fordblks;
+    }
+    heap->used_bytes = 0;
+}
+
+/* The free memory of one arena serves neither the others nor large blocks, so different loads in a
+ * row would add up. A steady load soon causes no more trims, because `used_bytes` only grows. */
+static void trim_busy(struct heap *heap, size_t resident)
+{
+    if (resident > MAX((size_t)HEAP_KEPT_BYTES, heap->used_bytes + heap->used_bytes / 8)) {
+        (void)malloc_trim(MALLOC_TOP_PAD_BYTES);
+        size_t used = heap_resident_bytes();
+        heap->used_bytes = MAX(heap->used_bytes, used);
+    }
+}
+
+uint32_t heap_trim(struct heap *heap, uint64_t tasks)
+{
+    bool busy = tasks - heap->tasks >= IDLE_TASKS;
+    size_t resident = heap_resident_bytes();
+    trim_busy(heap, resident);
+    heap->age_ms += heap->wait_ms;
+    if (heap->age_ms >= PERIOD_MS) {
+        if (busy) {
+            heap->free_bytes = 0;
+        } else {
+            trim_idle(heap);
+        }
+        heap->tasks = tasks;
+        heap->age_ms = 0;
+    }
+    heap->wait_ms = resident > HEAP_KEPT_BYTES / 2 ? BUSY_WAIT_MS : PERIOD_MS;
+    return heap->wait_ms;
+}
