@@ -42,6 +42,7 @@ static void pass(void)
 static struct net_conn *admit_from(uint64_t address, int fds[2])
 {
     assert_int_equal(socketpair(AF_UNIX, SOCK_STREAM | SOCK_NONBLOCK, 0, fds), 0);
+    atomic_store(&net->next_loop, 0); /* the loop that this thread runs */
     struct net_conn *opened = net_conn_new(net, fds[0]);
     opened->address_hash = address;
     net_accept_admit(&opened->task);
