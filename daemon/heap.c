@@ -3,7 +3,6 @@
 
 #include <fcntl.h>
 #include <malloc.h>
-#include <stdbool.h>
 #include <stdlib.h>
 #include <sys/param.h>
 #include <unistd.h>
@@ -18,6 +17,7 @@ enum {
     MALLOC_ARENAS = 4,
     PERIOD_MS = 2000,
     BUSY_WAIT_MS = 100,       /* a flood can allocate 100 MB in this time */
+    TRIMMED_WAIT_MS = 500,    /* limits the cost for a load that needs the memory again */
     IDLE_TASKS = 200,         /* with more tasks in one period the node is not idle */
     IDLE_FREE_BYTES = 2 << 20 /* less free memory is not worth a malloc_trim */
 };
@@ -34,7 +34,7 @@ void heap_keep_free_memory(void)
     (void)mallopt(M_TOP_PAD, MALLOC_TOP_PAD_BYTES);
 }
 
-/* The file starts with three numbers of pages: mapped, resident, and resident but not anonymous. */
+/* /proc/self/statm starts with three numbers of pages: mapped, resident, and resident in files. */
 size_t heap_resident_bytes(void)
 {
     char text[128] = {0}, *at = text;
@@ -61,31 +61,35 @@ static void trim_idle(struct heap *heap)
 }
 
 /* The free memory of one arena serves neither the others nor large blocks, so different loads in a
- * row would add up. A steady load soon causes no more trims, because `used_bytes` only grows. */
-static void trim_busy(struct heap *heap, size_t resident)
+ * row would add up. @return true if it has trimmed */
+static bool trim_excess(struct heap *heap, size_t resident)
 {
-    if (resident > MAX((size_t)HEAP_KEPT_BYTES, heap->used_bytes + heap->used_bytes / 8)) {
-        (void)malloc_trim(MALLOC_TOP_PAD_BYTES);
-        size_t used = heap_resident_bytes();
-        heap->used_bytes = MAX(heap->used_bytes, used);
+    if (resident <= MAX((size_t)HEAP_KEPT_BYTES, heap->used_bytes + heap->used_bytes / 8)) {
+        return false;
     }
+    (void)malloc_trim(MALLOC_TOP_PAD_BYTES);
+    size_t used = heap_resident_bytes();
+    heap->used_bytes = MAX(heap->used_bytes, used);
+    return true;
 }
 
 uint32_t heap_trim(struct heap *heap, uint64_t tasks)
 {
-    bool busy = tasks - heap->tasks >= IDLE_TASKS;
-    size_t resident = heap_resident_bytes();
-    trim_busy(heap, resident);
     heap->age_ms += heap->wait_ms;
     if (heap->age_ms >= PERIOD_MS) {
-        if (busy) {
-            heap->free_bytes = 0;
-        } else {
-            trim_idle(heap);
-        }
+        heap->idle = tasks - heap->tasks < IDLE_TASKS;
         heap->tasks = tasks;
         heap->age_ms = 0;
     }
-    heap->wait_ms = resident > HEAP_KEPT_BYTES / 2 ? BUSY_WAIT_MS : PERIOD_MS;
+    heap->wait_ms = PERIOD_MS;
+    if (heap->idle) {
+        trim_idle(heap);
+        return heap->wait_ms;
+    }
+    heap->free_bytes = 0;
+    size_t resident = heap_resident_bytes();
+    if (resident > HEAP_KEPT_BYTES / 2) {
+        heap->wait_ms = trim_excess(heap, resident) ? TRIMMED_WAIT_MS : BUSY_WAIT_MS;
+    }
     return heap->wait_ms;
 }

@@ -1,13 +1,14 @@
 /* heap.h -- tunes malloc, and returns its free memory to the system.
  *
  * Fresh pages are expensive, so malloc keeps what the node frees. That memory is returned when the
- * node is idle, and when a busy node holds clearly more than it was ever seen to use.
+ * node is idle, and when a busy node holds clearly more than its measured peak use.
  *
  * Threads. Only the main thread calls these functions.
  */
 #ifndef STREAMIT_DAEMON_HEAP_H
 #define STREAMIT_DAEMON_HEAP_H
 
+#include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
 
@@ -17,7 +18,8 @@ enum { HEAP_KEPT_BYTES = 256 << 20 };
 /* The state of heap_trim. Initialize it with zeros. */
 struct heap {
     uint64_t tasks;    /* the count at the start of this period */
-    uint32_t age_ms;   /* of this period */
+    uint32_t age_ms;   /* time since this period started */
+    bool idle;         /* the node was idle in the last period */
     size_t free_bytes; /* what the last trim of an idle node could not return */
     size_t used_bytes; /* the most that was resident after a trim, since the node was idle */
     uint32_t wait_ms;  /* the last result of heap_trim */

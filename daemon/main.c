@@ -206,7 +206,7 @@ static void serve(struct krn_node *node, const sigset_t *waited)
         } else if (sig < 0 && errno == EAGAIN) {
             wait_ms = heap_trim(&heap, krn_node_activity(node));
         }
-        if (notify_wanted() && krn_node_responds(node)) {
+        if (heap.age_ms == 0 && notify_wanted() && krn_node_responds(node)) {
             notify("WATCHDOG=1");
         }
     }

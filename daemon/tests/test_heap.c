@@ -66,11 +66,22 @@ static void test_a_busy_node_keeps_only_what_it_was_seen_to_use(void **state)
     assert_in_range(run(&heap, 0), 0, 16);
 }
 
+static void test_an_idle_node_sleeps(void **state)
+{
+    (void)state;
+    struct heap heap = {0};
+    allocate(BLOCKS_MAX);
+    assert_true(run(&heap, 0) >= BLOCKS_MAX);
+    assert_int_equal(heap.wait_ms, 2000);
+    release(BLOCKS_MAX);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_a_busy_node_keeps_a_little),
         cmocka_unit_test(test_a_busy_node_keeps_only_what_it_was_seen_to_use),
+        cmocka_unit_test(test_an_idle_node_sleeps),
     };
     heap_keep_free_memory();
     return cmocka_run_group_tests(tests, NULL, NULL);
