@@ -185,8 +185,8 @@ static void test_replaced_twice(void **state)
     cluster_free(cluster);
 }
 
-/* A later member with the same node id is gone. The node must not be removed in its favour. */
-static void test_a_dead_namesake_removes_nobody(void **state)
+/* A later member with the same node id is gone. The original member must stay. */
+static void test_a_dead_duplicate_does_not_remove_the_node(void **state)
 {
     (void)state;
     unsigned removals = 0;
@@ -197,11 +197,11 @@ static void test_a_dead_namesake_removes_nobody(void **state)
     }
     cluster_wait_members(cluster, 3, 3, 5000);
     struct node *node = &cluster->nodes[cluster_leader(cluster)->id % 3];
-    struct node *namesake = &cluster->nodes[3];
-    namesake->id = node->id;
-    node_start(namesake);
+    struct node *duplicate = &cluster->nodes[3];
+    duplicate->id = node->id;
+    node_start(duplicate);
     cluster_wait_members(cluster, 3, 4, 5000);
-    node_kill(namesake);
+    node_kill(duplicate);
     node_kill(node);
     cluster_run(cluster, 5000);
     node_start(node);
@@ -647,7 +647,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(test_a_long_message_is_split),
         cmocka_unit_test(test_proposals_leave_room_on_the_link_to_the_leader),
         cmocka_unit_test(test_replaced_twice),
-        cmocka_unit_test(test_a_dead_namesake_removes_nobody),
+        cmocka_unit_test(test_a_dead_duplicate_does_not_remove_the_node),
         cmocka_unit_test(test_two_of_five_replaced),
         cmocka_unit_test(test_removal_outlasts_a_timeout),
         cmocka_unit_test(test_unlisted_voters),
