@@ -7,7 +7,8 @@
 #include "tls_internal.h"
 
 enum {
-    ELEMENTS_MAX = 1024, /* in a chain; a usual certificate has about 100 */
+    ELEMENTS_MAX = 1024,          /* in a chain; a usual certificate has about 100 */
+    KEY_PURPOSES_BYTES_MAX = 512, /* a usual purpose has 10 */
     RSA_BITS_MAX = 8192,
     RSA_EXPONENT_BYTES_MAX = 8,
     DER_OCTET_STRING = 0x04,
@@ -60,6 +61,18 @@ static const char *key_check(gnutls_x509_crt_t certificate)
     return small ? NULL : "chain has an RSA key over 8192 bits, or an exponent over 64 bits";
 }
 
+/* To find a key purpose, GnuTLS decodes the whole extension again for each one that it lists. */
+static const char *purposes_check(gnutls_x509_crt_t certificate)
+{
+    uint8_t extension[KEY_PURPOSES_BYTES_MAX];
+    size_t size = sizeof extension;
+    int code = gnutls_x509_crt_get_extension_by_oid(
+        certificate, GNUTLS_X509EXT_OID_EXTENDED_KEY_USAGE, 0, extension, &size, NULL);
+    return code == 0 || code == GNUTLS_E_REQUESTED_DATA_NOT_AVAILABLE
+               ? NULL
+               : "chain has an extended key usage of more than 512 bytes";
+}
+
 const char *tls_cost_check(const gnutls_datum_t *der, size_t *elements)
 {
     gnutls_x509_crt_t certificate;
@@ -73,6 +86,9 @@ const char *tls_cost_check(const gnutls_datum_t *der, size_t *elements)
     const char *reason = gnutls_x509_crt_import(certificate, der, GNUTLS_X509_FMT_DER) < 0
                              ? TLS_MALFORMED
                              : key_check(certificate);
+    if (reason == NULL) {
+        reason = purposes_check(certificate);
+    }
     gnutls_x509_crt_deinit(certificate);
     return reason;
 }

@@ -19,6 +19,10 @@ enum {
     RECORD_ALERT = 21,
     RECORD_HANDSHAKE = 22,
     HANDSHAKE_BYTES_MAX = 32 << 10,
+    /* GnuTLS checks the size of a handshake message only when it has buffered all of it, which can
+     * be 16 MiB. Such messages may also follow the handshake. So `pull` limits the bytes between
+     * two pieces of plaintext, which GnuTLS does not allow inside a message. */
+    UNDELIVERED_BYTES_MAX = HANDSHAKE_BYTES_MAX + (8 << 10),
     PULLS_MAX = 64, /* socket reads in one call; then other connections get their turn */
     /* Includes the overhead of 512-byte records, which a client may request. */
     CIPHERTEXT_MAX = TLS_WRITE_MAX + (12 << 10)
@@ -31,6 +35,7 @@ struct tls_session {
     const char *peer;
     int fd;
     unsigned pulls;
+    size_t undelivered; /* bytes read since the start, the end of the handshake, or any plaintext */
     bool dialed, peer_uses_tls, done;
     bool ended;          /* nothing more can be read */
     uint8_t *ciphertext; /* collects the records during tls_write; else NULL */
@@ -75,7 +80,14 @@ static ssize_t pull(gnutls_transport_ptr_t arg, void *data, size_t len)
         errno = EAGAIN;
         return -1;
     }
-    return recv(session->fd, data, len, 0);
+    ssize_t got = recv(session->fd, data, len, 0);
+    session->undelivered += got > 0 ? (size_t)got : 0;
+    if (session->undelivered > UNDELIVERED_BYTES_MAX) {
+        fail(session, "the other side sent more than 40 KiB of TLS messages without data", NULL);
+        errno = EMSGSIZE;
+        return -1;
+    }
+    return got;
 }
 
 static ssize_t push(gnutls_transport_ptr_t arg, const giovec_t *iov, int count)
@@ -271,6 +283,7 @@ enum tls_step tls_handshake(struct tls_session *session)
         return TLS_FAILED;
     }
     session->done = true;
+    session->undelivered = 0;
     sti_metric_add(session->tls->handshakes, 1);
     return TLS_DONE;
 }
@@ -337,6 +350,7 @@ ssize_t tls_read(struct tls_session *session, const struct iovec *iov, int count
             }
             break;
         }
+        session->undelivered = 0;
         total += (size_t)got;
         pos += (size_t)got;
         if (pos == iov[i].iov_len) {

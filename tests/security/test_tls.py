@@ -1,7 +1,10 @@
 #!/usr/bin/python3
 """TLS on the ports of clients. `Port` has the tests that every listener must pass."""
 
+import ctypes
+import hmac
 import http.client
+import itertools
 import json
 import os
 import resource
@@ -29,6 +32,30 @@ def client_hello():
     except ssl.SSLWantReadError:
         pass
     return out.read()
+
+
+def record_encoder(cipher, secret):
+    """A function that encrypts the next TLS 1.3 record, of any content type (RFC 8446, 5.2 and 7.3)."""
+    algorithm, key_bytes, digest = {"TLS_AES_128_GCM_SHA256": (10, 16, "sha256"), "TLS_AES_256_GCM_SHA384": (11, 32, "sha384"),
+                                    "TLS_CHACHA20_POLY1305_SHA256": (23, 32, "sha256")}[cipher]  # gnutls_cipher_algorithm_t
+    key, iv = (hmac.digest(secret, bytes([0, size, len(label)]) + label + b"\0\1", digest)[:size]
+               for label, size in [(b"tls13 key", key_bytes), (b"tls13 iv", 12)])
+
+    class Datum(ctypes.Structure):
+        _fields_ = [("data", ctypes.c_char_p), ("size", ctypes.c_uint)]
+
+    gnutls, handle, numbers, size_t = ctypes.CDLL("libgnutls.so.30"), ctypes.c_void_p(), itertools.count(), ctypes.c_size_t
+    assert gnutls.gnutls_aead_cipher_init(ctypes.byref(handle), algorithm, ctypes.byref(Datum(key, key_bytes))) == 0
+
+    def encode(content_type, content):
+        plain, nonce = content + bytes([content_type]), (int.from_bytes(iv) ^ next(numbers)).to_bytes(12)
+        out = ctypes.create_string_buffer(len(plain) + 16)
+        header = b"\x17\3\3" + len(out).to_bytes(2)
+        assert gnutls.gnutls_aead_cipher_encrypt(handle, nonce, size_t(12), header, size_t(5), size_t(16), plain, size_t(len(plain)),
+                                                 out, ctypes.byref(size_t(len(out)))) == 0
+        return header + out.raw
+
+    return encode
 
 
 def usage(node):
@@ -96,6 +123,50 @@ class Case(harness.TestCase):
         wire.send(hello)
         self.assertTrue(serves())
         self.assertEqual(node.stop(), 0)
+
+
+class GnuTls:
+    """The limits of lib/tls, which gRPC's core does not use."""
+
+    def connect(self, node):
+        host, _, port = (node.http if self.instance == "metrics_prom" else node.server).rpartition(":")
+        return self.enterContext(socket.create_connection((host, int(port)), timeout=30))
+
+    def assert_ends_connection(self, sock, records):
+        """The node must close the connection long before it has taken all 8 MB of the records."""
+        with self.assertRaises(ConnectionError), socket.socket(fileno=os.dup(sock.fileno())) as raw:
+            raw.settimeout(30)
+            raw.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 1 << 16)
+            for record in itertools.islice(records, 500):
+                raw.sendall(record)
+
+    def test_an_unfinished_handshake_message_is_limited(self):
+        node = self.start()
+        self.assert_ends_connection(self.connect(node), itertools.chain([b"\x16\3\3\0\4\1\xff\xff\xff"],
+                                                                        itertools.repeat(b"\x16\3\3\x40\0" + bytes(1 << 14))))
+        self.refused(node, "40 KiB")
+
+    def test_an_unfinished_message_after_the_handshake_is_limited(self):
+        """One byte of application data between its parts must not renew the limit."""
+        node, context, handshake, data = self.start(), self.ca.context(), 22, 23
+        context.keylog_filename = self.path("secrets")
+        context.set_alpn_protocols(["h2", "http/1.1"])
+        start = b"GET /ready HTTP/1.1\r\nX: " if self.instance == "metrics_prom" else b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\4\0\0\0\0\0\0\x10\0\xee\0\0\0\0\0"
+        for between in (0, 1):
+            with self.subTest(between=between), context.wrap_socket(self.connect(node), server_hostname="localhost") as sock:
+                secret = harness.read(self.path("secrets")).split(b"CLIENT_TRAFFIC_SECRET_0")[-1].split()[1]
+                encode = record_encoder(sock.cipher()[0], bytes.fromhex(secret.decode()))
+                parts = itertools.chain([[(data, start), (handshake, b"\x18\xff\xff\xff")]],  # KeyUpdate
+                                        itertools.repeat([(handshake, bytes(16000))] + [(data, b"x")] * between))
+                self.assert_ends_connection(sock, (b"".join(encode(*record) for record in part) for part in parts))
+        self.assertTrue(self.serves(node, self.ca))
+
+    def test_key_purposes_are_limited(self):
+        node = self.start(client_certificate="require")
+        most, more = (self.ca.custom(f"p{count}", "/CN=bob", "extendedKeyUsage=" + "serverAuth," * (count - 1) + "clientAuth") for count in (50, 51))
+        self.assertTrue(self.serves(node, self.ca, most))
+        self.assertFalse(self.serves(node, self.ca, more))
+        self.refused(node, "more than 512 bytes")
 
 
 class Port:
@@ -202,7 +273,7 @@ class Grpc(Port):
             self.assertTrue([r.value for r in client.read("t", 0)] == values)
 
 
-class Http2(Revoking, Grpc, Case):
+class Http2(GnuTls, Revoking, Grpc, Case):
     def test_half_open_handshakes(self):
         node = self.start(f"plugins.transport_grpc.stall_timeout_ms={harness.EXPIRY_MS + 1000}")
         self.half_open(node, lambda: self.serves(node, self.ca))
@@ -276,7 +347,7 @@ class Core(Grpc, Case):
         self.assertIn("transport_http2.so", self.check(*self.ca.sets(self.instance), f"plugins.transport_grpc.tls_crl={self.ca.revoke()}"))
 
 
-class Http(Revoking, Port, Case):
+class Http(GnuTls, Revoking, Port, Case):
     instance = "metrics_prom"
 
     def serves(self, node, ca, pair=None):
