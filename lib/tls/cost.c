@@ -8,7 +8,7 @@
 
 enum {
     ELEMENTS_MAX = 1024,          /* in a chain; a usual certificate has about 100 */
-    KEY_PURPOSES_BYTES_MAX = 512, /* a usual purpose has 10 */
+    KEY_PURPOSES_BYTES_MAX = 512, /* a usual purpose takes 10 bytes */
     RSA_BITS_MAX = 8192,
     RSA_EXPONENT_BYTES_MAX = 8,
     DER_OCTET_STRING = 0x04,
@@ -68,9 +68,10 @@ static const char *purposes_check(gnutls_x509_crt_t certificate)
     size_t size = sizeof extension;
     int code = gnutls_x509_crt_get_extension_by_oid(
         certificate, GNUTLS_X509EXT_OID_EXTENDED_KEY_USAGE, 0, extension, &size, NULL);
-    return code == 0 || code == GNUTLS_E_REQUESTED_DATA_NOT_AVAILABLE
-               ? NULL
-               : "chain has an extended key usage of more than 512 bytes";
+    if (code == GNUTLS_E_SHORT_MEMORY_BUFFER) {
+        return "chain has an extended key usage of more than 512 bytes";
+    }
+    return code == 0 || code == GNUTLS_E_REQUESTED_DATA_NOT_AVAILABLE ? NULL : TLS_MALFORMED;
 }
 
 const char *tls_cost_check(const gnutls_datum_t *der, size_t *elements)

@@ -97,7 +97,39 @@ static bool name_read(gnutls_x509_crt_t certificate, char out[TLS_NAME_MAX + 1])
     return true;
 }
 
-/* Verify a chain for one key purpose. @return 0, or bits of gnutls_certificate_status_t */
+static bool has_subject(gnutls_x509_crt_t certificate, const gnutls_datum_t *name)
+{
+    gnutls_datum_t subject = {0};
+    bool equal = gnutls_x509_crt_get_raw_dn(certificate, &subject) == 0 && name->size > 0 &&
+                 subject.size == name->size && memcmp(subject.data, name->data, name->size) == 0;
+    gnutls_free(subject.data);
+    return equal;
+}
+
+/* Move the issuer of each certificate behind it. GnuTLS can sort too, but it decodes the key
+ * identifiers of each pair again and again, which takes over 50 ms for a crafted chain.
+ * @return the length of the sorted part; the other certificates are not needed */
+static unsigned chain_sort(gnutls_x509_crt_t *chain, unsigned count)
+{
+    for (unsigned sorted = 1; sorted < count; sorted++) {
+        gnutls_datum_t issuer = {0};
+        unsigned i = sorted;
+        (void)gnutls_x509_crt_get_raw_issuer_dn(chain[sorted - 1], &issuer);
+        while (i < count && !has_subject(chain[i], &issuer)) {
+            i++;
+        }
+        gnutls_free(issuer.data);
+        if (i == count) {
+            return sorted;
+        }
+        gnutls_x509_crt_t found = chain[i];
+        chain[i] = chain[sorted];
+        chain[sorted] = found;
+    }
+    return count;
+}
+
+/* Verify a sorted chain for one key purpose. @return 0, or bits of gnutls_certificate_status_t */
 static unsigned verify(const struct tls_files *files, gnutls_x509_crt_t *chain, unsigned count,
                        const char *purpose)
 {
@@ -106,9 +138,10 @@ static unsigned verify(const struct tls_files *files, gnutls_x509_crt_t *chain, 
                                   .data = (unsigned char *)(uintptr_t)purpose};
     unsigned status = 0;
     gnutls_certificate_get_trust_list(files->credentials, &trusted);
-    int rc = gnutls_x509_trust_list_verify_crt2(trusted, chain, count, &data, 1,
-                                                GNUTLS_PROFILE_TO_VFLAGS(GNUTLS_PROFILE_MEDIUM),
-                                                &status, NULL);
+    unsigned flags =
+        GNUTLS_PROFILE_TO_VFLAGS(GNUTLS_PROFILE_MEDIUM) | GNUTLS_VERIFY_DO_NOT_ALLOW_UNSORTED_CHAIN;
+    int rc =
+        gnutls_x509_trust_list_verify_crt2(trusted, chain, count, &data, 1, flags, &status, NULL);
     return rc < 0 ? GNUTLS_CERT_INVALID : status;
 }
 
@@ -136,6 +169,7 @@ const char *tls_identify(const struct tls_files *files, enum tls_port port,
                          gnutls_x509_crt_t *chain, unsigned count, struct tls_identity *out)
 {
     *out = (struct tls_identity){.node = -1};
+    count = chain_sort(chain, count);
     unsigned status = verify(files, chain, count, GNUTLS_KP_TLS_WWW_CLIENT);
     if (status != 0) {
         return status_text(status);

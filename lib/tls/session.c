@@ -18,6 +18,7 @@
 enum {
     RECORD_ALERT = 21,
     RECORD_HANDSHAKE = 22,
+    HANDSHAKE_COMPRESSED_CERTIFICATE = 25, /* RFC 8879 */
     HANDSHAKE_BYTES_MAX = 32 << 10,
     /* GnuTLS checks the size of a handshake message only when it has buffered all of it, which can
      * be 16 MiB. Such messages may also follow the handshake. So `pull` limits the bytes between
@@ -133,9 +134,13 @@ static bool vector_take(gnutls_datum_t *in, unsigned width, gnutls_datum_t *out)
 static int screen(gnutls_session_t gnutls, unsigned type, unsigned when, unsigned incoming,
                   const gnutls_datum_t *message)
 {
-    (void)type;
     (void)when;
-    if (!incoming) {
+    if (incoming && type == HANDSHAKE_COMPRESSED_CERTIFICATE) {
+        /* It is never offered, but GnuTLS before 3.8 would decompress it, without these checks. */
+        fail(gnutls_transport_get_ptr(gnutls), "the certificate is compressed", NULL);
+        return GNUTLS_E_UNEXPECTED_HANDSHAKE_PACKET;
+    }
+    if (!incoming || type != GNUTLS_HANDSHAKE_CERTIFICATE_PKT) {
         return 0;
     }
     bool tls13 = gnutls_protocol_get_version(gnutls) == GNUTLS_TLS1_3;
@@ -219,8 +224,7 @@ static bool begin(struct tls_session *session)
     gnutls_transport_set_vec_push_function(gnutls, push);
     gnutls_handshake_set_timeout(gnutls, 0); /* the owner of the socket applies a timeout */
     gnutls_handshake_set_max_packet_length(gnutls, HANDSHAKE_BYTES_MAX);
-    gnutls_handshake_set_hook_function(gnutls, GNUTLS_HANDSHAKE_CERTIFICATE_PKT, GNUTLS_HOOK_PRE,
-                                       screen);
+    gnutls_handshake_set_hook_function(gnutls, GNUTLS_HANDSHAKE_ANY, GNUTLS_HOOK_PRE, screen);
     gnutls_session_set_verify_function(gnutls, verify);
     if (!session->dialed && tls->client_certificate != TLS_OFF) {
         gnutls_certificate_server_set_request(gnutls, tls->client_certificate == TLS_REQUIRE

@@ -114,7 +114,7 @@ struct tls_identity {
 
 /* Check the option tls_node_names. @return STI_OK, STI_E_CONFIG */
 int tls_node_names_check(const struct tls_conf *conf, struct sti_err *err);
-/* Verify a chain for use on a port, and read its name.
+/* Verify a chain for use on a port, and read its name. It may reorder all but chain[0].
  * @return NULL, or why it is refused: a constant text that continues "the certificate " */
 const char *tls_identify(const struct tls_files *files, enum tls_port port,
                          gnutls_x509_crt_t *chain, unsigned count, struct tls_identity *out);

@@ -1,12 +1,14 @@
 #!/usr/bin/python3
 """TLS on the ports of clients. `Port` has the tests that every listener must pass."""
 
+import contextlib
 import ctypes
 import hmac
 import http.client
 import itertools
 import json
 import os
+import re
 import resource
 import shutil
 import signal
@@ -167,6 +169,34 @@ class GnuTls:
         self.assertTrue(self.serves(node, self.ca, most))
         self.assertFalse(self.serves(node, self.ca, more))
         self.refused(node, "more than 512 bytes")
+
+    def test_a_chain_can_have_any_order_and_needless_certificates(self):
+        node = self.start(client_certificate="require")
+        upper, other = (self.ca.custom(name, f"/CN={name}", is_ca=True) for name in ("upper", "other"))
+        bob = self.ca.custom("bob", "/CN=bob", issuer=self.ca.custom("lower", "/CN=lower", issuer=upper, is_ca=True))
+        own, lower_pem, upper_pem = re.findall(b"(?s)-----BEGIN.*?-----END.*?\n", harness.read(bob.certificate))
+        root, needless = harness.read(self.ca.file), harness.read(other.certificate)
+        for chain, is_valid in [([own, upper_pem, lower_pem], True), ([own, own, root, needless, lower_pem, upper_pem], True),
+                                ([own, upper_pem, needless, root], False)]:
+            with open(bob.certificate, "wb") as file:
+                file.write(b"".join(chain))
+            self.assertEqual(self.serves(node, self.ca, bob), is_valid)
+
+    def test_a_compressed_certificate_is_refused(self):
+        node, context = self.start(client_certificate="require"), self.ca.context()
+        context.keylog_filename = self.path("secrets")
+        received, sent, sock = ssl.MemoryBIO(), ssl.MemoryBIO(), self.connect(node)
+        client = context.wrap_bio(received, sent, server_hostname="localhost")
+        for _ in range(20):
+            with contextlib.suppress(ssl.SSLWantReadError):
+                client.do_handshake()
+                break
+            sock.sendall(sent.read())
+            received.write(sock.recv(1 << 16))
+        secret = harness.read(self.path("secrets")).split(b"CLIENT_HANDSHAKE_TRAFFIC_SECRET")[-1].split()[1]
+        body = b"\0\1\xff\xff\xff\0\0\1x"  # RFC 8879: zlib, 16 MiB, and one byte of it
+        sock.sendall(record_encoder(client.cipher()[0], bytes.fromhex(secret.decode()))(22, b"\x19" + len(body).to_bytes(3) + body))
+        self.refused(node, "the certificate is compressed")
 
 
 class Port:
