@@ -220,16 +220,13 @@ static void evict(struct net_conn *conn)
 {
     (void)atomic_fetch_add(&conn->net->evicted, 1);
     if (!list_is_linked(&conn->idle_node)) {
-        net_conn_set_error(
-            conn, list_is_linked(&conn->stranger_node) && conn->net->conf.authenticates
-                      ? "the node has too many connections that have not authenticated"
-                      : "the node has too many connections, and this user or address has the most");
+        net_conn_set_error(conn, "the node has too many connections (connections_max)");
         net_conn_abort(conn, NET_ABORT_CROWDED);
         return;
     }
     sti_log(conn->net->host, STI_LOG_WARN, "connection_evicted",
-            "closed the connection that was idle for the longest time, to accept a new one: the "
-            "limit on connections, or on open files of the process, is reached",
+            "closed an idle connection to accept a new one: the limit on connections, or on open "
+            "files of the process, is reached",
             STI_F_STR("peer", conn->peer));
     net_conn_abort(conn, NET_ABORT_IDLE);
 }
@@ -315,7 +312,7 @@ static struct net_conn *find_greedy(struct net_loop *loop, uint64_t most)
 
 /* The connection to evict for a new one, or NULL. If there is none here but the new one may evict
  * those of other addresses, the other loops are asked to make room for the next attempt. */
-static struct net_conn *find_victim(const struct net_conn *conn, uint64_t max)
+static struct net_conn *choose_victim_or_signal(const struct net_conn *conn, uint64_t max)
 {
     struct net_loop *loop = conn->loop;
     struct net_conn *victim = find_stranger(loop);
@@ -372,15 +369,15 @@ static void choose_loop(struct net_conn *conn)
     }
 }
 
-/* Evict until an admitted connection has gone, or `count` is within the limit. `count` includes the
- * new connection, and refused ones, which hold no place.
+/* Evict connections until one that was not refused is closed, or `count` is within the limit.
+ * `count` includes the new connection and the refused ones.
  * @return false if there is no room for the new connection */
 static bool evict_for(const struct net_conn *conn, uint64_t count)
 {
     uint64_t max;
     for (bool freed = false; !freed && count > (max = connections_max(&conn->net->conf, count, 0));
          count--) {
-        struct net_conn *victim = find_victim(conn, max);
+        struct net_conn *victim = choose_victim_or_signal(conn, max);
         if (victim == NULL) {
             return false;
         }
