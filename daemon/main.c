@@ -192,8 +192,9 @@ static int exit_status(int status)
  * because without them the node cannot respond to the controller either. */
 static void serve(struct krn_node *node, const sigset_t *waited)
 {
+    enum { WATCHDOG_MS = 2000 };
     struct heap heap = {0};
-    long wait_ms = heap_trim(&heap, krn_node_activity(node));
+    long wait_ms = heap_trim(&heap, krn_node_activity(node)), unfed_ms = 0;
     for (;;) {
         const struct timespec wait = {wait_ms / 1000, wait_ms % 1000 * 1000000};
         int sig = sigtimedwait(waited, NULL, &wait);
@@ -204,10 +205,14 @@ static void serve(struct krn_node *node, const sigset_t *waited)
             struct sti_err err = {0};
             (void)krn_node_reload(node, &err);
         } else if (sig < 0 && errno == EAGAIN) {
+            unfed_ms += wait_ms;
             wait_ms = heap_trim(&heap, krn_node_activity(node));
         }
-        if (heap.age_ms == 0 && notify_wanted() && krn_node_responds(node)) {
-            notify("WATCHDOG=1");
+        if (sig == SIGHUP || unfed_ms >= WATCHDOG_MS) { /* a signal restarts the wait */
+            unfed_ms = 0;
+            if (notify_wanted() && krn_node_responds(node)) {
+                notify("WATCHDOG=1");
+            }
         }
     }
 }
