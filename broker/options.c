@@ -103,7 +103,8 @@ const struct sti_option *const brk_options[] = {
     OPTION_INT(CONF, "fetch_copy_bytes_per_client_max", requests.fetch_copy_bytes_per_client_max,
                "256M", 0, INT64_MAX, "bytes",
                "Share of fetch_copy_bytes_max for one principal, or for one address without "
-               "authentication. A response ends where it is used up. 0: no limit."),
+               "authentication. When it is used up, a response contains no further partitions. "
+               "0: no limit."),
     OPTION_INT(CONF, "fetch_partitions_max", limits.fetch_partitions_max, "200000", 1, 100000000,
                NULL,
                "Limit on the partitions of fetch requests in flight, including waiting ones; "

@@ -196,7 +196,7 @@ static void fetch_turn_run(struct sti_task *task)
     } else {
         fetch_begin_in_turn(f);
     }
-    turn_leave(broker, &broker->requests->fetching, owner);
+    fetch_turn_leave(broker, &broker->requests->fetching, owner);
 }
 
 /* Continue a claimed fetch on another thread. */
@@ -204,7 +204,8 @@ static void fetch_resume(struct brk_fetch *f)
 {
     struct broker *broker = f->broker;
     if (f->takes_turns) {
-        turn_enter(broker, &broker->requests->fetching, &f->turn, f->claim.owner, fetch_turn_run);
+        fetch_turn_enter(broker, &broker->requests->fetching, &f->turn, f->claim.owner, TURNS_MAX,
+                         fetch_turn_run);
     } else {
         f->turn.task.run = fetch_task_run;
         broker->host->post(broker->host->ctx, &f->turn.task);
@@ -268,8 +269,8 @@ static void check_later(struct brk_partition *part)
     if (row != NULL && !part->fetch.checking) {
         part->fetch.checking = true;
         brk_partition_ref(part);
-        turn_enter(part->broker, &part->broker->requests->fetching, &part->fetch.turn, row->owner,
-                   check_turn_run);
+        fetch_turn_enter(part->broker, &part->broker->requests->fetching, &part->fetch.turn,
+                         row->owner, TURNS_MAX, check_turn_run);
     }
 }
 
@@ -292,7 +293,7 @@ static void check_turn_run(struct sti_task *task)
     check_later(part);
     pthread_mutex_unlock(&part->mu);
     brk_partition_unref(part);
-    turn_leave(broker, &broker->requests->fetching, owner);
+    fetch_turn_leave(broker, &broker->requests->fetching, owner);
 }
 
 void brk_fetch_wake(struct brk_partition *part, enum brk_wake reason)
@@ -586,7 +587,7 @@ static void read_done(struct sti_storage_read *op, int status, const struct sti_
             sti_slice_release(&op->slices[i]);
         }
         f->respond_now = true;
-        f->is_full = f->stored > f->bytes + BRK_FETCH_DROPPED_MAX;
+        f->is_full = f->storage_copied > f->bytes + BRK_FETCH_EXCESS_MAX;
     } else if (status == STI_OK) {
         /* There is more than fits, so waiting would not help. */
         f->respond_now = f->respond_now || (op->bytes > 0 && op->next_offset < op->end_offset);
@@ -717,7 +718,7 @@ static void read_begin(struct brk_fetch *f)
 {
     struct quota *quota = &f->broker->limits->quota;
     f->next_row = 0;
-    f->copied = f->stored = f->listed = 0;
+    f->copied = f->storage_copied = f->listed = 0;
     f->may_scan = f->is_full = false;
     for (uint32_t i = 0; i < f->row_count; i++) {
         f->rows[i]->from = f->rows[i]->row->offset;

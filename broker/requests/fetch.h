@@ -7,8 +7,8 @@
 #include "broker/requests/timings.h"
 
 enum {
-    BRK_FETCH_COPY_MAX = 1 << 20,    /* what one response reads from compacted parts of logs */
-    BRK_FETCH_DROPPED_MAX = 16 << 20 /* limit on the bytes that are copied and then dropped */
+    BRK_FETCH_COPY_MAX = 1 << 20,   /* what one response reads from compacted parts of logs */
+    BRK_FETCH_EXCESS_MAX = 16 << 20 /* what storage may copy beyond the size of the response */
 };
 
 enum fetch_state { FETCH_RUNNING = 0, FETCH_PARKED = 1 };
@@ -50,7 +50,7 @@ struct brk_fetch {
     struct brk_fetch_times times;
     uint64_t copied;              /* bytes that fetch_copies.c has copied */
     uint64_t cached_us;           /* time of fast reads that fetch_disk.c has not counted yet */
-    uint64_t stored;              /* bytes that storage may have copied */
+    uint64_t storage_copied;      /* bytes that storage may have copied */
     uint64_t listed;              /* bytes of the lists of aborted transactions */
     bool is_full;                 /* no further row is read, for lack of memory or of room */
     bool needs_scan, may_scan;    /* the current row: see brk_fetch_post_scan */
@@ -83,17 +83,19 @@ static inline bool fetch_claim(struct brk_fetch *f)
     return atomic_compare_exchange_strong(&f->state, &expected, FETCH_RUNNING);
 }
 
-/* A turn ends after its fetch has responded, so the broker's stop must wait for it. */
-static inline void turn_enter(struct broker *broker, struct turns *turns, struct turn *turn,
-                              uint64_t owner, void (*run)(struct sti_task *))
+/* A turn ends after its fetch has responded, so the broker's stop must wait for it.
+ * @param owner_max  as for turns_enter_limited */
+static inline void fetch_turn_enter(struct broker *broker, struct turns *turns, struct turn *turn,
+                                    uint64_t owner, uint32_t owner_max,
+                                    void (*run)(struct sti_task *))
 {
     turn->task.run = run;
     turn->owner = owner;
     sti_work_begin(broker->pending);
-    turns_enter(turns, turn);
+    turns_enter_limited(turns, turn, owner_max);
 }
 
-static inline void turn_leave(struct broker *broker, struct turns *turns, uint64_t owner)
+static inline void fetch_turn_leave(struct broker *broker, struct turns *turns, uint64_t owner)
 {
     turns_leave(turns, owner);
     sti_work_end(broker->pending);

@@ -17,9 +17,8 @@
 #include "broker/requests/fetch.h"
 
 enum {
-    CODEC_POS = 22,         /* the low byte of the attributes in a batch header */
-    SMALL_BYTES = 32 << 10, /* a slice with a file may be a copy up to this size */
-    FREE_BYTES = 32 << 10   /* this many bytes of a fetch are not charged */
+    CODEC_POS = 22,       /* the low byte of the attributes in a batch header */
+    FREE_BYTES = 32 << 10 /* this many bytes of a fetch are not charged */
 };
 
 struct copy {
@@ -167,10 +166,11 @@ int brk_fetch_charge_stored(struct brk_fetch *f, const struct brk_partition *par
     int rc = STI_OK;
     for (uint32_t i = 0; i < read->slice_count; i++) {
         const struct sti_slice *slice = &read->slices[i];
-        len += slice->data != NULL && (slice->fd < 0 || slice->len <= SMALL_BYTES) ? slice->len : 0;
+        bool may_be_copy = slice->fd < 0 || slice->len <= STI_READ_COPY_MAX;
+        len += slice->data != NULL && may_be_copy ? slice->len : 0;
     }
-    f->stored += len;
-    if (len == 0 || f->stored <= FREE_BYTES ||
+    f->storage_copied += len;
+    if (len == 0 || f->storage_copied <= FREE_BYTES ||
         (sti_storage_of(&part->storage)->iface.caps & STI_STORAGE_FILES) == 0) {
         return STI_OK;
     }
@@ -218,10 +218,11 @@ static void scan_turn_run(struct sti_task *task)
     f->may_scan = true;
     f->needs_scan = false;
     brk_fetch_read_blocking(f);
-    turn_leave(broker, &broker->requests->scanning, owner);
+    fetch_turn_leave(broker, &broker->requests->scanning, owner);
 }
 
 void brk_fetch_post_scan(struct brk_fetch *f)
 {
-    turn_enter(f->broker, &f->broker->requests->scanning, &f->turn, f->claim.owner, scan_turn_run);
+    fetch_turn_enter(f->broker, &f->broker->requests->scanning, &f->turn, f->claim.owner, TURNS_MAX,
+                     scan_turn_run);
 }

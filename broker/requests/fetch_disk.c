@@ -8,8 +8,8 @@
 #include "lib/base/owner_key.h"
 
 enum {
-    DISK_READ_MIN_US = 100, /* a faster read has hardly waited */
-    CACHED_US = 200,        /* the further rows of a fetch count as one fast read in this time */
+    DISK_READ_MIN_US = 100, /* a faster read did not wait for the disk */
+    CACHED_US = 200,        /* this much time in cached rows counts as one fast read */
     SCORE_MAX = 16          /* limit on the score, in both directions */
 };
 
@@ -45,15 +45,12 @@ static void read_run(struct sti_task *task)
     struct broker *broker = f->broker;
     uint64_t owner = f->turn.owner;
     brk_fetch_read_blocking(f);
-    turn_leave(broker, &broker->requests->reading, owner);
+    fetch_turn_leave(broker, &broker->requests->reading, owner);
 }
 
 void brk_fetch_post_read(struct brk_fetch *f)
 {
     bool keeps_core = atomic_load_explicit(score_of(f), memory_order_relaxed) > 0;
-    f->turn.task.run = read_run;
-    f->turn.owner = f->claim.owner;
-    sti_work_begin(f->broker->pending); /* the turn ends after the fetch has responded */
-    turns_enter_limited(&f->broker->requests->reading, &f->turn,
-                        keeps_core ? turns_cores_but_one() : TURNS_MAX);
+    fetch_turn_enter(f->broker, &f->broker->requests->reading, &f->turn, f->claim.owner,
+                     keeps_core ? turns_cores_but_one() : TURNS_MAX, read_run);
 }

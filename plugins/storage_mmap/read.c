@@ -8,12 +8,7 @@
  */
 #include "view.h"
 
-enum {
-    COPY_MAX = 1 << 20,
-    COPY_SMALL = 32 * 1024, /* a non-blocking read copies this much: a map costs more */
-    PROBE_STEP = 128 * 1024,
-    EPOCH_UNKNOWN = INT32_MIN
-};
+enum { COPY_MAX = 1 << 20, PROBE_STEP = 128 * 1024, EPOCH_UNKNOWN = INT32_MIN };
 
 /* ---- the extent of a read ------------------------------------------------------------------- */
 
@@ -186,7 +181,8 @@ static int view_slice(struct smm_view *view, const struct extent *extent, uint32
     const uint8_t *data = NULL;
     uint64_t len = extent->to - extent->from;
     int rc = STI_OK;
-    bool small = view->nowait && (flags & STI_READ_MEMORY) != 0 && len <= COPY_SMALL;
+    /* For a small read, a map costs more than a copy. */
+    bool small = view->nowait && (flags & STI_READ_MEMORY) != 0 && len <= STI_READ_COPY_MAX;
     if (view->copied || small) {
         return smm_file_copy(view->file, extent->from, len, !view->copied, view->nowait, out, err);
     }

@@ -231,6 +231,10 @@ struct sti_storage_append {
 #define STI_READ_MEMORY  0x1u /* fill `data`, with resident pages; else it may be NULL */
 #define STI_READ_NO_WAIT 0x2u /* fail with STI_E_WOULD_BLOCK rather than wait for I/O */
 
+/* A slice with a file may be a copy in memory only up to this many bytes. The broker relies on that
+ * when it charges the memory of a fetch. */
+#define STI_READ_COPY_MAX (32u << 10)
+
 /* A read of whole batches, starting with the batch that contains `offset`. The caller keeps it
  * valid until `done`. Any thread may read with STI_READ_NO_WAIT, and has the result when `read`
  * returns. */
