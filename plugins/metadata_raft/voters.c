@@ -6,7 +6,8 @@
  *   - Standbys that have caught up are promoted until there are `voters_max` voters. The second
  *     voter is promoted only when a third is ready, because with two, one failure stops the
  *     cluster. The second voter must be in node.cluster; later, listed nodes are preferred.
- *   - A member leaves when it was removed, or when its node is reachable only with a later disk.
+ *   - A member leaves when it was removed, or when it is unreachable and a newer member with the
+ *     same node id is reachable.
  *   - A leaving voter that is unreachable is removed before any standby is promoted. Otherwise the
  *     failure of the new voter would leave two of four voters, which are no majority.
  *   - A leaving voter that is reachable is removed after its replacement is promoted, and when all

@@ -280,9 +280,10 @@ struct sti_replication {
      * for replicas that are not in sync; 0: as the plugin's options say. Must not block. */
     void (*throttle)(void *self, int64_t bytes_per_second);
     /* Since minor 6. Optional. On a leader: the lowest log start among the replicas that could be
-     * elected, or -1 if it is unknown. From then on, no replica with a lower start may join the ISR.
-     * The result may also wait for a replica that is about to join. The broker
-     * confirms a deletion of records only when this has reached it. Called on the strand. */
+     * elected, or -1 if it is unknown. The plugin may return a lower value, to include a replica
+     * that is about to join. After the call, no replica whose log start is below the result may join
+     * the ISR. The broker confirms a deletion of records only when the result has reached it. Called
+     * on the strand. */
     int64_t (*replicated_start)(struct sti_replication_partition *part);
     /* Since minor 6. Optional. The size of the largest batch that can be sent to all other nodes.
      * The broker refuses larger batches, and a larger max.message.bytes. Called for each produced
