@@ -24,6 +24,9 @@
 
 enum { CLOSED_MAX = 64, PINNED_MAX = 256, FILE_BYTES = 64 << 10, FILES_PART = 4, FEW_PART = 64 };
 
+/* The distance between two retries is about ten times what they cost. */
+enum { RETRY_US = 500, RETRY_ROW_US = 30, RETRY_BYTES_PER_US = 4096, RETRY_WAIT_MAX_US = 10000000 };
+
 struct net_client {
     struct net_shares_shard *shard; /* constant; its lock guards the other fields */
     struct net_client *next;        /* in its bucket */
@@ -31,7 +34,8 @@ struct net_client {
     struct list requests, closed;
     uint32_t request_count, closed_count, waiting_count;
     uint64_t unread_bytes;
-    uint64_t entered; /* shard->entries at its last request; only in the common shard */
+    uint64_t retry_us; /* when the last of its paced retries is due */
+    uint64_t entered;  /* shard->entries at its last request; only in the common shard */
 };
 
 void net_shares_init(struct net_shares *shares)
@@ -85,6 +89,7 @@ static struct net_client *client_get(struct net_shares_shard *shard, uint64_t ke
         *bucket = unused;
     }
     unused->key = key;
+    unused->retry_us = 0;
     return unused;
 }
 
@@ -312,6 +317,18 @@ bool net_share_charge(struct net_share *share, uint64_t bytes, uint64_t unread_b
     }
     pthread_mutex_unlock(&client->shard->mu);
     return fits;
+}
+
+uint32_t net_share_pace_retry(struct net_share *share, uint64_t rows, uint64_t bytes,
+                              uint64_t now_us)
+{
+    struct net_client *client = share->client;
+    uint64_t distance_us = RETRY_US + rows * RETRY_ROW_US + bytes / RETRY_BYTES_PER_US;
+    pthread_mutex_lock(&client->shard->mu);
+    uint64_t due_us = MIN(MAX(client->retry_us, now_us) + distance_us, now_us + RETRY_WAIT_MAX_US);
+    client->retry_us = due_us;
+    pthread_mutex_unlock(&client->shard->mu);
+    return (uint32_t)((due_us - now_us) / 1000);
 }
 
 uint64_t net_share_release(struct net_share *share, uint64_t keep)

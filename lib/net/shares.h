@@ -89,6 +89,14 @@ bool net_share_wait(struct net_share *share, uint64_t waiting_max);
  * @return false if the client would have more than `unread_bytes_max`; the old charge then stays */
 bool net_share_charge(struct net_share *share, uint64_t bytes, uint64_t unread_bytes_max);
 
+/* Queue the retry of a fetch that a limit has refused, behind the client's other retries. A retry
+ * needs no input from the client, so no share of a loop limits it. With this queue, all of them
+ * together take about a tenth of a core.
+ * @param rows, bytes  the partitions of the refused fetch, and what it has read in vain
+ * @return the milliseconds until the retry may begin, at most 10,000 */
+uint32_t net_share_pace_retry(struct net_share *share, uint64_t rows, uint64_t bytes,
+                              uint64_t now_us);
+
 /* The number of slices that keep a file open. */
 struct sti_slice;
 uint64_t net_share_files(const struct sti_slice *slices, size_t count);

@@ -614,6 +614,19 @@ bool kfk_charge_unread(struct kfk_request *request, uint64_t bytes)
     return fits;
 }
 
+uint32_t kfk_pace_retry(struct kfk_request *request, uint64_t rows, uint64_t bytes)
+{
+    uint64_t now_us = sti_now_us(request->listener->host);
+    return request->share.client == NULL
+               ? 0
+               : net_share_pace_retry(&request->share, rows, bytes, now_us);
+}
+
+bool kfk_on_loop(const struct kfk_request *request)
+{
+    return net_on_loop(&request->conn->base);
+}
+
 void kfk_charge_work(struct kfk_request *request, uint64_t work_us)
 {
     net_conn_charge(&request->conn->base, work_us);

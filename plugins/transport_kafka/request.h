@@ -144,6 +144,12 @@ uint64_t kfk_room(const struct kfk_request *request);
  * @return false if that exceeds unread_bytes_per_client_max: release the records, and try later */
 bool kfk_charge_unread(struct kfk_request *request, uint64_t bytes);
 
+/* As net_share_pace_retry, after kfk_charge_unread. */
+uint32_t kfk_pace_retry(struct kfk_request *request, uint64_t rows, uint64_t bytes);
+
+/* True if this thread is the loop of the request's connection. @thread any */
+bool kfk_on_loop(const struct kfk_request *request);
+
 /* Count work that other threads will do against the client's share of the loop. @thread any */
 void kfk_charge_work(struct kfk_request *request, uint64_t work_us);
 

@@ -182,6 +182,27 @@ static void test_a_search_passes_only_some_pinned_requests(void **state)
     net_shares_fini(&shares);
 }
 
+static void test_the_retries_of_a_client_queue_up(void **state)
+{
+    (void)state;
+    static struct net_shares shares;
+    struct net_share first = {0}, second = {0}, other = {0}, *displaced;
+    const uint64_t now_us = 1000000;
+    net_shares_init(&shares);
+    assert_int_equal(net_share_enter(&shares, &first, 1, 0, NULL, &displaced), STI_OK);
+    assert_int_equal(net_share_enter(&shares, &second, 1, 0, NULL, &displaced), STI_OK);
+    assert_int_equal(net_share_enter(&shares, &other, 2, 0, NULL, &displaced), STI_OK);
+    assert_int_equal(net_share_pace_retry(&first, 1000, 0, now_us), 30);
+    assert_int_equal(net_share_pace_retry(&second, 1000, 0, now_us), 61);
+    assert_int_equal(net_share_pace_retry(&other, 1, 1 << 20, now_us), 0);
+    assert_int_equal(net_share_pace_retry(&first, 1, 0, now_us + 61000), 0);
+    assert_int_equal(net_share_pace_retry(&first, 1000000, 0, now_us), 10000);
+    net_share_leave(&first);
+    net_share_leave(&second);
+    net_share_leave(&other);
+    net_shares_fini(&shares);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -194,6 +215,7 @@ int main(void)
         cmocka_unit_test(test_guests_have_one_share_together),
         cmocka_unit_test(test_the_oldest_of_equal_addresses_loses_its_request),
         cmocka_unit_test(test_a_search_passes_only_some_pinned_requests),
+        cmocka_unit_test(test_the_retries_of_a_client_queue_up),
         cmocka_unit_test(test_one_client_is_not_measured)};
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

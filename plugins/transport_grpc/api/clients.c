@@ -231,6 +231,16 @@ int gsv_client_wait(struct gsv_rpc *rpc, struct sti_err *err)
                          "waiting_fetches_per_client_max", limit);
 }
 
+uint32_t gsv_client_pace_retry(struct gsv_rpc *rpc, uint64_t rows, uint64_t bytes)
+{
+    if (lock_if_open(rpc, NULL) != STI_OK) {
+        return 0;
+    }
+    uint32_t wait_ms = net_share_pace_retry(&rpc->share, rows, bytes, sti_now_us(rpc->gsv->host));
+    pthread_mutex_unlock(&rpc->mu);
+    return wait_ms;
+}
+
 int gsv_client_charge(struct gsv_rpc *rpc, uint64_t bytes, bool made, struct sti_err *err)
 {
     struct gsv *gsv = rpc->gsv;

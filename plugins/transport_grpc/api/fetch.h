@@ -37,7 +37,7 @@ struct gsv_fetch {
     bool writing;           /* a message is being sent. @locks rpc->mu */
     struct sti_timer pause; /* delays the next round when a quota is exceeded */
     bool pausing;           /* `pause` is armed. @locks rpc->mu */
-    uint32_t pause_ms;      /* pause after the current message */
+    uint32_t pause_ms;      /* what is left of the pause after the current message */
     uint64_t silent_ms;     /* time spent in pauses since the last message */
 };
 

@@ -16,7 +16,9 @@
  * record, whatever min_bytes is, so it delays no record.
  *
  * A round after a pause, or after a round without a message, does not begin on a network thread. The
- * client's share of that thread cannot limit it, so it waits for a turn of the client instead.
+ * client's share of that thread cannot limit it, so it waits for a turn of the client instead. The
+ * paused streams of a client also retry one after the other. If that makes a pause longer than
+ * max_wait_ms, empty messages interrupt it, without a call to the broker.
  *
  * `round` counts the calls to the broker, so that a late event of one round cannot cancel the next.
  */
@@ -27,8 +29,12 @@
 
 enum { MESSAGE_BYTES_DEFAULT = 1 << 20, WAIT_MS_DEFAULT = 30000, IDLE_MS_MIN = 500 };
 enum { ERROR_BYTES_FREE = 512 };
+enum {
+    INFLATED_WEIGHT = 32
+}; /* to decompress a byte costs this many times as much as to read it */
 
 static void begin(struct gsv_fetch *fetch);
+static void step(struct gsv_fetch *fetch);
 
 /* Turn a THROTTLED row into a pause of the stream. If the pause is longer than the stream may be
  * silent, the row keeps its error, so that the client learns the reason. */
@@ -66,18 +72,23 @@ static void on_pause_over(struct sti_task *task)
     pthread_mutex_unlock(&rpc->mu);
     if (closed || gsv_context_continues(rpc, &err) != STI_OK) {
         gsv_stream_end(fetch->rpc, err.code, &err);
+    } else if (fetch->pause_ms > 0) { /* send an empty message, and pause again */
+        fetch->call.row_count = 0;
+        fetch->silent_ms = fetch->wait_ms;
+        step(fetch);
     } else {
         begin_in_turn(fetch);
     }
 }
 
-/* Start the next round, after the pause if there is one. */
+/* Start the next round after the pause. */
 static void begin_later(struct gsv_fetch *fetch)
 {
     struct gsv_rpc *rpc = fetch->rpc;
     const struct sti_host *host = rpc->gsv->host;
-    uint64_t due_us = sti_now_us(host) + (uint64_t)fetch->pause_ms * 1000u;
-    fetch->pause_ms = 0;
+    uint32_t part_ms = MIN(fetch->pause_ms, MAX(fetch->wait_ms, (uint32_t)IDLE_MS_MIN));
+    uint64_t due_us = sti_now_us(host) + (uint64_t)part_ms * 1000u;
+    fetch->pause_ms -= part_ms;
     pthread_mutex_lock(&rpc->mu);
     fetch->pausing = true;
     fetch->pause = (struct sti_timer){.task.run = on_pause_over};
@@ -186,6 +197,17 @@ static int message_fill(struct gsv_fetch *fetch, struct sti_err *err)
     return rc;
 }
 
+/* Extend the pause after a refused round, until the client's earlier retries have run. */
+static void pause_extend(struct gsv_fetch *fetch, const struct gsv_fetch_message *message)
+{
+    uint64_t bytes = message->inflated * INFLATED_WEIGHT;
+    for (uint32_t i = 0; i < fetch->call.row_count; i++) {
+        bytes += fetch->call.rows[i]->bytes;
+    }
+    uint32_t wait_ms = gsv_client_pace_retry(fetch->rpc, fetch->call.row_count, bytes);
+    fetch->pause_ms = MAX(fetch->pause_ms, wait_ms);
+}
+
 /* Check that the client has memory for the errors of a message. No charge for records covers them.
  * @return STI_OK, STI_E_THROTTLED */
 static int check_errors(struct gsv_rpc *rpc, const struct gsv_fetch_message *message,
@@ -255,6 +277,9 @@ static void step(struct gsv_fetch *fetch)
     }
     struct gsv_fetch_message message = fetch->message; /* the next round may begin in `answer` */
     fetch->message = (struct gsv_fetch_message){.outs = NULL};
+    if (rc == STI_OK && fetch->pause_ms > 0 && fetch->call.row_count > 0) {
+        pause_extend(fetch, &message);
+    }
     if (rc == STI_OK) {
         rc = check_errors(rpc, &message, &err);
     }

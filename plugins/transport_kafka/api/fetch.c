@@ -17,8 +17,8 @@ enum {
     HINT_VERSION = 12,
     ENDPOINTS_VERSION = 16,
     UNREAD_PAUSE_MS = 20,
-    WIDE_ROWS = 1024,      /* the broker reads more partitions on other threads, */
-    ROW_US = 2,            /* which takes about this long for each */
+    ROW_US = 2,            /* about what another thread needs to read and encode a partition */
+    FREE_ROWS = 64,        /* for so few partitions, that time is not charged */
     LATE_US = 1000,        /* after this time, records need another check of the credentials */
     BROKER_ROW_BYTES = 128 /* about what the broker allocates for a row */
 };
@@ -218,8 +218,9 @@ static void respond_within_limits(struct kfk_request *request)
                (aborted == 0 || copy_aborted(request, request->state, aborted))) {
         respond(request);
     } else {
+        uint32_t wait_ms = kfk_pace_retry(request, call->row_count, bytes);
         sti_fetch_release(call);
-        kfk_continue(request, UNREAD_PAUSE_MS, respond_later);
+        kfk_continue(request, MAX(wait_ms, (uint32_t)UNREAD_PAUSE_MS), respond_later);
     }
 }
 
@@ -299,13 +300,14 @@ static void session_read(struct kfk_request *request)
 
 static void fetch_done(struct sti_fetch *call)
 {
-    if (call->row_count > WIDE_ROWS) {
-        kfk_charge_work(call->user, (uint64_t)call->row_count * ROW_US);
+    struct kfk_request *request = call->user;
+    if (call->row_count > FREE_ROWS && !kfk_on_loop(request)) {
+        kfk_charge_work(request, (uint64_t)call->row_count * ROW_US);
     }
     if (call->watch != NULL) {
-        session_read(call->user);
+        session_read(request);
     } else {
-        respond_within_limits(call->user);
+        respond_within_limits(request);
     }
 }
 

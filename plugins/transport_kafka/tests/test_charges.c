@@ -33,6 +33,7 @@ static struct sti_timer *armed;
 static int steps;
 /* The calls that the broker has not completed. */
 static struct sti_produce *open_produce;
+static struct sti_fetch *open_fetch;
 static struct sti_group_call *open_deletion;
 static struct sti_transaction_call *open_transaction;
 
@@ -93,6 +94,14 @@ static int produce(void *self, struct sti_produce *call, struct sti_err *err)
     return STI_OK;
 }
 
+static int fetch(void *self, struct sti_fetch *call, struct sti_err *err)
+{
+    (void)self;
+    (void)err;
+    open_fetch = call;
+    return STI_OK;
+}
+
 static int transaction(void *self, struct sti_transaction_call *call, struct sti_err *err)
 {
     (void)self;
@@ -132,6 +141,7 @@ const struct kfk_served *kfk_served_find(int16_t key)
     static const struct kfk_served apis[] = {
         {&kfk_schema_heartbeat, handle_heartbeat, 0},
         {&kfk_schema_produce, handle_produce, KFK_API_OVERLAPS},
+        {&kfk_schema_fetch, kfk_handle_fetch, 0},
         {&kfk_schema_offset_delete, kfk_handle_offset_delete, 0},
         {&kfk_schema_end_txn, kfk_handle_end_txn, 0},
         {&kfk_schema_metadata, kfk_handle_metadata, 0},
@@ -149,6 +159,7 @@ static int setup(void **state)
                                              .metadata = metadata,
                                              .group_call = group_call,
                                              .produce = produce,
+                                             .fetch = fetch,
                                              .transaction = transaction};
     static uint8_t read_area[KFK_READ_BYTES];
     const struct net_conf net_conf = {.loops = 1, .loop_share_percent = PERCENT};
@@ -368,6 +379,46 @@ static void test_the_loop_encodes_the_errors_of_a_produce_request(void **state)
     assert_that_the_loop_encodes(open_produce->user);
 }
 
+/* Let another thread complete a Fetch v4 of `rows` partitions. @return the time that was charged */
+static uint64_t charge_of_waiting_fetch(uint32_t rows)
+{
+    /* The body begins with five limits and options, and one topic without a name. */
+    enum { ROWS_POS = HEADER + 23, ROW_LEN = 16, ROWS_MAX = 1000 };
+    static uint8_t frame[ROWS_POS + 4 + ROWS_MAX * ROW_LEN], response[64 << 10];
+    struct net_fair_slot *slot = &conn->loop->fair.slots[CLIENT];
+    uint32_t len = ROWS_POS + 4 + rows * ROW_LEN;
+    store_be32(frame, len - KFK_SIZE_BYTES);
+    store_be16(frame + KFK_SIZE_BYTES, (uint16_t)kfk_schema_fetch.key);
+    store_be16(frame + KFK_SIZE_BYTES + 2, 4);
+    store_be32(frame + HEADER, UINT32_MAX); /* a consumer */
+    store_be32(frame + HEADER + 17, 1);
+    store_be32(frame + ROWS_POS, rows);
+    for (uint32_t i = 0; i < rows; i++) {
+        store_be32(frame + ROWS_POS + 4 + (size_t)i * ROW_LEN, i);
+    }
+    slot->paid_us = NOW_US;
+    open_fetch = NULL;
+    assert_int_equal(write(pair[1], frame, len), len);
+    for (int i = 0; i < 10 && open_fetch == NULL; i++) {
+        net_loop_pass(conn->loop);
+    }
+    assert_non_null(open_fetch);
+    net_current_loop = NULL;
+    open_fetch->done(open_fetch);
+    net_current_loop = conn->loop;
+    do {
+        net_loop_pass(conn->loop);
+    } while (read(pair[1], response, sizeof response) < 0);
+    return (slot->paid_us - NOW_US) * PERCENT / 100;
+}
+
+static void test_a_fetch_that_ends_on_another_thread_is_charged(void **state)
+{
+    (void)state;
+    assert_int_equal(charge_of_waiting_fetch(64), 0);
+    assert_int_equal(charge_of_waiting_fetch(1000), 2000);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -377,6 +428,8 @@ int main(void)
                                         setup, teardown),
         cmocka_unit_test_setup_teardown(test_a_failed_request_keeps_no_memory, setup, teardown),
         cmocka_unit_test_setup_teardown(test_a_request_of_a_closed_connection_waits_and_pays, setup,
+                                        teardown),
+        cmocka_unit_test_setup_teardown(test_a_fetch_that_ends_on_another_thread_is_charged, setup,
                                         teardown),
         cmocka_unit_test_setup_teardown(test_a_listing_is_charged, setup, teardown),
         cmocka_unit_test_setup_teardown(test_a_wide_produce_is_charged, setup, teardown),

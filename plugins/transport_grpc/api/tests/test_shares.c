@@ -45,6 +45,12 @@ static int setup_memory(void **state)
     return 0;
 }
 
+static int setup_unread(void **state)
+{
+    *state = served_new("unread_bytes_per_client_max=1M", 8);
+    return 0;
+}
+
 static int teardown(void **state)
 {
     if (*state != NULL) { /* NULL: the test was skipped before it served anything */
@@ -230,6 +236,47 @@ static void test_unread(void **state)
     assert_true(refused(f, "unread_bytes_per_client_max") >= 2);
 }
 
+/* Streams that wait for the share retry one after the other. Meanwhile they send empty messages,
+ * which need no fetch, and afterwards they get their records. */
+static void test_retries_are_paced(void **state)
+{
+    enum { CROWD = 600, BEATS = 4, RETRIES_PER_S = 600 }; /* each retry has read 8 MB */
+    static const char impatient[] = "\x08\x01\x18\x80\x80\x80\x04\x2a\x08\x0a\x06orders";
+    static struct test_stream crowd[CROWD];
+    struct served *f = *state;
+    const struct sti_host *host = test_host_for(f->th, "clock");
+    struct test_stream unread, stream;
+    size_t len = 0;
+    produce(f, VALUE_BYTES, false);
+    open_fetch(f, &unread, API "Fetch", ask_8m);
+    await_unread(f);
+    uint64_t began_us = sti_now_us(host);
+    for (int i = 0; i < CROWD; i++) {
+        open_fetch(f, &crowd[i], API "FetchStream", ask_8m);
+    }
+    await_calls(f, CROWD + 1);
+    open_fetch(f, &stream, API "FetchStream", impatient);
+    for (int i = 0; i < BEATS; i++) {
+        free(test_stream_receive(&stream, &len));
+        assert_int_equal(len, 0);
+    }
+    uint64_t fetches = fake_broker_facts(f->fb).fetches;
+    assert_in_range(fetches, CROWD,
+                    CROWD + 2 + (sti_now_us(host) - began_us) * RETRIES_PER_S / 1000000);
+    for (int i = 0; i < CROWD; i++) {
+        assert_int_equal(grpc_call_cancel(crowd[i].call, NULL), GRPC_CALL_OK);
+        ended(&crowd[i], GRPC_STATUS_CANCELLED);
+    }
+    assert_int_equal(grpc_call_cancel(unread.call, NULL), GRPC_CALL_OK);
+    ended(&unread, GRPC_STATUS_CANCELLED);
+    for (int i = 0; i < 100 && len == 0; i++) {
+        free(test_stream_receive(&stream, &len));
+    }
+    assert_true(len > VALUE_BYTES);
+    assert_int_equal(grpc_call_cancel(stream.call, NULL), GRPC_CALL_OK);
+    ended(&stream, GRPC_STATUS_CANCELLED);
+}
+
 /* Batches without a record for the client take nothing of its share when the stream has passed
  * them.
  */
@@ -299,6 +346,7 @@ int main(int argc, char **argv)
         cmocka_unit_test_setup_teardown(test_calls, setup, teardown),
         cmocka_unit_test_setup_teardown(test_waits, setup, teardown),
         cmocka_unit_test_setup_teardown(test_unread, setup, teardown),
+        cmocka_unit_test_setup_teardown(test_retries_are_paced, setup_unread, teardown),
         cmocka_unit_test_setup_teardown(test_nothing_to_read, setup, teardown),
         cmocka_unit_test_teardown(test_files, teardown),
         cmocka_unit_test_setup_teardown(test_memory, setup_memory, teardown)};
