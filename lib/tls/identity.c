@@ -97,28 +97,16 @@ static bool name_read(gnutls_x509_crt_t certificate, char out[TLS_NAME_MAX + 1])
     return true;
 }
 
-static bool has_subject(gnutls_x509_crt_t certificate, const gnutls_datum_t *name)
-{
-    gnutls_datum_t subject = {0};
-    bool equal = gnutls_x509_crt_get_raw_dn(certificate, &subject) == 0 && name->size > 0 &&
-                 subject.size == name->size && memcmp(subject.data, name->data, name->size) == 0;
-    gnutls_free(subject.data);
-    return equal;
-}
-
-/* Move the issuer of each certificate behind it. GnuTLS can sort too, but it decodes the key
- * identifiers of each pair again and again, which takes over 50 ms for a crafted chain.
+/* Move the issuer of each certificate behind it. GnuTLS can sort too, but it does that again for
+ * each suffix, which takes over 50 ms for a chain with crafted key identifiers.
  * @return the length of the sorted part; the other certificates are not needed */
 static unsigned chain_sort(gnutls_x509_crt_t *chain, unsigned count)
 {
     for (unsigned sorted = 1; sorted < count; sorted++) {
-        gnutls_datum_t issuer = {0};
         unsigned i = sorted;
-        (void)gnutls_x509_crt_get_raw_issuer_dn(chain[sorted - 1], &issuer);
-        while (i < count && !has_subject(chain[i], &issuer)) {
+        while (i < count && gnutls_x509_crt_check_issuer(chain[sorted - 1], chain[i]) == 0) {
             i++;
         }
-        gnutls_free(issuer.data);
         if (i == count) {
             return sorted;
         }

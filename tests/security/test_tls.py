@@ -172,7 +172,7 @@ class GnuTls:
 
     def test_a_chain_can_have_any_order_and_needless_certificates(self):
         node = self.start(client_certificate="require")
-        upper, other = (self.ca.custom(name, f"/CN={name}", is_ca=True) for name in ("upper", "other"))
+        upper, other = (self.ca.custom(name, "/CN=upper", is_ca=True) for name in ("upper", "other"))  # only their keys differ
         bob = self.ca.custom("bob", "/CN=bob", issuer=self.ca.custom("lower", "/CN=lower", issuer=upper, is_ca=True))
         own, lower_pem, upper_pem = re.findall(b"(?s)-----BEGIN.*?-----END.*?\n", harness.read(bob.certificate))
         root, needless = harness.read(self.ca.file), harness.read(other.certificate)
