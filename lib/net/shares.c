@@ -25,7 +25,7 @@
 enum { CLOSED_MAX = 64, PINNED_MAX = 256, FILE_BYTES = 64 << 10, FILES_PART = 4, FEW_PART = 64 };
 
 /* The distance between two retries is about ten times what they cost. */
-enum { RETRY_US = 500, RETRY_ROW_US = 30, RETRY_BYTES_PER_US = 4096, RETRY_WAIT_MAX_US = 10000000 };
+enum { RETRY_US = 500, RETRY_ROW_US = 30, RETRY_BYTES_PER_US = 4096 };
 
 struct net_client {
     struct net_shares_shard *shard; /* constant; its lock guards the other fields */
@@ -219,6 +219,7 @@ void net_share_close(struct net_share *share)
     struct net_client *client = share->client;
     pthread_mutex_lock(&client->shard->mu);
     remove_open(client, share);
+    client->retry_us -= MIN(client->retry_us, share->retry_distance_us); /* it will not retry */
     share->closed = true;
     list_push_back(&client->closed, &share->node);
     client->closed_count++;
@@ -320,12 +321,14 @@ bool net_share_charge(struct net_share *share, uint64_t bytes, uint64_t unread_b
 }
 
 uint32_t net_share_pace_retry(struct net_share *share, uint64_t rows, uint64_t bytes,
-                              uint64_t now_us)
+                              uint32_t wait_max_ms, uint64_t now_us)
 {
     struct net_client *client = share->client;
     uint64_t distance_us = RETRY_US + rows * RETRY_ROW_US + bytes / RETRY_BYTES_PER_US;
     pthread_mutex_lock(&client->shard->mu);
-    uint64_t due_us = MIN(MAX(client->retry_us, now_us) + distance_us, now_us + RETRY_WAIT_MAX_US);
+    uint64_t due_us =
+        MIN(MAX(client->retry_us, now_us) + distance_us, now_us + (uint64_t)wait_max_ms * 1000);
+    share->retry_distance_us = distance_us;
     client->retry_us = due_us;
     pthread_mutex_unlock(&client->shard->mu);
     return (uint32_t)((due_us - now_us) / 1000);

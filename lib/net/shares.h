@@ -35,14 +35,15 @@ struct net_shares {
 /* The part that one request has in its client's share. It is a member of the request, and starts as
  * all zero. The caller may read the fields. */
 struct net_share {
-    struct net_client *client; /* NULL before net_share_enter and after net_share_leave */
-    struct list_node node;     /* in the client's requests */
-    atomic_bool progressed;    /* see net_share_touch */
-    atomic_bool pinned;        /* see net_share_pin */
-    bool displaced;            /* guarded by the lock of the table */
-    bool waiting;              /* see net_share_wait */
-    bool closed;               /* see net_share_close */
-    uint64_t unread_bytes;     /* see net_share_charge */
+    struct net_client *client;  /* NULL before net_share_enter and after net_share_leave */
+    struct list_node node;      /* in the client's requests */
+    atomic_bool progressed;     /* see net_share_touch */
+    atomic_bool pinned;         /* see net_share_pin */
+    bool displaced;             /* guarded by the lock of the table */
+    bool waiting;               /* see net_share_wait */
+    bool closed;                /* see net_share_close */
+    uint64_t unread_bytes;      /* see net_share_charge */
+    uint64_t retry_distance_us; /* see net_share_pace_retry */
 };
 
 /* Initialize a table whose memory is all zero. */
@@ -89,13 +90,14 @@ bool net_share_wait(struct net_share *share, uint64_t waiting_max);
  * @return false if the client would have more than `unread_bytes_max`; the old charge then stays */
 bool net_share_charge(struct net_share *share, uint64_t bytes, uint64_t unread_bytes_max);
 
-/* Queue the retry of a fetch that a limit has refused, behind the client's other retries. A retry
+/* Queue the retry of a request that a limit has refused, behind the client's other retries. A retry
  * needs no input from the client, so no share of a loop limits it. With this queue, all of them
  * together take about a tenth of a core.
  * @param rows, bytes  the partitions of the refused fetch, and what it has read in vain
- * @return the milliseconds until the retry may begin, at most 10,000 */
+ * @param wait_max_ms  limit on the result. If it is reached, the retries take more time
+ * @return the milliseconds until the retry may begin */
 uint32_t net_share_pace_retry(struct net_share *share, uint64_t rows, uint64_t bytes,
-                              uint64_t now_us);
+                              uint32_t wait_max_ms, uint64_t now_us);
 
 /* The number of slices that keep a file open. */
 struct sti_slice;

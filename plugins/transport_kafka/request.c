@@ -598,14 +598,20 @@ bool kfk_reserve(struct kfk_request *request, uint64_t bytes,
     return true;
 }
 
+/* Enter the request into its client's share, unless it has one. @return false without memory */
+static bool share_enter(struct kfk_request *request)
+{
+    struct net_share *displaced;
+    uint64_t key = net_share_key(request->context.principal, request->conn->base.address_hash);
+    return request->share.client != NULL ||
+           net_share_enter(&request->listener->shares, &request->share, key, 0, NULL, &displaced) ==
+               STI_OK;
+}
+
 bool kfk_charge_unread(struct kfk_request *request, uint64_t bytes)
 {
     struct kfk_listener *listener = request->listener;
-    uint64_t key = net_share_key(request->context.principal, request->conn->base.address_hash);
-    struct net_share *displaced;
-    if (request->share.client == NULL &&
-        (bytes == 0 ||
-         net_share_enter(&listener->shares, &request->share, key, 0, NULL, &displaced) != STI_OK)) {
+    if (request->share.client == NULL && (bytes == 0 || !share_enter(request))) {
         return bytes == 0;
     }
     bool fits = net_share_charge(&request->share, bytes,
@@ -616,10 +622,13 @@ bool kfk_charge_unread(struct kfk_request *request, uint64_t bytes)
 
 uint32_t kfk_pace_retry(struct kfk_request *request, uint64_t rows, uint64_t bytes)
 {
-    uint64_t now_us = sti_now_us(request->listener->host);
-    return request->share.client == NULL
-               ? 0
-               : net_share_pace_retry(&request->share, rows, bytes, now_us);
+    enum { WAIT_MAX_MS = 10000 }; /* a third of the timeout of Kafka's clients */
+    if (!share_enter(request)) {
+        return 0;
+    }
+    (void)net_share_release(&request->share, 0);
+    return net_share_pace_retry(&request->share, rows, bytes, WAIT_MAX_MS,
+                                sti_now_us(request->listener->host));
 }
 
 bool kfk_on_loop(const struct kfk_request *request)

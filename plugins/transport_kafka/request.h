@@ -144,7 +144,7 @@ uint64_t kfk_room(const struct kfk_request *request);
  * @return false if that exceeds unread_bytes_per_client_max: release the records, and try later */
 bool kfk_charge_unread(struct kfk_request *request, uint64_t bytes);
 
-/* As net_share_pace_retry, after kfk_charge_unread. */
+/* As net_share_pace_retry, for at most 10 s. It releases what kfk_charge_unread has charged. */
 uint32_t kfk_pace_retry(struct kfk_request *request, uint64_t rows, uint64_t bytes);
 
 /* True if this thread is the loop of the request's connection. @thread any */

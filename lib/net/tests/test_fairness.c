@@ -192,11 +192,14 @@ static void test_the_retries_of_a_client_queue_up(void **state)
     assert_int_equal(net_share_enter(&shares, &first, 1, 0, NULL, &displaced), STI_OK);
     assert_int_equal(net_share_enter(&shares, &second, 1, 0, NULL, &displaced), STI_OK);
     assert_int_equal(net_share_enter(&shares, &other, 2, 0, NULL, &displaced), STI_OK);
-    assert_int_equal(net_share_pace_retry(&first, 1000, 0, now_us), 30);
-    assert_int_equal(net_share_pace_retry(&second, 1000, 0, now_us), 61);
-    assert_int_equal(net_share_pace_retry(&other, 1, 1 << 20, now_us), 0);
-    assert_int_equal(net_share_pace_retry(&first, 1, 0, now_us + 61000), 0);
-    assert_int_equal(net_share_pace_retry(&first, 1000000, 0, now_us), 10000);
+    assert_int_equal(net_share_pace_retry(&first, 1000, 0, 10000, now_us), 30);
+    assert_int_equal(net_share_pace_retry(&second, 1000, 0, 10000, now_us), 61);
+    net_share_close(&second); /* its place becomes free */
+    assert_int_equal(net_share_pace_retry(&first, 1000, 0, 10000, now_us), 61);
+    assert_int_equal(net_share_pace_retry(&other, 1, 1 << 20, 10000, now_us), 0);
+    assert_int_equal(net_share_pace_retry(&first, 1, 0, 10000, now_us + 61000), 0);
+    assert_int_equal(net_share_pace_retry(&first, 1000000, 0, 10000, now_us), 10000);
+    assert_int_equal(net_share_pace_retry(&first, 1000000, 0, UINT32_MAX, now_us), 40000);
     net_share_leave(&first);
     net_share_leave(&second);
     net_share_leave(&other);

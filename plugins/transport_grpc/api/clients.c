@@ -236,7 +236,8 @@ uint32_t gsv_client_pace_retry(struct gsv_rpc *rpc, uint64_t rows, uint64_t byte
     if (lock_if_open(rpc, NULL) != STI_OK) {
         return 0;
     }
-    uint32_t wait_ms = net_share_pace_retry(&rpc->share, rows, bytes, sti_now_us(rpc->gsv->host));
+    uint32_t wait_ms =
+        net_share_pace_retry(&rpc->share, rows, bytes, UINT32_MAX, sti_now_us(rpc->gsv->host));
     pthread_mutex_unlock(&rpc->mu);
     return wait_ms;
 }

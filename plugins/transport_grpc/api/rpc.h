@@ -255,7 +255,7 @@ int gsv_client_wait(struct gsv_rpc *rpc, struct sti_err *err);
  * @param made  the response is built in memory, so it also counts towards the client's memory
  * @return STI_OK, STI_E_THROTTLED */
 int gsv_client_charge(struct gsv_rpc *rpc, uint64_t bytes, bool made, struct sti_err *err);
-/* As net_share_pace_retry. @return 0 if the call is closed */
+/* As net_share_pace_retry, without a limit. @return 0 if the call is closed */
 uint32_t gsv_client_pace_retry(struct gsv_rpc *rpc, uint64_t rows, uint64_t bytes);
 /* Reduce the charge of the current response to `left` bytes. */
 void gsv_client_reduce_charge(struct gsv_rpc *rpc, uint64_t left);

@@ -108,5 +108,6 @@ void kfk_retry(struct kfk_request *request, uint32_t *pause_ms,
                void (*step)(struct kfk_request *request))
 {
     *pause_ms = MIN(MAX(2 * *pause_ms, 1), PAUSE_MAX_MS);
-    kfk_continue(request, *pause_ms, step);
+    uint32_t wait_ms = *pause_ms == PAUSE_MAX_MS ? kfk_pace_retry(request, 0, 0) : 0;
+    kfk_continue(request, MAX(*pause_ms, wait_ms), step);
 }

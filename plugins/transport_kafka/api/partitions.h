@@ -59,7 +59,8 @@ void kfk_leaders_add(struct kfk_request *request, struct kfk_leaders *leaders, i
 int16_t kfk_partition_error(int status, enum kfk_context context, bool by_id);
 
 /* Repeat a call that the broker has refused because too many are in flight. The connection is not
- * read meanwhile. @param pause_ms  0 at first; it doubles with each refusal */
+ * read meanwhile. After the longest pause, the retries of a client queue up.
+ * @param pause_ms  0 at first; it doubles with each refusal */
 void kfk_retry(struct kfk_request *request, uint32_t *pause_ms,
                void (*step)(struct kfk_request *request));
 
