@@ -24,7 +24,7 @@
 
 enum { CLOSED_MAX = 64, PINNED_MAX = 256, FILE_BYTES = 64 << 10, FILES_PART = 4, FEW_PART = 64 };
 
-/* The distance between two retries is about ten times what they cost. */
+/* The distance between two retries is five to ten times what they cost. */
 enum { RETRY_US = 500, RETRY_ROW_US = 30, RETRY_BYTES_PER_US = 4096 };
 
 struct net_client {

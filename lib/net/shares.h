@@ -92,7 +92,7 @@ bool net_share_charge(struct net_share *share, uint64_t bytes, uint64_t unread_b
 
 /* Queue the retry of a request that a limit has refused, behind the client's other retries. A retry
  * needs no input from the client, so no share of a loop limits it. With this queue, all of them
- * together take about a tenth of a core.
+ * together take a tenth to a fifth of a core.
  * @param rows, bytes  the partitions of the refused fetch, and what it has read in vain
  * @param wait_max_ms  limit on the result. If it is reached, the retries take more time
  * @return the milliseconds until the retry may begin */
