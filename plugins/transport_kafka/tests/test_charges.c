@@ -98,6 +98,10 @@ static int fetch(void *self, struct sti_fetch *call, struct sti_err *err)
 {
     (void)self;
     (void)err;
+    for (uint32_t i = 0; i < call->row_count; i++) { /* every partition is empty */
+        *call->rows[i] = (struct sti_fetch_row){
+            .struct_size = sizeof *call->rows[i], .topic = "", .diverging_offset = -1};
+    }
     open_fetch = call;
     return STI_OK;
 }
