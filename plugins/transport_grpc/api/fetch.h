@@ -28,17 +28,17 @@ struct gsv_fetch {
     bool queued;   /* the rows wait in gsv_fetch_post. @locks rpc->mu */
     /* FetchStream only */
     bool streamed;
-    uint32_t rows_left;     /* those in the watch; an error removes a row */
-    bool epochs_wanted;     /* the first message reports epochs that the client did not send */
-    uint32_t wait_ms;       /* longest time without a message */
-    uint32_t min_bytes;     /* of the request */
-    bool idle;              /* the last round waited and found nothing */
-    uint64_t round;         /* counts the calls to the broker. @locks rpc->mu */
-    bool writing;           /* a message is being sent. @locks rpc->mu */
-    struct sti_timer pause; /* delays the next round when a quota is exceeded */
-    bool pausing;           /* `pause` is armed. @locks rpc->mu */
-    uint32_t pause_ms;      /* what is left of the pause after the current message */
-    uint64_t silent_ms;     /* time spent in pauses since the last message */
+    uint32_t rows_left;       /* those in the watch; an error removes a row */
+    bool epochs_wanted;       /* the first message reports epochs that the client did not send */
+    uint32_t wait_ms;         /* longest time without a message */
+    uint32_t min_bytes;       /* of the request */
+    bool idle;                /* the last round waited and found nothing */
+    uint64_t round;           /* counts the calls to the broker. @locks rpc->mu */
+    bool writing;             /* a message is being sent. @locks rpc->mu */
+    struct sti_timer pause;   /* delays the next round when a quota is exceeded */
+    bool pausing;             /* `pause` is armed. @locks rpc->mu */
+    uint32_t pause_ms;        /* what is left of the pause after the current message */
+    uint64_t silent_since_us; /* see silence_ms; 0: no round or pause has begun yet */
 };
 
 /* One row of a message. */

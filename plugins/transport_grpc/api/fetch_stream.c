@@ -49,6 +49,15 @@ static void throttle(struct gsv_fetch *fetch, struct sti_fetch_row *row)
     row->high_watermark = -1;
 }
 
+/* Return the time since the first round or pause after the last message began. */
+static uint64_t silence_ms(struct gsv_fetch *fetch, uint64_t now_us)
+{
+    if (fetch->silent_since_us == 0) {
+        fetch->silent_since_us = now_us;
+    }
+    return (now_us - fetch->silent_since_us) / 1000;
+}
+
 static void on_begin_task(struct sti_task *task)
 {
     begin((struct gsv_fetch *)(void *)task);
@@ -74,7 +83,6 @@ static void on_pause_over(struct sti_task *task)
         gsv_stream_end(fetch->rpc, err.code, &err);
     } else if (fetch->pause_ms > 0) { /* send an empty message, and pause again */
         fetch->call.row_count = 0;
-        fetch->silent_ms = fetch->wait_ms;
         step(fetch);
     } else {
         begin_in_turn(fetch);
@@ -87,7 +95,8 @@ static void begin_later(struct gsv_fetch *fetch)
     struct gsv_rpc *rpc = fetch->rpc;
     const struct sti_host *host = rpc->gsv->host;
     uint32_t part_ms = MIN(fetch->pause_ms, MAX(fetch->wait_ms, (uint32_t)IDLE_MS_MIN));
-    uint64_t due_us = sti_now_us(host) + (uint64_t)part_ms * 1000u;
+    uint64_t now_us = sti_now_us(host), due_us = now_us + (uint64_t)part_ms * 1000u;
+    (void)silence_ms(fetch, now_us);
     fetch->pause_ms -= part_ms;
     pthread_mutex_lock(&rpc->mu);
     fetch->pausing = true;
@@ -238,9 +247,9 @@ static int answer(struct gsv_fetch *fetch, struct gsv_fetch_message *message, bo
         progress = progress || outs[i].result.next_offset != outs[i].row->offset;
     }
     size_t n = collect_updates(fetch, outs, updates, count);
-    uint64_t silent_ms = fetch->silent_ms + fetch->pause_ms;
-    *sent = n > 0 || (!progress && fetch->pause_ms == 0) || silent_ms > fetch->wait_ms;
-    fetch->silent_ms = *sent ? 0 : silent_ms; /* nothing was sent: continue to fetch */
+    *sent = n > 0 || (!progress && fetch->pause_ms == 0) ||
+            silence_ms(fetch, sti_now_us(fetch->rpc->gsv->host)) + fetch->pause_ms > fetch->wait_ms;
+    fetch->silent_since_us = *sent ? 0 : fetch->silent_since_us;
     fetch->idle = n == 0 && !progress && !fetch->epochs_wanted;
     fetch->epochs_wanted = fetch->epochs_wanted && !*sent;
     struct sti_slice *slices =
@@ -355,14 +364,16 @@ static void begin(struct gsv_fetch *fetch)
     uint64_t round = ++fetch->round;
     pthread_mutex_unlock(&rpc->mu);
     fetch->call.state[0] = fetch->call.state[1] = NULL;
-    fetch->call.max_wait_ms = fetch->epochs_wanted ? 0 : fetch->wait_ms;
+    uint32_t wait_ms = fetch->epochs_wanted ? 0 : fetch->wait_ms;
     fetch->call.min_bytes = fetch->min_bytes;
     if (fetch->idle && fetch->wait_ms < IDLE_MS_MIN) {
-        fetch->call.max_wait_ms = IDLE_MS_MIN;
+        wait_ms = IDLE_MS_MIN;
         fetch->call.min_bytes = 1;
     }
     /* The arrival time is that of this round, not of the stream. */
     rpc->request.received_us = sti_now_us(gsv->host);
+    uint64_t silent_ms = silence_ms(fetch, rpc->request.received_us);
+    fetch->call.max_wait_ms = wait_ms - (uint32_t)MIN(silent_ms, wait_ms);
     gsv_rpc_ref(rpc); /* the stream may end within the call */
     int rc = gsv_broker(gsv)->fetch(gsv->broker.self, &fetch->call, &err);
     if (rc != STI_OK) {

@@ -45,6 +45,7 @@ struct fake_broker {
     struct topic *topics[TOPICS_MAX];
     size_t topic_count;
     struct waiter *waiters;
+    uint32_t throttle_ms; /* see fake_broker_throttle */
     struct sti_produce *held[HELD_MAX];
     struct sti_admit *waiting_for_room;
     bool no_room;
@@ -147,6 +148,10 @@ static uint64_t fetch_row(struct fake_broker *fb, struct sti_fetch_row *row)
     } else if (strcmp(row->topic, "throttled") == 0) {
         row->status = STI_E_THROTTLED;
         row->retry_after_ms = 8;
+    } else if (fb->throttle_ms > 0) {
+        row->status = STI_E_THROTTLED;
+        row->retry_after_ms = fb->throttle_ms;
+        fb->throttle_ms = 0;
     }
     if (part == NULL || row->status != STI_OK) {
         return 0;
@@ -678,6 +683,13 @@ static int fake_admit(void *self, struct sti_admit *admit)
     }
     pthread_mutex_unlock(&fb->mu);
     return no_room ? STI_E_THROTTLED : STI_OK;
+}
+
+void fake_broker_throttle(struct fake_broker *fb, uint32_t retry_after_ms)
+{
+    pthread_mutex_lock(&fb->mu);
+    fb->throttle_ms = retry_after_ms;
+    pthread_mutex_unlock(&fb->mu);
 }
 
 void fake_broker_room(struct fake_broker *fb, bool room)

@@ -39,6 +39,8 @@ const struct sti_iface *fake_broker_iface(void);
 struct fake_broker_facts fake_broker_facts(struct fake_broker *fb);
 /* Answer the held produce calls. */
 void fake_broker_release(struct fake_broker *fb);
+/* Refuse the next row that is fetched with STI_E_THROTTLED. */
+void fake_broker_throttle(struct fake_broker *fb, uint32_t retry_after_ms);
 /* Have room for produce calls, or none: those that ask are then told when there is again. */
 void fake_broker_room(struct fake_broker *fb, bool room);
 /* Answer the members of groups that wait: see fake_groups.h. */

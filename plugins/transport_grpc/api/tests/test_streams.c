@@ -221,6 +221,23 @@ static void test_idle_stream_slows_down(void **state)
     AWAIT(f, waiting, 0);
 }
 
+/* Clients take a silence of more than max_wait_ms for a failure of the node. */
+static void test_a_pause_shortens_the_next_wait(void **state)
+{
+    enum { WAIT_MS = 30000, PAUSE_MS = 50 };
+    struct served *f = *state;
+    struct test_stream s;
+    fake_broker_throttle(f->fb, PAUSE_MS);
+    test_stream_open(&s, f->channel, API "FetchStream", LIMIT_MS);
+    grpc_slice request = grpc_slice_from_static_string("\x2a\x08\x0a\x06orders");
+    assert_true(test_stream_send_slices(&s, &request, 1));
+    AWAIT(f, waiting, 1);
+    assert_in_range(fake_broker_facts(f->fb).wait_ms, 1, WAIT_MS - PAUSE_MS);
+    assert_int_equal(grpc_call_cancel(s.call, NULL), GRPC_CALL_OK);
+    expect_end(&s, GRPC_STATUS_CANCELLED, "");
+    AWAIT(f, waiting, 0);
+}
+
 static void test_drain(void **state)
 {
     struct served *f = *state;
@@ -314,6 +331,7 @@ int main(int argc, char **argv)
         cmocka_unit_test_setup_teardown(test_gone, setup, teardown),
         cmocka_unit_test_setup_teardown(test_gone, setup_many, teardown),
         cmocka_unit_test_setup_teardown(test_idle_stream_slows_down, setup, teardown),
+        cmocka_unit_test_setup_teardown(test_a_pause_shortens_the_next_wait, setup, teardown),
         cmocka_unit_test_setup_teardown(test_drain, setup, teardown),
         cmocka_unit_test_setup_teardown(test_many, setup, teardown),
         cmocka_unit_test_setup_teardown(test_many, setup_many, teardown),
