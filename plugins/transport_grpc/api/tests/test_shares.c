@@ -277,6 +277,29 @@ static void test_retries_are_paced(void **state)
     ended(&stream, GRPC_STATUS_CANCELLED);
 }
 
+/* The broker lets each of these streams retry after 8 ms. */
+static void test_retries_beyond_a_quota_are_paced(void **state)
+{
+    enum { CROWD = 200, RETRIES = 1000, RETRIES_PER_S = 2000 };
+    static struct test_stream crowd[CROWD];
+    struct served *f = *state;
+    const struct sti_host *host = test_host_for(f->th, "clock");
+    uint64_t began_us = sti_now_us(host), fetches = 0;
+    for (int i = 0; i < CROWD; i++) {
+        open_fetch(f, &crowd[i], API "FetchStream", "\x2a\x0b\x0a\x09throttled");
+    }
+    for (int i = 0; i < PATIENCE && fetches < CROWD + RETRIES; i++) {
+        (void)usleep(1000);
+        fetches = fake_broker_facts(f->fb).fetches;
+    }
+    assert_in_range(fetches, CROWD + RETRIES,
+                    CROWD + 2 + (sti_now_us(host) - began_us) * RETRIES_PER_S / 1000000);
+    for (int i = 0; i < CROWD; i++) {
+        assert_int_equal(grpc_call_cancel(crowd[i].call, NULL), GRPC_CALL_OK);
+        ended(&crowd[i], GRPC_STATUS_CANCELLED);
+    }
+}
+
 /* Batches without a record for the client take nothing of its share when the stream has passed
  * them.
  */
@@ -347,6 +370,8 @@ int main(int argc, char **argv)
         cmocka_unit_test_setup_teardown(test_waits, setup, teardown),
         cmocka_unit_test_setup_teardown(test_unread, setup, teardown),
         cmocka_unit_test_setup_teardown(test_retries_are_paced, setup_unread, teardown),
+        cmocka_unit_test_setup_teardown(test_retries_beyond_a_quota_are_paced, setup_unread,
+                                        teardown),
         cmocka_unit_test_setup_teardown(test_nothing_to_read, setup, teardown),
         cmocka_unit_test_teardown(test_files, teardown),
         cmocka_unit_test_setup_teardown(test_memory, setup_memory, teardown)};
