@@ -717,7 +717,7 @@ void brk_fetch_read_blocking(struct brk_fetch *f)
 static void read_begin(struct brk_fetch *f)
 {
     struct quota *quota = &f->broker->limits->quota;
-    f->next_row = 0;
+    f->next_row = fetch_cancelled(f) ? f->row_count : 0;
     f->copied = f->storage_copied = f->listed = 0;
     f->may_scan = f->is_full = false;
     for (uint32_t i = 0; i < f->row_count; i++) {
@@ -752,7 +752,9 @@ static void fetch_continue(struct brk_fetch *f)
     f->times.mark_us = now;
     for (uint32_t i = 0; i < f->row_count; i++) {
         brk_row_unlink(f->rows[i]);
-        row_authorize_again(f, f->rows[i]);
+        if (!fetch_cancelled(f)) {
+            row_authorize_again(f, f->rows[i]);
+        }
     }
     if (f->watch != NULL) {
         rows_open(f, f->row_count);

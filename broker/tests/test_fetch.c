@@ -471,12 +471,16 @@ static void test_cancel_parked(void **state)
 {
     struct fixture *fix = with_topic(state, 1);
     struct fetch_call f;
+    fix_produce(fix, "t", 0, 1);
     fetch_init(&f, 60000);
     fetch_add(&f, "t", 0, 0);
+    f.call.min_bytes = 1 << 20;
     fetch_send(fix, &f);
     fix_wait_parked(fix, 1);
+    unsigned reads = fs_get(fix->fs, &fix->fs->reads);
     fix->vt->fetch_cancel(fix->self, &f.call);
     fetch_wait(&f);
+    assert_int_equal(fs_get(fix->fs, &fix->fs->reads), reads);
     assert_int_equal(f.rows[0].status, STI_E_CANCELLED);
     assert_string_equal(f.rows[0].err.msg, "fetch: the client has disconnected");
     fetch_fini(&f);

@@ -304,7 +304,11 @@ static void fetch_done(struct sti_fetch *call)
     if (call->row_count > FREE_ROWS && !kfk_on_loop(request)) {
         kfk_charge_work(request, (uint64_t)call->row_count * ROW_US);
     }
-    if (call->watch != NULL) {
+    bool is_closed = __atomic_load_n(&request->context.cancelled, __ATOMIC_RELAXED) != 0;
+    if (is_closed) {
+        sti_fetch_release(call);
+        kfk_respond_nothing(request);
+    } else if (call->watch != NULL) {
         session_read(request);
     } else {
         respond_within_limits(request);

@@ -23,14 +23,17 @@ enum { CLIENT = 1, OTHER = 2, NOW_US = 1000000, PERCENT = 50, REFUSAL_US = 250, 
 enum { FAILS = 1 << 20 };
 
 static const struct kfk_conf conf = {.max_message_bytes = 1 << 20,
-                                     .requests_per_connection_max = 1};
+                                     .requests_per_connection_max = 1,
+                                     .unread_bytes_per_client_max = 1 << 20};
 static struct kfk_listener listener;
 static struct test_host *th;
 static struct sti_host host;
 static struct net_conn *conn;
 static int pair[2];
 static struct sti_timer *armed;
+static uint64_t armed_us;
 static int steps;
+static int fetch_status; /* what the broker's fetch returns */
 /* The calls that the broker has not completed. */
 static struct sti_produce *open_produce;
 static struct sti_fetch *open_fetch;
@@ -47,8 +50,8 @@ static uint64_t frozen_clock(void *ctx, int clock_id)
 static void timer_arm(void *ctx, struct sti_timer *timer, uint64_t due_us)
 {
     (void)ctx;
-    (void)due_us;
     armed = timer;
+    armed_us = due_us;
 }
 
 static int authenticate(void *self, const struct sti_credentials *credentials, char *principal,
@@ -103,7 +106,13 @@ static int fetch(void *self, struct sti_fetch *call, struct sti_err *err)
             .struct_size = sizeof *call->rows[i], .topic = "", .diverging_offset = -1};
     }
     open_fetch = call;
-    return STI_OK;
+    return fetch_status;
+}
+
+static void fetch_cancel(void *self, struct sti_fetch *call)
+{
+    (void)self;
+    assert_ptr_equal(call, open_fetch);
 }
 
 static int transaction(void *self, struct sti_transaction_call *call, struct sti_err *err)
@@ -164,6 +173,7 @@ static int setup(void **state)
                                              .group_call = group_call,
                                              .produce = produce,
                                              .fetch = fetch,
+                                             .fetch_cancel = fetch_cancel,
                                              .transaction = transaction};
     static uint8_t read_area[KFK_READ_BYTES];
     const struct net_conf net_conf = {.loops = 1, .loop_share_percent = PERCENT};
@@ -178,7 +188,9 @@ static int setup(void **state)
                                      .read_areas = read_area,
                                      .work = sti_work_new()};
     net_listener_memory_init(&listener.memory, listener.memory_options, &host, 0, 0);
+    net_shares_init(&listener.shares);
     kfk_metrics_init(&listener);
+    fetch_status = STI_OK;
     assert_int_equal(net_new(&host, &net_conf, &kfk_protocol, &listener, &listener.net, NULL),
                      STI_OK);
     net_current_loop = listener.net->loops;
@@ -198,6 +210,7 @@ static int teardown(void **state)
     net_loop_pass(listener.net->loops);
     net_current_loop = NULL;
     net_free(listener.net);
+    net_shares_fini(&listener.shares);
     ledger_fini(&listener.memory);
     sti_work_free(listener.work);
     (void)close(pair[1]);
@@ -383,13 +396,12 @@ static void test_the_loop_encodes_the_errors_of_a_produce_request(void **state)
     assert_that_the_loop_encodes(open_produce->user);
 }
 
-/* Let another thread complete a Fetch v4 of `rows` partitions. @return the time that was charged */
-static uint64_t charge_of_waiting_fetch(uint32_t rows)
+/* Let a Fetch v4 of `rows` partitions reach the broker. */
+static void send_fetch(uint32_t rows)
 {
     /* The body begins with five limits and options, and one topic without a name. */
     enum { ROWS_POS = HEADER + 23, ROW_LEN = 16, ROWS_MAX = 1000 };
-    static uint8_t frame[ROWS_POS + 4 + ROWS_MAX * ROW_LEN], response[64 << 10];
-    struct net_fair_slot *slot = &conn->loop->fair.slots[CLIENT];
+    static uint8_t frame[ROWS_POS + 4 + ROWS_MAX * ROW_LEN];
     uint32_t len = ROWS_POS + 4 + rows * ROW_LEN;
     store_be32(frame, len - KFK_SIZE_BYTES);
     store_be16(frame + KFK_SIZE_BYTES, (uint16_t)kfk_schema_fetch.key);
@@ -400,20 +412,37 @@ static uint64_t charge_of_waiting_fetch(uint32_t rows)
     for (uint32_t i = 0; i < rows; i++) {
         store_be32(frame + ROWS_POS + 4 + (size_t)i * ROW_LEN, i);
     }
-    slot->paid_us = NOW_US;
+    conn->loop->fair.slots[CLIENT].paid_us = NOW_US;
     open_fetch = NULL;
     assert_int_equal(write(pair[1], frame, len), len);
     for (int i = 0; i < 10 && open_fetch == NULL; i++) {
         net_loop_pass(conn->loop);
     }
     assert_non_null(open_fetch);
+}
+
+static void complete_fetch_on_another_thread(void)
+{
     net_current_loop = NULL;
     open_fetch->done(open_fetch);
-    net_current_loop = conn->loop;
-    do {
+    net_current_loop = listener.net->loops;
+}
+
+static void await_response(void)
+{
+    static uint8_t response[64 << 10];
+    while (read(pair[1], response, sizeof response) < 0) {
         net_loop_pass(conn->loop);
-    } while (read(pair[1], response, sizeof response) < 0);
-    return (slot->paid_us - NOW_US) * PERCENT / 100;
+    }
+}
+
+/* Let another thread complete such a Fetch. @return the time that was charged */
+static uint64_t charge_of_waiting_fetch(uint32_t rows)
+{
+    send_fetch(rows);
+    complete_fetch_on_another_thread();
+    await_response();
+    return (conn->loop->fair.slots[CLIENT].paid_us - NOW_US) * PERCENT / 100;
 }
 
 static void test_a_fetch_that_ends_on_another_thread_is_charged(void **state)
@@ -423,9 +452,60 @@ static void test_a_fetch_that_ends_on_another_thread_is_charged(void **state)
     assert_int_equal(charge_of_waiting_fetch(1000), 2000);
 }
 
+static void test_a_fetch_of_a_closed_connection_is_not_encoded(void **state)
+{
+    (void)state;
+    send_fetch(1000);
+    net_conn_close(conn);
+    net_loop_pass(listener.net->loops);
+    complete_fetch_on_another_thread();
+    assert_int_equal(((const struct kfk_request *)open_fetch->user)->out_bytes, 0);
+    net_loop_pass(listener.net->loops);
+}
+
+/* The clock stands still, so the retries of one request queue up like those of many. */
+static void test_refused_fetches_retry_in_a_queue(void **state)
+{
+    enum { UNPACED = 6, PACED = 400, DISTANCE_US = 500 };
+    (void)state;
+    fetch_status = STI_E_THROTTLED;
+    send_fetch(1);
+    for (int i = 1; i < UNPACED + PACED; i++) {
+        fire_timer();
+    }
+    assert_int_equal(armed_us, NOW_US + PACED * DISTANCE_US);
+    fetch_status = STI_OK;
+    fire_timer();
+    open_fetch->done(open_fetch);
+    await_response();
+}
+
+static void test_fetches_beyond_the_unread_share_wait_in_a_queue(void **state)
+{
+    struct net_share unread = {.client = NULL}, *displaced;
+    (void)state;
+    assert_int_equal(net_share_enter(&listener.shares, &unread, CLIENT, 0, NULL, &displaced),
+                     STI_OK);
+    assert_true(net_share_charge(&unread, 1 << 20, 0));
+    assert_int_equal(net_share_pace_retry(&unread, 10000, 0, UINT32_MAX, NOW_US), 300);
+    send_fetch(1);
+    open_fetch->rows[0]->bytes = 100;
+    complete_fetch_on_another_thread();
+    net_loop_pass(conn->loop);
+    assert_int_equal(armed_us, NOW_US + 301000);
+    fire_timer();
+    await_response();
+    net_share_leave(&unread);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
+        cmocka_unit_test_setup_teardown(test_a_fetch_of_a_closed_connection_is_not_encoded, setup,
+                                        teardown),
+        cmocka_unit_test_setup_teardown(test_refused_fetches_retry_in_a_queue, setup, teardown),
+        cmocka_unit_test_setup_teardown(test_fetches_beyond_the_unread_share_wait_in_a_queue, setup,
+                                        teardown),
         cmocka_unit_test_setup_teardown(test_coordinators_encode_no_items_of_a_request, setup,
                                         teardown),
         cmocka_unit_test_setup_teardown(test_the_loop_encodes_the_errors_of_a_produce_request,
