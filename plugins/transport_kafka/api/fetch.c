@@ -341,7 +341,7 @@ static void submit(struct kfk_request *request)
     }
     request->cancel = NULL;
     if (rc == STI_E_THROTTLED) {
-        kfk_retry(request, &fetch->pause_ms, submit);
+        kfk_retry(request, &fetch->pause_ms, 0, submit);
         return;
     }
     if (fetch->call.watch != NULL) { /* only a full response can have the error in every row */

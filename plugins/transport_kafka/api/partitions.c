@@ -6,7 +6,7 @@
 
 #include "lib/base/siphash.h"
 
-enum { PAUSE_MAX_MS = 64 };
+enum { PAUSE_MAX_MS = 64, ROWS_PER_MS = 64 };
 
 const char *kfk_row_topic(struct kfk_request *request, const char *name)
 {
@@ -104,10 +104,10 @@ int16_t kfk_partition_error(int status, enum kfk_context context, bool by_id)
     return kfk_error(status, context);
 }
 
-void kfk_retry(struct kfk_request *request, uint32_t *pause_ms,
+void kfk_retry(struct kfk_request *request, uint32_t *pause_ms, uint32_t rows,
                void (*step)(struct kfk_request *request))
 {
-    *pause_ms = MIN(MAX(2 * *pause_ms, 1), PAUSE_MAX_MS);
-    uint32_t wait_ms = *pause_ms == PAUSE_MAX_MS ? kfk_pace_retry(request, 0, 0) : 0;
+    *pause_ms = MIN(MAX(2 * *pause_ms, 1 + rows / ROWS_PER_MS), PAUSE_MAX_MS);
+    uint32_t wait_ms = *pause_ms == PAUSE_MAX_MS ? kfk_pace_retry(request, rows, 0) : 0;
     kfk_continue(request, MAX(*pause_ms, wait_ms), step);
 }

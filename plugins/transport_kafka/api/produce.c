@@ -242,7 +242,7 @@ static void submit(struct kfk_request *request)
     }
     int rc = kfk_broker(request)->produce(kfk_broker_self(request), &produce->call, &err);
     if (rc == STI_E_THROTTLED) {
-        kfk_retry(request, &produce->pause_ms, submit);
+        kfk_retry(request, &produce->pause_ms, produce->call.row_count, submit);
     } else if (rc != STI_OK) {
         produce->refused = true;
         for (uint32_t i = 0; i < produce->call.row_count; i++) {

@@ -33,7 +33,7 @@ static int pair[2];
 static struct sti_timer *armed;
 static uint64_t armed_us;
 static int steps;
-static int fetch_status; /* what the broker's fetch returns */
+static int fetch_status, produce_status; /* what the broker returns */
 /* The calls that the broker has not completed. */
 static struct sti_produce *open_produce;
 static struct sti_fetch *open_fetch;
@@ -89,6 +89,9 @@ static int produce(void *self, struct sti_produce *call, struct sti_err *err)
 {
     (void)self;
     (void)err;
+    if (produce_status != STI_OK) {
+        return produce_status;
+    }
     if (call->row_count == 1) {
         open_produce = call;
     } else {
@@ -190,7 +193,7 @@ static int setup(void **state)
     net_listener_memory_init(&listener.memory, listener.memory_options, &host, 0, 0);
     net_shares_init(&listener.shares);
     kfk_metrics_init(&listener);
-    fetch_status = STI_OK;
+    fetch_status = produce_status = STI_OK;
     assert_int_equal(net_new(&host, &net_conf, &kfk_protocol, &listener, &listener.net, NULL),
                      STI_OK);
     net_current_loop = listener.net->loops;
@@ -265,13 +268,20 @@ static void test_a_listing_is_charged(void **state)
     assert_int_equal(charge_of(&kfk_schema_list_groups, 0, 0, 0), 500);
 }
 
-/* Handle a Produce v3 with `rows` batches. @return the time for which it was charged */
-static uint64_t charge_of_batches(uint32_t rows)
+static void await_response(void)
+{
+    static uint8_t response[64 << 10];
+    while (read(pair[1], response, sizeof response) < 0) {
+        net_loop_pass(conn->loop);
+    }
+}
+
+/* Send a Produce v3 with `rows` batches. */
+static void send_batches(uint32_t rows)
 {
     /* The body begins with no transactional id, acks=1, a timeout, and one topic without a name. */
     enum { ROWS_POS = HEADER + 14, BATCH_LEN = 61, ROW_LEN = 8 + BATCH_LEN, ROWS_MAX = 1025 };
-    static uint8_t frame[ROWS_POS + 4 + ROWS_MAX * ROW_LEN], response[64 << 10];
-    struct net_fair_slot *slot = &conn->loop->fair.slots[CLIENT];
+    static uint8_t frame[ROWS_POS + 4 + ROWS_MAX * ROW_LEN];
     uint32_t len = ROWS_POS + 4 + rows * ROW_LEN;
     store_be32(frame, len - KFK_SIZE_BYTES);
     store_be16(frame + KFK_SIZE_BYTES + 2, 3);
@@ -284,12 +294,16 @@ static uint64_t charge_of_batches(uint32_t rows)
         batch[16] = 2;            /* the magic byte */
         batch[BATCH_LEN - 1] = 1; /* the number of records */
     }
-    slot->paid_us = NOW_US;
+    conn->loop->fair.slots[CLIENT].paid_us = NOW_US;
     assert_int_equal(write(pair[1], frame, len), len);
-    do {
-        net_loop_pass(conn->loop);
-    } while (read(pair[1], response, sizeof response) < 0);
-    return (slot->paid_us - NOW_US) * PERCENT / 100;
+}
+
+/* Handle such a request. @return the time for which it was charged */
+static uint64_t charge_of_batches(uint32_t rows)
+{
+    send_batches(rows);
+    await_response();
+    return (conn->loop->fair.slots[CLIENT].paid_us - NOW_US) * PERCENT / 100;
 }
 
 static void test_a_wide_produce_is_charged(void **state)
@@ -428,14 +442,6 @@ static void complete_fetch_on_another_thread(void)
     net_current_loop = listener.net->loops;
 }
 
-static void await_response(void)
-{
-    static uint8_t response[64 << 10];
-    while (read(pair[1], response, sizeof response) < 0) {
-        net_loop_pass(conn->loop);
-    }
-}
-
 /* Let another thread complete such a Fetch. @return the time that was charged */
 static uint64_t charge_of_waiting_fetch(uint32_t rows)
 {
@@ -480,6 +486,27 @@ static void test_refused_fetches_retry_in_a_queue(void **state)
     await_response();
 }
 
+/* The broker reads every row of a Produce request before it refuses it. */
+static void test_a_wide_produce_retries_less_often(void **state)
+{
+    enum { ROWS = 1000, DISTANCE_US = 500 + ROWS * 30 };
+    (void)state;
+    produce_status = STI_E_THROTTLED;
+    armed = NULL;
+    send_batches(ROWS);
+    for (int i = 0; i < 10 && armed == NULL; i++) {
+        net_loop_pass(conn->loop);
+    }
+    assert_int_equal(armed_us, NOW_US + 16000);
+    for (int i = 0; i < 1 + 10; i++) {
+        fire_timer();
+    }
+    assert_int_equal(armed_us, NOW_US + 10 * DISTANCE_US);
+    produce_status = STI_OK;
+    fire_timer();
+    await_response();
+}
+
 static void test_fetches_beyond_the_unread_share_wait_in_a_queue(void **state)
 {
     struct net_share unread = {.client = NULL}, *displaced;
@@ -503,6 +530,7 @@ int main(void)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test_setup_teardown(test_a_fetch_of_a_closed_connection_is_not_encoded, setup,
                                         teardown),
+        cmocka_unit_test_setup_teardown(test_a_wide_produce_retries_less_often, setup, teardown),
         cmocka_unit_test_setup_teardown(test_refused_fetches_retry_in_a_queue, setup, teardown),
         cmocka_unit_test_setup_teardown(test_fetches_beyond_the_unread_share_wait_in_a_queue, setup,
                                         teardown),
