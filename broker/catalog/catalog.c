@@ -379,6 +379,22 @@ uint32_t cat_level(void)
     return CAT_LEVEL;
 }
 
+int cat_level_require(const struct cat_image *image, uint32_t level, const char *features,
+                      struct sti_err *err)
+{
+    if (cat_level_finalized(image, level)) {
+        return STI_OK;
+    }
+    if (cat_level_is_pending(image, level)) {
+        return sti_err_set(err, STI_E_UNAVAILABLE,
+                           "a new cluster has %s once all its nodes have joined", features);
+    }
+    return sti_err_set(err, STI_E_UNSUPPORTED,
+                       "%s need feature level %u: upgrade all nodes, then run "
+                       "`streamit cluster finalize-upgrade`",
+                       features, level);
+}
+
 /* Fail if this release does not support the cluster's finalized feature level. */
 static int level_check(uint32_t level, struct sti_err *err)
 {

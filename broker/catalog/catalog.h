@@ -38,6 +38,18 @@ static inline bool cat_level_finalized(const struct cat_image *image, uint32_t l
     return image->level >= level;
 }
 
+/* True if the cluster is new, and will finalize `level` by itself once all its nodes have joined. */
+static inline bool cat_level_is_pending(const struct cat_image *image, uint32_t level)
+{
+    return !cat_level_finalized(image, level) && image->lowest_level >= level;
+}
+
+/* Check that a request may use a feature of `level`.
+ * @param features  their name in the plural, for the message
+ * @return STI_OK; STI_E_UNAVAILABLE while the level is pending; STI_E_UNSUPPORTED */
+int cat_level_require(const struct cat_image *image, uint32_t level, const char *features,
+                      struct sti_err *err);
+
 /* True if the cluster has a key for producer IDs. It never changes afterwards. */
 static inline bool cat_has_producer_key(const struct cat_image *image)
 {

@@ -301,20 +301,13 @@ static int join_validate(struct broker *broker, struct sti_group_classic *call, 
                            STI_CLASSIC_PROTOCOLS_MAX, GRP_NAME_MAX);
     }
     const struct cat_image *image = cat_get(broker->catalog);
-    bool allowed = cat_level_finalized(image, CAT_LEVEL_CLASSIC_GROUPS);
+    int rc = cat_level_require(image, CAT_LEVEL_CLASSIC_GROUPS, "classic groups", err);
     cat_unref(image);
-    if (!allowed) { /* the client sees only an error code */
-        sti_log(broker->host, STI_LOG_WARN, "group_needs_upgrade",
-                "a Kafka consumer cannot join its group at this feature level: run `streamit "
-                "cluster finalize-upgrade`",
+    if (rc != STI_OK) { /* the client sees only an error code */
+        sti_log(broker->host, STI_LOG_WARN, "group_needs_upgrade", err->msg,
                 STI_F_STR("group", call->group));
     }
-    return allowed
-               ? STI_OK
-               : sti_err_set(
-                     err, STI_E_UNSUPPORTED,
-                     "classic groups need feature level %d: finalize the upgrade of the cluster",
-                     CAT_LEVEL_CLASSIC_GROUPS);
+    return rc;
 }
 
 static int validate(struct broker *broker, struct sti_group_classic *call, struct sti_err *err)

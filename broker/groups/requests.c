@@ -226,19 +226,16 @@ static int topics_check(struct broker *broker, const struct sti_group_poll *call
 static int heartbeat_check(struct broker *broker, const struct sti_group_poll *call,
                            struct sti_err *err)
 {
-    int rc = STI_OK;
     if (call->member_epoch < STI_MEMBER_PAUSES ||
         (call->member_epoch == STI_MEMBER_PAUSES && !is_set(call->instance_id))) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                            "member epoch %d is not valid; -2 needs an instance id",
                            call->member_epoch);
     }
-    if (!grp_may_split(broker)) {
-        return sti_err_set(err, STI_E_UNSUPPORTED,
-                           "the group protocol \"consumer\" needs feature level %d: run streamit "
-                           "cluster finalize-upgrade",
-                           CAT_LEVEL_SPLIT_GROUPS);
-    }
+    const struct cat_image *image = cat_get(broker->catalog);
+    int rc = cat_level_require(image, CAT_LEVEL_SPLIT_GROUPS,
+                               "groups with the protocol \"consumer\"", err);
+    cat_unref(image);
     for (uint32_t i = 0; rc == STI_OK && i < call->topic_count; i++) {
         rc = brk_authorize_action(broker, call->request, STI_OP_DESCRIBE, STI_RESOURCE_TOPIC,
                                   call->topics[i], NULL, err);

@@ -31,16 +31,45 @@ static bool is_finalized(struct fixture *fix)
     return finalized;
 }
 
+static void on_quota_stored(struct sti_access *call)
+{
+    flag_raise(call->user);
+}
+
+static int store_quota(struct fixture *fix)
+{
+    const struct sti_request request = {.struct_size = sizeof request, .client_id = ""};
+    const struct sti_quota quota = {
+        .struct_size = sizeof quota, .name = "User:eve", .fetch_bytes_per_s = 1};
+    const struct sti_access_command command = {.struct_size = sizeof command,
+                                               .operation = STI_ACCESS_SET_QUOTA,
+                                               .user = "",
+                                               .quota = &quota};
+    struct flag done = {0};
+    struct sti_access call = {.struct_size = sizeof call,
+                              .request = &request,
+                              .command = &command,
+                              .done = on_quota_stored,
+                              .user = &done};
+    assert_int_equal(fix->vt->access(fix->self, &call, NULL), STI_OK);
+    flag_wait(&done, 1);
+    return call.status;
+}
+
+/* Until then, its features get an error that clients retry. */
 static void test_a_new_cluster_finalizes_its_level(void **state)
 {
     struct fixture *fix = first_of(2);
     (void)state;
     assert_false(is_finalized(fix)); /* the other node may be older */
+    assert_int_equal(fix_create(fix, "t", 1, "segment.jitter.ms", "1"), STI_E_UNAVAILABLE);
+    assert_int_equal(store_quota(fix), STI_E_UNAVAILABLE);
     cl_join(fix, SECOND);
     for (int i = 0; !is_finalized(fix); i++) {
         assert_true(i < FIX_PATIENCE_S * 1000);
         nanosleep(&moment, NULL);
     }
+    assert_int_equal(store_quota(fix), STI_OK);
     fix_free(fix);
 }
 

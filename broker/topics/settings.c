@@ -237,11 +237,9 @@ static int cluster_check(const struct broker *broker, const struct cat_image *im
                            "all nodes",
                            given, (unsigned long long)limit);
     }
-    if (topic_config_is_kafka_only(row->key, row->value) &&
-        !cat_level_finalized(image, CAT_LEVEL_KAFKA_SETTINGS)) {
-        return sti_err_set(err, STI_E_UNSUPPORTED,
-                           "%s=%.40s needs feature level %d: finalize the upgrade first", row->key,
-                           given, CAT_LEVEL_KAFKA_SETTINGS);
+    if (topic_config_is_kafka_only(row->key, row->value)) {
+        int rc = cat_level_require(image, CAT_LEVEL_KAFKA_SETTINGS, "such settings", err);
+        return rc == STI_OK ? rc : sti_err_wrap(err, rc, "%s=%.40s", row->key, given);
     }
     return STI_OK;
 }

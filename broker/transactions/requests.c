@@ -309,16 +309,9 @@ static int check_call(struct broker *broker, const struct cat_image *image,
         return sti_err_set(&call->err, STI_E_NOT_FOUND, "transactional id %.120s does not exist",
                            id);
     }
-    bool enabled = cat_level_finalized(image, CAT_LEVEL_TRANSACTIONS);
-    if (!enabled && image->lowest_level >= CAT_LEVEL_TRANSACTIONS) {
-        return sti_err_set(&call->err, STI_E_UNAVAILABLE,
-                           "a new cluster has transactions once all its nodes have joined");
-    }
-    if (!enabled) {
-        return sti_err_set(&call->err, STI_E_UNSUPPORTED,
-                           "transactions need feature level %d: upgrade all nodes, then run "
-                           "`streamit cluster finalize-upgrade`",
-                           CAT_LEVEL_TRANSACTIONS);
+    rc = cat_level_require(image, CAT_LEVEL_TRANSACTIONS, "transactions", &call->err);
+    if (rc != STI_OK) {
+        return rc;
     }
     if (operation == STI_TRANSACTION_INIT && call->timeout_ms == 0) {
         call->timeout_ms = (uint32_t)MIN(TIMEOUT_DEFAULT_MS, max_ms);
