@@ -231,8 +231,9 @@ const struct sti_option *const brk_options[] = {
         CONF, "pause_heavy_owners", partitions.pause_heavy_owners, "true",
         "With authentication, a client with a heavy write load waits for about half of every "
         "97 ms while that speeds up the writes of a much lighter client, or while they are slow "
-        "on an overloaded node. Turn this off if "
-        "the users trust each other and the total rate matters most."),
+        "on an overloaded node. A client's transactional batches also wait while coordinators "
+        "refuse over 1,000 of them a second. Turn this off if the users trust each other and the "
+        "total rate matters most."),
     OPTION_STRING(CONF, "peer", cluster.peer, NULL, 1, TOPIC_CONFIG_STORAGE_MAX,
                   "Peer instance for calls to other nodes; needed only if several are configured.",
                   .iface = STI_PEER_ID),

@@ -354,6 +354,7 @@ int brk_producers_describe(struct brk_partition *part, struct sti_transaction_ca
  * its state, so UNWRITTEN_MAX limits the waiting snapshots of an owner. */
 struct snapshot_job {
     struct turn turn;
+    struct sti_task resume; /* after a pause of the owner */
     struct brk_partition *part;
     struct sti_storage_partition *store;
     const char *file;
@@ -373,10 +374,21 @@ static void write_snapshot(const struct snapshot_job *s)
     free(s->data);
 }
 
+static void snapshot_resume(struct sti_task *task)
+{
+    struct snapshot_job *s = STI_CONTAINER_OF(task, struct snapshot_job, resume);
+    const struct sti_host *host = s->part->broker->host;
+    host->post(host->ctx, &s->turn.task);
+}
+
 static void snapshot_run(struct sti_task *task)
 {
     struct snapshot_job *s = STI_CONTAINER_OF(task, struct snapshot_job, turn.task);
     struct brk_partition *part = s->part;
+    s->resume.run = snapshot_resume;
+    if (brk_pause_wait(part, &s->resume)) {
+        return;
+    }
     write_snapshot(s);
     if (part->load != NULL) {
         atomic_fetch_sub(&part->load->snapshot_bytes, s->len);

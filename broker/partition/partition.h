@@ -192,6 +192,7 @@ struct brk_load {
     _Atomic uint32_t appending;                 /* those with a batch to append, unless paused */
     _Atomic uint32_t markers;                   /* the sum of `markers` of its partitions */
     _Atomic uint64_t snapshot_bytes;            /* that wait to be written: idempotence.c */
+    _Atomic uint64_t refusals_paid_us;          /* when its refused joins are paid: joins.c */
     _Atomic uint32_t appends[BRK_PERIOD_TICKS]; /* in each tick of this period */
     _Atomic uint64_t open_bytes, later_bytes;   /* in the open part of this period, and after it */
     _Atomic uint64_t early_bytes;               /* while the ticker does not run */
@@ -930,6 +931,9 @@ int brk_aborted_find(struct brk_partition *part, struct sti_storage_partition *s
 int brk_transaction_outcome(struct brk_partition *part, struct sti_storage_partition *store,
                             int64_t producer_id, int64_t offset, int64_t *since,
                             enum sti_outcome *outcome);
+/* Check that the client of a transactional batch has paid for its refused joins.
+ * @return STI_OK, or STI_E_THROTTLED with retry_after_ms in its row. @thread any */
+int brk_transaction_admit(const struct brk_batch *batch, struct sti_err *err);
 /* Check that the header of a batch fits batch->transaction and its acks.
  * @return STI_OK, STI_E_INVALID_ARGUMENT */
 int brk_transaction_check(const struct brk_batch *batch, struct sti_err *err);

@@ -238,6 +238,9 @@ static int batch_submit(struct brk_produce *p, struct brk_batch *batch, bool que
         batch->row->retry_after_ms = pause_us / 1000u + 1;
         return OWNER_PAUSED;
     }
+    if (rc == STI_OK && batch->transaction != NULL) {
+        rc = brk_transaction_admit(batch, err);
+    }
     if (rc == STI_OK) {
         rc = batch_check(p, batch, queued, err);
     }
@@ -423,7 +426,6 @@ static struct brk_produce *produce_new(struct broker *broker, struct sti_produce
                                         .started_us = now_us,
                                         .slices = p->slices + first};
         first += call->rows[i]->slice_count + 1u;
-        p->bytes += sti_slices_len(call->rows[i]->slices, call->rows[i]->slice_count);
     }
     return p;
 }
@@ -442,29 +444,26 @@ static void produce_throttle(struct broker *broker, struct sti_produce *call, co
     call->done(call);
 }
 
-/* Check the produce budget and the quota. Returns false if the request was throttled and freed. */
-static bool produce_admit(struct broker *broker, struct brk_produce *p, struct sti_err *err)
+/* Take the request's part of the produce budget and of its quota. A transport repeats a refused
+ * request, so this comes before all other work on its rows.
+ * @param bytes  out: the length of its batches */
+static int produce_admit(struct broker *broker, const struct sti_produce *call, uint64_t now_us,
+                         struct brk_claim *claim, uint64_t *bytes, uint32_t *retry_after_ms,
+                         struct sti_err *err)
 {
-    const struct sti_request *request = p->call->request;
+    struct brk_limits *limits = broker->limits;
     struct quota_refusal refusal;
-    int rc = brk_budget_enter(broker, &broker->limits->produce_budget, request,
-                              sti_produce_cost(p->call), &p->claim, err);
-    uint32_t retry_after_ms = BRK_RETRY_AFTER_MS;
-    if (rc == STI_OK && quota_active(&broker->limits->quota, QUOTA_PRODUCE_BYTES) &&
-        !quota_take(&broker->limits->quota, request, QUOTA_PRODUCE_BYTES, p->bytes, p->started_us,
-                    &refusal)) {
-        brk_admission_leave(broker, &p->claim);
-        rc = brk_quota_refused(broker, request, &refusal, err);
-        retry_after_ms = refusal.retry_after_ms;
+    uint64_t cost = sti_produce_cost(call);
+    int rc = brk_budget_enter(broker, &limits->produce_budget, call->request, cost, claim, err);
+    *bytes = cost - (uint64_t)call->row_count * STI_PRODUCE_ROW_COST;
+    *retry_after_ms = BRK_RETRY_AFTER_MS;
+    if (rc == STI_OK && quota_active(&limits->quota, QUOTA_PRODUCE_BYTES) &&
+        !quota_take(&limits->quota, call->request, QUOTA_PRODUCE_BYTES, *bytes, now_us, &refusal)) {
+        brk_admission_leave(broker, claim);
+        rc = brk_quota_refused(broker, call->request, &refusal, err);
+        *retry_after_ms = refusal.retry_after_ms;
     }
-    if (rc != STI_OK) {
-        struct sti_produce *call = p->call;
-        free(p);
-        if (!sti_request_delays(request)) {
-            produce_throttle(broker, call, err->msg, retry_after_ms);
-        }
-    }
-    return rc == STI_OK;
+    return rc;
 }
 
 static int produce_check(const struct sti_produce *call, struct sti_err *err)
@@ -484,6 +483,8 @@ int brk_produce(void *self, struct sti_produce *call, struct sti_err *err)
     const struct sti_host *host = broker->host;
     uint64_t now = sti_now_us(host);
     uint32_t retry_after_ms = 0;
+    uint64_t bytes = 0;
+    struct brk_claim claim;
     struct sti_err own;
     if (err == NULL) {
         err = &own;
@@ -495,6 +496,10 @@ int brk_produce(void *self, struct sti_produce *call, struct sti_err *err)
     if (rc == STI_OK && transaction_of(call) != NULL) {
         rc = brk_authorize_action(broker, call->request, STI_OP_WRITE,
                                   STI_RESOURCE_TRANSACTIONAL_ID, call->transaction->id, NULL, err);
+    }
+    if (rc == STI_OK) {
+        sti_metric_add(broker->metrics.produce_requests, 1);
+        rc = produce_admit(broker, call, now, &claim, &bytes, &retry_after_ms, err);
     }
     if (rc == STI_E_THROTTLED && sti_request_delays(call->request)) {
         return rc;
@@ -512,15 +517,13 @@ int brk_produce(void *self, struct sti_produce *call, struct sti_err *err)
         }
         return rc;
     }
-    sti_metric_add(broker->metrics.produce_requests, 1);
     struct brk_produce *p = produce_new(broker, call, now);
     if (p == NULL) {
+        brk_admission_leave(broker, &claim);
         return sti_err_set(err, STI_E_NO_MEMORY, "produce: out of memory");
     }
-    bool delays = sti_request_delays(call->request);
-    if (!produce_admit(broker, p, err)) {
-        return delays ? STI_E_THROTTLED : STI_OK;
-    }
+    p->claim = claim;
+    p->bytes = bytes;
     if (call->timeout_ms == 0) {
         call->timeout_ms = (uint32_t)broker->requests->conf->produce_timeout_ms;
     }

@@ -447,13 +447,12 @@ static void keep_turn(struct sti_task *task)
     (void)task;
 }
 
-static void snapshots_take_turns(void **state)
+/* Create a partition whose snapshot waits for a turn, because `others` have all of its owner. */
+static struct brk_partition *queue_snapshot(struct fixture *fix, struct turn others[TURNS_MAX])
 {
-    struct fixture *fix = *state;
     struct turns *turns = &((struct broker *)fix->self)->partitions->saving;
     assert_int_equal(fix_create(fix, "wide", 1, NULL, NULL), STI_OK);
     struct brk_partition *part = part_of(fix, "wide", 0);
-    struct turn others[TURNS_MAX];
     for (uint32_t i = 0; i < turns->per_owner_max; i++) {
         others[i] = (struct turn){.task.run = keep_turn, .owner = part->parent->owner};
         turns_enter(turns, &others[i]);
@@ -462,14 +461,42 @@ static void snapshots_take_turns(void **state)
     part->producers.behind = UINT32_MAX;
     (void)fix_produce(fix, "wide", 0, 1);
     virtual_host_run(vh, STEP_US);
-    assert_true(atomic_load(&part->producers.saving));
-    assert_true(atomic_load(&part->load->snapshot_bytes) > 0);
+    return part;
+}
+
+static void leave_snapshot_turns(struct brk_partition *part)
+{
+    struct turns *turns = &part->broker->partitions->saving;
     for (uint32_t i = 0; i < turns->per_owner_max; i++) {
         turns_leave(turns, part->parent->owner);
     }
     virtual_host_run(vh, STEP_US);
+}
+
+static void snapshots_take_turns(void **state)
+{
+    struct turn others[TURNS_MAX];
+    struct brk_partition *part = queue_snapshot(*state, others);
+    assert_true(atomic_load(&part->producers.saving));
+    assert_true(atomic_load(&part->load->snapshot_bytes) > 0);
+    leave_snapshot_turns(part);
     assert_false(atomic_load(&part->producers.saving));
     assert_int_equal(atomic_load(&part->load->snapshot_bytes), 0);
+}
+
+static void a_snapshot_waits(void **state)
+{
+    struct turn others[TURNS_MAX];
+    struct brk_partition *part = queue_snapshot(*state, others);
+    atomic_store(&part->load->paused, true);
+    while (brk_pause_left_us(part) < 10 * STEP_US) {
+        virtual_host_run(vh, STEP_US);
+    }
+    leave_snapshot_turns(part);
+    assert_true(atomic_load(&part->producers.saving));
+    brk_pauses_stop(part->broker);
+    virtual_host_run(vh, STEP_US);
+    assert_false(atomic_load(&part->producers.saving));
 }
 
 static void a_snapshot_is_postponed_while_its_owner_has_many(void **state)
@@ -554,6 +581,31 @@ static void a_call_at_a_transaction_coordinator_waits(void **state)
     assert_int_equal(call_once(fix, &eve, STI_TRANSACTION_ADD, 0), STI_OK);
     assert_int_equal(brk_pause_left_us(part), 0);
     assert_int_equal(atomic_load(&load->busy), 0);
+}
+
+static void a_client_pays_for_refused_joins(void **state)
+{
+    enum { CREDIT = 1000 };
+    struct fixture *fix = *state;
+    struct producer eve = start(fix, "a", 0), shop = start(fix, "b", 0), forged = eve;
+    struct produce_call call;
+    eve.request.principal = forged.request.principal = "User:eve";
+    shop.request.principal = "User:shop";
+    int refused = 0, rc;
+    do {
+        forged.t.producer_id += 1000;
+        rc = send_one(fix, &forged, 0);
+    } while (rc == STI_E_UNKNOWN_PRODUCER && refused++ < 2 * CREDIT);
+    assert_int_equal(refused, CREDIT + 1);
+    send_begin(fix, &forged, 0, &call);
+    assert_int_equal(call.rows[0].status, STI_E_THROTTLED);
+    assert_true(call.rows[0].retry_after_ms > 0);
+    assert_string_equal(call.rows[0].err.msg, "t-0: transaction coordinators have refused too many "
+                                              "batches of User:eve (broker.pause_heavy_owners)");
+    produce_fini(&call);
+    SEND(&shop, 0);
+    virtual_host_run(vh, STEP_US);
+    SEND(&eve, 0);
 }
 
 static void a_client_that_only_commits_causes_a_pause(void **state)
@@ -835,10 +887,12 @@ int main(void)
         TEST_PAUSES(deleting_records_is_a_load),
         TEST_PAUSES(background_syncs_are_a_load),
         TEST_PAUSES(snapshots_take_turns),
+        TEST_PAUSES(a_snapshot_waits),
         TEST_PAUSES(a_snapshot_is_postponed_while_its_owner_has_many),
         TEST_PAUSES(the_deletion_of_records_waits),
         TEST_PAUSES(the_sync_of_a_transaction_waits),
         TEST_PAUSES(a_call_at_a_transaction_coordinator_waits),
+        TEST_PAUSES(a_client_pays_for_refused_joins),
         TEST_PAUSES(a_client_that_only_commits_causes_a_pause),
         TEST_PAUSES(only_a_backlog_at_a_coordinator_waits),
         TEST_PAUSES(large_batches_are_a_load),
