@@ -386,8 +386,10 @@ int cat_level_require(const struct cat_image *image, uint32_t level, const char 
         return STI_OK;
     }
     if (cat_level_is_pending(image, level)) {
-        return sti_err_set(err, STI_E_UNAVAILABLE,
-                           "a new cluster has %s once all its nodes have joined", features);
+        return sti_err_set(
+            err, STI_E_UNAVAILABLE,
+            "%s are not available until all nodes of the new cluster have joined; try again",
+            features);
     }
     return sti_err_set(err, STI_E_UNSUPPORTED,
                        "%s need feature level %u: upgrade all nodes, then run "

@@ -303,8 +303,10 @@ static int join_validate(struct broker *broker, struct sti_group_classic *call, 
     const struct cat_image *image = cat_get(broker->catalog);
     int rc = cat_level_require(image, CAT_LEVEL_CLASSIC_GROUPS, "classic groups", err);
     cat_unref(image);
-    if (rc != STI_OK) { /* the client sees only an error code */
-        sti_log(broker->host, STI_LOG_WARN, "group_needs_upgrade", err->msg,
+    if (rc == STI_E_UNSUPPORTED) { /* the client sees only an error code */
+        sti_log(broker->host, STI_LOG_WARN, "group_needs_upgrade",
+                "a Kafka consumer cannot join its group at this feature level: run `streamit "
+                "cluster finalize-upgrade`",
                 STI_F_STR("group", call->group));
     }
     return rc;

@@ -12,7 +12,7 @@
  *
  * A question costs far more than its batch, and a client can cause one with each batch: it only has
  * to invent producer IDs. So a client pays for each refusal with time, and its transactional batches
- * wait while it is in debt.
+ * wait while it owes more than CREDIT_US.
  *
  * Threads. Joins belong to the active append, or to a task that holds the log.
  */
@@ -33,9 +33,8 @@ enum {
 };
 
 enum {
-    REFUSAL_US = 1000,   /* the price of a refused question */
-    CREDIT_US = 1000000, /* a fenced producer with 1,000 partitions does not wait */
-    REFUSAL_DEBT_MAX_US = 10000000
+    REFUSAL_US = 1000,  /* the price of a refused question */
+    CREDIT_US = 1000000 /* a fenced producer with 1,000 partitions does not wait */
 };
 
 #define NUMBER_LOCAL UINT64_MAX /* names a transaction that this leader ends itself */
@@ -338,12 +337,12 @@ static void answer_run(struct sti_task *task)
     question_free(q);
 }
 
-/* Charge the client of a batch if the coordinator has refused it. Correct clients repeat a batch
- * after the other errors, so those are free. */
+/* Charge the client of a batch if the coordinator has refused it, also for its quota. A failover or
+ * a transaction that is still ending is not the client's fault, so those errors are free. */
 static void charge_refusal(const struct brk_question *q)
 {
-    if (q->kind != BRK_ASK_JOIN || q->status == STI_OK || q->status == STI_E_UNAVAILABLE ||
-        q->status == STI_E_CONCURRENT_TRANSACTIONS) {
+    if (q->kind != BRK_ASK_JOIN || !q->admitted || q->status == STI_OK ||
+        q->status == STI_E_UNAVAILABLE || q->status == STI_E_CONCURRENT_TRANSACTIONS) {
         return;
     }
     struct broker *broker = q->part->broker;
@@ -354,7 +353,7 @@ static void charge_refusal(const struct brk_question *q)
     }
     uint64_t now = sti_now_us(broker->host), paid = atomic_load(&load->refusals_paid_us), next;
     do {
-        next = MIN(MAX(paid, now) + REFUSAL_US, now + CREDIT_US + REFUSAL_DEBT_MAX_US);
+        next = MAX(paid, now) + REFUSAL_US;
     } while (!atomic_compare_exchange_weak(&load->refusals_paid_us, &paid, next));
 }
 
@@ -506,10 +505,12 @@ int brk_transaction_admit(const struct brk_batch *batch, struct sti_err *err)
     }
     char owner[LEDGER_OWNER_SIZE];
     ledger_owner_of(batch->request, owner);
-    batch->row->retry_after_ms = RETRY_US / 1000;
+    if (batch->row != NULL) {
+        batch->row->retry_after_ms = RETRY_US / 1000;
+    }
     return sti_err_set(err, STI_E_THROTTLED,
-                       "%.60s-%d: transaction coordinators have refused too many batches of %.60s "
-                       "(broker.pause_heavy_owners)",
+                       "%.60s-%d: transaction coordinators have refused too many batches of %.60s; "
+                       "try again later (broker.pause_heavy_owners)",
                        batch->part->topic, batch->part->index, owner);
 }
 

@@ -192,7 +192,7 @@ struct brk_load {
     _Atomic uint32_t appending;                 /* those with a batch to append, unless paused */
     _Atomic uint32_t markers;                   /* the sum of `markers` of its partitions */
     _Atomic uint64_t snapshot_bytes;            /* that wait to be written: idempotence.c */
-    _Atomic uint64_t refusals_paid_us;          /* when its refused joins are paid: joins.c */
+    _Atomic uint64_t refusals_paid_us;          /* end of its delay for refusals: joins.c */
     _Atomic uint32_t appends[BRK_PERIOD_TICKS]; /* in each tick of this period */
     _Atomic uint64_t open_bytes, later_bytes;   /* in the open part of this period, and after it */
     _Atomic uint64_t early_bytes;               /* while the ticker does not run */
@@ -364,6 +364,7 @@ struct brk_question {
     /* JOIN: the client of the batch, as in struct sti_request. It pays for the question. */
     char principal[LEDGER_OWNER_SIZE], client_id[QUOTA_NAME_MAX + 1], peer[LEDGER_OWNER_SIZE];
     struct ledger_account *account; /* for the callback `ask` */
+    bool admitted;                  /* result: the client had room for it */
     /* The answer. With STI_OK, `number` is 0 if the transaction is unknown. Otherwise it has an
      * outcome, or is open for left_ms more. */
     int status, outcome;
@@ -932,7 +933,7 @@ int brk_transaction_outcome(struct brk_partition *part, struct sti_storage_parti
                             int64_t producer_id, int64_t offset, int64_t *since,
                             enum sti_outcome *outcome);
 /* Check that the client of a transactional batch has paid for its refused joins.
- * @return STI_OK, or STI_E_THROTTLED with retry_after_ms in its row. @thread any */
+ * @return STI_OK, or STI_E_THROTTLED with retry_after_ms in its row, if any. @thread any */
 int brk_transaction_admit(const struct brk_batch *batch, struct sti_err *err);
 /* Check that the header of a batch fits batch->transaction and its acks.
  * @return STI_OK, STI_E_INVALID_ARGUMENT */

@@ -18,8 +18,9 @@
  * and internal topics never wait.
  *
  * A partition is also busy while its files are created or removed, and that work waits too. So do
- * the calls of the owner at transaction coordinators, and the deletion of old records. Each move of a
- * log start replaces and syncs files, so it counts as TRIM_LOAD partitions.
+ * the calls of the owner at transaction coordinators, the snapshots of producers, and the deletion
+ * of old records. Each move of a log start replaces and syncs files, so it counts as TRIM_LOAD
+ * partitions.
  *
  * Large batches that are in progress would take much of a pause. So would the tasks of thousands of
  * partitions, which must each run once to begin their wait. So the pause of their owner begins

@@ -600,8 +600,9 @@ static void a_client_pays_for_refused_joins(void **state)
     send_begin(fix, &forged, 0, &call);
     assert_int_equal(call.rows[0].status, STI_E_THROTTLED);
     assert_true(call.rows[0].retry_after_ms > 0);
-    assert_string_equal(call.rows[0].err.msg, "t-0: transaction coordinators have refused too many "
-                                              "batches of User:eve (broker.pause_heavy_owners)");
+    assert_string_equal(call.rows[0].err.msg,
+                        "t-0: transaction coordinators have refused too many "
+                        "batches of User:eve; try again later (broker.pause_heavy_owners)");
     produce_fini(&call);
     SEND(&shop, 0);
     virtual_host_run(vh, STEP_US);

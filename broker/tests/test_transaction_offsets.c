@@ -133,6 +133,22 @@ static void a_refused_commit_changes_nothing(void **state)
     assert_int_equal(atomic_load(&((struct broker *)fix->self)->groups->state.used), 0);
 }
 
+static void a_client_pays_for_refused_commits(void **state)
+{
+    struct fixture *fix = *state;
+    struct broker *broker = fix->self;
+    struct producer p = start(fix, "a", 0), forged = p;
+    broker->partitions->pauses.enabled = true; /* the fixture has no auth plugin */
+    struct brk_load *load = brk_load_of(broker, ledger_owner_key(&p.request));
+    forged.t.producer_id += 1000;
+    assert_int_equal(stage(fix, &forged, NULL, 0, 1), STI_E_UNKNOWN_PRODUCER);
+    assert_true(atomic_load(&load->refusals_paid_us) > 0);
+    atomic_fetch_add(&load->refusals_paid_us, 2000000); /* 2,000 more */
+    assert_int_equal(stage(fix, &p, NULL, 0, 1), STI_E_THROTTLED);
+    virtual_host_run(vh, 1000000);
+    STAGE(&p, NULL, 0, 1);
+}
+
 static void a_pending_partition_goes_to_no_grpc_member(void **state)
 {
     struct fixture *fix = *state;
@@ -522,6 +538,7 @@ int main(void)
         TEST(the_later_record_wins),
         TEST(a_commit_overtakes_no_earlier_one),
         TEST(a_refused_commit_changes_nothing),
+        TEST(a_client_pays_for_refused_commits),
         TEST(a_pending_partition_goes_to_no_grpc_member),
         TEST(a_kafka_member_gets_a_pending_partition),
         TEST(reset_deletion_and_expiry_wait),
