@@ -292,7 +292,8 @@ static void partition_left(struct brk_topic *topic, const struct brk_partition *
     const struct cat_topic *cat = cat_find_id(broker->catalog->image, topic->id);
     int32_t i = part->index;
     brk_topic_metrics_leave(topic, part);
-    if (broker->topics->booted && cat != NULL && has_local_replica(broker, &cat->partitions[i])) {
+    if (broker->topics->booted && cat != NULL && i < cat->partition_count &&
+        has_local_replica(broker, &cat->partitions[i])) {
         partition_enter(topic, cat, i);
     }
 }
