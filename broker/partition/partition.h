@@ -722,6 +722,8 @@ bool brk_owners_compete(const struct broker *broker);
 void brk_load_inflated(struct brk_partition *part, uint64_t bytes);
 /* Return how long the owner of the partition must start no work, or 0. Any thread may call this. */
 uint32_t brk_pause_left_us(const struct brk_partition *part);
+/* Return how long it is until that owner's pause in this period; 0 if none is to come. */
+uint32_t brk_pause_ahead_us(const struct brk_partition *part);
 /* End the current pause, and begin no more. */
 void brk_pauses_stop(struct broker *broker);
 

@@ -311,6 +311,16 @@ uint32_t brk_pause_left_us(const struct brk_partition *part)
     return brk_load_pause_left_us(part->broker, part->load);
 }
 
+uint32_t brk_pause_ahead_us(const struct brk_partition *part)
+{
+    const struct brk_load *load = part->load;
+    if (load == NULL || !atomic_load(&load->paused)) {
+        return 0;
+    }
+    uint32_t at_us = (uint32_t)(real_us(part->broker) % BRK_PERIOD_US);
+    return OPEN_US - MIN(at_us + atomic_load(&load->lead_us), OPEN_US);
+}
+
 /* True if appends must wait for the followers. @locks part->mu held */
 static bool is_ahead(const struct brk_partition *part)
 {

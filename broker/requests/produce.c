@@ -63,6 +63,11 @@ static void produce_row_finished(struct brk_produce *p)
     sti_histogram_record(broker->metrics.produce_us, now - p->started_us);
     brk_timings_produced(p, now);
     struct sti_produce *call = p->call;
+    const struct brk_partition *first = p->rows[0].batch.part;
+    uint32_t ahead_us = first == NULL ? 0 : brk_pause_ahead_us(first);
+    if (ahead_us > 0 && call->struct_size > offsetof(struct sti_produce, pause_at_us)) {
+        call->pause_at_us = now + ahead_us;
+    }
     /* Release the budget first, because the broker may be freed after its last response. */
     brk_admission_leave(broker, &p->claim);
     call->done(call);

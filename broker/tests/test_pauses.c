@@ -259,6 +259,31 @@ static void wait_for_the_end(struct broker *broker)
     virtual_host_run(vh, PAUSE_US);
 }
 
+static void a_produce_announces_the_next_pause(void **state)
+{
+    struct fixture *fix = *state;
+    struct produce_call call;
+    assert_int_equal(fix_create(fix, "wide", 1, NULL, NULL), STI_OK);
+    struct brk_partition *part = part_of(fix, "wide", 0);
+    for (int paused = 0; paused < 2; paused++) {
+        atomic_store(&part->load->paused, paused);
+        while (paused && brk_pause_ahead_us(part) < 10 * STEP_US) {
+            virtual_host_run(vh, STEP_US);
+        }
+        produce_init(&call, STI_ACKS_LEADER);
+        produce_add(&call, "wide", 0, 1, 10, 1000);
+        produce_send(fix, &call);
+        produce_wait(&call);
+        assert_int_equal(call.call.pause_at_us != 0, paused);
+        produce_fini(&call);
+    }
+    virtual_host_run(vh, call.call.pause_at_us - sti_now_us(&fix->host) - 1);
+    assert_int_equal(brk_pause_left_us(part), 0);
+    virtual_host_run(vh, 1);
+    assert_true(brk_pause_left_us(part) > 0);
+    assert_int_equal(brk_pause_ahead_us(part), 0);
+}
+
 static void an_append_waits_for_the_end_of_the_pause(void **state)
 {
     check_append_waits(*state, wait_for_the_end);
@@ -878,6 +903,7 @@ int main(void)
         TEST_PAUSES(bursts_are_no_gain),
         TEST(a_node_without_authentication_does_not_pause),
         TEST_PAUSES(lone_and_equal_owners_are_not_paused),
+        TEST_PAUSES(a_produce_announces_the_next_pause),
         TEST_PAUSES(an_append_waits_for_the_end_of_the_pause),
         TEST_PAUSES(a_stop_ends_the_pause),
         TEST_PAUSES(a_paused_append_waits_for_a_reopen),

@@ -55,6 +55,11 @@ void h2_call_charge(struct h2_call *call, uint64_t work_us)
     net_conn_charge(&call->conn->base, work_us);
 }
 
+void h2_call_exempt(struct h2_call *call, uint64_t until_us)
+{
+    net_conn_exempt(&call->conn->base, until_us);
+}
+
 void h2_call_charge_refusal(struct h2_call *call)
 {
     net_conn_charge_refusals(&call->conn->base, 1);

@@ -78,12 +78,21 @@ void net_fair_charge_refusals(struct net_fairness *fair, uint64_t client, uint64
     net_fair_charge(fair, client, now_us, now_us + MIN(count * REFUSAL_US, room_us));
 }
 
-/* The end of the last turn of another client that owes less than until `paid_us`; 0 if none. */
+void net_fair_exempt(struct net_fairness *fair, uint64_t client, uint64_t until_us)
+{
+    struct net_fair_slot *slot = slot_of(fair, client);
+    slot->exempt_us = MAX(slot->exempt_us, until_us);
+}
+
+/* The end of the last turn of another client that owes less than until `paid_us`; 0 if none. The
+ * turn of a guest counts only for other guests. */
 static uint64_t lighter_turn_us(const struct net_fairness *fair, uint64_t client, uint64_t paid_us)
 {
     for (int i = 0; i < NET_FAIR_RECENT; i++) {
-        if (fair->recent[i].client != client && fair->recent[i].paid_us < paid_us) {
-            return fair->recent[i].ended_us;
+        const struct net_fair_turn *turn = &fair->recent[i];
+        if (turn->client != client && turn->paid_us < paid_us &&
+            (net_fair_is_guest(client) || !net_fair_is_guest(turn->client))) {
+            return turn->ended_us;
         }
     }
     return 0;
@@ -105,7 +114,7 @@ uint64_t net_fair_ready_us(struct net_fairness *fair, uint64_t client, uint64_t 
         return turn_grant(slot, now_us);
     }
     uint64_t quiet_us = lighter_turn_us(fair, client, slot->paid_us) + slot->turn_us;
-    if (slot->turn_us >= SHORT_US && quiet_us > now_us) {
+    if (slot->turn_us >= SHORT_US && quiet_us > now_us && slot->exempt_us <= now_us) {
         return MIN(quiet_us, slot->paid_us);
     }
     if (now_us - pass_us >= SHORT_US) {

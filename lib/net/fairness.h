@@ -5,6 +5,8 @@
  * next read. A client that has used more than its share of the time is in debt:
  *   - After a client with less debt had a turn, it waits as long as its own turns take. A client
  *     that sends its next request after each response thus keeps the loop until the debt is paid.
+ *     The loop does not idle for a guest, unless the client is one too. Nor does it idle while the
+ *     client is exempt, because the broker is about to pause it: the two delays would multiply.
  *   - Otherwise it goes on, but only at the start of a pass, so that others wait for one turn.
  * Work that needs no read is done in steps. In one round of the loop, a client's steps end after
  * NET_FAIR_ROUND_US. Its first step always runs, and the loop never idles for this limit.
@@ -59,6 +61,7 @@ struct net_fairness {
     struct net_fair_slot {
         uint64_t client;          /* 0: none */
         uint64_t paid_us;         /* the client is in debt until then */
+        uint64_t exempt_us;       /* it is exempt until then */
         uint64_t spent_us;        /* the length of its current turn */
         uint64_t turn_us;         /* the length of its longest recent turn */
         uint64_t round, steps_us; /* the round of its last step, and its steps in that round */
@@ -83,6 +86,9 @@ void net_fair_charge(struct net_fairness *fair, uint64_t client, uint64_t began_
  * 50 ms: a client whose calls all fail at once, as when its token expires, is not held for long. */
 void net_fair_charge_refusals(struct net_fairness *fair, uint64_t client, uint64_t count,
                               uint64_t now_us);
+
+/* Make a client exempt until `until_us`. Its turns still count. */
+void net_fair_exempt(struct net_fairness *fair, uint64_t client, uint64_t until_us);
 
 /* @param pass_us  the start of this pass of the loop
  * @return `now_us` if the client may read, which begins a turn; otherwise when to ask again */

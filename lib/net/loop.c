@@ -314,6 +314,11 @@ void net_conn_charge_refusals(struct net_conn *conn, uint64_t count)
     (void)atomic_fetch_add(&conn->refusals, count);
 }
 
+void net_conn_exempt(struct net_conn *conn, uint64_t until_us)
+{
+    atomic_store_explicit(&conn->exempt_us, until_us, memory_order_relaxed);
+}
+
 bool net_conn_may_step(struct net_conn *conn)
 {
     return conn->loop->fair.percent == 0 || net_fair_step(&conn->loop->fair, conn->client, 0);
@@ -330,6 +335,10 @@ static bool must_wait(struct net_conn *conn, uint64_t now_us)
     struct net_loop *loop = conn->loop;
     if (conn->client > NET_FAIR_HEAVY && guest_of(conn, now_us) == NET_FAIR_HEAVY) {
         set_guest(conn, NET_FAIR_HEAVY); /* its address has become heavy meanwhile */
+    }
+    uint64_t exempt_us = atomic_load_explicit(&conn->exempt_us, memory_order_relaxed);
+    if (exempt_us > now_us && !net_fair_is_guest(conn->client)) {
+        net_fair_exempt(&loop->fair, conn->client, exempt_us);
     }
     uint64_t ready_us = net_fair_ready_us(&loop->fair, conn->client, loop->now_us, now_us);
     if (ready_us > now_us) {

@@ -92,6 +92,7 @@ struct net_conn {
     uint64_t guest_us;              /* the time that it has used as a guest */
     _Atomic uint64_t work_us;       /* from net_conn_charge on other threads */
     _Atomic uint64_t refusals;      /* from net_conn_charge_refusals */
+    _Atomic uint64_t exempt_us;     /* from net_conn_exempt */
     struct net_address *address;    /* where the connection is counted, or NULL */
     struct net_dial *dial;          /* NULL unless a dialed connection is being established */
     bool open;                      /* the callback `open` has been called */
@@ -252,6 +253,10 @@ void net_conn_charge(struct net_conn *conn, uint64_t work_us);
 /* Charge that client for refused requests, after the connection's next turn. A client that repeats
  * such requests at once then gets little time while others work. @thread any */
 void net_conn_charge_refusals(struct net_conn *conn, uint64_t count);
+
+/* Let that client exceed its share until `until_us` (monotonic), from the connection's next turn
+ * on. Use this if something else will then make the client wait for the others. @thread any */
+void net_conn_exempt(struct net_conn *conn, uint64_t until_us);
 
 /* False if the client has used up its share of the loop, and others need it. The loop checks this
  * before a read. A posted task that begins more work asks itself, and else calls net_hold. */

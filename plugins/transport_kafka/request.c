@@ -641,6 +641,11 @@ void kfk_charge_work(struct kfk_request *request, uint64_t work_us)
     net_conn_charge(&request->conn->base, work_us);
 }
 
+void kfk_exempt(struct kfk_request *request, uint64_t until_us)
+{
+    net_conn_exempt(&request->conn->base, until_us);
+}
+
 void kfk_charge_listing(struct kfk_request *request, uint64_t count)
 {
     kfk_charge_work(request, LISTING_US + count);

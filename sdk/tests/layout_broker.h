@@ -20,7 +20,7 @@ LAYOUT_VALUE(STI_CONFIG_NODE, 1);
 LAYOUT_VALUE(STI_CONFIG_TOPIC, 2);
 LAYOUT_VALUE(STI_CONFIG_CLUSTER, 3);
 LAYOUT_VALUE(STI_BROKER_MAJOR, 0);
-LAYOUT_VALUE(STI_BROKER_MINOR, 16);
+LAYOUT_VALUE(STI_BROKER_MINOR, 17);
 LAYOUT_VALUE(STI_TOPIC_NAME_MAX, 249);
 LAYOUT_VALUE(STI_FETCH_SLICES_MAX, 16);
 LAYOUT_VALUE(STI_FETCH_MEMORY, 1);
@@ -68,7 +68,7 @@ LAYOUT_FIELD(sti_init_producer, done, 288, 8);
 LAYOUT_FIELD(sti_init_producer, user, 296, 8);
 LAYOUT_FIELD(sti_init_producer, state, 304, 16);
 
-LAYOUT_SIZE(sti_produce, 64);
+LAYOUT_SIZE(sti_produce, 72);
 LAYOUT_FIELD(sti_produce, struct_size, 0, 4);
 LAYOUT_FIELD(sti_produce, acks, 4, 4);
 LAYOUT_FIELD(sti_produce, timeout_ms, 8, 4);
@@ -80,6 +80,7 @@ LAYOUT_FIELD(sti_produce, replicas_synced_min, 36, 4);
 LAYOUT_FIELD(sti_produce, done, 40, 8);
 LAYOUT_FIELD(sti_produce, user, 48, 8);
 LAYOUT_FIELD(sti_produce, transaction, 56, 8);
+LAYOUT_FIELD(sti_produce, pause_at_us, 64, 8);
 
 LAYOUT_SIZE(sti_fetch_row, 1072);
 LAYOUT_FIELD(sti_fetch_row, struct_size, 0, 4);

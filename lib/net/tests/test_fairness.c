@@ -117,6 +117,31 @@ static void test_no_client_pays_the_debt_of_another(void **state)
     assert_int_equal(net_fair_ready_us(&fair, POLITE, START_US, now), now);
 }
 
+/* Give the flood a turn, and then another client. @return true if the flood must now wait */
+static bool waits_for(struct net_fairness *fair, uint64_t other, uint64_t now)
+{
+    net_fair_charge(fair, FLOOD, now - FLOOD_US, now);
+    net_fair_charge(fair, other, now, now);
+    return net_fair_ready_us(fair, FLOOD, now, now) > now;
+}
+
+static void test_a_user_does_not_wait_for_a_guest(void **state)
+{
+    struct net_fairness fair = {.percent = 40};
+    (void)state;
+    assert_false(waits_for(&fair, NET_FAIR_LIGHT, START_US));
+    assert_true(waits_for(&fair, POLITE, START_US + FLOOD_US));
+}
+
+static void test_an_exempt_client_waits_later(void **state)
+{
+    struct net_fairness fair = {.percent = 40};
+    (void)state;
+    net_fair_exempt(&fair, FLOOD, START_US + FLOOD_US);
+    assert_false(waits_for(&fair, POLITE, START_US));
+    assert_true(waits_for(&fair, POLITE, START_US + FLOOD_US));
+}
+
 static void test_guests_have_one_share_together(void **state)
 {
     struct net_fairness fair = {.percent = 40};
@@ -213,6 +238,8 @@ int main(void)
         cmocka_unit_test(test_a_flood_of_small_requests_leaves_half),
         cmocka_unit_test(test_nodes_never_wait_and_a_few_handshakes_do_not),
         cmocka_unit_test(test_a_rare_client_costs_little),
+        cmocka_unit_test(test_a_user_does_not_wait_for_a_guest),
+        cmocka_unit_test(test_an_exempt_client_waits_later),
         cmocka_unit_test(test_steps_of_a_client_end_until_the_next_round),
         cmocka_unit_test(test_no_client_pays_the_debt_of_another),
         cmocka_unit_test(test_guests_have_one_share_together),

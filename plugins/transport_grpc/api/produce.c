@@ -106,6 +106,9 @@ static void on_answer_turn(struct sti_task *task)
 static void on_done(struct sti_produce *call)
 {
     struct gsv_produce *produce = STI_CONTAINER_OF(call, struct gsv_produce, call);
+    if (call->pause_at_us != 0 && produce->rpc->gsv->wire->exempt != NULL) {
+        produce->rpc->gsv->wire->exempt(produce->rpc, call->pause_at_us);
+    }
     uint32_t errors = 0;
     for (uint32_t i = 0; i < call->row_count && errors <= INLINE_ERRORS_MAX; i++) {
         errors += call->rows[i]->status != STI_OK;

@@ -65,6 +65,11 @@ static void wire_refused(struct gsv_rpc *rpc)
     h2_call_charge_refusal(h2_of(rpc));
 }
 
+static void wire_exempt(struct gsv_rpc *rpc, uint64_t until_us)
+{
+    h2_call_exempt(h2_of(rpc), until_us);
+}
+
 static void wire_open(struct gsv_rpc *rpc)
 {
     h2_call_open(h2_of(rpc));
@@ -122,6 +127,7 @@ static const struct gsv_wire wire = {.read = wire_read,
                                      .limit = wire_limit,
                                      .work = wire_work,
                                      .refused = wire_refused,
+                                     .exempt = wire_exempt,
                                      .send = wire_send,
                                      .send_now = wire_send_now,
                                      .finish = wire_finish,

@@ -108,6 +108,9 @@ static void produce_done(struct sti_produce *call)
     struct produce *produce = request->state;
     struct kfk_leaders leaders;
     leaders.count = 0;
+    if (call->pause_at_us != 0) {
+        kfk_exempt(request, call->pause_at_us);
+    }
     if (call->row_count > WIDE_ROWS) {
         kfk_charge_work(request, (uint64_t)call->row_count * ROW_US);
     }

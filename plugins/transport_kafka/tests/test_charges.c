@@ -34,6 +34,7 @@ static struct sti_timer *armed;
 static uint64_t armed_us;
 static int steps;
 static int fetch_status, produce_status; /* what the broker returns */
+static uint64_t pause_at_us;
 /* The calls that the broker has not completed. */
 static struct sti_produce *open_produce;
 static struct sti_fetch *open_fetch;
@@ -92,6 +93,7 @@ static int produce(void *self, struct sti_produce *call, struct sti_err *err)
     if (produce_status != STI_OK) {
         return produce_status;
     }
+    call->pause_at_us = pause_at_us;
     if (call->row_count == 1) {
         open_produce = call;
     } else {
@@ -194,6 +196,7 @@ static int setup(void **state)
     net_shares_init(&listener.shares);
     kfk_metrics_init(&listener);
     fetch_status = produce_status = STI_OK;
+    pause_at_us = 0;
     assert_int_equal(net_new(&host, &net_conf, &kfk_protocol, &listener, &listener.net, NULL),
                      STI_OK);
     net_current_loop = listener.net->loops;
@@ -507,6 +510,17 @@ static void test_a_wide_produce_retries_less_often(void **state)
     await_response();
 }
 
+static void test_a_client_is_exempt_until_its_pause(void **state)
+{
+    (void)state;
+    pause_at_us = NOW_US + 1000;
+    (void)charge_of_batches(2);
+    assert_int_equal(atomic_load(&conn->exempt_us), pause_at_us);
+    conn->loop->fair.shared_until_us = UINT64_MAX;
+    (void)net_conn_has_turn(conn);
+    assert_int_equal(conn->loop->fair.slots[CLIENT].exempt_us, pause_at_us);
+}
+
 static void test_fetches_beyond_the_unread_share_wait_in_a_queue(void **state)
 {
     struct net_share unread = {.client = NULL}, *displaced;
@@ -530,6 +544,7 @@ int main(void)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test_setup_teardown(test_a_fetch_of_a_closed_connection_is_not_encoded, setup,
                                         teardown),
+        cmocka_unit_test_setup_teardown(test_a_client_is_exempt_until_its_pause, setup, teardown),
         cmocka_unit_test_setup_teardown(test_a_wide_produce_retries_less_often, setup, teardown),
         cmocka_unit_test_setup_teardown(test_refused_fetches_retry_in_a_queue, setup, teardown),
         cmocka_unit_test_setup_teardown(test_fetches_beyond_the_unread_share_wait_in_a_queue, setup,

@@ -68,7 +68,7 @@ extern "C" {
 
 #define STI_BROKER_ID    "streamit.broker"
 #define STI_BROKER_MAJOR 0
-#define STI_BROKER_MINOR 16
+#define STI_BROKER_MINOR 17
 
 #define STI_TOPIC_NAME_MAX 249u
 
@@ -145,6 +145,10 @@ struct sti_produce {
      * client needs WRITE of the id; a refusal of that fails the call itself. More row statuses:
      * NO_TRANSACTION (old protocol: the partition was not added), CONCURRENT_TRANSACTIONS. */
     const struct sti_transaction *transaction;
+    /* Result, since 0.17; the caller sets it to 0. The time (STI_CLOCK_MONOTONIC, in microseconds)
+     * at which writes to the first row's topic will pause for other clients, if that is within
+     * 50 ms. A transport should not slow this client down for them before that time too. */
+    uint64_t pause_at_us;
 };
 
 /* Bytes that each row counts in addition to its records, until its call is complete. */
