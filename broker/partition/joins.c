@@ -337,8 +337,9 @@ static void answer_run(struct sti_task *task)
     question_free(q);
 }
 
-/* Charge the client of a batch if the coordinator has refused it, also for its quota. A failover or
- * a transaction that is still ending is not the client's fault, so those errors are free. */
+/* Charge the client of a batch if the coordinator has refused it, even if the reason was its quota.
+ * These errors are not the client's fault, and are free: a failover, a transaction that is still
+ * ending, and a question for which this node had no room. */
 static void charge_refusal(const struct brk_question *q)
 {
     if (q->kind != BRK_ASK_JOIN || !q->admitted || q->status == STI_OK ||

@@ -192,7 +192,7 @@ struct brk_load {
     _Atomic uint32_t appending;                 /* those with a batch to append, unless paused */
     _Atomic uint32_t markers;                   /* the sum of `markers` of its partitions */
     _Atomic uint64_t snapshot_bytes;            /* that wait to be written: idempotence.c */
-    _Atomic uint64_t refusals_paid_us;          /* end of its delay for refusals: joins.c */
+    _Atomic uint64_t refusals_paid_us;          /* end of its debt for refusals: joins.c */
     _Atomic uint32_t appends[BRK_PERIOD_TICKS]; /* in each tick of this period */
     _Atomic uint64_t open_bytes, later_bytes;   /* in the open part of this period, and after it */
     _Atomic uint64_t early_bytes;               /* while the ticker does not run */
@@ -722,7 +722,7 @@ bool brk_owners_compete(const struct broker *broker);
 void brk_load_inflated(struct brk_partition *part, uint64_t bytes);
 /* Return how long the owner of the partition must start no work, or 0. Any thread may call this. */
 uint32_t brk_pause_left_us(const struct brk_partition *part);
-/* Return how long it is until that owner's pause in this period; 0 if none is to come. */
+/* Return the time until that owner's pause in this period; 0 if it has none, or it has begun. */
 uint32_t brk_pause_ahead_us(const struct brk_partition *part);
 /* End the current pause, and begin no more. */
 void brk_pauses_stop(struct broker *broker);

@@ -257,7 +257,7 @@ static int current_check(struct broker *broker, struct sti_access *call,
                                                     &call->err);
     if (rc == STI_E_UNSUPPORTED && cat_level_is_pending(image, CAT_LEVEL_KAFKA_ACCESS)) {
         rc = cat_level_require(image, CAT_LEVEL_KAFKA_ACCESS,
-                               "stored quotas, and Kafka's credentials and rules", &call->err);
+                               "stored quotas and Kafka's credentials and rules", &call->err);
     }
     cat_unref(image);
     return rc;

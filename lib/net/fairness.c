@@ -114,13 +114,16 @@ uint64_t net_fair_ready_us(struct net_fairness *fair, uint64_t client, uint64_t 
         return turn_grant(slot, now_us);
     }
     uint64_t quiet_us = lighter_turn_us(fair, client, slot->paid_us) + slot->turn_us;
-    if (slot->turn_us >= SHORT_US && quiet_us > now_us && slot->exempt_us <= now_us) {
+    bool contended = slot->turn_us >= SHORT_US && quiet_us > now_us;
+    if (contended && (slot->exempt_us <= now_us || slot->paid_us > now_us + OVERDRAWN_US)) {
         return MIN(quiet_us, slot->paid_us);
     }
     if (now_us - pass_us >= SHORT_US) {
         return now_us + 1;
     }
-    slot->paid_us = MIN(slot->paid_us, now_us + DEBT_KEPT_US);
+    if (!contended) {
+        slot->paid_us = MIN(slot->paid_us, now_us + DEBT_KEPT_US);
+    }
     return turn_grant(slot, now_us);
 }
 

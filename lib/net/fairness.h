@@ -5,8 +5,8 @@
  * next read. A client that has used more than its share of the time is in debt:
  *   - After a client with less debt had a turn, it waits as long as its own turns take. A client
  *     that sends its next request after each response thus keeps the loop until the debt is paid.
- *     The loop does not idle for a guest, unless the client is one too. Nor does it idle while the
- *     client is exempt, because the broker is about to pause it: the two delays would multiply.
+ *     A user never waits for the next request of a guest. An exempt client waits only if it is
+ *     overdrawn: the broker will pause it soon, and it pays its debt in that pause.
  *   - Otherwise it goes on, but only at the start of a pass, so that others wait for one turn.
  * Work that needs no read is done in steps. In one round of the loop, a client's steps end after
  * NET_FAIR_ROUND_US. Its first step always runs, and the loop never idles for this limit.
@@ -87,7 +87,7 @@ void net_fair_charge(struct net_fairness *fair, uint64_t client, uint64_t began_
 void net_fair_charge_refusals(struct net_fairness *fair, uint64_t client, uint64_t count,
                               uint64_t now_us);
 
-/* Make a client exempt until `until_us`. Its turns still count. */
+/* Make a client exempt until `until_us`. Its debt still grows, so its share stays the same. */
 void net_fair_exempt(struct net_fairness *fair, uint64_t client, uint64_t until_us);
 
 /* @param pass_us  the start of this pass of the loop

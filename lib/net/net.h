@@ -254,8 +254,8 @@ void net_conn_charge(struct net_conn *conn, uint64_t work_us);
  * such requests at once then gets little time while others work. @thread any */
 void net_conn_charge_refusals(struct net_conn *conn, uint64_t count);
 
-/* Let that client exceed its share until `until_us` (monotonic), from the connection's next turn
- * on. Use this if something else will then make the client wait for the others. @thread any */
+/* Let that client use up to 0.1 s of its share in advance until `until_us` (monotonic), from the
+ * connection's next turn on. Use this if something else will then make it wait. @thread any */
 void net_conn_exempt(struct net_conn *conn, uint64_t until_us);
 
 /* False if the client has used up its share of the loop, and others need it. The loop checks this

@@ -153,12 +153,12 @@ bool kfk_on_loop(const struct kfk_request *request);
 /* Count work that other threads will do against the client's share of the loop. @thread any */
 void kfk_charge_work(struct kfk_request *request, uint64_t work_us);
 
-/* Let the client exceed that share until sti_produce.pause_at_us. @thread any */
-void kfk_exempt(struct kfk_request *request, uint64_t until_us);
-
 /* The same for a listing of `count` groups or transactional ids. It has also visited those that the
  * client may not see, on threads that other clients need. @thread any */
 void kfk_charge_listing(struct kfk_request *request, uint64_t count);
+
+/* Let the client use its share in advance, until sti_produce.pause_at_us. @thread any */
+void kfk_exempt(struct kfk_request *request, uint64_t until_us);
 
 /* ---- ending the handler ---------------------------------------------------------------------- */
 

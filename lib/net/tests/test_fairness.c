@@ -142,6 +142,23 @@ static void test_an_exempt_client_waits_later(void **state)
     assert_true(waits_for(&fair, POLITE, START_US + FLOOD_US));
 }
 
+static void test_an_exempt_client_keeps_its_share(void **state)
+{
+    struct net_fairness fair = {.percent = 10};
+    uint64_t flood_us = 0;
+    (void)state;
+    net_fair_exempt(&fair, FLOOD, UINT64_MAX);
+    for (uint64_t now = START_US; now < START_US + RUN_US; now += 50) {
+        net_fair_charge(&fair, POLITE, now, now);
+        if (net_fair_ready_us(&fair, FLOOD, now, now) == now) {
+            net_fair_charge(&fair, FLOOD, now, now + FLOOD_US);
+            now += FLOOD_US;
+            flood_us += FLOOD_US;
+        }
+    }
+    assert_in_range(flood_us, RUN_US * 10 / 100, RUN_US * 12 / 100);
+}
+
 static void test_guests_have_one_share_together(void **state)
 {
     struct net_fairness fair = {.percent = 40};
@@ -240,6 +257,7 @@ int main(void)
         cmocka_unit_test(test_a_rare_client_costs_little),
         cmocka_unit_test(test_a_user_does_not_wait_for_a_guest),
         cmocka_unit_test(test_an_exempt_client_waits_later),
+        cmocka_unit_test(test_an_exempt_client_keeps_its_share),
         cmocka_unit_test(test_steps_of_a_client_end_until_the_next_round),
         cmocka_unit_test(test_no_client_pays_the_debt_of_another),
         cmocka_unit_test(test_guests_have_one_share_together),

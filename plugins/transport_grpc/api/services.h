@@ -82,7 +82,7 @@ struct gsv_wire {
     void (*work)(struct gsv_rpc *rpc, uint64_t work_us);
     /* Count a refused call against that share. NULL as `work`. @thread any */
     void (*refused)(struct gsv_rpc *rpc);
-    /* Let the client exceed that share until sti_produce.pause_at_us. NULL as `work`. @thread any */
+    /* Let the client use that share in advance, before its pause. NULL as `work`. @thread any */
     void (*exempt)(struct gsv_rpc *rpc, uint64_t until_us);
 };
 

@@ -146,8 +146,8 @@ struct sti_produce {
      * NO_TRANSACTION (old protocol: the partition was not added), CONCURRENT_TRANSACTIONS. */
     const struct sti_transaction *transaction;
     /* Result, since 0.17; the caller sets it to 0. The time (STI_CLOCK_MONOTONIC, in microseconds)
-     * at which writes to the first row's topic will pause for other clients, if that is within
-     * 50 ms. A transport should not slow this client down for them before that time too. */
+     * at which the broker will pause writes to the first row's topic; 0 if no pause is planned. A
+     * transport that limits the time of a client should let it use its share before then. */
     uint64_t pause_at_us;
 };
 
