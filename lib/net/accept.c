@@ -5,6 +5,8 @@
  * 1. If over an eighth are strangers, which have not authenticated: an old one of them, even if it
  *    is busy. Addresses with many go first, and known addresses (lib/base/known.h) last.
  * 2. If a user has over half of them, from whatever addresses: one of that user, even if it is busy.
+ *    The search for that user visits all connections. So it evicts one more for each SEARCH_PART
+ *    that it has visited. If there is no such user, it is left out for as many new connections.
  * 3. The oldest connection that never sent a request, unless these are few and its address is known;
  *    else the one idle for the longest time.
  *    Those of the address with the most connections go first, if it has over a sixteenth of them.
@@ -18,7 +20,9 @@
  * REFUSED_MAX such connections, and closes further ones at once.
  *
  * The same happens when all listeners together have all_connections_max. A listener may always have
- * a sixteenth of that number, so a crowd on one listener cannot close another.
+ * a sixteenth of that number, so a crowd on one listener cannot close another. A listener with at
+ * most half of it may also raise the total by a sixteenth, unless rule 1 applies. The listener with
+ * over half then makes room within PAUSE_US, by rules 1 and 2.
  *
  * The kernel takes megabytes for a socket whose peer does not read. Only the first FULL_QUEUES_MAX
  * connections of an address may use that. Further ones queue UNSENT_BYTES_MAX beyond what the peer
@@ -45,6 +49,7 @@ enum {
     ACCEPTS_PER_PASS = 64,
     PAUSE_US = 50000,
     STRANGERS_VISITED = 128, /* to choose the one to evict */
+    SEARCH_PART = 256,
     REFUSED_MAX = 64,
     FULL_QUEUES_MAX = 128,
     UNSENT_BYTES_MAX = 64 << 10
@@ -283,12 +288,11 @@ static uint64_t user_of(const struct net_conn *conn)
     return !conn->closing && is_user ? client : 0;
 }
 
-/* A connection of the user that has more than `most` on this loop: an idle one, or else the longest
- * silent one. @return NULL if there is no such user */
+/* The longest silent connection of the user that has more than `most` on this loop, or NULL. */
 static struct net_conn *find_greedy(struct net_loop *loop, uint64_t most)
 {
     uint64_t user = 0, lead = 0, count = 0;
-    struct net_conn *victim = NULL;
+    struct net_conn *silent = NULL;
     LIST_FOR_EACH (conn, &loop->conns, struct net_conn, loop_node) { /* a majority vote */
         user = lead == 0 ? user_of(conn) : user;
         lead = user == user_of(conn) ? lead + 1 : lead - 1;
@@ -296,35 +300,56 @@ static struct net_conn *find_greedy(struct net_loop *loop, uint64_t most)
     LIST_FOR_EACH (conn, &loop->conns, struct net_conn, loop_node) {
         if (user != 0 && user_of(conn) == user) {
             count++;
-            victim = victim == NULL || conn->read_us < victim->read_us ? conn : victim;
+            silent = silent == NULL || conn->read_us < silent->read_us ? conn : silent;
         }
     }
-    if (count <= most) {
-        return NULL;
-    }
-    LIST_FOR_EACH (conn, &loop->idle, struct net_conn, idle_node) {
-        if (user_of(conn) == user) {
-            return conn;
-        }
-    }
-    return victim;
+    return count > most ? silent : NULL;
 }
 
-/* The connection to evict for a new one, or NULL. If there is none here but the new one may evict
+/* Apply rule 2 with a limit of `max` connections. Idle connections go first, then the longest
+ * silent one, and then the oldest. @return false if none was evicted */
+static bool evict_greedy(struct net_loop *loop, uint64_t max)
+{
+    if (!loop->net->conf.authenticates || loop->searches_skipped > 0) {
+        loop->searches_skipped -= loop->searches_skipped > 0;
+        return false;
+    }
+    uint32_t more = atomic_load(&loop->conn_count) / SEARCH_PART, left = 1 + more;
+    struct net_conn *silent = find_greedy(loop, max / loop->net->conf.loops / 2);
+    if (silent == NULL) {
+        loop->searches_skipped = more;
+        return false;
+    }
+    uint64_t user = user_of(silent);
+    LIST_FOR_EACH_SAFE (conn, &loop->idle, struct net_conn, idle_node) {
+        if (user_of(conn) == user) {
+            evict(conn);
+            if (--left == 0) {
+                return true;
+            }
+        }
+    }
+    if (!silent->closed) { /* the loop frees a closed connection at the end of its pass */
+        evict(silent);
+        left--;
+    }
+    LIST_FOR_EACH_SAFE (conn, &loop->conns, struct net_conn, loop_node) {
+        if (left > 0 && user_of(conn) == user) {
+            evict(conn);
+            left--;
+        }
+    }
+    return true;
+}
+
+/* The connection that rules 3 and 4 evict for a new one, or NULL. If there is none here but the new one may evict
  * those of other addresses, the other loops are asked to make room for the next attempt. */
 static struct net_conn *choose_victim_or_signal(const struct net_conn *conn, uint64_t max)
 {
     struct net_loop *loop = conn->loop;
-    struct net_conn *victim = find_stranger(loop);
     uint64_t count;
-    if (victim == NULL && conn->net->conf.authenticates) {
-        victim = find_greedy(loop, max / conn->net->conf.loops / 2);
-    }
-    if (victim != NULL) {
-        return victim;
-    }
     const struct net_address *busiest = busiest_address(conn, &count);
-    victim = count > max / 16 ? find_idle_of(loop, busiest) : NULL;
+    struct net_conn *victim = count > max / 16 ? find_idle_of(loop, busiest) : NULL;
     if (victim != NULL || (busiest == conn->address && count > max / 2 + 1)) {
         return victim;
     }
@@ -340,16 +365,53 @@ static struct net_conn *choose_victim_or_signal(const struct net_conn *conn, uin
 
 /* ---- accept ---------------------------------------------------------------------------------- */
 
+/* By how many the connections of all listeners exceed their limit. */
+static int64_t excess_of(const struct net_conf *conf)
+{
+    uint64_t all = 0;
+    if (conf->all_connections == NULL) {
+        return INT32_MIN;
+    }
+    for (size_t i = 0; i < STI_METRIC_SHARDS; i++) {
+        all += __atomic_load_n(&conf->all_connections->cells[i].value, __ATOMIC_RELAXED);
+    }
+    return (int64_t)all - conf->all_connections_max;
+}
+
+static bool has_over_half(const struct net_conf *conf, uint64_t count)
+{
+    return conf->all_connections != NULL && count > conf->all_connections_max / 2;
+}
+
+/* True if a listener may have `count` connections, and leave it to another one to make room. */
+static bool may_overdraw(const struct net_conf *conf, uint64_t count)
+{
+    return count <= conf->connections_max && !has_over_half(conf, count) &&
+           excess_of(conf) <= conf->all_connections_max / 16;
+}
+
+void net_accept_make_room(struct net_loop *loop)
+{
+    const struct net_conf *conf = &loop->net->conf;
+    bool is_large;
+    while ((is_large = has_over_half(conf, atomic_load(&loop->net->connections))) &&
+           excess_of(conf) > 0) {
+        struct net_conn *stranger = find_stranger(loop);
+        if (stranger != NULL) {
+            evict(stranger);
+        } else if (!evict_greedy(loop, conf->all_connections_max)) {
+            break;
+        }
+    }
+    loop->make_room_us = is_large ? loop->now_us + PAUSE_US : UINT64_MAX;
+}
+
 /* The connections that may be open now, of which there are `count`.
  * @param unlisted  how many of these conf->all_connections does not include yet */
 static uint64_t connections_max(const struct net_conf *conf, uint64_t count, uint64_t unlisted)
 {
     uint64_t max = conf->connections_max > 0 ? conf->connections_max : UINT64_MAX;
-    uint64_t all = conf->all_connections != NULL ? unlisted : 0;
-    for (size_t i = 0; conf->all_connections != NULL && i < STI_METRIC_SHARDS; i++) {
-        all += __atomic_load_n(&conf->all_connections->cells[i].value, __ATOMIC_RELAXED);
-    }
-    bool crowded = (int64_t)all > conf->all_connections_max;
+    bool crowded = excess_of(conf) + (int64_t)unlisted > 0;
     return crowded ? MIN(max, MAX(count - 1, conf->all_connections_max / 16 + 1)) : max;
 }
 
@@ -377,8 +439,12 @@ static bool evict_for(const struct net_conn *conn, uint64_t count)
     uint64_t max;
     for (bool freed = false; !freed && count > (max = connections_max(&conn->net->conf, count, 0));
          count--) {
-        struct net_conn *victim = choose_victim_or_signal(conn, max);
-        if (victim == NULL) {
+        struct net_conn *victim = find_stranger(conn->loop);
+        if (victim == NULL &&
+            (may_overdraw(&conn->net->conf, count) || evict_greedy(conn->loop, max))) {
+            return true;
+        }
+        if (victim == NULL && (victim = choose_victim_or_signal(conn, max)) == NULL) {
             return false;
         }
         freed = victim->refusal == NULL;
@@ -396,6 +462,9 @@ void net_accept_admit(struct net_task *task)
     sti_metric_add(net->conf.all_connections, 1);
     (void)atomic_fetch_add(&loop->conn_count, 1);
     list_push_back(&loop->conns, &conn->loop_node);
+    if (has_over_half(&net->conf, count)) {
+        loop->make_room_us = MIN(loop->make_room_us, loop->now_us + PAUSE_US);
+    }
     if (!address_enter(conn)) {
         conn->refusal = "the node takes no more connections from this address";
         (void)atomic_fetch_add(&net->refused_address, 1);

@@ -192,7 +192,7 @@ static void check_timeouts(struct net_loop *loop)
 /* The timeout for epoll_wait, in ms; -1 for none. */
 static int wait_ms(struct net_loop *loop)
 {
-    uint64_t now_us = loop->now_us, until_us = loop->check_us;
+    uint64_t now_us = loop->now_us, until_us = MIN(loop->check_us, loop->make_room_us);
     if (atomic_load(&loop->net->pool.bytes) > 0) {
         until_us = MIN(until_us, now_us + POOL_TRIM_US);
     }
@@ -600,6 +600,9 @@ void net_loop_pass(struct net_loop *loop)
     run_signals(loop);
     if (acceptable && loop->stop_phase == STOP_NONE) {
         net_accept(loop);
+    }
+    if (loop->now_us >= loop->make_room_us) {
+        net_accept_make_room(loop);
     }
     if (atomic_load(&loop->stop_requested) != loop->stop_phase) {
         stop(loop, atomic_load(&loop->stop_requested));

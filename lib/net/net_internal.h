@@ -125,6 +125,8 @@ struct net_loop {
 
     struct list strangers; /* accepted connections that have not authenticated, the oldest first */
     uint64_t stranger_count;
+    uint32_t searches_skipped; /* how many more evictions do not search for a greedy user */
+    uint64_t make_room_us;     /* the next time for net_accept_make_room */
 
     struct net_networks networks[NETWORK_QUEUES], known_addresses;
     struct net_handshakes refused_handshakes; /* of connections that count for no address */
@@ -187,6 +189,8 @@ void net_conn_close_now(struct net_conn *conn, const char *error);
 void net_accept(struct net_loop *loop);
 /* The task that adds an accepted connection to its loop. */
 void net_accept_admit(struct net_task *task);
+/* Evict connections if this listener is the reason why all listeners together have too many. */
+void net_accept_make_room(struct net_loop *loop);
 /* Stop or continue watching the listener. */
 void net_accept_pause(struct net_loop *loop, bool paused);
 /* Close the connection that has been idle for the longest time. @return false if none is idle */

@@ -270,6 +270,90 @@ static void test_refused_connections_do_not_raise_the_limit_of_all_listeners(voi
     check_admitted(4);
 }
 
+enum { CROWD = 300 }; /* one search evicts two of them */
+static int crowd[CROWD + 32][2];
+static size_t crowd_count;
+
+/* Open busy connections of a user, or strangers if `user` is 0. */
+static void crowd_add(size_t count, uint64_t user)
+{
+    net->conf.authenticates = true;
+    for (size_t i = 0; i < count; i++) {
+        struct net_conn *opened = admit_from(1000 + crowd_count, crowd[crowd_count]);
+        crowd_count++;
+        if (user != 0) {
+            net_conn_set_client(opened, user);
+            net_conn_set_busy(opened);
+        }
+    }
+}
+
+static void crowd_close(void)
+{
+    while (crowd_count > 0) {
+        (void)close(crowd[--crowd_count][1]);
+    }
+}
+
+static void test_one_search_makes_room_for_several_connections(void **state)
+{
+    (void)state;
+    net->conf.connections_max = 1 + CROWD;
+    crowd_add(CROWD + 1, OTHER);
+    assert_int_equal(atomic_load(&net->evicted), 2);
+    crowd_add(1, OTHER);
+    assert_int_equal(atomic_load(&net->evicted), 2);
+    assert_false(conn->closed);
+    crowd_close();
+}
+
+/* Let all listeners have CROWD connections, of which the others hold `elsewhere`. */
+static void share_limit(uint64_t elsewhere)
+{
+    net->conf.connections_max = net->conf.all_connections_max = CROWD;
+    net->conf.all_connections =
+        host.metric(host.ctx, STI_METRIC_GAUGE, "streamit_connections", NULL, "All.");
+    sti_metric_add(net->conf.all_connections, 1 + elsewhere); /* 1: that of setup */
+}
+
+static void test_a_small_listener_leaves_evictions_to_the_large_one(void **state)
+{
+    enum { OWN = 10 };
+    (void)state;
+    share_limit(CROWD - OWN);
+    crowd_add(OWN - 1 + CROWD / 16, OTHER);
+    assert_int_equal(atomic_load(&net->evicted), 0);
+    crowd_add(1, OTHER); /* the other listener has made no room */
+    assert_int_equal(atomic_load(&net->evicted), 1);
+    crowd_close();
+}
+
+static void check_room_is_made(uint64_t user)
+{
+    enum { ELSEWHERE = 10 };
+    share_limit(0);
+    net_stranger_leave(conn, 0);
+    crowd_add(CROWD - 1, user);
+    sti_metric_add(net->conf.all_connections, ELSEWHERE);
+    clock_us += 50000;
+    pass();
+    assert_in_range(atomic_load(&net->evicted), ELSEWHERE, ELSEWHERE + 1);
+    assert_false(conn->closed);
+    crowd_close();
+}
+
+static void test_strangers_make_room_for_another_listener(void **state)
+{
+    (void)state;
+    check_room_is_made(0);
+}
+
+static void test_a_greedy_user_makes_room_for_another_listener(void **state)
+{
+    (void)state;
+    check_room_is_made(OTHER);
+}
+
 static void test_an_address_with_most_connections_evicts_none_on_other_loops(void **state)
 {
     int fds[4][2];
@@ -364,6 +448,10 @@ int main(void)
         TEST(test_a_full_address_keeps_few_refused_connections),
         TEST(test_a_refused_connection_frees_no_place),
         TEST(test_refused_connections_do_not_raise_the_limit_of_all_listeners),
+        TEST(test_one_search_makes_room_for_several_connections),
+        TEST(test_a_small_listener_leaves_evictions_to_the_large_one),
+        TEST(test_strangers_make_room_for_another_listener),
+        TEST(test_a_greedy_user_makes_room_for_another_listener),
         cmocka_unit_test_prestate_setup_teardown(
             test_an_address_with_most_connections_evicts_none_on_other_loops, setup, teardown,
             &two_loops),
