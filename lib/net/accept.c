@@ -13,7 +13,9 @@
  *    An address with over half of them evicts only its own.
  * 4. If all are busy: the longest silent connection of the address with the most connections,
  *    unless that is the address of the new connection.
- * If that was a refused connection, and the limit is still exceeded, another one is evicted.
+ * Rules 2 to 4 take long with many connections. If they use over a fifth of a thread, the listener
+ * pauses, and new connections wait in the kernel.
+ * If a refused connection was evicted, and the limit is still exceeded, another one is evicted.
  * If none can be evicted, or the address has connections_per_address_max connections, the new connection
  * is opened with `refusal` set, so that the protocol can send an error. A connection from an address
  * at its limit evicts no other one, and can wait for a TLS handshake. So a loop keeps at most
@@ -50,6 +52,7 @@ enum {
     PAUSE_US = 50000,
     STRANGERS_VISITED = 128, /* to choose the one to evict */
     SEARCH_PART = 256,
+    SEARCH_TIME_PART = 5,
     REFUSED_MAX = 64,
     FULL_QUEUES_MAX = 128,
     UNSENT_BYTES_MAX = 64 << 10
@@ -431,24 +434,44 @@ static void choose_loop(struct net_conn *conn)
     }
 }
 
+/* Apply rules 2 to 4, and charge their time to the listener.
+ * @param freed  out: the evicted connection was not a refused one
+ * @return false if none was evicted */
+static bool search_and_evict(const struct net_conn *conn, uint64_t max, bool *freed)
+{
+    struct net *net = conn->net;
+    uint64_t began_us = sti_now_us(net->host);
+    bool greedy = evict_greedy(conn->loop, max);
+    struct net_conn *victim = greedy ? NULL : choose_victim_or_signal(conn, max);
+    *freed = victim == NULL ? greedy : victim->refusal == NULL;
+    if (victim != NULL) {
+        evict(victim);
+    }
+    uint64_t cost_us = (sti_now_us(net->host) - began_us) * SEARCH_TIME_PART;
+    pthread_mutex_lock(&net->mu);
+    atomic_store(&net->searches_paid_us,
+                 MAX(atomic_load(&net->searches_paid_us), began_us) + cost_us);
+    pthread_mutex_unlock(&net->mu);
+    return greedy || victim != NULL;
+}
+
 /* Evict connections until one that was not refused is closed, or `count` is within the limit.
  * `count` includes the new connection and the refused ones.
  * @return false if there is no room for the new connection */
 static bool evict_for(const struct net_conn *conn, uint64_t count)
 {
+    const struct net_conf *conf = &conn->net->conf;
     uint64_t max;
-    for (bool freed = false; !freed && count > (max = connections_max(&conn->net->conf, count, 0));
-         count--) {
-        struct net_conn *victim = find_stranger(conn->loop);
-        if (victim == NULL &&
-            (may_overdraw(&conn->net->conf, count) || evict_greedy(conn->loop, max))) {
-            return true;
-        }
-        if (victim == NULL && (victim = choose_victim_or_signal(conn, max)) == NULL) {
+    for (bool freed = false; !freed && count > (max = connections_max(conf, count, 0)); count--) {
+        struct net_conn *stranger = find_stranger(conn->loop);
+        if (stranger != NULL) {
+            freed = stranger->refusal == NULL;
+            evict(stranger);
+        } else if (may_overdraw(conf, count)) {
+            break;
+        } else if (!search_and_evict(conn, max, &freed)) {
             return false;
         }
-        freed = victim->refusal == NULL;
-        evict(victim);
     }
     return true;
 }
@@ -526,6 +549,10 @@ static void on_descriptors_exhausted(struct net_loop *loop)
 void net_accept(struct net_loop *loop)
 {
     for (int i = 0; i < ACCEPTS_PER_PASS; i++) {
+        if (atomic_load(&loop->net->searches_paid_us) > loop->now_us + PAUSE_US) {
+            net_accept_pause(loop, true);
+            return;
+        }
         union net_sockaddr from = {0};
         socklen_t len = sizeof from;
         int fd = accept4(loop->net->listener, &from.any, &len, SOCK_NONBLOCK | SOCK_CLOEXEC);

@@ -73,8 +73,9 @@ struct net {
     atomic_uint_fast64_t next_id;
     atomic_uint_fast64_t held_bytes, funded_buffers, waiters;
     atomic_uint_fast64_t connections, refused, refused_address, evicted, stalled;
-    pthread_mutex_t mu;  /* guards the fields below */
-    pthread_cond_t cond; /* signalled when `running` falls */
+    atomic_uint_fast64_t searches_paid_us; /* the end of the debt for evictions; written under mu */
+    pthread_mutex_t mu;                    /* guards the fields below */
+    pthread_cond_t cond;                   /* signalled when `running` falls */
     bool started, stopped;
     unsigned threads, running; /* threads that were started; those that have not ended */
     struct net_address *addresses[ADDRESS_BUCKETS];

@@ -23,13 +23,13 @@ static struct sti_host host;
 static struct net *net;
 static struct net_conn *conn;
 static int pair[2];
-static uint64_t clock_us;
+static uint64_t clock_us, clock_step_us;
 
 static uint64_t frozen_clock(void *ctx, int clock_id)
 {
     (void)ctx;
     (void)clock_id;
-    return clock_us;
+    return clock_us += clock_step_us;
 }
 
 static void pass(void)
@@ -307,6 +307,23 @@ static void test_one_search_makes_room_for_several_connections(void **state)
     crowd_close();
 }
 
+static void test_slow_searches_pause_the_listener(void **state)
+{
+    (void)state;
+    net->conf.connections_max = 1 + CROWD;
+    crowd_add(CROWD, OTHER);
+    clock_step_us = 20000;
+    crowd_add(1, OTHER);
+    clock_step_us = 0;
+    net_accept(net->loops);
+    assert_true(net->loops->accept_paused);
+    clock_us = atomic_load(&net->searches_paid_us);
+    pass();
+    net_accept(net->loops);
+    assert_false(net->loops->accept_paused);
+    crowd_close();
+}
+
 /* Let all listeners have CROWD connections, of which the others hold `elsewhere`. */
 static void share_limit(uint64_t elsewhere)
 {
@@ -449,6 +466,7 @@ int main(void)
         TEST(test_a_refused_connection_frees_no_place),
         TEST(test_refused_connections_do_not_raise_the_limit_of_all_listeners),
         TEST(test_one_search_makes_room_for_several_connections),
+        TEST(test_slow_searches_pause_the_listener),
         TEST(test_a_small_listener_leaves_evictions_to_the_large_one),
         TEST(test_strangers_make_room_for_another_listener),
         TEST(test_a_greedy_user_makes_room_for_another_listener),
