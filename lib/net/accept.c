@@ -5,26 +5,20 @@
  * 1. If over an eighth are strangers, which have not authenticated: an old one of them, even if it
  *    is busy. Addresses with many go first, and known addresses (lib/base/known.h) last.
  * 2. If a user has over half of them, from whatever addresses: one of that user, even if it is busy.
- *    The search for that user visits all connections. So it evicts one more for each SEARCH_PART
- *    that it has visited. If there is no such user, it is left out for as many new connections.
  * 3. The oldest connection that never sent a request, unless these are few and its address is known;
  *    else the one idle for the longest time.
  *    Those of the address with the most connections go first, if it has over a sixteenth of them.
  *    An address with over half of them evicts only its own.
  * 4. If all are busy: the longest silent connection of the address with the most connections,
  *    unless that is the address of the new connection.
- * Rules 2 to 4 take long with many connections. If they use over a fifth of a thread, the listener
- * pauses, and new connections wait in the kernel.
  * If a refused connection was evicted, and the limit is still exceeded, another one is evicted.
  * If none can be evicted, or the address has connections_per_address_max connections, the new connection
  * is opened with `refusal` set, so that the protocol can send an error. A connection from an address
  * at its limit evicts no other one, and can wait for a TLS handshake. So a loop keeps at most
  * REFUSED_MAX such connections, and closes further ones at once.
  *
- * The same happens when all listeners together have all_connections_max. A listener may always have
- * a sixteenth of that number, so a crowd on one listener cannot close another. A listener with at
- * most half of it may also raise the total by a sixteenth, unless rule 1 applies. The listener with
- * over half then makes room within PAUSE_US, by rules 1 and 2.
+ * The same happens when all listeners together have all_connections_max. README.md says how they
+ * share that limit, and how the time of rules 2 to 4 is limited.
  *
  * The kernel takes megabytes for a socket whose peer does not read. Only the first FULL_QUEUES_MAX
  * connections of an address may use that. Further ones queue UNSENT_BYTES_MAX beyond what the peer
@@ -51,8 +45,10 @@ enum {
     ACCEPTS_PER_PASS = 64,
     PAUSE_US = 50000,
     STRANGERS_VISITED = 128, /* to choose the one to evict */
-    SEARCH_PART = 256,
-    SEARCH_TIME_PART = 5,
+    MAKE_ROOM_US = 50000,    /* how often a large listener checks the limit of all listeners */
+    SEARCH_CONNS = 256,      /* a search may stand for one eviction per this many connections */
+    SEARCH_TIME_PART = 5,    /* searches may use this part of the time, */
+    SEARCH_DEBT_US = 50000,  /* and run up this debt */
     REFUSED_MAX = 64,
     FULL_QUEUES_MAX = 128,
     UNSENT_BYTES_MAX = 64 << 10
@@ -309,20 +305,39 @@ static struct net_conn *find_greedy(struct net_loop *loop, uint64_t most)
     return count > most ? silent : NULL;
 }
 
+static uint64_t search_debt_us(const struct net_loop *loop)
+{
+    return MAX(atomic_load(&loop->net->searches_paid_us), loop->now_us) - loop->now_us;
+}
+
+/* Charge the time since `began_us`. A stall of the process must not cause a long debt. */
+static void search_charge(struct net *net, uint64_t began_us)
+{
+    uint64_t now_us = sti_now_us(net->host);
+    pthread_mutex_lock(&net->mu);
+    uint64_t paid_us =
+        MAX(atomic_load(&net->searches_paid_us), began_us) + (now_us - began_us) * SEARCH_TIME_PART;
+    atomic_store(&net->searches_paid_us, MIN(paid_us, now_us + 2 * (uint64_t)SEARCH_DEBT_US));
+    pthread_mutex_unlock(&net->mu);
+}
+
+/* How many further searches the result of one replaces. It is 0 unless they take much time. */
+static uint32_t searches_saved(const struct net_loop *loop)
+{
+    return search_debt_us(loop) > SEARCH_DEBT_US / 2 ? atomic_load(&loop->conn_count) / SEARCH_CONNS
+                                                     : 0;
+}
+
 /* Apply rule 2 with a limit of `max` connections. Idle connections go first, then the longest
  * silent one, and then the oldest. @return false if none was evicted */
 static bool evict_greedy(struct net_loop *loop, uint64_t max)
 {
-    if (!loop->net->conf.authenticates || loop->searches_skipped > 0) {
-        loop->searches_skipped -= loop->searches_skipped > 0;
-        return false;
-    }
-    uint32_t more = atomic_load(&loop->conn_count) / SEARCH_PART, left = 1 + more;
-    struct net_conn *silent = find_greedy(loop, max / loop->net->conf.loops / 2);
+    const struct net_conf *conf = &loop->net->conf;
+    struct net_conn *silent = conf->authenticates ? find_greedy(loop, max / conf->loops / 2) : NULL;
     if (silent == NULL) {
-        loop->searches_skipped = more;
         return false;
     }
+    uint32_t left = 1 + searches_saved(loop);
     uint64_t user = user_of(silent);
     LIST_FOR_EACH_SAFE (conn, &loop->idle, struct net_conn, idle_node) {
         if (user_of(conn) == user) {
@@ -337,7 +352,10 @@ static bool evict_greedy(struct net_loop *loop, uint64_t max)
         left--;
     }
     LIST_FOR_EACH_SAFE (conn, &loop->conns, struct net_conn, loop_node) {
-        if (left > 0 && user_of(conn) == user) {
+        if (left == 0) {
+            break;
+        }
+        if (user_of(conn) == user) {
             evict(conn);
             left--;
         }
@@ -345,8 +363,8 @@ static bool evict_greedy(struct net_loop *loop, uint64_t max)
     return true;
 }
 
-/* The connection that rules 3 and 4 evict for a new one, or NULL. If there is none here but the new one may evict
- * those of other addresses, the other loops are asked to make room for the next attempt. */
+/* The connection that rules 3 and 4 evict for a new one, or NULL. If there is none here but the new
+ * one may evict those of other addresses, the other loops are asked to make room for the next try. */
 static struct net_conn *choose_victim_or_signal(const struct net_conn *conn, uint64_t max)
 {
     struct net_loop *loop = conn->loop;
@@ -368,7 +386,7 @@ static struct net_conn *choose_victim_or_signal(const struct net_conn *conn, uin
 
 /* ---- accept ---------------------------------------------------------------------------------- */
 
-/* By how many the connections of all listeners exceed their limit. */
+/* The connections of all listeners minus their limit; INT32_MIN if there is no limit. */
 static int64_t excess_of(const struct net_conf *conf)
 {
     uint64_t all = 0;
@@ -386,7 +404,7 @@ static bool has_over_half(const struct net_conf *conf, uint64_t count)
     return conf->all_connections != NULL && count > conf->all_connections_max / 2;
 }
 
-/* True if a listener may have `count` connections, and leave it to another one to make room. */
+/* True if this listener may exceed the limit of all listeners. The largest one then evicts. */
 static bool may_overdraw(const struct net_conf *conf, uint64_t count)
 {
     return count <= conf->connections_max && !has_over_half(conf, count) &&
@@ -402,11 +420,17 @@ void net_accept_make_room(struct net_loop *loop)
         struct net_conn *stranger = find_stranger(loop);
         if (stranger != NULL) {
             evict(stranger);
-        } else if (!evict_greedy(loop, conf->all_connections_max)) {
+            continue;
+        }
+        uint64_t began_us = sti_now_us(loop->net->host);
+        bool evicted =
+            search_debt_us(loop) <= SEARCH_DEBT_US && evict_greedy(loop, conf->all_connections_max);
+        search_charge(loop->net, began_us);
+        if (!evicted) {
             break;
         }
     }
-    loop->make_room_us = is_large ? loop->now_us + PAUSE_US : UINT64_MAX;
+    loop->make_room_us = is_large ? loop->now_us + MAKE_ROOM_US : UINT64_MAX;
 }
 
 /* The connections that may be open now, of which there are `count`.
@@ -439,19 +463,20 @@ static void choose_loop(struct net_conn *conn)
  * @return false if none was evicted */
 static bool search_and_evict(const struct net_conn *conn, uint64_t max, bool *freed)
 {
-    struct net *net = conn->net;
-    uint64_t began_us = sti_now_us(net->host);
-    bool greedy = evict_greedy(conn->loop, max);
+    struct net_loop *loop = conn->loop;
+    uint64_t began_us = sti_now_us(loop->net->host);
+    bool greedy = false;
+    if (loop->searches_skipped > 0) {
+        loop->searches_skipped--;
+    } else if (!(greedy = evict_greedy(loop, max))) {
+        loop->searches_skipped = searches_saved(loop);
+    }
     struct net_conn *victim = greedy ? NULL : choose_victim_or_signal(conn, max);
     *freed = victim == NULL ? greedy : victim->refusal == NULL;
     if (victim != NULL) {
         evict(victim);
     }
-    uint64_t cost_us = (sti_now_us(net->host) - began_us) * SEARCH_TIME_PART;
-    pthread_mutex_lock(&net->mu);
-    atomic_store(&net->searches_paid_us,
-                 MAX(atomic_load(&net->searches_paid_us), began_us) + cost_us);
-    pthread_mutex_unlock(&net->mu);
+    search_charge(loop->net, began_us);
     return greedy || victim != NULL;
 }
 
@@ -486,7 +511,7 @@ void net_accept_admit(struct net_task *task)
     (void)atomic_fetch_add(&loop->conn_count, 1);
     list_push_back(&loop->conns, &conn->loop_node);
     if (has_over_half(&net->conf, count)) {
-        loop->make_room_us = MIN(loop->make_room_us, loop->now_us + PAUSE_US);
+        loop->make_room_us = MIN(loop->make_room_us, loop->now_us + MAKE_ROOM_US);
     }
     if (!address_enter(conn)) {
         conn->refusal = "the node takes no more connections from this address";
@@ -549,7 +574,7 @@ static void on_descriptors_exhausted(struct net_loop *loop)
 void net_accept(struct net_loop *loop)
 {
     for (int i = 0; i < ACCEPTS_PER_PASS; i++) {
-        if (atomic_load(&loop->net->searches_paid_us) > loop->now_us + PAUSE_US) {
+        if (search_debt_us(loop) > SEARCH_DEBT_US) {
             net_accept_pause(loop, true);
             return;
         }

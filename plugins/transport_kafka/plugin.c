@@ -233,7 +233,7 @@ static const struct sti_option *const options[] = {
         "Fetch requests return no records. One response is always sent. 0: no limit."),
     INT(connections_max, "15000", 0, 1 << 20, NULL,
         "Limit on open connections. Beyond it, idle connections are closed; if there are none, the "
-        "new one is. All listeners together get at most three quarters of the open files of the "
+        "new one is. All listeners together get about three quarters of the open files of the "
         "process. 0: no limit."),
     INT(connections_per_address_max, "0", 0, 1 << 20, NULL,
         "Limit on open connections per client address. 0: no limit."),

@@ -270,7 +270,7 @@ static void test_refused_connections_do_not_raise_the_limit_of_all_listeners(voi
     check_admitted(4);
 }
 
-enum { CROWD = 300 }; /* one search evicts two of them */
+enum { CROWD = 300 }; /* one search can evict two of them */
 static int crowd[CROWD + 32][2];
 static size_t crowd_count;
 
@@ -295,14 +295,17 @@ static void crowd_close(void)
     }
 }
 
-static void test_one_search_makes_room_for_several_connections(void **state)
+static void test_slow_searches_evict_several_connections(void **state)
 {
     (void)state;
     net->conf.connections_max = 1 + CROWD;
     crowd_add(CROWD + 1, OTHER);
-    assert_int_equal(atomic_load(&net->evicted), 2);
-    crowd_add(1, OTHER);
-    assert_int_equal(atomic_load(&net->evicted), 2);
+    assert_int_equal(atomic_load(&net->evicted), 1);
+    atomic_store(&net->searches_paid_us, clock_us + 40000);
+    for (int i = 0; i < 2; i++) {
+        crowd_add(1, OTHER);
+        assert_int_equal(atomic_load(&net->evicted), 3);
+    }
     assert_false(conn->closed);
     crowd_close();
 }
@@ -354,7 +357,7 @@ static void check_room_is_made(uint64_t user)
     sti_metric_add(net->conf.all_connections, ELSEWHERE);
     clock_us += 50000;
     pass();
-    assert_in_range(atomic_load(&net->evicted), ELSEWHERE, ELSEWHERE + 1);
+    assert_int_equal(atomic_load(&net->evicted), ELSEWHERE);
     assert_false(conn->closed);
     crowd_close();
 }
@@ -465,7 +468,7 @@ int main(void)
         TEST(test_a_full_address_keeps_few_refused_connections),
         TEST(test_a_refused_connection_frees_no_place),
         TEST(test_refused_connections_do_not_raise_the_limit_of_all_listeners),
-        TEST(test_one_search_makes_room_for_several_connections),
+        TEST(test_slow_searches_evict_several_connections),
         TEST(test_slow_searches_pause_the_listener),
         TEST(test_a_small_listener_leaves_evictions_to_the_large_one),
         TEST(test_strangers_make_room_for_another_listener),

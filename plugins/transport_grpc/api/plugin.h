@@ -77,7 +77,7 @@ extern const struct sti_requirement *const gsv_needs[];
         OPTION_INT(conf, "connections_max", connections_max, "15000", 0, 1 << 20, NULL,            \
                    "Limit on open connections. Beyond it, idle connections are closed; if there "  \
                    "are none, calls on new connections fail with RESOURCE_EXHAUSTED. All "         \
-                   "listeners together get at most three quarters of the open files of the "       \
+                   "listeners together get about three quarters of the open files of the "         \
                    "process. 0: no limit. Has no effect in transport_grpc.so."),                   \
         OPTION_INT(conf, "connections_per_address_max", connections_per_address_max, "0", 0,       \
                    1 << 20, NULL,                                                                  \
