@@ -166,24 +166,31 @@ static int position_of(struct fixture *fix, const char *topic)
 
 /* ---- order --------------------------------------------------------------------------------- */
 
+/* The topic "stuck" keeps one of the two slots. The other topics share the remaining slot, so the
+ * storage sees their partitions in the order of the queue, whichever thread runs first. */
 static void test_owners_take_turns(void **state)
 {
     struct fixture *fix = *state;
-    struct topic_call wide, narrow;
+    struct topic_call wide, stuck, narrow;
     fix_stop(fix);
     fix->conf.partitions.opening_parallel = 1;
     fix_start(fix);
     FAKE_SET(fix->fs, hold_opens, true);
     topic_call_init(&wide, "wide", 20);
+    topic_call_init(&stuck, "stuck", 1);
     topic_call_init(&narrow, "narrow", 1);
     topic_call_send(fix, fix->vt->create_topic, &wide);
     fs_wait(fix->fs, &fix->fs->opens_begun, 1);
+    topic_call_send(fix, fix->vt->create_topic, &stuck);
+    fs_wait(fix->fs, &fix->fs->opens_begun, 2);
     topic_call_send(fix, fix->vt->create_topic, &narrow);
-    fix_wait_metric(fix, "streamit_topics", 2);
-    release(fix);
+    fix_wait_metric(fix, "streamit_topics", 3);
+    FAKE_SET(fix->fs, hold_topic, "stuck");
     flag_wait(&wide.done, 1);
     flag_wait(&narrow.done, 1);
-    assert_int_equal(position_of(fix, "narrow"), 1);
+    release(fix);
+    flag_wait(&stuck.done, 1);
+    assert_in_range(position_of(fix, "narrow"), 2, 3);
 }
 
 static void test_one_owner_cannot_take_every_slot(void **state)
