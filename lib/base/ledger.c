@@ -5,13 +5,22 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "lib/base/hash.h"
 #include "lib/base/owner_key.h"
 
+static bool has_reserve(const struct ledger_limits *limits)
+{
+    return limits->share != 0 && limits->share < limits->total;
+}
+
 void ledger_init(struct ledger *ledger, const struct ledger_limits *limits)
 {
-    *ledger = (struct ledger){.limits = *limits};
+    *ledger = (struct ledger){.limits = *limits, .small_max = UINT64_MAX};
+    if (limits->firm_reserve && has_reserve(limits)) {
+        ledger->small_max = limits->share / LEDGER_SMALL_PART;
+    }
     pthread_mutex_init(&ledger->mu, NULL);
 }
 
@@ -117,8 +126,10 @@ void ledger_close(struct ledger_account *account)
     close_last(account);
 }
 
-/* Add `amount` to a counter, unless it would exceed `limit`. A limit of 0 is no limit. */
-static bool add_within(_Atomic uint64_t *counter, uint64_t amount, uint64_t limit)
+/* Add `amount` to a counter, unless it would exceed `limit`. A limit of 0 is no limit.
+ * @param out_sum  the new value of the counter, on success */
+static bool add_within(_Atomic uint64_t *counter, uint64_t amount, uint64_t limit,
+                       uint64_t *out_sum)
 {
     uint64_t now = atomic_load_explicit(counter, memory_order_relaxed);
     do {
@@ -127,14 +138,46 @@ static bool add_within(_Atomic uint64_t *counter, uint64_t amount, uint64_t limi
         }
     } while (!atomic_compare_exchange_weak_explicit(counter, &now, now + amount,
                                                     memory_order_relaxed, memory_order_relaxed));
+    *out_sum = now + amount;
     return true;
+}
+
+/* Count the last `amount` of an owner that now holds `held` in ledger->excess. */
+static inline void excess_add(struct ledger *ledger, uint64_t held, uint64_t amount)
+{
+    if (held > ledger->small_max) {
+        atomic_fetch_add_explicit(&ledger->excess, MIN(amount, held - ledger->small_max),
+                                  memory_order_relaxed);
+    }
+}
+
+/* Subtract from an account and from ledger->excess, but not from ledger->used. */
+static inline void account_sub(struct ledger_account *account, uint64_t amount)
+{
+    struct ledger *ledger = account->ledger;
+    uint64_t held = atomic_fetch_sub_explicit(&account->used, amount, memory_order_relaxed);
+    STI_ASSERT(held >= amount);
+    if (held > ledger->small_max) {
+        atomic_fetch_sub_explicit(&ledger->excess, MIN(amount, held - ledger->small_max),
+                                  memory_order_relaxed);
+    }
+}
+
+/* True if a firm reserve has room for `amount` more of an owner that then holds `held`. */
+static bool fits_firm_reserve(const struct ledger *ledger, uint64_t held, uint64_t amount)
+{
+    if (ledger->small_max == UINT64_MAX || held > ledger->small_max) {
+        return false;
+    }
+    /* The two counters do not change at the same moment, so the difference can be negative. */
+    int64_t in_reserve = (int64_t)(atomic_load(&ledger->used) - atomic_load(&ledger->excess));
+    return in_reserve + (int64_t)amount <= (int64_t)(ledger->limits.total / LEDGER_RESERVE_PART);
 }
 
 /* The part of the total that an owner with `held` may help to fill. */
 static uint64_t total_for(const struct ledger_limits *limits, uint64_t held)
 {
-    bool has_reserve = limits->share != 0 && limits->share < limits->total;
-    return has_reserve && held > limits->share / LEDGER_SMALL_PART
+    return has_reserve(limits) && held > limits->share / LEDGER_SMALL_PART
                ? limits->total - limits->total / LEDGER_RESERVE_PART
                : limits->total;
 }
@@ -146,11 +189,17 @@ static enum ledger_verdict take(struct ledger_account *account, uint64_t amount,
     if (amount == 0) {
         return LEDGER_OK;
     }
-    if (add_within(&account->used, amount, share)) {
-        if (add_within(&ledger->used, amount, total_for(&ledger->limits, ledger_held(account)))) {
+    uint64_t held, used;
+    if (add_within(&account->used, amount, share, &held)) {
+        excess_add(ledger, held, amount);
+        if (add_within(&ledger->used, amount, total_for(&ledger->limits, held), &used)) {
             return LEDGER_OK;
         }
-        atomic_fetch_sub_explicit(&account->used, amount, memory_order_relaxed);
+        if (fits_firm_reserve(ledger, held, amount)) {
+            atomic_fetch_add_explicit(&ledger->used, amount, memory_order_relaxed);
+            return LEDGER_OK;
+        }
+        account_sub(account, amount);
         verdict = LEDGER_OVER_TOTAL;
     }
     atomic_fetch_add_explicit(&ledger->refusals, 1, memory_order_relaxed);
@@ -180,7 +229,8 @@ enum ledger_verdict ledger_check(struct ledger_account *account, uint64_t amount
     }
     /* Here `own` counts for the total, or a request that grows in steps could take the reserve. */
     bool over_share = share != 0 && held + amount > share;
-    if (!over_share && (total == 0 || used + amount <= total_for(&ledger->limits, wanted))) {
+    if (!over_share && (total == 0 || used + amount <= total_for(&ledger->limits, wanted) ||
+                        fits_firm_reserve(ledger, wanted, amount))) {
         return LEDGER_OK;
     }
     atomic_fetch_add_explicit(&ledger->refusals, 1, memory_order_relaxed);
@@ -189,15 +239,16 @@ enum ledger_verdict ledger_check(struct ledger_account *account, uint64_t amount
 
 void ledger_force(struct ledger_account *account, uint64_t amount)
 {
-    atomic_fetch_add_explicit(&account->used, amount, memory_order_relaxed);
-    atomic_fetch_add_explicit(&account->ledger->used, amount, memory_order_relaxed);
+    struct ledger *ledger = account->ledger;
+    uint64_t before = atomic_fetch_add_explicit(&account->used, amount, memory_order_relaxed);
+    atomic_fetch_add_explicit(&ledger->used, amount, memory_order_relaxed);
+    excess_add(ledger, before + amount, amount);
 }
 
 void ledger_give(struct ledger_account *account, uint64_t amount)
 {
-    STI_ASSERT(ledger_held(account) >= amount);
-    atomic_fetch_sub_explicit(&account->used, amount, memory_order_relaxed);
     atomic_fetch_sub_explicit(&account->ledger->used, amount, memory_order_relaxed);
+    account_sub(account, amount);
 }
 
 bool ledger_is_crowded(const struct ledger_account *account)

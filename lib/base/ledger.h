@@ -5,7 +5,7 @@
  *
  * A charge is refused if the owner would exceed its share, or all owners the total. The last eighth
  * of the total is a reserve for owners that hold little, so that a few owners who have used their
- * whole shares do not stop the others.
+ * whole shares do not stop the others. Forced charges can fill it too, unless it is a firm reserve.
  *
  * Threads. Any thread may call any function, except ledger_init and ledger_fini. Opening, closing
  * and ledger_usage take one leaf lock. Charges use only atomic operations.
@@ -37,12 +37,17 @@ struct ledger_limits {
     const char *total_option; /* "broker.group_bytes_max" */
     const char *share_option; /* "broker.group_bytes_per_client_max" */
     uint64_t total, share;    /* 0: no limit */
+    /* What large owners are charged beyond the limits leaves the reserve free. Small owners may then
+     * exceed the total. Each large owner still takes as much of the reserve as one small owner can. */
+    bool firm_reserve;
 };
 
 /* Only `limits` may be read by the caller. */
 struct ledger {
     struct ledger_limits limits;
     _Atomic uint64_t used, refusals;
+    uint64_t small_max;      /* the most that a small owner holds; UINT64_MAX: no firm reserve */
+    _Atomic uint64_t excess; /* the sum of what each owner holds beyond small_max */
     pthread_mutex_t mu;
     struct list buckets[LEDGER_BUCKETS]; /* of struct ledger_account. @locks mu */
     const struct sti_host *host;         /* NULL unless the ledger is published */

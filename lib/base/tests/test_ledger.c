@@ -109,6 +109,53 @@ static void test_reserve_is_for_small_owners(void **state)
     ledger_fini(&ledger);
 }
 
+static void test_forced_charges_leave_a_firm_reserve_free(void **state)
+{
+    struct ledger_limits firm = limits;
+    struct ledger_account *owners[5];
+    struct ledger ledger;
+    (void)state;
+    firm.firm_reserve = true;
+    ledger_init(&ledger, &firm);
+    for (int i = 0; i < 5; i++) {
+        owners[i] = ledger_open(&ledger, (char[]){(char)('a' + i), '\0'});
+    }
+    assert_int_equal(ledger_take(owners[0], 160), LEDGER_OK);
+    assert_int_equal(ledger_overdraw(owners[0], 200), LEDGER_OVER_TOTAL);
+    ledger_force(owners[0], 1000);
+    assert_int_equal(ledger_check(owners[1], 11, 0), LEDGER_OVER_TOTAL);
+    assert_int_equal(ledger_take(owners[1], 11), LEDGER_OVER_TOTAL);
+    for (int i = 1; i < 4; i++) {
+        assert_int_equal(ledger_check(owners[i], 10, 0), LEDGER_OK);
+        assert_int_equal(ledger_take(owners[i], 10), LEDGER_OK);
+        ledger_force(owners[i], 1); /* to become large makes no room in the reserve */
+    }
+    assert_int_equal(ledger_check(owners[4], 1, 0), LEDGER_OVER_TOTAL);
+    assert_int_equal(ledger_take(owners[4], 1), LEDGER_OVER_TOTAL);
+    ledger_give(owners[1], 4);
+    assert_int_equal(ledger_take(owners[4], 4), LEDGER_OVER_TOTAL);
+    assert_int_equal(ledger_take(owners[4], 3), LEDGER_OK);
+    for (int i = 0; i < 5; i++) {
+        give_all_and_close(owners[i]);
+    }
+    assert_int_equal(atomic_load(&ledger.excess), 0);
+    ledger_fini(&ledger);
+}
+
+static void test_other_totals_hold_after_forced_charges(void **state)
+{
+    struct ledger ledger;
+    (void)state;
+    ledger_init(&ledger, &limits);
+    struct ledger_account *a = ledger_open(&ledger, "a"), *b = ledger_open(&ledger, "b");
+    ledger_force(a, limits.total);
+    assert_int_equal(ledger_check(b, 1, 0), LEDGER_OVER_TOTAL);
+    assert_int_equal(ledger_take(b, 1), LEDGER_OVER_TOTAL);
+    give_all_and_close(a);
+    give_all_and_close(b);
+    ledger_fini(&ledger);
+}
+
 static void test_owners(void **state)
 {
     const struct {
@@ -190,9 +237,11 @@ static void test_threads(void **state)
     enum { THREADS = 4 };
     struct ledger ledger;
     struct ledger_usage usage;
+    struct ledger_limits firm = limits;
     pthread_t threads[THREADS];
     (void)state;
-    ledger_init(&ledger, &limits);
+    firm.firm_reserve = true;
+    ledger_init(&ledger, &firm);
     for (int i = 0; i < THREADS; i++) {
         assert_int_equal(pthread_create(&threads[i], NULL, open_charge_close, &ledger), 0);
     }
@@ -201,6 +250,7 @@ static void test_threads(void **state)
     }
     ledger_usage(&ledger, &usage);
     assert_int_equal(usage.used, 0);
+    assert_int_equal(atomic_load(&ledger.excess), 0);
     ledger_fini(&ledger);
 }
 
@@ -211,6 +261,8 @@ int main(void)
         cmocka_unit_test(test_request_above_a_share),
         cmocka_unit_test(test_a_growing_request_leaves_the_reserve),
         cmocka_unit_test(test_reserve_is_for_small_owners),
+        cmocka_unit_test(test_forced_charges_leave_a_firm_reserve_free),
+        cmocka_unit_test(test_other_totals_hold_after_forced_charges),
         cmocka_unit_test(test_owners),
         cmocka_unit_test(test_users_have_their_own_slots_whatever_the_addresses),
         cmocka_unit_test(test_every_byte_of_an_address_changes_most_of_its_key),
