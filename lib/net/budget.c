@@ -54,7 +54,8 @@ unsigned net_budget_take(struct net_conn *conn, struct ledger_account *account, 
                          unsigned ignore)
 {
     struct net *net = conn->net;
-    uint64_t conn_max = net->conf.connection_bytes_max, total_max = net->conf.memory_bytes_max;
+    uint64_t conn_max = net->conf.connection_bytes_max;
+    uint64_t total_max = account == NULL ? net->conf.memory_bytes_max : 0;
     uint64_t conn_bytes = atomic_fetch_add(&conn->held_bytes, bytes) + bytes;
     uint64_t total_bytes = atomic_fetch_add(&net->held_bytes, bytes) + bytes;
     unsigned exceeded = (conn_max > 0 && conn_bytes > conn_max ? NET_LIMIT_CONN : 0u) |

@@ -5,7 +5,8 @@
  * reference to its buffer is released, which can happen on any thread.
  *
  * If the client is known, the bytes are also charged to its account in a ledger, which the protocol
- * owns and also uses for its arenas. The ledger must outlive the buffers. NULL is no account.
+ * owns and also uses for its arenas. The total of that ledger then applies instead of
+ * memory_bytes_max. The ledger must outlive the buffers. NULL is no account.
  *
  * To receive a request: create its buffer with net_buffer_new, and call net_buffer_fund. If that
  * returns false, stop reading until the waiter is resumed. Then read into buffer->data, and pass

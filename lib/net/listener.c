@@ -10,26 +10,60 @@
 
 enum {
     SHARE_BYTES_MIN = 4 << 20, /* room for the start of a few long messages */
+    UNAUTHENTICATED_PART = 4,  /* of a share, for all requests without credentials */
     FILES_PERCENT = 75         /* of the file descriptors that the process may open */
 };
 
-void net_listener_memory_init(struct ledger *ledger, char names[2][NET_OPTION_NAME_SIZE],
-                              const struct sti_host *host, uint64_t total, uint64_t share)
+void net_memory_init(struct net_memory *memory, const struct sti_host *host, uint64_t total,
+                     uint64_t share)
 {
-    static const char *const keys[] = {"memory_bytes_max", "memory_bytes_per_client_max"};
     if (share != 0) {
         share = MAX(total != 0 ? MIN(share, total / 2) : share, SHARE_BYTES_MIN);
     }
-    for (int i = 0; i < 2; i++) {
-        (void)snprintf(names[i], NET_OPTION_NAME_SIZE, "plugins.%.100s.%s", host->instance,
-                       keys[i]);
-    }
-    ledger_init(ledger, &(struct ledger_limits){.resource = "call_bytes",
-                                                .what = "bytes of memory for calls",
-                                                .total_option = names[0],
-                                                .share_option = names[1],
-                                                .total = total,
-                                                .share = share});
+    uint64_t part = (share != 0 ? share : total / 2) / UNAUTHENTICATED_PART;
+    (void)snprintf(memory->total_option, NET_OPTION_NAME_SIZE, "plugins.%.100s.memory_bytes_max",
+                   host->instance);
+    (void)snprintf(memory->share_option, NET_OPTION_NAME_SIZE,
+                   "plugins.%.100s.memory_bytes_per_client_max", host->instance);
+    (void)snprintf(memory->unauthenticated_option, NET_OPTION_NAME_SIZE, "%s of %.140s",
+                   share != 0 ? "a quarter" : "an eighth",
+                   share != 0 ? memory->share_option : memory->total_option);
+    ledger_init(&memory->clients, &(struct ledger_limits){.resource = "call_bytes",
+                                                          .what = "bytes of memory for calls",
+                                                          .total_option = memory->total_option,
+                                                          .share_option = memory->share_option,
+                                                          .total = total,
+                                                          .share = share,
+                                                          .firm_reserve = true});
+    ledger_init(&memory->unauthenticated,
+                &(struct ledger_limits){.resource = "unauthenticated_call_bytes",
+                                        .what = "bytes of memory for calls without credentials",
+                                        .share_option = memory->unauthenticated_option,
+                                        .share = part != 0 ? MAX(part, SHARE_BYTES_MIN) : 0});
+}
+
+void net_memory_fini(struct net_memory *memory)
+{
+    ledger_fini(&memory->clients);
+    ledger_fini(&memory->unauthenticated);
+}
+
+struct ledger_account *net_memory_open(struct net_memory *memory, const char *owner)
+{
+    return owner != NULL ? ledger_open(&memory->clients, owner)
+                         : ledger_open(&memory->unauthenticated, "unauthenticated");
+}
+
+void net_memory_publish(struct net_memory *memory, const struct sti_host *host)
+{
+    ledger_publish(&memory->clients, host);
+    ledger_publish(&memory->unauthenticated, host);
+}
+
+void net_memory_unpublish(struct net_memory *memory)
+{
+    ledger_unpublish(&memory->clients);
+    ledger_unpublish(&memory->unauthenticated);
 }
 
 void net_listener_limit(const struct sti_host *host, int64_t most, struct net_conf *conf)

@@ -16,11 +16,33 @@ enum { NET_OPTION_NAME_SIZE = 160 };
     "responses is read at this interval. That saves CPU time, and adds up to this much latency. "  \
     "A client with one request in flight is never delayed. 0: always read at once."
 
-/* Initialize the ledger for the options memory_bytes_max and memory_bytes_per_client_max. A share
- * is at most half of the total.
- * @param names  receives the full names of these options, and must outlive the ledger */
-void net_listener_memory_init(struct ledger *ledger, char names[2][NET_OPTION_NAME_SIZE],
-                              const struct sti_host *host, uint64_t total, uint64_t share);
+/* The memory of a listener's requests. A login is never refused for lack of memory, so requests
+ * without credentials have a ledger of their own. They cannot take the memory of clients. */
+struct net_memory {
+    struct ledger clients;
+    struct ledger unauthenticated; /* has one account, and no total */
+    char total_option[NET_OPTION_NAME_SIZE], share_option[NET_OPTION_NAME_SIZE];
+    char unauthenticated_option[NET_OPTION_NAME_SIZE];
+};
+
+/* Initialize the ledgers from the options memory_bytes_max and memory_bytes_per_client_max; 0: no
+ * limit. A share is at most half of the total. Requests without credentials get a quarter of a share
+ * in addition. Both are at least 4 MiB. */
+void net_memory_init(struct net_memory *memory, const struct sti_host *host, uint64_t total,
+                     uint64_t share);
+
+/* Every account must have been closed. */
+void net_memory_fini(struct net_memory *memory);
+
+/* Take a reference to the account of a client.
+ * @param owner  as from ledger_owner_of; NULL: the account of all requests without credentials
+ * @return NULL if memory has run out
+ * @thread any */
+struct ledger_account *net_memory_open(struct net_memory *memory, const char *owner);
+
+/* Call ledger_publish, or ledger_unpublish, for both ledgers. */
+void net_memory_publish(struct net_memory *memory, const struct sti_host *host);
+void net_memory_unpublish(struct net_memory *memory);
 
 /* Set the limits on connections from the option connections_max, so that all listeners together
  * leave enough file descriptors for other uses. 0: no limit. */

@@ -80,8 +80,7 @@ struct kfk_listener {
     _Atomic uint64_t orphan_owners[KFK_ORPHAN_SLOTS]; /* see owner_slot */
     atomic_uint orphans[KFK_ORPHAN_SLOTS];            /* requests of closed connections */
     struct net_shares shares;
-    struct ledger memory;
-    char memory_options[2][NET_OPTION_NAME_SIZE];
+    struct net_memory memory;
     struct ledger fetch_sessions;
     char fetch_session_options[2][NET_OPTION_NAME_SIZE];
     struct kfk_metrics metrics;

@@ -104,7 +104,7 @@ void kfk_metrics_publish(struct kfk_listener *listener)
     listener->metrics.collector.collect = collect;
     listener->metrics.unread.measure = measure_unread;
     host->collector_add(host->ctx, &listener->metrics.collector);
-    ledger_publish(&listener->memory, host);
+    net_memory_publish(&listener->memory, host);
     ledger_publish(&listener->fetch_sessions, host);
     if (STI_HAS(host, resource_add)) {
         host->resource_add(host->ctx, &listener->metrics.unread);
@@ -119,7 +119,7 @@ void kfk_metrics_unpublish(struct kfk_listener *listener)
     }
     listener->published = false;
     host->collector_remove(host->ctx, &listener->metrics.collector);
-    ledger_unpublish(&listener->memory);
+    net_memory_unpublish(&listener->memory);
     ledger_unpublish(&listener->fetch_sessions);
     if (STI_HAS(host, resource_remove)) {
         host->resource_remove(host->ctx, &listener->metrics.unread);

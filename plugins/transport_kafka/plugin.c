@@ -18,7 +18,7 @@ static void destroy(void *self)
     struct kfk_listener *listener = self;
     net_free(listener->net);
     tls_free(listener->tls);
-    ledger_fini(&listener->memory);
+    net_memory_fini(&listener->memory);
     ledger_fini(&listener->fetch_sessions);
     net_shares_fini(&listener->shares);
     turns_fini(&listener->turns);
@@ -73,9 +73,8 @@ static int create(const struct sti_host *host, const void *options, void **self,
     listener->conf = conf;
     turns_init(&listener->turns, host, OFFLOADS_MAX, turns_cores_but_one());
     net_shares_init(&listener->shares);
-    net_listener_memory_init(&listener->memory, listener->memory_options, host,
-                             (uint64_t)conf->memory_bytes_max,
-                             (uint64_t)conf->memory_bytes_per_client_max);
+    net_memory_init(&listener->memory, host, (uint64_t)conf->memory_bytes_max,
+                    (uint64_t)conf->memory_bytes_per_client_max);
     fetch_sessions_init(listener);
     listener->work = sti_work_new();
     listener->read_areas = malloc((size_t)conf->poller_threads * KFK_READ_BYTES);
@@ -227,7 +226,8 @@ static const struct sti_option *const options[] = {
     INT(memory_bytes_per_client_max, "512M", 0, INT64_C(1) << 40, "bytes",
         "The part of memory_bytes_max that one client may use, but never more than half of it. "
         "Beyond half of this value the client's large requests are read one at a time; beyond all "
-        "of it, its requests wait. 0: no limit."),
+        "of it, its requests wait. Connections that have not authenticated get a quarter of this "
+        "value, outside of memory_bytes_max. 0: no limit."),
     INT(unread_bytes_per_client_max, "128M", 0, INT64_C(1) << 40, "bytes",
         "Limit on the bytes of fetched records that one client has not read yet. Beyond it, its "
         "Fetch requests return no records. One response is always sent. 0: no limit."),

@@ -55,7 +55,7 @@ bool kfk_session_init(struct kfk_session *session, struct kfk_listener *listener
         kfk_session_check(session, "connect", NULL) == STI_OK) {
         return true;
     }
-    session->account = ledger_open(&listener->memory, "unauthenticated");
+    session->account = net_memory_open(&listener->memory, NULL);
     return session->account != NULL;
 }
 
@@ -90,7 +90,7 @@ static int authenticate(struct kfk_session *session, const struct sti_credential
     }
     ledger_owner_of(&(struct sti_request){.principal = principal, .peer = credentials->peer},
                     owner);
-    struct ledger_account *account = ledger_open(&listener->memory, owner);
+    struct ledger_account *account = net_memory_open(&listener->memory, owner);
     if (account == NULL) {
         return no_memory(err);
     }

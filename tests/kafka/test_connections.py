@@ -377,6 +377,22 @@ class Secured(Case):
         root.send("DescribeGroups", 0, groups=[f"{i:0200}" for i in range(5000)])
         self.host.wait_log("request_delayed", api="DescribeGroups", principal="Cert:root")
 
+    def test_connections_without_credentials_take_no_memory_of_users(self):
+        with open(self.path("node.cfg"), "wb") as file:  # anonymous clients may read the metrics
+            file.write(harness.read(harness.CONFIG).replace(b"plugins: {", b'plugins: { auth_acl: { superusers = [ "Cert:root" ]; anonymous = "allow"; };'))
+        self.start("broker.auth=auth_acl", *self.ca.sets("transport_kafka", client_certificate="accept"), config=self.path("node.cfg"),
+                   memory_bytes_max="4M", stall_timeout_ms=0)
+        context = self.ca.context()
+        for size in [65536] * 32 + [16384] * 130:  # together more than memory_bytes_max
+            self.connect(tls=context).socket.sendall(struct.pack(">i", size))
+        harness.until("their share is used up",
+                      lambda: self.host.metric('streamit_resource_used{transport_kafka,resource="unauthenticated_call_bytes"}') > 4 * MB - 17000)
+        self.holds_nothing()
+        self.assertTrue(self.serves(self.connect(tls=context)))
+        root = self.connect(tls=self.ca.context(self.ca.client("root")))
+        root.send_frame(header(18, 0).ljust(3 * MB, b"\x00"))
+        self.assertEqual(root.socket.recv(1), b"\x00")
+
     def test_without_credentials_a_client_gets_nothing(self):
         with open(self.path("node.cfg"), "wb") as file:
             file.write(harness.read(harness.CONFIG).replace(b"plugins: {", b'plugins: { auth_acl: { superusers = [ "Cert:root" ]; };'))

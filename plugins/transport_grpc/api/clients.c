@@ -6,7 +6,7 @@
  *
  * Memory. The call, its messages, its arena and its responses are charged to the client's account
  * in gsv->memory. Each step whose size the client controls is checked first (lib/net/arena.h). All
- * calls that need no credentials have one account.
+ * calls that need no credentials have one account, outside of memory_bytes_max.
  *
  * On a node with authentication, all calls that need no credentials have one small share in
  * common. Unauthenticated clients then cannot starve users, from any number of addresses. When it is
@@ -19,7 +19,7 @@
 
 uint64_t gsv_memory_bytes(const struct gsv *gsv)
 {
-    return atomic_load(&gsv->memory.used);
+    return atomic_load(&gsv->memory.clients.used) + atomic_load(&gsv->memory.unauthenticated.used);
 }
 
 /* A call that needs no credentials has the common account, so another call has a better name. */
@@ -57,7 +57,7 @@ static void measure(struct sti_meter *resource, struct sti_meter_reading *out)
 void gsv_clients_publish(struct gsv *gsv)
 {
     const struct sti_host *host = gsv->host;
-    ledger_publish(&gsv->memory, host);
+    net_memory_publish(&gsv->memory, host);
     for (int i = 0; i < NET_SHARE_KINDS && STI_HAS(host, resource_add); i++) {
         gsv->meters[i].meter.measure = measure;
         gsv->meters[i].gsv = gsv;
@@ -67,7 +67,7 @@ void gsv_clients_publish(struct gsv *gsv)
 
 void gsv_clients_unpublish(struct gsv *gsv)
 {
-    ledger_unpublish(&gsv->memory);
+    net_memory_unpublish(&gsv->memory);
     for (int i = 0; i < NET_SHARE_KINDS && gsv->meters[i].gsv != NULL; i++) {
         gsv->host->resource_remove(gsv->host->ctx, &gsv->meters[i].meter);
         gsv->meters[i].gsv = NULL;
@@ -79,7 +79,7 @@ __attribute__((noinline)) static struct ledger_account *account_by_name(struct g
 {
     char owner[LEDGER_OWNER_SIZE];
     ledger_owner_of(&rpc->request, owner);
-    return ledger_open(&rpc->gsv->memory, gsv_is_public(rpc) ? "unauthenticated" : owner);
+    return net_memory_open(&rpc->gsv->memory, gsv_is_public(rpc) ? NULL : owner);
 }
 
 /* Take a reference to the account of a call's client. The calls of a connection rarely differ in
@@ -121,7 +121,7 @@ static int open_account(struct gsv_rpc *rpc, struct sti_err *err)
 static int64_t public_calls_max(const struct gsv *gsv)
 {
     int64_t calls = gsv->conf->calls_in_flight_max / GSV_PUBLIC_CALLS_PART;
-    int64_t fit = (int64_t)gsv->memory.limits.share / GSV_PUBLIC_CALL_BYTES;
+    int64_t fit = (int64_t)gsv->memory.unauthenticated.limits.share / GSV_PUBLIC_CALL_BYTES;
     return (fit > 0 ? MIN(calls, fit) : calls) + 1;
 }
 

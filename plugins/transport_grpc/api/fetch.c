@@ -76,7 +76,8 @@ static uint32_t bytes_max(const struct gsv *gsv, const Streamit__V1__FetchReques
         bytes =
             bytes_default > rows + RESPONSE_BYTES_MIN ? bytes_default - rows : RESPONSE_BYTES_MIN;
     }
-    uint64_t most = (uint64_t)gsv->conf->fetch_response_bytes_max, share = gsv->memory.limits.share;
+    uint64_t most = (uint64_t)gsv->conf->fetch_response_bytes_max;
+    uint64_t share = gsv->memory.clients.limits.share;
     if (request->decode && share != 0) { /* decoded records are charged to the client's memory */
         most = MIN(most, share / 2);
     }

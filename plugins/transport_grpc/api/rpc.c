@@ -256,7 +256,7 @@ void gsv_rpc_answer(struct gsv_rpc *rpc, struct sti_slice *slices, size_t count)
 
 int gsv_rpc_check_reply(struct gsv_rpc *rpc, size_t len, struct sti_err *err)
 {
-    uint64_t total = rpc->gsv->memory.limits.total;
+    uint64_t total = rpc->gsv->memory.clients.limits.total;
     if (len > REPLY_BYTES_MIN && total != 0 && len > total / REPLY_PART) {
         return sti_err_set(err, STI_E_RESOURCE_EXHAUSTED,
                            "%s: a response of %zu bytes exceeds a 16th of memory_bytes_max",

@@ -129,8 +129,7 @@ struct gsv {
     struct gsv_shard shards[GSV_SHARDS];
     struct net_shares shares;
     struct gsv_meter meters[NET_SHARE_KINDS];
-    struct ledger memory;                         /* of calls; see clients.c */
-    char memory_options[2][NET_OPTION_NAME_SIZE]; /* the names of its limits */
+    struct net_memory memory; /* of calls; see clients.c */
     struct gsv_watch_list *watches;
 
     char labels[GSV_LABELS_MAX]; /* the metric labels of this listener */

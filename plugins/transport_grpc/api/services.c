@@ -31,9 +31,8 @@ int gsv_new(const struct sti_host *host, const struct gsv_conf *conf, const stru
         return rc;
     }
     net_shares_init(&gsv->shares);
-    net_listener_memory_init(&gsv->memory, gsv->memory_options, host,
-                             (uint64_t)conf->memory_bytes_max,
-                             (uint64_t)conf->memory_bytes_per_client_max);
+    net_memory_init(&gsv->memory, host, (uint64_t)conf->memory_bytes_max,
+                    (uint64_t)conf->memory_bytes_per_client_max);
     pthread_mutex_init(&gsv->wait_mu, NULL);
     turns_init(&gsv->turns, host, GSV_TURNS_MAX, turns_cores_but_one());
     turns_init(&gsv->large, host, GSV_LARGE_TURNS_MAX, 1);
@@ -58,7 +57,7 @@ void gsv_free(struct gsv *gsv)
     gsv_watches_free(gsv);
     gsv_members_free(gsv);
     net_shares_fini(&gsv->shares);
-    ledger_fini(&gsv->memory);
+    net_memory_fini(&gsv->memory);
     sti_work_free(gsv->sweeping);
     free(gsv);
 }

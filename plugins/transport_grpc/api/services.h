@@ -226,7 +226,7 @@ void gsv_end(struct gsv *gsv);
 /* Wait until no call is left; the broker may still have some after the transport has stopped.
  * @return STI_OK, STI_E_TIMED_OUT */
 int gsv_wait(struct gsv *gsv, uint32_t deadline_ms, struct sti_err *err);
-/* The bytes that are charged against memory_bytes_max. Any thread. */
+/* The bytes that are charged for calls, with or without credentials. Any thread. */
 uint64_t gsv_memory_bytes(const struct gsv *gsv);
 /* The metric labels of this listener. Valid after gsv_start. */
 const char *gsv_labels(const struct gsv *gsv);

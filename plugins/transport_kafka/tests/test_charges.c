@@ -192,7 +192,7 @@ static int setup(void **state)
                                      .broker.vtable = &broker.iface,
                                      .read_areas = read_area,
                                      .work = sti_work_new()};
-    net_listener_memory_init(&listener.memory, listener.memory_options, &host, 0, 0);
+    net_memory_init(&listener.memory, &host, 0, 0);
     net_shares_init(&listener.shares);
     kfk_metrics_init(&listener);
     fetch_status = produce_status = STI_OK;
@@ -217,7 +217,7 @@ static int teardown(void **state)
     net_current_loop = NULL;
     net_free(listener.net);
     net_shares_fini(&listener.shares);
-    ledger_fini(&listener.memory);
+    net_memory_fini(&listener.memory);
     sti_work_free(listener.work);
     (void)close(pair[1]);
     test_host_free(th);

@@ -297,6 +297,29 @@ static void test_largest_address_loses_its_calls_without_credentials(void **stat
     assert_int_equal(open, LIMIT);
 }
 
+static void test_calls_without_credentials_take_no_memory_of_clients(void **state)
+{
+    uint64_t total = (uint64_t)conf.memory_bytes_max;
+    (void)state;
+    struct ledger_account *unauthenticated = watch("10.0.0.1:1", 1)->rpc.arena.account;
+    ledger_force(unauthenticated, total);
+    ADD("\x7a\x09\x0a\x04hold\x7a\x01x", 5 * (size_t)ROWS);
+    assert_int_equal(atomic_load(&start("10.0.0.2:1", "Produce")->code), -1);
+    ledger_give(unauthenticated, total);
+}
+
+static void test_a_client_far_beyond_its_share_leaves_the_reserve(void **state)
+{
+    uint64_t total = (uint64_t)conf.memory_bytes_max;
+    (void)state;
+    struct ledger_account *large = net_memory_open(&gsv->memory, "10.0.0.1");
+    ledger_force(large, total);
+    ADD(ACKS_LEADER "\x7a\x06\x0a\x01u\x7a\x01x", 1);
+    assert_int_equal(atomic_load(&start("10.0.0.2:1", "Produce")->code), GSV_GRPC_OK);
+    ledger_give(large, total);
+    ledger_close(large);
+}
+
 static struct ledger_account *last_account; /* borrowed from a call */
 static uint64_t last_key;
 
@@ -511,7 +534,7 @@ static void test_stream_waits_for_memory(void **state)
     (void)state;
     ADD("\x08\x01", 1); /* the id */
     ADD("\x7a\x09\x0a\x04hold\x7a\x01x", ROWS);
-    struct ledger_account *account = ledger_open(&gsv->memory, "10.0.0.1");
+    struct ledger_account *account = net_memory_open(&gsv->memory, "10.0.0.1");
     ledger_force(account, SHARE - SHARE / 16);
     struct call *call = start("10.0.0.1:1", "ProduceStream");
     int held = (int)fake_broker_facts(fb).held;
@@ -747,6 +770,8 @@ int main(void)
         TEST(test_unread_refusals_take_no_place),
         TEST(test_cancelled_calls_stay_in_the_share),
         TEST(test_largest_address_loses_its_calls_without_credentials),
+        TEST(test_calls_without_credentials_take_no_memory_of_clients),
+        TEST(test_a_client_far_beyond_its_share_leaves_the_reserve),
         TEST(test_last_account_serves_only_its_client),
         TEST(test_rows_of_offsets_are_charged_as_time),
         TEST(test_only_failed_work_is_charged_as_time),
