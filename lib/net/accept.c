@@ -46,7 +46,7 @@ enum {
     PAUSE_US = 50000,
     STRANGERS_VISITED = 128, /* to choose the one to evict */
     MAKE_ROOM_US = 50000,    /* how often a large listener checks the limit of all listeners */
-    SEARCH_CONNS = 256,      /* a search may stand for one eviction per this many connections */
+    SEARCH_CONNS = 256,      /* a slow search evicts one more per this many connections */
     SEARCH_TIME_PART = 5,    /* searches may use this part of the time, */
     SEARCH_DEBT_US = 50000,  /* and run up this debt */
     REFUSED_MAX = 64,
@@ -305,9 +305,12 @@ static struct net_conn *find_greedy(struct net_loop *loop, uint64_t most)
     return count > most ? silent : NULL;
 }
 
+/* This reads the clock while there may be a debt, because the pass can have begun long ago. */
 static uint64_t search_debt_us(const struct net_loop *loop)
 {
-    return MAX(atomic_load(&loop->net->searches_paid_us), loop->now_us) - loop->now_us;
+    uint64_t paid_us = atomic_load(&loop->net->searches_paid_us);
+    uint64_t now_us = paid_us > loop->now_us ? sti_now_us(loop->net->host) : paid_us;
+    return paid_us - MIN(now_us, paid_us);
 }
 
 /* Charge the time since `began_us`. A stall of the process must not cause a long debt. */
@@ -468,8 +471,9 @@ static bool search_and_evict(const struct net_conn *conn, uint64_t max, bool *fr
     bool greedy = false;
     if (loop->searches_skipped > 0) {
         loop->searches_skipped--;
-    } else if (!(greedy = evict_greedy(loop, max))) {
-        loop->searches_skipped = searches_saved(loop);
+    } else {
+        greedy = evict_greedy(loop, max);
+        loop->searches_skipped = greedy ? 0 : searches_saved(loop);
     }
     struct net_conn *victim = greedy ? NULL : choose_victim_or_signal(conn, max);
     *freed = victim == NULL ? greedy : victim->refusal == NULL;

@@ -327,6 +327,16 @@ static void test_slow_searches_pause_the_listener(void **state)
     crowd_close();
 }
 
+static void test_a_long_pass_is_no_debt_of_searches(void **state)
+{
+    (void)state;
+    pass();
+    clock_us += 100000;
+    atomic_store(&net->searches_paid_us, clock_us + 1000);
+    net_accept(net->loops);
+    assert_false(net->loops->accept_paused);
+}
+
 /* Let all listeners have CROWD connections, of which the others hold `elsewhere`. */
 static void share_limit(uint64_t elsewhere)
 {
@@ -470,6 +480,7 @@ int main(void)
         TEST(test_refused_connections_do_not_raise_the_limit_of_all_listeners),
         TEST(test_slow_searches_evict_several_connections),
         TEST(test_slow_searches_pause_the_listener),
+        TEST(test_a_long_pass_is_no_debt_of_searches),
         TEST(test_a_small_listener_leaves_evictions_to_the_large_one),
         TEST(test_strangers_make_room_for_another_listener),
         TEST(test_a_greedy_user_makes_room_for_another_listener),
