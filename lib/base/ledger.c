@@ -159,7 +159,7 @@ static inline void account_sub(struct ledger_account *account, uint64_t amount)
     STI_ASSERT(held >= amount);
     if (held > ledger->small_max) {
         atomic_fetch_sub_explicit(&ledger->excess, MIN(amount, held - ledger->small_max),
-                                  memory_order_relaxed);
+                                  memory_order_release);
     }
 }
 
@@ -169,8 +169,11 @@ static bool fits_firm_reserve(const struct ledger *ledger, uint64_t held, uint64
     if (ledger->small_max == UINT64_MAX || held > ledger->small_max) {
         return false;
     }
-    /* The two counters do not change at the same moment, so the difference can be negative. */
-    int64_t in_reserve = (int64_t)(atomic_load(&ledger->used) - atomic_load(&ledger->excess));
+    /* `excess` rises before `used`, and falls after it. With the larger of two readings, a
+     * concurrent charge or return of a large owner makes the difference too low, not too high. */
+    uint64_t excess = atomic_load(&ledger->excess), used = atomic_load(&ledger->used);
+    uint64_t excess_after = atomic_load(&ledger->excess);
+    int64_t in_reserve = (int64_t)(used - MAX(excess, excess_after));
     return in_reserve + (int64_t)amount <= (int64_t)(ledger->limits.total / LEDGER_RESERVE_PART);
 }
 
@@ -241,8 +244,8 @@ void ledger_force(struct ledger_account *account, uint64_t amount)
 {
     struct ledger *ledger = account->ledger;
     uint64_t before = atomic_fetch_add_explicit(&account->used, amount, memory_order_relaxed);
-    atomic_fetch_add_explicit(&ledger->used, amount, memory_order_relaxed);
     excess_add(ledger, before + amount, amount);
+    atomic_fetch_add_explicit(&ledger->used, amount, memory_order_release);
 }
 
 void ledger_give(struct ledger_account *account, uint64_t amount)

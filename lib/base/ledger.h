@@ -37,8 +37,8 @@ struct ledger_limits {
     const char *total_option; /* "broker.group_bytes_max" */
     const char *share_option; /* "broker.group_bytes_per_client_max" */
     uint64_t total, share;    /* 0: no limit */
-    /* What large owners are charged beyond the limits leaves the reserve free. Small owners may then
-     * exceed the total. Each large owner still takes as much of the reserve as one small owner can. */
+    /* Forced charges of large owners do not fill the reserve, so small owners may exceed the total.
+     * Each large owner still uses as much of the reserve as one small owner can. */
     bool firm_reserve;
 };
 

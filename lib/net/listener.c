@@ -25,8 +25,7 @@ void net_memory_init(struct net_memory *memory, const struct sti_host *host, uin
                    host->instance);
     (void)snprintf(memory->share_option, NET_OPTION_NAME_SIZE,
                    "plugins.%.100s.memory_bytes_per_client_max", host->instance);
-    (void)snprintf(memory->unauthenticated_option, NET_OPTION_NAME_SIZE, "%s of %.140s",
-                   share != 0 ? "a quarter" : "an eighth",
+    (void)snprintf(memory->unauthenticated_option, NET_OPTION_NAME_SIZE, "a part of %.140s",
                    share != 0 ? memory->share_option : memory->total_option);
     ledger_init(&memory->clients, &(struct ledger_limits){.resource = "call_bytes",
                                                           .what = "bytes of memory for calls",

@@ -16,18 +16,18 @@ enum { NET_OPTION_NAME_SIZE = 160 };
     "responses is read at this interval. That saves CPU time, and adds up to this much latency. "  \
     "A client with one request in flight is never delayed. 0: always read at once."
 
-/* The memory of a listener's requests. A login is never refused for lack of memory, so requests
- * without credentials have a ledger of their own. They cannot take the memory of clients. */
+/* The memory of a listener's requests. Logins are charged without a check, so requests that come
+ * before authentication have a ledger of their own. Anonymous clients that a node admits do not. */
 struct net_memory {
     struct ledger clients;
     struct ledger unauthenticated; /* has one account, and no total */
     char total_option[NET_OPTION_NAME_SIZE], share_option[NET_OPTION_NAME_SIZE];
-    char unauthenticated_option[NET_OPTION_NAME_SIZE];
+    char unauthenticated_option[NET_OPTION_NAME_SIZE]; /* for messages: what sets that limit */
 };
 
 /* Initialize the ledgers from the options memory_bytes_max and memory_bytes_per_client_max; 0: no
- * limit. A share is at most half of the total. Requests without credentials get a quarter of a share
- * in addition. Both are at least 4 MiB. */
+ * limit. A share is at most half of the total. Requests before authentication get a quarter of a
+ * share in addition, or an eighth of the total if there is no share. Both are at least 4 MiB. */
 void net_memory_init(struct net_memory *memory, const struct sti_host *host, uint64_t total,
                      uint64_t share);
 
@@ -35,7 +35,7 @@ void net_memory_init(struct net_memory *memory, const struct sti_host *host, uin
 void net_memory_fini(struct net_memory *memory);
 
 /* Take a reference to the account of a client.
- * @param owner  as from ledger_owner_of; NULL: the account of all requests without credentials
+ * @param owner  as from ledger_owner_of; NULL: the account of all requests before authentication
  * @return NULL if memory has run out
  * @thread any */
 struct ledger_account *net_memory_open(struct net_memory *memory, const char *owner);

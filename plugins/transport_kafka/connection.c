@@ -213,6 +213,10 @@ static void frame_begin(struct kfk_conn *conn)
         return;
     }
     bool login = !session->authenticated && len <= SHORT_READ_BYTES;
+    if (!login && !session->authenticated && ledger_is_tight(session->account)) {
+        /* An anonymous client that the node admits need not wait behind the others. */
+        (void)kfk_session_check(session, "request", NULL);
+    }
     conn->frame = len <= SMALL_FRAME_BYTES ? buffer_new(conn, len, login ? ~0u : 0)
                                            : net_buffer_new(&conn->base, session->account, len, 0);
     if (conn->frame == NULL) {

@@ -226,8 +226,8 @@ static const struct sti_option *const options[] = {
     INT(memory_bytes_per_client_max, "512M", 0, INT64_C(1) << 40, "bytes",
         "The part of memory_bytes_max that one client may use, but never more than half of it. "
         "Beyond half of this value the client's large requests are read one at a time; beyond all "
-        "of it, its requests wait. Connections that have not authenticated get a quarter of this "
-        "value, outside of memory_bytes_max. 0: no limit."),
+        "of it, its requests wait. Connections that have not authenticated get a quarter of a "
+        "client's part, in addition to memory_bytes_max. 0: a client has no limit of its own."),
     INT(unread_bytes_per_client_max, "128M", 0, INT64_C(1) << 40, "bytes",
         "Limit on the bytes of fetched records that one client has not read yet. Beyond it, its "
         "Fetch requests return no records. One response is always sent. 0: no limit."),

@@ -378,20 +378,23 @@ class Secured(Case):
         self.host.wait_log("request_delayed", api="DescribeGroups", principal="Cert:root")
 
     def test_connections_without_credentials_take_no_memory_of_users(self):
-        with open(self.path("node.cfg"), "wb") as file:  # anonymous clients may read the metrics
+        with open(self.path("node.cfg"), "wb") as file:  # anonymous clients may also read the metrics
             file.write(harness.read(harness.CONFIG).replace(b"plugins: {", b'plugins: { auth_acl: { superusers = [ "Cert:root" ]; anonymous = "allow"; };'))
         self.start("broker.auth=auth_acl", *self.ca.sets("transport_kafka", client_certificate="accept"), config=self.path("node.cfg"),
                    memory_bytes_max="4M", stall_timeout_ms=0)
         context = self.ca.context()
         for size in [65536] * 32 + [16384] * 130:  # together more than memory_bytes_max
-            self.connect(tls=context).socket.sendall(struct.pack(">i", size))
+            stranger = self.connect(tls=context)
+            self.assertEqual(stranger.call("SaslHandshake", 1, mechanism="PLAIN")["error_code"], 0)
+            stranger.socket.sendall(struct.pack(">i", size))
         harness.until("their share is used up",
                       lambda: self.host.metric('streamit_resource_used{transport_kafka,resource="unauthenticated_call_bytes"}') > 4 * MB - 17000)
         self.holds_nothing()
         self.assertTrue(self.serves(self.connect(tls=context)))
-        root = self.connect(tls=self.ca.context(self.ca.client("root")))
-        root.send_frame(header(18, 0).ljust(3 * MB, b"\x00"))
-        self.assertEqual(root.socket.recv(1), b"\x00")
+        anonymous, root = self.connect(tls=context), self.connect(tls=self.ca.context(self.ca.client("root")))
+        for connection, size in ((anonymous, 30000), (root, 3 * MB)):
+            connection.send_frame(header(18, 0).ljust(size, b"\x00"))
+            self.assertFalse(connection.is_closed())
 
     def test_without_credentials_a_client_gets_nothing(self):
         with open(self.path("node.cfg"), "wb") as file:

@@ -6,7 +6,8 @@
  *
  * Memory. The call, its messages, its arena and its responses are charged to the client's account
  * in gsv->memory. Each step whose size the client controls is checked first (lib/net/arena.h). All
- * calls that need no credentials have one account, outside of memory_bytes_max.
+ * calls that need no credentials have one account. On a node with authentication, it is outside of
+ * memory_bytes_max.
  *
  * On a node with authentication, all calls that need no credentials have one small share in
  * common. Unauthenticated clients then cannot starve users, from any number of addresses. When it is
@@ -79,7 +80,8 @@ __attribute__((noinline)) static struct ledger_account *account_by_name(struct g
 {
     char owner[LEDGER_OWNER_SIZE];
     ledger_owner_of(&rpc->request, owner);
-    return net_memory_open(&rpc->gsv->memory, gsv_is_public(rpc) ? NULL : owner);
+    const char *common = rpc->gsv->auth ? NULL : "unauthenticated";
+    return net_memory_open(&rpc->gsv->memory, gsv_is_public(rpc) ? common : owner);
 }
 
 /* Take a reference to the account of a call's client. The calls of a connection rarely differ in
@@ -140,7 +142,7 @@ static int refuse(const struct gsv_rpc *rpc, enum net_share_kind kind, struct st
         return sti_err_set(
             err, STI_E_THROTTLED,
             "clients without credentials have too many %s (the limit of %lld follows "
-            "from calls_in_flight_max and memory_bytes_per_client_max)",
+            "from calls_in_flight_max and the limits on memory)",
             what, (long long)limit);
     }
     return sti_err_set(err, STI_E_THROTTLED, "%.80s has too many %s (%s = %lld)", owner, what,

@@ -52,8 +52,9 @@ extern const struct sti_requirement *const gsv_needs[];
             INT64_C(1) << 40, "bytes",                                                             \
             "The part of memory_bytes_max that one client may use, but never more than half "      \
             "of it. Beyond half of this value the client's produce requests are slowed "           \
-            "down; beyond all of it, requests fail with THROTTLED. Logins, health checks and "     \
-            "reflection get a quarter of this value, outside of memory_bytes_max. 0: no limit."),  \
+            "down; beyond all of it, requests fail with THROTTLED. With authentication, logins, "  \
+            "health checks and reflection get a quarter of a client's part, in addition to "       \
+            "memory_bytes_max. 0: a client has no limit of its own."),                             \
         OPTION_INT(conf, "stream_requests_max", stream_requests_max, "64", 1, 65536, NULL,         \
                    "Limit on the requests in flight on one produce stream. At the limit, the "     \
                    "node stops reading from the stream until a request completes."),               \

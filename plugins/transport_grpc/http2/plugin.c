@@ -255,8 +255,7 @@ static void metrics_init(struct listener *listener)
                                          labels, "Open connections when last counted.");
     listener->held_bytes =
         host->metric(host->ctx, STI_METRIC_GAUGE, "streamit_grpc_memory_bytes", labels,
-                     "Memory used for calls and their messages; limited by memory_bytes_max, "
-                     "except for calls without credentials.");
+                     "Memory used for calls and their messages; see memory_bytes_max.");
     for (int i = 0; i < CLOSE_REASONS; i++) {
         char text[256];
         (void)snprintf(text, sizeof text, "%s,%s", labels, counters[i].label);

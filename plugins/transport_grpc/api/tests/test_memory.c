@@ -301,7 +301,9 @@ static void test_calls_without_credentials_take_no_memory_of_clients(void **stat
 {
     uint64_t total = (uint64_t)conf.memory_bytes_max;
     (void)state;
+    gsv->auth = true;
     struct ledger_account *unauthenticated = watch("10.0.0.1:1", 1)->rpc.arena.account;
+    gsv->auth = false; /* the next call needs no credentials */
     ledger_force(unauthenticated, total);
     ADD("\x7a\x09\x0a\x04hold\x7a\x01x", 5 * (size_t)ROWS);
     assert_int_equal(atomic_load(&start("10.0.0.2:1", "Produce")->code), -1);
