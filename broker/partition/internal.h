@@ -96,6 +96,8 @@ void brk_load_append(struct brk_partition *part);
 void brk_load_written(struct brk_partition *part, uint64_t bytes, uint32_t batches);
 /* Count a sync that has succeeded. @locks part->mu held */
 void brk_load_synced(struct brk_partition *part);
+/* Note that a sync begins or ends. @param flags  STI_SYNCING_* @locks none */
+void brk_load_syncing(struct brk_partition *part, uint32_t flags);
 /* Count a read for a follower that has succeeded. @locks none */
 void brk_load_served(struct brk_partition *part, const struct sti_storage_read *read);
 /* Call this when the partition may no longer be busy. @locks part->mu held */

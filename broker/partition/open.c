@@ -185,12 +185,18 @@ static int on_recovering(void *ctx, uint64_t bytes)
     return closed ? 1 : 0;
 }
 
+static void on_syncing(void *ctx, uint32_t flags)
+{
+    brk_load_syncing(ctx, flags);
+}
+
 static const struct sti_storage_events events = {
     .struct_size = sizeof events,
     .synced = on_synced,
     .failed = on_failed,
     .damaged = on_damaged,
     .recovering = on_recovering,
+    .syncing = on_syncing,
 };
 
 /* ---- opening ------------------------------------------------------------------------------- */

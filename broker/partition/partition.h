@@ -209,15 +209,22 @@ struct brk_load {
     _Atomic uint32_t worked_us;    /* when bytes were last done, from the start of this period */
     _Atomic uint32_t lead_us;      /* its pause begins this long before the open part ends */
     _Atomic bool paused;           /* in the pause of this period */
+    _Atomic bool shares_disk;      /* it is heavy, and syncs of others were awaited lately */
+    _Atomic bool owes_disk;        /* its appends wait for this whole period */
+    bool others_waited;            /* for a sync, in this period */
+    uint32_t disk_debt, disk_periods; /* in ticks; the periods in a row with `owes_disk` */
+    _Atomic uint32_t background_syncs, awaited_syncs; /* that run now */
 };
 
 struct brk_pauses {
     bool enabled; /* only with authentication: otherwise each topic is its own owner */
     struct brk_ticker ticker;
     _Atomic bool ticking;
+    _Atomic uint32_t awaited_syncs;  /* that run now, also for internal topics */
     _Atomic bool shared;             /* several owners have appended since the ticker last ended */
     _Atomic(struct brk_load *) last; /* the first of them */
     bool pausing;                    /* this period has a pause. @thread ticker */
+    uint32_t lone_periods;           /* in a row, with one active owner. @thread ticker */
     uint64_t appending_sum;          /* of all loads in each open tick. @thread ticker */
     uint64_t tick;                   /* of the last run; 0: it has ended. @thread ticker */
     pthread_mutex_t mu;              /* a leaf; protects the queue */

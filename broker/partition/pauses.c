@@ -40,6 +40,12 @@
  * Followers outside the ISR are paused too, and must still catch up. So a paused owner may append to
  * its under-replicated partitions only half of what they read.
  *
+ * A pause does not free the disk if the background syncs of an owner outlast it. So a heavy owner
+ * owes each tick in which one of them runs while a sync of somebody else is awaited. It pays with
+ * ticks in which none runs. Its appends wait for whole periods while it owes over DISK_DEBT_TICKS.
+ * It only pays for time in which others have waited, so this needs no proof of a gain either. The
+ * write-back of the kernel is no sync, so its appends ask the storage to sync early.
+ *
  * The ticker runs only while several owners append, and one of them may have a load of HEAVY_TIMES.
  * On a busy machine it is late. So it decides at the start of a period, and the clock begins the
  * pause.
@@ -65,7 +71,11 @@ enum {
     JOURNAL_TIMES = 4,
     BACKLOG_PERIODS = 2,
     BACKLOG_BYTES_MIN = 8 << 20,
-    FREE_MISSES = 2, /* one node that misses a pause must not make the others stop */
+    DISK_DEBT_TICKS = PAUSE_TICKS,
+    DISK_DEBT_TICKS_MAX = 8 * BRK_PERIOD_TICKS,
+    DISK_PERIODS_MAX = 16, /* then it gets one period, so that a slow disk causes no timeouts */
+    LONE_PERIODS_MAX = 20, /* a writer whose sync is slow can seem idle for this long */
+    FREE_MISSES = 2,       /* one node that misses a pause must not make the others stop */
     RARITY_MAX = 5,
     GAIN_CREDIT = 3,   /* a gain cancels only this many misses, because it can be chance */
     GAIN_PERCENT = 135 /* the rate in a useful pause, relative to the open part */
@@ -229,6 +239,20 @@ void brk_load_synced(struct brk_partition *part)
     }
 }
 
+void brk_load_syncing(struct brk_partition *part, uint32_t flags)
+{
+    struct brk_pauses *pauses = &part->broker->partitions->pauses;
+    uint32_t step = (flags & STI_SYNCING_BEGINS) != 0 ? 1 : UINT32_MAX;
+    bool awaited = (flags & STI_SYNCING_AWAITED) != 0;
+    if (awaited) {
+        atomic_fetch_add(&pauses->awaited_syncs, step);
+    }
+    if (part->load != NULL) {
+        atomic_fetch_add(awaited ? &part->load->awaited_syncs : &part->load->background_syncs,
+                         step);
+    }
+}
+
 static bool is_under_replicated(const struct brk_partition *part)
 {
     STI_ASSERT_LOCKED(&part->mu);
@@ -321,12 +345,12 @@ uint32_t brk_pause_ahead_us(const struct brk_partition *part)
     return OPEN_US - MIN(at_us + atomic_load(&load->lead_us), OPEN_US);
 }
 
-/* True if appends must wait for the followers. @locks part->mu held */
+/* True if appends must wait for the followers or the disk. @locks part->mu held */
 static bool is_ahead(const struct brk_partition *part)
 {
     const struct brk_load *load = part->load;
     uint64_t max = atomic_load(&load->backlog_max);
-    return (max > 0 && atomic_load(&load->backlog) > max) ||
+    return atomic_load(&load->owes_disk) || (max > 0 && atomic_load(&load->backlog) > max) ||
            (atomic_load(&load->catching_up) && atomic_load(&load->allowance) <= 0 &&
             is_under_replicated(part));
 }
@@ -386,11 +410,25 @@ bool brk_pause_wait_call(struct broker *broker, struct brk_load *load, struct st
 
 /* ---- the ticker ------------------------------------------------------------------------------ */
 
+/* @param awaited  the awaited syncs of all owners that run now */
+static void disk_sample(struct brk_load *load, uint32_t awaited, uint32_t ticks)
+{
+    bool others_wait = awaited > atomic_load(&load->awaited_syncs);
+    load->others_waited = load->others_waited || others_wait;
+    if (atomic_load(&load->background_syncs) == 0) {
+        load->disk_debt -= MIN(load->disk_debt, ticks);
+    } else if (others_wait) {
+        load->disk_debt = MIN(load->disk_debt + ticks, DISK_DEBT_TICKS_MAX);
+    }
+}
+
 /* Take one sample for the ticks of a period from `from` to before `to`. */
 static void sample(struct brk_pauses *pauses, uint32_t from, uint32_t to)
 {
     uint32_t open = MIN(to, BRK_OPEN_TICKS) - MIN(from, BRK_OPEN_TICKS);
+    uint32_t awaited = atomic_load(&pauses->awaited_syncs);
     for (struct brk_load *load = pauses->loads; load < pauses->loads + BRK_LOADS; load++) {
+        disk_sample(load, awaited, to - from);
         uint64_t busy = atomic_load_explicit(&load->busy, memory_order_relaxed);
         if (busy > 0) {
             load->open_sum += busy * open;
@@ -493,6 +531,25 @@ static void allowance_renew(struct brk_load *load, bool paused)
     atomic_store(&load->catching_up, paused && bytes > 0);
 }
 
+/* Decide how an owner may use the disk in this period. An owner that waits has no load, so it stays
+ * heavy until it has paid.
+ * @param shared  another owner was active lately. Otherwise the syncs of the internal topics are its own
+ * @return true if a limit applies */
+static bool disk_limit(struct brk_load *load, bool shared)
+{
+    bool heavy = shared && (load->disk_periods > 0 || open_load(load) >= HEAVY_TIMES);
+    load->disk_debt = heavy ? load->disk_debt : 0;
+    bool owes = load->disk_debt > DISK_DEBT_TICKS && load->disk_periods < DISK_PERIODS_MAX;
+    bool shares = owes || (heavy && load->others_waited);
+    load->disk_periods = owes ? load->disk_periods + 1 : 0;
+    load->others_waited = false;
+    if (shares || atomic_load(&load->shares_disk)) {
+        atomic_store(&load->shares_disk, shares);
+        atomic_store(&load->owes_disk, owes);
+    }
+    return shares;
+}
+
 /* Choose the owners that this period pauses: those with a load of at least `heavy`. Loads vary, so
  * half of that keeps an owner paused. Then resume the tasks that waited in the last pause.
  * @param limited  from this load on, the backlog of an owner has a limit */
@@ -545,7 +602,9 @@ static bool period_next(struct brk_pauses *pauses, uint64_t tick)
     pauses->appending_sum = 0;
     double heavy = DBL_MAX, limited = DBL_MAX, peak = 0;
     uint32_t owners = 0;
+    bool disk_limited = false;
     for (struct brk_load *load = pauses->loads; load < pauses->loads + BRK_LOADS; load++) {
+        disk_limited = disk_limit(load, pauses->lone_periods < LONE_PERIODS_MAX) || disk_limited;
         bool active = judge(load, had_pause, overloaded);
         uint32_t rarity = MAX(load->misses, FREE_MISSES) - FREE_MISSES;
         owners += active;
@@ -558,9 +617,10 @@ static bool period_next(struct brk_pauses *pauses, uint64_t tick)
             heavy = load->asks ? MIN(heavy, times) : heavy;
         }
     }
+    pauses->lone_periods = owners > 1 ? 0 : pauses->lone_periods + 1;
     period_begin(pauses, heavy, limited);
     /* A limit implies another owner and such a peak, so the ticker does not end while one is set. */
-    return pauses->pausing || (owners > 1 && peak >= HEAVY_TIMES);
+    return pauses->pausing || disk_limited || (owners > 1 && peak >= HEAVY_TIMES);
 }
 
 uint64_t brk_pauses_tick(void *ctx)
@@ -576,7 +636,7 @@ uint64_t brk_pauses_tick(void *ctx)
     } else { /* the next period, or the clock has jumped */
         sample(pauses, (uint32_t)(last % BRK_PERIOD_TICKS), BRK_PERIOD_TICKS);
         if (!period_next(pauses, tick)) {
-            pauses->tick = 0;
+            pauses->tick = pauses->lone_periods = 0;
             atomic_store(&pauses->last, NULL);
             atomic_store(&pauses->shared, false);
             atomic_store(&pauses->ticking, false);
@@ -590,6 +650,10 @@ uint64_t brk_pauses_tick(void *ctx)
 
 void brk_pauses_stop(struct broker *broker)
 {
-    brk_ticker_stop(&broker->partitions->pauses.ticker);
-    period_begin(&broker->partitions->pauses, DBL_MAX, DBL_MAX);
+    struct brk_pauses *pauses = &broker->partitions->pauses;
+    brk_ticker_stop(&pauses->ticker);
+    for (struct brk_load *load = pauses->loads; load < pauses->loads + BRK_LOADS; load++) {
+        (void)disk_limit(load, false);
+    }
+    period_begin(pauses, DBL_MAX, DBL_MAX);
 }

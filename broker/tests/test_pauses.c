@@ -189,6 +189,56 @@ static void check_few_pauses(struct fixture *fix, enum writer writer)
     backlog_end(fix, &backlog, "wide");
 }
 
+/* Let `periods` pass. A background sync of "wide" runs in the first `sync_steps` of each.
+ * @return the periods in which the appends of "wide" waited for the disk */
+static unsigned periods_owed(struct fixture *fix, unsigned periods, unsigned sync_steps)
+{
+    struct brk_partition *wide = part_of(fix, "wide", 0);
+    unsigned owed = 0;
+    for (; periods > 0; periods--) {
+        brk_load_syncing(wide, STI_SYNCING_BEGINS);
+        for (unsigned i = 0; i < STEPS; i++) {
+            if (i == sync_steps) {
+                brk_load_syncing(wide, 0);
+            }
+            (void)fix_produce(fix, "light", 0, 1);
+            virtual_host_run(vh, STEP_US);
+        }
+        if (sync_steps == STEPS) {
+            brk_load_syncing(wide, 0);
+        }
+        owed += atomic_load(&wide->load->owes_disk);
+    }
+    return owed;
+}
+
+static void a_heavy_owner_pays_while_others_wait_for_its_background_syncs(void **state)
+{
+    struct fixture *fix = *state;
+    struct produce_call backlog, late;
+    pause_begin(fix, &backlog);
+    struct brk_partition *wide = part_of(fix, "wide", 0), *light = part_of(fix, "light", 0);
+    brk_load_syncing(wide, STI_SYNCING_BEGINS | STI_SYNCING_AWAITED);
+    assert_int_equal(periods_owed(fix, 8, STEPS), 0); /* only its own sync is awaited */
+    brk_load_syncing(light, STI_SYNCING_BEGINS | STI_SYNCING_AWAITED);
+    assert_int_equal(periods_owed(fix, 8, STEPS * 4 / 10), 0);
+    assert_true(atomic_load(&wide->load->shares_disk) && !atomic_load(&light->load->shares_disk));
+    assert_in_range(periods_owed(fix, 24, STEPS), 21, 23); /* it never waits for ever */
+    produce_init(&late, STI_ACKS_NONE);
+    produce_add(&late, "wide", WIDE, 1, 10, 1000);
+    produce_send(fix, &late);
+    assert_int_equal(periods_owed(fix, 4, 0), 4);
+    assert_int_equal(atomic_load(&part_of(fix, "wide", WIDE)->offsets.written_end), 0);
+    assert_in_range(periods_owed(fix, 6, 0), 3, 4);
+    assert_int_equal(atomic_load(&part_of(fix, "wide", WIDE)->offsets.written_end), 1);
+    produce_wait(&late);
+    produce_fini(&late);
+    brk_load_syncing(wide, STI_SYNCING_BEGINS);
+    virtual_host_run(vh, 24 * BRK_PERIOD_US); /* "light" has left */
+    assert_false(atomic_load(&wide->load->shares_disk) || atomic_load(&pauses_of(fix)->ticking));
+    backlog_end(fix, &backlog, "wide");
+}
+
 static void a_sporadic_writer_causes_few_pauses(void **state)
 {
     check_few_pauses(*state, SPORADIC);
@@ -922,6 +972,7 @@ int main(void)
         TEST_PAUSES(a_client_pays_for_refused_joins),
         TEST_PAUSES(a_client_that_only_commits_causes_a_pause),
         TEST_PAUSES(only_a_backlog_at_a_coordinator_waits),
+        TEST_PAUSES(a_heavy_owner_pays_while_others_wait_for_its_background_syncs),
         TEST_PAUSES(large_batches_are_a_load),
         TEST_PAUSES(tiny_batches_are_a_load),
         TEST_PAUSES(compressed_batches_are_a_load_and_wait),

@@ -11,7 +11,8 @@
  *
  * With `interval` and `onroll`, an append also raises the target once a few MB are unsynced.
  * Syncing a whole segment at once would keep the disk and the journal so busy that appends to the
- * next segment would wait. Small logs are exempt.
+ * next segment would wait. Small logs are exempt, unless the append has STI_APPEND_SYNC_SOON, which
+ * also lowers that amount.
  *
  * Even such a sync can keep a CPU for a millisecond while it submits the pages, and a network loop
  * may wait for that CPU. So between two syncs, the job starts the write-back of small appends in
@@ -38,6 +39,7 @@ enum {
     ROUNDS_MAX = 16,              /* syncs before the job yields its thread */
     UNSYNCED_BYTES_MAX = 4 << 20, /* in the active segment, before an early sync */
     SMALL_LOG_BYTES = 16 << 20,   /* a smaller log of one segment is not synced early */
+    SOON_BYTES = 256 << 10,       /* unsynced in the active segment, with STI_APPEND_SYNC_SOON */
     BEHIND_BYTES = 512 << 10,     /* a piece of the write-behind */
     BEHIND_US = 10000,            /* between two of them, in the whole store */
     STEP_SEGMENTS = 32,           /* a sync reports its progress after this many segments, */
@@ -126,6 +128,14 @@ bool smm_flush_appended(struct sti_storage_partition *part, bool claim)
                                         (uint64_t)part->settings.flush_interval_ms * 1000u);
     }
     return false;
+}
+
+void smm_flush_soon(struct sti_storage_partition *part)
+{
+    const struct smm_segment *seg = smm_segment_active(part);
+    if (seg->size - seg->synced_size >= SOON_BYTES) {
+        request_locked(part, part->written_end);
+    }
 }
 
 void smm_flush_opened(struct sti_storage_partition *part)
@@ -526,6 +536,13 @@ static void schedule_retry(struct sti_storage_partition *part, struct smm_waiter
     pthread_mutex_unlock(&part->mu);
 }
 
+static void notify_syncing(struct sti_storage_partition *part, uint32_t flags)
+{
+    if (part->events != NULL && STI_HAS(part->events, syncing)) {
+        part->events->syncing(part->events_ctx, flags);
+    }
+}
+
 /* Run one sync, and complete the requests in `waiters`.
  * @return STI_OK; STI_E_RESOURCE_EXHAUSTED (a retry is armed); any other: the partition is
  * poisoned */
@@ -534,9 +551,13 @@ static int run_round(struct sti_storage_partition *part, int64_t until, struct s
     struct sti_err err = {0};
     pthread_mutex_lock(&part->mu);
     bool poisoned = part->poisoned;
+    bool awaited = waiters != NULL || part->settings.flush_policy == STI_FLUSH_COMMIT;
     pthread_mutex_unlock(&part->mu);
+    uint32_t kind = awaited ? STI_SYNCING_AWAITED : 0;
+    notify_syncing(part, kind | STI_SYNCING_BEGINS);
     int rc = poisoned ? sti_err_set(&err, STI_E_POISONED, "%s: poisoned", part->name)
                       : sync_in_steps(part, until, &err);
+    notify_syncing(part, kind);
     if (rc == STI_E_RESOURCE_EXHAUSTED || rc == STI_E_NO_MEMORY) {
         schedule_retry(part, waiters, &err);
         return STI_E_RESOURCE_EXHAUSTED;

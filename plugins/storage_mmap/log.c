@@ -623,6 +623,9 @@ static int append_locked(struct sti_storage_partition *part, struct sti_storage_
         STI_CRASH_POINT("segment.append.after_publish");
         pthread_mutex_lock(&part->mu);
         *claimed = smm_flush_appended(part, true);
+        if ((op->flags & STI_APPEND_SYNC_SOON) != 0) {
+            smm_flush_soon(part);
+        }
         smm_flush_write_behind(part, first.len);
         pthread_mutex_unlock(&part->mu);
         if (rolled >= 0) {

@@ -605,6 +605,8 @@ void smm_flush_tick(struct smm_job *job);
  * @return true if the caller must call smm_flush_claimed
  * @locks part->mu held */
 bool smm_flush_appended(struct sti_storage_partition *part, bool claim);
+/* Apply STI_APPEND_SYNC_SOON after an append. @locks part->mu held */
+void smm_flush_soon(struct sti_storage_partition *part);
 /* Post a write-behind if one is due after an append of `len` bytes; see flush.c.
  * @locks part->mu held */
 void smm_flush_write_behind(struct sti_storage_partition *part, uint64_t len);

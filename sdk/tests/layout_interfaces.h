@@ -24,13 +24,15 @@ LAYOUT_VALUE(STI_FLUSH_ONROLL, 0);
 LAYOUT_VALUE(STI_FLUSH_INTERVAL, 1);
 LAYOUT_VALUE(STI_FLUSH_COMMIT, 2);
 LAYOUT_VALUE(STI_STORAGE_MAJOR, 0);
-LAYOUT_VALUE(STI_STORAGE_MINOR, 9);
+LAYOUT_VALUE(STI_STORAGE_MINOR, 10);
 LAYOUT_VALUE(STI_STORAGE_DURABLE, 1);
 LAYOUT_VALUE(STI_STORAGE_FILES, 2);
 LAYOUT_VALUE(STI_STORAGE_BLOBS, 4);
 LAYOUT_VALUE(STI_STORAGE_STATE_POISONED, 1);
 LAYOUT_VALUE(STI_STORAGE_STATE_DAMAGED, 2);
 LAYOUT_VALUE(STI_STORAGE_CREATE, 1);
+LAYOUT_VALUE(STI_SYNCING_BEGINS, 1);
+LAYOUT_VALUE(STI_SYNCING_AWAITED, 2);
 LAYOUT_VALUE(STI_READ_MEMORY, 1);
 LAYOUT_VALUE(STI_READ_NO_WAIT, 2);
 
@@ -61,7 +63,7 @@ LAYOUT_FIELD(sti_storage_state, flags, 52, 4);
 LAYOUT_FIELD(sti_storage_state, recovered_bytes, 56, 8);
 LAYOUT_FIELD(sti_storage_state, truncated_bytes, 64, 8);
 
-LAYOUT_SIZE(sti_storage_events, 48);
+LAYOUT_SIZE(sti_storage_events, 56);
 LAYOUT_FIELD(sti_storage_events, struct_size, 0, 4);
 LAYOUT_FIELD(sti_storage_events, reserved, 4, 4);
 LAYOUT_FIELD(sti_storage_events, recovered, 8, 8);
@@ -69,6 +71,7 @@ LAYOUT_FIELD(sti_storage_events, synced, 16, 8);
 LAYOUT_FIELD(sti_storage_events, failed, 24, 8);
 LAYOUT_FIELD(sti_storage_events, damaged, 32, 8);
 LAYOUT_FIELD(sti_storage_events, recovering, 40, 8);
+LAYOUT_FIELD(sti_storage_events, syncing, 48, 8);
 
 LAYOUT_SIZE(sti_storage_open, 48);
 LAYOUT_FIELD(sti_storage_open, struct_size, 0, 4);

@@ -86,7 +86,7 @@ extern "C" {
 
 #define STI_STORAGE_ID    "streamit.storage"
 #define STI_STORAGE_MAJOR 0
-#define STI_STORAGE_MINOR 9
+#define STI_STORAGE_MINOR 10
 
 #define STI_STORAGE_DURABLE 0x1u /* data survives a restart; needs `sync` */
 #define STI_STORAGE_FILES   0x2u /* slices carry file descriptors */
@@ -165,7 +165,15 @@ struct sti_storage_events {
      * @return 0 to continue. Any other value cancels the open, which then soon returns
      * STI_E_CANCELLED and has changed only what the next open would change too. */
     int (*recovering)(void *ctx, uint64_t bytes);
+    /* Since 0.10. A sync begins or ends; `flags` has STI_SYNCING_*. Each beginning is followed by one
+     * end with the same STI_SYNCING_AWAITED, also if the sync fails. The broker uses this to share
+     * the time of the disk between owners. An engine need not call it. */
+    void (*syncing)(void *ctx, uint32_t flags);
 };
+
+#define STI_SYNCING_BEGINS 0x1u /* otherwise it has ended */
+#define STI_SYNCING_AWAITED                                                                        \
+    0x2u /* for STI_FLUSH_COMMIT or a call of `sync`; else in the background */
 
 #define STI_STORAGE_CREATE 0x1u /* create it; STI_E_ALREADY_EXISTS if it exists */
 /* With CREATE: if data of another topic, or of an unknown topic, has this name, rename it and
@@ -208,6 +216,9 @@ struct sti_append_batch {
 /* Since 0.9. A hint: this log has no regular readers now, because it is a follower's. The engine
  * need not cache its records. The hint holds until an append comes without it. */
 #define STI_APPEND_NO_READERS 0x2u
+/* Since 0.10. A hint: other writers wait for the disk, and this one writes much. The engine should
+ * leave little data for the operating system to write back, because `syncing` cannot report that. */
+#define STI_APPEND_SYNC_SOON 0x4u
 
 /* An append of one or more batches, all or nothing. Caller's memory until `done`. */
 struct sti_storage_append {
