@@ -169,10 +169,13 @@ static uint32_t append_hints(const struct brk_partition *part)
 {
     const struct brk_batch *first = part->append.batches;
     bool unread = first != NULL && first->replicated && !atomic_load(&part->config.keyed);
-    bool soon = part->load != NULL && atomic_load(&part->load->shares_disk);
-    return (unread && sti_storage_of(&part->storage)->iface.minor >= 9 ? STI_APPEND_NO_READERS
-                                                                       : 0) |
-           (soon && sti_storage_of(&part->storage)->iface.minor >= 10 ? STI_APPEND_SYNC_SOON : 0);
+    uint32_t minor = sti_storage_of(&part->storage)->iface.minor;
+    uint32_t hints = unread && minor >= 9 ? STI_APPEND_NO_READERS : 0;
+    if (part->load != NULL && atomic_load(&part->load->syncs_soon) && first != NULL &&
+        !first->replicated && minor >= 10) {
+        hints |= STI_APPEND_SYNC_SOON;
+    }
+    return hints;
 }
 
 static void entries_free(struct brk_partition *part)

@@ -14,6 +14,7 @@
 #include "broker/common/broker.h"
 #include "broker/common/propose.h"
 #include "broker/limits/limits.h"
+#include "broker/partition/pauses.h"
 #include "broker/partition/producer_state.h"
 #include "broker/partition/transaction_log.h"
 #include "lib/base/buffer.h"
@@ -27,7 +28,6 @@
 enum {
     BRK_APPEND_FEW = 8,       /* an append with up to this many batches does not allocate */
     BRK_WARNED_CLIENTS = 256, /* hash slots for clients that were warned about timestamps */
-    BRK_LOADS = 2048,         /* slots for the owners of topics */
     BRK_REFUSALS = 1024,      /* hash slots for refused sequences */
     BRK_OPEN_LANES = 256,     /* slots for the owners of partitions that wait to be opened */
     BRK_STAMP_LEN = STI_BATCH_HEADER_LEN - STI_BATCH_PATCH_LEN,
@@ -176,61 +176,6 @@ struct brk_refusals {
         uint64_t key, until_us;
         int32_t sequence;
     } slots[BRK_REFUSALS];
-};
-
-/* The period of pauses.c is not a round number, so that client timers do not align with it. */
-enum {
-    BRK_SAMPLE_US = 9700,
-    BRK_OPEN_TICKS = 5,
-    BRK_PERIOD_TICKS = 10,
-    BRK_PERIOD_US = BRK_PERIOD_TICKS * BRK_SAMPLE_US
-};
-
-/* The work of one owner of topics: pauses.c. Only the ticker uses the fields that are not atomic. */
-struct brk_load {
-    _Atomic uint32_t busy;                      /* partitions, and calls at coordinators */
-    _Atomic uint32_t appending;                 /* those with a batch to append, unless paused */
-    _Atomic uint32_t markers;                   /* the sum of `markers` of its partitions */
-    _Atomic uint64_t snapshot_bytes;            /* that wait to be written: idempotence.c */
-    _Atomic uint64_t refusals_paid_us;          /* end of its debt for refusals: joins.c */
-    _Atomic uint32_t appends[BRK_PERIOD_TICKS]; /* in each tick of this period */
-    _Atomic uint64_t open_bytes, later_bytes;   /* in the open part of this period, and after it */
-    _Atomic uint64_t early_bytes;               /* while the ticker does not run */
-    _Atomic uint64_t backlog;                   /* the sum of append.backlog of its partitions */
-    _Atomic uint64_t backlog_max;               /* appends wait above this; 0: no limit */
-    _Atomic uint64_t replicated;                /* bytes that have left `backlog` in this period */
-    _Atomic uint64_t caught_up;    /* read by each follower outside the ISR in this period */
-    _Atomic int64_t allowance;     /* bytes that it may append while they catch up */
-    _Atomic bool catching_up;      /* `allowance` applies in this period */
-    uint64_t open_sum, period_sum; /* of the load in each tick: in the open part, and in all */
-    uint64_t busy_sum;             /* `period_sum` of the last period, without the bytes */
-    uint32_t misses;               /* pauses that did not help it, less a credit for the others */
-    bool asks;                     /* heavier owners may be paused for it in this period */
-    _Atomic uint32_t worked_us;    /* when bytes were last done, from the start of this period */
-    _Atomic uint32_t lead_us;      /* its pause begins this long before the open part ends */
-    _Atomic bool paused;           /* in the pause of this period */
-    _Atomic bool shares_disk;      /* it is heavy, and syncs of others were awaited lately */
-    _Atomic bool owes_disk;        /* its appends wait for this whole period */
-    bool others_waited;            /* for a sync, in this period */
-    uint32_t disk_debt, disk_periods; /* in ticks; the periods in a row with `owes_disk` */
-    _Atomic uint32_t background_syncs, awaited_syncs; /* that run now */
-};
-
-struct brk_pauses {
-    bool enabled; /* only with authentication: otherwise each topic is its own owner */
-    struct brk_ticker ticker;
-    _Atomic bool ticking;
-    _Atomic uint32_t awaited_syncs;  /* that run now, also for internal topics */
-    _Atomic bool shared;             /* several owners have appended since the ticker last ended */
-    _Atomic(struct brk_load *) last; /* the first of them */
-    bool pausing;                    /* this period has a pause. @thread ticker */
-    uint32_t lone_periods;           /* in a row, with one active owner. @thread ticker */
-    uint64_t appending_sum;          /* of all loads in each open tick. @thread ticker */
-    uint64_t tick;                   /* of the last run; 0: it has ended. @thread ticker */
-    pthread_mutex_t mu;              /* a leaf; protects the queue */
-    struct sti_task *first, *newest; /* the queue of tasks that wait for the end of the pause */
-    _Atomic uint64_t owners[BRK_LOADS]; /* of `loads`: see owner_slot */
-    struct brk_load loads[BRK_LOADS];
 };
 
 /* The state of this folder. */
@@ -614,6 +559,7 @@ struct brk_partition {
         bool waits_for_reads; /* the last read posts `task` again */
     } close;
 
+    bool sync_counts;  /* its running sync is in load->background_syncs. @locks mu */
     uint8_t file_jobs; /* its creation and its removal, while they count as load. @locks mu */
 };
 

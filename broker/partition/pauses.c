@@ -41,10 +41,10 @@
  * its under-replicated partitions only half of what they read.
  *
  * A pause does not free the disk if the background syncs of an owner outlast it. So a heavy owner
- * owes each tick in which one of them runs while a sync of somebody else is awaited. It pays with
- * ticks in which none runs. Its appends wait for whole periods while it owes over DISK_DEBT_TICKS.
- * It only pays for time in which others have waited, so this needs no proof of a gain either. The
- * write-back of the kernel is no sync, so its appends ask the storage to sync early.
+ * owes each tick in which one of them runs while a sync of another owner or an internal topic is
+ * awaited. It pays with ticks in which none runs. Its appends wait for whole periods while it owes
+ * over DISK_DEBT_TICKS. This needs no proof of a gain either. The storage cannot report the kernel's
+ * write-back, so the appends of such an owner request early syncs.
  *
  * The ticker runs only while several owners append, and one of them may have a load of HEAVY_TIMES.
  * On a busy machine it is late. So it decides at the start of a period, and the clock begins the
@@ -73,8 +73,9 @@ enum {
     BACKLOG_BYTES_MIN = 8 << 20,
     DISK_DEBT_TICKS = PAUSE_TICKS,
     DISK_DEBT_TICKS_MAX = 8 * BRK_PERIOD_TICKS,
-    DISK_PERIODS_MAX = 16, /* then it gets one period, so that a slow disk causes no timeouts */
+    DISK_PERIODS_MAX = 16, /* then it gets one period, so that it always makes progress */
     LONE_PERIODS_MAX = 20, /* a writer whose sync is slow can seem idle for this long */
+    WAITED_PERIODS = 10,   /* the ticks can miss short syncs, so one counts for this long */
     FREE_MISSES = 2,       /* one node that misses a pause must not make the others stop */
     RARITY_MAX = 5,
     GAIN_CREDIT = 3,   /* a gain cancels only this many misses, because it can be chance */
@@ -241,15 +242,20 @@ void brk_load_synced(struct brk_partition *part)
 
 void brk_load_syncing(struct brk_partition *part, uint32_t flags)
 {
-    struct brk_pauses *pauses = &part->broker->partitions->pauses;
-    uint32_t step = (flags & STI_SYNCING_BEGINS) != 0 ? 1 : UINT32_MAX;
-    bool awaited = (flags & STI_SYNCING_AWAITED) != 0;
-    if (awaited) {
-        atomic_fetch_add(&pauses->awaited_syncs, step);
-    }
-    if (part->load != NULL) {
-        atomic_fetch_add(awaited ? &part->load->awaited_syncs : &part->load->background_syncs,
-                         step);
+    bool begins = (flags & STI_SYNCING_BEGINS) != 0;
+    uint32_t step = begins ? 1 : UINT32_MAX;
+    if ((flags & STI_SYNCING_AWAITED) != 0) {
+        atomic_fetch_add(&part->broker->partitions->pauses.awaited_syncs, step);
+        if (part->load != NULL) {
+            atomic_fetch_add(&part->load->awaited_syncs, step);
+        }
+    } else if (part->load != NULL) {
+        /* The appends of a follower never wait, so its owner could not pay for its syncs. */
+        pthread_mutex_lock(&part->mu);
+        bool counts = begins ? part->leads : part->sync_counts;
+        part->sync_counts = begins && counts;
+        pthread_mutex_unlock(&part->mu);
+        atomic_fetch_add(&part->load->background_syncs, counts ? step : 0);
     }
 }
 
@@ -346,7 +352,7 @@ uint32_t brk_pause_ahead_us(const struct brk_partition *part)
 }
 
 /* True if appends must wait for the followers or the disk. @locks part->mu held */
-static bool is_ahead(const struct brk_partition *part)
+static bool is_held_back(const struct brk_partition *part)
 {
     const struct brk_load *load = part->load;
     uint64_t max = atomic_load(&load->backlog_max);
@@ -357,7 +363,7 @@ static bool is_ahead(const struct brk_partition *part)
 
 static inline bool must_wait(const struct brk_partition *part, bool appends)
 {
-    return part->load != NULL && (brk_pause_left_us(part) > 0 || (appends && is_ahead(part)));
+    return part->load != NULL && (brk_pause_left_us(part) > 0 || (appends && is_held_back(part)));
 }
 
 /* @locks pauses->mu held */
@@ -414,7 +420,7 @@ bool brk_pause_wait_call(struct broker *broker, struct brk_load *load, struct st
 static void disk_sample(struct brk_load *load, uint32_t awaited, uint32_t ticks)
 {
     bool others_wait = awaited > atomic_load(&load->awaited_syncs);
-    load->others_waited = load->others_waited || others_wait;
+    load->others_waited = others_wait ? WAITED_PERIODS : load->others_waited;
     if (atomic_load(&load->background_syncs) == 0) {
         load->disk_debt -= MIN(load->disk_debt, ticks);
     } else if (others_wait) {
@@ -531,23 +537,36 @@ static void allowance_renew(struct brk_load *load, bool paused)
     atomic_store(&load->catching_up, paused && bytes > 0);
 }
 
-/* Decide how an owner may use the disk in this period. An owner that waits has no load, so it stays
- * heavy until it has paid.
- * @param shared  another owner was active lately. Otherwise the syncs of the internal topics are its own
+/* Decide how an owner may use the disk in this period. An owner that waits appends no bytes, so it
+ * stays heavy while it owes much.
+ * @param limited  the load from which an owner is heavy; DBL_MAX: all debts end
  * @return true if a limit applies */
-static bool disk_limit(struct brk_load *load, bool shared)
+static bool disk_limit(struct brk_load *load, double limited)
 {
-    bool heavy = shared && (load->disk_periods > 0 || open_load(load) >= HEAVY_TIMES);
+    bool shared = limited<DBL_MAX, waited = load->disk_periods> 0;
+    bool heavy = MAX(open_load(load), (double)load->period_sum / BRK_PERIOD_TICKS) >= limited ||
+                 (shared && load->competes_for_disk && load->disk_debt > DISK_DEBT_TICKS);
     load->disk_debt = heavy ? load->disk_debt : 0;
     bool owes = load->disk_debt > DISK_DEBT_TICKS && load->disk_periods < DISK_PERIODS_MAX;
-    bool shares = owes || (heavy && load->others_waited);
     load->disk_periods = owes ? load->disk_periods + 1 : 0;
-    load->others_waited = false;
-    if (shares || atomic_load(&load->shares_disk)) {
-        atomic_store(&load->shares_disk, shares);
+    load->competes_for_disk = owes || (heavy && load->others_waited > 0);
+    load->others_waited = load->others_waited > 0 ? load->others_waited - 1 : 0;
+    bool soon = load->competes_for_disk || (shared && waited);
+    if (soon || atomic_load(&load->syncs_soon)) {
+        atomic_store(&load->syncs_soon, soon);
         atomic_store(&load->owes_disk, owes);
     }
-    return shares;
+    return soon;
+}
+
+/* Call disk_limit for all owners. @return true if a limit applies to any */
+static bool disk_limits(struct brk_pauses *pauses, double limited)
+{
+    bool any = false;
+    for (struct brk_load *load = pauses->loads; load < pauses->loads + BRK_LOADS; load++) {
+        any = disk_limit(load, limited) || any;
+    }
+    return any;
 }
 
 /* Choose the owners that this period pauses: those with a load of at least `heavy`. Loads vary, so
@@ -602,9 +621,7 @@ static bool period_next(struct brk_pauses *pauses, uint64_t tick)
     pauses->appending_sum = 0;
     double heavy = DBL_MAX, limited = DBL_MAX, peak = 0;
     uint32_t owners = 0;
-    bool disk_limited = false;
     for (struct brk_load *load = pauses->loads; load < pauses->loads + BRK_LOADS; load++) {
-        disk_limited = disk_limit(load, pauses->lone_periods < LONE_PERIODS_MAX) || disk_limited;
         bool active = judge(load, had_pause, overloaded);
         uint32_t rarity = MAX(load->misses, FREE_MISSES) - FREE_MISSES;
         owners += active;
@@ -618,9 +635,21 @@ static bool period_next(struct brk_pauses *pauses, uint64_t tick)
         }
     }
     pauses->lone_periods = owners > 1 ? 0 : pauses->lone_periods + 1;
+    double lone_limit = pauses->lone_periods < LONE_PERIODS_MAX ? HEAVY_TIMES : DBL_MAX;
+    bool disk_limited = disk_limits(pauses, owners > 1 ? limited : lone_limit);
     period_begin(pauses, heavy, limited);
-    /* A limit implies another owner and such a peak, so the ticker does not end while one is set. */
+    /* A limit of a backlog implies another owner and such a peak, so it keeps the ticker running. */
     return pauses->pausing || disk_limited || (owners > 1 && peak >= HEAVY_TIMES);
+}
+
+static bool any_owes_disk(const struct brk_pauses *pauses)
+{
+    for (const struct brk_load *load = pauses->loads; load < pauses->loads + BRK_LOADS; load++) {
+        if (load->disk_periods > 0) {
+            return true;
+        }
+    }
+    return false;
 }
 
 uint64_t brk_pauses_tick(void *ctx)
@@ -636,14 +665,15 @@ uint64_t brk_pauses_tick(void *ctx)
     } else { /* the next period, or the clock has jumped */
         sample(pauses, (uint32_t)(last % BRK_PERIOD_TICKS), BRK_PERIOD_TICKS);
         if (!period_next(pauses, tick)) {
-            pauses->tick = pauses->lone_periods = 0;
+            pauses->tick = 0;
+            pauses->lone_periods = 0;
             atomic_store(&pauses->last, NULL);
             atomic_store(&pauses->shared, false);
             atomic_store(&pauses->ticking, false);
             return BRK_NEVER;
         }
         sample(pauses, 0, (uint32_t)(tick - first));
-        sti_metric_add(broker->metrics.pauses, pauses->pausing);
+        sti_metric_add(broker->metrics.pauses, pauses->pausing || any_owes_disk(pauses));
     }
     return now_us + BRK_SAMPLE_US - at_us % BRK_SAMPLE_US;
 }
@@ -652,8 +682,6 @@ void brk_pauses_stop(struct broker *broker)
 {
     struct brk_pauses *pauses = &broker->partitions->pauses;
     brk_ticker_stop(&pauses->ticker);
-    for (struct brk_load *load = pauses->loads; load < pauses->loads + BRK_LOADS; load++) {
-        (void)disk_limit(load, false);
-    }
+    (void)disk_limits(pauses, DBL_MAX);
     period_begin(pauses, DBL_MAX, DBL_MAX);
 }

@@ -222,7 +222,14 @@ static void a_heavy_owner_pays_while_others_wait_for_its_background_syncs(void *
     assert_int_equal(periods_owed(fix, 8, STEPS), 0); /* only its own sync is awaited */
     brk_load_syncing(light, STI_SYNCING_BEGINS | STI_SYNCING_AWAITED);
     assert_int_equal(periods_owed(fix, 8, STEPS * 4 / 10), 0);
-    assert_true(atomic_load(&wide->load->shares_disk) && !atomic_load(&light->load->shares_disk));
+    assert_true(atomic_load(&wide->load->syncs_soon) && !atomic_load(&light->load->syncs_soon));
+    atomic_fetch_add(&light->load->busy, WIDE);
+    (void)periods_owed(fix, 2, 0);
+    assert_int_equal(periods_owed(fix, 8, STEPS), 0); /* the other owner is as heavy */
+    atomic_fetch_sub(&light->load->busy, WIDE);
+    wide->leads = false;
+    assert_int_equal(periods_owed(fix, 8, STEPS), 0);
+    wide->leads = true;
     assert_in_range(periods_owed(fix, 24, STEPS), 21, 23); /* it never waits for ever */
     produce_init(&late, STI_ACKS_NONE);
     produce_add(&late, "wide", WIDE, 1, 10, 1000);
@@ -235,7 +242,7 @@ static void a_heavy_owner_pays_while_others_wait_for_its_background_syncs(void *
     produce_fini(&late);
     brk_load_syncing(wide, STI_SYNCING_BEGINS);
     virtual_host_run(vh, 24 * BRK_PERIOD_US); /* "light" has left */
-    assert_false(atomic_load(&wide->load->shares_disk) || atomic_load(&pauses_of(fix)->ticking));
+    assert_false(atomic_load(&wide->load->syncs_soon) || atomic_load(&pauses_of(fix)->ticking));
     backlog_end(fix, &backlog, "wide");
 }
 

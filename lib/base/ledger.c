@@ -170,7 +170,7 @@ static bool fits_firm_reserve(const struct ledger *ledger, uint64_t held, uint64
         return false;
     }
     /* `excess` rises before `used`, and falls after it. With the larger of two readings, a
-     * concurrent charge or return of a large owner makes the difference too low, not too high. */
+     * concurrent charge or return of a large owner rarely makes the difference too high. */
     uint64_t excess = atomic_load(&ledger->excess), used = atomic_load(&ledger->used);
     uint64_t excess_after = atomic_load(&ledger->excess);
     int64_t in_reserve = (int64_t)(used - MAX(excess, excess_after));
