@@ -41,7 +41,7 @@
  * its under-replicated partitions only half of what they read.
  *
  * A pause does not free the disk if the background syncs of an owner outlast it. So a heavy owner
- * owes each tick in which one of them runs while a sync of another owner or an internal topic is
+ * owes each tick in which one of them runs while a sync of a light owner or an internal topic is
  * awaited. It pays with ticks in which none runs. Its appends wait for whole periods while it owes
  * over DISK_DEBT_TICKS. This needs no proof of a gain either. The storage cannot report the kernel's
  * write-back, so the appends of such an owner request early syncs.
@@ -245,10 +245,9 @@ void brk_load_syncing(struct brk_partition *part, uint32_t flags)
     bool begins = (flags & STI_SYNCING_BEGINS) != 0;
     uint32_t step = begins ? 1 : UINT32_MAX;
     if ((flags & STI_SYNCING_AWAITED) != 0) {
-        atomic_fetch_add(&part->broker->partitions->pauses.awaited_syncs, step);
-        if (part->load != NULL) {
-            atomic_fetch_add(&part->load->awaited_syncs, step);
-        }
+        struct brk_pauses *pauses = &part->broker->partitions->pauses;
+        atomic_fetch_add(part->load != NULL ? &part->load->awaited_syncs : &pauses->internal_syncs,
+                         step);
     } else if (part->load != NULL) {
         /* The appends of a follower never wait, so its owner could not pay for its syncs. */
         pthread_mutex_lock(&part->mu);
@@ -416,10 +415,21 @@ bool brk_pause_wait_call(struct broker *broker, struct brk_load *load, struct st
 
 /* ---- the ticker ------------------------------------------------------------------------------ */
 
-/* @param awaited  the awaited syncs of all owners that run now */
-static void disk_sample(struct brk_load *load, uint32_t awaited, uint32_t ticks)
+/* Set `waits_for_disk` of all owners.
+ * @return the number of these owners and of the awaited syncs of internal topics */
+static uint32_t count_disk_waiters(struct brk_pauses *pauses)
 {
-    bool others_wait = awaited > atomic_load(&load->awaited_syncs);
+    uint32_t count = atomic_load(&pauses->internal_syncs);
+    for (struct brk_load *load = pauses->loads; load < pauses->loads + BRK_LOADS; load++) {
+        load->waits_for_disk = !load->heavy_on_disk && atomic_load(&load->awaited_syncs) > 0;
+        count += load->waits_for_disk;
+    }
+    return count;
+}
+
+static void disk_sample(struct brk_load *load, uint32_t waiters, uint32_t ticks)
+{
+    bool others_wait = waiters > (uint32_t)load->waits_for_disk;
     load->others_waited = others_wait ? WAITED_PERIODS : load->others_waited;
     if (atomic_load(&load->background_syncs) == 0) {
         load->disk_debt -= MIN(load->disk_debt, ticks);
@@ -432,9 +442,9 @@ static void disk_sample(struct brk_load *load, uint32_t awaited, uint32_t ticks)
 static void sample(struct brk_pauses *pauses, uint32_t from, uint32_t to)
 {
     uint32_t open = MIN(to, BRK_OPEN_TICKS) - MIN(from, BRK_OPEN_TICKS);
-    uint32_t awaited = atomic_load(&pauses->awaited_syncs);
+    uint32_t waiters = count_disk_waiters(pauses);
     for (struct brk_load *load = pauses->loads; load < pauses->loads + BRK_LOADS; load++) {
-        disk_sample(load, awaited, to - from);
+        disk_sample(load, waiters, to - from);
         uint64_t busy = atomic_load_explicit(&load->busy, memory_order_relaxed);
         if (busy > 0) {
             load->open_sum += busy * open;
@@ -543,9 +553,11 @@ static void allowance_renew(struct brk_load *load, bool paused)
  * @return true if a limit applies */
 static bool disk_limit(struct brk_load *load, double limited)
 {
-    bool shared = limited<DBL_MAX, waited = load->disk_periods> 0;
+    bool shared = limited < DBL_MAX;
+    bool waited = load->disk_periods > 0;
     bool heavy = MAX(open_load(load), (double)load->period_sum / BRK_PERIOD_TICKS) >= limited ||
                  (shared && load->competes_for_disk && load->disk_debt > DISK_DEBT_TICKS);
+    load->heavy_on_disk = heavy;
     load->disk_debt = heavy ? load->disk_debt : 0;
     bool owes = load->disk_debt > DISK_DEBT_TICKS && load->disk_periods < DISK_PERIODS_MAX;
     load->disk_periods = owes ? load->disk_periods + 1 : 0;
@@ -635,8 +647,9 @@ static bool period_next(struct brk_pauses *pauses, uint64_t tick)
         }
     }
     pauses->lone_periods = owners > 1 ? 0 : pauses->lone_periods + 1;
-    double lone_limit = pauses->lone_periods < LONE_PERIODS_MAX ? HEAVY_TIMES : DBL_MAX;
-    bool disk_limited = disk_limits(pauses, owners > 1 ? limited : lone_limit);
+    pauses->heavy_load = owners > 1 ? limited : MAX(pauses->heavy_load, HEAVY_TIMES);
+    bool disk_limited =
+        disk_limits(pauses, pauses->lone_periods < LONE_PERIODS_MAX ? pauses->heavy_load : DBL_MAX);
     period_begin(pauses, heavy, limited);
     /* A limit of a backlog implies another owner and such a peak, so it keeps the ticker running. */
     return pauses->pausing || disk_limited || (owners > 1 && peak >= HEAVY_TIMES);
@@ -667,6 +680,7 @@ uint64_t brk_pauses_tick(void *ctx)
         if (!period_next(pauses, tick)) {
             pauses->tick = 0;
             pauses->lone_periods = 0;
+            pauses->heavy_load = 0;
             atomic_store(&pauses->last, NULL);
             atomic_store(&pauses->shared, false);
             atomic_store(&pauses->ticking, false);

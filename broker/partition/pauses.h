@@ -44,6 +44,8 @@ struct brk_load {
     _Atomic bool paused;           /* in the pause of this period */
     _Atomic bool syncs_soon;       /* its appends request early syncs in this period */
     _Atomic bool owes_disk;        /* its appends wait for this whole period */
+    bool heavy_on_disk;            /* it can owe time of the disk, and nobody owes it any */
+    bool waits_for_disk;           /* it is not heavy, and has an awaited sync in this tick */
     bool competes_for_disk;        /* it is heavy, and syncs of others were awaited lately */
     uint8_t others_waited;         /* periods for which the last such sync still counts */
     uint32_t disk_debt;            /* in ticks */
@@ -55,11 +57,12 @@ struct brk_pauses {
     bool enabled; /* only with authentication: otherwise each topic is its own owner */
     struct brk_ticker ticker;
     _Atomic bool ticking;
-    _Atomic uint32_t awaited_syncs;  /* that run now, also for internal topics */
+    _Atomic uint32_t internal_syncs; /* awaited syncs of internal topics that run now */
     _Atomic bool shared;             /* several owners have appended since the ticker last ended */
     _Atomic(struct brk_load *) last; /* the first of them */
     bool pausing;                    /* this period has a pause. @thread ticker */
     uint32_t lone_periods;           /* in a row, with one active owner. @thread ticker */
+    double heavy_load;               /* the threshold before those periods. @thread ticker */
     uint64_t appending_sum;          /* of all loads in each open tick. @thread ticker */
     uint64_t tick;                   /* of the last run; 0: it has ended. @thread ticker */
     pthread_mutex_t mu;              /* a leaf; protects the queue */

@@ -4,6 +4,7 @@
 
 #include "broker/journal/journal.h"
 #include "broker/partition/internal.h"
+#include "fake_storage.h"
 #include "transaction_fixture.h"
 
 enum { WIDE = 8, STEPS = 40, STEP_US = BRK_PERIOD_US / STEPS, PAUSE_US = BRK_PERIOD_US / 2 };
@@ -189,6 +190,13 @@ static void check_few_pauses(struct fixture *fix, enum writer writer)
     backlog_end(fix, &backlog, "wide");
 }
 
+/* Let the storage report a sync of the first partition of `topic`. */
+static void report_sync(struct fixture *fix, const char *topic, uint32_t flags)
+{
+    const struct sti_storage_partition *log = part_of(fix, topic, 0)->store;
+    log->events->syncing(log->ctx, flags);
+}
+
 /* Let `periods` pass. A background sync of "wide" runs in the first `sync_steps` of each.
  * @return the periods in which the appends of "wide" waited for the disk */
 static unsigned periods_owed(struct fixture *fix, unsigned periods, unsigned sync_steps)
@@ -196,20 +204,32 @@ static unsigned periods_owed(struct fixture *fix, unsigned periods, unsigned syn
     struct brk_partition *wide = part_of(fix, "wide", 0);
     unsigned owed = 0;
     for (; periods > 0; periods--) {
-        brk_load_syncing(wide, STI_SYNCING_BEGINS);
+        report_sync(fix, "wide", STI_SYNCING_BEGINS);
         for (unsigned i = 0; i < STEPS; i++) {
             if (i == sync_steps) {
-                brk_load_syncing(wide, 0);
+                report_sync(fix, "wide", 0);
             }
             (void)fix_produce(fix, "light", 0, 1);
             virtual_host_run(vh, STEP_US);
         }
         if (sync_steps == STEPS) {
-            brk_load_syncing(wide, 0);
+            report_sync(fix, "wide", 0);
         }
         owed += atomic_load(&wide->load->owes_disk);
     }
     return owed;
+}
+
+static uint32_t hints_of_next_append(struct fixture *fix)
+{
+    struct produce_call call;
+    produce_init(&call, STI_ACKS_NONE);
+    produce_add(&call, "wide", 0, 1, 10, 1000);
+    produce_send(fix, &call);
+    virtual_host_run(vh, BRK_PERIOD_US);
+    produce_wait(&call);
+    produce_fini(&call);
+    return fix->fs->append_flags & STI_APPEND_SYNC_SOON;
 }
 
 static void a_heavy_owner_pays_while_others_wait_for_its_background_syncs(void **state)
@@ -218,11 +238,12 @@ static void a_heavy_owner_pays_while_others_wait_for_its_background_syncs(void *
     struct produce_call backlog, late;
     pause_begin(fix, &backlog);
     struct brk_partition *wide = part_of(fix, "wide", 0), *light = part_of(fix, "light", 0);
-    brk_load_syncing(wide, STI_SYNCING_BEGINS | STI_SYNCING_AWAITED);
+    report_sync(fix, "wide", STI_SYNCING_BEGINS | STI_SYNCING_AWAITED);
     assert_int_equal(periods_owed(fix, 8, STEPS), 0); /* only its own sync is awaited */
-    brk_load_syncing(light, STI_SYNCING_BEGINS | STI_SYNCING_AWAITED);
+    report_sync(fix, "light", STI_SYNCING_BEGINS | STI_SYNCING_AWAITED);
     assert_int_equal(periods_owed(fix, 8, STEPS * 4 / 10), 0);
     assert_true(atomic_load(&wide->load->syncs_soon) && !atomic_load(&light->load->syncs_soon));
+    assert_int_equal(hints_of_next_append(fix), STI_APPEND_SYNC_SOON);
     atomic_fetch_add(&light->load->busy, WIDE);
     (void)periods_owed(fix, 2, 0);
     assert_int_equal(periods_owed(fix, 8, STEPS), 0); /* the other owner is as heavy */
@@ -240,9 +261,42 @@ static void a_heavy_owner_pays_while_others_wait_for_its_background_syncs(void *
     assert_int_equal(atomic_load(&part_of(fix, "wide", WIDE)->offsets.written_end), 1);
     produce_wait(&late);
     produce_fini(&late);
-    brk_load_syncing(wide, STI_SYNCING_BEGINS);
+    report_sync(fix, "wide", STI_SYNCING_BEGINS);
     virtual_host_run(vh, 24 * BRK_PERIOD_US); /* "light" has left */
     assert_false(atomic_load(&wide->load->syncs_soon) || atomic_load(&pauses_of(fix)->ticking));
+    backlog_end(fix, &backlog, "wide");
+}
+
+static void a_heavy_owner_does_not_pay_for_another_heavy_one(void **state)
+{
+    struct fixture *fix = *state;
+    struct produce_call backlog, second;
+    pause_begin(fix, &backlog);
+    backlog_begin(fix, &second, "second");
+    (void)periods_owed(fix, 2, 0);
+    report_sync(fix, "second", STI_SYNCING_BEGINS | STI_SYNCING_AWAITED);
+    assert_int_equal(periods_owed(fix, 8, STEPS), 0);
+    assert_false(atomic_load(&part_of(fix, "wide", 0)->load->syncs_soon));
+    backlog_end(fix, &second, "second");
+    backlog_end(fix, &backlog, "wide");
+}
+
+static void an_owner_does_not_become_heavy_when_an_equal_one_leaves(void **state)
+{
+    struct fixture *fix = *state;
+    struct produce_call backlog;
+    pause_begin(fix, &backlog);
+    struct brk_load *wide = part_of(fix, "wide", 0)->load, *light = part_of(fix, "light", 0)->load;
+    atomic_fetch_add(&light->busy, WIDE);
+    (void)periods_owed(fix, 2, 0);
+    while (fix->host.clock_us(fix->host.ctx, STI_CLOCK_REALTIME) / STEP_US % STEPS != 0) {
+        virtual_host_run(vh, STEP_US);
+    }
+    atomic_fetch_sub(&light->busy, WIDE);
+    report_sync(fix, "light", STI_SYNCING_BEGINS | STI_SYNCING_AWAITED);
+    report_sync(fix, "wide", STI_SYNCING_BEGINS);
+    virtual_host_run(vh, 4 * BRK_PERIOD_US);
+    assert_false(atomic_load(&wide->owes_disk));
     backlog_end(fix, &backlog, "wide");
 }
 
@@ -980,6 +1034,8 @@ int main(void)
         TEST_PAUSES(a_client_that_only_commits_causes_a_pause),
         TEST_PAUSES(only_a_backlog_at_a_coordinator_waits),
         TEST_PAUSES(a_heavy_owner_pays_while_others_wait_for_its_background_syncs),
+        TEST_PAUSES(a_heavy_owner_does_not_pay_for_another_heavy_one),
+        TEST_PAUSES(an_owner_does_not_become_heavy_when_an_equal_one_leaves),
         TEST_PAUSES(large_batches_are_a_load),
         TEST_PAUSES(tiny_batches_are_a_load),
         TEST_PAUSES(compressed_batches_are_a_load_and_wait),
