@@ -40,6 +40,7 @@ struct cs_part {
     _Atomic int failed_code;
     _Atomic bool opening, closed;
     _Atomic int inside_synced, inside_failed, inside_damaged;
+    _Atomic int syncs[2];   /* that have begun and not ended: background ones, and awaited ones */
     int64_t recovered_next; /* last offset of a recovered batch + 1 */
     /* Extra hooks for events; each may be NULL. */
     void (*on_recovered)(struct cs_part *p, const struct sti_batch_header *header);

@@ -200,6 +200,15 @@ static void on_synced(void *ctx, int64_t synced_end)
     (void)atomic_fetch_sub(&p->inside_synced, 1);
 }
 
+static void on_syncing(void *ctx, uint32_t flags)
+{
+    struct cs_part *p = ctx;
+    int step = (flags & STI_SYNCING_BEGINS) != 0 ? 1 : -1;
+    CFM_EXPECT(!atomic_load(&p->closed), "a `syncing` event came after close had returned");
+    CFM_EXPECT(atomic_fetch_add(&p->syncs[(flags & STI_SYNCING_AWAITED) != 0], step) + step >= 0,
+               "a `syncing` event ended a sync that had not begun");
+}
+
 static void on_failed(void *ctx, const struct sti_err *err)
 {
     struct cs_part *p = ctx;
@@ -261,7 +270,8 @@ static int open_part(struct cs *cs, struct cs_part *p, const char *topic, int32_
                                             .recovered = on_recovered,
                                             .synced = on_synced,
                                             .failed = on_failed,
-                                            .damaged = on_damaged};
+                                            .damaged = on_damaged,
+                                            .syncing = on_syncing};
     atomic_store(&p->opening, true);
     struct open_call call = {.cs = cs,
                              .args = {.struct_size = sizeof call.args,
@@ -353,6 +363,8 @@ static void close_run(void *arg)
     struct cs *cs = call->p->cs;
     call->rc = cs->api->close(call->p->part, &call->err);
     atomic_store(&call->p->closed, true);
+    CFM_EXPECT(atomic_load(&call->p->syncs[0]) == 0 && atomic_load(&call->p->syncs[1]) == 0,
+               "close returned, but no `syncing` event has ended a sync that had begun");
     cs->cfm->host->strand_fini(cs->cfm->host->ctx, &call->p->strand);
 }
 

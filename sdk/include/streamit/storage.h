@@ -172,8 +172,8 @@ struct sti_storage_events {
 };
 
 #define STI_SYNCING_BEGINS 0x1u /* otherwise it has ended */
-#define STI_SYNCING_AWAITED                                                                        \
-    0x2u /* for STI_FLUSH_COMMIT or a call of `sync`; else in the background */
+/* The sync is for STI_FLUSH_COMMIT or a call of `sync`. Otherwise it runs in the background. */
+#define STI_SYNCING_AWAITED 0x2u
 
 #define STI_STORAGE_CREATE 0x1u /* create it; STI_E_ALREADY_EXISTS if it exists */
 /* With CREATE: if data of another topic, or of an unknown topic, has this name, rename it and
