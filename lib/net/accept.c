@@ -324,7 +324,7 @@ static void search_charge(struct net *net, uint64_t began_us)
     pthread_mutex_unlock(&net->mu);
 }
 
-/* How many further searches the result of one replaces. It is 0 unless they take much time. */
+/* The number of extra connections to evict, or of searches to skip. 0 unless searches are slow. */
 static uint32_t searches_saved(const struct net_loop *loop)
 {
     return search_debt_us(loop) > SEARCH_DEBT_US / 2 ? atomic_load(&loop->conn_count) / SEARCH_CONNS
@@ -407,7 +407,7 @@ static bool has_over_half(const struct net_conf *conf, uint64_t count)
     return conf->all_connections != NULL && count > conf->all_connections_max / 2;
 }
 
-/* True if this listener may exceed the limit of all listeners. The largest one then evicts. */
+/* True if this listener may exceed the limit of all listeners. One with over half then evicts. */
 static bool may_overdraw(const struct net_conf *conf, uint64_t count)
 {
     return count <= conf->connections_max && !has_over_half(conf, count) &&
@@ -469,7 +469,7 @@ static bool search_and_evict(const struct net_conn *conn, uint64_t max, bool *fr
     struct net_loop *loop = conn->loop;
     uint64_t began_us = sti_now_us(loop->net->host);
     bool greedy = false;
-    if (loop->searches_skipped > 0) {
+    if (loop->searches_skipped > 0 && searches_saved(loop) > 0) {
         loop->searches_skipped--;
     } else {
         greedy = evict_greedy(loop, max);

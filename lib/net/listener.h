@@ -17,7 +17,7 @@ enum { NET_OPTION_NAME_SIZE = 160 };
     "A client with one request in flight is never delayed. 0: always read at once."
 
 /* The memory of a listener's requests. Logins are charged without a check, so requests that come
- * before authentication have a ledger of their own. Admitted anonymous clients use that of clients. */
+ * before authentication have a ledger of their own. Admitted anonymous clients use `clients`. */
 struct net_memory {
     struct ledger clients;
     struct ledger unauthenticated; /* has one account, and no total */
