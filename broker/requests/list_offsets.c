@@ -12,7 +12,7 @@
  * Fairness. A request that may read a log, or has many rows, takes turns with those of other clients
  * (lib/base/turns.h). So they use at most BRK_SEARCHES_MAX threads of the executor, one client uses
  * at most one, and a short search does not wait for a long one. If the client cancels or its
- * deadline passes, the request ends after the current row. Deletions sync files, so they always take
+ * deadline passes, the request ends before its next batch. Deletions sync files, so they always take
  * turns, in a queue of their own. A row keeps its turn while it is on the partition's strand. A batch
  * that must pass the gate (lib/base/gate.h) is read again in a turn of the queue for large batches.
  * A client can make its own turns wait for long. So a search does not keep the log open between its
@@ -334,13 +334,23 @@ static void search_batch(struct brk_list_offsets *o)
         search_end(o, rc, -1, -1);
     } else if (o->read.bytes == 0 || next >= o->read.end_offset) {
         search_end(o, STI_OK, -1, -1);
-    } else if ((rc = brk_request_check_alive(o->broker, o->call->request)) != STI_OK) {
-        sti_err_set(&row->err, rc, "%s-%d: no record at or after %lld ms up to offset %lld",
-                    o->part->topic, o->part->index, (long long)row->timestamp_ms, (long long)next);
-        search_end(o, rc, -1, -1);
     } else {
         o->read.offset = next;
     }
+}
+
+/* Return true if the search may read its next batch. Otherwise end it: its client has gone, or its
+ * deadline has passed. */
+static bool search_continues(struct brk_list_offsets *o, struct sti_list_offsets_row *row)
+{
+    int rc = brk_request_check_alive(o->broker, o->call->request);
+    if (rc != STI_OK) {
+        sti_err_set(&row->err, rc, "%s-%d: no record at or after %lld ms up to offset %lld",
+                    o->part->topic, o->part->index, (long long)row->timestamp_ms,
+                    (long long)o->read.offset);
+        search_end(o, rc, -1, -1);
+    }
+    return rc == STI_OK;
 }
 
 /* ---- rows ---------------------------------------------------------------------------------- */
@@ -536,7 +546,7 @@ static bool row_continue(struct brk_list_offsets *o)
         brk_records_delete(o->part, &o->deletion);
         return false;
     }
-    while (o->part != NULL) {
+    while (o->part != NULL && search_continues(o, row)) {
         if (turn_yield(o) || !search_read(o)) {
             return false;
         }

@@ -268,6 +268,22 @@ static int batch_submit(struct brk_produce *p, struct brk_batch *batch, bool que
     return rc;
 }
 
+/* A request with STI_REQUEST_DELAY can outlive its connection, and has no deadline. Its limit is
+ * later than that of may_pause, so that a throttled row still fails with its own reason. */
+static int check_queue_time(const struct brk_produce *p, const struct sti_produce_row *row,
+                            struct sti_err *err)
+{
+    long long timeout_ms = p->broker->requests->conf->produce_timeout_ms;
+    uint64_t limit_us = p->started_us + 2000u * (uint64_t)(timeout_ms + PAUSE_MAX_MS);
+    if (!sti_request_delays(p->call->request) || sti_now_us(p->broker->host) < limit_us) {
+        return STI_OK;
+    }
+    return sti_err_set(err, STI_E_TIMED_OUT,
+                       "%.60s-%d: the batch has waited too long behind others of its client "
+                       "(broker.produce_timeout_ms = %lld); send it again",
+                       row->topic, row->partition, timeout_ms);
+}
+
 /* Check that a queued request may continue with `row`. */
 static int check_continues(const struct brk_produce *p, struct sti_produce_row *row,
                            struct sti_err *err)
@@ -276,6 +292,9 @@ static int check_continues(const struct brk_produce *p, struct sti_produce_row *
     int rc = brk_check_serving(p->broker, err);
     if (rc == STI_OK) {
         rc = brk_request_check_alive(p->broker, p->call->request);
+    }
+    if (rc == STI_OK) {
+        rc = check_queue_time(p, row, err);
     }
     if (rc == STI_OK && p->inflated >= (uint64_t)max) {
         char owner[LEDGER_OWNER_SIZE];

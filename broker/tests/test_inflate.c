@@ -2,6 +2,7 @@
 #include <sched.h>
 #include <stdlib.h>
 #include <string.h>
+#include <unistd.h>
 
 #include "fixture.h"
 #include "lib/base/ledger.h"
@@ -197,29 +198,80 @@ static void wait_for_a_waiting_turn(struct turns *turns)
     }
 }
 
+/* A search that waits for its turn at a large batch. */
+struct waiting_search {
+    struct turns *turns;
+    struct sti_request request;
+    struct busy held;
+    struct flag found;
+    struct sti_list_offsets_row row, *rows[1];
+    struct sti_list_offsets call;
+};
+
+static struct waiting_search *search_behind_a_turn(struct fixture *fix)
+{
+    static struct produce_call large;
+    static struct waiting_search s;
+    s = (struct waiting_search){.turns = &((struct broker *)fix->self)->requests->large,
+                                .request = from("User:heavy", 1),
+                                .row = row_of_time(1),
+                                .rows = {&s.row},
+                                .call = search_of(&s.request, s.rows, &s.found)};
+    assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
+    send_zeros(fix, &large, &s.request, STI_CODEC_ZSTD, 1, GATE_FREE_BYTES);
+    produce_fini(&large);
+    s.held.turn = (struct turn){.task.run = on_busy, .owner = ledger_owner_key(&s.request)};
+    turns_enter(s.turns, &s.held.turn);
+    flag_wait(&s.held.started, 1);
+    assert_int_equal(brk_list_offsets(fix->self, &s.call, NULL), STI_OK);
+    wait_for_a_waiting_turn(s.turns);
+    return &s;
+}
+
+/* Give the search its turn, and return its result. */
+static int search_status(struct waiting_search *s)
+{
+    assert_int_equal(flag_get(&s->found), 0);
+    turns_leave(s->turns, s->held.turn.owner);
+    flag_wait(&s->found, 1);
+    return s->row.status;
+}
+
 static void test_a_waiting_search_does_not_keep_its_log_open(void **state)
 {
     struct fixture *fix = *state;
-    struct turns *turns = &((struct broker *)fix->self)->requests->large;
-    struct sti_request heavy = from("User:heavy", 1);
-    static struct produce_call large;
-    static struct flag found;
-    static struct busy held;
-    struct sti_list_offsets_row row = row_of_time(1), *rows[] = {&row};
-    struct sti_list_offsets search = search_of(&heavy, rows, &found);
-    assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
-    send_zeros(fix, &large, &heavy, STI_CODEC_ZSTD, 1, GATE_FREE_BYTES);
-    produce_fini(&large);
-    held.turn = (struct turn){.task.run = on_busy, .owner = ledger_owner_key(&heavy)};
-    turns_enter(turns, &held.turn);
-    assert_int_equal(brk_list_offsets(fix->self, &search, NULL), STI_OK);
-    wait_for_a_waiting_turn(turns);
+    struct waiting_search *s = search_behind_a_turn(fix);
     assert_int_equal(fix_delete(fix, "t"), STI_OK);
     fs_wait(fix->fs, &fix->fs->removes, 1);
-    assert_int_equal(flag_get(&found), 0);
+    assert_int_equal(search_status(s), STI_E_UNAVAILABLE);
+}
+
+static void test_a_search_that_was_cancelled_while_it_waited_reads_nothing(void **state)
+{
+    struct waiting_search *s = search_behind_a_turn(*state);
+    __atomic_store_n(&s->request.cancelled, 1, __ATOMIC_RELAXED);
+    assert_int_equal(search_status(s), STI_E_CANCELLED);
+}
+
+static void test_a_request_without_a_deadline_does_not_wait_forever(void **state)
+{
+    struct fixture *fix = *state;
+    struct turns *turns = &((struct broker *)fix->self)->requests->inflating;
+    struct sti_request r = from("User:heavy", 1);
+    struct busy held = {.turn = {.task.run = on_busy, .owner = ledger_owner_key(&r)}};
+    struct produce_call p;
+    assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
+    r.flags = STI_REQUEST_DELAY;
+    fix->conf.requests.produce_timeout_ms = 1;
+    turns->per_owner_max = 1;
+    turns_enter(turns, &held.turn);
+    flag_wait(&held.started, 1);
+    send_rows(fix, &p, &r, STI_CODEC_ZSTD, 1);
+    (void)usleep(202000);
     turns_leave(turns, held.turn.owner);
-    flag_wait(&found, 1);
-    assert_int_equal(row.status, STI_E_UNAVAILABLE);
+    produce_fini(&p);
+    assert_int_equal(p.rows[0].status, STI_E_TIMED_OUT);
+    assert_non_null(strstr(p.rows[0].err.msg, "(broker.produce_timeout_ms = 1)"));
 }
 
 struct visitor {
@@ -296,12 +348,15 @@ static void test_a_long_rest_ends_at_an_unused_gate(void **state)
 
 int main(void)
 {
-    const struct CMUnitTest tests[] = {TEST(a_busy_client_delays_only_its_connection),
-                                       TEST(a_request_has_a_limit),
-                                       TEST(only_large_batches_wait_at_the_gate),
-                                       TEST(a_waiting_search_does_not_keep_its_log_open),
-                                       TEST(owners_take_turns_at_the_gate),
-                                       TEST(an_owner_rests_after_it_kept_another_one_waiting),
-                                       TEST(a_long_rest_ends_at_an_unused_gate)};
+    const struct CMUnitTest tests[] = {
+        TEST(a_busy_client_delays_only_its_connection),
+        TEST(a_request_has_a_limit),
+        TEST(only_large_batches_wait_at_the_gate),
+        TEST(a_waiting_search_does_not_keep_its_log_open),
+        TEST(a_search_that_was_cancelled_while_it_waited_reads_nothing),
+        TEST(a_request_without_a_deadline_does_not_wait_forever),
+        TEST(owners_take_turns_at_the_gate),
+        TEST(an_owner_rests_after_it_kept_another_one_waiting),
+        TEST(a_long_rest_ends_at_an_unused_gate)};
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
