@@ -24,6 +24,7 @@ enum {
     SMALL_FRAME_BYTES = 16 << 10,
     UNSENT_BYTES_MAX = 256 << 10, /* no request starts while more than this has not been sent */
     RECHECK_US = 1000000,
+    SLOW_QUERY_US = 500000,
     REVOKED_US = 10000000 /* the time to read responses after the credentials were revoked */
 };
 
@@ -76,12 +77,20 @@ static bool must_wait(const struct kfk_conn *conn)
            (conn->running > 0 && has_complete_frame(conn) && !kfk_frame_overlaps(conn->frame));
 }
 
+static bool is_paused_by_query(const struct kfk_conn *conn)
+{
+    return conn->paused && conn->holder != NULL && (conn->holder->api->flags & KFK_API_QUERY) != 0;
+}
+
 /* A producer with acks=0 may close its connection right after its last request. So the end of the
- * input closes a paused connection only if a request waits, such as a Fetch. */
+ * input closes a paused connection only if a request waits, such as a Fetch or a slow query. */
 static void pause_reading(struct kfk_conn *conn)
 {
     conn->paused = true;
-    net_pause_reading(&conn->base, conn->holder != NULL && kfk_request_is_waiting(conn->holder));
+    bool waits = conn->holder != NULL && kfk_request_is_waiting(conn->holder);
+    bool slow = is_paused_by_query(conn) &&
+                net_now_us(&conn->base) >= conn->holder->context.received_us + SLOW_QUERY_US;
+    net_pause_reading(&conn->base, waits || slow);
 }
 
 void kfk_conn_update(struct kfk_conn *conn)
@@ -107,12 +116,14 @@ static uint64_t stall_us(const struct kfk_conn *conn)
                                       : UINT64_MAX;
 }
 
-/* When to check the credentials of a connection that holds memory of its client; UINT64_MAX: never.
- * All connections get the same time, so that one pass of the loop serves them. */
+/* When to check the credentials of a connection that holds memory of its client, or the age of its
+ * query; UINT64_MAX: never. All connections get the same time, so that one pass serves them. */
 static uint64_t recheck_us(const struct kfk_conn *conn)
 {
     bool holds = conn->listener->auth && (conn->frame != NULL || conn->active > 0);
-    return holds ? (net_now_us(&conn->base) / RECHECK_US + 1) * RECHECK_US : UINT64_MAX;
+    return holds || is_paused_by_query(conn)
+               ? (net_now_us(&conn->base) / RECHECK_US + 1) * RECHECK_US
+               : UINT64_MAX;
 }
 
 /* End a connection whose credentials were revoked. It could otherwise keep the shares of its user
@@ -142,6 +153,8 @@ static uint64_t on_check(struct net_conn *base)
     if (conn->throttled_us != 0 && net_now_us(base) >= conn->throttled_us) {
         conn->throttled_us = 0;
         kfk_conn_update(conn);
+    } else if (is_paused_by_query(conn) && !base->close_on_eof) {
+        pause_reading(conn);
     }
     if (net_now_us(base) >= stall_us(conn)) {
         kfk_conn_fail(conn, KFK_CLOSE_STALLED, "the rest of a request did not arrive in time");

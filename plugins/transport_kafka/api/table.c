@@ -10,43 +10,43 @@ const struct kfk_served kfk_served[] = {
     /* records */
     API(produce, KFK_API_OVERLAPS),
     API(fetch, 0),
-    API(list_offsets, 0),
+    API(list_offsets, KFK_API_QUERY),
     API(init_producer_id, 0),
-    API(offset_for_leader_epoch, 0),
+    API(offset_for_leader_epoch, KFK_API_QUERY),
     API(delete_records, 0),
 
     /* cluster */
     API(api_versions, KFK_API_PUBLIC),
     API(metadata, 0),
     API(describe_cluster, 0),
-    API(describe_log_dirs, 0),
+    API(describe_log_dirs, KFK_API_QUERY),
     API(elect_leaders, 0),
     API(alter_partition_reassignments, 0),
-    API(list_partition_reassignments, 0),
+    API(list_partition_reassignments, KFK_API_QUERY),
 
     /* topics */
     API(create_topics, 0),
     API(delete_topics, 0),
     API(create_partitions, 0),
-    API(describe_configs, 0),
+    API(describe_configs, KFK_API_QUERY),
     API(alter_configs, 0),
     API(incremental_alter_configs, 0),
 
     /* offsets */
     API(find_coordinator, 0),
     API(offset_commit, 0),
-    API(offset_fetch, 0),
+    API(offset_fetch, KFK_API_QUERY),
     API(offset_delete, 0),
     API(consumer_group_heartbeat, 0),
-    API(consumer_group_describe, 0),
+    API(consumer_group_describe, KFK_API_QUERY),
 
     /* groups */
     API(join_group, 0),
     API(sync_group, 0),
     API(heartbeat, 0),
     API(leave_group, 0),
-    API(describe_groups, 0),
-    API(list_groups, 0),
+    API(describe_groups, KFK_API_QUERY),
+    API(list_groups, KFK_API_QUERY),
     API(delete_groups, 0),
 
     /* transactions */
@@ -55,19 +55,19 @@ const struct kfk_served kfk_served[] = {
     API(end_txn, 0),
     API(txn_offset_commit, 0),
     API(write_txn_markers, 0),
-    API(describe_producers, 0),
-    API(describe_transactions, 0),
-    API(list_transactions, 0),
+    API(describe_producers, KFK_API_QUERY),
+    API(describe_transactions, KFK_API_QUERY),
+    API(list_transactions, KFK_API_QUERY),
 
     /* security */
     API(sasl_handshake, KFK_API_PUBLIC),
     API(sasl_authenticate, KFK_API_PUBLIC),
-    API(describe_acls, 0),
+    API(describe_acls, KFK_API_QUERY),
     API(create_acls, 0),
     API(delete_acls, 0),
-    API(describe_user_scram_credentials, 0),
+    API(describe_user_scram_credentials, KFK_API_QUERY),
     API(alter_user_scram_credentials, 0),
-    API(describe_client_quotas, 0),
+    API(describe_client_quotas, KFK_API_QUERY),
     API(alter_client_quotas, 0),
 };
 /* clang-format on */

@@ -7,8 +7,9 @@
 struct kfk_request;
 
 enum {
-    KFK_API_PUBLIC = 1,  /* served before the client has authenticated */
-    KFK_API_OVERLAPS = 2 /* may start while earlier requests with this flag are running */
+    KFK_API_PUBLIC = 1,   /* served before the client has authenticated */
+    KFK_API_OVERLAPS = 2, /* may start while earlier requests with this flag are running */
+    KFK_API_QUERY = 4 /* changes nothing, and no producer needs it: it may end with its client */
 };
 
 /* An API is served in all versions of its schema. */

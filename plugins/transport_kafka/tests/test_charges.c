@@ -38,6 +38,7 @@ static uint64_t pause_at_us;
 /* The calls that the broker has not completed. */
 static struct sti_produce *open_produce;
 static struct sti_fetch *open_fetch;
+static struct kfk_request *open_query;
 static struct sti_group_call *open_deletion;
 static struct sti_transaction_call *open_transaction;
 
@@ -142,6 +143,11 @@ static void handle_heartbeat(struct kfk_request *request)
     }
 }
 
+static void handle_query(struct kfk_request *request)
+{
+    open_query = request;
+}
+
 /* Version 0 is throttled once. */
 static void handle_produce(struct kfk_request *request)
 {
@@ -161,6 +167,7 @@ const struct kfk_served *kfk_served_find(int16_t key)
         {&kfk_schema_produce, handle_produce, KFK_API_OVERLAPS},
         {&kfk_schema_fetch, kfk_handle_fetch, 0},
         {&kfk_schema_offset_delete, kfk_handle_offset_delete, 0},
+        {&kfk_schema_describe_groups, handle_query, KFK_API_QUERY},
         {&kfk_schema_end_txn, kfk_handle_end_txn, 0},
         {&kfk_schema_metadata, kfk_handle_metadata, 0},
         {&kfk_schema_list_groups, kfk_handle_list_groups, 0}};
@@ -472,6 +479,25 @@ static void test_a_fetch_of_a_closed_connection_is_not_encoded(void **state)
     net_loop_pass(listener.net->loops);
 }
 
+static void test_only_a_slow_query_ends_when_its_client_closes(void **state)
+{
+    (void)state;
+    send_request(&kfk_schema_describe_groups, 0, 0, 4);
+    net_loop_pass(conn->loop);
+    assert_int_equal(shutdown(pair[1], SHUT_WR), 0);
+    net_loop_pass(conn->loop);
+    assert_int_equal(kfk_protocol.check(conn), 2 * NOW_US);
+    assert_true(conn->paused && !conn->close_on_eof);
+    open_query->context.received_us = 0;
+    (void)kfk_protocol.check(conn);
+    assert_true(conn->close_on_eof);
+    while (open_query->context.cancelled == 0) {
+        net_loop_pass(listener.net->loops);
+    }
+    kfk_respond_nothing(open_query);
+    net_loop_pass(listener.net->loops);
+}
+
 /* The clock stands still, so the retries of one request queue up like those of many. */
 static void test_refused_fetches_retry_in_a_queue(void **state)
 {
@@ -543,6 +569,8 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test_setup_teardown(test_a_fetch_of_a_closed_connection_is_not_encoded, setup,
+                                        teardown),
+        cmocka_unit_test_setup_teardown(test_only_a_slow_query_ends_when_its_client_closes, setup,
                                         teardown),
         cmocka_unit_test_setup_teardown(test_a_client_is_exempt_until_its_pause, setup, teardown),
         cmocka_unit_test_setup_teardown(test_a_wide_produce_retries_less_often, setup, teardown),
