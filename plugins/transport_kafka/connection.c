@@ -448,6 +448,20 @@ static void on_drain(struct net_conn *base)
     }
 }
 
+/* True if the input that waits in conn->rest has the start of a Produce request. */
+static bool rest_has_produce(const struct kfk_conn *conn)
+{
+    const struct net_buffer *rest = conn->rest;
+    uint64_t pos = conn->rest_pos + (conn->frame != NULL ? conn->frame->len - conn->have : 0);
+    for (; rest != NULL && pos + KFK_SIZE_BYTES + sizeof(int16_t) <= rest->len;
+         pos += KFK_SIZE_BYTES + (uint64_t)load_be32(rest->data + pos)) {
+        if (load_be16(rest->data + pos + KFK_SIZE_BYTES) == kfk_schema_produce.key) {
+            return true;
+        }
+    }
+    return false;
+}
+
 static void on_closed(struct net_conn *base)
 {
     struct kfk_conn *conn = conn_of(base);
@@ -455,9 +469,7 @@ static void on_closed(struct net_conn *base)
         return;
     }
     net_waiter_cancel(&conn->waiter);
-    bool produces = conn->holder != NULL && (conn->holder->api->flags & KFK_API_OVERLAPS) != 0;
-    if (has_complete_frame(conn) ? kfk_frame_overlaps(conn->frame)
-                                 : produces && conn->rest != NULL) {
+    if ((has_complete_frame(conn) && kfk_frame_overlaps(conn->frame)) || rest_has_produce(conn)) {
         kfk_conn_log_drop(conn, "it had not begun when the connection closed");
     }
     if (conn->frame != NULL) {
