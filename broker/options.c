@@ -229,11 +229,11 @@ const struct sti_option *const brk_options[] = {
                1000000, NULL, "Limit on the partitions of one topic."),
     OPTION_BOOL(
         CONF, "pause_heavy_owners", partitions.pause_heavy_owners, "true",
-        "With authentication, a client with a heavy write load waits for about half of every "
-        "97 ms while that speeds up the writes of a much lighter client, or while they are slow "
-        "on an overloaded node. A client's transactional batches also wait while coordinators "
-        "refuse over 1,000 of them a second. Turn this off if the users trust each other and the "
-        "total rate matters most."),
+        "With authentication, a client with a heavy write load, or one that uses over a third of "
+        "the cores, waits for about half of every 97 ms while that speeds up the writes of a much "
+        "lighter client, or while they are slow on an overloaded node. A client's transactional "
+        "batches are also throttled while coordinators refuse over 1,000 of them a second. Turn "
+        "this off if the users trust each other and the total rate matters most."),
     OPTION_STRING(CONF, "peer", cluster.peer, NULL, 1, TOPIC_CONFIG_STORAGE_MAX,
                   "Peer instance for calls to other nodes; needed only if several are configured.",
                   .iface = STI_PEER_ID),

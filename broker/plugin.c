@@ -171,6 +171,7 @@ static int broker_bind(struct broker *broker, struct sti_err *err)
         rc = brk_limits_start(broker, err);
         broker->partitions->pauses.enabled =
             broker->limits->has_auth && broker->partitions->conf->pause_heavy_owners;
+        brk_requests_set_meter(broker, brk_pauses_meter(broker));
     }
     return rc;
 }
@@ -328,7 +329,8 @@ static const struct sti_broker vtable = {
 };
 static const struct gate_provider gate_vtable = {
     .iface = {.struct_size = sizeof gate_vtable, .major = GATE_MAJOR, .id = GATE_ID},
-    .gate = brk_requests_gate};
+    .gate = brk_requests_gate,
+    .meter = brk_pauses_meter};
 static const struct sti_iface *const provides[] = {&vtable.iface, &gate_vtable.iface, NULL};
 
 #define NEED(name, id, prefix, how)                                                                \

@@ -43,7 +43,7 @@ static const struct {
     {M(appends_inline), COUNTER, "streamit_produce_appends_inline_total", NULL,
      "Appends to storage that ran on the thread of their request"},
     {M(pauses), COUNTER, "streamit_produce_pauses_total", NULL,
-     "Pauses in which owners with a heavy load waited for lighter ones"},
+     "Pauses in which heavy writers, or clients that used much CPU time, waited for light writers"},
     {M(acks_waiting), GAUGE, "streamit_produce_acks_waiting", NULL,
      "Appended batches that wait for acknowledgements"},
     {M(refused_timestamps), COUNTER, "streamit_produce_timestamps_refused_total", NULL,

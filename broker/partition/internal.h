@@ -96,6 +96,8 @@ void brk_load_append(struct brk_partition *part);
 void brk_load_written(struct brk_partition *part, uint64_t bytes, uint32_t batches);
 /* Count a sync that has succeeded. @locks part->mu held */
 void brk_load_synced(struct brk_partition *part);
+/* The function of the node's meter. */
+struct meter_pause brk_pauses_spend(void *ctx, uint64_t owner, uint64_t used_us);
 /* Note that a sync begins or ends. @param flags  STI_SYNCING_* @locks none */
 void brk_load_syncing(struct brk_partition *part, uint32_t flags);
 /* Count a read for a follower that has succeeded. @locks none */

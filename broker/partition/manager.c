@@ -17,6 +17,7 @@ void brk_partitions_init(struct broker *broker, const struct brk_partitions_conf
     pthread_mutex_init(&parts->isr.mu, NULL);
     pthread_mutex_init(&parts->refusals.mu, NULL);
     pthread_mutex_init(&parts->pauses.mu, NULL);
+    parts->pauses.meter = (struct meter){.spend = brk_pauses_spend, .ctx = broker};
     ledger_init(
         &parts->producer_bytes,
         &(struct ledger_limits){.resource = "producer_state_bytes",

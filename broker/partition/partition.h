@@ -660,6 +660,8 @@ void brk_reopen_stop(struct broker *broker);
 /* Return the load of a client or of the owner of a topic, or NULL on a node without pauses.
  * @param owner  as ledger_owner_key */
 struct brk_load *brk_load_of(struct broker *broker, uint64_t owner);
+/* Note that `client` writes to a partition, so that it is not paused for itself. @thread any */
+void brk_load_writer(struct brk_partition *part, uint64_t client);
 /* Count a write of a group coordinator like an append of its client. `load` may be NULL. @thread any */
 void brk_load_write(struct broker *broker, struct brk_load *load);
 /* Count bytes that a coordinator has written from a backlog. `load` may be NULL. @thread any */
@@ -677,6 +679,8 @@ void brk_load_inflated(struct brk_partition *part, uint64_t bytes);
 uint32_t brk_pause_left_us(const struct brk_partition *part);
 /* Return the time until that owner's pause in this period; 0 if it has none, or it has begun. */
 uint32_t brk_pause_ahead_us(const struct brk_partition *part);
+/* A function of struct gate_provider. */
+const struct meter *brk_pauses_meter(void *self);
 /* End the current pause, and begin no more. */
 void brk_pauses_stop(struct broker *broker);
 

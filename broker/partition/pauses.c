@@ -46,13 +46,18 @@
  * over DISK_DEBT_TICKS. This needs no proof of a gain either. The storage cannot report the kernel's
  * write-back, so the appends of such an owner request early syncs.
  *
- * The ticker runs only while several owners append, and one of them may have a load of HEAVY_TIMES.
- * On a busy machine it is late. So it decides at the start of a period, and the clock begins the
- * pause.
+ * A client can also occupy the cores without a load, with reads or refused requests. So the meter
+ * (lib/base/meter.h) adds up its time on all threads. Beyond a CORES_PART of the cores it is in debt.
+ * Its calls are then paused for a light owner, unless that owner or one of its writers is in debt too.
+ *
+ * The ticker runs only while several owners append and one of them may have a load of HEAVY_TIMES, or
+ * while one appends beside a client in debt. On a busy machine it is late. So it decides at the start
+ * of a period, and the clock begins the pause.
  */
 #include <float.h>
 
 #include "broker/partition/internal.h"
+#include "lib/base/cores.h"
 #include "lib/base/owner_key.h"
 
 enum {
@@ -63,6 +68,9 @@ enum {
     WIDE_PARTITIONS = 256,
     SLOW_TICKS = 2,
     HEAVY_TIMES = 4,
+    CORES_PART = 3,
+    TIME_CREDIT_US = BRK_PERIOD_US, /* a client may use its part of the cores this far ahead */
+    TIME_DEBT_MAX_US = 2 * BRK_PERIOD_US,
     TRIM_LOAD = 2,
     BUSY_BYTES = 64 << 10,
     BATCH_BYTES = 512,
@@ -89,7 +97,8 @@ static uint64_t real_us(const struct broker *broker)
 
 bool brk_owners_compete(const struct broker *broker)
 {
-    return atomic_load(&broker->partitions->pauses.ticking);
+    const struct brk_pauses *pauses = &broker->partitions->pauses;
+    return atomic_load(&pauses->ticking) && atomic_load(&pauses->shared);
 }
 
 /* ---- partitions ------------------------------------------------------------------------------ */
@@ -159,12 +168,18 @@ void brk_load_update(struct brk_partition *part)
     }
 }
 
-/* Note that an owner has work, and start the ticker if it is `heavy` and not alone. Call this only
- * while the ticker does not run. */
+static bool owes_time(const struct brk_load *load, uint64_t now_us)
+{
+    return atomic_load(&load->time_paid_us) > now_us + TIME_CREDIT_US;
+}
+
+/* Note that an owner has work. Start the ticker if it is `heavy` and not alone, or if another client
+ * is in debt at the meter. Call this only while the ticker does not run. */
 static void watch(struct broker *broker, struct brk_load *load, bool heavy)
 {
     struct brk_pauses *pauses = &broker->partitions->pauses;
-    if (!atomic_load(&pauses->shared)) {
+    bool shared = atomic_load(&pauses->shared);
+    if (!shared) {
         struct brk_load *other =
             atomic_load(&pauses->last) == load ? NULL : atomic_exchange(&pauses->last, load);
         if (other != NULL) {
@@ -172,7 +187,9 @@ static void watch(struct broker *broker, struct brk_load *load, bool heavy)
             atomic_store(&load->appends[0], atomic_load(&other->busy) >= HEAVY_TIMES);
             atomic_store(&pauses->shared, true);
         }
-    } else if (heavy && !atomic_exchange(&pauses->ticking, true)) {
+    }
+    bool overdrawn = atomic_load(&pauses->overdrawn) && !owes_time(load, sti_now_us(broker->host));
+    if (((shared && heavy) || overdrawn) && !atomic_exchange(&pauses->ticking, true)) {
         brk_ticker_schedule(&pauses->ticker, sti_now_us(broker->host));
     }
 }
@@ -413,6 +430,44 @@ bool brk_pause_wait_call(struct broker *broker, struct brk_load *load, struct st
     return waits;
 }
 
+/* ---- the meter ------------------------------------------------------------------------------- */
+
+void brk_load_writer(struct brk_partition *part, uint64_t client)
+{
+    struct broker *broker = part->broker;
+    if (part->load != NULL && atomic_load(&broker->partitions->pauses.ticking) &&
+        owes_time(brk_load_of(broker, client), sti_now_us(broker->host))) {
+        atomic_store(&part->load->writer_owes, true);
+    }
+}
+
+struct meter_pause brk_pauses_spend(void *ctx, uint64_t owner, uint64_t used_us)
+{
+    struct broker *broker = ctx;
+    struct brk_load *load = brk_load_of(broker, owner);
+    uint64_t now_us = sti_now_us(broker->host);
+    uint64_t cost_us = used_us * CORES_PART / (uint64_t)cores_available();
+    uint64_t paid_us = atomic_load(&load->time_paid_us), next_us;
+    do {
+        next_us = MIN(MAX(paid_us, now_us) + cost_us, now_us + TIME_CREDIT_US + TIME_DEBT_MAX_US);
+    } while (!atomic_compare_exchange_weak(&load->time_paid_us, &paid_us, next_us));
+    if (owes_time(load, now_us)) {
+        atomic_store(&broker->partitions->pauses.overdrawn, true);
+    }
+    if (!atomic_load(&load->calls_paused)) {
+        return (struct meter_pause){0};
+    }
+    /* It begins one tick early, because the work in progress continues. */
+    uint64_t until_us = now_us + BRK_PERIOD_US - real_us(broker) % BRK_PERIOD_US;
+    return (struct meter_pause){until_us - (uint64_t)(PAUSE_TICKS + 1) * BRK_SAMPLE_US, until_us};
+}
+
+const struct meter *brk_pauses_meter(void *self)
+{
+    struct brk_pauses *pauses = &((struct broker *)self)->partitions->pauses;
+    return pauses->enabled ? &pauses->meter : NULL;
+}
+
 /* ---- the ticker ------------------------------------------------------------------------------ */
 
 /* Set `waits_for_disk` of all owners.
@@ -609,11 +664,24 @@ static void period_begin(struct brk_pauses *pauses, double heavy, double limited
     }
 }
 
+/* Pause the calls of the clients that owe time, if `wanted`. Resume those of all others. */
+static void calls_pause(struct brk_pauses *pauses, bool wanted, uint64_t now_us)
+{
+    for (struct brk_load *load = pauses->loads; load < pauses->loads + BRK_LOADS; load++) {
+        bool paused = wanted && owes_time(load, now_us);
+        if (paused != atomic_load(&load->calls_paused)) {
+            atomic_store(&load->calls_paused, paused);
+        }
+        pauses->pausing = pauses->pausing || paused;
+    }
+}
+
 /* True if the last period had a pause, and a paused owner still had work. */
 static bool has_held_back(const struct brk_pauses *pauses)
 {
     for (const struct brk_load *load = pauses->loads; load < pauses->loads + BRK_LOADS; load++) {
-        if (load->period_sum > 0 && atomic_load(&load->paused)) {
+        if ((load->period_sum > 0 && atomic_load(&load->paused)) ||
+            atomic_load(&load->calls_paused)) {
             return true;
         }
     }
@@ -621,7 +689,7 @@ static bool has_held_back(const struct brk_pauses *pauses)
 }
 
 /* End a period, and begin the one of `tick`. @return false if owners no longer compete */
-static bool period_next(struct brk_pauses *pauses, uint64_t tick)
+static bool period_next(struct brk_pauses *pauses, uint64_t tick, uint64_t now_us)
 {
     /* If the ticker is so late that the open part is over, do not pause the same work again. */
     bool missed = pauses->pausing && tick % BRK_PERIOD_TICKS >= BRK_OPEN_TICKS;
@@ -633,6 +701,7 @@ static bool period_next(struct brk_pauses *pauses, uint64_t tick)
     pauses->appending_sum = 0;
     double heavy = DBL_MAX, limited = DBL_MAX, peak = 0;
     uint32_t owners = 0;
+    bool needs_cores = false;
     for (struct brk_load *load = pauses->loads; load < pauses->loads + BRK_LOADS; load++) {
         bool active = judge(load, had_pause, overloaded);
         uint32_t rarity = MAX(load->misses, FREE_MISSES) - FREE_MISSES;
@@ -644,13 +713,20 @@ static bool period_next(struct brk_pauses *pauses, uint64_t tick)
             double times = MAX(light, 1) * HEAVY_TIMES;
             limited = MIN(limited, times);
             heavy = load->asks ? MIN(heavy, times) : heavy;
+            bool owes = atomic_exchange(&load->writer_owes, false) || owes_time(load, now_us);
+            needs_cores = needs_cores || (load->asks && light < HEAVY_TIMES && !owes);
         }
     }
     pauses->lone_periods = owners > 1 ? 0 : pauses->lone_periods + 1;
     pauses->heavy_load = owners > 1 ? limited : MAX(pauses->heavy_load, HEAVY_TIMES);
-    bool disk_limited =
-        disk_limits(pauses, pauses->lone_periods < LONE_PERIODS_MAX ? pauses->heavy_load : DBL_MAX);
+    if (owners > 1) {
+        atomic_store(&pauses->shared, true); /* the meter may have started the ticker */
+    }
+    bool shared = atomic_load(&pauses->shared) && pauses->lone_periods < LONE_PERIODS_MAX;
+    bool disk_limited = disk_limits(pauses, shared ? pauses->heavy_load : DBL_MAX);
     period_begin(pauses, heavy, limited);
+    calls_pause(pauses, needs_cores, now_us);
+    atomic_store(&pauses->overdrawn, false);
     /* A limit of a backlog implies another owner and such a peak, so it keeps the ticker running. */
     return pauses->pausing || disk_limited || (owners > 1 && peak >= HEAVY_TIMES);
 }
@@ -677,7 +753,7 @@ uint64_t brk_pauses_tick(void *ctx)
         sample(pauses, (uint32_t)(last - first), (uint32_t)(tick - first));
     } else { /* the next period, or the clock has jumped */
         sample(pauses, (uint32_t)(last % BRK_PERIOD_TICKS), BRK_PERIOD_TICKS);
-        if (!period_next(pauses, tick)) {
+        if (!period_next(pauses, tick, now_us)) {
             pauses->tick = 0;
             pauses->lone_periods = 0;
             pauses->heavy_load = 0;
@@ -698,4 +774,5 @@ void brk_pauses_stop(struct broker *broker)
     brk_ticker_stop(&pauses->ticker);
     (void)disk_limits(pauses, DBL_MAX);
     period_begin(pauses, DBL_MAX, DBL_MAX);
+    calls_pause(pauses, false, 0);
 }

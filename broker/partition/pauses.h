@@ -8,6 +8,7 @@
 #include <stdint.h>
 
 #include "broker/common/ticker.h"
+#include "lib/base/meter.h"
 
 enum { BRK_LOADS = 2048 }; /* slots for the owners of topics */
 
@@ -26,6 +27,7 @@ struct brk_load {
     _Atomic uint32_t markers;                   /* the sum of `markers` of its partitions */
     _Atomic uint64_t snapshot_bytes;            /* that wait to be written: idempotence.c */
     _Atomic uint64_t refusals_paid_us;          /* end of its debt for refusals: joins.c */
+    _Atomic uint64_t time_paid_us;              /* end of its debt at the meter */
     _Atomic uint32_t appends[BRK_PERIOD_TICKS]; /* in each tick of this period */
     _Atomic uint64_t open_bytes, later_bytes;   /* in the open part of this period, and after it */
     _Atomic uint64_t early_bytes;               /* while the ticker does not run */
@@ -42,9 +44,11 @@ struct brk_load {
     _Atomic uint32_t worked_us;    /* when bytes were last done, from the start of this period */
     _Atomic uint32_t lead_us;      /* its pause begins this long before the open part ends */
     _Atomic bool paused;           /* in the pause of this period */
+    _Atomic bool calls_paused;     /* the meter returns the pause of this period */
+    _Atomic bool writer_owes;      /* a client in debt at the meter has written in this period */
     _Atomic bool syncs_soon;       /* its appends request early syncs in this period */
     _Atomic bool owes_disk;        /* its appends wait for this whole period */
-    bool heavy_on_disk;            /* it can owe time of the disk, and nobody owes it any */
+    bool heavy_on_disk;            /* it is heavy, so its awaited syncs cause no debt */
     bool waits_for_disk;           /* it is not heavy, and has an awaited sync in this tick */
     bool competes_for_disk;        /* it is heavy, and syncs of others were awaited lately */
     uint8_t others_waited;         /* periods for which the last such sync still counts */
@@ -56,13 +60,15 @@ struct brk_load {
 struct brk_pauses {
     bool enabled; /* only with authentication: otherwise each topic is its own owner */
     struct brk_ticker ticker;
+    struct meter meter;
+    _Atomic bool overdrawn; /* a client has been in debt at the meter in this period */
     _Atomic bool ticking;
     _Atomic uint32_t internal_syncs; /* awaited syncs of internal topics that run now */
     _Atomic bool shared;             /* several owners have appended since the ticker last ended */
     _Atomic(struct brk_load *) last; /* the first of them */
     bool pausing;                    /* this period has a pause. @thread ticker */
     uint32_t lone_periods;           /* in a row, with one active owner. @thread ticker */
-    double heavy_load;               /* the threshold before those periods. @thread ticker */
+    double heavy_load;               /* an owner is heavy from this load on. @thread ticker */
     uint64_t appending_sum;          /* of all loads in each open tick. @thread ticker */
     uint64_t tick;                   /* of the last run; 0: it has ended. @thread ticker */
     pthread_mutex_t mu;              /* a leaf; protects the queue */

@@ -261,6 +261,7 @@ static int batch_submit(struct brk_produce *p, struct brk_batch *batch, bool que
         }
     }
     if (rc == STI_OK) {
+        brk_load_writer(batch->part, p->claim.owner);
         brk_batch_set_payload(batch, in->slices, in->slice_count);
         rc = brk_log_append(batch->part, batch, p->may_inline ? BRK_APPEND_INLINE : BRK_APPEND_NEW,
                             err);
@@ -279,7 +280,7 @@ static int check_queue_time(const struct brk_produce *p, const struct sti_produc
         return STI_OK;
     }
     return sti_err_set(err, STI_E_TIMED_OUT,
-                       "%.60s-%d: the batch has waited too long behind others of its client "
+                       "%.60s-%d: the batch has waited too long for its check "
                        "(broker.produce_timeout_ms = %lld); send it again",
                        row->topic, row->partition, timeout_ms);
 }

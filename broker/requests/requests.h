@@ -51,7 +51,9 @@ struct brk_requests {
 
 void brk_requests_init(struct broker *broker, const struct brk_requests_conf *conf);
 void brk_requests_fini(struct broker *broker);
-/* The function of struct gate_provider. */
+/* Report the turns that keep a core busy to a meter. @param meter  may be NULL */
+void brk_requests_set_meter(struct broker *broker, const struct meter *meter);
+/* A function of struct gate_provider. */
 struct gate *brk_requests_gate(void *self);
 /* Wake the fetches that are parked at a partition. This is a callback of broker/partition. */
 void brk_fetch_wake(struct brk_partition *part, enum brk_wake reason);

@@ -267,7 +267,7 @@ static void test_a_request_without_a_deadline_does_not_wait_forever(void **state
     turns_enter(turns, &held.turn);
     flag_wait(&held.started, 1);
     send_rows(fix, &p, &r, STI_CODEC_ZSTD, 1);
-    (void)usleep(202000);
+    (void)usleep(202000); /* the limit of check_queue_time */
     turns_leave(turns, held.turn.owner);
     produce_fini(&p);
     assert_int_equal(p.rows[0].status, STI_E_TIMED_OUT);

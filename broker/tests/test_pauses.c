@@ -5,6 +5,7 @@
 #include "broker/journal/journal.h"
 #include "broker/partition/internal.h"
 #include "fake_storage.h"
+#include "lib/base/cores.h"
 #include "transaction_fixture.h"
 
 enum { WIDE = 8, STEPS = 40, STEP_US = BRK_PERIOD_US / STEPS, PAUSE_US = BRK_PERIOD_US / 2 };
@@ -298,6 +299,44 @@ static void an_owner_does_not_become_heavy_when_an_equal_one_leaves(void **state
     virtual_host_run(vh, 4 * BRK_PERIOD_US);
     assert_false(atomic_load(&wide->owes_disk));
     backlog_end(fix, &backlog, "wide");
+}
+
+/* A client uses `percent` of the cores outside its pauses, while "light" gets records.
+ * @return the percentage of the time for which that client was paused, after a warm-up */
+static unsigned calls_paused_percent(struct fixture *fix, uint64_t client, enum writer writer,
+                                     unsigned percent)
+{
+    enum { WARM_UP = 48 * STEPS, MEASURED = 32 * STEPS };
+    const struct meter *meter = brk_pauses_meter(fix->self);
+    uint64_t used_us = (uint64_t)cores_available() * STEP_US * percent / 100;
+    unsigned count = 0;
+    for (unsigned i = 0; i < WARM_UP + MEASURED; i++) {
+        bool paused = meter_is_paused(meter->spend(meter->ctx, client, 0), sti_now_us(&fix->host));
+        (void)meter->spend(meter->ctx, client, paused ? 0 : used_us);
+        count += paused && i >= WARM_UP;
+        if (records_due(writer, i, paused) > 0) {
+            (void)fix_produce(fix, "light", 0, 1);
+        }
+        virtual_host_run(vh, STEP_US);
+    }
+    return count * 100 / MEASURED;
+}
+
+static void a_client_that_uses_the_cores_is_paused_while_that_helps(void **state)
+{
+    enum { READER = 77 };
+    struct fixture *fix = *state;
+    assert_int_equal(fix_create(fix, "light", 1, NULL, NULL), STI_OK);
+    assert_int_equal(calls_paused_percent(fix, READER, SUFFERS, 30), 0);
+    assert_false(atomic_load(&pauses_of(fix)->ticking));
+    assert_in_range(calls_paused_percent(fix, READER, SUFFERS, 100), 55, 62);
+    assert_false(brk_owners_compete(fix->self));
+    assert_int_equal(calls_paused_percent(fix, ledger_owner_key(NULL), SUFFERS, 100),
+                     0); /* itself */
+    assert_in_range(calls_paused_percent(fix, READER, SUFFERS, 50), 28, 38);
+    assert_in_range(calls_paused_percent(fix, READER, STEADY, 100), 1, 2);
+    virtual_host_run(vh, 3 * BRK_PERIOD_US);
+    assert_false(atomic_load(&pauses_of(fix)->ticking));
 }
 
 static void a_sporadic_writer_causes_few_pauses(void **state)
@@ -1036,6 +1075,7 @@ int main(void)
         TEST_PAUSES(a_heavy_owner_pays_while_others_wait_for_its_background_syncs),
         TEST_PAUSES(a_heavy_owner_does_not_pay_for_another_heavy_one),
         TEST_PAUSES(an_owner_does_not_become_heavy_when_an_equal_one_leaves),
+        TEST_PAUSES(a_client_that_uses_the_cores_is_paused_while_that_helps),
         TEST_PAUSES(large_batches_are_a_load),
         TEST_PAUSES(tiny_batches_are_a_load),
         TEST_PAUSES(compressed_batches_are_a_load_and_wait),

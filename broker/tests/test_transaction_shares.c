@@ -504,6 +504,7 @@ static void markers_have_a_window_that_a_stalled_partition_cannot_block(void **s
     stalled->append.holds++;
     pthread_mutex_unlock(&stalled->mu);
     atomic_store(&broker->partitions->pauses.ticking, true);
+    atomic_store(&broker->partitions->pauses.shared, true);
     virtual_host_run(vh, TXN_ROUND_US - virtual_host_now_us(vh) % TXN_ROUND_US);
     assert_int_equal(end(fix, &eve, false), STI_OK);
     assert_int_equal(end(fix, &bob, false), STI_OK);

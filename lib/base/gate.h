@@ -17,6 +17,7 @@
 #include <pthread.h>
 
 #include "lib/base/list.h"
+#include "lib/base/meter.h"
 #include "streamit/plugin.h"
 #include "streamit/record_batch.h"
 
@@ -33,14 +34,25 @@ struct gate {
     } rests[GATE_RESTS];
 };
 
-/* The broker provides this interface, so that the transports of this tree use its gate too. */
+/* The broker provides this interface, so that the transports of this tree use its gate and meter. */
 #define GATE_ID "streamit.internal.gate"
-enum { GATE_MAJOR = 1 };
+enum { GATE_MAJOR = 2 };
 
 struct gate_provider {
     struct sti_iface iface;
-    struct gate *(*gate)(void *self); /* borrowed until the provider is destroyed */
+    struct gate *(*gate)(void *self);         /* borrowed until the provider is destroyed */
+    const struct meter *(*meter)(void *self); /* likewise; NULL if the node pauses no client */
 };
+
+/* @return the meter of the node; NULL if it has none @thread a plugin's `start` */
+static inline const struct meter *gate_bind_meter(const struct sti_host *host)
+{
+    struct sti_binding provider;
+    if (host->bind(host->ctx, GATE_ID, NULL, GATE_MAJOR, 0, &provider, NULL) != STI_OK) {
+        return NULL;
+    }
+    return ((const struct gate_provider *)provider.vtable)->meter(provider.self);
+}
 
 /* One user of a gate. Without a gate it never waits. */
 struct gate_pass {

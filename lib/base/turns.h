@@ -6,6 +6,9 @@
  *
  * A turn is not interrupted. Long work should leave and enter again after TURN_US.
  *
+ * With a meter, the time of each turn counts for its owner. A turn that would start in a pause of its
+ * owner keeps its place until the pause ends. A turn in the last place starts at once.
+ *
  * Threads. Any thread may enter and leave. Both take one leaf lock, and allocate nothing.
  */
 #ifndef STREAMIT_LIB_BASE_TURNS_H
@@ -15,9 +18,10 @@
 #include <stdint.h>
 
 #include "lib/base/list.h"
+#include "lib/base/meter.h"
 #include "streamit/plugin.h"
 
-enum { TURNS_MAX = 64, TURN_US = 1000, TURNS_BUCKETS = 251 };
+enum { TURNS_MAX = 64, TURN_US = 1000, TURNS_BUCKETS = 251, TURNS_DELAYS = TURNS_MAX / 2 };
 
 /* A piece of work, in the caller's memory. The queue does not use it once its task is posted. */
 struct turn {
@@ -29,13 +33,22 @@ struct turn {
     struct turn *in_bucket; /* there too: the first turn of the next owner in its bucket */
 };
 
+/* A turn that has its place, and waits for the end of a pause. */
+struct turn_delay {
+    struct sti_timer timer;
+    _Atomic(struct turn *) turn; /* NULL: unused */
+};
+
 struct turns {
     const struct sti_host *host;
+    const struct meter *meter; /* optional; set it before the first turn */
     uint32_t max, per_owner_max;
     pthread_mutex_t mu;  /* protects the fields below */
     struct list waiting; /* the first turn of each waiting owner */
     uint32_t running;
-    uint64_t owners[TURNS_MAX];          /* of the running turns */
+    uint64_t owners[TURNS_MAX];   /* of the running turns */
+    uint64_t began_us[TURNS_MAX]; /* of the running turns, with a meter */
+    struct turn_delay delays[TURNS_DELAYS];
     struct turn *buckets[TURNS_BUCKETS]; /* `waiting` by owner. Thousands of topics can wait. */
 };
 

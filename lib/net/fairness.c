@@ -12,6 +12,7 @@ enum {
     WAIT_MAX_US = 20000, /* the longest wait for the next request of another client */
     SHORT_US = 100,      /* a shorter turn delays others too little to leave the loop idle for it */
     REFUSAL_US = 250,
+    REPORT_US = 500, /* the meter gets time in pieces of this size */
     PROBES = 8,
     LOGIN_US = 1000,        /* enough for the requests of a login */
     LIGHT_PART = 100,       /* a light address uses at most this part of the time, */
@@ -47,6 +48,21 @@ static uint64_t sharers(const struct net_fairness *fair, uint64_t client, uint64
         count += NET_FAIR_HEAVY + i != client && fair->guests[i].paid_us > now_us;
     }
     return count;
+}
+
+void net_fair_report(struct net_fairness *fair, uint64_t client, uint64_t took_us)
+{
+    if (fair->meter == NULL) {
+        return;
+    }
+    struct net_fair_slot *slot = slot_of(fair, client);
+    slot->unreported_us += took_us;
+    if (slot->unreported_us >= REPORT_US) {
+        uint64_t owner = net_fair_is_guest(client) ? NET_FAIR_HEAVY : client;
+        slot->pause = fair->meter->spend(fair->meter->ctx, owner, slot->unreported_us);
+        slot->unreported_us = 0;
+        fair->shared_until_us = MAX(fair->shared_until_us, slot->pause.until_us);
+    }
 }
 
 void net_fair_charge(struct net_fairness *fair, uint64_t client, uint64_t began_us,
@@ -110,6 +126,9 @@ uint64_t net_fair_ready_us(struct net_fairness *fair, uint64_t client, uint64_t 
                            uint64_t now_us)
 {
     struct net_fair_slot *slot = slot_of(fair, client);
+    if (meter_is_paused(slot->pause, now_us)) {
+        return slot->pause.until_us;
+    }
     if (slot->paid_us <= now_us) {
         return turn_grant(slot, now_us);
     }

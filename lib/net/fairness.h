@@ -17,6 +17,10 @@
  * four guests, which have one share together. Each has its own queue, so that a login or a health
  * check does not wait behind a flood.
  *
+ * The node's meter gets the time of each client, and that of all guests as one. A client has no turn
+ * during the pause that the meter returns, also if it is alone on this loop. So a flood of guests can
+ * delay each step of a login by one pause.
+ *
  * On a port for nodes, all nodes are one client that is never in debt, so only the others wait.
  * Those may save up more time there, so that a node which connects does not wait without a flood.
  *
@@ -27,6 +31,8 @@
 
 #include <stdbool.h>
 #include <stdint.h>
+
+#include "lib/base/meter.h"
 
 enum { NET_FAIR_SLOTS = 1024, NET_FAIR_RECENT = 8, NET_FAIR_ROUND_US = 5000 };
 
@@ -49,11 +55,12 @@ static inline bool net_fair_is_guest(uint64_t client)
     return client >= NET_FAIR_HEAVY;
 }
 
-/* All zero at the start, except `percent` and `for_nodes`. */
+/* All zero at the start, except `percent`, `for_nodes` and `meter`. */
 struct net_fairness {
-    uint32_t percent; /* the share of a client; 1 to 99 */
-    bool for_nodes;   /* see net_conf */
-    uint64_t round;   /* the loop increments it */
+    uint32_t percent;          /* the share of a client; 1 to 99 */
+    bool for_nodes;            /* see net_conf */
+    const struct meter *meter; /* see net_conf */
+    uint64_t round;            /* the loop increments it */
     uint64_t last_client, shared_until_us;
     struct net_fair_turn {
         uint64_t client, ended_us, paid_us;
@@ -65,6 +72,8 @@ struct net_fairness {
         uint64_t spent_us;        /* the length of its current turn */
         uint64_t turn_us;         /* the length of its longest recent turn */
         uint64_t round, steps_us; /* the round of its last step, and its steps in that round */
+        uint64_t unreported_us;   /* time that the meter has not got yet */
+        struct meter_pause pause;
     } slots[NET_FAIR_SLOTS], guests[NET_FAIR_GUESTS];
 };
 
@@ -81,6 +90,10 @@ static inline bool net_fair_is_shared(struct net_fairness *fair, uint64_t client
 /* Count a part of a turn. */
 void net_fair_charge(struct net_fairness *fair, uint64_t client, uint64_t began_us,
                      uint64_t ended_us);
+
+/* Count time of this loop at the meter, if there is one. If the client then has a pause, the loop
+ * measures turns until its end. */
+void net_fair_report(struct net_fairness *fair, uint64_t client, uint64_t took_us);
 
 /* Add a fixed time for each refused request. That is no real work, so it raises the debt only to
  * 50 ms: a client whose calls all fail at once, as when its token expires, is not held for long. */

@@ -129,7 +129,9 @@ static uint64_t run_steps_as(struct net_loop *loop, uint64_t client, int steps)
         return ready_us - 1;
     }
     run_steps(loop, steps);
-    net_fair_charge(&loop->fair, client, began_us, sti_now_us(loop->net->host));
+    uint64_t ended_us = sti_now_us(loop->net->host);
+    net_fair_charge(&loop->fair, client, began_us, ended_us);
+    net_fair_report(&loop->fair, client, ended_us - began_us);
     return 0;
 }
 
@@ -141,6 +143,7 @@ void net_handshakes_run(struct net_loop *loop)
     }
     if (fair->percent == 0 || !net_fair_is_shared(fair, NET_FAIR_HANDSHAKES, loop->now_us)) {
         run_steps(loop, STEPS_PER_PASS);
+        net_fair_report(fair, NET_FAIR_HANDSHAKES, sti_now_us(loop->net->host) - loop->now_us);
         return;
     }
     loop->handshakes_us = run_steps_as(loop, NET_FAIR_HANDSHAKES, STEPS_PER_PASS);

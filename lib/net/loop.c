@@ -98,6 +98,7 @@ static uint64_t turn_end(struct net_loop *loop, uint64_t client, uint64_t began_
     }
     uint64_t now_us = sti_now_us(loop->net->host);
     net_fair_charge(&loop->fair, client, began_us, now_us);
+    net_fair_report(&loop->fair, client, now_us - began_us);
     return now_us;
 }
 
@@ -293,6 +294,7 @@ static uint64_t turn_begin(struct net_conn *conn)
     bool measured = loop->fair.percent != 0 && conn->open &&
                     (!conn->dialed || client == NET_FAIR_NODES) &&
                     net_fair_is_shared(&loop->fair, sender, loop->now_us);
+    loop->lone_client = measured ? 0 : client;
     return measured ? sti_now_us(loop->net->host) : 0;
 }
 
@@ -446,13 +448,14 @@ static void release(struct net_conn *conn)
     }
 }
 
-/* Continue the held connections whose clients have a turn, each at most once. */
-static void run_held(struct net_loop *loop)
+/* Continue the held connections whose clients have a turn, each at most once.
+ * @return the time at which the last of these turns has ended */
+static uint64_t run_held(struct net_loop *loop)
 {
     uint64_t now_us = loop->now_us;
     loop->fair.round++;
     if (now_us + 1 < loop->held_until_us) { /* the next microsecond stands for the next pass */
-        return;
+        return now_us;
     }
     loop->held_until_us = UINT64_MAX;
     for (struct list_node *node = list_first(&loop->held); node != NULL;) {
@@ -473,6 +476,7 @@ static void run_held(struct net_loop *loop)
             now_us = conn_turn_end(conn, client, now_us);
         }
     }
+    return now_us;
 }
 
 /* Let the connections read whose pause is over. */
@@ -585,7 +589,7 @@ void net_loop_pass(struct net_loop *loop)
     struct list_node *node;
     bool acceptable = false;
     int count = wait_for_events(loop, events);
-    run_held(loop);
+    uint64_t began_us = run_held(loop);
     for (int i = 0; i < count; i++) {
         if (events[i].data.ptr == &net->listener) {
             acceptable = true;
@@ -611,6 +615,10 @@ void net_loop_pass(struct net_loop *loop)
         check_timeouts(loop);
     }
     run_flushes(loop);
+    if (loop->fair.meter != NULL && loop->lone_client != 0 && !acceptable) {
+        net_fair_report(&loop->fair, loop->lone_client, sti_now_us(net->host) - began_us);
+    }
+    loop->lone_client = 0;
     net_handshakes_run(loop);
     while ((node = list_pop_front(&loop->closed)) != NULL) {
         net_conn_unref(STI_CONTAINER_OF(node, struct net_conn, loop_node));

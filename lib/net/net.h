@@ -184,6 +184,7 @@ struct net_conf {
      * does not send its first request within this time. */
     uint32_t stall_ms;
     uint32_t loop_share_percent; /* of a loop's time, for one client: see fairness.h */
+    const struct meter *meter;   /* optional; ignored without a share */
     bool authenticates;          /* see net_conn_set_client */
     bool for_nodes;              /* the share limits only connections that are not from nodes */
     uint32_t gather_us;          /* see net_conn_count_request */

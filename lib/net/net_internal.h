@@ -134,6 +134,7 @@ struct net_loop {
     uint64_t handshakes_us;                   /* the last time at which handshakes must wait */
 
     struct net_fairness fair; /* not used if its `percent` is 0 */
+    uint64_t lone_client;     /* it has had turns in this pass that were not measured; 0: none */
 };
 
 /* ---- net.c ----------------------------------------------------------------------------------- */

@@ -5,6 +5,7 @@
 
 #include "connection.h"
 #include "lib/base/address.h"
+#include "lib/base/gate.h"
 #include "lib/tls/options.h"
 #include "streamit/transport.h"
 
@@ -123,6 +124,7 @@ static int listen_for_clients(struct kfk_listener *listener, int *port, struct s
         .stall_ms = (uint32_t)conf->stall_timeout_ms,
         .gather_us = (uint32_t)conf->gather_us,
         .loop_share_percent = (uint32_t)conf->loop_share_percent,
+        .meter = listener->turns.meter,
         .authenticates = listener->auth,
         .handshake_ms = (uint32_t)conf->stall_timeout_ms,
         .tls = listener->tls};
@@ -144,6 +146,7 @@ static int start(void *self, struct sti_err *err)
         !address_advertised_host(listener->advertised_host, sizeof listener->advertised_host,
                                  conf->advertised_host, conf->host);
     kfk_metrics_init(listener);
+    listener->turns.meter = gate_bind_meter(host);
     int rc = host->bind(host->ctx, STI_BROKER_ID, NULL, STI_BROKER_MAJOR, STI_BROKER_MINOR,
                         &listener->broker, err);
     if (rc == STI_OK && listener->auth) {

@@ -465,10 +465,43 @@ static void test_unused_sizes_cannot_fill_the_pool(void **state)
 
 #define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
 
+enum { PAUSE_UNTIL_US = NOW_US + 50000 };
+
+static struct meter_pause spend(void *ctx, uint64_t owner, uint64_t used_us)
+{
+    assert_int_equal(owner, CLIENT);
+    *(uint64_t *)ctx += used_us;
+    return (struct meter_pause){NOW_US, PAUSE_UNTIL_US};
+}
+
+static void test_a_lone_client_is_not_read_in_its_pause(void **state)
+{
+    static uint64_t spent_us;
+    static const struct meter meter = {.spend = spend, .ctx = &spent_us};
+    uint8_t response;
+    (void)state;
+    net->loops->fair.meter = &meter;
+    net->loops->fair.shared_until_us = 0;
+    clock_step_us = 1000;
+    pass();
+    clock_step_us = 0;
+    assert_in_range(spent_us, 1000, clock_us - NOW_US);
+    assert_int_equal(write(pair[1], "\0\0\0\1f", 5), 5);
+    pass();
+    pass();
+    assert_int_equal(read(pair[1], &response, 1), -1);
+    clock_us = PAUSE_UNTIL_US;
+    while (read(pair[1], &response, 1) < 0) {
+        pass();
+    }
+}
+
 int main(void)
 {
     static unsigned two_loops = 2;
     const struct CMUnitTest tests[] = {
+        cmocka_unit_test_setup_teardown(test_a_lone_client_is_not_read_in_its_pause, setup,
+                                        teardown),
         TEST(test_a_long_response_is_sent_in_steps),
         TEST(test_another_thread_charges_a_client),
         TEST(test_a_burst_of_refusals_holds_a_client_briefly),

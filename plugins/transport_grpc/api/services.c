@@ -116,7 +116,9 @@ int gsv_start(struct gsv *gsv, struct sti_err *err)
                         &gsv->broker, err);
     struct sti_binding provider;
     if (host->bind(host->ctx, GATE_ID, NULL, GATE_MAJOR, 0, &provider, NULL) == STI_OK) {
-        gsv->gate = ((const struct gate_provider *)provider.vtable)->gate(provider.self);
+        const struct gate_provider *calls = (const struct gate_provider *)provider.vtable;
+        gsv->gate = calls->gate(provider.self);
+        gsv->turns.meter = gsv->large.meter = calls->meter(provider.self);
     }
     host->each(host->ctx, STI_AUTH_ID, on_auth, gsv);
     gsv->sweep.task.run = sweep_run;
