@@ -30,7 +30,8 @@
  * faster, it gets half as many each time, down to one in 2^RARITY_MAX periods. A commit of offsets
  * or a change of a group counts as an append of its client. A node that cannot keep up with the
  * appends of a wide owner is an exception: one pause is too short there to show a gain. So a light
- * owner whose writes take SLOW_TICKS needs no gain.
+ * owner whose writes take SLOW_TICKS needs no gain. A flood could rest in the rare pauses, so an owner
+ * also gets one at once when its rate has halved since the last.
  *
  * Pauses slow the followers down, so an owner must not run far ahead of them. While it is heavy,
  * its backlog is limited to what they replicate in BACKLOG_PERIODS. Beyond that, its appends wait
@@ -48,7 +49,7 @@
  *
  * A client can also occupy the cores without a load, with reads or refused requests. So the meter
  * (lib/base/meter.h) adds up its time on all threads. Beyond a CORES_PART of the cores it is in debt.
- * Its calls are then paused for a light owner, unless that owner or one of its writers is in debt too.
+ * Its calls are then paused for any other owner, unless that owner or one of its writers is in debt too.
  *
  * The ticker runs only while several owners append and one of them may have a load of HEAVY_TIMES, or
  * while one appends beside a client in debt. On a busy machine it is late. So it decides at the start
@@ -546,8 +547,9 @@ static void add_bytes(struct brk_load *load)
  * its ticks must show a gain, so that a burst does not count. A tick must exceed the expected count by
  * two appends. One is enough if the open part had at most one, or a slow writer could never gain.
  * @param overloaded  on average, WIDE_PARTITIONS waited for a thread or the disk
+ * @param ticks  in which its appends were counted
  * @return true if the owner has appended or waited */
-static bool judge(struct brk_load *load, bool had_pause, bool overloaded)
+static bool judge(struct brk_load *load, bool had_pause, bool overloaded, uint32_t ticks)
 {
     uint64_t open = 0, all = 0, faster = 0;
     for (uint32_t i = 0; i < BRK_PERIOD_TICKS; i++) {
@@ -565,7 +567,9 @@ static bool judge(struct brk_load *load, bool had_pause, bool overloaded)
     } else if (had_pause && load->asks && !atomic_load(&load->paused)) {
         load->misses = faster * 2 >= PAUSE_TICKS ? MAX(load->misses, GAIN_CREDIT) - GAIN_CREDIT
                                                  : MIN(load->misses + 1, FREE_MISSES + RARITY_MAX);
+        load->pause_appends = (uint32_t)all;
     }
+    load->slowed = 2 * (all + 1) * BRK_PERIOD_TICKS < (uint64_t)load->pause_appends * ticks;
     return all > 0 || load->period_sum > 0;
 }
 
@@ -703,8 +707,8 @@ static bool period_next(struct brk_pauses *pauses, uint64_t tick, uint64_t now_u
     uint32_t owners = 0;
     bool needs_cores = false;
     for (struct brk_load *load = pauses->loads; load < pauses->loads + BRK_LOADS; load++) {
-        bool active = judge(load, had_pause, overloaded);
-        uint32_t rarity = MAX(load->misses, FREE_MISSES) - FREE_MISSES;
+        bool active = judge(load, had_pause, overloaded, BRK_PERIOD_TICKS - pauses->late_ticks);
+        uint32_t rarity = load->slowed ? 0 : MAX(load->misses, FREE_MISSES) - FREE_MISSES;
         owners += active;
         peak = MAX(peak, open_load(load));
         load->asks = active && !missed && tick / BRK_PERIOD_TICKS % (1u << rarity) == 0;
@@ -714,7 +718,7 @@ static bool period_next(struct brk_pauses *pauses, uint64_t tick, uint64_t now_u
             limited = MIN(limited, times);
             heavy = load->asks ? MIN(heavy, times) : heavy;
             bool owes = atomic_exchange(&load->writer_owes, false) || owes_time(load, now_us);
-            needs_cores = needs_cores || (load->asks && light < HEAVY_TIMES && !owes);
+            needs_cores = needs_cores || (load->asks && !owes);
         }
     }
     pauses->lone_periods = owners > 1 ? 0 : pauses->lone_periods + 1;
@@ -727,6 +731,7 @@ static bool period_next(struct brk_pauses *pauses, uint64_t tick, uint64_t now_u
     period_begin(pauses, heavy, limited);
     calls_pause(pauses, needs_cores, now_us);
     atomic_store(&pauses->overdrawn, false);
+    pauses->late_ticks = 0;
     /* A limit of a backlog implies another owner and such a peak, so it keeps the ticker running. */
     return pauses->pausing || disk_limited || (owners > 1 && peak >= HEAVY_TIMES);
 }
@@ -748,6 +753,7 @@ uint64_t brk_pauses_tick(void *ctx)
     uint64_t at_us = real_us(broker), now_us = sti_now_us(broker->host);
     uint64_t tick = at_us / BRK_SAMPLE_US, first = tick - tick % BRK_PERIOD_TICKS;
     uint64_t last = pauses->tick != 0 ? pauses->tick : first;
+    pauses->late_ticks = pauses->tick == 0 ? (uint32_t)(tick - first) : pauses->late_ticks;
     pauses->tick = tick;
     if (last >= first && last <= tick) {
         sample(pauses, (uint32_t)(last - first), (uint32_t)(tick - first));

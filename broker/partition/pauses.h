@@ -40,6 +40,8 @@ struct brk_load {
     uint64_t open_sum, period_sum; /* of the load in each tick: in the open part, and in all */
     uint64_t busy_sum;             /* `period_sum` of the last period, without the bytes */
     uint32_t misses;               /* pauses that did not help it, less a credit for the others */
+    uint32_t pause_appends;        /* in the last period whose pause was judged for it */
+    bool slowed;                   /* the last period had less than half of that rate */
     bool asks;                     /* heavier owners may be paused for it in this period */
     _Atomic uint32_t worked_us;    /* when bytes were last done, from the start of this period */
     _Atomic uint32_t lead_us;      /* its pause begins this long before the open part ends */
@@ -70,6 +72,7 @@ struct brk_pauses {
     uint32_t lone_periods;           /* in a row, with one active owner. @thread ticker */
     double heavy_load;               /* an owner is heavy from this load on. @thread ticker */
     uint64_t appending_sum;          /* of all loads in each open tick. @thread ticker */
+    uint32_t late_ticks;             /* of this period, before the ticker began. @thread ticker */
     uint64_t tick;                   /* of the last run; 0: it has ended. @thread ticker */
     pthread_mutex_t mu;              /* a leaf; protects the queue */
     struct sti_task *first, *newest; /* the queue of tasks that wait for the end of the pause */

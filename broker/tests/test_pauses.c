@@ -136,6 +136,21 @@ static void pauses_last_while_they_help(void **state)
     assert_false(atomic_load(&pauses_of(fix)->ticking));
 }
 
+/* A flood could otherwise rest in the rare pauses, which it can predict. */
+static void rare_pauses_return_when_the_light_writer_becomes_slow(void **state)
+{
+    struct fixture *fix = *state;
+    struct produce_call backlog;
+    pause_begin(fix, &backlog);
+    (void)paused_percent(fix, STEADY, 68);
+    while (!step(fix, STEADY)) {
+    }
+    (void)paused_percent(fix, STEADY, 2);
+    (void)paused_percent(fix, SUFFERS, 8);
+    assert_in_range(paused_percent(fix, SUFFERS, 8), 46, 52);
+    backlog_end(fix, &backlog, "wide");
+}
+
 static void a_slow_writer_can_show_a_gain(void **state)
 {
     struct fixture *fix = *state;
@@ -1076,6 +1091,7 @@ int main(void)
         TEST_PAUSES(a_heavy_owner_does_not_pay_for_another_heavy_one),
         TEST_PAUSES(an_owner_does_not_become_heavy_when_an_equal_one_leaves),
         TEST_PAUSES(a_client_that_uses_the_cores_is_paused_while_that_helps),
+        TEST_PAUSES(rare_pauses_return_when_the_light_writer_becomes_slow),
         TEST_PAUSES(large_batches_are_a_load),
         TEST_PAUSES(tiny_batches_are_a_load),
         TEST_PAUSES(compressed_batches_are_a_load_and_wait),
