@@ -660,8 +660,8 @@ void brk_reopen_stop(struct broker *broker);
 /* Return the load of a client or of the owner of a topic, or NULL on a node without pauses.
  * @param owner  as ledger_owner_key */
 struct brk_load *brk_load_of(struct broker *broker, uint64_t owner);
-/* Note that `client` writes to a partition, so that it is not paused for itself. @thread any */
-void brk_load_writer(struct brk_partition *part, uint64_t client);
+/* Count a batch at the meter, unless `client` is the topic's owner. @thread any */
+void brk_load_writer(struct brk_partition *part, uint64_t client, uint64_t bytes);
 /* Count a write of a group coordinator like an append of its client. `load` may be NULL. @thread any */
 void brk_load_write(struct broker *broker, struct brk_load *load);
 /* Count bytes that a coordinator has written from a backlog. `load` may be NULL. @thread any */

@@ -50,6 +50,7 @@
  * A client can also occupy the cores without a load, with reads or refused requests. So the meter
  * (lib/base/meter.h) adds up its time on all threads. Beyond a CORES_PART of the cores it is in debt.
  * Its calls are then paused for any other owner, unless that owner or one of its writers is in debt too.
+ * Writes to the topics of other owners count there as well, because each of those loads can be light.
  *
  * The ticker runs only while several owners append and one of them may have a load of HEAVY_TIMES, or
  * while one appends beside a client in debt. On a busy machine it is late. So it decides at the start
@@ -72,6 +73,8 @@ enum {
     CORES_PART = 3,
     TIME_CREDIT_US = BRK_PERIOD_US, /* a client may use its part of the cores this far ahead */
     TIME_DEBT_MAX_US = 2 * BRK_PERIOD_US,
+    APPEND_US = 25, /* the estimated time of an append, without its bytes */
+    APPEND_BYTES_PER_US = 1024,
     TRIM_LOAD = 2,
     BUSY_BYTES = 64 << 10,
     BATCH_BYTES = 512,
@@ -433,11 +436,16 @@ bool brk_pause_wait_call(struct broker *broker, struct brk_load *load, struct st
 
 /* ---- the meter ------------------------------------------------------------------------------- */
 
-void brk_load_writer(struct brk_partition *part, uint64_t client)
+void brk_load_writer(struct brk_partition *part, uint64_t client, uint64_t bytes)
 {
     struct broker *broker = part->broker;
-    if (part->load != NULL && atomic_load(&broker->partitions->pauses.ticking) &&
-        owes_time(brk_load_of(broker, client), sti_now_us(broker->host))) {
+    struct brk_load *writer = part->load == NULL ? NULL : brk_load_of(broker, client);
+    if (writer == part->load) {
+        return;
+    }
+    (void)brk_pauses_spend(broker, client, APPEND_US + bytes / APPEND_BYTES_PER_US);
+    if (atomic_load(&broker->partitions->pauses.ticking) &&
+        owes_time(writer, sti_now_us(broker->host))) {
         atomic_store(&part->load->writer_owes, true);
     }
 }

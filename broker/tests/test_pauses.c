@@ -354,6 +354,17 @@ static void a_client_that_uses_the_cores_is_paused_while_that_helps(void **state
     assert_false(atomic_load(&pauses_of(fix)->ticking));
 }
 
+static void writes_to_the_topic_of_another_owner_count_at_the_meter(void **state)
+{
+    struct fixture *fix = *state;
+    assert_int_equal(fix_create(fix, "light", 1, NULL, NULL), STI_OK);
+    const struct brk_load *writer = brk_load_of(fix->self, ledger_owner_key(NULL));
+    assert_int_equal(atomic_load(&writer->time_paid_us), 0);
+    (void)fix_produce(fix, "light", 0, 1);
+    assert_int_not_equal(atomic_load(&writer->time_paid_us), 0);
+    assert_int_equal(atomic_load(&part_of(fix, "light", 0)->load->time_paid_us), 0);
+}
+
 static void a_sporadic_writer_causes_few_pauses(void **state)
 {
     check_few_pauses(*state, SPORADIC);
@@ -1092,6 +1103,7 @@ int main(void)
         TEST_PAUSES(an_owner_does_not_become_heavy_when_an_equal_one_leaves),
         TEST_PAUSES(a_client_that_uses_the_cores_is_paused_while_that_helps),
         TEST_PAUSES(rare_pauses_return_when_the_light_writer_becomes_slow),
+        TEST_PAUSES(writes_to_the_topic_of_another_owner_count_at_the_meter),
         TEST_PAUSES(large_batches_are_a_load),
         TEST_PAUSES(tiny_batches_are_a_load),
         TEST_PAUSES(compressed_batches_are_a_load_and_wait),
