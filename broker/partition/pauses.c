@@ -31,7 +31,7 @@
  * or a change of a group counts as an append of its client. A node that cannot keep up with the
  * appends of a wide owner is an exception: one pause is too short there to show a gain. So a light
  * owner whose writes take SLOW_TICKS needs no gain. A flood could rest in the rare pauses, so an owner
- * also gets one at once when its rate has halved since the last.
+ * also gets one when its rate has been below half of that in the last one for SLOWED_PERIODS.
  *
  * Pauses slow the followers down, so an owner must not run far ahead of them. While it is heavy,
  * its backlog is limited to what they replicate in BACKLOG_PERIODS. Beyond that, its appends wait
@@ -49,7 +49,7 @@
  *
  * A client can also occupy the cores without a load, with reads or refused requests. So the meter
  * (lib/base/meter.h) adds up its time on all threads. Beyond a CORES_PART of the cores it is in debt.
- * Its calls are then paused for any other owner, unless that owner or one of its writers is in debt too.
+ * Its calls are then paused for any owner that has a writer without such a debt.
  * Writes to the topics of other owners count there as well, because each of those loads can be light.
  *
  * The ticker runs only while several owners append and one of them may have a load of HEAVY_TIMES, or
@@ -89,6 +89,7 @@ enum {
     LONE_PERIODS_MAX = 20, /* a writer whose sync is slow can seem idle for this long */
     WAITED_PERIODS = 10,   /* the ticks can miss short syncs, so one counts for this long */
     FREE_MISSES = 2,       /* one node that misses a pause must not make the others stop */
+    SLOWED_PERIODS = 2,    /* a single dip of a rate causes no pause */
     RARITY_MAX = 5,
     GAIN_CREDIT = 3,   /* a gain cancels only this many misses, because it can be chance */
     GAIN_PERCENT = 135 /* the rate in a useful pause, relative to the open part */
@@ -439,14 +440,17 @@ bool brk_pause_wait_call(struct broker *broker, struct brk_load *load, struct st
 void brk_load_writer(struct brk_partition *part, uint64_t client, uint64_t bytes)
 {
     struct broker *broker = part->broker;
-    struct brk_load *writer = part->load == NULL ? NULL : brk_load_of(broker, client);
-    if (writer == part->load) {
+    if (part->load == NULL) {
         return;
     }
-    (void)brk_pauses_spend(broker, client, APPEND_US + bytes / APPEND_BYTES_PER_US);
+    struct brk_load *writer = brk_load_of(broker, client);
+    if (writer != part->load) {
+        (void)brk_pauses_spend(broker, client, APPEND_US + bytes / APPEND_BYTES_PER_US);
+    }
     if (atomic_load(&broker->partitions->pauses.ticking) &&
-        owes_time(writer, sti_now_us(broker->host))) {
-        atomic_store(&part->load->writer_owes, true);
+        (atomic_load(&part->load->writer) == NULL ||
+         !owes_time(writer, sti_now_us(broker->host)))) {
+        atomic_store(&part->load->writer, writer);
     }
 }
 
@@ -572,12 +576,14 @@ static bool judge(struct brk_load *load, bool had_pause, bool overloaded, uint32
     }
     if (overloaded && all > 0 && load->busy_sum >= all * SLOW_TICKS) {
         load->misses = 0;
-    } else if (had_pause && load->asks && !atomic_load(&load->paused)) {
+    } else if (had_pause && load->asks && !atomic_load(&load->paused) &&
+               !atomic_load(&load->calls_paused)) {
         load->misses = faster * 2 >= PAUSE_TICKS ? MAX(load->misses, GAIN_CREDIT) - GAIN_CREDIT
                                                  : MIN(load->misses + 1, FREE_MISSES + RARITY_MAX);
         load->pause_appends = (uint32_t)all;
     }
-    load->slowed = 2 * (all + 1) * BRK_PERIOD_TICKS < (uint64_t)load->pause_appends * ticks;
+    bool slowed = 2 * (all + 1) * BRK_PERIOD_TICKS < (uint64_t)load->pause_appends * ticks;
+    load->slowed_periods = slowed ? MIN(load->slowed_periods + 1, SLOWED_PERIODS) : 0;
     return all > 0 || load->period_sum > 0;
 }
 
@@ -716,7 +722,9 @@ static bool period_next(struct brk_pauses *pauses, uint64_t tick, uint64_t now_u
     bool needs_cores = false;
     for (struct brk_load *load = pauses->loads; load < pauses->loads + BRK_LOADS; load++) {
         bool active = judge(load, had_pause, overloaded, BRK_PERIOD_TICKS - pauses->late_ticks);
-        uint32_t rarity = load->slowed ? 0 : MAX(load->misses, FREE_MISSES) - FREE_MISSES;
+        uint32_t rarity = load->slowed_periods == SLOWED_PERIODS
+                              ? 0
+                              : MAX(load->misses, FREE_MISSES) - FREE_MISSES;
         owners += active;
         peak = MAX(peak, open_load(load));
         load->asks = active && !missed && tick / BRK_PERIOD_TICKS % (1u << rarity) == 0;
@@ -725,7 +733,8 @@ static bool period_next(struct brk_pauses *pauses, uint64_t tick, uint64_t now_u
             double times = MAX(light, 1) * HEAVY_TIMES;
             limited = MIN(limited, times);
             heavy = load->asks ? MIN(heavy, times) : heavy;
-            bool owes = atomic_exchange(&load->writer_owes, false) || owes_time(load, now_us);
+            const struct brk_load *writer = atomic_exchange(&load->writer, NULL);
+            bool owes = owes_time(writer != NULL ? writer : load, now_us);
             needs_cores = needs_cores || (load->asks && !owes);
         }
     }

@@ -22,12 +22,13 @@ enum {
 
 /* The work of one owner of topics: pauses.c. Only the ticker uses the fields that are not atomic. */
 struct brk_load {
-    _Atomic uint32_t busy;                      /* partitions, and calls at coordinators */
-    _Atomic uint32_t appending;                 /* those with a batch to append, unless paused */
-    _Atomic uint32_t markers;                   /* the sum of `markers` of its partitions */
-    _Atomic uint64_t snapshot_bytes;            /* that wait to be written: idempotence.c */
-    _Atomic uint64_t refusals_paid_us;          /* end of its debt for refusals: joins.c */
-    _Atomic uint64_t time_paid_us;              /* end of its debt at the meter */
+    _Atomic uint32_t busy;             /* partitions, and calls at coordinators */
+    _Atomic uint32_t appending;        /* those with a batch to append, unless paused */
+    _Atomic uint32_t markers;          /* the sum of `markers` of its partitions */
+    _Atomic uint64_t snapshot_bytes;   /* that wait to be written: idempotence.c */
+    _Atomic uint64_t refusals_paid_us; /* end of its debt for refusals: joins.c */
+    _Atomic uint64_t time_paid_us;     /* end of its debt at the meter */
+    _Atomic(struct brk_load *) writer; /* in this period; if possible, one without that debt */
     _Atomic uint32_t appends[BRK_PERIOD_TICKS]; /* in each tick of this period */
     _Atomic uint64_t open_bytes, later_bytes;   /* in the open part of this period, and after it */
     _Atomic uint64_t early_bytes;               /* while the ticker does not run */
@@ -41,13 +42,12 @@ struct brk_load {
     uint64_t busy_sum;             /* `period_sum` of the last period, without the bytes */
     uint32_t misses;               /* pauses that did not help it, less a credit for the others */
     uint32_t pause_appends;        /* in the last period whose pause was judged for it */
-    bool slowed;                   /* the last period had less than half of that rate */
+    uint32_t slowed_periods;       /* in a row, with less than half of that rate */
     bool asks;                     /* heavier owners may be paused for it in this period */
     _Atomic uint32_t worked_us;    /* when bytes were last done, from the start of this period */
     _Atomic uint32_t lead_us;      /* its pause begins this long before the open part ends */
     _Atomic bool paused;           /* in the pause of this period */
     _Atomic bool calls_paused;     /* the meter returns the pause of this period */
-    _Atomic bool writer_owes;      /* a client in debt at the meter has written in this period */
     _Atomic bool syncs_soon;       /* its appends request early syncs in this period */
     _Atomic bool owes_disk;        /* its appends wait for this whole period */
     bool heavy_on_disk;            /* it is heavy, so its awaited syncs cause no debt */

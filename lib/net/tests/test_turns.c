@@ -491,7 +491,8 @@ static void test_a_lone_client_is_not_read_in_its_pause(void **state)
     pass();
     assert_int_equal(read(pair[1], &response, 1), -1);
     clock_us = PAUSE_UNTIL_US;
-    while (read(pair[1], &response, 1) < 0) {
+    for (int i = 0; read(pair[1], &response, 1) < 0; i++) {
+        assert_true(i < MANY);
         pass();
     }
 }

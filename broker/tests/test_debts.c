@@ -1,0 +1,177 @@
+/* test_debts.c -- when a client waits because it owes time of the disk or of the cores. */
+#include "fake_storage.h"
+#include "lib/base/cores.h"
+#include "pauses_fixture.h"
+
+/* Let the storage report a sync of the first partition of `topic`. */
+static void report_sync(struct fixture *fix, const char *topic, uint32_t flags)
+{
+    const struct sti_storage_partition *log = part_of(fix, topic, 0)->store;
+    log->events->syncing(log->ctx, flags);
+}
+
+/* Let `periods` pass. A background sync of "wide" runs in the first `sync_steps` of each.
+ * @return the periods in which the appends of "wide" waited for the disk */
+static unsigned periods_owed(struct fixture *fix, unsigned periods, unsigned sync_steps)
+{
+    struct brk_partition *wide = part_of(fix, "wide", 0);
+    unsigned owed = 0;
+    for (; periods > 0; periods--) {
+        report_sync(fix, "wide", STI_SYNCING_BEGINS);
+        for (unsigned i = 0; i < STEPS; i++) {
+            if (i == sync_steps) {
+                report_sync(fix, "wide", 0);
+            }
+            (void)fix_produce(fix, "light", 0, 1);
+            virtual_host_run(vh, STEP_US);
+        }
+        if (sync_steps == STEPS) {
+            report_sync(fix, "wide", 0);
+        }
+        owed += atomic_load(&wide->load->owes_disk);
+    }
+    return owed;
+}
+
+static uint32_t hints_of_next_append(struct fixture *fix)
+{
+    struct produce_call call;
+    produce_init(&call, STI_ACKS_NONE);
+    produce_add(&call, "wide", 0, 1, 10, 1000);
+    produce_send(fix, &call);
+    virtual_host_run(vh, BRK_PERIOD_US);
+    produce_wait(&call);
+    produce_fini(&call);
+    return fix->fs->append_flags & STI_APPEND_SYNC_SOON;
+}
+
+static void a_heavy_owner_pays_while_others_wait_for_its_background_syncs(void **state)
+{
+    struct fixture *fix = *state;
+    struct produce_call backlog, late;
+    pause_begin(fix, &backlog);
+    struct brk_partition *wide = part_of(fix, "wide", 0), *light = part_of(fix, "light", 0);
+    report_sync(fix, "wide", STI_SYNCING_BEGINS | STI_SYNCING_AWAITED);
+    assert_int_equal(periods_owed(fix, 8, STEPS), 0); /* only its own sync is awaited */
+    report_sync(fix, "light", STI_SYNCING_BEGINS | STI_SYNCING_AWAITED);
+    assert_int_equal(periods_owed(fix, 8, STEPS * 4 / 10), 0);
+    assert_true(atomic_load(&wide->load->syncs_soon) && !atomic_load(&light->load->syncs_soon));
+    assert_int_equal(hints_of_next_append(fix), STI_APPEND_SYNC_SOON);
+    atomic_fetch_add(&light->load->busy, WIDE);
+    (void)periods_owed(fix, 2, 0);
+    assert_int_equal(periods_owed(fix, 8, STEPS), 0); /* the other owner is as heavy */
+    atomic_fetch_sub(&light->load->busy, WIDE);
+    wide->leads = false;
+    assert_int_equal(periods_owed(fix, 8, STEPS), 0);
+    wide->leads = true;
+    assert_in_range(periods_owed(fix, 24, STEPS), 21, 23); /* it never waits for ever */
+    produce_init(&late, STI_ACKS_NONE);
+    produce_add(&late, "wide", WIDE, 1, 10, 1000);
+    produce_send(fix, &late);
+    assert_int_equal(periods_owed(fix, 4, 0), 4);
+    assert_int_equal(atomic_load(&part_of(fix, "wide", WIDE)->offsets.written_end), 0);
+    assert_in_range(periods_owed(fix, 6, 0), 3, 4);
+    assert_int_equal(atomic_load(&part_of(fix, "wide", WIDE)->offsets.written_end), 1);
+    produce_wait(&late);
+    produce_fini(&late);
+    report_sync(fix, "wide", STI_SYNCING_BEGINS);
+    virtual_host_run(vh, 24 * BRK_PERIOD_US); /* "light" has left */
+    assert_false(atomic_load(&wide->load->syncs_soon) || atomic_load(&pauses_of(fix)->ticking));
+    backlog_end(fix, &backlog, "wide");
+}
+
+static void a_heavy_owner_does_not_pay_for_another_heavy_one(void **state)
+{
+    struct fixture *fix = *state;
+    struct produce_call backlog, second;
+    pause_begin(fix, &backlog);
+    backlog_begin(fix, &second, "second");
+    (void)periods_owed(fix, 2, 0);
+    report_sync(fix, "second", STI_SYNCING_BEGINS | STI_SYNCING_AWAITED);
+    assert_int_equal(periods_owed(fix, 8, STEPS), 0);
+    assert_false(atomic_load(&part_of(fix, "wide", 0)->load->syncs_soon));
+    backlog_end(fix, &second, "second");
+    backlog_end(fix, &backlog, "wide");
+}
+
+static void an_owner_does_not_become_heavy_when_an_equal_one_leaves(void **state)
+{
+    struct fixture *fix = *state;
+    struct produce_call backlog;
+    pause_begin(fix, &backlog);
+    struct brk_load *wide = part_of(fix, "wide", 0)->load, *light = part_of(fix, "light", 0)->load;
+    atomic_fetch_add(&light->busy, WIDE);
+    (void)periods_owed(fix, 2, 0);
+    while (fix->host.clock_us(fix->host.ctx, STI_CLOCK_REALTIME) / STEP_US % STEPS != 0) {
+        virtual_host_run(vh, STEP_US);
+    }
+    atomic_fetch_sub(&light->busy, WIDE);
+    report_sync(fix, "light", STI_SYNCING_BEGINS | STI_SYNCING_AWAITED);
+    report_sync(fix, "wide", STI_SYNCING_BEGINS);
+    virtual_host_run(vh, 4 * BRK_PERIOD_US);
+    assert_false(atomic_load(&wide->owes_disk));
+    backlog_end(fix, &backlog, "wide");
+}
+
+/* A client uses `percent` of the cores outside its pauses, while "light" gets records.
+ * @return the percentage of the time for which that client was paused, after a warm-up */
+static unsigned calls_paused_percent(struct fixture *fix, uint64_t client, enum writer writer,
+                                     unsigned percent)
+{
+    enum { WARM_UP = 48 * STEPS, MEASURED = 32 * STEPS };
+    const struct meter *meter = brk_pauses_meter(fix->self);
+    uint64_t used_us = (uint64_t)cores_available() * STEP_US * percent / 100;
+    unsigned count = 0;
+    for (unsigned i = 0; i < WARM_UP + MEASURED; i++) {
+        bool paused = meter_is_paused(meter->spend(meter->ctx, client, 0), sti_now_us(&fix->host));
+        (void)meter->spend(meter->ctx, client, paused ? 0 : used_us);
+        count += paused && i >= WARM_UP;
+        if (records_due(writer, i, paused) > 0) {
+            (void)fix_produce(fix, "light", 0, 1);
+        }
+        brk_load_writer(part_of(fix, "light", 0), client,
+                        0); /* its own writes must not hide others */
+        virtual_host_run(vh, STEP_US);
+    }
+    return count * 100 / MEASURED;
+}
+
+static void a_client_that_uses_the_cores_is_paused_while_that_helps(void **state)
+{
+    enum { READER = 77 };
+    struct fixture *fix = *state;
+    assert_int_equal(fix_create(fix, "light", 1, NULL, NULL), STI_OK);
+    assert_int_equal(calls_paused_percent(fix, READER, SUFFERS, 25), 0);
+    assert_false(atomic_load(&pauses_of(fix)->ticking));
+    assert_in_range(calls_paused_percent(fix, READER, SUFFERS, 100), 55, 62);
+    assert_false(brk_owners_compete(fix->self));
+    assert_int_equal(calls_paused_percent(fix, ledger_owner_key(NULL), SUFFERS, 100),
+                     0); /* itself */
+    assert_in_range(calls_paused_percent(fix, READER, SUFFERS, 50), 28, 38);
+    assert_in_range(calls_paused_percent(fix, READER, STEADY, 100), 1, 2);
+    virtual_host_run(vh, 3 * BRK_PERIOD_US);
+    assert_false(atomic_load(&pauses_of(fix)->ticking));
+}
+
+static void writes_to_the_topic_of_another_owner_count_at_the_meter(void **state)
+{
+    struct fixture *fix = *state;
+    assert_int_equal(fix_create(fix, "light", 1, NULL, NULL), STI_OK);
+    const struct brk_load *writer = brk_load_of(fix->self, ledger_owner_key(NULL));
+    assert_int_equal(atomic_load(&writer->time_paid_us), 0);
+    (void)fix_produce(fix, "light", 0, 1);
+    assert_int_not_equal(atomic_load(&writer->time_paid_us), 0);
+    assert_int_equal(atomic_load(&part_of(fix, "light", 0)->load->time_paid_us), 0);
+}
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        TEST_PAUSES(a_heavy_owner_pays_while_others_wait_for_its_background_syncs),
+        TEST_PAUSES(a_heavy_owner_does_not_pay_for_another_heavy_one),
+        TEST_PAUSES(an_owner_does_not_become_heavy_when_an_equal_one_leaves),
+        TEST_PAUSES(a_client_that_uses_the_cores_is_paused_while_that_helps),
+        TEST_PAUSES(writes_to_the_topic_of_another_owner_count_at_the_meter),
+    };
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}
