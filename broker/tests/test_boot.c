@@ -200,8 +200,11 @@ static void test_unfinished_creation(void **state)
     struct fixture *fix = *state;
     FAKE_SET(fix->fm, note_status, STI_E_IO);
     assert_int_equal(fix_create(fix, "t", 2, NULL, NULL), STI_OK); /* answered all the same */
-    fix_stop(fix);
-    assert_int_equal(test_host_logged(fix->th, "topic_note_failed"), 2);
+    /* A proposal that completes during the first write of the note causes a second one. */
+    unsigned failed = test_host_logged(fix->th, "topic_note_failed");
+    assert_in_range(failed, 1, 2);
+    fix_stop(fix); /* tries once more */
+    assert_in_range(test_host_logged(fix->th, "topic_note_failed"), failed + 1, 3);
     FAKE_SET(fix->fm, note_status, STI_OK);
     fs_lose(fix->fs, "t", 1);
     fix_start(fix);
