@@ -134,7 +134,7 @@ class Chain:
         before = copy.deepcopy({"state": self.history.state, "ops": self.history.ops})
         how, records = life.run()
         disk, wrong = powerloss.settle(records, self.tree, self.node.data_dir)
-        self.test.assertEqual(wrong, [], "the journal is not what happened: a call that the layer does not know")
+        self.test.assertFalse(wrong, "the journal differs from the folder: does the node use a call that the layer does not know?")
         if how == "kill":
             at, self.power = len(records), False
             self.tree = disk.now()

@@ -63,7 +63,7 @@ class Machine:
         """What an earlier process had written counts as synced; of what this one wrote, any part that was not may be gone."""
         records = powerloss.read_journal(self.layer.journal)
         disk, wrong = powerloss.settle(records, self.before, self.node.data_dir)
-        assert not wrong, f"the journal is not what happened: {wrong}"
+        assert not wrong, f"the journal differs from the folder: {wrong}"
         powerloss.write_tree(disk.crash(rng), self.node.data_dir)
         with open(self.layer.boot_id, "w", encoding="ascii") as file:
             file.write(f"{uuid.UUID(int=rng.getrandbits(128))}\n")

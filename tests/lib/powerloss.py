@@ -32,7 +32,7 @@ class Record:
     __slots__ = ("number", "op", "done", "time_ns", "id", "other", "pos", "result", "name", "name2", "data")
 
     def __repr__(self):
-        return f"#{self.number} op {self.op} id {self.id} other {self.other} pos {self.pos} {self.name}->{self.name2} {len(self.data)} bytes = {self.result}"
+        return f"#{self.number} op {self.op} id {self.id} other {self.other} pos {self.pos} {self.name}->{self.name2} {len(self.data)} bytes = {self.result if self.done else '?'}"
 
 
 def read_journal(path):
@@ -277,21 +277,25 @@ class Disk:
 
 def settle(records, base, folder):
     """The process may have been killed within its last call: make the last record say what that call has done. Returns the
-    disk after all records, and how it differs from the folder."""
+    disk after all records, and how it differs from the folder. A difference is listed for each possible outcome of that call,
+    and is followed by the last records."""
     tree = read_tree(folder)
     last = records[-1]
     full = last.data
     cuts = [len(full)]
     if not last.done:
         cuts += [0] + [n for n in range(1, len(full)) if (last.pos + n) % 4096 == 0] if last.op == WRITE else [None]
+    report = []
     for cut in cuts:
         last.data = full if cut is None else full[:cut]
         disk = Disk.of(base)
         disk.replay(records, 0, len(records) - (1 if cut is None else 0))
         wrong = difference(disk.now(), tree)
         if not wrong:
-            break
-    return disk, wrong
+            return disk, []
+        report += [f"{'without the last call' if cut is None else f'with {cut} bytes of the last call'}: {line}" for line in wrong]
+    last.data = full
+    return disk, report + [repr(record) for record in records[-20:]]
 
 
 def read_tree(folder):
