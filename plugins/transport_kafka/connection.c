@@ -448,14 +448,26 @@ static void on_drain(struct net_conn *base)
     }
 }
 
+static bool is_produce_at(const struct net_buffer *input, uint64_t pos)
+{
+    return input != NULL && pos + sizeof(int16_t) <= input->len &&
+           load_be16(input->data + pos) == kfk_schema_produce.key;
+}
+
 /* True if the input that waits in conn->rest has the start of a Produce request. */
 static bool rest_has_produce(const struct kfk_conn *conn)
 {
     const struct net_buffer *rest = conn->rest;
-    uint64_t pos = conn->rest_pos + (conn->frame != NULL ? conn->frame->len - conn->have : 0);
-    for (; rest != NULL && pos + KFK_SIZE_BYTES + sizeof(int16_t) <= rest->len;
+    uint64_t pos = conn->rest_pos;
+    if (conn->frame != NULL) {
+        if (conn->have == 0 && is_produce_at(rest, pos)) { /* the frame waits for memory */
+            return true;
+        }
+        pos += conn->frame->len - conn->have;
+    }
+    for (; rest != NULL && pos + KFK_SIZE_BYTES <= rest->len;
          pos += KFK_SIZE_BYTES + (uint64_t)load_be32(rest->data + pos)) {
-        if (load_be16(rest->data + pos + KFK_SIZE_BYTES) == kfk_schema_produce.key) {
+        if (is_produce_at(rest, pos + KFK_SIZE_BYTES)) {
             return true;
         }
     }
