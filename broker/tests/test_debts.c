@@ -164,6 +164,26 @@ static void writes_to_the_topic_of_another_owner_count_at_the_meter(void **state
     assert_int_equal(atomic_load(&part_of(fix, "light", 0)->load->time_paid_us), 0);
 }
 
+static void topics_without_an_owner_cannot_make_users_share_a_debt(void **state)
+{
+    enum { USERS = 64 };
+    struct fixture *fix = *state;
+    bool taken[BRK_LOADS] = {0};
+    char name[32];
+    for (unsigned i = 0; i < BRK_LOADS; i++) {
+        (void)snprintf(name, sizeof name, "topic-%u", i);
+        assert_int_equal(fix_create(fix, name, 1, NULL, NULL), STI_OK);
+        taken[part_of(fix, name, 0)->load - pauses_of(fix)->loads] = true;
+    }
+    for (unsigned i = 0; i < USERS; i++) {
+        (void)snprintf(name, sizeof name, "User:%u", i);
+        const struct brk_load *load =
+            brk_load_of(fix->self, ledger_owner_key(&(struct sti_request){.principal = name}));
+        assert_false(taken[load - pauses_of(fix)->loads]);
+        taken[load - pauses_of(fix)->loads] = true;
+    }
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -172,6 +192,7 @@ int main(void)
         TEST_PAUSES(an_owner_does_not_become_heavy_when_an_equal_one_leaves),
         TEST_PAUSES(a_client_that_uses_the_cores_is_paused_while_that_helps),
         TEST_PAUSES(writes_to_the_topic_of_another_owner_count_at_the_meter),
+        TEST_PAUSES(topics_without_an_owner_cannot_make_users_share_a_debt),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

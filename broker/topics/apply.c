@@ -44,8 +44,8 @@ static struct brk_topic *topic_new(struct broker *broker, const struct cat_topic
     atomic_init(&topic->refs, 1);
     topic->broker = broker;
     memcpy(topic->id, from->id, sizeof topic->id);
-    const char *owner = from->owner[0] != '\0' ? from->owner : from->name;
-    topic->owner = owner_key(owner, strlen(owner));
+    topic->owner = from->owner[0] != '\0' ? owner_key(from->owner, strlen(from->owner))
+                                          : owner_key_of_topic(from->name);
     topic->replication = from->replication;
     return topic;
 }

@@ -1,7 +1,8 @@
 /* owner_key.h -- the 64-bit key of an owner (ledger.h), and its slot in a table of fixed size.
  *
  * A client can choose among many addresses, so it must not reach a principal with one. The keys of
- * addresses have the top bit set, and their own half of each table. Keys are the same in every run,
+ * addresses have the top bit set, and their own half of each table. Topics that count for nobody use
+ * that half too, so that they cannot make users share a slot. Keys are the same in every run,
  * because the order of turns depends on them, and a simulation must be repeatable.
  */
 #ifndef STREAMIT_LIB_BASE_OWNER_KEY_H
@@ -61,6 +62,12 @@ static inline uint64_t owner_key(const char *name, size_t len)
         return owner_hash_address(name, len) | UINT64_C(1) << 63;
     }
     return owner_hash_principal(name, len) >> 1;
+}
+
+/* The key of a topic that counts for nobody, and is therefore an owner of its own. */
+static inline uint64_t owner_key_of_topic(const char *name)
+{
+    return owner_hash_principal(name, strlen(name)) | UINT64_C(1) << 63;
 }
 
 static inline bool owner_is_address(uint64_t key)
