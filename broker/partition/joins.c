@@ -349,13 +349,9 @@ static void charge_refusal(const struct brk_question *q)
     struct broker *broker = q->part->broker;
     const struct sti_request asker = brk_question_request(q);
     struct brk_load *load = brk_load_of(broker, ledger_owner_key(&asker));
-    if (load == NULL) {
-        return;
+    if (load != NULL) {
+        meter_add_debt(&load->refusals_paid_us, sti_now_us(broker->host), REFUSAL_US, BRK_NEVER);
     }
-    uint64_t now = sti_now_us(broker->host), paid = atomic_load(&load->refusals_paid_us), next;
-    do {
-        next = MAX(paid, now) + REFUSAL_US;
-    } while (!atomic_compare_exchange_weak(&load->refusals_paid_us, &paid, next));
 }
 
 static void answered(struct brk_question *q)

@@ -30,8 +30,9 @@
  * faster, it gets half as many each time, down to one in 2^RARITY_MAX periods. A commit of offsets
  * or a change of a group counts as an append of its client. A node that cannot keep up with the
  * appends of a wide owner is an exception: one pause is too short there to show a gain. So a light
- * owner whose writes take SLOW_TICKS needs no gain. A flood could rest in the rare pauses, so an owner
- * also gets one when its rate has been below half of that in the last one for SLOWED_PERIODS.
+ * owner whose writes take SLOW_TICKS needs no gain. An attacker could stop its flood during the rare
+ * pauses, so an owner also gets one when its rate has been below half of that in the last one for
+ * SLOWED_PERIODS.
  *
  * Pauses slow the followers down, so an owner must not run far ahead of them. While it is heavy,
  * its backlog is limited to what they replicate in BACKLOG_PERIODS. Beyond that, its appends wait
@@ -41,9 +42,9 @@
  * Followers outside the ISR are paused too, and must still catch up. So a paused owner may append to
  * its under-replicated partitions only half of what they read.
  *
- * A pause does not free the disk if the background syncs of an owner outlast it. So a heavy owner
- * owes each tick in which one of them runs while a sync of a light owner or an internal topic is
- * awaited. It pays with ticks in which none runs. Its appends wait for whole periods while it owes
+ * A pause does not free the disk if the background syncs of an owner outlast it. So the debt of a
+ * heavy owner grows while one of them runs and a light owner or an internal topic waits for a sync.
+ * It shrinks while none runs. The owner's appends wait for whole periods while it owes
  * over DISK_DEBT_TICKS. This needs no proof of a gain either. The storage cannot report the kernel's
  * write-back, so the appends of such an owner request early syncs.
  *
@@ -460,10 +461,8 @@ struct meter_pause brk_pauses_spend(void *ctx, uint64_t owner, uint64_t used_us)
     struct brk_load *load = brk_load_of(broker, owner);
     uint64_t now_us = sti_now_us(broker->host);
     uint64_t cost_us = used_us * CORES_PART / (uint64_t)cores_available();
-    uint64_t paid_us = atomic_load(&load->time_paid_us), next_us;
-    do {
-        next_us = MIN(MAX(paid_us, now_us) + cost_us, now_us + TIME_CREDIT_US + TIME_DEBT_MAX_US);
-    } while (!atomic_compare_exchange_weak(&load->time_paid_us, &paid_us, next_us));
+    meter_add_debt(&load->time_paid_us, now_us, cost_us,
+                   now_us + TIME_CREDIT_US + TIME_DEBT_MAX_US);
     if (owes_time(load, now_us)) {
         atomic_store(&broker->partitions->pauses.overdrawn, true);
     }

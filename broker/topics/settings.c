@@ -238,7 +238,7 @@ static int cluster_check(const struct broker *broker, const struct cat_image *im
                            given, (unsigned long long)limit);
     }
     if (topic_config_is_kafka_only(row->key, row->value)) {
-        int rc = cat_level_require(image, CAT_LEVEL_KAFKA_SETTINGS, "such settings", err);
+        int rc = cat_level_require(image, CAT_LEVEL_KAFKA_SETTINGS, "Kafka-only settings", err);
         return rc == STI_OK ? rc : sti_err_wrap(err, rc, "%s=%.40s", row->key, given);
     }
     return STI_OK;

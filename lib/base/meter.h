@@ -7,8 +7,10 @@
 #ifndef STREAMIT_LIB_BASE_METER_H
 #define STREAMIT_LIB_BASE_METER_H
 
+#include <stdatomic.h>
 #include <stdbool.h>
 #include <stdint.h>
+#include <sys/param.h>
 
 /* Monotonic times. Both are 0 if there is no pause. */
 struct meter_pause {
@@ -25,6 +27,17 @@ struct meter {
 static inline bool meter_is_paused(struct meter_pause pause, uint64_t now_us)
 {
     return now_us >= pause.from_us && now_us < pause.until_us;
+}
+
+/* Add `cost_us` to a debt, which is kept as the time at which it will be paid. A new debt begins at
+ * `from_us`, and none ends after `latest_us`. @thread any */
+static inline void meter_add_debt(_Atomic uint64_t *paid_us, uint64_t from_us, uint64_t cost_us,
+                                  uint64_t latest_us)
+{
+    uint64_t old_us = atomic_load(paid_us), new_us;
+    do {
+        new_us = MIN(MAX(old_us, from_us) + cost_us, latest_us);
+    } while (!atomic_compare_exchange_weak(paid_us, &old_us, new_us));
 }
 
 #endif /* STREAMIT_LIB_BASE_METER_H */

@@ -317,11 +317,8 @@ static uint64_t search_debt_us(const struct net_loop *loop)
 static void search_charge(struct net *net, uint64_t began_us)
 {
     uint64_t now_us = sti_now_us(net->host);
-    pthread_mutex_lock(&net->mu);
-    uint64_t paid_us =
-        MAX(atomic_load(&net->searches_paid_us), began_us) + (now_us - began_us) * SEARCH_TIME_PART;
-    atomic_store(&net->searches_paid_us, MIN(paid_us, now_us + 2 * (uint64_t)SEARCH_DEBT_US));
-    pthread_mutex_unlock(&net->mu);
+    meter_add_debt(&net->searches_paid_us, began_us, (now_us - began_us) * SEARCH_TIME_PART,
+                   now_us + 2 * (uint64_t)SEARCH_DEBT_US);
 }
 
 /* The number of extra connections to evict, or of searches to skip. 0 unless searches are slow. */

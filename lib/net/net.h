@@ -255,8 +255,8 @@ void net_conn_charge(struct net_conn *conn, uint64_t work_us);
  * such requests at once then gets little time while others work. @thread any */
 void net_conn_charge_refusals(struct net_conn *conn, uint64_t count);
 
-/* Let that client run up a debt of 0.1 s without waiting, until `until_us` (monotonic), from the
- * connection's next turn on. Use this if something else will then make it wait. @thread any */
+/* Let the connection's client run up a debt of 0.1 s without waiting, from the connection's next turn
+ * until `until_us` (monotonic). Use this if something else will then make it wait. @thread any */
 void net_conn_exempt(struct net_conn *conn, uint64_t until_us);
 
 /* False if the client has used up its share of the loop, and others need it. The loop checks this

@@ -73,7 +73,7 @@ struct net {
     atomic_uint_fast64_t next_id;
     atomic_uint_fast64_t held_bytes, funded_buffers, waiters;
     atomic_uint_fast64_t connections, refused, refused_address, evicted, stalled;
-    atomic_uint_fast64_t searches_paid_us; /* the end of the debt for evictions; written under mu */
+    atomic_uint_fast64_t searches_paid_us; /* the end of the debt for evictions */
     pthread_mutex_t mu;                    /* guards the fields below */
     pthread_cond_t cond;                   /* signalled when `running` falls */
     bool started, stopped;
