@@ -6,7 +6,9 @@
  * earlier than the position of the owner that is furthest behind.
  *
  * A small write still waits for the large one in progress. So a turn that is used up counts as load,
- * and the next one waits for the end of a pause of its owner (decision 0093).
+ * and the next one waits for the end of a pause of its owner (decision 0093). That is not enough:
+ * a tiny request can rewrite a record of 8 MiB, whose replication outlasts a pause. So these turns
+ * also have a rate for each owner, in all coordinators of the node together.
  */
 #include "broker/journal/journal.h"
 
@@ -17,7 +19,9 @@
 
 enum {
     SHARED_BYTES = 128 << 10, /* a turn, while several owners write */
-    SHARED_US = 1000000       /* that lasts this long after the writing owner has changed */
+    SHARED_US = 1000000,      /* that lasts this long after the writing owner has changed */
+    BYTES_PER_US = 8,         /* the rate of the turns that an owner uses up */
+    CREDIT_US = 4000000       /* it may use that rate this far ahead */
 };
 
 static struct brk_backlog_lane *first_lane(const struct brk_backlog *backlog)
@@ -32,6 +36,15 @@ static void lane_rest(struct brk_backlog *backlog, struct brk_backlog_lane *lane
     if (!list_is_empty(&lane->entries)) {
         list_push_back(&backlog->resting, &lane->node);
     }
+}
+
+/* How long a lane must wait after it has used up a turn. */
+static uint64_t wait_us(struct broker *broker, const struct brk_backlog_lane *lane, uint64_t now)
+{
+    const struct brk_load *load = lane->used_up ? brk_load_of(broker, lane->owner) : NULL;
+    uint64_t paid_us = load != NULL ? atomic_load(&load->journal_paid_us) : 0;
+    return paid_us > now + CREDIT_US ? paid_us - now - CREDIT_US
+                                     : brk_load_pause_left_us(broker, load);
 }
 
 void brk_backlog_add(struct brk_backlog *backlog, const char *owner, struct list_node *entry)
@@ -57,11 +70,10 @@ bool brk_backlog_begin(struct brk_backlog *backlog, uint64_t *due_us)
             lane_rest(backlog, lane);
             continue;
         }
-        uint32_t pause_us =
-            lane->used_up ? brk_load_pause_left_us(broker, brk_load_of(broker, lane->owner)) : 0;
+        uint64_t pause_us = wait_us(broker, lane, now);
         if (pause_us > 0) {
             lane_rest(backlog, lane);
-            *due_us = now + pause_us;
+            *due_us = MIN(*due_us, now + pause_us);
         } else {
             lowest = MIN(lowest, lane->pos);
         }
@@ -101,7 +113,11 @@ void brk_backlog_charge(struct brk_backlog *backlog, size_t bytes)
     backlog->last = lane;
     lane->pos = MAX(lane->pos, backlog->start) + bytes;
     lane->used_up = lane->pos >= backlog->end;
-    if (lane->used_up) {
-        brk_load_journaled(broker, brk_backlog_load(backlog), lane->pos - backlog->start);
+    struct brk_load *load = lane->used_up ? brk_backlog_load(backlog) : NULL;
+    if (load != NULL) {
+        uint64_t turn_bytes = lane->pos - backlog->start;
+        brk_load_journaled(broker, load, turn_bytes);
+        meter_add_debt(&load->journal_paid_us, sti_now_us(broker->host), turn_bytes / BYTES_PER_US,
+                       BRK_NEVER);
     }
 }

@@ -27,6 +27,7 @@ struct brk_load {
     _Atomic uint32_t markers;          /* the sum of `markers` of its partitions */
     _Atomic uint64_t snapshot_bytes;   /* that wait to be written: idempotence.c */
     _Atomic uint64_t refusals_paid_us; /* end of its debt for refusals: joins.c */
+    _Atomic uint64_t journal_paid_us;  /* end of its debt for large writes: journal/backlog.c */
     _Atomic uint64_t time_paid_us;     /* end of its debt at the meter */
     _Atomic(struct brk_load *) writer; /* in this period; if possible, one without that debt */
     _Atomic uint32_t appends[BRK_PERIOD_TICKS]; /* in each tick of this period */

@@ -584,6 +584,40 @@ static void only_a_backlog_at_a_coordinator_waits(void **state)
     assert_ptr_equal(brk_backlog_next(&backlog), &entries[1]);
 }
 
+static void the_large_writes_of_an_owner_have_one_rate_in_all_coordinators(void **state)
+{
+    enum { LARGE_BYTES = 8 << 20, SECONDS = 10 };
+    static struct brk_backlog backlogs[2];
+    struct fixture *fix = *state;
+    struct list_node eves[2] = {0}, bobs = {0};
+    unsigned large = 0, small = 0;
+    uint64_t due_us;
+    for (int i = 0; i < 2; i++) {
+        backlogs[i].broker = fix->self;
+        brk_backlog_add(&backlogs[i], "User:eve", &eves[i]);
+    }
+    brk_backlog_add(&backlogs[0], "User:bob", &bobs);
+    for (unsigned step = 0; step < 100 * SECONDS; step++) {
+        struct brk_backlog *backlog = &backlogs[step % 2];
+        bool due = brk_backlog_begin(backlog, &due_us), bob_wrote = false;
+        for (struct list_node *entry; due && (entry = brk_backlog_next(backlog)) != NULL;) {
+            bob_wrote = bob_wrote || entry == &bobs;
+            large += entry != &bobs;
+            brk_backlog_charge(backlog, entry == &bobs ? 100 : LARGE_BYTES);
+            if (entry != &bobs) {
+                brk_backlog_add(backlog, "User:eve", entry);
+            }
+        }
+        if (bob_wrote) {
+            small++;
+            brk_backlog_add(backlog, "User:bob", &bobs);
+        }
+        virtual_host_run(vh, 10000);
+    }
+    assert_in_range(large, SECONDS, SECONDS + 5);
+    assert_int_equal(small, 100 * SECONDS / 2);
+}
+
 /* Send one record of zeros to "wide". @param len  at most LARGE */
 static void send_zeros(struct fixture *fix, struct produce_call *call, int codec, size_t len)
 {
@@ -825,6 +859,7 @@ int main(void)
         TEST_PAUSES(a_client_pays_for_refused_joins),
         TEST_PAUSES(a_client_that_only_commits_causes_a_pause),
         TEST_PAUSES(only_a_backlog_at_a_coordinator_waits),
+        TEST_PAUSES(the_large_writes_of_an_owner_have_one_rate_in_all_coordinators),
         TEST_PAUSES(rare_pauses_return_when_the_light_writer_becomes_slow),
         TEST_PAUSES(large_batches_are_a_load),
         TEST_PAUSES(tiny_batches_are_a_load),
