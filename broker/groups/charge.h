@@ -28,6 +28,7 @@
  * time of an assignment grows with members x topics. */
 enum {
     GRP_GROUP_BYTES = 768,        /* plus the name */
+    GRP_CLASSIC_BYTES = 640,      /* more for a classic group, also after its last member */
     GRP_MEMBER_BYTES = 1536,      /* with its ids */
     GRP_SUBSCRIPTION_BYTES = 128, /* plus the names */
     GRP_NAME_BYTES = 8,           /* for each name or pattern of a subscription */

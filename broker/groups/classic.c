@@ -21,6 +21,8 @@ bool grp_classic_begin(struct grp_group *group)
         if (group->classic == NULL) {
             return false;
         }
+        grp_charge_set(&group->charge, group->charge.account,
+                       group->charge.bytes + GRP_CLASSIC_BYTES);
         grp_classic_set_phase(group, GRP_EMPTY, 0);
     }
     return true;

@@ -199,6 +199,7 @@ void grp_classic_end(struct grp_group *group)
         free(pending);
     }
     grp_charge_end(&classic->charge);
+    grp_charge_set(&group->charge, group->charge.account, group->charge.bytes - GRP_CLASSIC_BYTES);
     free(classic);
     group->classic = NULL;
 }
@@ -945,6 +946,19 @@ bool grp_is_read(const struct grp_topic *topic)
 bool grp_needs_start(const struct grp_partition *p)
 {
     return p->offset < 0 && p->staged == 0 && (p->target == NULL || !p->target->kafka);
+}
+
+bool grp_is_empty(const struct grp_group *group)
+{
+    bool empty = group->epoch == 0 && group->caller_count == 0 &&
+                 (group->classic == NULL || group->classic->pending == NULL);
+    for (uint32_t t = 0; empty && t < group->topic_count; t++) {
+        for (int32_t i = 0; empty && i < group->topics[t]->count; i++) {
+            const struct grp_partition *p = &group->topics[t]->partitions[i];
+            empty = p->offset < 0 && p->commits_pending == 0;
+        }
+    }
+    return empty;
 }
 
 bool grp_has_offsets(const struct grp_topic *topic)

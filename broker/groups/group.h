@@ -215,7 +215,7 @@ struct grp_group {
     uint64_t refresh_serial; /* shard->refresh_serial after its last complete refresh */
     uint64_t created_index;  /* subscriptions are matched with the topics up to this index */
     char *cause;             /* principal, client ID and peer that pay for the rebalance, or NULL */
-    bool shrunk;             /* the last change since grp_assign has removed a member */
+    bool prepaid;            /* a poll has passed the quota for the next grp_assign */
     int32_t sent_epoch;      /* the epoch that is being written */
     uint64_t rebalance_start_us; /* 0: no rebalance is in progress */
     bool deleting;               /* the tombstone of the group is queued or being written */
@@ -408,6 +408,8 @@ uint64_t grp_name_bit(const char *name);
 bool grp_needs_start(const struct grp_partition *p);
 /* True if a partition of the topic has a committed offset. */
 bool grp_has_offsets(const struct grp_topic *topic);
+/* True if the group never had a change to store, and has no offsets or pending commits. */
+bool grp_is_empty(const struct grp_group *group);
 /* True if a partition of the topic has a pending commit. */
 bool grp_has_pending_commits(const struct grp_topic *topic);
 /* Update `subscribed` in all topics. */

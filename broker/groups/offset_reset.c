@@ -62,6 +62,11 @@ static void init_stored(struct sti_group_call *call)
     struct grp_topic *topic = topic_of(query, &group);
     bool stored = call->status == STI_OK;
     free(call);
+    if (stored) { /* also if the topic is gone */
+        const struct sti_request payer = grp_cause_request(query->user);
+        grp_quota_charge(query->shard->broker, &payer,
+                         query->count * grp_offset_len(query->rows[0].group, query->rows[0].topic));
+    }
     if (topic != NULL && !stored) { /* retry with the same offsets: the log end may have moved */
         init_resolved(query);
         return;
@@ -70,8 +75,6 @@ static void init_stored(struct sti_group_call *call)
         topic->start_query = NULL;
         topic->ready = true;
         topic->start_us = 0;
-        grp_charge_cause(query->shard->broker, group,
-                         query->count * grp_offset_len(group->name, topic->name));
         grp_mark_dirty(query->shard, group);
         if (group->starting) { /* the next round can be late, because other clients delay it */
             grp_refresh_later(query->shard, group, "");
@@ -125,22 +128,43 @@ static void init_resolved(struct grp_offset_query *query)
     grp_query_free(query);
 }
 
+/* Open a query for the start offsets of a topic. Its `user` is the cause (grp_cause_request) that
+ * pays for storing them. @return NULL if the member's client must wait; the timer retries */
+static struct grp_offset_query *start_query_open(struct grp_shard *shard,
+                                                 const struct grp_group *group,
+                                                 const struct grp_topic *topic,
+                                                 const struct grp_member *member)
+{
+    const struct sti_request request = grp_member_request(member);
+    size_t text_len = strlen(group->name) + strlen(topic->name) + strlen(request.principal) +
+                      strlen(request.client_id) + strlen(request.peer) + 5;
+    struct grp_offset_query *query = NULL;
+    struct sti_err err;
+    uint32_t wait_ms = 0;
+    if (grp_debt_check(shard->broker, &request, &wait_ms, &err) == STI_OK) {
+        (void)grp_query_open(shard, &request, (size_t)topic->count, text_len, init_resolved, &query,
+                             &wait_ms, &err);
+    }
+    if (query == NULL) {
+        grp_shard_schedule(shard, sti_now_us(shard->broker->host) + GRP_RETRY_US);
+        return NULL;
+    }
+    query->user = query->text;
+    (void)grp_query_text(query, request.principal);
+    (void)grp_query_text(query, request.client_id);
+    (void)grp_query_text(query, request.peer);
+    return query;
+}
+
 /* Look up and store the start offsets of those partitions of a topic that have no offset. The
  * start position of `member` applies only if the topic is not `ready` yet.
- * @return false if its client must wait for a lookup; the timer retries */
+ * @return false if its client must wait for a lookup or its quota; the timer retries */
 static bool start_topic(struct grp_shard *shard, struct grp_group *group, struct grp_topic *topic,
                         const struct grp_member *member, uint64_t created_index)
 {
     const struct sti_group_start *from = &member->start;
-    const struct sti_request request = grp_member_request(member);
-    struct sti_err err;
-    struct grp_offset_query *query;
-    uint32_t unused;
-    (void)grp_query_open(shard, &request, (size_t)topic->count,
-                         strlen(group->name) + strlen(topic->name) + 2, init_resolved, &query,
-                         &unused, &err);
+    struct grp_offset_query *query = start_query_open(shard, group, topic, member);
     if (query == NULL) {
-        grp_shard_schedule(shard, sti_now_us(shard->broker->host) + GRP_RETRY_US);
         return false;
     }
     const char *group_name = grp_query_text(query, group->name);

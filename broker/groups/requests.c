@@ -527,7 +527,7 @@ static void connection_lost(struct grp_shard *shard, const struct sti_group_call
     }
 }
 
-/* Charge the tombstones of a topic to the caller's quota. A deletion is never refused for it. */
+/* Charge the tombstones of a topic to the caller's quota. That never refuses the deletion. */
 static void charge_tombstones(struct grp_shard *shard, const struct sti_group_call *call,
                               const struct grp_topic *topic)
 {
@@ -552,6 +552,11 @@ static int delete_begin(struct grp_shard *shard, struct sti_group_call *call, st
     if (grp_check_stable(group, err) != STI_OK) {
         return err->code;
     }
+    /* Even a refused call can leave an empty group, so its tombstone was never paid for. */
+    if (grp_is_empty(group) &&
+        grp_quota_check(shard->broker, call->request, &call->retry_after_ms, err) != STI_OK) {
+        return err->code;
+    }
     sti_log(shard->broker->host, STI_LOG_INFO | STI_LOG_EVERY, "group_deleted",
             "a client deletes a consumer group", STI_F_STR("group", call->group),
             STI_F_STR("principal", call->request == NULL ? "" : call->request->principal),
@@ -559,6 +564,7 @@ static int delete_begin(struct grp_shard *shard, struct sti_group_call *call, st
     for (uint32_t t = 0; t < group->topic_count; t++) {
         charge_tombstones(shard, call, group->topics[t]);
     }
+    grp_quota_charge(shard->broker, call->request, grp_offset_len(call->group, ""));
     call->row_count = 0;
     grp_delete(shard, group, call);
     return STI_OK;

@@ -237,7 +237,7 @@ static bool assign(struct grp_shard *shard, struct grp_group *group, const struc
     struct grp_work work;
     struct sti_err err;
     grp_work_begin(broker, group, &work);
-    group->shrunk = false;
+    group->prepaid = false;
     group->assigned_epoch = group->epoch;
     grp_mark_subscribed(group);
     bool failed = broker->groups->assignment.vtable != NULL &&
@@ -426,7 +426,7 @@ void grp_evict(struct grp_shard *shard, struct grp_group *group, struct grp_memb
         grp_classic_remove(group, member, sti_now_us(shard->broker->host));
     } else {
         grp_remove_member(group, member);
-        group->shrunk = true;
+        group->prepaid = false;
     }
     if (group->member_count == 0) {
         group->active_ms = sti_now_ms(shard->broker->host);
@@ -538,20 +538,6 @@ static uint64_t check_timeouts(struct grp_shard *shard, struct grp_group *group,
     return due;
 }
 
-/* True if the group never had a change to store, and has no offsets or pending commits. */
-static bool is_empty(const struct grp_group *group)
-{
-    bool empty = group->epoch == 0 && group->caller_count == 0 &&
-                 (group->classic == NULL || group->classic->pending == NULL);
-    for (uint32_t t = 0; empty && t < group->topic_count; t++) {
-        for (int32_t i = 0; empty && i < group->topics[t]->count; i++) {
-            const struct grp_partition *p = &group->topics[t]->partitions[i];
-            empty = p->offset < 0 && p->commits_pending == 0;
-        }
-    }
-    return empty;
-}
-
 /* In a group with members, delete the offsets of topics that were unused for the retention time.
  * The log does not record when a subscription ended, so a new coordinator first waits a day. */
 static void expire_topics(struct grp_shard *shard, struct grp_group *group)
@@ -601,7 +587,7 @@ static void expire(struct grp_shard *shard, uint64_t now)
             !list_is_empty(&group->staged)) {
             continue;
         }
-        if (is_empty(group)) {
+        if (grp_is_empty(group)) {
             grp_drop(&shard->groups, group);
             continue;
         }

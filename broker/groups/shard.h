@@ -303,8 +303,11 @@ int grp_debt_check(struct broker *broker, const struct sti_request *request,
 void grp_quota_charge(struct broker *broker, const struct sti_request *request, size_t bytes);
 /* Note who pays for the writes and the time of the group, until its rebalance ends. */
 void grp_set_cause(struct grp_group *group, const struct sti_request *request);
-/* Charge written bytes to the client that has caused the rebalance, if there is one. */
-void grp_charge_cause(struct broker *broker, const struct grp_group *group, size_t bytes);
+/* A request in the name of a cause: a principal, a client ID and a peer, each ended by a zero byte.
+ * It borrows these strings. */
+struct sti_request grp_cause_request(const char *cause);
+/* Charge the written bytes of a change to its cause, or else to a member or the group's owner. */
+void grp_charge_change(struct broker *broker, const struct grp_group *group, size_t bytes);
 /* About the bytes of the record of one offset, without its metadata and owner. */
 size_t grp_offset_len(const char *group, const char *topic);
 /* A request in the name of the owner of a member. It borrows the strings of the member. */

@@ -5,8 +5,9 @@
  * Writes count against the produce quota. A join or a changed subscription pays for its own record
  * at once, and for the records of the following rebalance as they are written. Heartbeats, leaving
  * and deleting are never refused, so a client over its quota can keep or free what it has.
- * But the assignment that follows a departure waits while nobody can pay for it, and so does the
- * release of a part of the revoked partitions.
+ * But the assignment that follows a departure or a change of topics waits while nobody can pay for
+ * it. So do start offsets, and the release of a part of the revoked partitions. The tombstones of
+ * deleted topics and expired offsets are free: each replaces a record that was paid for.
  */
 #include "broker/groups/shard.h"
 
@@ -76,22 +77,34 @@ void grp_set_cause(struct grp_group *group, const struct sti_request *request)
     }
 }
 
-/* A request in the name of the cause, which the group must have. It borrows its strings. */
-static struct sti_request cause_request(const struct grp_group *group)
+struct sti_request grp_cause_request(const char *cause)
 {
     struct sti_request request = brk_internal_request;
-    request.principal = group->cause;
+    request.principal = cause;
     request.client_id = request.principal + strlen(request.principal) + 1;
     request.peer = request.client_id + strlen(request.client_id) + 1;
     return request;
 }
 
-void grp_charge_cause(struct broker *broker, const struct grp_group *group, size_t bytes)
+static struct sti_request owner_request(const char *owner)
 {
-    if (group->cause != NULL) {
-        const struct sti_request request = cause_request(group);
-        grp_quota_charge(broker, &request, bytes);
-    }
+    struct sti_request request = brk_internal_request;
+    request.principal = owner;
+    return request;
+}
+
+/* The client that pays for the work of a group: its cause, or else a member, or else its owner. */
+static struct sti_request payer_request(const struct grp_group *group)
+{
+    return group->cause != NULL      ? grp_cause_request(group->cause)
+           : group->member_count > 0 ? grp_member_request(group->members[0])
+                                     : owner_request(grp_owner(&group->charge));
+}
+
+void grp_charge_change(struct broker *broker, const struct grp_group *group, size_t bytes)
+{
+    const struct sti_request request = payer_request(group);
+    grp_quota_charge(broker, &request, bytes);
 }
 
 /* True if the client has overdrawn its produce quota by more than DEBT_MS. */
@@ -123,7 +136,7 @@ static int check_rebalance(struct broker *broker, struct grp_group *group,
                            struct sti_err *err)
 {
     if (group->cause != NULL) {
-        const struct sti_request cause = cause_request(group);
+        const struct sti_request cause = grp_cause_request(group->cause);
         uint32_t unused;
         if (!is_in_debt(broker, &cause, &(struct quota_refusal){0}) &&
             brk_reserve_check(broker, &cause, &unused, NULL) == STI_OK) {
@@ -352,7 +365,7 @@ int grp_admit_poll(struct grp_shard *shard, struct grp_group *group, struct sti_
     }
     if (rc == STI_OK) {
         grp_quota_charge(broker, call->request, len);
-        group->shrunk = false;
+        group->prepaid = true;
         grp_set_cause(group, call->request);
     }
     return rc;
@@ -442,13 +455,6 @@ int grp_admit_assignments(struct broker *broker, struct grp_group *group,
 
 /* ---- the time to match and to assign -------------------------------------------------------- */
 
-static struct sti_request owner_request(const char *owner)
-{
-    struct sti_request request = brk_internal_request;
-    request.principal = owner;
-    return request;
-}
-
 /* @return how long an owner must wait for more time, in ms; 0 if it has some left */
 static uint32_t time_wait_ms(struct broker *broker, const char *group, const char *owner)
 {
@@ -532,12 +538,6 @@ static uint64_t thread_cpu_us(void)
     return (uint64_t)ts.tv_sec * 1000000u + (uint64_t)ts.tv_nsec / 1000u;
 }
 
-/* The client that pays for the time of a group with members: its cause, or else a member. */
-static struct sti_request worker_request(const struct grp_group *group)
-{
-    return group->cause != NULL ? cause_request(group) : grp_member_request(group->members[0]);
-}
-
 static void work_begin(struct broker *broker, const struct sti_request *request,
                        struct grp_work *work)
 {
@@ -550,7 +550,7 @@ void grp_work_begin(struct broker *broker, const struct grp_group *group, struct
 {
     work->began_us = GRP_NEVER;
     if (grp_is_large(group)) {
-        const struct sti_request request = worker_request(group);
+        const struct sti_request request = payer_request(group);
         work_begin(broker, &request, work);
     }
 }
@@ -595,13 +595,13 @@ bool grp_may_assign(struct grp_shard *shard, struct grp_group *group)
 {
     struct broker *broker = shard->broker;
     uint32_t wait_ms = 0;
-    if (group->shrunk && group->member_count > 0) {
+    if (!group->prepaid && group->member_count > 0) {
         const struct sti_request member = grp_member_request(group->members[0]);
         struct sti_err err;
         (void)check_rebalance(broker, group, &member, &wait_ms, &err);
     }
     if (wait_ms == 0 && grp_is_large(group)) {
-        const struct sti_request request = worker_request(group);
+        const struct sti_request request = payer_request(group);
         char owner[LEDGER_OWNER_SIZE];
         ledger_owner_of(&request, owner);
         wait_ms = time_wait_ms(broker, group->name, owner);

@@ -292,9 +292,9 @@ static int write_group(struct grp_shard *shard, struct grp_group *group, int64_t
     int rc = grp_write_group(shard->writer.builder, group, now_ms, err);
     size_t len = sti_batch_builder_len(shard->writer.builder);
     if (group->sent_epoch != group->epoch && len > paid) { /* a repeated write is free */
-        grp_charge_cause(shard->broker, group, len - paid);
+        grp_charge_change(shard->broker, group, len - paid);
     }
-    if (group->moving == 0 && !group->stale) {
+    if (group->member_count == 0 || (group->moving == 0 && !group->stale)) {
         grp_set_cause(group, NULL);
     }
     return rc;

@@ -294,7 +294,7 @@ static void members_and_unused_ids_count_against_the_share(void **state)
         c.call.flags = STI_CLASSIC_ID_FIRST;
     } while (call(fix, &c, STI_CLASSIC_JOIN) == STI_E_UNKNOWN_MEMBER && ++joined < 100);
     assert_int_equal(c.call.status, STI_E_RESOURCE_EXHAUSTED);
-    assert_int_equal(joined, 8);
+    assert_int_equal(joined, 7);
     assert_int_equal(call(fix, &b, STI_CLASSIC_JOIN), STI_OK);
     c.request.principal = "User:b";
     assert_int_equal(call(fix, &c, STI_CLASSIC_JOIN), STI_E_UNKNOWN_MEMBER);
@@ -314,6 +314,22 @@ static void members_of_another_protocol_type_keep_their_offsets(void **state)
     fix->conf.groups.retention_ms = 2000;
     beat(fix, &a, 6, STI_OK);
     assert_int_equal(committed(fix, 0), 5);
+}
+
+static void an_empty_classic_group_is_charged_for_all_its_memory(void **state)
+{
+    struct fixture *fix = *state;
+    struct member a, b;
+    member_init(&a, "");
+    member_init(&b, "");
+    form(fix, &a, &b);
+    assert_int_equal(call(fix, &b, STI_CLASSIC_LEAVE), STI_OK);
+    assert_int_equal(call(fix, &a, STI_CLASSIC_LEAVE), STI_OK);
+    const struct broker *broker = fix->self;
+    const struct grp_group *group = grp_find(&broker->groups->shards['g' % 2]->groups, "g");
+    assert_non_null(group);
+    assert_null(group->cause);
+    assert_true(group->charge.bytes > sizeof *group + sizeof *group->classic);
 }
 
 static void the_sync_after_a_departure_needs_quota(void **state)
@@ -512,6 +528,7 @@ int main(void)
         TEST(a_cancelled_join_leaves_no_member_without_an_id),
         TEST(an_empty_group_changes_its_kind_and_keeps_its_offsets),
         TEST(members_and_unused_ids_count_against_the_share),
+        TEST(an_empty_classic_group_is_charged_for_all_its_memory),
         TEST(the_sync_after_a_departure_needs_quota),
         TEST(the_leader_pays_for_reading_the_assignments),
         TEST(an_assignment_adds_no_topic_at_the_cost_of_a_member),

@@ -293,14 +293,20 @@ static void members_that_were_never_matched_are_limited_after_a_load(void **stat
     assert_in_range(held(fix, &eve), SHARE / 2, 2 * SHARE + SHARE / 10);
 }
 
-static void the_assignment_after_a_departure_needs_quota(void **state)
+/* Give eve a produce quota of 1,000 bytes a second. */
+static void limit_eve(struct fixture *fix)
 {
     static const struct quota_rule rule = {.principal = "User:eve", .rate = {1000}};
     static const void *const rules[] = {&rule};
-    struct fixture *fix = *state;
-    struct reader r[2];
     fix->conf.limits.quota.rules = (struct sti_option_rows){.rows = rules, .count = 1};
     fix_restart(fix);
+}
+
+static void the_assignment_after_a_departure_needs_quota(void **state)
+{
+    struct fixture *fix = *state;
+    struct reader r[2];
+    limit_eve(fix);
     const struct broker *broker = fix->self;
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     assert_int_equal(join_as(fix, &r[0], &eve, "g", "t"), STI_OK);
@@ -312,6 +318,46 @@ static void the_assignment_after_a_departure_needs_quota(void **state)
     virtual_host_run(vh, 2 * TICK_US);
     assert_null(group_g(fix)->topics[0]->partitions[0].assignee);
     reader_await(fix, &r[1], 1);
+}
+
+static void changes_of_topics_write_no_more_than_the_quota_of_the_members(void **state)
+{
+    enum { ROUNDS = 20, PARTITIONS = 200, ROUND_BYTES = 4 * PARTITIONS * 64 };
+    struct fixture *fix = *state;
+    struct reader r;
+    limit_eve(fix);
+    assert_int_equal(join_as(fix, &r, &eve, "g", "t*"), STI_OK);
+    int32_t epoch = group_g(fix)->epoch;
+    int64_t stored = fs_get(fix->fs, &fix->fs->memory);
+    for (int i = 0; i < ROUNDS; i++) {
+        assert_int_equal(fix_create(fix, "t", PARTITIONS, NULL, NULL), STI_OK);
+        virtual_host_run(vh, TICK_US / 4);
+        assert_int_equal(fix_delete(fix, "t"), STI_OK);
+        virtual_host_run(vh, TICK_US / 4);
+    }
+    assert_int_equal(group_g(fix)->member_count, 1);
+    assert_in_range(fs_get(fix->fs, &fix->fs->memory) - stored, 1, ROUND_BYTES);
+    assert_in_range(group_g(fix)->epoch - epoch, 1, ROUNDS / 2);
+    assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
+    reader_await(fix, &r, 1); /* when the debt is paid */
+}
+
+static void the_tombstones_of_empty_groups_need_quota(void **state)
+{
+    struct fixture *fix = *state;
+    struct reader r;
+    int deleted = 0;
+    limit_eve(fix);
+    assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
+    assert_int_equal(commit_as(fix, &eve, "used", 0, NULL), STI_OK);
+    for (int i = 0; i < 100; i++) {
+        (void)commit_as(fix, &eve, "g", 7, NULL); /* there is no such partition */
+        deleted += run_as(fix, &eve, STI_GROUP_DELETE, "g", NULL) == STI_OK;
+    }
+    assert_in_range(deleted, 1, 40);
+    assert_int_equal(join_as(fix, &r, &eve, "g", "t"), STI_E_THROTTLED);
+    assert_int_equal(run_as(fix, &eve, STI_GROUP_DELETE, "g", NULL), STI_E_THROTTLED);
+    assert_int_equal(run_as(fix, &eve, STI_GROUP_DELETE, "used", NULL), STI_OK);
 }
 
 /* Make the group "g", in which r[0] of eve must release 4 of its 8 partitions to r[1] of bob. */
@@ -344,12 +390,9 @@ static uint32_t poll_keeping(struct fixture *fix, struct reader *r, uint32_t cou
 
 static void a_release_in_parts_needs_quota(void **state)
 {
-    static const struct quota_rule rule = {.principal = "User:eve", .rate = {1000}};
-    static const void *const rules[] = {&rule};
     struct fixture *fix = *state;
     struct reader r[2];
-    fix->conf.limits.quota.rules = (struct sti_option_rows){.rows = rules, .count = 1};
-    fix_restart(fix);
+    limit_eve(fix);
     const struct broker *broker = fix->self;
     begin_revocation(fix, r);
     assert_int_equal(poll_keeping(fix, &r[0], 3), 3);
@@ -960,6 +1003,8 @@ int main(void)
         TEST(several_loaded_shares_do_not_stop_another_client),
         TEST(members_that_were_never_matched_are_limited_after_a_load),
         TEST(the_assignment_after_a_departure_needs_quota),
+        TEST(changes_of_topics_write_no_more_than_the_quota_of_the_members),
+        TEST(the_tombstones_of_empty_groups_need_quota),
         TEST(the_assignment_of_a_large_group_needs_time),
         TEST(a_release_in_parts_needs_quota),
         TEST(frequent_ticks_do_not_refresh_a_waiting_group),
