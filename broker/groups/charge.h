@@ -23,14 +23,14 @@
 
 #include "lib/base/ledger.h"
 
-/* The costs in bytes. They include the working memory of the assignment and the exported lag. Each
- * member pays for its subscription even if others share it: its record repeats the names, and the
- * time of an assignment grows with members x topics. */
+/* The costs in bytes. They include the working memory of the assignment, but not the exported lag.
+ * Each member pays for its subscription even if others share it: its record repeats the names, and
+ * the time of an assignment grows with members x topics. */
 enum {
     GRP_GROUP_BYTES = 768,        /* plus the name */
     GRP_CLASSIC_BYTES = 640,      /* more for a classic group, also after its last member */
     GRP_MEMBER_BYTES = 1536,      /* with its ids */
-    GRP_SUBSCRIPTION_BYTES = 128, /* plus the names */
+    GRP_SUBSCRIPTION_BYTES = 320, /* plus the names */
     GRP_NAME_BYTES = 8,           /* for each name or pattern of a subscription */
     GRP_MATCH_BYTES = 16,         /* for each member and each topic that it subscribes to */
     GRP_TOPIC_BYTES = 256,        /* plus the name */

@@ -483,6 +483,24 @@ static void a_thousand_members_of_a_thousand_topics_fit_into_the_default_share(v
     assert_in_range(1000 * (grp_member_cost(&s) + grp_topic_cost(name, 10)), 1, 64 << 20);
 }
 
+/* The bytes that glibc's malloc uses for a block. */
+static size_t block_bytes(size_t len)
+{
+    return len <= 24 ? 32 : (len + 23) / 16 * 16;
+}
+
+static void a_past_subscription_pays_for_its_memory(void **state)
+{
+    struct grp_table table = {.slots = NULL};
+    const char *name = "t";
+    (void)state;
+    const struct grp_subscription *s =
+        grp_subscribe(grp_get(&table, "g", NULL), NULL, &name, 1, NULL);
+    size_t bytes = block_bytes(sizeof *s) + block_bytes(sizeof name + s->len + 1);
+    assert_in_range(s->charge.bytes, bytes, 2 * bytes);
+    grp_clear(&table);
+}
+
 static void chosen_names_do_not_collide_and_groups_keep_their_order(void **state)
 {
     enum { COUNT = 128 };
@@ -555,6 +573,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(patterns_match_like_fnmatch_and_read_a_name_once),
         cmocka_unit_test(chosen_names_do_not_collide_and_groups_keep_their_order),
         cmocka_unit_test(a_thousand_members_of_a_thousand_topics_fit_into_the_default_share),
+        cmocka_unit_test(a_past_subscription_pays_for_its_memory),
     };
     if (argc > 1) {
         history(strtoull(argv[1], NULL, 10), true);
