@@ -20,6 +20,7 @@
 enum {
     WAIT_US = 5000000,   /* the longest wait for a write, and for the end of transactions */
     WAITER_BYTES = 4096, /* more than its memory: each tick visits it */
+    WRITER_BYTES = 4352, /* an empty batch builder; a commit pays for it until it is written */
     WAKE_MAX = 64,       /* if more calls wait in a group, the timer checks them */
     CALLERS_MAX = 4096,  /* in a group */
     CALLER_IDLE_S = 3600
@@ -165,7 +166,7 @@ static void settle(struct grp_staged *first, struct sti_storage_partition *store
 int grp_stage(struct grp_shard *shard, struct grp_group *group, struct sti_group_call *call,
               size_t len, struct ledger_account *payer, struct sti_err *err)
 {
-    size_t cost = cost_of(call->row_count, len);
+    size_t cost = cost_of(call->row_count, len) + WRITER_BYTES;
     int rc = grp_check_room(NULL, payer, cost, err);
     struct grp_staged *staged = rc == STI_OK ? staged_new(shard, group, grp_call_copy(call)) : NULL;
     if (staged == NULL) {
@@ -214,6 +215,7 @@ static struct grp_staged *write_ended(struct grp_staged *staged)
 {
     list_remove(&staged->node);
     brk_journal_writer_fini(&staged->writer);
+    grp_charge_set(&staged->charge, staged->charge.account, staged->charge.bytes - WRITER_BYTES);
     answer(staged);
     if (staged->generation != staged->shard->generation) {
         staged_free(staged);

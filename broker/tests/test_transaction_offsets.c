@@ -448,6 +448,27 @@ static uint64_t held_by(struct fixture *fix, const char *owner)
     return held;
 }
 
+static void a_commit_pays_for_its_batch_until_it_is_written(void **state)
+{
+    enum { BUILDER_BYTES = 4096 };
+    struct fixture *fix = *state;
+    struct producer eve = start(fix, "a", 0);
+    struct offsets o;
+    eve.request.principal = "User:eve";
+    STAGE(&eve, NULL, 0, 1);
+    uint64_t before = held_by(fix, "User:eve");
+    const struct broker *broker = fix->self;
+    broker->groups->shards['g' % 2]->retry_us = sti_now_us(&fix->host) + TICK_US;
+    stage_init(&o, &eve, NULL, 0, 2);
+    send_call(fix, &o);
+    uint64_t waiting = held_by(fix, "User:eve") - before;
+    virtual_host_run(vh, 2 * TICK_US);
+    flag_wait(&o.done, 1);
+    assert_int_equal(o.call.status, STI_OK);
+    assert_true(waiting > GRP_STAGED_BYTES + BUILDER_BYTES);
+    assert_in_range(held_by(fix, "User:eve") - before, GRP_STAGED_BYTES, BUILDER_BYTES);
+}
+
 static void a_load_does_not_charge_pending_offsets_to_the_owner_of_their_topic(void **state)
 {
     struct fixture *fix = *state;
@@ -551,6 +572,7 @@ int main(void)
         TEST(a_batch_that_is_not_acknowledged_stays_pending),
         TEST(a_delayed_commit_is_refused),
         TEST(pending_offsets_count_against_the_share),
+        TEST(a_commit_pays_for_its_batch_until_it_is_written),
         TEST(a_load_does_not_charge_pending_offsets_to_the_owner_of_their_topic),
         TEST(markers_do_not_delay_a_load),
         TEST(lag_skips_markers_and_aborted_batches),
