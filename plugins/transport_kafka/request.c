@@ -477,25 +477,24 @@ void kfk_respond(struct kfk_request *request)
 {
     const struct kfk_schema *schema = request->api->schema;
     struct kfk_encoded encoded = {.count = 0};
-    struct net_arena_mark mark = net_arena_mark(&request->arena);
     apply_quota_delay(request);
     if (request->throttle_ms > 0) {
         kfk_set_throttle_time(schema, request->response, (int32_t)request->throttle_ms);
     }
     int rc = request->raw ? encode_token(request, &encoded)
                           : kfk_encode_response(schema, request->version, request->correlation_id,
-                                                request->response, &request->arena, &encoded);
+                                                request->response, &request->arena,
+                                                kfk_room(request), &encoded);
     if (rc == STI_E_THROTTLED) { /* it cannot wait: the response may point to borrowed memory */
         kfk_disconnect(request, encoded.err.msg);
         return;
     }
-    if (rc != STI_OK) {
-        kfk_disconnect(request, rc == STI_E_NO_MEMORY ? no_memory : "a response is too large");
+    if (rc == STI_E_RESOURCE_EXHAUSTED) {
+        kfk_disconnect(request, too_large);
         return;
     }
-    if (request->arena.spent > arena_bytes_max(request)) {
-        net_arena_rewind(&request->arena, mark);
-        kfk_disconnect(request, too_large);
+    if (rc != STI_OK) {
+        kfk_disconnect(request, rc == STI_E_NO_MEMORY ? no_memory : "a response is too large");
         return;
     }
     if (is_denial(encoded.error)) {

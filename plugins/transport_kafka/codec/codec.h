@@ -131,11 +131,14 @@ int kfk_decode_request(const struct kfk_schema *schema, int16_t version, struct 
                        struct net_arena *arena, uint64_t bytes_max, void **request);
 
 /* Encode a whole frame: size, header and response. Everything but the records is copied.
+ * @param bytes_max  the most that may be allocated from the arena
  * @return STI_OK; STI_E_MESSAGE_TOO_LARGE if a string or the frame is too long for the protocol;
+ *         STI_E_RESOURCE_EXHAUSTED if it needs more than `bytes_max`;
  *         STI_E_THROTTLED if a long frame exceeds the limits of the arena's account;
  *         STI_E_NO_MEMORY */
 int kfk_encode_response(const struct kfk_schema *schema, int16_t version, int32_t correlation_id,
-                        const void *response, struct net_arena *arena, struct kfk_encoded *out);
+                        const void *response, struct net_arena *arena, uint64_t bytes_max,
+                        struct kfk_encoded *out);
 
 /* The same for a message without a header. `type` is the request or the response of the schema. */
 int kfk_decode(const struct kfk_schema *schema, const struct kfk_type *type, int16_t version,

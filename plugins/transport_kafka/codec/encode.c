@@ -265,7 +265,8 @@ static int reserve(struct net_arena *arena, uint64_t bytes, struct sti_err *err)
 
 /* Encode a message after `start.memory_len` bytes, which the caller fills in through `head`. */
 static int encode(struct encoder start, const struct kfk_type *type, const void *message,
-                  struct net_arena *arena, uint8_t **head, struct kfk_encoded *out)
+                  struct net_arena *arena, uint64_t bytes_max, uint8_t **head,
+                  struct kfk_encoded *out)
 {
     *out = (struct kfk_encoded){0};
     struct encoder size = start;
@@ -274,7 +275,8 @@ static int encode(struct encoder start, const struct kfk_type *type, const void 
     if (size.too_long || size.memory_len + size.records_len > INT32_MAX) {
         return STI_E_MESSAGE_TOO_LARGE;
     }
-    int rc = reserve(arena, size.slice_count * sizeof *size.slices + size.memory_len, &out->err);
+    uint64_t bytes = size.slice_count * sizeof *size.slices + size.memory_len;
+    int rc = bytes > bytes_max ? STI_E_RESOURCE_EXHAUSTED : reserve(arena, bytes, &out->err);
     if (rc != STI_OK) {
         return rc;
     }
@@ -304,18 +306,19 @@ int kfk_encode(const struct kfk_schema *schema, const struct kfk_type *type, int
                const void *message, struct net_arena *arena, struct kfk_encoded *out)
 {
     uint8_t *head;
-    return encode(encoder_for(schema, version), type, message, arena, &head, out);
+    return encode(encoder_for(schema, version), type, message, arena, UINT64_MAX, &head, out);
 }
 
 int kfk_encode_response(const struct kfk_schema *schema, int16_t version, int32_t correlation_id,
-                        const void *response, struct net_arena *arena, struct kfk_encoded *out)
+                        const void *response, struct net_arena *arena, uint64_t bytes_max,
+                        struct kfk_encoded *out)
 {
     struct encoder start = encoder_for(schema, version);
     /* A client reads the answer to ApiVersions before it knows the server's versions. */
     bool has_tags = start.flexible && schema != &kfk_schema_api_versions;
     start.memory_len = 4 + 4 + (has_tags ? 1 : 0);
     uint8_t *head;
-    int rc = encode(start, schema->response, response, arena, &head, out);
+    int rc = encode(start, schema->response, response, arena, bytes_max, &head, out);
     if (rc != STI_OK) {
         return rc;
     }

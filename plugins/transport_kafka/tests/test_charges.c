@@ -143,6 +143,14 @@ static void handle_heartbeat(struct kfk_request *request)
     }
 }
 
+/* The assignment exceeds the limit for one request. Its bytes do not exist, so a copy would crash. */
+static void handle_sync(struct kfk_request *request)
+{
+    struct kfk_sync_group_response *response = request->response;
+    response->assignment = (struct kfk_bytes){(const uint8_t *)"", 300 << 20};
+    kfk_respond(request);
+}
+
 static void handle_query(struct kfk_request *request)
 {
     open_query = request;
@@ -164,6 +172,7 @@ const struct kfk_served *kfk_served_find(int16_t key)
 {
     static const struct kfk_served apis[] = {
         {&kfk_schema_heartbeat, handle_heartbeat, 0},
+        {&kfk_schema_sync_group, handle_sync, 0},
         {&kfk_schema_produce, handle_produce, KFK_API_OVERLAPS},
         {&kfk_schema_fetch, kfk_handle_fetch, 0},
         {&kfk_schema_offset_delete, kfk_handle_offset_delete, 0},
@@ -334,6 +343,18 @@ static void test_a_failed_request_keeps_no_memory(void **state)
     assert_int_equal(kafka->active, 1);
     assert_int_equal(
         LIST_OBJECT(list_first(&kafka->queue), struct kfk_request, node)->arena.charged, 0);
+}
+
+static void test_a_response_beyond_the_limit_is_not_built(void **state)
+{
+    uint8_t response[1];
+    ssize_t got;
+    (void)state;
+    send_request(&kfk_schema_sync_group, 0, 0, 12);
+    do {
+        net_loop_pass(listener.net->loops);
+    } while ((got = read(pair[1], response, sizeof response)) < 0);
+    assert_int_equal(got, 0);
 }
 
 static void fire_timer(void)
@@ -581,6 +602,8 @@ int main(void)
                                         teardown),
         cmocka_unit_test_setup_teardown(test_the_loop_encodes_the_errors_of_a_produce_request,
                                         setup, teardown),
+        cmocka_unit_test_setup_teardown(test_a_response_beyond_the_limit_is_not_built, setup,
+                                        teardown),
         cmocka_unit_test_setup_teardown(test_a_failed_request_keeps_no_memory, setup, teardown),
         cmocka_unit_test_setup_teardown(test_a_request_of_a_closed_connection_waits_and_pays, setup,
                                         teardown),

@@ -83,7 +83,8 @@ static void assert_frame(const struct kfk_schema *schema, int16_t version, const
                          const char *hex)
 {
     struct kfk_encoded encoded;
-    assert_int_equal(kfk_encode_response(schema, version, 3, response, &arena, &encoded), STI_OK);
+    assert_int_equal(
+        kfk_encode_response(schema, version, 3, response, &arena, UINT64_MAX, &encoded), STI_OK);
     assert_same(join(&encoded), unhex(hex));
 }
 
@@ -157,7 +158,8 @@ static void records_are_not_copied(void **state)
     struct kfk_fetch_response_responses topic = {.partitions = rows, .partitions_count = 3};
     struct kfk_fetch_response response = {.responses = &topic, .responses_count = 1};
     struct kfk_encoded out;
-    assert_int_equal(kfk_encode_response(&kfk_schema_fetch, 4, 1, &response, &arena, &out), STI_OK);
+    assert_int_equal(
+        kfk_encode_response(&kfk_schema_fetch, 4, 1, &response, &arena, UINT64_MAX, &out), STI_OK);
     const int fds[] = {-1, 7, 9, -1, 7};
     assert_int_equal(out.count, 5);
     for (size_t i = 0; i < out.count; i++) {
@@ -166,8 +168,9 @@ static void records_are_not_copied(void **state)
     assert_int_equal(out.len, sti_slices_len(out.slices, out.count));
 
     files[0].len = INT32_MAX / 2;
-    assert_int_equal(kfk_encode_response(&kfk_schema_fetch, 4, 1, &response, &arena, &out),
-                     STI_E_MESSAGE_TOO_LARGE);
+    assert_int_equal(
+        kfk_encode_response(&kfk_schema_fetch, 4, 1, &response, &arena, UINT64_MAX, &out),
+        STI_E_MESSAGE_TOO_LARGE);
 }
 
 static void a_response_has_an_error_if_half_of_its_codes_are_set(void **state)
@@ -178,8 +181,9 @@ static void a_response_has_an_error_if_half_of_its_codes_are_set(void **state)
     struct kfk_offset_delete_response response = {.topics = &topic, .topics_count = 1};
     struct kfk_encoded out;
     for (topic.partitions_count = 0; topic.partitions_count <= 2; topic.partitions_count++) {
-        assert_int_equal(
-            kfk_encode_response(&kfk_schema_offset_delete, 0, 1, &response, &arena, &out), STI_OK);
+        assert_int_equal(kfk_encode_response(&kfk_schema_offset_delete, 0, 1, &response, &arena,
+                                             UINT64_MAX, &out),
+                         STI_OK);
         assert_int_equal(out.error, topic.partitions_count == 1 ? 29 : 0);
     }
 }
