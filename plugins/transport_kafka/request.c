@@ -28,6 +28,7 @@ enum {
     PART_BYTES_MIN = 4 << 20,
     ARENA_BYTES_MAX = 256 << 20,
     UNUSED_BYTES_MAX = 16 << 10, /* of a reservation, that an unsent response may keep */
+    LOOP_BYTES_MAX = 4 << 20,    /* with a larger arena, the last step is offloaded */
     ORPHANS_MAX = 256,           /* of one client */
     ORPHAN_WAIT_MS = 20,         /* before one asks for a turn again */
     REFUSAL_BYTES = 64 << 10,    /* of a denied request, that count as one more refusal */
@@ -410,12 +411,21 @@ void kfk_offload(struct kfk_request *request, void (*step)(struct kfk_request *r
     end_step(request, step);
 }
 
+void kfk_conclude(struct kfk_request *request, void (*last)(struct kfk_request *request))
+{
+    if (request->arena.spent > LOOP_BYTES_MAX) {
+        kfk_offload(request, last);
+    } else {
+        last(request);
+    }
+}
+
 static void each_step(struct kfk_request *request)
 {
     if (request->each.next < request->each.count) {
         request->each.begin(request, request->each.next++);
     } else {
-        request->each.finish(request);
+        kfk_conclude(request, request->each.finish);
     }
 }
 

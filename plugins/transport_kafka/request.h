@@ -5,7 +5,7 @@
  *
  *     kfk_respond, kfk_respond_and_close, kfk_respond_nothing, kfk_disconnect    end the handler
  *     kfk_continue, kfk_retry_after, kfk_offload, kfk_each, kfk_each_next,
- *     a failed kfk_reserve                                                       name the next step
+ *     kfk_conclude, a failed kfk_reserve                                         name the next step
  *
  * After that call the request may be gone, unless the caller is still inside a step.
  * Likewise, a step must not use the arena after it has made a call whose `done` may use it.
@@ -204,8 +204,12 @@ void kfk_retry_after(struct kfk_request *request, uint32_t retry_after_ms,
  * and its time counts as if the loop did it. `cancel` is not called for such a step. */
 void kfk_offload(struct kfk_request *request, void (*step)(struct kfk_request *request));
 
-/* Run `begin` as a step for each of `count` items, and then `finish`. The step of an item ends with
- * kfk_each_next. */
+/* End a step on the loop with `last`, which builds and encodes the response. It runs on the executor
+ * if the request holds much memory, because nothing interrupts it. */
+void kfk_conclude(struct kfk_request *request, void (*last)(struct kfk_request *request));
+
+/* Run `begin` as a step for each of `count` items, and then `finish` as in kfk_conclude. The step of
+ * an item ends with kfk_each_next. */
 void kfk_each(struct kfk_request *request, uint32_t count,
               void (*begin)(struct kfk_request *request, uint32_t i),
               void (*finish)(struct kfk_request *request));

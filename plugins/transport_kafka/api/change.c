@@ -128,7 +128,7 @@ static void item_begin(struct kfk_request *request)
     if (change->out_of_memory) {
         kfk_disconnect(request, "out of memory");
     } else if (change->at == change->count) {
-        kfk_respond(request);
+        kfk_conclude(request, kfk_respond);
     } else if (change->repeats[change->at] != KFK_CHANGE_UNIQUE) {
         item_end(change, KFK_INVALID_REQUEST, "the request names this resource more than once");
     } else {

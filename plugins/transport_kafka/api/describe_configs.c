@@ -231,7 +231,7 @@ static void describe_next(struct kfk_request *request)
     struct kfk_describe_configs_response *response = request->response;
     struct sti_err err;
     if (response->results_count == body->resources_count) {
-        kfk_respond(request);
+        kfk_conclude(request, kfk_respond);
         return;
     }
     /* The rows point to documentation, which takes memory only when the response is encoded. */

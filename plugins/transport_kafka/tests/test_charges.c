@@ -32,6 +32,7 @@ static struct net_conn *conn;
 static int pair[2];
 static struct sti_timer *armed;
 static uint64_t armed_us;
+static struct sti_task *posted;
 static int steps;
 static int fetch_status, produce_status; /* what the broker returns */
 static uint64_t pause_at_us;
@@ -54,6 +55,12 @@ static void timer_arm(void *ctx, struct sti_timer *timer, uint64_t due_us)
     (void)ctx;
     armed = timer;
     armed_us = due_us;
+}
+
+static void post(void *ctx, struct sti_task *task)
+{
+    (void)ctx;
+    posted = task;
 }
 
 static int authenticate(void *self, const struct sti_credentials *credentials, char *principal,
@@ -151,6 +158,20 @@ static void handle_sync(struct kfk_request *request)
     kfk_respond(request);
 }
 
+/* The item needs a MiB for each byte of the group id. */
+static void leave_item(struct kfk_request *request, uint32_t i)
+{
+    const struct kfk_leave_group_request *body = request->body;
+    (void)i;
+    assert_non_null(kfk_alloc(request, strlen(body->group_id), 1 << 20));
+    kfk_each_next(request);
+}
+
+static void handle_leave(struct kfk_request *request)
+{
+    kfk_each(request, 1, leave_item, kfk_respond);
+}
+
 static void handle_query(struct kfk_request *request)
 {
     open_query = request;
@@ -173,6 +194,7 @@ const struct kfk_served *kfk_served_find(int16_t key)
     static const struct kfk_served apis[] = {
         {&kfk_schema_heartbeat, handle_heartbeat, 0},
         {&kfk_schema_sync_group, handle_sync, 0},
+        {&kfk_schema_leave_group, handle_leave, 0},
         {&kfk_schema_produce, handle_produce, KFK_API_OVERLAPS},
         {&kfk_schema_fetch, kfk_handle_fetch, 0},
         {&kfk_schema_offset_delete, kfk_handle_offset_delete, 0},
@@ -203,12 +225,14 @@ static int setup(void **state)
     host = *test_host_for(th, "kafka");
     host.clock_us = frozen_clock;
     host.timer_arm = timer_arm;
+    host.post = post;
     listener = (struct kfk_listener){.host = &host,
                                      .conf = &conf,
                                      .broker.vtable = &broker.iface,
                                      .read_areas = read_area,
                                      .work = sti_work_new()};
     net_memory_init(&listener.memory, &host, 0, 0);
+    turns_init(&listener.turns, &host, 2, 1);
     net_shares_init(&listener.shares);
     kfk_metrics_init(&listener);
     fetch_status = produce_status = STI_OK;
@@ -232,6 +256,7 @@ static int teardown(void **state)
     net_loop_pass(listener.net->loops);
     net_current_loop = NULL;
     net_free(listener.net);
+    turns_fini(&listener.turns);
     net_shares_fini(&listener.shares);
     net_memory_fini(&listener.memory);
     sti_work_free(listener.work);
@@ -355,6 +380,23 @@ static void test_a_response_beyond_the_limit_is_not_built(void **state)
         net_loop_pass(listener.net->loops);
     } while ((got = read(pair[1], response, sizeof response)) < 0);
     assert_int_equal(got, 0);
+}
+
+static void test_the_executor_encodes_a_long_response(void **state)
+{
+    (void)state;
+    posted = NULL;
+    send_request(&kfk_schema_leave_group, 0, 0x00026162, 6); /* the group "ab" */
+    await_response();
+    assert_null(posted);
+
+    send_request(&kfk_schema_leave_group, 0, 0x00046162, 8); /* "ab" and two zero bytes */
+    net_loop_pass(conn->loop);
+    assert_non_null(posted);
+    net_current_loop = NULL;
+    posted->run(posted);
+    net_current_loop = listener.net->loops;
+    await_response();
 }
 
 static void fire_timer(void)
@@ -604,6 +646,7 @@ int main(void)
                                         setup, teardown),
         cmocka_unit_test_setup_teardown(test_a_response_beyond_the_limit_is_not_built, setup,
                                         teardown),
+        cmocka_unit_test_setup_teardown(test_the_executor_encodes_a_long_response, setup, teardown),
         cmocka_unit_test_setup_teardown(test_a_failed_request_keeps_no_memory, setup, teardown),
         cmocka_unit_test_setup_teardown(test_a_request_of_a_closed_connection_waits_and_pays, setup,
                                         teardown),
