@@ -844,6 +844,10 @@ const char *kfk_shown(struct kfk_request *request, const char *text)
     size_t len = strlen(text);
     uint8_t *copy = (uint8_t *)net_arena_strndup(&request->arena, text, len);
     for (size_t at = 0, step; copy != NULL && at < len; at += step) {
+        if (copy[at] < 0x80) { /* a coordinator may copy MiB of names in one call */
+            step = 1;
+            continue;
+        }
         uint32_t point;
         bool zero = copy[at] == KFK_ZERO_FIRST && copy[at + 1] == KFK_ZERO_SECOND;
         step = zero ? 2 : utf8_decode(copy + at, len - at, &point);
