@@ -627,6 +627,18 @@ static void read_done(struct sti_storage_read *op, int status, const struct sti_
     }
 }
 
+/* True if other fetches have taken the client far over its quota since this one was admitted.
+ * Thousands can wait for the same batch, and each would get it. */
+static bool is_overdrawn(const struct brk_fetch *f)
+{
+    enum { DEBT_MS = 10000 };
+    struct quota_refusal refusal;
+    return f->quota_left != UINT64_MAX &&
+           !quota_take(&f->broker->limits->quota, f->call->request, QUOTA_FETCH_BYTES, 0,
+                       sti_now_us(f->broker->host), &refusal) &&
+           refusal.retry_after_ms > DEBT_MS;
+}
+
 /* Start the read of row next_row.
  * @return false if no read was started: the row has its result, or would_block is set */
 static bool read_start(struct brk_fetch *f, uint32_t flags)
@@ -646,6 +658,10 @@ static bool read_start(struct brk_fetch *f, uint32_t flags)
         step = row_prepare(row, true);
     }
     if (step != ROW_READ || f->is_full) {
+        return false;
+    }
+    if (f->bytes == 0 && is_overdrawn(f)) { /* the next fetch reports the quota */
+        f->is_full = f->respond_now = true;
         return false;
     }
     uint64_t left = f->bytes < limit ? limit - f->bytes : 0;

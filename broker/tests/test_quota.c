@@ -385,6 +385,26 @@ static void overdraw(struct fixture *fix, const struct sti_request *request)
     quota_charge(&broker->limits->quota, request, QUOTA_REQUESTS, 1000, sti_now_us(&fix->host));
 }
 
+static void test_a_waiting_fetch_gets_nothing_in_debt(void **state)
+{
+    static const struct quota_rule rule = {.client_id = "c", .rate = {[QUOTA_FETCH_BYTES] = 1}};
+    struct fixture *fix = with_rules(state, &rule);
+    struct broker *broker = fix->self;
+    struct sti_request c = who("c", "User:p");
+    struct fetch_call f;
+    fetch_init(&f, 20000);
+    fetch_add(&f, "t", 0, 0);
+    f.call.request = &c;
+    fetch_send(fix, &f);
+    /* Another fetch of the client is answered first. */
+    quota_charge(&broker->limits->quota, &c, QUOTA_FETCH_BYTES, 1000, sti_now_us(&fix->host));
+    assert_int_equal(fix_produce(fix, "t", 0, 1), 0);
+    fetch_wait(&f);
+    assert_int_equal(f.rows[0].status, STI_OK);
+    assert_int_equal(f.rows[0].bytes, 0);
+    fetch_fini(&f);
+}
+
 static void visit_nothing(void *arg, const struct sti_topic_info *topic)
 {
     (void)topic;
@@ -563,6 +583,7 @@ int main(void)
         cmocka_unit_test(test_bad_rules),
         cmocka_unit_test(test_change_under_load),
         TEST(produce_and_fetch),
+        TEST(a_waiting_fetch_gets_nothing_in_debt),
         TEST(requests),
         TEST(reload),
         TEST(commands_take_turns),
