@@ -152,7 +152,7 @@ struct grp_partition {
     struct grp_charge charge; /* for `metadata`, and for that of pending commits */
     int64_t skipped_to;       /* the log start offset at the last warning about skipped records */
     int32_t read_status;      /* why the assignee cannot read it, as of its last poll; not stored */
-    bool reported;            /* the poll that is being processed lists it as owned */
+    bool reported;            /* the poll or deletion that is being processed lists it */
 };
 
 /* The lag of a group in one topic. */

@@ -243,6 +243,27 @@ int grp_fetch_offsets(struct grp_shard *shard, struct sti_group_call *call, bool
 
 /* ---- deleting ------------------------------------------------------------------------------ */
 
+/* True if the valid rows name a partition twice, or one that is being written. Otherwise each
+ * tombstone replaces a record that was paid for. */
+static bool may_repeat_tombstones(const struct grp_group *group, const struct sti_group_call *call)
+{
+    bool repeats = false;
+    for (int marks = 1; marks >= 0; marks--) { /* the second pass clears the marks */
+        for (uint32_t i = 0; i < call->row_count; i++) {
+            const struct sti_group_row *row = call->rows[i];
+            struct grp_partition *p =
+                row->status == STI_OK
+                    ? grp_find_partition(group, row->topic, row->topic_id, row->partition)
+                    : NULL;
+            if (p != NULL) {
+                repeats = repeats || (marks && (p->reported || p->commits_pending > 0));
+                p->reported = marks;
+            }
+        }
+    }
+    return repeats;
+}
+
 int grp_delete_partitions(struct grp_shard *shard, struct sti_group_call *call, struct sti_err *err)
 {
     struct grp_group *group = grp_find(&shard->groups, call->group);
@@ -280,6 +301,11 @@ int grp_delete_partitions(struct grp_shard *shard, struct sti_group_call *call, 
         }
     }
     cat_unref(image);
-    grp_commit_rows(shard, call, len);
-    return STI_OK;
+    if (may_repeat_tombstones(group, call)) {
+        rc = grp_quota_check(shard->broker, call->request, &call->retry_after_ms, err);
+    }
+    if (rc == STI_OK) {
+        grp_commit_rows(shard, call, len);
+    }
+    return rc;
 }

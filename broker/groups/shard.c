@@ -257,7 +257,7 @@ static bool assign(struct grp_shard *shard, struct grp_group *group, const struc
 }
 
 /* Drop the deleted topics. If a topic has new partitions, its subscriptions are matched again, which
- * adds them at the cost of the members. @return false if that has to wait (grp_may_spend) */
+ * adds them at the cost of the members. @return false if that has to wait for time or quota */
 static bool follow_topics(struct grp_shard *shard, struct grp_group *group,
                           const struct cat_image *image)
 {
@@ -271,7 +271,8 @@ static bool follow_topics(struct grp_shard *shard, struct grp_group *group,
         if (cat != NULL && memcmp(cat->id, topic->id, sizeof topic->id) == 0) {
             topic->matched = topic->subscribed && topic->count < cat->partition_count;
             grown = grown || topic->matched;
-        } else if (grp_may_spend(shard, group, &topic->charge)) {
+        } else if (grp_may_spend(shard, group, &topic->charge) &&
+                   grp_rewrite_wait_ms(shard->broker, group) == 0) {
             if (topic->subscribed && group->classic != NULL) { /* its name is missing now */
                 group->classic->parsed_index = MIN(group->classic->parsed_index, UINT64_C(1));
             }

@@ -271,6 +271,8 @@ int grp_admit_regex(struct broker *broker, struct sti_group_poll *call,
                     const struct ledger_account *payer, struct sti_err *err);
 /* True if the group is server-driven, and its assignment can take a millisecond or more. */
 bool grp_is_large(const struct grp_group *group);
+/* How long until a client can pay for writing the records of the members again; 0 if one can. */
+uint32_t grp_rewrite_wait_ms(struct broker *broker, struct grp_group *group);
 /* True if a server-driven group may get a new assignment now. A large one needs time, and one that
  * has lost a member needs produce quota. Otherwise the timer tries again. */
 bool grp_may_assign(struct grp_shard *shard, struct grp_group *group);

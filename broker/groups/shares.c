@@ -6,8 +6,9 @@
  * at once, and for the records of the following rebalance as they are written. Heartbeats, leaving
  * and deleting are never refused, so a client over its quota can keep or free what it has.
  * But the assignment that follows a departure or a change of topics waits while nobody can pay for
- * it. So do start offsets, and the release of a part of the revoked partitions. The tombstones of
- * deleted topics and expired offsets are free: each replaces a record that was paid for.
+ * it. So do start offsets, the removal of a deleted topic from a group with members, and the release
+ * of a part of the revoked partitions. The tombstones of deleted topics and expired offsets are
+ * free: each replaces a record that was paid for.
  */
 #include "broker/groups/shard.h"
 
@@ -591,15 +592,21 @@ bool grp_is_large(const struct grp_group *group)
     return partitions * (members + topics + members * topics / 16) > LARGE_STEPS;
 }
 
-bool grp_may_assign(struct grp_shard *shard, struct grp_group *group)
+uint32_t grp_rewrite_wait_ms(struct broker *broker, struct grp_group *group)
 {
-    struct broker *broker = shard->broker;
     uint32_t wait_ms = 0;
-    if (!group->prepaid && group->member_count > 0) {
+    if (group->member_count > 0) {
         const struct sti_request member = grp_member_request(group->members[0]);
         struct sti_err err;
         (void)check_rebalance(broker, group, &member, &wait_ms, &err);
     }
+    return wait_ms;
+}
+
+bool grp_may_assign(struct grp_shard *shard, struct grp_group *group)
+{
+    struct broker *broker = shard->broker;
+    uint32_t wait_ms = group->prepaid ? 0 : grp_rewrite_wait_ms(broker, group);
     if (wait_ms == 0 && grp_is_large(group)) {
         const struct sti_request request = payer_request(group);
         char owner[LEDGER_OWNER_SIZE];

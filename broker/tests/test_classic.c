@@ -361,6 +361,34 @@ static void the_sync_after_a_departure_needs_quota(void **state)
     }
 }
 
+static void the_write_after_the_deletion_of_a_topic_needs_quota(void **state)
+{
+    static const struct quota_rule rule = {.principal = "*", .rate = {1000}};
+    static const void *const rules[] = {&rule};
+    struct fixture *fix = *state;
+    struct member a, b;
+    fix->conf.limits.quota.rules = (struct sti_option_rows){.rows = rules, .count = 1};
+    fix_restart(fix);
+    const struct broker *broker = fix->self;
+    assert_int_equal(fix_create(fix, "t", 2, NULL, NULL), STI_OK);
+    member_init(&a, "");
+    member_init(&b, "");
+    form(fix, &a, &b);
+    const struct grp_group *group = grp_find(&broker->groups->shards['g' % 2]->groups, "g");
+    assert_non_null(group);
+    int32_t epoch = group->stored_epoch;
+    quota_charge(&broker->limits->quota, &a.request, QUOTA_PRODUCE_BYTES, 25000,
+                 sti_now_us(broker->host));
+    assert_int_equal(fix_delete(fix, "t"), STI_OK);
+    for (int seconds = 0; seconds < 20; seconds += 2) {
+        assert_true(seconds > 10 || group->stored_epoch == epoch);
+        beat(fix, &a, 1, STI_OK);
+        beat(fix, &b, 1, STI_OK);
+    }
+    assert_int_equal(group->stored_epoch, epoch + 1);
+    assert_int_equal(group->topic_count, 0);
+}
+
 static void the_leader_pays_for_reading_the_assignments(void **state)
 {
     enum { LEN = 100000 };
@@ -530,6 +558,7 @@ int main(void)
         TEST(members_and_unused_ids_count_against_the_share),
         TEST(an_empty_classic_group_is_charged_for_all_its_memory),
         TEST(the_sync_after_a_departure_needs_quota),
+        TEST(the_write_after_the_deletion_of_a_topic_needs_quota),
         TEST(the_leader_pays_for_reading_the_assignments),
         TEST(an_assignment_adds_no_topic_at_the_cost_of_a_member),
         TEST(a_missing_topic_is_authorized_like_a_hidden_one),

@@ -338,6 +338,9 @@ static void changes_of_topics_write_no_more_than_the_quota_of_the_members(void *
     assert_int_equal(group_g(fix)->member_count, 1);
     assert_in_range(fs_get(fix->fs, &fix->fs->memory) - stored, 1, ROUND_BYTES);
     assert_in_range(group_g(fix)->epoch - epoch, 1, ROUNDS / 2);
+    for (int i = 0; i < ROUNDS && group_g(fix)->topic_count > 0; i++) {
+        virtual_host_run(vh, TICK_US);
+    }
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     reader_await(fix, &r, 1); /* when the debt is paid */
 }
@@ -358,6 +361,40 @@ static void the_tombstones_of_empty_groups_need_quota(void **state)
     assert_int_equal(join_as(fix, &r, &eve, "g", "t"), STI_E_THROTTLED);
     assert_int_equal(run_as(fix, &eve, STI_GROUP_DELETE, "g", NULL), STI_E_THROTTLED);
     assert_int_equal(run_as(fix, &eve, STI_GROUP_DELETE, "used", NULL), STI_OK);
+}
+
+/* Delete the offsets of two partitions of "t", as a Kafka client does. */
+static int delete_pair(struct fixture *fix, int32_t first, int32_t second)
+{
+    struct offsets o;
+    offsets_init(&o, STI_GROUP_DELETE_OFFSETS, "g", NULL);
+    offsets_add(&o, "t", first, -1);
+    offsets_add(&o, "t", second, -1);
+    o.call.flags = STI_GROUP_KAFKA;
+    o.call.request = &eve;
+    return offsets_run(fix, &o);
+}
+
+static void a_repeated_tombstone_needs_quota(void **state)
+{
+    struct fixture *fix = *state;
+    limit_eve(fix);
+    const struct broker *broker = fix->self;
+    assert_int_equal(fix_create(fix, "t", 4, NULL, NULL), STI_OK);
+    for (int32_t i = 0; i < 4; i++) {
+        assert_int_equal(commit_as(fix, &eve, "g", i, NULL), STI_OK);
+    }
+    assert_int_equal(delete_pair(fix, 3, 3), STI_OK);
+    quota_charge(&broker->limits->quota, &eve, QUOTA_PRODUCE_BYTES, 30000,
+                 sti_now_us(broker->host));
+    assert_int_equal(delete_pair(fix, 0, 0), STI_E_THROTTLED);
+    struct grp_partition *pending = &group_g(fix)->topics[0]->partitions[2];
+    pending->commits_pending++; /* as if its tombstone were being written */
+    assert_int_equal(delete_pair(fix, 1, 2), STI_E_THROTTLED);
+    pending->commits_pending--;
+    assert_int_equal(delete_pair(fix, 0, 1), STI_OK);
+    assert_int_equal(committed(fix, 0), -1);
+    assert_int_equal(committed(fix, 2), 1);
 }
 
 /* Make the group "g", in which r[0] of eve must release 4 of its 8 partitions to r[1] of bob. */
@@ -1005,6 +1042,7 @@ int main(void)
         TEST(the_assignment_after_a_departure_needs_quota),
         TEST(changes_of_topics_write_no_more_than_the_quota_of_the_members),
         TEST(the_tombstones_of_empty_groups_need_quota),
+        TEST(a_repeated_tombstone_needs_quota),
         TEST(the_assignment_of_a_large_group_needs_time),
         TEST(a_release_in_parts_needs_quota),
         TEST(frequent_ticks_do_not_refresh_a_waiting_group),
