@@ -2,7 +2,8 @@
  *
  * A fetch beyond the limit on waiting fetches or on unread bytes fails with THROTTLED. A call
  * beyond the limit on calls cancels the longest idle call of the same client, so that a program
- * that never finishes its calls does not block other programs at the same address.
+ * that never finishes its calls does not block other programs at the same address. As in a ledger,
+ * the last part of calls_in_flight_max is reserved for clients that hold little.
  *
  * Memory. The call, its messages, its arena and its responses are charged to the client's account
  * in gsv->memory. Each step whose size the client controls is checked first (lib/net/arena.h). All
@@ -154,12 +155,22 @@ static void ref_displaced(struct net_share *share)
     gsv_rpc_ref(STI_CONTAINER_OF(share, struct gsv_rpc, share));
 }
 
+/* True if only the reserve of calls_in_flight_max is left. Without shares there is no reserve. */
+static bool is_nearly_full(const struct gsv *gsv)
+{
+    int64_t total = gsv->conf->calls_in_flight_max;
+    return gsv->conf->calls_per_client_max > 0 &&
+           atomic_load(&gsv->places) > total - total / LEDGER_RESERVE_PART;
+}
+
 int gsv_client_enter(struct gsv_rpc *rpc, uint64_t address, struct sti_err *err)
 {
     struct gsv *gsv = rpc->gsv;
     bool unauthenticated = gsv->auth && gsv_is_public(rpc);
     int64_t limit = unauthenticated ? public_calls_max(gsv) : gsv->conf->calls_per_client_max;
+    bool nearly_full = !unauthenticated && is_nearly_full(gsv);
     struct net_share *displaced;
+    limit = nearly_full ? MAX(limit / LEDGER_SMALL_PART, 1) : limit;
     rpc->client_key = gsv->auth ? net_share_key(rpc->request.principal, address) : address;
     int rc = open_account(rpc, err);
     if (rc != STI_OK) {
@@ -170,7 +181,11 @@ int gsv_client_enter(struct gsv_rpc *rpc, uint64_t address, struct sti_err *err)
     if (rc == STI_E_NO_MEMORY) {
         return sti_err_set(err, rc, "no memory for a call");
     }
-    if (rc == STI_E_THROTTLED || displaced != NULL) {
+    bool exceeded = rc == STI_E_THROTTLED || displaced != NULL;
+    if (exceeded && nearly_full) {
+        (void)refuse(rpc, NET_SHARE_REQUESTS, err, "calls in flight for a nearly full port",
+                     "calls_in_flight_max", gsv->conf->calls_in_flight_max);
+    } else if (exceeded) {
         (void)refuse(rpc, NET_SHARE_REQUESTS, err, "calls in flight", "calls_per_client_max",
                      limit);
     }

@@ -653,6 +653,19 @@ static void test_displaced_calls_take_no_place(void **state)
     assert_int_equal(atomic_load(&start("10.0.0.2:1", "Fetch")->code), -1);
 }
 
+static void test_two_large_clients_leave_places_for_a_small_one(void **state)
+{
+    (void)state;
+    ADD("\x08\xe0\xa7\x12\x2a\x03\x0a\x01t", 1); /* wait for 300 s */
+    for (int i = 0; i < CALLS_MAX / 2; i++) {
+        (void)start("10.0.0.1:1", "Fetch");
+        (void)start("10.0.0.2:1", "Fetch");
+    }
+    assert_int_equal(atomic_load(&start("10.0.0.3:1", "Fetch")->code), -1);
+    assert_string_equal(calls[0].text, "THROTTLED: 10.0.0.1 has too many calls in flight for a "
+                                       "nearly full port (calls_in_flight_max = 200)");
+}
+
 static void test_unread_answer_does_not_outlive_its_token(void **state)
 {
     (void)state;
@@ -793,6 +806,7 @@ int main(void)
         TEST(test_many_fields_are_decoded_in_a_turn),
         TEST(test_only_bytes_outside_of_batches_make_a_message_long),
         TEST(test_displaced_calls_take_no_place),
+        TEST(test_two_large_clients_leave_places_for_a_small_one),
         TEST(test_unread_answer_does_not_outlive_its_token),
         TEST(test_throttled_stream_repeats_in_turns),
         TEST(test_rows_of_records_keep_no_builders)};
