@@ -10,7 +10,8 @@
  * sending a byte now and then. A message below STREAM_WINDOW also evicts long messages that wait
  * for the budget, which could otherwise hold all of it. A message of up to SMALL_BYTES is always
  * accepted from a connection that holds no memory, unless its client has used up its share. To make
- * room in a share, only calls of that client are ended.
+ * room in a share, or for a client that holds over half of its share, only calls of that client are
+ * ended.
  */
 #include <stdio.h>
 #include <string.h>
@@ -92,8 +93,9 @@ static unsigned charge_first_window(struct h2_call *call, uint64_t bytes, unsign
         exceeded = net_budget_take(&conn->base, call->account, bytes,
                                    ignore | (conn_empty ? NET_LIMIT_CONN : 0u) |
                                        (ignore_total ? NET_LIMIT_TOTAL : 0u));
-        node_full = (exceeded & NET_LIMIT_TOTAL) != 0;
-        share_full = exceeded == NET_LIMIT_SHARE;
+        share_full =
+            exceeded == NET_LIMIT_SHARE || (exceeded == NET_LIMIT_TOTAL && h2_is_tight(call));
+        node_full = (exceeded & NET_LIMIT_TOTAL) != 0 && !share_full;
     } while (exceeded != 0 && evict_stalled(conn->loop, node_full || share_full ? NULL : conn,
                                             share_full ? call->account : NULL, include_waiting));
     if (node_full) {

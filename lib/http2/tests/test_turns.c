@@ -426,12 +426,55 @@ static void test_a_cancelled_response_that_waits_for_the_window_is_freed(void **
     assert_int_equal(cancel_response(1 << 20, 200000), 0);
 }
 
+/* Start a call of `account`, and send the beginning of a message. */
+static void start_message(uint32_t stream, struct ledger_account *account)
+{
+    assert_true(raw_call(pair[1], stream, "/t", false));
+    passes(2);
+    h2_call_set_account(last_call, account, 0);
+    assert_true(raw_message(pair[1], stream, "x", 1, 1000, false));
+    passes(2);
+}
+
+static void test_a_large_client_evicts_no_message_of_another(void **state)
+{
+    enum { TOTAL = 1 << 20 };
+    struct ledger ledger;
+    (void)state;
+    ledger_init(&ledger, &(struct ledger_limits){.what = "bytes",
+                                                 .total_option = "total",
+                                                 .share_option = "share",
+                                                 .total = TOTAL,
+                                                 .share = TOTAL / 2});
+    struct ledger_account *slow = ledger_open(&ledger, "slow");
+    struct ledger_account *large[] = {ledger_open(&ledger, "a"), ledger_open(&ledger, "b")};
+    start_message(3, slow);
+    now_us += 2000000;
+    for (int i = 0; i < 2; i++) {
+        ledger_force(large[i], TOTAL * 7 / 16);
+    }
+    start_message(5, large[0]);
+    uint64_t kept = ledger_held(slow);
+    unsigned refused = closed;
+    net_conn_close(conn);
+    passes(1);
+    for (int i = 0; i < 2; i++) {
+        ledger_give(large[i], TOTAL * 7 / 16);
+        ledger_close(large[i]);
+    }
+    ledger_close(slow);
+    ledger_fini(&ledger);
+    assert_true(kept > 0);
+    assert_int_equal(refused, 1);
+}
+
 #define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
 
 int main(void)
 {
     const struct CMUnitTest tests[] = {
         TEST(test_a_stream_waits_for_its_turn),
+        TEST(test_a_large_client_evicts_no_message_of_another),
         TEST(test_a_cancelled_response_is_charged_with_its_call),
         TEST(test_a_cancelled_response_beyond_the_share_closes_the_connection),
         TEST(test_a_cancelled_response_that_waits_for_the_window_is_freed),
