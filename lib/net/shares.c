@@ -95,8 +95,10 @@ static struct net_client *client_get(struct net_shares_shard *shard, uint64_t ke
 
 /* The request that has made no progress for the longest time, or NULL if all are busy or pinned.
  * @param pinned_max  give up after this many pinned ones; the next search continues behind them
+ * @param spare_pinned  false: pinned requests are treated like the others
  * @locks client->shard->mu held */
-static struct net_share *find_idle_request(struct net_client *client, uint32_t pinned_max)
+static struct net_share *find_idle_request(struct net_client *client, uint32_t pinned_max,
+                                           bool spare_pinned)
 {
     STI_ASSERT_LOCKED(&client->shard->mu);
     for (uint32_t i = 0;
@@ -105,7 +107,7 @@ static struct net_share *find_idle_request(struct net_client *client, uint32_t p
         struct net_share *share =
             STI_CONTAINER_OF(list_first(&client->requests), struct net_share, node);
         bool progressed = atomic_exchange_explicit(&share->progressed, false, memory_order_relaxed);
-        if (atomic_load_explicit(&share->pinned, memory_order_relaxed)) {
+        if (spare_pinned && atomic_load_explicit(&share->pinned, memory_order_relaxed)) {
             pinned_max--;
         } else if (!progressed && !share->displaced) {
             return share;
@@ -131,6 +133,7 @@ static uint64_t count_requests(const struct net_shares_shard *shard)
 /* An idle request of the largest client of the shard that has one, or NULL. Clients that are smaller
  * than `client` are spared. All with up to `few` requests are equal, and among equals the one whose
  * last request is oldest loses. So a flood from new addresses cannot single out a new request.
+ * Only these keep their pinned requests, or one client could fill the shard with logins that wait.
  * @locks client->shard->mu held */
 static struct net_share *find_idle_of_largest(struct net_client *client, uint64_t few)
 {
@@ -140,7 +143,7 @@ static struct net_share *find_idle_of_largest(struct net_client *client, uint64_
         for (struct net_client *c = client->shard->buckets[b]; c != NULL; c = c->next) {
             uint64_t count = MAX(c->request_count, few);
             bool loses = count > most || (count == most && c->entered < oldest);
-            struct net_share *idle = loses ? find_idle_request(c, UINT32_MAX) : NULL;
+            struct net_share *idle = loses ? find_idle_request(c, UINT32_MAX, count == few) : NULL;
             if (idle != NULL) {
                 found = idle;
                 most = count;
@@ -167,7 +170,7 @@ static int enter(struct net_shares_shard *shard, bool common, struct net_share *
     } else if (requests_max > 0 &&
                (common ? count_requests(shard) : client->request_count) >= requests_max) {
         *displaced = common ? find_idle_of_largest(client, requests_max / FEW_PART)
-                            : find_idle_request(client, PINNED_MAX);
+                            : find_idle_request(client, PINNED_MAX, true);
         rc = *displaced != NULL ? STI_OK : STI_E_THROTTLED;
     }
     if (*displaced != NULL) {

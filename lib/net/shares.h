@@ -68,7 +68,8 @@ int net_share_enter(struct net_shares *shares, struct net_share *share, uint64_t
 
 /* Like net_share_enter, for requests of all addresses that have `requests_max` in common. The
  * displaced request belongs to the address that has most, and never to one that has fewer than the
- * new request's address. Addresses with up to a 64th count as equal. This visits every such address. */
+ * new request's address. Addresses with up to a 64th count as equal, and the others can also lose
+ * pinned requests. This visits every such address. */
 int net_share_enter_common(struct net_shares *shares, struct net_share *share,
                            uint64_t address_hash, uint64_t requests_max,
                            void (*ref)(struct net_share *displaced), struct net_share **displaced);
@@ -143,8 +144,8 @@ static inline void net_share_touch(struct net_share *share)
     atomic_store_explicit(&share->progressed, true, memory_order_relaxed);
 }
 
-/* A pinned request is never displaced. Pin a request while the broker may change something for it.
- * Needs no serialization. */
+/* A pinned request is not displaced, except by net_share_enter_common. Pin a request while the
+ * broker may change something for it. Needs no serialization. */
 static inline void net_share_pin(struct net_share *share, bool pinned)
 {
     atomic_store_explicit(&share->pinned, pinned, memory_order_relaxed);

@@ -297,6 +297,18 @@ static void test_largest_address_loses_its_calls_without_credentials(void **stat
     assert_int_equal(open, LIMIT);
 }
 
+static void test_waiting_logins_of_one_address_do_not_keep_out_another(void **state)
+{
+    enum { LIMIT = CALLS_MAX / GSV_PUBLIC_CALLS_PART + 1 };
+    (void)state;
+    gsv->auth = true;
+    for (int i = 0; i < LIMIT; i++) {
+        net_share_pin(&watch("10.0.0.1:1", 1)->rpc.share, true); /* as a login that waits */
+    }
+    assert_string_equal(watch("10.0.0.2:1", 2)->text, "");
+    assert_non_null(strstr(calls[0].text, "THROTTLED"));
+}
+
 static void test_calls_without_credentials_take_no_memory_of_clients(void **state)
 {
     uint64_t total = (uint64_t)conf.memory_bytes_max;
@@ -785,6 +797,7 @@ int main(void)
         TEST(test_unread_refusals_take_no_place),
         TEST(test_cancelled_calls_stay_in_the_share),
         TEST(test_largest_address_loses_its_calls_without_credentials),
+        TEST(test_waiting_logins_of_one_address_do_not_keep_out_another),
         TEST(test_calls_without_credentials_take_no_memory_of_clients),
         TEST(test_a_client_far_beyond_its_share_leaves_the_reserve),
         TEST(test_last_account_serves_only_its_client),
