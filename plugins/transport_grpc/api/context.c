@@ -9,6 +9,7 @@
 #include <string.h>
 #include <strings.h>
 
+#include "lib/base/siphash.h"
 #include "rpc.h"
 
 enum { AUTHORITY_SIZE = GSV_HOST_SIZE + 8 }; /* a host name and a port; a longer one is ignored */
@@ -44,10 +45,12 @@ static void copy_traceparent(char *out, size_t out_max, const uint8_t *data, siz
     net_listener_copy_text(out, out_max, data + TRACE, TRACE_LEN);
 }
 
-/* Generate a unique trace id from a random value of the instance and a counter. */
+/* Generate a trace id from a random value of the instance and a counter. The counter is hashed,
+ * because any client gets the id, and must not learn how many calls the node serves. */
 static void make_trace_id(struct gsv *gsv, char out[GSV_TRACE_ID_MAX + 1])
 {
     uint64_t number = atomic_fetch_add_explicit(&gsv->trace_number, 1, memory_order_relaxed);
+    number = siphash_slot(0, &number, sizeof number);
     memcpy(out, gsv->trace_zero, sizeof gsv->trace_zero);
     for (char *digit = out + sizeof gsv->trace_zero - 2; number != 0; number >>= 4) {
         *digit-- = "0123456789abcdef"[number & 15u];

@@ -277,6 +277,15 @@ static struct call *watch(const char *peer, uint64_t address)
     return call;
 }
 
+static void test_trace_ids_do_not_reveal_the_number_of_calls(void **state)
+{
+    (void)state;
+    const char *first = watch("10.0.0.1:1", 1)->rpc.request.trace_id;
+    const char *second = watch("10.0.0.1:1", 1)->rpc.request.trace_id;
+    assert_int_equal(strlen(second), 32);
+    assert_true(strncmp(first, second, 30) != 0);
+}
+
 static void test_largest_address_loses_its_calls_without_credentials(void **state)
 {
     enum { LIMIT = CALLS_MAX / GSV_PUBLIC_CALLS_PART + 1 };
@@ -796,6 +805,7 @@ int main(void)
         TEST(test_request_above_the_share_is_served_alone),
         TEST(test_unread_refusals_take_no_place),
         TEST(test_cancelled_calls_stay_in_the_share),
+        TEST(test_trace_ids_do_not_reveal_the_number_of_calls),
         TEST(test_largest_address_loses_its_calls_without_credentials),
         TEST(test_waiting_logins_of_one_address_do_not_keep_out_another),
         TEST(test_calls_without_credentials_take_no_memory_of_clients),
