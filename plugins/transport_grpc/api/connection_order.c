@@ -3,7 +3,8 @@
  * The transport delivers them one after another, so most are handled at once. A call that continues
  * on the executor, to encode records, becomes its connection's holder, and
  * later calls are queued. When it has reached the broker, the same thread handles the queued calls
- * in order, until one of them has to wait and stays the holder.
+ * in order, until one of them has to wait and stays the holder. After TURN_US the next one waits for
+ * a new turn, because a client can keep the queue filled.
  *
  * order_node links a call either among the holders of its shard, or in the queue of its holder.
  */
@@ -60,14 +61,44 @@ static struct gsv_rpc *pass_on(struct gsv_shard *shard, struct gsv_rpc *holder)
     return next;
 }
 
+/* A holder that has not been handled yet. It is in the arena of its call. */
+struct postponed {
+    struct sti_task task;
+    struct gsv_rpc *rpc;
+};
+
+static void on_turn(struct sti_task *task)
+{
+    struct gsv_rpc *rpc = STI_CONTAINER_OF(task, struct postponed, task)->rpc;
+    rpc->method->handle(rpc);
+    if (!rpc->order_suspended) {
+        gsv_conn_order_resume(rpc);
+    }
+}
+
+/* Handle a holder in the next turn of its client. @return false if memory has run out */
+static bool postpone(struct gsv_rpc *rpc)
+{
+    struct postponed *postponed = net_arena_alloc(&rpc->arena, 1, sizeof *postponed);
+    if (postponed != NULL) {
+        *postponed = (struct postponed){.task.run = on_turn, .rpc = rpc};
+        gsv_rpc_post(rpc, &postponed->task);
+    }
+    return postponed != NULL;
+}
+
 void gsv_conn_order_resume(struct gsv_rpc *rpc)
 {
     struct gsv_shard *shard = gsv_shard_of(rpc);
     struct gsv_rpc *next;
+    uint64_t ends_us = sti_now_us(rpc->gsv->host) + TURN_US;
     gsv_rpc_ref(rpc);
     while ((next = pass_on(shard, rpc)) != NULL) {
         gsv_rpc_unref(rpc);
         rpc = next;
+        if (sti_now_us(rpc->gsv->host) >= ends_us && postpone(rpc)) {
+            break;
+        }
         rpc->method->handle(rpc);
         if (rpc->order_suspended) { /* this call will resume the queue itself */
             break;

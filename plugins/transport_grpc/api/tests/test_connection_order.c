@@ -102,6 +102,7 @@ static size_t request_pack(int kind, int32_t partition, uint8_t **out)
         part.batch.len = 0;
         part.n_records = 1;
         part.records = records;
+        record.known_value_case = STREAMIT__V1__RECORD__KNOWN_VALUE_VALUE;
         record.value = (ProtobufCBinaryData){kind == 2 ? SMALL : LARGE, value};
     }
     request.n_partitions = 1;
@@ -209,9 +210,78 @@ static void test_many_errors_are_encoded_in_a_turn(void **state)
     fake_broker_free(fb);
 }
 
+static struct sti_task *posted;
+
+static void post_one(void *ctx, struct sti_task *task)
+{
+    (void)ctx;
+    assert_null(posted);
+    posted = task;
+}
+
+/* Everything takes a whole turn. */
+static uint64_t slow_clock_us(void *ctx, int clock_id)
+{
+    static _Atomic uint64_t now_us;
+    (void)ctx;
+    (void)clock_id;
+    return atomic_fetch_add(&now_us, TURN_US);
+}
+
+static void test_queued_calls_do_not_extend_a_turn(void **state)
+{
+    const struct gsv_conf conf = {.host = "127.0.0.1",
+                                  .max_message_bytes = 1 << 20,
+                                  .calls_in_flight_max = 2 * CALLS,
+                                  .partitions_per_call_max = 1};
+    const struct h2_request request = {.path = "/streamit.v1.StreamIt/Produce",
+                                       .authority = "",
+                                       .peer = "",
+                                       .deadline_us = UINT64_MAX};
+    struct test_host *th = test_host_new("/", 1);
+    struct fake_broker *fb = fake_broker_new(test_host_for(th, "broker"));
+    uint8_t *bytes[2];
+    const size_t lens[] = {request_pack(3, 0, &bytes[0]), request_pack(2, 0, &bytes[1])};
+    struct gsv *gsv;
+    int turns = 0;
+    (void)state;
+    memset(calls, 0, sizeof calls);
+    answered = freed = 0;
+    fake_broker_topic(fb, "orders", 1);
+    test_host_provide(th, "broker", fake_broker_iface(), fb);
+    struct sti_host host = *test_host_for(th, "transport");
+    host.post = post_one;
+    host.clock_us = slow_clock_us;
+    assert_int_equal(gsv_new(&host, &conf, &wire, &gsv, NULL), STI_OK);
+    assert_int_equal(gsv_start(gsv, NULL), STI_OK);
+    for (int i = 0; i < CALLS; i++) { /* only the first one needs the executor */
+        struct sti_slice message = sti_slice_borrow(bytes[i > 0], lens[i > 0]);
+        gsv_begin(gsv, &calls[i].rpc, &request);
+        gsv_received(&calls[i].rpc, &message, 1);
+    }
+    for (struct sti_task *task; (task = posted) != NULL; turns++) {
+        posted = NULL;
+        task->run(task);
+    }
+    await(&answered);
+    for (int i = 0; i < CALLS; i++) {
+        assert_int_equal(calls[i].offset, i);
+        gsv_closed(&calls[i].rpc);
+    }
+    await(&freed);
+    assert_int_equal(gsv_wait(gsv, UINT32_MAX, NULL), STI_OK);
+    gsv_free(gsv);
+    test_host_free(th);
+    fake_broker_free(fb);
+    free(bytes[0]);
+    free(bytes[1]);
+    assert_int_equal(turns, CALLS);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {cmocka_unit_test(test_order),
+                                       cmocka_unit_test(test_queued_calls_do_not_extend_a_turn),
                                        cmocka_unit_test(test_many_errors_are_encoded_in_a_turn)};
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
