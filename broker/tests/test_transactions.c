@@ -309,27 +309,48 @@ static void test_a_failed_write_and_a_deleted_topic(void **state)
     assert_int_equal(call(fix, &p, STI_TRANSACTION_DESCRIBE, 0), STI_E_NOT_FOUND);
 }
 
-/* The ID of the topic leaves the list of deleted topics, and a topic with fewer partitions gets it. */
+/* Delete "t", let its ID leave the list of deleted topics, and give that ID to a new "t". */
+static void use_the_id_again(struct fixture *fix, struct producer *p)
+{
+    struct topic_call again;
+    topic_call_init(&again, "t", 1);
+    again.call.request = &p->request; /* only a client can choose an ID */
+    const struct cat_image *image = cat_get(((struct broker *)fix->self)->catalog);
+    memcpy(again.call.topic_id, cat_find(image, "t")->id, sizeof again.call.topic_id);
+    cat_unref(image);
+    assert_int_equal(fix_delete(fix, "t"), STI_OK);
+    for (int i = 0; i < CAT_DELETED_MAX; i++) {
+        assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
+        assert_int_equal(fix_delete(fix, "t"), STI_OK);
+    }
+    assert_int_equal(topic_call_run(fix, fix->vt->create_topic, &again), STI_OK);
+}
+
+/* The new topic has fewer partitions. It gets no marker, because its owner could make that fail. */
 static void test_a_topic_id_is_used_again(void **state)
 {
     struct fixture *fix = *state;
     struct producer p = start(fix, "a", 0);
-    struct topic_call again;
+    SEND(&p, 0);
     SEND(&p, 1);
-    topic_call_init(&again, "u", 1);
-    again.call.request = &p.request; /* only a client can choose an ID */
-    const struct cat_image *image = cat_get(((struct broker *)fix->self)->catalog);
-    memcpy(again.call.topic_id, cat_find(image, "t")->id, sizeof again.call.topic_id);
-    cat_unref(image);
-    for (int i = 0; i <= CAT_DELETED_MAX; i++) {
-        assert_int_equal(fix_delete(fix, "t"), STI_OK);
-        assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
-    }
-    assert_int_equal(topic_call_run(fix, fix->vt->create_topic, &again), STI_OK);
+    use_the_id_again(fix, &p);
     assert_int_equal(end(fix, &p, true), STI_OK);
     virtual_host_run(vh, MOMENT_US);
     assert_int_equal(call(fix, &p, STI_TRANSACTION_DESCRIBE, 0), STI_OK);
     assert_int_equal(p.state, STI_TRANSACTION_IDLE);
+    assert_string_equal(visible(fix, 0), "<0");
+}
+
+static void test_a_transaction_writes_to_both_topics_of_an_id(void **state)
+{
+    struct fixture *fix = *state;
+    struct producer p = start(fix, "a", 0);
+    SEND(&p, 0);
+    use_the_id_again(fix, &p);
+    p.sequences[0] = 0;
+    SEND(&p, 0);
+    assert_int_equal(end(fix, &p, true), STI_OK);
+    assert_string_equal(visible(fix, 0), "0 <2");
 }
 
 static void test_a_volatile_replica_restarts(void **state)
@@ -370,6 +391,7 @@ int main(void)
         TEST(test_limits_and_the_last_epoch),
         TEST(test_a_failed_write_and_a_deleted_topic),
         TEST(test_a_topic_id_is_used_again),
+        TEST(test_a_transaction_writes_to_both_topics_of_an_id),
         TEST(test_a_volatile_replica_restarts),
         TEST_FIRST_LEVEL(test_feature_level),
     };

@@ -322,8 +322,9 @@ static void send_some(struct txn_shard *shard, struct txn *txn, uint32_t max)
             continue;
         }
         const struct cat_topic *topic = cat_find_id(image, row->joined.topic_id);
-        /* The ID of a deleted topic can return with fewer partitions. */
-        if (topic != NULL && row->joined.partition < topic->partition_count) {
+        /* The ID of a deleted topic can return, as a topic that takes no markers. */
+        if (topic != NULL && row->joined.partition < topic->partition_count &&
+            topic->partitions[row->joined.partition].added <= row->joined.added) {
             targets[count++] = (struct target){
                 .index = txn->next_row, .leader = topic->partitions[row->joined.partition].leader};
         } else if (image->index >= row->joined.added) {

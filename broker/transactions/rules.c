@@ -513,7 +513,9 @@ static int join(struct txn_shard *shard, struct txn_request *request, struct txn
                                  txn->id)
                    : add(shard, request, txn, &q->joined, 1);
     }
-    if (q->joined.is_volatile && !row->joined.is_volatile) { /* only the leader knows its storage */
+    /* Only the leader knows its storage. A newer partition has taken the ID of a deleted topic. */
+    if ((q->joined.is_volatile && !row->joined.is_volatile) ||
+        q->joined.added > row->joined.added) {
         row->joined = q->joined;
         txn_changed(shard, txn);
     }
