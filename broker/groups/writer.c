@@ -424,7 +424,7 @@ static int fill_batch(struct grp_shard *shard, int64_t now_ms, struct sti_err *e
         len = sti_batch_builder_len(shard->writer.builder) - len;
         if (len >
             0) { /* not for a commit in a transaction, which would compete with its own topic */
-            brk_load_write(shard->broker, brk_backlog_load(&shard->backlog));
+            brk_backlog_hold(&shard->backlog);
             brk_backlog_charge(&shard->backlog, len);
         }
         if (group->dirty || group->calls != NULL) {
@@ -576,6 +576,7 @@ static void write_done(struct grp_shard *shard)
     struct sti_err err = shard->writer.err;
     int32_t leader = -1;
     int rc = shard->writer.status;
+    brk_backlog_release(&shard->backlog);
     shard->sent = NULL;
     shard->sent_groups = NULL;
     stored = rc == STI_OK;

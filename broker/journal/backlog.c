@@ -5,10 +5,11 @@
  * other owners until they have caught up. The writer never rests for that: a range begins no
  * earlier than the position of the owner that is furthest behind.
  *
- * A small write still waits for the large one in progress. So a turn that is used up counts as load,
- * and the next one waits for the end of a pause of its owner (decision 0093). That is not enough:
- * a tiny request can rewrite a record of 8 MiB, whose replication outlasts a pause. So these turns
- * also have a rate for each owner, in all coordinators of the node together.
+ * A small write still waits for those in progress. So all bytes count as load, and so does each batch
+ * of groups until it is stored. An owner that writes much or often waits in its pauses (decision
+ * 0093). That is not enough: a tiny request can rewrite a record of 8 MiB, whose replication outlasts
+ * a pause. So an owner also has a rate, in all coordinators of the node together. It applies to turns
+ * that are used up, and to all turns while owners compete.
  */
 #include "broker/journal/journal.h"
 
@@ -20,8 +21,10 @@
 enum {
     SHARED_BYTES = 128 << 10, /* a turn, while several owners write */
     SHARED_US = 1000000,      /* that lasts this long after the writing owner has changed */
-    BYTES_PER_US = 8,         /* the rate of the turns that an owner uses up */
-    CREDIT_US = 4000000       /* it may use that rate this far ahead */
+    BYTES_PER_US = 8,         /* the rate of an owner */
+    CREDIT_US = 4000000,      /* it may use that rate this far ahead */
+    FREE_US = BRK_PERIOD_US,  /* with a smaller debt, it need not wait in pauses */
+    BATCH_US = 2000           /* a batch of groups adds this, until the debt outlasts a pause */
 };
 
 static struct brk_backlog_lane *first_lane(const struct brk_backlog *backlog)
@@ -38,13 +41,15 @@ static void lane_rest(struct brk_backlog *backlog, struct brk_backlog_lane *lane
     }
 }
 
-/* How long a lane must wait after it has used up a turn. */
+/* How long a lane must wait for its next turn. */
 static uint64_t wait_us(struct broker *broker, const struct brk_backlog_lane *lane, uint64_t now)
 {
-    const struct brk_load *load = lane->used_up ? brk_load_of(broker, lane->owner) : NULL;
+    const struct brk_load *load = brk_load_of(broker, lane->owner);
     uint64_t paid_us = load != NULL ? atomic_load(&load->journal_paid_us) : 0;
-    return paid_us > now + CREDIT_US ? paid_us - now - CREDIT_US
-                                     : brk_load_pause_left_us(broker, load);
+    if (lane->limited && paid_us > now + CREDIT_US) {
+        return paid_us - now - CREDIT_US;
+    }
+    return paid_us > now + FREE_US ? brk_load_pause_left_us(broker, load) : 0;
 }
 
 void brk_backlog_add(struct brk_backlog *backlog, const char *owner, struct list_node *entry)
@@ -98,26 +103,48 @@ struct list_node *brk_backlog_next(struct brk_backlog *backlog)
     return NULL;
 }
 
-struct brk_load *brk_backlog_load(const struct brk_backlog *backlog)
+void brk_backlog_hold(struct brk_backlog *backlog)
 {
-    return brk_load_of(backlog->broker, first_lane(backlog)->owner);
+    struct brk_backlog_lane *lane = first_lane(backlog);
+    struct brk_load *load = brk_load_of(backlog->broker, lane->owner);
+    if (load != NULL && lane->load == NULL) {
+        lane->load = load;
+        lane->next_held = backlog->held;
+        backlog->held = lane;
+        atomic_fetch_add(&load->busy, 1);
+        uint64_t now = sti_now_us(backlog->broker->host);
+        if (atomic_load(&load->journal_paid_us) < now + FREE_US + BRK_PERIOD_US) {
+            meter_add_debt(&load->journal_paid_us, now, BATCH_US, BRK_NEVER);
+        }
+    }
+    brk_load_write(backlog->broker, load);
+}
+
+void brk_backlog_release(struct brk_backlog *backlog)
+{
+    for (; backlog->held != NULL; backlog->held = backlog->held->next_held) {
+        atomic_fetch_sub(&backlog->held->load->busy, 1);
+        backlog->held->load = NULL;
+    }
 }
 
 void brk_backlog_charge(struct brk_backlog *backlog, size_t bytes)
 {
     struct broker *broker = backlog->broker;
     struct brk_backlog_lane *lane = first_lane(backlog);
+    struct brk_load *load = brk_load_of(broker, lane->owner);
+    uint64_t now = sti_now_us(broker->host);
     if (backlog->last != NULL && backlog->last != lane) {
-        backlog->shared_us = sti_now_us(broker->host) + SHARED_US;
+        backlog->shared_us = now + SHARED_US;
     }
     backlog->last = lane;
     lane->pos = MAX(lane->pos, backlog->start) + bytes;
-    lane->used_up = lane->pos >= backlog->end;
-    struct brk_load *load = lane->used_up ? brk_backlog_load(backlog) : NULL;
-    if (load != NULL) {
-        uint64_t turn_bytes = lane->pos - backlog->start;
-        brk_load_journaled(broker, load, turn_bytes);
-        meter_add_debt(&load->journal_paid_us, sti_now_us(broker->host), turn_bytes / BYTES_PER_US,
-                       BRK_NEVER);
+    if (load == NULL) {
+        return;
     }
+    brk_load_journaled(broker, load, bytes);
+    bool compete = brk_owners_compete(broker);
+    lane->limited = compete || lane->pos >= backlog->end;
+    uint64_t owed = compete ? bytes : lane->limited ? lane->pos - backlog->start : 0;
+    meter_add_debt(&load->journal_paid_us, now, owed / BYTES_PER_US, BRK_NEVER);
 }

@@ -207,12 +207,15 @@ struct brk_backlog {
         struct list entries;
         struct list_node node;
         uint64_t owner;
-        uint64_t pos; /* where its last entry has ended */
-        bool used_up; /* it has written all bytes of its last turn */
+        uint64_t pos;          /* where its last entry has ended */
+        bool limited;          /* the rate of its owner applied to its last entry */
+        struct brk_load *load; /* while it is held */
+        struct brk_backlog_lane *next_held;
     } lanes[BRK_JOURNAL_LANES];
     struct list due, resting;            /* the lanes before and after their turn in this batch */
     uint64_t start, end;                 /* the range of this batch */
     const struct brk_backlog_lane *last; /* the last one that has written */
+    struct brk_backlog_lane *held;       /* the first lane that is busy with this batch */
     uint64_t shared_us;                  /* turns are short until this time */
 };
 
@@ -223,8 +226,10 @@ void brk_backlog_add(struct brk_backlog *backlog, const char *owner, struct list
 bool brk_backlog_begin(struct brk_backlog *backlog, uint64_t *due_us);
 /* Take the next entry for this batch. @return NULL if all owners have had their turns */
 struct list_node *brk_backlog_next(struct brk_backlog *backlog);
-/* The load of the owner of the entry that brk_backlog_next has just returned; may be NULL. */
-struct brk_load *brk_backlog_load(const struct brk_backlog *backlog);
+/* Count the last entry as a write of its owner. The owner is busy here until brk_backlog_release. */
+void brk_backlog_hold(struct brk_backlog *backlog);
+/* The batch is stored, or has failed. */
+void brk_backlog_release(struct brk_backlog *backlog);
 /* Count the bytes that were written for that entry. */
 void brk_backlog_charge(struct brk_backlog *backlog, size_t bytes);
 

@@ -618,6 +618,68 @@ static void the_large_writes_of_an_owner_have_one_rate_in_all_coordinators(void 
     assert_int_equal(small, 100 * SECONDS / 2);
 }
 
+static void writes_below_a_turn_have_that_rate_while_owners_compete(void **state)
+{
+    enum { BYTES = 100000, SECONDS = 4 };
+    static struct brk_backlog backlog;
+    struct fixture *fix = *state;
+    struct produce_call wide;
+    struct list_node entry = {0};
+    uint64_t due_us, bytes = 0;
+    backlog.broker = fix->self;
+    pause_begin(fix, &wide);
+    brk_backlog_add(&backlog, "User:eve", &entry);
+    for (unsigned i = 0; i < SECONDS * 1000000 / STEP_US; i++) {
+        for (int k = 0; k < 10 && brk_backlog_begin(&backlog, &due_us); k++) {
+            assert_ptr_equal(brk_backlog_next(&backlog), &entry);
+            brk_backlog_charge(&backlog, BYTES);
+            brk_backlog_add(&backlog, "User:eve", &entry);
+            bytes += BYTES;
+        }
+        (void)step(fix, SUFFERS);
+    }
+    assert_in_range(bytes / 8000000, SECONDS, SECONDS + 4);
+    backlog_end(fix, &wide, "wide");
+}
+
+static void small_writes_in_many_coordinators_are_paused(void **state)
+{
+    enum { COORDINATORS = 5, PERIODS = 10 };
+    static struct brk_backlog backlogs[COORDINATORS];
+    struct fixture *fix = *state;
+    struct producer eve = {.request = {.principal = "User:eve"}};
+    struct brk_load *load = brk_load_of(fix->self, ledger_owner_key(&eve.request));
+    struct list_node entries[COORDINATORS] = {0};
+    unsigned waits = 0;
+    uint64_t due_us;
+    assert_int_equal(fix_create(fix, "light", 1, NULL, NULL), STI_OK);
+    for (int k = 0; k < COORDINATORS; k++) {
+        backlogs[k].broker = fix->self;
+        brk_backlog_add(&backlogs[k], "User:eve", &entries[k]);
+    }
+    for (unsigned i = 0; i < PERIODS * STEPS; i++) {
+        for (int k = 0; k < COORDINATORS; k++) {
+            if (!brk_backlog_begin(&backlogs[k], &due_us)) {
+                waits++;
+                continue;
+            }
+            assert_ptr_equal(brk_backlog_next(&backlogs[k]), &entries[k]);
+            brk_backlog_hold(&backlogs[k]);
+            brk_backlog_charge(&backlogs[k], 100);
+            brk_backlog_add(&backlogs[k], "User:eve", &entries[k]);
+        }
+        if (records_due(SUFFERS, i, brk_load_pause_left_us(fix->self, load) > 0) > 0) {
+            (void)fix_produce(fix, "light", 0, 1);
+        }
+        virtual_host_run(vh, STEP_US);
+        for (int k = 0; k < COORDINATORS; k++) {
+            brk_backlog_release(&backlogs[k]);
+        }
+    }
+    assert_in_range(waits * 100 / (COORDINATORS * PERIODS * STEPS), 35, 50);
+    assert_int_equal(atomic_load(&load->busy), 0);
+}
+
 /* Send one record of zeros to "wide". @param len  at most LARGE */
 static void send_zeros(struct fixture *fix, struct produce_call *call, int codec, size_t len)
 {
@@ -860,6 +922,8 @@ int main(void)
         TEST_PAUSES(a_client_that_only_commits_causes_a_pause),
         TEST_PAUSES(only_a_backlog_at_a_coordinator_waits),
         TEST_PAUSES(the_large_writes_of_an_owner_have_one_rate_in_all_coordinators),
+        TEST_PAUSES(writes_below_a_turn_have_that_rate_while_owners_compete),
+        TEST_PAUSES(small_writes_in_many_coordinators_are_paused),
         TEST_PAUSES(rare_pauses_return_when_the_light_writer_becomes_slow),
         TEST_PAUSES(large_batches_are_a_load),
         TEST_PAUSES(tiny_batches_are_a_load),
