@@ -357,6 +357,14 @@ static int teardown_compacted(void **state)
     return 0;
 }
 
+static struct meter_pause always_pause(void *ctx, uint64_t owner, uint64_t used_us)
+{
+    (void)ctx;
+    (void)owner;
+    (void)used_us;
+    return (struct meter_pause){.until_us = virtual_host_now_us(vh) + SECOND_US};
+}
+
 static void test_aborted_records_go_first_and_markers_later(void **state)
 {
     struct fixture *fix = *state;
@@ -376,6 +384,23 @@ static void test_aborted_records_go_first_and_markers_later(void **state)
     assert_int_equal(end(fix, &q, false), STI_OK);
     virtual_host_run(vh, 5 * SECOND_US);
     assert_string_equal(shape(fix), ".r....r..");
+}
+
+static void test_compaction_waits_for_the_meter(void **state)
+{
+    struct fixture *fix = *state;
+    struct brk_pauses *pauses = &((struct broker *)fix->self)->partitions->pauses;
+    put(fix, "x");
+    put(fix, "x");
+    pauses->enabled = true;
+    pauses->meter.spend = always_pause;
+    struct brk_partition *part = partition_of(fix, 0);
+    part->load = brk_load_of(fix->self, strand_owner(&part->strand));
+    brk_partition_unref(part);
+    virtual_host_run(vh, SECOND_US);
+    assert_string_equal(shape(fix), "rr");
+    virtual_host_run(vh, 30 * SECOND_US);
+    assert_string_equal(shape(fix), ".r");
 }
 
 static void test_a_fetch_overlaps_a_compaction(void **state)
@@ -581,6 +606,7 @@ int main(void)
         TEST(test_storage_without_blobs),
         TEST(test_a_corrupted_log_fails_and_can_be_deleted),
         COMPACTED(test_aborted_records_go_first_and_markers_later),
+        COMPACTED(test_compaction_waits_for_the_meter),
         COMPACTED(test_a_fetch_overlaps_a_compaction),
         COMPACTED(test_an_old_snapshot_has_an_aborted_transaction),
         COMPACTED(test_an_old_snapshot_has_an_open_transaction),
