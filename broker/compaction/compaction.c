@@ -93,6 +93,7 @@ struct candidate {
     uint64_t all_dirty;
     int64_t now_ms;
     uint32_t running; /* runs in progress before the check */
+    bool rolls;       /* close old segments. That takes a task for each partition */
 };
 
 /* True if a due partition of `owner` goes before the candidate. Owners go round in the order of
@@ -152,7 +153,8 @@ static void consider(struct candidate *candidate, struct brk_partition *part,
         candidate->all_dirty += usage.dirty;
         plan.end = usage.end;
         due = is_due(part, plan.store, values, candidate->now_ms, &usage);
-        if (values->max_compaction_lag_ms < candidate->now_ms && usage.end < snapshot.written_end) {
+        if (candidate->rolls && values->max_compaction_lag_ms < candidate->now_ms &&
+            usage.end < snapshot.written_end) {
             brk_retention_post(part);
         }
     }
@@ -230,6 +232,8 @@ static uint64_t tick(void *ctx)
     for (int64_t i = 0; i <= all->conf->parallel; i++) {
         candidate.all_dirty += atomic_load(&all->places[i].taken) ? all->places[i].dirty : 0;
     }
+    candidate.rolls = began_us >= all->roll_us;
+    all->roll_us = candidate.rolls ? next : all->roll_us;
     choose(broker, &candidate);
     uint64_t took_us = sti_now_us(broker->host) - began_us;
     if (took_us > CHECK_FREE_US) {

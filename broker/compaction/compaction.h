@@ -37,6 +37,7 @@ struct brk_compaction {
     _Atomic bool crowded;     /* all places are taken, and an owner without one waits */
     uint64_t last_owner;      /* of the newest run; only the ticker uses it */
     uint64_t rest_us;         /* the ticker checks no partitions before this time */
+    uint64_t roll_us;         /* and closes no segments before this one */
     /* For large batches. Rewriting one can take seconds, so requests have another gate. */
     struct gate gate;
     struct brk_compact_place places[BRK_COMPACTION_PARALLEL_MAX + 1];

@@ -6,6 +6,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "broker/compaction/compaction.h"
 #include "broker/transactions/shard.h"
 #include "transaction_fixture.h"
 
@@ -403,6 +404,32 @@ static void test_compaction_waits_for_the_meter(void **state)
     assert_string_equal(shape(fix), ".r");
 }
 
+static unsigned rolls;
+
+static int count_roll(struct sti_storage_partition *store, struct sti_err *err)
+{
+    (void)store;
+    (void)err;
+    rolls++;
+    return STI_OK;
+}
+
+/* The end of each run causes a check, and a client can have thousands of such partitions. */
+static void test_extra_checks_do_not_repeat_retention(void **state)
+{
+    struct fixture *fix = *state;
+    struct broker *broker = fix->self;
+    engine.vtable.roll = count_roll;
+    assert_int_equal(fix_alter(fix, "t", -1, "max.compaction.lag.ms", "600000"), STI_OK);
+    put(fix, "x");
+    rolls = 0;
+    for (int i = 0; i < 100; i++) {
+        brk_ticker_schedule(&broker->compaction->ticker, virtual_host_now_us(vh));
+        virtual_host_run(vh, SECOND_US / 100);
+    }
+    assert_in_range(rolls, 8, 12); /* five intervals of both tickers */
+}
+
 static void test_a_fetch_overlaps_a_compaction(void **state)
 {
     struct fixture *fix = *state;
@@ -607,6 +634,7 @@ int main(void)
         TEST(test_a_corrupted_log_fails_and_can_be_deleted),
         COMPACTED(test_aborted_records_go_first_and_markers_later),
         COMPACTED(test_compaction_waits_for_the_meter),
+        COMPACTED(test_extra_checks_do_not_repeat_retention),
         COMPACTED(test_a_fetch_overlaps_a_compaction),
         COMPACTED(test_an_old_snapshot_has_an_aborted_transaction),
         COMPACTED(test_an_old_snapshot_has_an_open_transaction),
