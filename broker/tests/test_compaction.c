@@ -264,11 +264,29 @@ static struct seen read_all(struct world *w)
     return seen;
 }
 
-static struct seen check(struct world *w)
+/* Read until the result equals the model. With delete.retention.ms=0, compaction can remove a record
+ * that was just read, and its tombstone before that is read. The next read must lack the record. */
+static struct seen read_model(struct world *w)
 {
     struct seen seen = read_all(w);
+    while (memcmp(seen.value, w->value, sizeof w->value) != 0) {
+        struct seen again = read_all(w);
+        print_message("compaction has overtaken a read\n");
+        for (int key = 0; key < KEYS; key++) {
+            if (seen.value[key] != w->value[key]) {
+                assert_int_equal(w->value[key], 0);
+                assert_int_not_equal(again.value[key], seen.value[key]);
+            }
+        }
+        seen = again;
+    }
+    return seen;
+}
+
+static struct seen check(struct world *w)
+{
+    struct seen seen = read_model(w);
     assert_int_equal(seen.next, w->end);
-    assert_memory_equal(seen.value, w->value, sizeof w->value);
     for (int i = 0; i < PRODUCERS; i++) {
         const struct writer *writer = &w->writers[i];
         for (int n = 0; writer->id >= 0 && n < RETRIES && writer->last[n].data != NULL; n++) {
