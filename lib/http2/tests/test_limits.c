@@ -458,7 +458,8 @@ static void test_connections_of_loops(void **state)
     assert_true(raw_until(idle, &frame, RAW_SETTINGS, 0, WAIT_MS));
     assert_true(raw_call(busy, 1, "/t/hang", false));
     assert_true(reaches(&s.begun, 1));
-    int next = raw_open(s.port); /* takes the place of the first */
+    /* It takes the place of the first. An address with all connections would get no room. */
+    int next = raw_connect_from("127.0.0.9", s.port);
     assert_true(raw_closed(idle, WAIT_MS));
     assert_false(served(s.port));
     assert_true(raw_closed(next, WAIT_MS));
