@@ -222,31 +222,6 @@ static int create_storage(struct brk_partition *part, const struct sti_storage_o
     return vt->open(part->storage.self, &args, store, state, err);
 }
 
-/* Create the log although a deleted topic with the same name and ID has left one. Storage sets aside
- * only the files of other IDs, so an empty log with another ID takes their place first. */
-static int recreate_storage(struct brk_partition *part, const struct sti_storage_open *found,
-                            struct sti_storage_partition **store, struct sti_storage_state *state,
-                            struct sti_err *err)
-{
-    const struct sti_storage *vt = sti_storage_of(&part->storage);
-    struct sti_partition_id other = *found->id;
-    struct sti_storage_open args = *found;
-    struct sti_storage_partition *empty = NULL;
-    pthread_mutex_lock(&part->mu);
-    part->health.records_lost = part->role->replica_count > 1; /* the log may be its own */
-    pthread_mutex_unlock(&part->mu);
-    other.topic_id[0] ^= 1;
-    args.id = &other;
-    int rc = create_storage(part, &args, &empty, state, err);
-    if (empty != NULL) {
-        (void)vt->close(empty, NULL);
-    }
-    if (rc == STI_OK) {
-        rc = vt->remove(part->storage.self, &other, err);
-    }
-    return rc == STI_OK ? create_storage(part, found, store, state, err) : rc;
-}
-
 /* Count the files of a new log like an append. The node that has accepted a client's topic has
  * checked only its own disk, and only for the first of its partitions.
  * @return STI_OK, STI_E_DISK_FULL */
@@ -287,9 +262,6 @@ static int open_storage(struct brk_partition *part, struct sti_storage_partition
     if (part->create && (rc = take_disk_space(part, err)) == STI_OK &&
         (rc = create_storage(part, &args, store, state, err)) != STI_E_ALREADY_EXISTS) {
         return rc;
-    }
-    if (part->create && part->starts_empty) {
-        return rc == STI_E_ALREADY_EXISTS ? recreate_storage(part, &args, store, state, err) : rc;
     }
     int refusal = rc;
     struct sti_err reason = *err;

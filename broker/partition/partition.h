@@ -379,10 +379,9 @@ struct brk_partition {
     bool isolated;
     pthread_mutex_t mu;
     struct sti_strand strand;
-    int state;         /* enum brk_part_state; metrics read it without the lock */
-    uint32_t reads;    /* users of `store` outside the strand */
-    bool leaving;      /* the replica was reassigned and is being removed. @locks table shard */
-    bool starts_empty; /* with `create`: an existing log belongs to a deleted topic with this ID */
+    int state;           /* enum brk_part_state; metrics read it without the lock */
+    uint32_t reads;      /* users of `store` outside the strand */
+    bool leaving;        /* the replica was reassigned and is being removed. @locks table shard */
     _Atomic bool create; /* the log may not exist yet, and is created when it is opened */
     struct sti_binding storage;
     struct brk_disk *disk;               /* free space; NULL if the storage instance is unknown */

@@ -326,63 +326,6 @@ static void test_restart_while_partitions_are_postponed(void **state)
     assert_int_equal(test_host_logged(fix->th, "partition_offline"), 0);
 }
 
-/* Storage that misses the removal of "t", as a node does that is down for long. */
-static struct {
-    struct sti_storage plain;
-    uint8_t id[16]; /* of the log of "t" */
-    bool missed;
-} leftover;
-
-static int remove_misses_once(void *self, const struct sti_partition_id *id, struct sti_err *err)
-{
-    if (strcmp(id->topic, "t") == 0 && !leftover.missed) {
-        leftover.missed = true;
-        return STI_OK;
-    }
-    return leftover.plain.remove(self, id, err);
-}
-
-static int open_sets_aside(void *self, const struct sti_storage_open *args,
-                           struct sti_storage_partition **part, struct sti_storage_state *state,
-                           struct sti_err *err)
-{
-    if (strcmp(args->id->topic, "t") == 0 && (args->flags & STI_STORAGE_CREATE) != 0) {
-        if (fs_has(self, "t", 0) && memcmp(leftover.id, args->id->topic_id, 16) == 0) {
-            return sti_err_set(err, STI_E_ALREADY_EXISTS, "the partition exists already");
-        }
-        if (fs_has(self, "t", 0)) {
-            fs_lose(self, "t", 0);
-        }
-        memcpy(leftover.id, args->id->topic_id, 16);
-    }
-    return leftover.plain.open(self, args, part, state, err);
-}
-
-/* The replica would differ from the others, which start empty. */
-static void test_a_reused_id_does_not_get_the_old_records(void **state)
-{
-    struct fixture *fix = *state;
-    fix_stop(fix);
-    leftover.plain = fix->fs->vtable;
-    fix->fs->vtable.open = open_sets_aside;
-    fix->fs->vtable.remove = remove_misses_once;
-    fix_start(fix);
-    commit_foreign(fix, "the first topic.", true);
-    fix_wait_idle(fix);
-    fix_produce(fix, "t", 0, 5);
-    assert_int_equal(fix_delete(fix, "t"), STI_OK);
-    for (int i = 0; i < CAT_DELETED_MAX; i++) {
-        assert_int_equal(fix_create(fix, "u", 1, NULL, NULL), STI_OK);
-        assert_int_equal(fix_delete(fix, "u"), STI_OK);
-    }
-    assert_true(fs_has(fix->fs, "t", 0));
-    commit_foreign(fix, "the first topic.", true);
-    fix_wait_idle(fix);
-    assert_int_equal(fix_produce(fix, "t", 0, 1), 0);
-    fix_restart(fix);
-    assert_int_equal(fix_produce(fix, "t", 0, 1), 1);
-}
-
 static void test_close_fails(void **state)
 {
     struct fixture *fix = with_topic(state, NULL, NULL);
@@ -542,7 +485,6 @@ int main(void)
         TEST(rows_in_every_state),
         TEST(last_append_is_answered),
         TEST(reads_under_way),
-        TEST(a_reused_id_does_not_get_the_old_records),
         TEST(close_fails),
         TEST(successor_waits_for_a_removal_at_the_start),
         TEST(remove_fails),

@@ -50,33 +50,16 @@ static struct brk_topic *topic_new(struct broker *broker, const struct cat_topic
     return topic;
 }
 
-/* True if this node has a replica of the partition on which the cluster does not rely. */
-static bool is_dispensable(const struct broker *broker, const struct cat_partition *p)
-{
-    int replica = cat_replica_index(p, broker->host->node->node_id);
-    uint32_t relied = p->isr | p->eligible | p->doubtful;
-    return replica >= 0 && (relied >> replica & 1u) == 0;
-}
-
 /* True if missing files of a partition may be created. That is so if this node has never created
  * them, or if the cluster does not rely on the replica, which then copies its log from the
  * leader. */
 static bool may_create(const struct broker *broker, const struct cat_topic *topic, int32_t i)
 {
     const struct cat_partition *p = &topic->partitions[i];
-    return !brk_was_applied(broker, p->added, topic->id, i) || is_dispensable(broker, p);
-}
-
-/* True if a new partition must not use files that exist. A client can choose an ID again once it has
- * left the list of deleted topics, and a node that was down may still have the old records. After a
- * crash the files may also be the new ones, so they stay if no other node may have their records. */
-static bool starts_empty(const struct broker *broker, const struct cat_partition *p)
-{
-    const struct cat_page *deleted = broker->catalog->image->deleted;
-    bool follows = p->leader >= 0 && p->leader != broker->host->node->node_id;
-    return deleted != NULL && deleted->count >= CAT_DELETED_MAX &&
-           (broker->topics->booted ||
-            (!brk_was_noted(broker, p->added) && (follows || is_dispensable(broker, p))));
+    int replica = cat_replica_index(p, broker->host->node->node_id);
+    uint32_t relied = p->isr | p->eligible | p->doubtful;
+    return !brk_was_applied(broker, p->added, topic->id, i) ||
+           (replica >= 0 && (relied >> replica & 1u) == 0);
 }
 
 static struct brk_partition *partition_new(struct brk_topic *topic, const struct cat_topic *from,
@@ -119,9 +102,6 @@ static void topic_grow(struct brk_topic *topic, const struct cat_topic *from, in
                    : topic->deleted || has_local_replica(topic->broker, &from->partitions[i])
                        ? partition_new(topic, from, i, &values)
                        : NULL;
-        if (i >= old_count && grown[i] != NULL) {
-            grown[i]->starts_empty = starts_empty(broker, &from->partitions[i]);
-        }
     }
     pthread_rwlock_wrlock(&shard->lock);
     struct brk_partition **old = topic->partitions;
