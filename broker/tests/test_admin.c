@@ -271,6 +271,48 @@ static void test_create_again(void **state)
     refused(fix, fix->vt->create_topic, &t, STI_E_ALREADY_EXISTS, "topic t already exists");
 }
 
+static void send_with_id(struct fixture *fix, struct topic_call *t, const uint8_t id[16])
+{
+    static const struct sti_request request = {.struct_size = sizeof request};
+    topic_call_init(t, "t", 1);
+    memcpy(t->call.topic_id, id, sizeof t->call.topic_id);
+    t->call.request = &request;
+    topic_call_send(fix, fix->vt->create_topic, t);
+}
+
+/* The retry comes before the first command is applied, so the two commands have different IDs. */
+static void test_create_twice_at_once(void **state)
+{
+    static const uint8_t ids[3][16] = {{7}, {7}, {8}};
+    struct fixture *fix = *state;
+    struct topic_call t[3];
+    FAKE_SET(fix->fm, hold, true);
+    for (int i = 0; i < 3; i++) {
+        send_with_id(fix, &t[i], ids[i]);
+    }
+    FAKE_SET(fix->fm, hold, false);
+    fm_release(fix->fm);
+    for (int i = 0; i < 3; i++) {
+        flag_wait(&t[i].done, 1);
+        assert_int_equal(t[i].call.status, i < 2 ? STI_OK : STI_E_ALREADY_EXISTS);
+    }
+    assert_memory_equal(t[0].call.topic_id, t[1].call.topic_id, sizeof ids[0]);
+}
+
+/* A node that has missed the deletion would take the old files for those of the new topic. */
+static void test_the_id_of_a_deleted_topic_never_returns(void **state)
+{
+    struct fixture *fix = *state;
+    struct topic_call first, second;
+    send_with_id(fix, &first, (const uint8_t[16]){7});
+    flag_wait(&first.done, 1);
+    assert_int_equal(fix_delete(fix, "t"), STI_OK);
+    send_with_id(fix, &second, first.call.topic_id);
+    flag_wait(&second.done, 1);
+    assert_int_equal(second.call.status, STI_OK);
+    assert_memory_not_equal(first.call.topic_id, second.call.topic_id, sizeof first.call.topic_id);
+}
+
 static int alter_defaults(struct fixture *fix, struct topic_call *t, const char *key,
                           const char *value)
 {
@@ -507,6 +549,8 @@ int main(void)
         TEST(list_and_describe),
         TEST(defaults),
         TEST(create_again),
+        TEST(create_twice_at_once),
+        TEST(the_id_of_a_deleted_topic_never_returns),
         TEST(metadata_refuses),
         TEST(the_log_decides),
         TEST(open_fails),

@@ -2,6 +2,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "broker/catalog/catalog.h"
 #include "broker/partition/internal.h"
 #include "broker/transactions/shard.h"
 #include "transaction_fixture.h"
@@ -309,21 +310,28 @@ static void test_a_failed_write_and_a_deleted_topic(void **state)
     assert_int_equal(call(fix, &p, STI_TRANSACTION_DESCRIBE, 0), STI_E_NOT_FOUND);
 }
 
-/* Delete "t", let its ID leave the list of deleted topics, and give that ID to a new "t". */
-static void use_the_id_again(struct fixture *fix, struct producer *p)
+/* Delete "t", let its ID leave the list of deleted topics, and give that ID to a new "t". A node of an
+ * earlier version can propose that. */
+static void use_the_id_again(struct fixture *fix)
 {
-    struct topic_call again;
-    topic_call_init(&again, "t", 1);
-    again.call.request = &p->request; /* only a client can choose an ID */
+    uint8_t id[16];
+    uint64_t index;
+    size_t len = 0;
+    struct sti_err err;
     const struct cat_image *image = cat_get(((struct broker *)fix->self)->catalog);
-    memcpy(again.call.topic_id, cat_find(image, "t")->id, sizeof again.call.topic_id);
+    memcpy(id, cat_find(image, "t")->id, sizeof id);
     cat_unref(image);
     assert_int_equal(fix_delete(fix, "t"), STI_OK);
     for (int i = 0; i < CAT_DELETED_MAX; i++) {
         assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
         assert_int_equal(fix_delete(fix, "t"), STI_OK);
     }
-    assert_int_equal(topic_call_run(fix, fix->vt->create_topic, &again), STI_OK);
+    const struct cat_create again = {
+        .name = "t", .id = id, .partitions = 1, .replication = 1, .replicas = &fix->node.node_id};
+    uint8_t *command = cat_encode_create(&again, &len);
+    assert_int_equal(fm_commit(fix->fm, command, len, &index, &err), STI_OK);
+    free(command);
+    virtual_host_run(vh, MOMENT_US);
 }
 
 /* The new topic has fewer partitions. It gets no marker, because its owner could make that fail. */
@@ -333,7 +341,7 @@ static void test_a_topic_id_is_used_again(void **state)
     struct producer p = start(fix, "a", 0);
     SEND(&p, 0);
     SEND(&p, 1);
-    use_the_id_again(fix, &p);
+    use_the_id_again(fix);
     assert_int_equal(end(fix, &p, true), STI_OK);
     virtual_host_run(vh, MOMENT_US);
     assert_int_equal(call(fix, &p, STI_TRANSACTION_DESCRIBE, 0), STI_OK);
@@ -346,7 +354,7 @@ static void test_a_transaction_writes_to_both_topics_of_an_id(void **state)
     struct fixture *fix = *state;
     struct producer p = start(fix, "a", 0);
     SEND(&p, 0);
-    use_the_id_again(fix, &p);
+    use_the_id_again(fix);
     p.sequences[0] = 0;
     SEND(&p, 0);
     assert_int_equal(end(fix, &p, true), STI_OK);

@@ -220,14 +220,19 @@ void brk_change_settled(struct brk_topic *topic, struct brk_change *waiting, boo
 }
 
 /* Answer a call whose proposal has failed. An alteration that was computed from outdated settings,
- * or paid for too few partitions, runs again instead. */
-static void call_rejected(struct sti_topic_change *call, int status, const struct sti_err *err)
+ * or paid for too few partitions, runs again instead. So does a creation with a chosen ID whose name
+ * is taken, because its own earlier attempt may have taken it. */
+static void call_rejected(const struct brk_change *change, int status, const struct sti_err *err)
 {
-    const struct call_state state = *state_of(call);
+    struct sti_topic_change *call = change->call;
+    bool alters = status == STI_E_STALE_EPOCH && state_of(call)->operation == STI_OP_ALTER;
+    bool creates =
+        status == STI_E_ALREADY_EXISTS && change->creation && !brk_id_is_zero(call->topic_id);
     struct sti_err cause;
-    if (status != STI_E_STALE_EPOCH || state.operation != STI_OP_ALTER) {
+    if (!alters && !creates) {
         brk_topic_call_answer(call, status, err);
-    } else if (brk_alter_topic(state.broker, call, &cause) != STI_OK) {
+    } else if ((alters ? brk_alter_topic : brk_create_topic)(change->broker, call, &cause) !=
+               STI_OK) {
         brk_topic_call_answer(call, cause.code, &cause);
     }
 }
@@ -246,7 +251,7 @@ static void change_done(struct sti_proposal *proposal, int status, const struct 
     change_unlink(broker, change); /* in case the command was not applied */
     if (status != STI_OK) {
         pthread_mutex_unlock(&broker->admin_mu);
-        call_rejected(call, status, err);
+        call_rejected(change, status, err);
         change_free(change);
         return;
     }

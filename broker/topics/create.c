@@ -4,6 +4,10 @@
 
 #include "broker/topics/admin.h"
 
+/* A client chooses only this part of an ID, by which its retry is recognized. The rest is random, so
+ * that the ID of a deleted topic never returns: a node may still have its files (decision 0097). */
+enum { CHOSEN_ID_BYTES = 8 };
+
 int32_t brk_topic_replication(const struct broker *broker, const struct cat_image *image)
 {
     int32_t configured = (int32_t)broker->topics->conf->default_replication;
@@ -102,8 +106,12 @@ static int create_check(struct broker *broker, struct sti_topic_change *call, co
     if (rc == STI_OK) {
         pthread_mutex_lock(&broker->admin_mu);
         const struct cat_topic *cat = cat_find(broker->catalog->image, call->name);
-        bool repeated = cat != NULL && memcmp(cat->id, call->topic_id, sizeof cat->id) == 0;
+        bool repeated = cat != NULL && !brk_id_is_zero(call->topic_id) &&
+                        memcmp(cat->id, call->topic_id, CHOSEN_ID_BYTES) == 0;
         *more = repeated ? 0 : call->partitions;
+        if (repeated) {
+            memcpy(call->topic_id, cat->id, sizeof call->topic_id);
+        }
         if (repeated && call->partitions <= cat->partition_count) {
             rc = STI_OK;
         } else if (cat != NULL) {
@@ -135,11 +143,11 @@ static int create_propose(struct broker *broker, struct sti_topic_change *call, 
     if (replicas == NULL) {
         return err->code;
     }
-    memcpy(id, call->topic_id, sizeof id);
-    if (brk_id_is_zero(id)) {
-        broker->host->random(broker->host->ctx, id, sizeof id);
-        id[6] = (uint8_t)((id[6] & 0x0f) | 0x40); /* RFC 4122 version 4 */
-        id[8] = (uint8_t)((id[8] & 0x3f) | 0x80);
+    broker->host->random(broker->host->ctx, id, sizeof id);
+    id[6] = (uint8_t)((id[6] & 0x0f) | 0x40); /* RFC 4122 version 4 */
+    id[8] = (uint8_t)((id[8] & 0x3f) | 0x80);
+    if (!brk_id_is_zero(call->topic_id)) {
+        memcpy(id, call->topic_id, more == 0 ? sizeof id : CHOSEN_ID_BYTES);
     }
     struct cat_create create = {.name = call->name,
                                 .id = id,

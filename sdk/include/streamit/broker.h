@@ -392,8 +392,8 @@ struct sti_topic_change {
     int32_t status;
     int32_t partition_count;
     int32_t replication_factor;
-    /* Since minor 10, also an input of create_topic, unless it is zero. It is then no error if a
-     * topic with this name and id exists. */
+    /* Since minor 10, also an input of create_topic, unless it is zero. The new id then begins with
+     * its first 8 bytes, and it is no error if a topic with this name and such an id exists. */
     uint8_t topic_id[16];
     uint32_t retry_after_ms;
     struct sti_err err;
