@@ -135,7 +135,7 @@ static int reader_check(const struct grp_group *group, const struct sti_group_ca
 
 /* ---- reading ------------------------------------------------------------------------------- */
 
-/* False if the topic was deleted. The group drops it only in the next tick. */
+/* False if the topic was deleted. The group drops it only in a later refresh. */
 static bool is_current(const struct cat_image *image, const struct grp_topic *topic)
 {
     const struct cat_topic *cat = cat_find(image, topic->name);

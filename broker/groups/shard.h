@@ -273,8 +273,8 @@ int grp_admit_regex(struct broker *broker, struct sti_group_poll *call,
 bool grp_is_large(const struct grp_group *group);
 /* How long until a client can pay for writing the records of the members again; 0 if one can. */
 uint32_t grp_rewrite_wait_ms(struct broker *broker, struct grp_group *group);
-/* True if a server-driven group may get a new assignment now. A large one needs time, and one that
- * has lost a member needs produce quota. Otherwise the timer tries again. */
+/* True if a server-driven group may get a new assignment now. A large one needs time. Unless a poll
+ * has just paid, it also needs produce quota. Otherwise the timer tries again. */
 bool grp_may_assign(struct grp_shard *shard, struct grp_group *group);
 /* Start to measure work for a group, if it is large. The cause of its rebalance pays. */
 void grp_work_begin(struct broker *broker, const struct grp_group *group, struct grp_work *work);

@@ -4,7 +4,9 @@
  *
  * Writes count against the produce quota. A join or a changed subscription pays for its own record
  * at once, and for the records of the following rebalance as they are written. Heartbeats, leaving
- * and deleting are never refused, so a client over its quota can keep or free what it has.
+ * and the first deletion of stored state are never refused, so a client over its quota can keep or
+ * free what it has.
+ *
  * But the assignment that follows a departure or a change of topics waits while nobody can pay for
  * it. So do start offsets, the removal of a deleted topic from a group with members, and the release
  * of a part of the revoked partitions. The tombstones of deleted topics and expired offsets are
@@ -594,13 +596,20 @@ bool grp_is_large(const struct grp_group *group)
 
 uint32_t grp_rewrite_wait_ms(struct broker *broker, struct grp_group *group)
 {
-    uint32_t wait_ms = 0;
-    if (group->member_count > 0) {
-        const struct sti_request member = grp_member_request(group->members[0]);
+    uint32_t shortest_ms = 0;
+    for (uint32_t i = 0; i < group->member_count; i++) {
+        if (i > 0 && group->members[i]->charge.account == group->members[i - 1]->charge.account) {
+            continue;
+        }
+        const struct sti_request member = grp_member_request(group->members[i]);
         struct sti_err err;
-        (void)check_rebalance(broker, group, &member, &wait_ms, &err);
+        uint32_t wait_ms = 0;
+        if (check_rebalance(broker, group, &member, &wait_ms, &err) == STI_OK) {
+            return 0;
+        }
+        shortest_ms = i == 0 ? wait_ms : MIN(shortest_ms, wait_ms);
     }
-    return wait_ms;
+    return shortest_ms;
 }
 
 bool grp_may_assign(struct grp_shard *shard, struct grp_group *group)

@@ -345,6 +345,25 @@ static void changes_of_topics_write_no_more_than_the_quota_of_the_members(void *
     reader_await(fix, &r, 1); /* when the debt is paid */
 }
 
+static void one_member_in_debt_does_not_keep_a_group_from_its_topics(void **state)
+{
+    struct fixture *fix = *state;
+    struct reader r[2];
+    limit_eve(fix);
+    const struct broker *broker = fix->self;
+    assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
+    assert_int_equal(join_as(fix, &r[0], &eve, "g", "none"), STI_OK);
+    assert_int_equal(join_as(fix, &r[1], &bob, "g", "t"), STI_OK);
+    virtual_host_run(vh, TICK_US);
+    grp_set_cause((struct grp_group *)(uintptr_t)group_g(fix), NULL);
+    quota_charge(&broker->limits->quota, &eve, QUOTA_PRODUCE_BYTES, 1000000,
+                 sti_now_us(broker->host));
+    assert_int_equal(fix_alter(fix, "t", 2, NULL, NULL), STI_OK);
+    virtual_host_run(vh, 2 * TICK_US);
+    assert_int_equal(group_g(fix)->member_count, 2);
+    assert_int_equal(group_g(fix)->topics[0]->count, 2);
+}
+
 static void the_tombstones_of_empty_groups_need_quota(void **state)
 {
     struct fixture *fix = *state;
@@ -1041,6 +1060,7 @@ int main(void)
         TEST(members_that_were_never_matched_are_limited_after_a_load),
         TEST(the_assignment_after_a_departure_needs_quota),
         TEST(changes_of_topics_write_no_more_than_the_quota_of_the_members),
+        TEST(one_member_in_debt_does_not_keep_a_group_from_its_topics),
         TEST(the_tombstones_of_empty_groups_need_quota),
         TEST(a_repeated_tombstone_needs_quota),
         TEST(the_assignment_of_a_large_group_needs_time),
