@@ -167,7 +167,8 @@ const struct sti_option *const brk_options[] = {
                "only a client with less than a sixteenth of this number can add one."),
     OPTION_INT(CONF, "inflate_bytes_max", requests.inflate_bytes_max, "256M", 1, INT64_MAX, "bytes",
                "When the batches of one produce request have decompressed to this many bytes, its "
-               "remaining batches fail with THROTTLED."),
+               "remaining batches fail with THROTTLED. A Kafka request pauses instead, and "
+               "continues until produce_timeout_ms."),
     OPTION_INT(
         CONF, "inflate_threads_max", requests.inflate_threads_max, "4", 1, TURNS_MAX, NULL,
         "Limit on the threads that decompress produced batches, each to 16 MiB. One batch at a "

@@ -13,6 +13,10 @@
  * nothing in flight it is three times the percentage: a flood does not stop the other programs of
  * the same client at once, and a quarter of the limit always remains for other clients.
  *
+ * Two users can still fill the limit, and keep it for as long as their requests take. So with an auth
+ * plugin, a user may exceed it with its only request, up to twice the limit. A user that holds little
+ * may exceed that by an eighth of the limit. Addresses may not, because a client can have many.
+ *
  * Usage is counted in count-min sketches: two counters, chosen by two hashes. The smaller counter
  * is too high only if both are shared with other active keys. Unlike a ledger, a sketch needs no
  * lock and no allocation, which matters because every request passes here.
@@ -77,10 +81,23 @@ static bool fits_anybody(const struct brk_budget *budget, uint64_t percent, uint
                         within_share(now, amount, budget->limit - now - amount, percent));
 }
 
-static inline enum brk_budget_verdict verdict_of(struct brk_budget *budget, uint64_t percent,
-                                                 uint64_t now, const struct brk_claim *claim)
+/* True if the claim is admitted although other users have left no room for it. */
+static bool may_overdraw(struct brk_budget *budget, uint64_t now, const struct brk_claim *claim)
 {
-    if (fits_anybody(budget, percent, now, claim->amount)) {
+    uint64_t limit = budget->limit, after = now + claim->amount;
+    uint64_t held = held_by(owners_of(budget, claim), claim->owner);
+    bool is_small = held + claim->amount <= limit / LEDGER_SMALL_PART;
+    return !owner_is_address(claim->owner) && (is_small || held == 0) &&
+           after - MIN(after, limit) <= limit + (is_small ? limit / LEDGER_RESERVE_PART : 0);
+}
+
+static inline enum brk_budget_verdict verdict_of(const struct brk_limits *limits,
+                                                 struct brk_budget *budget, uint64_t now,
+                                                 const struct brk_claim *claim)
+{
+    uint64_t percent = (uint64_t)limits->conf->inflight_share_percent;
+    if (fits_anybody(budget, percent, now, claim->amount) ||
+        (limits->has_auth && percent > 0 && may_overdraw(budget, now, claim))) {
         return BRK_BUDGET_TAKEN;
     }
     if (now + claim->amount > budget->limit) {
@@ -135,7 +152,7 @@ int brk_budget_enter(struct broker *broker, struct brk_budget *budget,
     *claim = claim_of(request, amount);
     uint64_t now = atomic_load_explicit(&budget->used, memory_order_relaxed);
     do {
-        enum brk_budget_verdict verdict = verdict_of(budget, percent, now, claim);
+        enum brk_budget_verdict verdict = verdict_of(broker->limits, budget, now, claim);
         if (verdict != BRK_BUDGET_TAKEN) {
             return refuse(budget, request, verdict, err);
         }
@@ -183,8 +200,7 @@ struct waiting_client {
 static bool must_wait(struct brk_limits *limits, const struct brk_claim *claim)
 {
     struct brk_budget *budget = &limits->produce_budget;
-    return verdict_of(budget, (uint64_t)limits->conf->inflight_share_percent,
-                      atomic_load(&budget->used), claim) != BRK_BUDGET_TAKEN;
+    return verdict_of(limits, budget, atomic_load(&budget->used), claim) != BRK_BUDGET_TAKEN;
 }
 
 /* @return NULL if memory has run out. @locks admit_mu held */

@@ -320,6 +320,45 @@ static void test_share_can_be_off(void **state)
 
 #define TEST(name) cmocka_unit_test_setup_teardown(test_##name, fix_setup, fix_teardown)
 
+static int claim_as(struct broker *broker, const char *principal, uint64_t amount,
+                    struct brk_claim **next)
+{
+    const struct sti_request request = {.struct_size = sizeof request,
+                                        .principal = principal,
+                                        .peer = "10.0.0.1:1",
+                                        .connection = (uint64_t)(uintptr_t)*next};
+    struct sti_err err;
+    int rc =
+        brk_budget_enter(broker, &broker->limits->produce_budget, &request, amount, *next, &err);
+    *next += rc == STI_OK;
+    return rc;
+}
+
+static void test_two_users_cannot_keep_others_out(void **state)
+{
+    struct fixture *fix = *state;
+    struct broker *broker = fix->self;
+    struct brk_claim claims[16], *next = claims;
+    uint64_t limit = broker->limits->produce_budget.limit;
+    broker->limits->has_auth = true;
+    assert_int_equal(claim_as(broker, "User:a", limit, &next), STI_OK);
+    assert_int_equal(claim_as(broker, "User:b", limit, &next), STI_OK);
+    assert_int_equal(claim_as(broker, "User:a", 1, &next), STI_E_THROTTLED);
+    assert_int_equal(claim_as(broker, STI_PRINCIPAL_ANONYMOUS, 1, &next), STI_E_THROTTLED);
+    assert_int_equal(claim_as(broker, "User:c", limit, &next), STI_OK);
+    assert_int_equal(claim_as(broker, "User:d", limit, &next), STI_OK);
+    assert_int_equal(claim_as(broker, "User:e", limit, &next), STI_E_THROTTLED);
+    assert_int_equal(claim_as(broker, "User:e", limit / 32, &next), STI_OK);
+    assert_int_equal(claim_as(broker, "User:e", limit / 32, &next), STI_OK);
+    assert_int_equal(claim_as(broker, "User:e", 1, &next), STI_E_THROTTLED);
+    assert_int_equal(claim_as(broker, "User:f", limit / 16, &next), STI_OK);
+    assert_int_equal(claim_as(broker, "User:g", 1, &next), STI_E_THROTTLED);
+    broker->limits->has_auth = false;
+    while (next > claims) {
+        brk_admission_leave(broker, --next);
+    }
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -328,6 +367,7 @@ int main(void)
         TEST(retry_after_while_stopping),
         TEST(flood_leaves_room),
         TEST(many_connections_of_a_user_leave_room),
+        TEST(two_users_cannot_keep_others_out),
         TEST(share_can_be_off),
         TEST(waiting_fetches_are_bounded),
     };
