@@ -2,15 +2,7 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "broker/groups/shard.h"
-#include "group_fixture.h"
-
-#define USER(name)                                                                                 \
-    {                                                                                              \
-        .struct_size = sizeof(struct sti_request), .principal = "User:" name, .client_id = "",     \
-        .peer = "127.0.0.1:1", .listener = "", .trace_id = ""                                      \
-    }
-static const struct sti_request eve = USER("eve"), bob = USER("bob");
+#include "group_users.h"
 
 static uint64_t held(struct fixture *fix, const struct sti_request *who)
 {
@@ -20,49 +12,6 @@ static uint64_t held(struct fixture *fix, const struct sti_request *who)
     uint64_t bytes = ledger_held(account);
     ledger_close(account);
     return bytes;
-}
-
-/* The group "g". The shard is idle while the test runs. */
-static const struct grp_group *group_g(struct fixture *fix)
-{
-    const struct broker *broker = fix->self;
-    const struct grp_group *group = grp_find(&broker->groups->shards['g' % 2]->groups, "g");
-    assert_non_null(group);
-    return group;
-}
-
-/* Commit an offset of topic "t" without a member. */
-static int commit_as(struct fixture *fix, const struct sti_request *who, const char *group,
-                     int32_t partition, const char *metadata)
-{
-    struct offsets o;
-    offsets_init(&o, STI_GROUP_COMMIT, group, NULL);
-    offsets_add(&o, "t", partition, 1);
-    o.call.request = who;
-    o.rows[0].metadata = metadata;
-    int rc = offsets_run(fix, &o);
-    return rc != STI_OK ? rc : o.rows[0].status;
-}
-
-static int run_as(struct fixture *fix, const struct sti_request *who, int operation,
-                  const char *group, const struct reader *r)
-{
-    struct offsets o;
-    offsets_init(&o, operation, group, r);
-    if (operation == STI_GROUP_RESET) {
-        offsets_add(&o, "t", -1, 0);
-    }
-    o.call.request = who;
-    return offsets_run(fix, &o);
-}
-
-static int join_as(struct fixture *fix, struct reader *r, const struct sti_request *who,
-                   const char *group, const char *topic)
-{
-    reader_init(r, group, topic);
-    r->call.request = who;
-    r->call.session_timeout_ms = 30000;
-    return reader_poll(fix, r);
 }
 
 static void a_client_at_its_share_adds_nothing_and_can_free_state(void **state)
@@ -291,129 +240,6 @@ static void members_that_were_never_matched_are_limited_after_a_load(void **stat
     assert_int_equal(run_as(fix, &bob, STI_GROUP_LIST, NULL, NULL), STI_OK);
     virtual_host_run(vh, 10 * TICK_US);
     assert_in_range(held(fix, &eve), SHARE / 2, 2 * SHARE + SHARE / 10);
-}
-
-/* Give eve a produce quota of 1,000 bytes a second. */
-static void limit_eve(struct fixture *fix)
-{
-    static const struct quota_rule rule = {.principal = "User:eve", .rate = {1000}};
-    static const void *const rules[] = {&rule};
-    fix->conf.limits.quota.rules = (struct sti_option_rows){.rows = rules, .count = 1};
-    fix_restart(fix);
-}
-
-static void the_assignment_after_a_departure_needs_quota(void **state)
-{
-    struct fixture *fix = *state;
-    struct reader r[2];
-    limit_eve(fix);
-    const struct broker *broker = fix->self;
-    assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
-    assert_int_equal(join_as(fix, &r[0], &eve, "g", "t"), STI_OK);
-    reader_await(fix, &r[0], 1);
-    assert_int_equal(join_as(fix, &r[1], &eve, "g", "t"), STI_OK);
-    quota_charge(&broker->limits->quota, &eve, QUOTA_PRODUCE_BYTES, 20000,
-                 sti_now_us(broker->host));
-    assert_int_equal(run_as(fix, &eve, STI_GROUP_LEAVE, "g", &r[0]), STI_OK);
-    virtual_host_run(vh, 2 * TICK_US);
-    assert_null(group_g(fix)->topics[0]->partitions[0].assignee);
-    reader_await(fix, &r[1], 1);
-}
-
-static void changes_of_topics_write_no_more_than_the_quota_of_the_members(void **state)
-{
-    enum { ROUNDS = 20, PARTITIONS = 200, ROUND_BYTES = 4 * PARTITIONS * 64 };
-    struct fixture *fix = *state;
-    struct reader r;
-    limit_eve(fix);
-    assert_int_equal(join_as(fix, &r, &eve, "g", "t*"), STI_OK);
-    int32_t epoch = group_g(fix)->epoch;
-    int64_t stored = fs_get(fix->fs, &fix->fs->memory);
-    for (int i = 0; i < ROUNDS; i++) {
-        assert_int_equal(fix_create(fix, "t", PARTITIONS, NULL, NULL), STI_OK);
-        virtual_host_run(vh, TICK_US / 4);
-        assert_int_equal(fix_delete(fix, "t"), STI_OK);
-        virtual_host_run(vh, TICK_US / 4);
-    }
-    assert_int_equal(group_g(fix)->member_count, 1);
-    assert_in_range(fs_get(fix->fs, &fix->fs->memory) - stored, 1, ROUND_BYTES);
-    assert_in_range(group_g(fix)->epoch - epoch, 1, ROUNDS / 2);
-    for (int i = 0; i < ROUNDS && group_g(fix)->topic_count > 0; i++) {
-        virtual_host_run(vh, TICK_US);
-    }
-    assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
-    reader_await(fix, &r, 1); /* when the debt is paid */
-}
-
-static void one_member_in_debt_does_not_keep_a_group_from_its_topics(void **state)
-{
-    struct fixture *fix = *state;
-    struct reader r[2];
-    limit_eve(fix);
-    const struct broker *broker = fix->self;
-    assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
-    assert_int_equal(join_as(fix, &r[0], &eve, "g", "none"), STI_OK);
-    assert_int_equal(join_as(fix, &r[1], &bob, "g", "t"), STI_OK);
-    virtual_host_run(vh, TICK_US);
-    grp_set_cause((struct grp_group *)(uintptr_t)group_g(fix), NULL);
-    quota_charge(&broker->limits->quota, &eve, QUOTA_PRODUCE_BYTES, 1000000,
-                 sti_now_us(broker->host));
-    assert_int_equal(fix_alter(fix, "t", 2, NULL, NULL), STI_OK);
-    virtual_host_run(vh, 2 * TICK_US);
-    assert_int_equal(group_g(fix)->member_count, 2);
-    assert_int_equal(group_g(fix)->topics[0]->count, 2);
-}
-
-static void the_tombstones_of_empty_groups_need_quota(void **state)
-{
-    struct fixture *fix = *state;
-    struct reader r;
-    int deleted = 0;
-    limit_eve(fix);
-    assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
-    assert_int_equal(commit_as(fix, &eve, "used", 0, NULL), STI_OK);
-    for (int i = 0; i < 100; i++) {
-        (void)commit_as(fix, &eve, "g", 7, NULL); /* there is no such partition */
-        deleted += run_as(fix, &eve, STI_GROUP_DELETE, "g", NULL) == STI_OK;
-    }
-    assert_in_range(deleted, 1, 40);
-    assert_int_equal(join_as(fix, &r, &eve, "g", "t"), STI_E_THROTTLED);
-    assert_int_equal(run_as(fix, &eve, STI_GROUP_DELETE, "g", NULL), STI_E_THROTTLED);
-    assert_int_equal(run_as(fix, &eve, STI_GROUP_DELETE, "used", NULL), STI_OK);
-}
-
-/* Delete the offsets of two partitions of "t", as a Kafka client does. */
-static int delete_pair(struct fixture *fix, int32_t first, int32_t second)
-{
-    struct offsets o;
-    offsets_init(&o, STI_GROUP_DELETE_OFFSETS, "g", NULL);
-    offsets_add(&o, "t", first, -1);
-    offsets_add(&o, "t", second, -1);
-    o.call.flags = STI_GROUP_KAFKA;
-    o.call.request = &eve;
-    return offsets_run(fix, &o);
-}
-
-static void a_repeated_tombstone_needs_quota(void **state)
-{
-    struct fixture *fix = *state;
-    limit_eve(fix);
-    const struct broker *broker = fix->self;
-    assert_int_equal(fix_create(fix, "t", 4, NULL, NULL), STI_OK);
-    for (int32_t i = 0; i < 4; i++) {
-        assert_int_equal(commit_as(fix, &eve, "g", i, NULL), STI_OK);
-    }
-    assert_int_equal(delete_pair(fix, 3, 3), STI_OK);
-    quota_charge(&broker->limits->quota, &eve, QUOTA_PRODUCE_BYTES, 30000,
-                 sti_now_us(broker->host));
-    assert_int_equal(delete_pair(fix, 0, 0), STI_E_THROTTLED);
-    struct grp_partition *pending = &group_g(fix)->topics[0]->partitions[2];
-    pending->commits_pending++; /* as if its tombstone were being written */
-    assert_int_equal(delete_pair(fix, 1, 2), STI_E_THROTTLED);
-    pending->commits_pending--;
-    assert_int_equal(delete_pair(fix, 0, 1), STI_OK);
-    assert_int_equal(committed(fix, 0), -1);
-    assert_int_equal(committed(fix, 2), 1);
 }
 
 /* Make the group "g", in which r[0] of eve must release 4 of its 8 partitions to r[1] of bob. */
@@ -1058,11 +884,6 @@ int main(void)
         TEST(the_offsets_topic_is_created_beyond_the_limits),
         TEST(several_loaded_shares_do_not_stop_another_client),
         TEST(members_that_were_never_matched_are_limited_after_a_load),
-        TEST(the_assignment_after_a_departure_needs_quota),
-        TEST(changes_of_topics_write_no_more_than_the_quota_of_the_members),
-        TEST(one_member_in_debt_does_not_keep_a_group_from_its_topics),
-        TEST(the_tombstones_of_empty_groups_need_quota),
-        TEST(a_repeated_tombstone_needs_quota),
         TEST(the_assignment_of_a_large_group_needs_time),
         TEST(a_release_in_parts_needs_quota),
         TEST(frequent_ticks_do_not_refresh_a_waiting_group),
