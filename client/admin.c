@@ -71,7 +71,7 @@ int sti_admin_create_topic(struct sti_client *client, const char *name, int32_t 
 {
     Streamit__V1__CreateTopicRequest request = STREAMIT__V1__CREATE_TOPIC_REQUEST__INIT;
     uint8_t id[16];
-    /* The client chooses the topic id, so that the server can recognize a retry of this call. */
+    /* The client chooses a part of the topic id, so that the server can recognize a retry. */
     bool repeatable = getentropy(id, sizeof id) == 0;
     id[6] = (uint8_t)((id[6] & 0x0f) | 0x40); /* RFC 4122 version 4 */
     id[8] = (uint8_t)((id[8] & 0x3f) | 0x80);

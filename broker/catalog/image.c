@@ -365,7 +365,7 @@ static bool is_near(const struct cat_page *page, uint32_t k, const struct cat_to
 }
 
 /* Returns the version of a topic in another image, which may be NULL. The ID does not prove that it
- * is the same topic: a client may choose an ID again once it has left image->deleted. */
+ * is the same topic: earlier versions let a client choose an ID that had left image->deleted. */
 static const struct cat_topic *find_same(const struct cat_image *image,
                                          const struct cat_topic *topic)
 {

@@ -2,6 +2,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "broker/cluster/cluster.h"
 #include "broker/topics/admin.h"
 
 /* A client chooses only this part of an ID, by which its retry is recognized. The rest is random, so
@@ -126,7 +127,8 @@ static int create_check(struct broker *broker, struct sti_topic_change *call, co
         }
         pthread_mutex_unlock(&broker->admin_mu);
     }
-    return rc;
+    /* A repeat proposes the whole ID. A node that is cut off may not know that it was deleted. */
+    return rc == STI_OK && *more == 0 ? brk_check_metadata_current(broker, err) : rc;
 }
 
 static int create_propose(struct broker *broker, struct sti_topic_change *call, const char *owner,
