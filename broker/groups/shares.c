@@ -598,7 +598,8 @@ uint32_t grp_rewrite_wait_ms(struct broker *broker, struct grp_group *group)
 {
     uint32_t shortest_ms = 0;
     for (uint32_t i = 0; i < group->member_count; i++) {
-        if (i > 0 && group->members[i]->charge.account == group->members[i - 1]->charge.account) {
+        if (i > 0 && group->members[i]->charge.account == group->members[i - 1]->charge.account &&
+            strcmp(group->members[i]->client_id, group->members[i - 1]->client_id) == 0) {
             continue;
         }
         const struct sti_request member = grp_member_request(group->members[i]);
