@@ -108,7 +108,8 @@ const struct sti_option *const brk_options[] = {
     OPTION_INT(CONF, "fetch_partitions_max", limits.fetch_partitions_max, "200000", 1, 100000000,
                NULL,
                "Limit on the partitions of fetch requests in flight, including waiting ones; "
-               "further requests fail with THROTTLED."),
+               "further requests fail with THROTTLED. With authentication, users that hold little "
+               "may exceed it, up to about twice."),
     OPTION_INT(CONF, "fetch_wait_max_ms", requests.fetch_wait_max_ms, "300000", 0, 3600000, "ms",
                "Longest time that a fetch request may wait for records."),
     OPTION_INT(CONF, "group_bytes_max", groups.bytes_max, "512M", 0, INT64_MAX, "bytes",
@@ -176,7 +177,8 @@ const struct sti_option *const brk_options[] = {
         "for the others."),
     OPTION_INT(
         CONF, "inflight_bytes_max", limits.inflight_bytes_max, "64M", 1, INT64_MAX, "bytes",
-        "Limit on the bytes of produce requests in flight; further requests fail with THROTTLED."),
+        "Limit on the bytes of produce requests in flight; further requests fail with THROTTLED. "
+        "With authentication, users that hold little may exceed it, up to about twice."),
     OPTION_INT(CONF, "inflight_share_percent", limits.inflight_share_percent, "100", 0, 10000, "%",
                "Share of the unused part of inflight_bytes_max and fetch_partitions_max that one "
                "connection may use. At 100, a single connection can use half of the limit, and all "
