@@ -19,7 +19,6 @@ enum {
     UNREAD_PAUSE_MS = 20,
     ROW_US = 2,            /* about what another thread needs to read and encode a partition */
     FREE_ROWS = 64,        /* for so few partitions, that time is not charged */
-    LATE_US = 1000,        /* after this time, records need another check of the credentials */
     BROKER_ROW_BYTES = 128 /* about what the broker allocates for a row */
 };
 
@@ -209,8 +208,7 @@ static void respond_within_limits(struct kfk_request *request)
         files += net_share_files(call->rows[i]->slices, call->rows[i]->slice_count);
     }
     struct sti_err err;
-    bool late = sti_now_us(request->listener->host) - request->context.received_us > LATE_US;
-    if (bytes > 0 && late && kfk_session_recheck(request->session, &err) != STI_OK) {
+    if (bytes > 0 && kfk_session_recheck(request->session, &err) != STI_OK) {
         sti_fetch_release(call);
         kfk_disconnect(request, err.msg);
     } else if (kfk_charge_unread(request, net_share_weight(bytes, files, max)) &&
