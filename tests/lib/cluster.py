@@ -299,13 +299,16 @@ class Cluster:
         return json.loads(result.stdout) if result.returncode == 0 else None
 
     def wait_formed(self):
-        """Until the cluster says that every running node is up. @return that description"""
+        """Until the cluster says that every running node is up, and each has learned that it has joined. @return that description"""
         ids = {node.id for node in self.running}
 
         def formed():
             state = self.ask("cluster", timeout_ms=2000)
             return state and state["controller"] > 0 and ids <= {n["id"] for n in state["nodes"] if n["state"] == "up"} and state
-        return harness.until(f"nodes {sorted(ids)} are up", formed)
+        state = harness.until(f"nodes {sorted(ids)} are up", formed)
+        for node_id in ids:
+            self.nodes[node_id].wait_log("node_joined")
+        return state
 
     def wait_voters(self):
         """Until every node votes. Before that, a cluster that has formed may not survive the loss of one node."""
