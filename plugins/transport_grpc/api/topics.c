@@ -394,15 +394,29 @@ static void gather_summary(void *arg, const struct sti_topic_info *topic)
 /* A call whose few bytes can ask for thousands of topics or partitions. One read of a connection can
  * bring many of them, so they run in the turns of their client. */
 struct query {
-    struct sti_task task; /* first */
+    struct sti_task task;
+    void (*step)(struct query *query); /* runs in the next turn */
     struct gsv_rpc *rpc;
     const void *request;
     struct sti_await await; /* DescribeTopic waits for the partitions of its topic */
 };
 
-/* Decode the request, and post `run`, which takes over the handler's reference. */
+/* A client can leave thousands of queries behind. Those without a caller are dropped. */
+static void query_on_turn(struct sti_task *task)
+{
+    struct query *query = STI_CONTAINER_OF(task, struct query, task);
+    struct gsv_rpc *rpc = query->rpc;
+    if (__atomic_load_n(&rpc->request.cancelled, __ATOMIC_RELAXED) == 0) {
+        query->step(query);
+        return;
+    }
+    gsv_rpc_finish(rpc, STI_E_CANCELLED, NULL);
+    gsv_rpc_unref(rpc);
+}
+
+/* Decode the request, and post `step`, which takes over the handler's reference. */
 static void query_post(struct gsv_rpc *rpc, const ProtobufCMessageDescriptor *descriptor,
-                       void (*run)(struct sti_task *task))
+                       void (*step)(struct query *query))
 {
     const void *request = gsv_rpc_unpack(rpc, descriptor);
     if (request == NULL) {
@@ -415,13 +429,14 @@ static void query_post(struct gsv_rpc *rpc, const ProtobufCMessageDescriptor *de
         gsv_rpc_unref(rpc);
         return;
     }
-    *query = (struct query){.task.run = run, .rpc = rpc, .request = request};
+    *query =
+        (struct query){.task.run = query_on_turn, .step = step, .rpc = rpc, .request = request};
     gsv_rpc_post(rpc, &query->task);
 }
 
-static void list_topics(struct sti_task *task)
+static void list_topics(struct query *query)
 {
-    struct gsv_rpc *rpc = STI_CONTAINER_OF(task, struct query, task)->rpc;
+    struct gsv_rpc *rpc = query->rpc;
     struct gsv *gsv = rpc->gsv;
     struct gather g = {.rpc = rpc};
     struct sti_err err;
@@ -572,8 +587,10 @@ static bool is_known_topic(const struct gather *g, const ProtobufCBinaryData *kn
            memcmp(known->data, id->data, id->len) == 0;
 }
 
-static void describe_topic(struct gsv_rpc *rpc, const Streamit__V1__DescribeTopicRequest *request)
+static void describe_topic(struct query *query)
 {
+    const Streamit__V1__DescribeTopicRequest *request = query->request;
+    struct gsv_rpc *rpc = query->rpc;
     char cluster_id[STI_CLUSTER_ID_LEN + 1];
     struct gsv *gsv = rpc->gsv;
     struct gather g = {.rpc = rpc};
@@ -601,24 +618,17 @@ static void describe_topic(struct gsv_rpc *rpc, const Streamit__V1__DescribeTopi
     gsv_rpc_unref(rpc);
 }
 
-static void on_describe_task(struct sti_task *task)
-{
-    struct query *query = STI_CONTAINER_OF(task, struct query, task);
-    describe_topic(query->rpc, query->request);
-}
-
 /* Take another turn: the waits of thousands of calls can end at once, on any thread. */
 static void on_awaited(struct sti_await *await)
 {
     struct query *query = STI_CONTAINER_OF(await, struct query, await);
-    query->task.run = on_describe_task;
+    query->step = describe_topic;
     gsv_rpc_post(query->rpc, &query->task);
 }
 
 /* Wait for the topic's partitions first. Their offsets are unknown until they are open. */
-static void await_topic(struct sti_task *task)
+static void await_topic(struct query *query)
 {
-    struct query *query = STI_CONTAINER_OF(task, struct query, task);
     const Streamit__V1__DescribeTopicRequest *request = query->request;
     struct gsv_rpc *rpc = query->rpc;
     struct gsv *gsv = rpc->gsv;
@@ -633,7 +643,7 @@ static void await_topic(struct sti_task *task)
     bool can_wait = broker->iface.struct_size > offsetof(struct sti_broker, await_topic) &&
                     broker->await_topic != NULL;
     if (!can_wait || broker->await_topic(gsv->broker.self, await, &err) != STI_OK) {
-        describe_topic(rpc, request); /* reports the error, if there is one */
+        describe_topic(query); /* reports the error, if there is one */
     }
 }
 

@@ -614,6 +614,22 @@ static void test_cancelled_fetch_keeps_no_rows_while_it_waits(void **state)
     occupy(&gsv->large, false);
 }
 
+static void test_queries_end_when_their_caller_has_gone(void **state)
+{
+    (void)state;
+    ADD("\x0a\x01t", 1);
+    for (int lists = 0; lists < 2; lists++) {
+        occupy(&gsv->turns, true);
+        struct call *gone = start("10.0.0.1:1", lists ? "ListTopics" : "DescribeTopic");
+        struct call *open = start("10.0.0.1:1", lists ? "ListTopics" : "DescribeTopic");
+        gsv_closed(&gone->rpc);
+        occupy(&gsv->turns, false);
+        wait_for_running(&gsv->turns, 0);
+        assert_int_equal(atomic_load(&gone->code), GSV_GRPC_CANCELLED);
+        assert_int_equal(atomic_load(&open->code), GSV_GRPC_OK);
+    }
+}
+
 static void test_files_of_a_waiting_fetch_are_charged(void **state)
 {
     static struct gsv_conf limited;
@@ -825,6 +841,7 @@ int main(void)
         TEST(test_stream_is_slowed_down),
         TEST(test_stream_waits_for_memory),
         TEST(test_cancelled_fetch_keeps_no_rows_while_it_waits),
+        TEST(test_queries_end_when_their_caller_has_gone),
         TEST(test_files_of_a_waiting_fetch_are_charged),
         TEST(test_many_fields_are_decoded_in_a_turn),
         TEST(test_only_bytes_outside_of_batches_make_a_message_long),
