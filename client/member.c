@@ -5,6 +5,7 @@
 
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 enum {
     IMMEDIATE_RETRIES_MAX = 3, /* retries at a new coordinator without backoff */
@@ -224,9 +225,11 @@ static uint64_t on_failure(struct member *m, const struct cl_failure *failure, u
         m->failing_since_us = now;
         notify_poll(m);
     }
+    /* A quota can ask for a day. The member must report that, and notice if the quota is raised. */
+    uint32_t asked_ms = MIN(failure->retry_after_ms, c->client->config.backoff_max_ms);
     return moved && m->failures <= IMMEDIATE_RETRIES_MAX
                ? now
-               : now + cl_backoff_us(c->client, m->failures - 1, failure->retry_after_ms);
+               : now + cl_backoff_us(c->client, m->failures - 1, asked_ms);
 }
 
 /* Convert the partitions of a response to entries, and start lookups of new topics. Returns NULL if

@@ -169,6 +169,13 @@ class Quotas(Flow):
             self.assertIn("error: THROTTLED: ", second.err, first)
             self.assertIn("is over its quota of %s_bytes_per_s = 1" % {"p": "produce", "c": "fetch"}[command[0][0]], second.err)
 
+    def test_a_member_reports_a_throttled_join(self):
+        node = self.node(config=self.config('quotas: ( { principal = "*"; produce_bytes_per_s = 1; } );')).start()
+        self.cli(node, "create-topic", "--name", "t")
+        self.cli(node, "produce", "--topic", "t", data=b"x" * 10000)
+        result = self.cli(node, "consume", "t", "--group", "g", "--count", 1, status=1, options=("--timeout-ms", "1000"))
+        self.assertIn("produce_bytes_per_s", self.error(result, "THROTTLED"))
+
     def test_calls(self):
         node = self.node(config=self.config('quotas: ( { client_id = "*"; requests_per_s = 1; } );'))
         node.start()
