@@ -25,8 +25,7 @@
 enum {
     OFFSET_RECORD_BYTES = 64,
     RETRY_MS = 50,
-    DEBT_MS = 10000, /* a rebalance may overdraw a quota this far, because producers use it up */
-    FREE_US = 100,   /* shorter work is not charged */
+    FREE_US = 100, /* shorter work is not charged */
     STEPS_PER_US = 250,
     SCAN_STEPS = 256, /* to visit a group, and a topic of it */
     TOPIC_STEPS = 4,
@@ -110,14 +109,14 @@ void grp_charge_change(struct broker *broker, const struct grp_group *group, siz
     grp_quota_charge(broker, &request, bytes);
 }
 
-/* True if the client has overdrawn its produce quota by more than DEBT_MS. */
+/* True if the client cannot pay for a rebalance. An empty bucket is not enough for that, because
+ * the client's producers keep it empty. */
 static bool is_in_debt(struct broker *broker, const struct sti_request *request,
                        struct quota_refusal *refusal)
 {
     return has_quota(broker, request) &&
-           !quota_take(&broker->limits->quota, request, QUOTA_PRODUCE_BYTES, 0,
-                       sti_now_us(broker->host), refusal) &&
-           refusal->retry_after_ms > DEBT_MS;
+           quota_in_debt(&broker->limits->quota, request, QUOTA_PRODUCE_BYTES,
+                         sti_now_us(broker->host), refusal);
 }
 
 int grp_debt_check(struct broker *broker, const struct sti_request *request,
@@ -127,7 +126,7 @@ int grp_debt_check(struct broker *broker, const struct sti_request *request,
     if (!is_in_debt(broker, request, &refusal)) {
         return brk_reserve_check(broker, request, retry_after_ms, err);
     }
-    *retry_after_ms = refusal.retry_after_ms - DEBT_MS;
+    *retry_after_ms = refusal.retry_after_ms - QUOTA_GRACE_MS;
     return brk_quota_refused(broker, request, &refusal, err);
 }
 

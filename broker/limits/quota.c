@@ -136,6 +136,13 @@ int quota_check(const struct quota_conf *conf, struct sti_err *err)
                                "broker.quotas: row %zu: expected either client_id or principal",
                                i + 1);
         }
+        if (rule->principal != NULL && strcmp(rule->principal, ANY) != 0 &&
+            strchr(rule->principal, ':') == NULL) {
+            return sti_err_set(err, STI_E_CONFIG,
+                               "broker.quotas: row %zu: principal \"%.60s\" has no type: write "
+                               "\"User:%.60s\" or \"Cert:%.60s\"",
+                               i + 1, rule->principal, rule->principal, rule->principal);
+        }
         enum quota_by by = rule->client_id != NULL ? QUOTA_CLIENT_ID : QUOTA_PRINCIPAL;
         if (rule_for(&conf->rules, by, rule_name(rule, by)) != rule) {
             return sti_err_set(
@@ -365,6 +372,13 @@ bool quota_take(struct quota *q, const struct sti_request *request, enum quota_k
         quota_charge(q, request, kind, amount, now_us);
     }
     return true;
+}
+
+bool quota_in_debt(struct quota *q, const struct sti_request *request, enum quota_kind kind,
+                   uint64_t now_us, struct quota_refusal *refusal)
+{
+    return !quota_take(q, request, kind, 0, now_us, refusal) &&
+           refusal->retry_after_ms > QUOTA_GRACE_MS;
 }
 
 void quota_charge(struct quota *q, const struct sti_request *request, enum quota_kind kind,

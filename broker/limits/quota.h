@@ -44,7 +44,8 @@ enum {
     QUOTA_SHARDS = 64,
     QUOTA_NAME_MAX = 255,
     QUOTA_DEBT_MAX_MS = 86400000,
-    QUOTA_OVERDRAFT_MS = 1000
+    QUOTA_OVERDRAFT_MS = 1000,
+    QUOTA_GRACE_MS = 10000 /* see quota_in_debt */
 };
 
 /* One row of broker.quotas. */
@@ -117,6 +118,10 @@ int quota_check(const struct quota_conf *conf, struct sti_err *err);
  * @return false if one is exceeded; `refusal` is then filled, and nothing is charged */
 bool quota_take(struct quota *q, const struct sti_request *request, enum quota_kind kind,
                 uint64_t amount, uint64_t now_us, struct quota_refusal *refusal);
+/* True if a quota is overdrawn by more than QUOTA_GRACE_MS; `refusal` is then filled. This is the
+ * check for work that must go on while the client's other requests keep the bucket empty. */
+bool quota_in_debt(struct quota *q, const struct sti_request *request, enum quota_kind kind,
+                   uint64_t now_us, struct quota_refusal *refusal);
 /* Charge `amount` without a check. This is for an amount that is known only after the request. */
 void quota_charge(struct quota *q, const struct sti_request *request, enum quota_kind kind,
                   uint64_t amount, uint64_t now_us);

@@ -631,12 +631,10 @@ static void read_done(struct sti_storage_read *op, int status, const struct sti_
  * Thousands can wait for the same batch, and each would get it. */
 static bool is_overdrawn(const struct brk_fetch *f)
 {
-    enum { DEBT_MS = 10000 };
     struct quota_refusal refusal;
     return f->quota_left != UINT64_MAX &&
-           !quota_take(&f->broker->limits->quota, f->call->request, QUOTA_FETCH_BYTES, 0,
-                       sti_now_us(f->broker->host), &refusal) &&
-           refusal.retry_after_ms > DEBT_MS;
+           quota_in_debt(&f->broker->limits->quota, f->call->request, QUOTA_FETCH_BYTES,
+                         sti_now_us(f->broker->host), &refusal);
 }
 
 /* Start the read of row next_row.

@@ -24,7 +24,10 @@
 #include "broker/requests/await.h"
 #include "lib/base/ledger.h"
 
-enum { FOUND_LARGE = 1 }; /* a result of batch_find: repeat it with `large` set */
+enum {
+    FOUND_LARGE = 1,         /* a result of batch_find: repeat it with `large` set */
+    DELETION_BYTES = 8 << 10 /* about what a new log start writes to disk */
+};
 
 struct brk_list_offsets {
     struct turn turn;
@@ -441,6 +444,25 @@ static void row_read_epoch(struct brk_partition *part, struct sti_list_offsets_r
     brk_partition_read_end(part);
 }
 
+/* Charge a row that moves the start of a log to the produce quota.
+ * @return STI_OK, STI_E_THROTTLED */
+static int deletion_charge(struct brk_list_offsets *o, struct sti_list_offsets_row *row)
+{
+    struct quota *quota = &o->broker->limits->quota;
+    const struct sti_request *request = o->call->request;
+    struct quota_refusal refusal;
+    uint64_t now_us = sti_now_us(o->broker->host);
+    if (request == &brk_internal_request || !quota_active(quota, QUOTA_PRODUCE_BYTES)) {
+        return STI_OK;
+    }
+    if (quota_in_debt(quota, request, QUOTA_PRODUCE_BYTES, now_us, &refusal)) {
+        row_retry_after(row, refusal.retry_after_ms - QUOTA_GRACE_MS);
+        return brk_quota_refused(o->broker, request, &refusal, &row->err);
+    }
+    quota_charge(quota, request, QUOTA_PRODUCE_BYTES, DELETION_BYTES, now_us);
+    return STI_OK;
+}
+
 /* Process a row. It has its result afterwards, unless o->part is set for a search or deletion. */
 static void row_answer(struct brk_list_offsets *o, struct brk_partition *part,
                        struct sti_list_offsets_row *row)
@@ -463,8 +485,12 @@ static void row_answer(struct brk_list_offsets *o, struct brk_partition *part,
                         "%s-%d: the new leader does not know the high watermark yet; try again",
                         part->topic, part->index);
     } else if (o->deletes) {
-        brk_partition_ref(part);
-        o->part = part;
+        int64_t start = row->offset == STI_OFFSET_LATEST ? end : row->offset;
+        if (start <= snapshot.log_start || start > end ||
+            (row->status = deletion_charge(o, row)) == STI_OK) {
+            brk_partition_ref(part);
+            o->part = part;
+        }
     } else if (is_search(row)) {
         search_begin(o, part, row, end);
     } else if (asks_for(row, STI_OFFSET_EPOCH_END)) {
@@ -555,7 +581,9 @@ static bool row_continue(struct brk_list_offsets *o)
     if (row->status != STI_OK) {
         row->offset = -1;
     }
-    row_retry_after(row, row->status == STI_E_UNAVAILABLE ? BRK_RETRY_AFTER_MS : 0);
+    if (row->status == STI_E_UNAVAILABLE) {
+        row_retry_after(row, BRK_RETRY_AFTER_MS);
+    }
     return true;
 }
 

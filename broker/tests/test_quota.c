@@ -251,7 +251,7 @@ static void test_bad_rules(void **state)
 {
     (void)state;
     struct sti_err err;
-    struct quota_rule twice[] = {{.client_id = "a"}, {.principal = "a"}, {.client_id = "a"}};
+    struct quota_rule twice[] = {{.client_id = "a"}, {.principal = "User:a"}, {.client_id = "a"}};
     struct quota_rule any[] = {{.client_id = "*"}, {.client_id = "a"}, {.client_id = "*"}};
     struct quota_rule both = {.client_id = "a", .principal = "b"}, none = {.client_id = NULL};
     const void *rows[3] = {&twice[0], &twice[1], &twice[2]};
@@ -267,6 +267,10 @@ static void test_bad_rules(void **state)
     rows[0] = &both;
     assert_int_equal(quota_check(&conf, &err), STI_E_CONFIG);
     assert_string_equal(err.msg, "broker.quotas: row 1: expected either client_id or principal");
+    rows[0] = &(struct quota_rule){.principal = "shop"};
+    assert_int_equal(quota_check(&conf, &err), STI_E_CONFIG);
+    assert_string_equal(err.msg, "broker.quotas: row 1: principal \"shop\" has no type: write "
+                                 "\"User:shop\" or \"Cert:shop\"");
     rows[0] = &none;
     assert_int_equal(quota_check(&conf, &err), STI_E_CONFIG);
     conf.rules.count = 0;

@@ -42,6 +42,8 @@ static void offsets_done(struct sti_list_offsets *call)
 
 typedef int (*offsets_fn)(void *self, struct sti_list_offsets *call, struct sti_err *err);
 
+static const struct sti_request *offsets_caller; /* of offsets_send */
+
 static void offsets_send(struct fixture *fix, offsets_fn fn, struct offsets_call *o,
                          const char *topic, int32_t partition, int64_t argument)
 {
@@ -54,6 +56,7 @@ static void offsets_send(struct fixture *fix, offsets_fn fn, struct offsets_call
                                                .offset = argument,
                                                .timestamp_ms = argument};
     o->row_ptrs[0] = &o->rows[0];
+    o->call.request = offsets_caller;
     o->call.rows = o->row_ptrs;
     o->call.user = o;
     assert_int_equal(fn(fix->self, &o->call, &err), STI_OK);
@@ -354,6 +357,43 @@ static void test_delete_records(void **state)
     assert_int_equal(
         offsets_run(fix, fix->vt->delete_records, &o, "__consumer_offsets", 0, 0)->status,
         STI_E_INVALID_ARGUMENT);
+}
+
+/* Each new start of a log is synced, so a client could write 8 KiB for each record that it has. */
+static void test_delete_records_needs_quota(void **state)
+{
+    static const struct quota_rule rule = {.principal = "User:eve", .rate = {1000}};
+    static const void *const rules[] = {&rule};
+    static const struct sti_request eve = {.struct_size = sizeof eve,
+                                           .principal = "User:eve",
+                                           .client_id = "",
+                                           .peer = "127.0.0.1:1",
+                                           .listener = "",
+                                           .trace_id = ""};
+    struct fixture *fix = *state;
+    struct offsets_call o;
+    fix->conf.limits.quota.rules = (struct sti_option_rows){.rows = rules, .count = 1};
+    fix_restart(fix);
+    const struct broker *broker = fix->self;
+    assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
+    for (int i = 0; i < 5; i++) {
+        produce_at(fix, 1000);
+    }
+    offsets_caller = &eve;
+    assert_int_equal(offsets_run(fix, fix->vt->delete_records, &o, "t", 0, 1)->status, STI_OK);
+    assert_int_equal(
+        quota_left(&broker->limits->quota, &eve, QUOTA_PRODUCE_BYTES, sti_now_us(broker->host)), 0);
+    assert_int_equal(offsets_run(fix, fix->vt->delete_records, &o, "t", 0, 2)->status, STI_OK);
+    quota_charge(&broker->limits->quota, &eve, QUOTA_PRODUCE_BYTES, 1000000,
+                 sti_now_us(broker->host));
+    const struct sti_list_offsets_row *row =
+        offsets_run(fix, fix->vt->delete_records, &o, "t", 0, STI_OFFSET_LATEST);
+    assert_int_equal(row->status, STI_E_THROTTLED);
+    assert_in_range(row->retry_after_ms, 1, 1020000);
+    assert_int_equal(fix_partition(fix, "t", 0).log_start, 2);
+    /* A repetition writes nothing. */
+    assert_int_equal(offsets_run(fix, fix->vt->delete_records, &o, "t", 0, 2)->status, STI_OK);
+    offsets_caller = NULL;
 }
 
 /* ---- backlogs ------------------------------------------------------------------------------ */
@@ -678,6 +718,7 @@ int main(void)
         TEST(trim_fails),
         TEST(offsets),
         TEST(delete_records),
+        TEST(delete_records_needs_quota),
         TEST(a_long_deletion_runs_in_steps),
         TEST(an_append_does_not_hang_while_its_log_is_synced),
         TEST(deletions_take_turns),
