@@ -42,7 +42,7 @@ void brk_requests_init(struct broker *broker, const struct brk_requests_conf *co
 void brk_requests_set_meter(struct broker *broker, const struct meter *meter)
 {
     struct brk_requests *requests = broker->requests;
-    requests->inflating.meter = requests->large.meter = meter;
+    requests->inflating.meter = requests->large.meter = requests->deleting.meter = meter;
     requests->searching.meter = requests->scanning.meter = requests->fetching.meter = meter;
 }
 
