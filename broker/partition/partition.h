@@ -424,17 +424,18 @@ struct brk_partition {
     struct {                          /* append.c */
         struct brk_batch_queue queue; /* batches that wait for the strand */
         struct sti_task task, inline_task, resume_task;
-        struct sti_task *held; /* tasks that wait for the end of the active append */
-        uint32_t holds;        /* brk_log_hold: no append starts while this is above 0 */
-        bool posted;           /* `task` is posted, or `paused` is set */
-        bool paused;           /* `resume_task` waits for the end of a pause, with a reference */
-        bool busy, appending;  /* the partition counts in these fields of its load */
-        bool active;           /* an append is in progress */
-        bool is_inline;        /* the active append runs on the thread of its request */
-        bool deferred;         /* the active append was passed on to the strand */
-        bool wake_pending;     /* wake the fetches when the inline append ends */
-        uint64_t backlog;      /* about the bytes above the high watermark, for pauses.c */
-        int64_t backlog_start; /* the high watermark when `backlog` began or last shrank */
+        struct sti_task *held;   /* tasks that wait for the end of the active append */
+        uint32_t holds;          /* brk_log_hold: no append starts while this is above 0 */
+        bool posted;             /* `task` is posted, or `paused` is set */
+        bool paused;             /* `resume_task` waits for the end of a pause, with a reference */
+        bool busy, appending;    /* the partition counts in these fields of its load */
+        bool active;             /* an append is in progress */
+        bool is_inline;          /* the active append runs on the thread of its request */
+        bool deferred;           /* the active append was passed on to the strand */
+        bool wake_pending;       /* wake the fetches when the inline append ends */
+        uint64_t backlog;        /* about the bytes above the high watermark, for pauses.c */
+        int64_t backlog_start;   /* the high watermark when `backlog` began or last shrank */
+        uint64_t sync_caused_us; /* when pauses.c last counted an append that causes a sync */
         /* The fields from here on belong to the active append, and need no lock. */
         bool assigned; /* the batches of a deferred append already have their offsets */
         uint32_t count;

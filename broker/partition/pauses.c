@@ -48,6 +48,11 @@
  * over DISK_DEBT_TICKS. This needs no proof of a gain either. The storage cannot report the kernel's
  * write-back, so the appends of such an owner request early syncs.
  *
+ * With the flush policies `commit` and `interval`, an append causes a sync on every replica, and a sync
+ * cannot wait. A wide owner could start more of them in one period than end in the next ten. So a paused
+ * owner may make only as many such appends in a period as are synced in the open part. Between its
+ * pauses, an owner with WIDE_PARTITIONS gets SYNC_TICKS, or else no pause could show a gain.
+ *
  * A client can also occupy the cores without a load, with reads or refused requests. So the meter
  * (lib/base/meter.h) adds up its time on all threads. Beyond a CORES_PART of the cores it is in debt.
  * Its calls are then paused for any owner that has a writer without such a debt.
@@ -69,6 +74,8 @@ enum {
     LEAD_MAX_US = BRK_PERIOD_US * 15 / 100,
     PARTITION_LEAD_US = 5, /* for each busy partition */
     WIDE_PARTITIONS = 256,
+    SYNCING_APPENDS_MIN = 16, /* in a period */
+    SYNC_TICKS = BRK_PERIOD_TICKS * 4 / 5,
     SLOW_TICKS = 2,
     HEAVY_TIMES = 4,
     CORES_PART = 3,
@@ -267,6 +274,9 @@ void brk_load_syncing(struct brk_partition *part, uint32_t flags)
 {
     bool begins = (flags & STI_SYNCING_BEGINS) != 0;
     uint32_t step = begins ? 1 : UINT32_MAX;
+    if (part->load != NULL) {
+        atomic_fetch_add(&part->load->syncs, step);
+    }
     if ((flags & STI_SYNCING_AWAITED) != 0) {
         struct brk_pauses *pauses = &part->broker->partitions->pauses;
         atomic_fetch_add(part->load != NULL ? &part->load->awaited_syncs : &pauses->internal_syncs,
@@ -306,6 +316,17 @@ void brk_load_served(struct brk_partition *part, const struct sti_storage_read *
     pthread_mutex_unlock(&part->mu);
 }
 
+/* True if an append causes another sync. Those within one flush interval share theirs. */
+static bool append_causes_sync(const struct brk_partition *part)
+{
+    STI_ASSERT_LOCKED(&part->mu);
+    int64_t policy = part->config.values.flush_policy;
+    return part->leads && (policy == STI_FLUSH_COMMIT ||
+                           (policy == STI_FLUSH_INTERVAL &&
+                            sti_now_us(part->broker->host) - part->append.sync_caused_us >=
+                                (uint64_t)part->config.values.flush_interval_ms * 1000));
+}
+
 void brk_load_written(struct brk_partition *part, uint64_t bytes, uint32_t batches)
 {
     STI_ASSERT_LOCKED(&part->mu);
@@ -313,6 +334,10 @@ void brk_load_written(struct brk_partition *part, uint64_t bytes, uint32_t batch
         return;
     }
     count_bytes(part->broker, part->load, bytes + (uint64_t)batches * BATCH_BYTES);
+    if (atomic_load(&part->broker->partitions->pauses.ticking) && append_causes_sync(part)) {
+        part->append.sync_caused_us = sti_now_us(part->broker->host);
+        atomic_fetch_add(&part->load->syncing_appends, 1);
+    }
     if (atomic_load(&part->load->catching_up) && is_under_replicated(part)) {
         atomic_fetch_sub(&part->load->allowance, (int64_t)bytes);
     }
@@ -378,7 +403,10 @@ static bool is_held_back(const struct brk_partition *part)
 {
     const struct brk_load *load = part->load;
     uint64_t max = atomic_load(&load->backlog_max);
+    uint32_t appends_max = atomic_load(&load->syncing_appends_max);
     return atomic_load(&load->owes_disk) || (max > 0 && atomic_load(&load->backlog) > max) ||
+           (appends_max > 0 && atomic_load(&load->syncing_appends) >= appends_max &&
+            append_causes_sync(part)) ||
            (atomic_load(&load->catching_up) && atomic_load(&load->allowance) <= 0 &&
             is_under_replicated(part));
 }
@@ -497,6 +525,7 @@ static uint32_t count_disk_waiters(struct brk_pauses *pauses)
 static void disk_sample(struct brk_load *load, uint32_t waiters, uint32_t ticks)
 {
     bool others_wait = waiters > (uint32_t)load->waits_for_disk;
+    load->sync_ticks += atomic_load(&load->syncs) > 0 ? ticks : 0;
     load->others_waited = others_wait ? WAITED_PERIODS : load->others_waited;
     if (atomic_load(&load->background_syncs) == 0) {
         load->disk_debt -= MIN(load->disk_debt, ticks);
@@ -557,7 +586,8 @@ static void add_bytes(struct brk_load *load)
 /* Take the appends of the last period. If it had a pause for their owner, judge that pause. Most of
  * its ticks must show a gain, so that a burst does not count. A tick must exceed the expected count by
  * two appends. One is enough if the open part had at most one, or a slow writer could never gain.
- * @param overloaded  on average, WIDE_PARTITIONS waited for a thread or the disk
+ * @param overloaded  on average, WIDE_PARTITIONS waited for a thread or the disk; or the syncs of one
+ *                    owner ran all the time
  * @param ticks  in which its appends were counted
  * @return true if the owner has appended or waited */
 static bool judge(struct brk_load *load, bool had_pause, bool overloaded, uint32_t ticks)
@@ -619,6 +649,30 @@ static void allowance_renew(struct brk_load *load, bool paused)
     atomic_store(&load->catching_up, paused && bytes > 0);
 }
 
+/* Set how many appends that cause a sync an owner may make in this period. The number follows the time
+ * for which its syncs ran in the last one, and grows by at most a quarter.
+ * @return true if there is a limit */
+static bool syncing_appends_limit(struct brk_load *load, bool paused)
+{
+    uint32_t max = atomic_load(&load->syncing_appends_max), ticks = load->sync_ticks;
+    if (max == 0 && ticks == 0 && atomic_load(&load->syncing_appends) == 0) {
+        return false;
+    }
+    uint32_t appends = atomic_exchange(&load->syncing_appends, 0);
+    uint32_t allowed_ticks = paused ? BRK_OPEN_TICKS : SYNC_TICKS;
+    load->sync_ticks = 0;
+    if (!paused && !(load->heavy_on_disk && open_load(load) >= WIDE_PARTITIONS)) {
+        max = 0;
+    } else if (ticks > allowed_ticks) {
+        max = (max > 0 ? MIN(max, appends) : appends) * allowed_ticks / ticks;
+        max = MAX(max, SYNCING_APPENDS_MIN);
+    } else if (ticks < allowed_ticks && appends >= max) {
+        max += max / 4;
+    }
+    atomic_store(&load->syncing_appends_max, max);
+    return max > 0;
+}
+
 /* Decide how an owner may use the disk in this period. An owner that waits appends no bytes, so it
  * stays heavy while it owes much.
  * @param limited  the load from which an owner is heavy; DBL_MAX: all debts end
@@ -655,9 +709,11 @@ static bool disk_limits(struct brk_pauses *pauses, double limited)
 
 /* Choose the owners that this period pauses: those with a load of at least `heavy`. Loads vary, so
  * half of that keeps an owner paused. Then resume the tasks that waited in the last pause.
- * @param limited  from this load on, the backlog of an owner has a limit */
-static void period_begin(struct brk_pauses *pauses, double heavy, double limited)
+ * @param limited  from this load on, the backlog of an owner has a limit
+ * @return true if the syncing appends of an owner have a limit */
+static bool period_begin(struct brk_pauses *pauses, double heavy, double limited)
 {
+    bool syncs_limited = false;
     pauses->pausing = false;
     for (struct brk_load *load = pauses->loads; load < pauses->loads + BRK_LOADS; load++) {
         bool was_paused = atomic_load(&load->paused);
@@ -668,6 +724,7 @@ static void period_begin(struct brk_pauses *pauses, double heavy, double limited
         pauses->pausing = pauses->pausing || paused;
         backlog_limit(load, paused || open_load(load) >= limited);
         allowance_renew(load, paused);
+        syncs_limited = syncing_appends_limit(load, paused) || syncs_limited;
         load->open_sum = load->period_sum = 0;
     }
     pthread_mutex_lock(&pauses->mu);
@@ -679,6 +736,7 @@ static void period_begin(struct brk_pauses *pauses, double heavy, double limited
         task->run(task);
         task = next;
     }
+    return syncs_limited;
 }
 
 /* Pause the calls of the clients that owe time, if `wanted`. Resume those of all others. */
@@ -710,11 +768,12 @@ static bool period_next(struct brk_pauses *pauses, uint64_t tick, uint64_t now_u
 {
     /* If the ticker is so late that the open part is over, do not pause the same work again. */
     bool missed = pauses->pausing && tick % BRK_PERIOD_TICKS >= BRK_OPEN_TICKS;
+    bool overloaded = pauses->appending_sum >= (uint64_t)WIDE_PARTITIONS * BRK_OPEN_TICKS;
     for (struct brk_load *load = pauses->loads; load < pauses->loads + BRK_LOADS; load++) {
         add_bytes(load);
+        overloaded = overloaded || load->sync_ticks >= BRK_PERIOD_TICKS;
     }
     bool had_pause = has_held_back(pauses);
-    bool overloaded = pauses->appending_sum >= (uint64_t)WIDE_PARTITIONS * BRK_OPEN_TICKS;
     pauses->appending_sum = 0;
     double heavy = DBL_MAX, limited = DBL_MAX, peak = 0;
     uint32_t owners = 0;
@@ -744,7 +803,7 @@ static bool period_next(struct brk_pauses *pauses, uint64_t tick, uint64_t now_u
     }
     bool shared = atomic_load(&pauses->shared) && pauses->lone_periods < LONE_PERIODS_MAX;
     bool disk_limited = disk_limits(pauses, shared ? pauses->heavy_load : DBL_MAX);
-    period_begin(pauses, heavy, limited);
+    disk_limited = period_begin(pauses, heavy, limited) || disk_limited;
     calls_pause(pauses, needs_cores, now_us);
     atomic_store(&pauses->overdrawn, false);
     pauses->late_ticks = 0;
@@ -795,6 +854,6 @@ void brk_pauses_stop(struct broker *broker)
     struct brk_pauses *pauses = &broker->partitions->pauses;
     brk_ticker_stop(&pauses->ticker);
     (void)disk_limits(pauses, DBL_MAX);
-    period_begin(pauses, DBL_MAX, DBL_MAX);
+    (void)period_begin(pauses, DBL_MAX, DBL_MAX);
     calls_pause(pauses, false, 0);
 }

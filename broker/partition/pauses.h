@@ -58,6 +58,10 @@ struct brk_load {
     uint32_t disk_debt;            /* in ticks */
     uint32_t disk_periods;         /* in a row, with `owes_disk` */
     _Atomic uint32_t background_syncs, awaited_syncs; /* that run now */
+    _Atomic uint32_t syncs;               /* all that run now, also those of its followers */
+    uint32_t sync_ticks;                  /* of this period, in which one of them ran */
+    _Atomic uint32_t syncing_appends;     /* in this period: appends that cause a sync */
+    _Atomic uint32_t syncing_appends_max; /* further ones wait; 0: no limit */
 };
 
 struct brk_pauses {

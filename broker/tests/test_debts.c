@@ -113,6 +113,54 @@ static void an_owner_does_not_become_heavy_when_an_equal_one_leaves(void **state
     backlog_end(fix, &backlog, "wide");
 }
 
+/* Go to the start of the next period, while "light" gets records. */
+static void period_end(struct fixture *fix)
+{
+    do {
+        (void)step(fix, SUFFERS);
+    } while (fix->host.clock_us(fix->host.ctx, STI_CLOCK_REALTIME) / STEP_US % STEPS != 1);
+}
+
+static void appends_wait_while_the_syncs_of_their_owner_outlast_its_pauses(void **state)
+{
+    enum { FEW = 16, CALLS = 3 * FEW };
+    static struct produce_call calls[CALLS];
+    struct fixture *fix = *state;
+    struct produce_call backlog;
+    pause_begin(fix, &backlog);
+    struct brk_partition *part = part_of(fix, "wide", WIDE);
+    (void)paused_percent(fix, SUFFERS, 2);
+    assert_int_equal(atomic_load(&part->load->syncing_appends_max), 0);
+    report_sync(fix, "wide", STI_SYNCING_BEGINS);
+    (void)paused_percent(fix, SUFFERS, 2);
+    period_end(fix);
+    for (int i = 0; i < CALLS; i++) {
+        produce_init(&calls[i], STI_ACKS_NONE);
+        produce_add(&calls[i], "wide", WIDE, 1, 10, 1000);
+        produce_send(fix, &calls[i]);
+        virtual_host_run(vh, 1);
+    }
+    assert_int_equal(atomic_load(&part->offsets.written_end), FEW);
+    virtual_host_run(vh, BRK_PERIOD_US); /* those that have waited share an append */
+    assert_int_equal(atomic_load(&part->offsets.written_end), CALLS);
+    for (int i = 0; i < CALLS; i++) {
+        produce_wait(&calls[i]);
+        produce_fini(&calls[i]);
+    }
+    /* Between its pauses, only a wide owner has a limit. It ends when the other owner has left. */
+    (void)paused_percent(fix, STEADY, 36);
+    period_end(fix);
+    atomic_fetch_add(&part->load->busy, 300);
+    (void)paused_percent(fix, STEADY, 3);
+    assert_false(atomic_load(&part->load->paused));
+    assert_int_equal(atomic_load(&part->load->syncing_appends_max), FEW);
+    virtual_host_run(vh, 24 * BRK_PERIOD_US);
+    assert_int_equal(atomic_load(&part->load->syncing_appends_max), 0);
+    atomic_fetch_sub(&part->load->busy, 300);
+    report_sync(fix, "wide", 0);
+    backlog_end(fix, &backlog, "wide");
+}
+
 /* A client uses `percent` of the cores outside its pauses, while "light" gets records.
  * @return the percentage of the time for which that client was paused, after a warm-up */
 static unsigned calls_paused_percent(struct fixture *fix, uint64_t client, enum writer writer,
@@ -190,6 +238,7 @@ int main(void)
         TEST_PAUSES(a_heavy_owner_pays_while_others_wait_for_its_background_syncs),
         TEST_PAUSES(a_heavy_owner_does_not_pay_for_another_heavy_one),
         TEST_PAUSES(an_owner_does_not_become_heavy_when_an_equal_one_leaves),
+        TEST_PAUSES(appends_wait_while_the_syncs_of_their_owner_outlast_its_pauses),
         TEST_PAUSES(a_client_that_uses_the_cores_is_paused_while_that_helps),
         TEST_PAUSES(writes_to_the_topic_of_another_owner_count_at_the_meter),
         TEST_PAUSES(topics_without_an_owner_cannot_make_users_share_a_debt),

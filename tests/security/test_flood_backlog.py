@@ -202,6 +202,9 @@ class Backlog(Case, cluster.ClusterCase):
         for acks in ("QUORUM", "LEADER"):
             functions = [writes(*place, acks=f"ACKS_{acks}") for place in places]
             self.check(f"replication with acks={acks.lower()}", Writer, nodes.leader("shop", 0), shop, functions)
+        eve.call("AlterTopic", name="eve", config=[{"key": "flush.policy", "value": "interval"}, {"key": "flush.interval.ms", "value": "1"}])
+        self.check("replication with syncs", Writer, nodes.leader("shop", 0), shop, functions)
+        eve.call("AlterTopic", name="eve", config=[{"key": "flush.policy", "reset": True}])
         caller, topic, led = places[0]
         large = writes(caller, topic, led[:1], "ACKS_LEADER", LARGE_BATCH)
         self.check("large batches in one partition", Writer, nodes.leader("shop", 0), shop, [large] * 2)
