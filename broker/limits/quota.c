@@ -38,7 +38,7 @@ const struct sti_option *const quota_rule_options[] = {
                   .flags = STI_OPT_RELOADABLE),
     OPTION_INT(CONF, "produce_bytes_per_s", rate[QUOTA_PRODUCE_BYTES], "0", 0, RATE_MAX, "bytes",
                "Bytes of record batches that a client may produce per second, including what its "
-               "joins and commits write; 0: no limit.",
+               "joins, commits and deletions of records write; 0: no limit.",
                .flags = STI_OPT_RELOADABLE),
     OPTION_INT(CONF, "fetch_bytes_per_s", rate[QUOTA_FETCH_BYTES], "0", 0, RATE_MAX, "bytes",
                "Bytes of record batches that a client may fetch per second; 0: no limit.",
@@ -127,6 +127,13 @@ static bool rates_for(const struct quota_rules *rules, enum quota_by by, const c
     return stored_apply(rules, by, name, rate) || found;
 }
 
+/* Principals have the form TYPE:NAME. Unlike ACL rules, quotas have no wildcard for one type. */
+static bool matches_somebody(const char *principal)
+{
+    const char *colon = strchr(principal, ':');
+    return strcmp(principal, ANY) == 0 || (colon != NULL && strcmp(colon + 1, ANY) != 0);
+}
+
 int quota_check(const struct quota_conf *conf, struct sti_err *err)
 {
     for (size_t i = 0; i < conf->rules.count; i++) {
@@ -136,12 +143,11 @@ int quota_check(const struct quota_conf *conf, struct sti_err *err)
                                "broker.quotas: row %zu: expected either client_id or principal",
                                i + 1);
         }
-        if (rule->principal != NULL && strcmp(rule->principal, ANY) != 0 &&
-            strchr(rule->principal, ':') == NULL) {
+        if (rule->principal != NULL && !matches_somebody(rule->principal)) {
             return sti_err_set(err, STI_E_CONFIG,
-                               "broker.quotas: row %zu: principal \"%.60s\" has no type: write "
-                               "\"User:%.60s\" or \"Cert:%.60s\"",
-                               i + 1, rule->principal, rule->principal, rule->principal);
+                               "broker.quotas: row %zu: principal \"%.100s\" matches nobody: write "
+                               "\"User:NAME\", \"Cert:NAME\" or \"*\"",
+                               i + 1, rule->principal);
         }
         enum quota_by by = rule->client_id != NULL ? QUOTA_CLIENT_ID : QUOTA_PRINCIPAL;
         if (rule_for(&conf->rules, by, rule_name(rule, by)) != rule) {
@@ -351,22 +357,31 @@ static void bucket_delay(const struct bucket *b, enum quota_kind kind,
     }
 }
 
-bool quota_take(struct quota *q, const struct sti_request *request, enum quota_kind kind,
-                uint64_t amount, uint64_t now_us, struct quota_refusal *refusal)
+/* True if a bucket of the request is overdrawn by `overdraft_ms` or more. */
+static bool is_overdrawn(struct quota *q, const struct sti_request *request, enum quota_kind kind,
+                         uint64_t overdraft_ms, uint64_t now_us, struct quota_refusal *refusal)
 {
     struct bucket b;
-    bool delays = sti_request_delays(request);
-    uint64_t overdraft_ns = delays ? (uint64_t)QUOTA_OVERDRAFT_MS * 1000000u : 0;
     for (enum quota_by by = 0; by < QUOTA_BYS; by++) {
         if (bucket_lock(q, request, kind, by, now_us, &b)) {
-            if (b.entity->full_ns[kind] >= b.now_ns + b.window_ns + overdraft_ns) {
+            if (b.entity->full_ns[kind] >= b.now_ns + b.window_ns + overdraft_ms * 1000000u) {
                 bucket_refuse(&b, by, kind, now_us, refusal);
                 pthread_mutex_unlock(&b.shard->mu);
                 sti_metric_add(q->throttled[by][kind], 1);
-                return false;
+                return true;
             }
             pthread_mutex_unlock(&b.shard->mu);
         }
+    }
+    return false;
+}
+
+bool quota_take(struct quota *q, const struct sti_request *request, enum quota_kind kind,
+                uint64_t amount, uint64_t now_us, struct quota_refusal *refusal)
+{
+    bool delays = sti_request_delays(request);
+    if (is_overdrawn(q, request, kind, delays ? QUOTA_OVERDRAFT_MS : 0, now_us, refusal)) {
+        return false;
     }
     if (amount > 0 || delays) {
         quota_charge(q, request, kind, amount, now_us);
@@ -377,8 +392,7 @@ bool quota_take(struct quota *q, const struct sti_request *request, enum quota_k
 bool quota_in_debt(struct quota *q, const struct sti_request *request, enum quota_kind kind,
                    uint64_t now_us, struct quota_refusal *refusal)
 {
-    return !quota_take(q, request, kind, 0, now_us, refusal) &&
-           refusal->retry_after_ms > QUOTA_GRACE_MS;
+    return is_overdrawn(q, request, kind, QUOTA_GRACE_MS, now_us, refusal);
 }
 
 void quota_charge(struct quota *q, const struct sti_request *request, enum quota_kind kind,

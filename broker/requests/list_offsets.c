@@ -444,7 +444,8 @@ static void row_read_epoch(struct brk_partition *part, struct sti_list_offsets_r
     brk_partition_read_end(part);
 }
 
-/* Charge a row that moves the start of a log to the produce quota.
+/* Charge a row that may move the start of a log to the produce quota. The end of the log is no test
+ * for that, because it can grow before the deletion runs.
  * @return STI_OK, STI_E_THROTTLED */
 static int deletion_charge(struct brk_list_offsets *o, struct sti_list_offsets_row *row)
 {
@@ -485,9 +486,8 @@ static void row_answer(struct brk_list_offsets *o, struct brk_partition *part,
                         "%s-%d: the new leader does not know the high watermark yet; try again",
                         part->topic, part->index);
     } else if (o->deletes) {
-        int64_t start = row->offset == STI_OFFSET_LATEST ? end : row->offset;
-        if (start <= snapshot.log_start || start > end ||
-            (row->status = deletion_charge(o, row)) == STI_OK) {
+        bool deleted = row->offset >= 0 && row->offset <= snapshot.log_start;
+        if (deleted || (row->status = deletion_charge(o, row)) == STI_OK) {
             brk_partition_ref(part);
             o->part = part;
         }

@@ -193,6 +193,22 @@ static void test_both(void **state)
     bench_free(b);
 }
 
+static void test_an_empty_client_id_hides_no_debt_of_the_principal(void **state)
+{
+    (void)state;
+    struct bench *b = bench_new(
+        2, (struct quota_rule[]){{.client_id = "*", .rate = {[QUOTA_REQUESTS] = 10}},
+                                 {.principal = "User:p", .rate = {[QUOTA_REQUESTS] = 1}}});
+    struct sti_request a = who("a", "User:p");
+    struct quota_refusal refusal;
+    quota_charge(&b->q, &a, QUOTA_REQUESTS, 10, S);
+    assert_false(quota_in_debt(&b->q, &a, QUOTA_REQUESTS, S, &refusal));
+    quota_charge(&b->q, &a, QUOTA_REQUESTS, 10, S);
+    assert_true(quota_in_debt(&b->q, &a, QUOTA_REQUESTS, S, &refusal));
+    assert_int_equal(refusal.by, QUOTA_PRINCIPAL);
+    bench_free(b);
+}
+
 static void test_bounded(void **state)
 {
     (void)state;
@@ -269,8 +285,10 @@ static void test_bad_rules(void **state)
     assert_string_equal(err.msg, "broker.quotas: row 1: expected either client_id or principal");
     rows[0] = &(struct quota_rule){.principal = "shop"};
     assert_int_equal(quota_check(&conf, &err), STI_E_CONFIG);
-    assert_string_equal(err.msg, "broker.quotas: row 1: principal \"shop\" has no type: write "
-                                 "\"User:shop\" or \"Cert:shop\"");
+    assert_string_equal(err.msg, "broker.quotas: row 1: principal \"shop\" matches nobody: write "
+                                 "\"User:NAME\", \"Cert:NAME\" or \"*\"");
+    rows[0] = &(struct quota_rule){.principal = "User:*"};
+    assert_int_equal(quota_check(&conf, &err), STI_E_CONFIG);
     rows[0] = &none;
     assert_int_equal(quota_check(&conf, &err), STI_E_CONFIG);
     conf.rules.count = 0;
@@ -584,6 +602,7 @@ int main(void)
         cmocka_unit_test(test_bounded),
         cmocka_unit_test(test_change),
         cmocka_unit_test(test_stored),
+        cmocka_unit_test(test_an_empty_client_id_hides_no_debt_of_the_principal),
         cmocka_unit_test(test_bad_rules),
         cmocka_unit_test(test_change_under_load),
         TEST(produce_and_fetch),

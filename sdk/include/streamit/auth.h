@@ -273,8 +273,8 @@ struct sti_auth {
 
     /* Write the principal ("User:alice", at most STI_PRINCIPAL_MAX characters of printable ASCII)
      * to `principal`, which has room for principal_max bytes including the terminating zero. A
-     * caller without credentials has the mechanism "none". @return STI_OK, STI_E_UNAUTHENTICATED,
-     * STI_E_UNSUPPORTED (mechanism) */
+     * caller without credentials has the mechanism "none". Use the form TYPE:NAME, because quotas
+     * can name no other. @return STI_OK, STI_E_UNAUTHENTICATED, STI_E_UNSUPPORTED (mechanism) */
     int (*authenticate)(void *self, const struct sti_credentials *credentials, char *principal,
                         size_t principal_max, struct sti_err *err);
     /* Check whether request->principal may do `operation` on the resource. The cluster has the name
