@@ -51,7 +51,8 @@
  * With the flush policies `commit` and `interval`, an append causes a sync on every replica, and a sync
  * cannot wait. A wide owner could start more of them in one period than end in the next ten. So a paused
  * owner may make only as many such appends in a period as are synced in the open part. Between its
- * pauses, an owner with WIDE_PARTITIONS gets SYNC_TICKS, or else no pause could show a gain.
+ * pauses, the syncs of an owner with WIDE_PARTITIONS may run for SYNC_TICKS of a period. With a longer
+ * backlog, no pause could show a gain.
  *
  * A client can also occupy the cores without a load, with reads or refused requests. So the meter
  * (lib/base/meter.h) adds up its time on all threads. Beyond a CORES_PART of the cores it is in debt.
@@ -75,6 +76,7 @@ enum {
     PARTITION_LEAD_US = 5, /* for each busy partition */
     WIDE_PARTITIONS = 256,
     SYNCING_APPENDS_MIN = 16, /* in a period */
+    WIDE_PERIODS = 20, /* an owner stays wide for this long, so that gaps do not end its limit */
     SYNC_TICKS = BRK_PERIOD_TICKS * 4 / 5,
     SLOW_TICKS = 2,
     HEAVY_TIMES = 4,
@@ -586,8 +588,8 @@ static void add_bytes(struct brk_load *load)
 /* Take the appends of the last period. If it had a pause for their owner, judge that pause. Most of
  * its ticks must show a gain, so that a burst does not count. A tick must exceed the expected count by
  * two appends. One is enough if the open part had at most one, or a slow writer could never gain.
- * @param overloaded  on average, WIDE_PARTITIONS waited for a thread or the disk; or the syncs of one
- *                    owner ran all the time
+ * @param overloaded  on average, WIDE_PARTITIONS waited for a thread or the disk; or the syncs of a
+ *                    heavy owner ran all the time
  * @param ticks  in which its appends were counted
  * @return true if the owner has appended or waited */
 static bool judge(struct brk_load *load, bool had_pause, bool overloaded, uint32_t ticks)
@@ -650,10 +652,12 @@ static void allowance_renew(struct brk_load *load, bool paused)
 }
 
 /* Set how many appends that cause a sync an owner may make in this period. The number follows the time
- * for which its syncs ran in the last one, and grows by at most a quarter.
+ * for which its syncs ran in the last one. It grows by at most a quarter, and falls by at most half.
  * @return true if there is a limit */
 static bool syncing_appends_limit(struct brk_load *load, bool paused)
 {
+    bool wide = load->heavy_on_disk && open_load(load) >= WIDE_PARTITIONS;
+    load->wide_periods = wide ? WIDE_PERIODS : MAX(load->wide_periods, 1) - 1;
     uint32_t max = atomic_load(&load->syncing_appends_max), ticks = load->sync_ticks;
     if (max == 0 && ticks == 0 && atomic_load(&load->syncing_appends) == 0) {
         return false;
@@ -661,11 +665,12 @@ static bool syncing_appends_limit(struct brk_load *load, bool paused)
     uint32_t appends = atomic_exchange(&load->syncing_appends, 0);
     uint32_t allowed_ticks = paused ? BRK_OPEN_TICKS : SYNC_TICKS;
     load->sync_ticks = 0;
-    if (!paused && !(load->heavy_on_disk && open_load(load) >= WIDE_PARTITIONS)) {
+    if (!paused && load->wide_periods == 0) {
         max = 0;
     } else if (ticks > allowed_ticks) {
-        max = (max > 0 ? MIN(max, appends) : appends) * allowed_ticks / ticks;
-        max = MAX(max, SYNCING_APPENDS_MIN);
+        /* With `interval`, the syncs can come from the appends of an earlier period. */
+        max = max > 0 ? max : MAX(appends, (uint32_t)open_load(load));
+        max = MAX(MIN(max, appends) * allowed_ticks / ticks, MAX(max / 2, SYNCING_APPENDS_MIN));
     } else if (ticks < allowed_ticks && appends >= max) {
         max += max / 4;
     }
@@ -771,7 +776,7 @@ static bool period_next(struct brk_pauses *pauses, uint64_t tick, uint64_t now_u
     bool overloaded = pauses->appending_sum >= (uint64_t)WIDE_PARTITIONS * BRK_OPEN_TICKS;
     for (struct brk_load *load = pauses->loads; load < pauses->loads + BRK_LOADS; load++) {
         add_bytes(load);
-        overloaded = overloaded || load->sync_ticks >= BRK_PERIOD_TICKS;
+        overloaded = overloaded || (load->heavy_on_disk && load->sync_ticks >= BRK_PERIOD_TICKS);
     }
     bool had_pause = has_held_back(pauses);
     pauses->appending_sum = 0;
@@ -803,12 +808,12 @@ static bool period_next(struct brk_pauses *pauses, uint64_t tick, uint64_t now_u
     }
     bool shared = atomic_load(&pauses->shared) && pauses->lone_periods < LONE_PERIODS_MAX;
     bool disk_limited = disk_limits(pauses, shared ? pauses->heavy_load : DBL_MAX);
-    disk_limited = period_begin(pauses, heavy, limited) || disk_limited;
+    bool syncs_limited = period_begin(pauses, heavy, limited);
     calls_pause(pauses, needs_cores, now_us);
     atomic_store(&pauses->overdrawn, false);
     pauses->late_ticks = 0;
     /* A limit of a backlog implies another owner and such a peak, so it keeps the ticker running. */
-    return pauses->pausing || disk_limited || (owners > 1 && peak >= HEAVY_TIMES);
+    return pauses->pausing || disk_limited || syncs_limited || (owners > 1 && peak >= HEAVY_TIMES);
 }
 
 static bool any_owes_disk(const struct brk_pauses *pauses)
@@ -854,6 +859,9 @@ void brk_pauses_stop(struct broker *broker)
     struct brk_pauses *pauses = &broker->partitions->pauses;
     brk_ticker_stop(&pauses->ticker);
     (void)disk_limits(pauses, DBL_MAX);
+    for (struct brk_load *load = pauses->loads; load < pauses->loads + BRK_LOADS; load++) {
+        load->wide_periods = 0;
+    }
     (void)period_begin(pauses, DBL_MAX, DBL_MAX);
     calls_pause(pauses, false, 0);
 }

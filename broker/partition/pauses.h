@@ -60,6 +60,7 @@ struct brk_load {
     _Atomic uint32_t background_syncs, awaited_syncs; /* that run now */
     _Atomic uint32_t syncs;               /* all that run now, also those of its followers */
     uint32_t sync_ticks;                  /* of this period, in which one of them ran */
+    uint32_t wide_periods;                /* for which it still counts as wide */
     _Atomic uint32_t syncing_appends;     /* in this period: appends that cause a sync */
     _Atomic uint32_t syncing_appends_max; /* further ones wait; 0: no limit */
 };

@@ -147,17 +147,35 @@ static void appends_wait_while_the_syncs_of_their_owner_outlast_its_pauses(void 
         produce_wait(&calls[i]);
         produce_fini(&calls[i]);
     }
-    /* Between its pauses, only a wide owner has a limit. It ends when the other owner has left. */
+    /* Between its pauses, only a wide owner has a limit. */
     (void)paused_percent(fix, STEADY, 36);
     period_end(fix);
     atomic_fetch_add(&part->load->busy, 300);
-    (void)paused_percent(fix, STEADY, 3);
+    (void)paused_percent(fix, STEADY, 2);
     assert_false(atomic_load(&part->load->paused));
+    assert_in_range(atomic_load(&part->load->syncing_appends_max), 2 * FEW, 300);
+    atomic_fetch_sub(&part->load->busy, 300);
+    (void)paused_percent(fix, STEADY, 8); /* a gap in a flood */
     assert_int_equal(atomic_load(&part->load->syncing_appends_max), FEW);
     virtual_host_run(vh, 24 * BRK_PERIOD_US);
     assert_int_equal(atomic_load(&part->load->syncing_appends_max), 0);
-    atomic_fetch_sub(&part->load->busy, 300);
     report_sync(fix, "wide", 0);
+    backlog_end(fix, &backlog, "wide");
+}
+
+/* A writer on a slow disk syncs all the time, and each of its writes takes long. */
+static void the_syncs_of_a_light_owner_are_no_overload(void **state)
+{
+    struct fixture *fix = *state;
+    struct produce_call backlog;
+    pause_begin(fix, &backlog);
+    struct brk_load *light = part_of(fix, "light", 0)->load;
+    report_sync(fix, "light", STI_SYNCING_BEGINS | STI_SYNCING_AWAITED);
+    atomic_fetch_add(&light->busy, 1);
+    (void)paused_percent(fix, SPORADIC, 36);
+    assert_in_range(paused_percent(fix, SPORADIC, 32), 0, 2);
+    atomic_fetch_sub(&light->busy, 1);
+    report_sync(fix, "light", STI_SYNCING_AWAITED);
     backlog_end(fix, &backlog, "wide");
 }
 
@@ -239,6 +257,7 @@ int main(void)
         TEST_PAUSES(a_heavy_owner_does_not_pay_for_another_heavy_one),
         TEST_PAUSES(an_owner_does_not_become_heavy_when_an_equal_one_leaves),
         TEST_PAUSES(appends_wait_while_the_syncs_of_their_owner_outlast_its_pauses),
+        TEST_PAUSES(the_syncs_of_a_light_owner_are_no_overload),
         TEST_PAUSES(a_client_that_uses_the_cores_is_paused_while_that_helps),
         TEST_PAUSES(writes_to_the_topic_of_another_owner_count_at_the_meter),
         TEST_PAUSES(topics_without_an_owner_cannot_make_users_share_a_debt),
