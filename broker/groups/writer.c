@@ -382,7 +382,8 @@ static int send_call(struct grp_shard *shard, struct grp_group *group,
     int rc = STI_OK;
     grp_charge_end(&state->queued);
     if (grp_transaction_of(call) != NULL) {
-        brk_backlog_charge(&shard->backlog, len); /* it gets a batch of its own */
+        brk_backlog_charge_batch(&shard->backlog);
+        brk_backlog_charge(&shard->backlog, len);
         grp_staged_dequeue(shard, call);
         return STI_OK;
     }

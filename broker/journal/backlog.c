@@ -103,6 +103,24 @@ struct list_node *brk_backlog_next(struct brk_backlog *backlog)
     return NULL;
 }
 
+/* Add a batch to the debt of an owner. @return true if it must now wait in its pauses */
+static bool batch_charge(struct broker *broker, struct brk_load *load)
+{
+    uint64_t now = sti_now_us(broker->host), paid_us = atomic_load(&load->journal_paid_us);
+    if (paid_us < now + FREE_US + BRK_PERIOD_US) {
+        meter_add_debt(&load->journal_paid_us, now, BATCH_US, BRK_NEVER);
+    }
+    return paid_us > now + FREE_US;
+}
+
+void brk_backlog_charge_batch(struct brk_backlog *backlog)
+{
+    struct brk_load *load = brk_load_of(backlog->broker, first_lane(backlog)->owner);
+    if (load != NULL && batch_charge(backlog->broker, load)) {
+        brk_load_journaled(backlog->broker, load, (uint64_t)BATCH_US * BYTES_PER_US);
+    }
+}
+
 void brk_backlog_hold(struct brk_backlog *backlog)
 {
     struct brk_backlog_lane *lane = first_lane(backlog);
@@ -112,10 +130,7 @@ void brk_backlog_hold(struct brk_backlog *backlog)
         lane->next_held = backlog->held;
         backlog->held = lane;
         atomic_fetch_add(&load->busy, 1);
-        uint64_t now = sti_now_us(backlog->broker->host);
-        if (atomic_load(&load->journal_paid_us) < now + FREE_US + BRK_PERIOD_US) {
-            meter_add_debt(&load->journal_paid_us, now, BATCH_US, BRK_NEVER);
-        }
+        (void)batch_charge(backlog->broker, load);
     }
     brk_load_write(backlog->broker, load);
 }

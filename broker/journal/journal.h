@@ -228,6 +228,9 @@ bool brk_backlog_begin(struct brk_backlog *backlog, uint64_t *due_us);
 struct list_node *brk_backlog_next(struct brk_backlog *backlog);
 /* Count the last entry as a write of its owner. The owner is busy here until brk_backlog_release. */
 void brk_backlog_hold(struct brk_backlog *backlog);
+/* Count an entry that gets a batch of its own, as a commit in a transaction does. Beyond 500 a second
+ * on a node, such batches are a load of their owner. Fewer must not compete with its own topics. */
+void brk_backlog_charge_batch(struct brk_backlog *backlog);
 /* The batch is stored, or has failed. */
 void brk_backlog_release(struct brk_backlog *backlog);
 /* Count the bytes that were written for that entry. */

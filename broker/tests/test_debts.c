@@ -1,4 +1,7 @@
 /* test_debts.c -- when a client waits because it owes time of the disk or of the cores. */
+#include <string.h>
+
+#include "broker/journal/journal.h"
 #include "fake_storage.h"
 #include "lib/base/cores.h"
 #include "pauses_fixture.h"
@@ -179,6 +182,47 @@ static void the_syncs_of_a_light_owner_are_no_overload(void **state)
     backlog_end(fix, &backlog, "wide");
 }
 
+/* A user commits in transactions, `count` times in each step. @return the percentage that waited */
+static unsigned commits_paused_percent(struct fixture *fix, unsigned count)
+{
+    enum { PERIODS = 10 };
+    static struct brk_backlog backlog;
+    struct list_node entry = {0};
+    struct brk_load *load =
+        brk_load_of(fix->self, ledger_owner_key(&(struct sti_request){.principal = "User:eve"}));
+    unsigned waits = 0;
+    uint64_t due_us;
+    memset(&backlog, 0, sizeof backlog);
+    backlog.broker = fix->self;
+    brk_backlog_add(&backlog, "User:eve", &entry);
+    for (unsigned i = 0; i < PERIODS * STEPS * count; i++) {
+        if (brk_backlog_begin(&backlog, &due_us)) {
+            assert_ptr_equal(brk_backlog_next(&backlog), &entry);
+            brk_backlog_charge_batch(&backlog);
+            brk_backlog_charge(&backlog, 100);
+            brk_backlog_add(&backlog, "User:eve", &entry);
+        } else {
+            waits++;
+        }
+        if (i % count == 0) {
+            if (records_due(SUFFERS, i / count, brk_load_pause_left_us(fix->self, load) > 0) > 0) {
+                (void)fix_produce(fix, "light", 0, 1);
+            }
+            virtual_host_run(vh, STEP_US);
+        }
+    }
+    return waits * 100 / (PERIODS * STEPS * count);
+}
+
+static void only_many_commits_in_transactions_are_a_load(void **state)
+{
+    struct fixture *fix = *state;
+    assert_int_equal(fix_create(fix, "light", 1, NULL, NULL), STI_OK);
+    assert_int_equal(commits_paused_percent(fix, 1), 0); /* 410 a second */
+    assert_false(brk_owners_compete(fix->self));
+    assert_in_range(commits_paused_percent(fix, 4), 30, 65);
+}
+
 /* A client uses `percent` of the cores outside its pauses, while "light" gets records.
  * @return the percentage of the time for which that client was paused, after a warm-up */
 static unsigned calls_paused_percent(struct fixture *fix, uint64_t client, enum writer writer,
@@ -258,6 +302,7 @@ int main(void)
         TEST_PAUSES(an_owner_does_not_become_heavy_when_an_equal_one_leaves),
         TEST_PAUSES(appends_wait_while_the_syncs_of_their_owner_outlast_its_pauses),
         TEST_PAUSES(the_syncs_of_a_light_owner_are_no_overload),
+        TEST_PAUSES(only_many_commits_in_transactions_are_a_load),
         TEST_PAUSES(a_client_that_uses_the_cores_is_paused_while_that_helps),
         TEST_PAUSES(writes_to_the_topic_of_another_owner_count_at_the_meter),
         TEST_PAUSES(topics_without_an_owner_cannot_make_users_share_a_debt),

@@ -104,8 +104,7 @@ struct sti_client_config {
     uint64_t receive_bytes_max; /* a larger response is an error (default: 256 MiB) */
     uint32_t backoff_min_ms;    /* delay before the first retry (default: 20) */
     /* The delay doubles with each retry, up to this limit (default: 1000). Up to half of it is
-     * subtracted at random. A server can request a longer delay, except for fetches and for the
-     * heartbeats of a group member. */
+     * subtracted at random. A server can request more, except for fetches and heartbeats. */
     uint32_t backoff_max_ms;
     uint32_t metadata_refresh_ms; /* interval of topic lookups; 0: never (default: 300000) */
     /* Bytes that a server may send ahead on each call (default: 4 MiB). A distant server needs rate
