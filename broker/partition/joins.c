@@ -316,6 +316,8 @@ static void question_free(struct brk_question *q)
     free(q);
 }
 
+static void ask_next_owner(struct brk_partition *part);
+
 static void answer_run(struct sti_task *task)
 {
     struct brk_question *q = STI_CONTAINER_OF(task, struct brk_question, task);
@@ -332,6 +334,9 @@ static void answer_run(struct sti_task *task)
         }
         parked_release(part, join, q);
         apply_answer(part, join, q, lost);
+        if (q->kind == BRK_ASK_CHECK && q->status == STI_OK) {
+            ask_next_owner(part);
+        }
     }
     brk_log_release(part);
     question_free(q);
@@ -415,6 +420,32 @@ static bool end_if_lost(struct brk_partition *part, struct join *join)
     }
     end_locally(part, join, (int32_t)open_of(part, join->producer_id)->epoch, STI_OUTCOME_NONE);
     return true;
+}
+
+/* True if only the last eighth of the joins is left, which is for clients that have few. */
+static bool is_nearly_full(const struct brk_partition *part)
+{
+    int64_t max = part->broker->partitions->conf->transactions_open_max;
+    return part->transactions.join_count >= max - max / LEDGER_RESERVE_PART;
+}
+
+/* Joins without an owner count for every client, so they keep all clients out of a nearly full
+ * partition. There, each answer causes the next question. Joins that were asked about go last. */
+static void ask_next_owner(struct brk_partition *part)
+{
+    if (!is_nearly_full(part)) {
+        return;
+    }
+    uint64_t now = sti_now_us(part->broker->host);
+    LIST_FOR_EACH (join, &part->transactions.joins, struct join, node) {
+        if (join->owner == 0 && join->question == NULL && join->due_us <= now &&
+            !end_if_lost(part, join)) {
+            list_remove(&join->node);
+            list_push_back(&part->transactions.joins, &join->node);
+            ask(part, join);
+            return;
+        }
+    }
 }
 
 /* Ask about the transactions that are new to this leader, or whose time is over. No client pays for
@@ -577,13 +608,12 @@ static bool has_more(const struct brk_partition *part, uint64_t owner, int64_t l
     return false;
 }
 
-/* Check that a client may have one more join. The last eighth is for clients that have few. */
+/* Check that a client may have one more join. */
 static int check_room(const struct brk_partition *part, uint64_t owner, struct sti_err *err)
 {
     int64_t max = part->broker->partitions->conf->transactions_open_max;
     int64_t count = part->transactions.join_count;
-    if (count < max - max / LEDGER_RESERVE_PART ||
-        (count < max && !has_more(part, owner, max / LEDGER_SMALL_PART))) {
+    if (!is_nearly_full(part) || (count < max && !has_more(part, owner, max / LEDGER_SMALL_PART))) {
         return STI_OK;
     }
     return sti_err_set(err, STI_E_THROTTLED,

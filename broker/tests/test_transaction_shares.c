@@ -181,15 +181,15 @@ static void several_loaded_shares_do_not_stop_another_client(void **state)
 static void open_transactions_keep_their_owner_after_a_restart(void **state)
 {
     struct fixture *fix = *state;
-    fix->conf.partitions.transactions_open_max = 16;
+    fix->conf.partitions.transactions_open_max = 64;
     struct producer bob = start_as(fix, "User:bob", "b"), eve;
     int count = 0;
     do {
         eve = start_as(fix, "User:eve", id_of(fix, ++count));
     } while (send_one(fix, &eve, 0) == STI_OK);
-    assert_int_equal(count - 1, 14);
+    assert_int_equal(count - 1, 56);
     fix_restart(fix);
-    virtual_host_run(vh, TICK_US);
+    virtual_host_run(vh, TICK_US / 4); /* in steps of four, the questions would take 1.4 s */
     assert_int_equal(send_one(fix, &eve, 0), STI_E_THROTTLED);
     SEND(&bob, 0);
 }
