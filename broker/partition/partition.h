@@ -669,6 +669,8 @@ void brk_load_write(struct broker *broker, struct brk_load *load);
 void brk_load_journaled(struct broker *broker, struct brk_load *load, uint64_t bytes);
 /* The rest of the owner's pause; 0 outside of one, and for NULL. @thread any */
 uint32_t brk_load_pause_left_us(const struct broker *broker, const struct brk_load *load);
+/* The time until the owner's next pause can begin; 0 during one. @thread any */
+uint32_t brk_load_open_left_us(const struct broker *broker, const struct brk_load *load);
 /* Note a call that counts in load->busy. If its client is paused, run `resume` at the end of the
  * pause, without locks. It must not block. @return false if `resume` does not run @thread any */
 bool brk_pause_wait_call(struct broker *broker, struct brk_load *load, struct sti_task *resume);

@@ -385,6 +385,15 @@ uint32_t brk_load_pause_left_us(const struct broker *broker, const struct brk_lo
     return at_us + atomic_load(&load->lead_us) < OPEN_US ? 0 : BRK_PERIOD_US - at_us;
 }
 
+uint32_t brk_load_open_left_us(const struct broker *broker, const struct brk_load *load)
+{
+    uint32_t at_us = (uint32_t)(real_us(broker) % BRK_PERIOD_US);
+    if (!atomic_load(&load->paused)) {
+        return BRK_PERIOD_US - at_us + OPEN_US;
+    }
+    return OPEN_US - MIN(at_us + atomic_load(&load->lead_us), OPEN_US);
+}
+
 uint32_t brk_pause_left_us(const struct brk_partition *part)
 {
     return brk_load_pause_left_us(part->broker, part->load);
@@ -393,11 +402,8 @@ uint32_t brk_pause_left_us(const struct brk_partition *part)
 uint32_t brk_pause_ahead_us(const struct brk_partition *part)
 {
     const struct brk_load *load = part->load;
-    if (load == NULL || !atomic_load(&load->paused)) {
-        return 0;
-    }
-    uint32_t at_us = (uint32_t)(real_us(part->broker) % BRK_PERIOD_US);
-    return OPEN_US - MIN(at_us + atomic_load(&load->lead_us), OPEN_US);
+    return load != NULL && atomic_load(&load->paused) ? brk_load_open_left_us(part->broker, load)
+                                                      : 0;
 }
 
 /* True if appends must wait for the followers or the disk. @locks part->mu held */

@@ -25,6 +25,7 @@ struct brk_load {
     _Atomic uint32_t busy;             /* partitions, and calls at coordinators */
     _Atomic uint32_t appending;        /* those with a batch to append, unless paused */
     _Atomic uint32_t markers;          /* the sum of `markers` of its partitions */
+    _Atomic uint32_t markers_sent;     /* by this node's coordinators, and not answered yet */
     _Atomic uint64_t snapshot_bytes;   /* that wait to be written: idempotence.c */
     _Atomic uint64_t refusals_paid_us; /* end of its debt for refusals: joins.c */
     _Atomic uint64_t journal_paid_us;  /* end of its debt for large writes: journal/backlog.c */

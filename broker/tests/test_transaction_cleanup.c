@@ -404,6 +404,49 @@ static void test_compaction_waits_for_the_meter(void **state)
     assert_string_equal(shape(fix), ".r");
 }
 
+/* Abort a transaction whose first partition is stalled, at a time of a period with a pause.
+ * @return the markers that are sent at once */
+static uint32_t markers_sent_at(struct fixture *fix, uint64_t at_us, int partitions)
+{
+    const struct sti_host *host = ((struct broker *)fix->self)->host;
+    struct producer p = start(fix, "a", 0);
+    struct brk_load *load = brk_load_of(fix->self, ledger_owner_key(&p.request));
+    for (int i = 0; i < partitions; i++) {
+        assert_int_equal(call(fix, &p, STI_TRANSACTION_ADD, i), STI_OK);
+    }
+    struct brk_partition *stalled = partition_of(fix, 0);
+    pthread_mutex_lock(&stalled->mu);
+    stalled->append.holds++;
+    pthread_mutex_unlock(&stalled->mu);
+    virtual_host_run(vh, BRK_PERIOD_US + at_us -
+                             host->clock_us(host->ctx, STI_CLOCK_REALTIME) % BRK_PERIOD_US);
+    atomic_store(&load->paused, true);
+    assert_int_equal(end(fix, &p, false), STI_OK);
+    virtual_host_run(vh, 1000);
+    uint32_t sent = atomic_load(&load->markers_sent);
+    atomic_store(&load->paused, false);
+    brk_log_release(stalled);
+    brk_partition_unref(stalled);
+    virtual_host_run(vh, SECOND_US);
+    assert_int_equal(atomic_load(&load->markers_sent), 0);
+    return sent;
+}
+
+static void test_the_window_of_markers_shrinks_before_a_pause(void **state)
+{
+    enum { WIDE = 5 * TXN_WINDOW_SHARED };
+    struct fixture *fix = *state;
+    struct brk_pauses *pauses = &((struct broker *)fix->self)->partitions->pauses;
+    (void)fix_create(fix, "t", WIDE, NULL, NULL);
+    pauses->enabled = true;
+    atomic_store(&pauses->ticking, true);
+    atomic_store(&pauses->shared, true);
+    assert_int_equal(markers_sent_at(fix, 0, WIDE), WIDE);
+    assert_int_equal(markers_sent_at(fix, BRK_OPEN_TICKS * BRK_SAMPLE_US - 1500, WIDE),
+                     TXN_WINDOW_SHARED);
+    atomic_store(&pauses->ticking, false);
+}
+
 static unsigned rolls;
 
 static int count_roll(struct sti_storage_partition *store, struct sti_err *err)
@@ -629,6 +672,7 @@ int main(void)
         TEST(test_no_transaction_begins_in_the_rest_of_the_reserve),
         TEST(test_a_full_follower_reaches_the_marker),
         TEST(test_a_search_by_timestamp),
+        TEST(test_the_window_of_markers_shrinks_before_a_pause),
         TEST(test_a_snapshot_through_a_restart),
         TEST(test_storage_without_blobs),
         TEST(test_a_corrupted_log_fails_and_can_be_deleted),

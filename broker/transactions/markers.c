@@ -9,6 +9,9 @@
  * A pause of the client on the leaders thereby stops its work here too. Markers count only in the
  * *round* in which they were sent, so that a partition that does not answer cannot block the others.
  *
+ * While owners compete, markers must not outlast the start of a pause, so the window is small. Beyond
+ * it, all shards together may send what can be written before the client's next pause.
+ *
  * Slow markers thus leave the window, and are sent again after a timeout. So the leader has a limit
  * too: once it holds TXN_MARKERS_HELD for an owner of topics, it takes only one for each partition.
  */
@@ -162,6 +165,7 @@ struct delivery {
     struct sti_task task;
     struct sti_peer_call call;
     struct txn_shard *shard;
+    struct brk_load *load; /* of the client; NULL on a node without pauses */
     uint32_t generation;
     uint64_t round;
     struct txn *txn; /* valid within the generation; its rows stay until all markers are written */
@@ -211,6 +215,9 @@ static void delivered_run(struct sti_task *task)
     struct delivery *delivery = STI_CONTAINER_OF(task, struct delivery, task);
     struct txn_shard *shard = delivery->shard;
     shard->deliveries--;
+    if (delivery->load != NULL) {
+        atomic_fetch_sub(&delivery->load->markers_sent, delivery->count);
+    }
     if (delivery->generation == shard->generation) {
         for (uint32_t i = 0; i < delivery->count; i++) {
             delivery->txn->rows[delivery->rows[i].index].marker =
@@ -276,6 +283,7 @@ static void deliver(struct txn_shard *shard, struct txn *txn, struct target *tar
         .task.run = delivered_run,
         .call = {.timeout_ms = TIMEOUT_MS, .method = "markers", .done = delivered_there},
         .shard = shard,
+        .load = brk_load_of(shard->broker, txn_owner_key(txn)),
         .generation = shard->generation,
         .round = txn->owner->round,
         .txn = txn};
@@ -302,6 +310,9 @@ static void deliver(struct txn_shard *shard, struct txn *txn, struct target *tar
     delivery->count = (uint32_t)m.n_rows;
     txn->owner->flying += delivery->count;
     shard->deliveries++;
+    if (delivery->load != NULL) {
+        atomic_fetch_add(&delivery->load->markers_sent, delivery->count);
+    }
     if (node == shard->broker->host->node->node_id
             ? !append_all(shard->broker, &m, delivered_here, delivery)
             : !txn_relay(shard->broker, node, txn_owner_key(txn), &delivery->call, &m.base)) {
@@ -339,19 +350,39 @@ static void send_some(struct txn_shard *shard, struct txn *txn, uint32_t max)
     }
 }
 
+/* Return how many markers a transaction may send in its turn; 0 if its client's window is full. */
+static uint32_t turn_size(const struct txn_shard *shard, const struct txn *txn)
+{
+    bool compete = brk_owners_compete(shard->broker);
+    uint32_t window = compete ? TXN_WINDOW_SHARED : TXN_WINDOW;
+    const struct brk_load *load = compete ? brk_load_of(shard->broker, txn_owner_key(txn)) : NULL;
+    if (load != NULL) {
+        uint32_t fit = brk_load_open_left_us(shard->broker, load) / TXN_MARKER_US;
+        uint32_t sent = atomic_load(&load->markers_sent);
+        if (fit > sent + window) {
+            return MIN(fit - sent, TXN_WINDOW);
+        }
+    }
+    return txn->owner->flying < window ? window : 0;
+}
+
 /* Let the transactions of a client take turns until its window is full. One that leaves the list
  * advances with its deliveries, or at the end of the round. */
 static void send_waiting(struct txn_shard *shard, struct txn_owner *owner)
 {
-    uint32_t window = brk_owners_compete(shard->broker) ? TXN_WINDOW_SHARED : TXN_WINDOW;
     uint64_t round = sti_now_us(shard->broker->host) / TXN_ROUND_US;
     if (round != owner->round) {
         owner->round = round;
         owner->flying = 0;
     }
-    while (owner->flying < window && !list_is_empty(&owner->ending)) {
-        struct txn *txn = STI_CONTAINER_OF(list_pop_front(&owner->ending), struct txn, by_owner);
-        send_some(shard, txn, window);
+    while (!list_is_empty(&owner->ending)) {
+        struct txn *txn = STI_CONTAINER_OF(list_first(&owner->ending), struct txn, by_owner);
+        uint32_t size = turn_size(shard, txn);
+        if (size == 0) {
+            break;
+        }
+        list_remove(&txn->by_owner);
+        send_some(shard, txn, size);
         if (txn->next_row < txn->row_count) {
             list_push_back(&owner->ending, &txn->by_owner);
         }

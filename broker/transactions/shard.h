@@ -21,7 +21,8 @@ enum {
     TXN_COUNTER_BITS = 40,    /* of the number of a transaction, below the leader epoch */
     TXN_INDEX_SIZE = 1024,    /* lists in the indexes of a shard */
     TXN_WINDOW = 1024,        /* markers that a client has in flight: see markers.c */
-    TXN_WINDOW_SHARED = 8,    /* the same while owners compete for the node */
+    TXN_WINDOW_SHARED = 8,    /* the same near a pause, while owners compete for the node */
+    TXN_MARKER_US = 200,      /* the estimated time of a marker on all replicas */
     TXN_MARKERS_HELD = 4096,  /* by a leader for one owner of topics: see markers.c */
     TXN_ROUND_US = 200000,    /* a marker counts for at most this long */
     TXN_BLOCKED = 1           /* a result of txn_apply */
