@@ -8,6 +8,8 @@
 #ifndef STREAMIT_BROKER_CATALOG_CATALOG_H
 #define STREAMIT_BROKER_CATALOG_CATALOG_H
 
+#include <string.h>
+
 #include "broker/catalog/image.h"
 #include "streamit/metadata.h"
 
@@ -253,6 +255,12 @@ bool cat_allows_unclean(const struct cat_topic *topic);
 /* The internal topic for the offsets of consumer groups. */
 #define CAT_OFFSETS_TOPIC      "__consumer_offsets"
 #define CAT_TRANSACTIONS_TOPIC "__transaction_state"
+
+/* True for the name of a topic in which coordinators store their state. */
+static inline bool cat_is_journal(const char *name)
+{
+    return strcmp(name, CAT_OFFSETS_TOPIC) == 0 || strcmp(name, CAT_TRANSACTIONS_TOPIC) == 0;
+}
 
 enum { CAT_REPLICATION_DEFAULT = 3 };
 

@@ -441,8 +441,7 @@ static int check_growth(struct run *run, uint64_t bytes)
 {
     uint64_t growth = bytes - MIN(bytes, run->room);
     run->room -= bytes - growth;
-    if (growth == 0 || strcmp(run->part->topic, CAT_OFFSETS_TOPIC) == 0 ||
-        strcmp(run->part->topic, CAT_TRANSACTIONS_TOPIC) == 0) {
+    if (growth == 0 || cat_is_journal(run->part->topic)) {
         return STI_OK;
     }
     int rc = brk_disk_check_append(run->part->disk, growth, &run->err);
@@ -670,6 +669,9 @@ static void on_horizon(struct brk_horizon *horizon)
     struct run *run = STI_CONTAINER_OF(horizon, struct run, horizon);
     run->filter.safe_end = atomic_load(&horizon->end);
     run->filter.markers_end = MIN(run->filter.safe_end, run->checkpoint.end);
+    if (cat_is_journal(run->part->topic)) { /* a replay may overlap this run: see journal/load.c */
+        run->filter.safe_end = run->filter.markers_end;
+    }
     run->purged_end = MIN(run->filter.safe_end, run->filter.end);
     resume(run);
 }

@@ -143,7 +143,8 @@ static void consider(struct candidate *candidate, struct brk_partition *part,
     }
     struct brk_partition_snapshot snapshot = brk_partition_snapshot(part);
     bool possible = snapshot.state == BRK_PART_ONLINE && !snapshot.closing &&
-                    !atomic_load(&part->compaction.running);
+                    !atomic_load(&part->compaction.running) &&
+                    atomic_load(&part->compaction.loads) == 0;
     uint64_t ready_us = atomic_load(&part->compaction.retry_us);
     possible =
         possible && ready_us <= now_us && STI_IFACE_HAS(sti_storage_of(&part->storage), replace);

@@ -1,4 +1,4 @@
-/* group.c -- the state machine of a group: members, subscriptions, topics and partitions. */
+/* group.c -- the state machine of a group: its members and their subscriptions. */
 #include "broker/groups/group.h"
 
 #include <stdlib.h>
@@ -7,7 +7,6 @@
 
 #include "broker/groups/classic.h"
 #include "lib/base/assert.h"
-#include "lib/base/hash.h"
 #include "lib/base/siphash.h"
 
 /* ---- the table ----------------------------------------------------------------------------- */
@@ -163,29 +162,6 @@ void grp_restart_epochs(struct grp_group *group)
     }
 }
 
-/* Shrink an array to `count` pointers, because nobody pays for the rest. @return the array */
-static void *pointers_fit(void *array, uint32_t count)
-{
-    if (count == 0) {
-        free(array);
-        return NULL;
-    }
-    void *smaller = realloc(array, count * sizeof(void *));
-    return smaller == NULL ? array : smaller;
-}
-
-static void topic_free(struct grp_topic *topic)
-{
-    for (int32_t i = 0; i < topic->count; i++) {
-        free(topic->partitions[i].metadata);
-        grp_charge_end(&topic->partitions[i].charge);
-    }
-    grp_charge_end(&topic->charge);
-    free(topic->partitions);
-    free(topic->name);
-    free(topic);
-}
-
 void grp_classic_end(struct grp_group *group)
 {
     struct grp_classic *classic = group->classic;
@@ -227,7 +203,7 @@ void grp_drop(struct grp_table *table, struct grp_group *group)
         member_free(group->members[i]);
     }
     for (uint32_t i = 0; i < group->topic_count; i++) {
-        topic_free(group->topics[i]);
+        grp_topic_free(group->topics[i]);
     }
     while (group->subscriptions != NULL) {
         struct grp_subscription *subscription = group->subscriptions;
@@ -726,267 +702,5 @@ void grp_remove_released(struct grp_group *group, struct grp_member *member)
         group->removed = member;
         member->epoch = grp_raise_epoch(group);
     }
-    group->members = pointers_fit(group->members, group->member_count);
-}
-
-/* ---- topics -------------------------------------------------------------------------------- */
-
-/* The index of a topic in an array that is sorted by name, or the index at which to insert it. */
-static uint32_t topic_index(struct grp_topic *const *topics, uint32_t count, const char *name,
-                            bool *found)
-{
-    uint32_t low = 0, high = count;
-    while (low < high) {
-        uint32_t middle = low + (high - low) / 2;
-        int order = strcmp(name, topics[middle]->name);
-        if (order == 0) {
-            *found = true;
-            return middle;
-        }
-        if (order > 0) {
-            low = middle + 1;
-        } else {
-            high = middle;
-        }
-    }
-    *found = false;
-    return low;
-}
-
-struct grp_topic *grp_find_topic(const struct grp_group *group, const char *name)
-{
-    bool found;
-    uint32_t at = topic_index(group->topics, group->topic_count, name, &found);
-    return found ? group->topics[at] : NULL;
-}
-
-struct grp_partition *grp_find_partition(const struct grp_group *group, const char *topic,
-                                         const uint8_t topic_id[16], int32_t index)
-{
-    const struct grp_topic *found = group == NULL ? NULL : grp_find_topic(group, topic);
-    bool same = found != NULL && memcmp(found->id, topic_id, sizeof found->id) == 0;
-    return same && index < found->count ? &found->partitions[index] : NULL;
-}
-
-static bool topic_grow(struct grp_topic *topic, int32_t count, struct ledger_account *payer)
-{
-    struct grp_partition *partitions =
-        count <= topic->count ? topic->partitions
-                              : realloc(topic->partitions, (size_t)count * sizeof *partitions);
-    if (partitions == NULL) {
-        return count == 0;
-    }
-    if (count > topic->count) {
-        grp_charge_set(&topic->charge, payer, grp_topic_cost(topic->name, count));
-    }
-    topic->partitions = partitions;
-    for (; topic->count < count; topic->count++) {
-        partitions[topic->count] = (struct grp_partition){.offset = -1, .last_epoch = -1};
-    }
-    return true;
-}
-
-int grp_topic_check(const struct grp_group *group, const char *name, int32_t count,
-                    struct ledger_account *payer, struct sti_err *err)
-{
-    const struct grp_topic *topic = grp_find_topic(group, name);
-    return topic != NULL && topic->count >= count
-               ? STI_OK
-               : grp_check_room(topic == NULL ? NULL : &topic->charge, payer,
-                                grp_topic_cost(name, count), err);
-}
-
-struct grp_topic *grp_topic_put(struct grp_group *group, const char *name, const uint8_t id[16],
-                                int32_t count, struct ledger_account *payer)
-{
-    bool found;
-    uint32_t at = topic_index(group->topics, group->topic_count, name, &found);
-    struct grp_topic *topic = found ? group->topics[at] : NULL;
-    if (topic != NULL) {
-        group->stale = group->stale || (topic->subscribed && topic->count < count);
-        return topic_grow(topic, count, payer) ? topic : NULL;
-    }
-    struct grp_topic **topics = realloc(group->topics, (group->topic_count + 1u) * sizeof(*topics));
-    if (topics == NULL) {
-        return NULL;
-    }
-    group->topics = topics;
-    topic = calloc(1, sizeof *topic);
-    if (topic == NULL || (topic->name = strdup(name)) == NULL || !topic_grow(topic, count, payer)) {
-        free(topic == NULL ? NULL : topic->name);
-        free(topic);
-        return NULL;
-    }
-    memcpy(topic->id, id, sizeof topic->id);
-    memmove(&topics[at + 1], &topics[at], (group->topic_count - at) * sizeof(*topics));
-    topics[at] = topic;
-    group->topic_count++;
-    return topic;
-}
-
-void grp_topics_trim(struct grp_group *group)
-{
-    uint32_t kept = 0;
-    for (uint32_t t = 0; t < group->topic_count; t++) {
-        struct grp_topic *topic = group->topics[t];
-        bool used = topic->subscribed || topic->start_query != NULL;
-        for (int32_t i = 0; !used && i < topic->count; i++) {
-            const struct grp_partition *p = &topic->partitions[i];
-            used = p->offset >= 0 || p->commits_pending > 0 || p->assignee != NULL;
-        }
-        if (used) {
-            group->topics[kept++] = topic;
-        } else {
-            topic_free(topic);
-        }
-    }
-    if (kept < group->topic_count) {
-        group->topics = pointers_fit(group->topics, kept);
-        group->topic_count = kept;
-    }
-}
-
-bool grp_is_matched(const struct grp_subscription *subscription, const struct grp_topic *topic)
-{
-    bool found;
-    (void)topic_index(subscription->matches, subscription->match_count, topic->name, &found);
-    return found;
-}
-
-bool grp_match_add(struct grp_subscription *subscription, struct grp_topic *topic)
-{
-    bool found;
-    uint32_t count = subscription->match_count;
-    uint32_t at = topic_index(subscription->matches, count, topic->name, &found);
-    if (found) {
-        return true;
-    }
-    if (count == subscription->match_capacity) {
-        uint32_t capacity = count * 2 + 1;
-        struct grp_topic **matches = realloc(subscription->matches, capacity * sizeof(*matches));
-        if (matches == NULL) {
-            return false;
-        }
-        subscription->matches = matches;
-        subscription->match_capacity = capacity;
-    }
-    memmove(&subscription->matches[at + 1], &subscription->matches[at],
-            (count - at) * sizeof(*subscription->matches));
-    subscription->matches[at] = topic;
-    subscription->match_count++;
-    return true;
-}
-
-bool grp_subscribed_before(const struct grp_group *group, const struct grp_topic *topic,
-                           uint64_t added, uint64_t *steps)
-{
-    enum { SUBSCRIPTION_STEPS = 64, NAME_STEPS = 16, PATTERN_STEPS = 8 };
-    bool found = false;
-    for (const struct grp_subscription *s = group->subscriptions; s != NULL && !found;
-         s = s->next) {
-        bool older = s->since_index != 0 && s->since_index < added;
-        *steps += SUBSCRIPTION_STEPS;
-        if (older && grp_is_past(s)) {
-            *steps += (uint64_t)s->topic_count * NAME_STEPS + s->len +
-                      MIN(s->len, (size_t)GRP_PATTERNS_LEN_MAX) * PATTERN_STEPS;
-            found = grp_matches((const char *const *)s->topics, s->topic_count, topic->name);
-        } else {
-            found = older && grp_is_matched(s, topic);
-        }
-    }
-    return found;
-}
-
-uint64_t grp_name_bit(const char *name)
-{
-    return UINT64_C(1) << hash32_text(HASH32_INIT, name) % 64;
-}
-
-void grp_topic_drop(struct grp_group *group, struct grp_topic *topic)
-{
-    bool found;
-    uint32_t at = topic_index(group->topics, group->topic_count, topic->name, &found);
-    uint64_t bit = grp_name_bit(topic->name);
-    (void)grp_raise_epoch(group);
-    group->stale = true;
-    for (int32_t i = 0; i < topic->count; i++) {
-        struct grp_partition *p = &topic->partitions[i];
-        if (p->assignee != NULL) {
-            p->assignee->epoch = p->assignee->dropped_epoch = group->epoch;
-            p->assignee->dropped |= p->assignee->kafka ? bit : 0;
-            grp_release(group, p);
-        }
-    }
-    for (struct grp_subscription *s = group->subscriptions; s != NULL; s = s->next) {
-        uint32_t k = topic_index(s->matches, s->match_count, topic->name, &found);
-        if (found) {
-            s->named_index = 0; /* its name may be missing now */
-            s->match_count--;
-            memmove(&s->matches[k], &s->matches[k + 1], (s->match_count - k) * sizeof(*s->matches));
-            s->matches = pointers_fit(s->matches, s->match_count);
-            s->match_capacity = s->match_count;
-        }
-    }
-    group->topic_count--;
-    memmove(&group->topics[at], &group->topics[at + 1],
-            (group->topic_count - at) * sizeof(*group->topics));
-    group->topics = pointers_fit(group->topics, group->topic_count);
-    topic_free(topic);
-}
-
-bool grp_is_read(const struct grp_topic *topic)
-{
-    bool is_read = topic->subscribed;
-    for (int32_t i = 0; !is_read && i < topic->count; i++) {
-        is_read = topic->partitions[i].assignee != NULL;
-    }
-    return is_read;
-}
-
-bool grp_needs_start(const struct grp_partition *p)
-{
-    return p->offset < 0 && p->staged == 0 && (p->target == NULL || !p->target->kafka);
-}
-
-bool grp_is_empty(const struct grp_group *group)
-{
-    bool empty = group->epoch == 0 && group->caller_count == 0 &&
-                 (group->classic == NULL || group->classic->pending == NULL);
-    for (uint32_t t = 0; empty && t < group->topic_count; t++) {
-        for (int32_t i = 0; empty && i < group->topics[t]->count; i++) {
-            const struct grp_partition *p = &group->topics[t]->partitions[i];
-            empty = p->offset < 0 && p->commits_pending == 0;
-        }
-    }
-    return empty;
-}
-
-bool grp_has_offsets(const struct grp_topic *topic)
-{
-    bool any = false;
-    for (int32_t i = 0; !any && i < topic->count; i++) {
-        any = topic->partitions[i].offset >= 0;
-    }
-    return any;
-}
-
-bool grp_has_pending_commits(const struct grp_topic *topic)
-{
-    bool any = false;
-    for (int32_t i = 0; !any && i < topic->count; i++) {
-        any = topic->partitions[i].commits_pending > 0;
-    }
-    return any;
-}
-
-void grp_mark_subscribed(struct grp_group *group)
-{
-    for (uint32_t t = 0; t < group->topic_count; t++) {
-        group->topics[t]->subscribed = false;
-    }
-    for (const struct grp_subscription *s = group->subscriptions; s != NULL; s = s->next) {
-        for (uint32_t i = 0; i < s->match_count; i++) {
-            s->matches[i]->subscribed = true;
-        }
-    }
+    group->members = grp_pointers_fit(group->members, group->member_count);
 }

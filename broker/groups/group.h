@@ -155,6 +155,13 @@ struct grp_partition {
     bool reported;            /* the poll or deletion that is being processed lists it */
 };
 
+/* A partition beyond the array of its topic. These exist only during a load: otherwise one small
+ * record for partition 999 would allocate and initialize 1,000 partitions. */
+struct grp_sparse {
+    int32_t index;
+    struct grp_partition partition;
+};
+
 /* The lag of a group in one topic. */
 struct grp_lag {
     int64_t records, records_max; /* the sum and the maximum over the partitions */
@@ -166,6 +173,7 @@ struct grp_topic {
     char *name;
     uint8_t id[16];
     int32_t count;
+    uint32_t sparse_count;
     uint32_t index;  /* position in the input of the assignment plugin */
     bool subscribed; /* at least one member subscribes to the topic */
     bool matched;    /* a temporary mark: a function sets it in all topics before reading it */
@@ -179,6 +187,7 @@ struct grp_topic {
     uint64_t start_us; /* monotonic time of the first lookup that has not succeeded; 0: none */
     int64_t used_ms;   /* wall-clock time of the last commit, or when it was last subscribed to */
     struct grp_partition *partitions;
+    struct grp_sparse *sparse;
     struct grp_charge charge;
     struct grp_lag lag; /* see lag.c */
 };
@@ -379,6 +388,12 @@ struct grp_topic *grp_find_topic(const struct grp_group *group, const char *name
 /* Find a partition. `group` may be NULL. @return NULL if it is missing or the topic id differs */
 struct grp_partition *grp_find_partition(const struct grp_group *group, const char *topic,
                                          const uint8_t topic_id[16], int32_t index);
+/* Find a partition of a topic, also a sparse one. @return NULL if it is missing */
+struct grp_partition *grp_partition_of(const struct grp_topic *topic, int32_t index);
+/* Add a missing partition during a load. It may be sparse. @return NULL if memory has run out */
+struct grp_partition *grp_partition_add(struct grp_topic *topic, int32_t index);
+/* Grow a topic until no partition is sparse. @return false if memory has run out */
+bool grp_topic_fill(struct grp_topic *topic);
 /* Check that `payer` has room for grp_topic_put. @return STI_OK, STI_E_RESOURCE_EXHAUSTED */
 int grp_topic_check(const struct grp_group *group, const char *name, int32_t count,
                     struct ledger_account *payer, struct sti_err *err);
@@ -389,6 +404,10 @@ struct grp_topic *grp_topic_put(struct grp_group *group, const char *name, const
 /* Free the topics that are not read and have no offsets. The group must not be `stale`, unless it is
  * being loaded: its subscriptions have no matches then. */
 void grp_topics_trim(struct grp_group *group);
+/* Free a topic that is not in a group, or whose group is being freed. */
+void grp_topic_free(struct grp_topic *topic);
+/* Shrink an array to `count` pointers, because spare capacity is not charged. @return the array */
+void *grp_pointers_fit(void *array, uint32_t count);
 /* Free a deleted topic with its offsets, and take its partitions from their assignees. */
 void grp_topic_drop(struct grp_group *group, struct grp_topic *topic);
 /* Add a topic to the matches of a subscription. @return false if memory has run out */

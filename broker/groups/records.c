@@ -378,6 +378,11 @@ enum {
     TOPIC_PARTITIONS = 4    /* a topic or a group counts like this many */
 };
 
+static size_t size_of(const struct grp_topic *topic)
+{
+    return (size_t)topic->count + topic->sparse_count;
+}
+
 /* True if only offsets that are deleted now have created the group. */
 static bool is_left_over(const struct grp_group *group)
 {
@@ -386,20 +391,16 @@ static bool is_left_over(const struct grp_group *group)
            list_is_empty(&group->staged);
 }
 
-/* Free the topics and groups that later records have emptied, when the table has grown by an eighth.
- * Otherwise a load would hold all that were ever in the log, and one small record can add a thousand
- * partitions. The result is the same as that of a compacted log. */
+/* Free the topics and groups that later records have emptied. Otherwise a load would hold all that
+ * were ever in the log. The result is the same as that of a compacted log. */
 static void trim(struct grp_table *table)
 {
-    if (table->added < MAX(table->kept / 8, (size_t)TRIM_PARTITIONS)) {
-        return;
-    }
     table->added = table->kept = 0;
     LIST_FOR_EACH_SAFE (group, &table->all, struct grp_group, node) {
         grp_topics_trim(group);
         table->kept += TOPIC_PARTITIONS;
         for (uint32_t t = 0; t < group->topic_count; t++) {
-            table->kept += TOPIC_PARTITIONS + (size_t)group->topics[t]->count;
+            table->kept += TOPIC_PARTITIONS + size_of(group->topics[t]);
         }
         if (is_left_over(group)) {
             grp_drop(table, group);
@@ -450,19 +451,27 @@ static void get_offset_tags(struct cursor *in, struct offset_tags *tags)
     }
 }
 
-/* Find or create the group and the topic of an offset, and charge the topic to its owner. */
+/* Find or create the group, the topic and the partition of an offset, and charge the topic to its
+ * owner. @return NULL if memory has run out */
 static struct grp_topic *offset_topic(struct grp_table *table, const char *name,
-                                      const char *topic_name, int32_t count,
+                                      const char *topic_name, int32_t index,
                                       const struct offset_tags *tags)
 {
     struct ledger_account *payer = account_of(table, tags->topic_owner);
     struct grp_group *group = grp_get(table, name, payer);
     struct grp_topic *topic =
-        group == NULL ? NULL : topic_of(table, group, topic_name, tags->id, count, payer);
+        group == NULL ? NULL : topic_of(table, group, topic_name, tags->id, 0, payer);
     if (topic != NULL) {
         grp_charge_set(&topic->charge, payer, topic->charge.bytes);
     }
     ledger_close(payer);
+    if (topic != NULL && grp_partition_of(topic, index) == NULL) {
+        size_t before = size_of(topic);
+        if (grp_partition_add(topic, index) == NULL) {
+            return NULL;
+        }
+        table->added += size_of(topic) - before;
+    }
     return topic;
 }
 
@@ -495,15 +504,15 @@ static int read_offset(struct grp_table *table, const char *name, struct cursor 
         len > INT16_MAX) {
         return malformed(err, "an offset");
     }
-    struct grp_topic *topic = gone ? NULL : offset_topic(table, name, topic_name, i + 1, &tags);
+    struct grp_topic *topic = gone ? NULL : offset_topic(table, name, topic_name, i, &tags);
     struct grp_group *group = grp_find(table, name);
     if (gone && group != NULL) {
         topic = grp_find_topic(group, topic_name);
     }
-    if (group == NULL || topic == NULL || i >= topic->count) {
+    struct grp_partition *p = topic == NULL ? NULL : grp_partition_of(topic, i);
+    if (group == NULL || p == NULL) {
         return gone ? STI_OK : sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
-    struct grp_partition *p = &topic->partitions[i];
     struct ledger_account *other =
         tags.metadata_owner[0] == '\0' ? NULL : account_of(table, tags.metadata_owner);
     struct ledger_account *payer = other == NULL ? topic->charge.account : other;
@@ -944,7 +953,9 @@ static int read_any(struct grp_table *table, const struct sti_record *record,
     if (key.failed || name[0] == '\0') {
         return malformed(err, "its key");
     }
-    trim(table);
+    if (table->added >= MAX(table->kept / 8, (size_t)TRIM_PARTITIONS)) {
+        trim(table);
+    }
     if (is_part) {
         return read_part(table, name, version, &key, &value, err);
     }
@@ -963,4 +974,17 @@ int grp_read_staged(struct grp_table *table, const struct sti_record *record,
 {
     out->group = NULL;
     return read_any(table, record, out, err);
+}
+
+int grp_read_end(struct grp_table *table, struct sti_err *err)
+{
+    trim(table);
+    GRP_FOR_EACH (group, table) {
+        for (uint32_t t = 0; t < group->topic_count; t++) {
+            if (!grp_topic_fill(group->topics[t])) {
+                return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
+            }
+        }
+    }
+    return STI_OK;
 }

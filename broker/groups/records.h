@@ -78,6 +78,9 @@ int grp_write_tombstone(struct sti_batch_builder *builder, const struct grp_grou
  * @return STI_OK; STI_E_UNSUPPORTED (unknown kind or version; nothing changes); STI_E_CORRUPT_BATCH
  * (an offset keeps its value, a group loses its members); STI_E_NO_MEMORY */
 int grp_read_record(struct grp_table *table, const struct sti_record *record, struct sti_err *err);
+/* End a load. Until then, a topic can have partitions beyond its `count`.
+ * @return STI_OK, STI_E_NO_MEMORY */
+int grp_read_end(struct grp_table *table, struct sti_err *err);
 
 /* The record of an offset in a transaction. The pointers are borrowed from the table or the record. */
 struct grp_staged_row {

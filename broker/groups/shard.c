@@ -126,6 +126,10 @@ static void loaded(struct grp_shard *shard, int status, const struct sti_err *er
 {
     STI_ASSERT(shard->state == GRP_LOADING);
     uint64_t now = sti_now_us(shard->broker->host);
+    struct sti_err end_err;
+    if (status == STI_OK && (status = grp_read_end(&shard->groups, &end_err)) != STI_OK) {
+        err = &end_err;
+    }
     overdraft_end(shard);
     if (status == STI_E_THROTTLED) { /* see load_has_room; the timer starts it again */
         grp_staged_clear(shard);
@@ -141,6 +145,7 @@ static void loaded(struct grp_shard *shard, int status, const struct sti_err *er
         return;
     }
     shard->state = GRP_SERVING;
+    shard->evict_end = 0;
     shard->changes.since_index = 0; /* the next tick refreshes all groups */
     GRP_FOR_EACH (group, &shard->groups) {
         /* The last members may have read any of the topics. */
@@ -647,6 +652,9 @@ static void tick(struct grp_shard *shard)
         grp_end_cancelled_polls(shard);
     }
     grp_settle(shard, true);
+    if (not_serving == NULL) {
+        grp_evict_transactions(shard, now);
+    }
     GRP_FOR_EACH (group, &shard->groups) {
         visited += 1u + group->member_count;
         if (expires && not_serving == NULL) {

@@ -10,6 +10,8 @@
  * batch and a writer of its own, because that batch may wait for the coordinator of the transaction.
  *
  * Nothing here depends on the last stable offset, which the transactions of other groups hold back.
+ * But compaction ends at that offset, and a load reads all records after it. So a transaction is
+ * aborted if it stays open for a minute, and over broker.offsets_log_bytes_max follow its commit.
  */
 #include "broker/groups/shard.h"
 
@@ -313,6 +315,7 @@ static struct grp_staged *staged_of(struct grp_shard *shard, const struct sti_ba
         grp_charge_set(&staged->charge, payer, cost_of(staged->copy->row_count, len));
         ledger_close(payer);
         staged->transaction.producer_id = header->producer_id;
+        staged->since = shard->load.end; /* if its marker is earlier, the replay finishes it */
         staged->text_end = staged->text + len;
         staged->copy->row_count = 0;
         (void)await_marker(staged, header->base_offset);
@@ -507,6 +510,16 @@ int grp_check_stable(const struct grp_group *group, struct sti_err *err)
 }
 
 /* ---- time and roles ------------------------------------------------------------------------ */
+
+void grp_evict_transactions(struct grp_shard *shard, uint64_t now)
+{
+    int64_t max = shard->broker->groups->conf->log_bytes_max;
+    if (max > 0 && now >= shard->evict_us) {
+        brk_transactions_evict(shard->part, shard->evict_end, (uint64_t)max);
+        shard->evict_end = brk_partition_snapshot(shard->part).high_watermark;
+        shard->evict_us = now + BRK_EVICT_US;
+    }
+}
 
 void grp_settle(struct grp_shard *shard, bool all)
 {

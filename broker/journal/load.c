@@ -3,6 +3,9 @@
  * The replay starts when the high watermark has reached the end that the log had at the first attempt.
  * From then on, none of the records that earlier coordinators have written can be lost. Only markers
  * are appended meanwhile. Any client can keep sending those, so the replay does not wait for them.
+ *
+ * One run of the cleaner removes the old records of a key, and a later run removes its tombstone. A
+ * replay across both would restore the key, so no run begins during a replay.
  */
 #include "broker/journal/journal.h"
 
@@ -35,6 +38,7 @@ struct brk_partition *brk_journal_led(const struct brk_journal_topic *journal, i
 
 static void load_end(struct brk_journal_load *load, int status)
 {
+    atomic_fetch_sub(&load->part->compaction.loads, 1);
     brk_partition_unref(load->part);
     load->part = NULL;
     load->active = false;
@@ -165,6 +169,7 @@ bool brk_journal_load_start(struct brk_journal_load *load, struct brk_partition 
         return false;
     }
     brk_partition_ref(part);
+    atomic_fetch_add(&part->compaction.loads, 1);
     load->part = part;
     load->active = true;
     load->task.run = read_run;

@@ -15,7 +15,7 @@
 #include <sys/param.h>
 
 enum {
-    SETTINGS = 6,
+    SETTINGS = 7,
     SETTINGS_MINIMAL = 2,  /* the first settings, which every storage engine supports */
     SETTINGS_VARIABLE = 2, /* the last settings, which depend on the replication */
     CHECK_US = 5000000,
@@ -96,6 +96,8 @@ static uint32_t creation_settings(struct creation *creation, const struct cat_im
         {.key = "storage", .value = storage},
         {.key = "retention.ms", .value = "-1"},
         {.key = "cleanup.policy", .value = "compact"},
+        /* Keep tombstones briefly: clients can write any number, and a coordinator replays them. */
+        {.key = "delete.retention.ms", .value = "300000"},
         /* Segments are small, because a new coordinator replays at least one. */
         {.key = "segment.bytes", .value = "16777216"}};
     variable_settings(creation->journal->broker, image, storage, replication,

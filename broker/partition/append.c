@@ -240,8 +240,7 @@ static bool may_use_reserve(const struct brk_partition *part)
         all &= batch->header.attributes;
         any |= batch->header.attributes;
     }
-    bool journal = strcmp(part->topic, CAT_OFFSETS_TOPIC) == 0 ||
-                   strcmp(part->topic, CAT_TRANSACTIONS_TOPIC) == 0;
+    bool journal = cat_is_journal(part->topic);
     if (journal) {
         atomic_store(&part->disk->has_journal, true);
     }

@@ -27,7 +27,10 @@
 enum {
     RETRY_US = 100000, /* after a question that has failed */
     LOAD_RETRY_US = 1000000,
-    CHECKS_MAX = 4,   /* questions that ask_due has in flight */
+    CHECKS_MAX = 4, /* questions that ask_due has in flight */
+    /* Further ones for joins without an owner in a nearly full partition, and in the whole node. */
+    URGENT_CHECKS_MAX = 128,
+    NODE_CHECKS_MAX = 256,
     RETRIED_MAX = 64, /* batches of a client that are checked again after its question has failed */
     GRACE_US = 500000 /* after its timeout, the coordinator normally ends a transaction itself */
 };
@@ -46,6 +49,7 @@ struct join {
     uint64_t number;               /* of the transaction; 0: not known */
     uint64_t due_us;               /* when to ask again */
     struct brk_question *question; /* in flight, or NULL */
+    bool failed;                   /* the last question got no answer */
     bool is_check;                 /* its kind; a close can free the question on any thread */
     struct brk_parked parked;
     bool confirmed; /* batches with this epoch and transactional id may be appended */
@@ -312,11 +316,12 @@ static void apply_answer(struct brk_partition *part, struct join *join,
 
 static void question_free(struct brk_question *q)
 {
+    if (q->urgent) {
+        atomic_fetch_sub(&q->part->broker->partitions->urgent_checks, 1);
+    }
     brk_partition_unref(q->part);
     free(q);
 }
-
-static void ask_next_owner(struct brk_partition *part);
 
 static void answer_run(struct sti_task *task)
 {
@@ -326,6 +331,7 @@ static void answer_run(struct sti_task *task)
     if (join != NULL && join->question == q) {
         bool lost = false;
         join->question = NULL;
+        join->failed = q->status != STI_OK;
         if (brk_partition_snapshot(part).state != BRK_PART_ONLINE ||
             brk_producers_load(part, &q->err) != STI_OK ||
             check_loss(part, q->producer_id, &lost) != STI_OK) {
@@ -334,9 +340,6 @@ static void answer_run(struct sti_task *task)
         }
         parked_release(part, join, q);
         apply_answer(part, join, q, lost);
-        if (q->kind == BRK_ASK_CHECK && q->status == STI_OK) {
-            ask_next_owner(part);
-        }
     }
     brk_log_release(part);
     question_free(q);
@@ -368,8 +371,9 @@ static void answered(struct brk_question *q)
 }
 
 /* Ask for the first parked batch of the producer, or else about its transaction. An open transaction
- * without a number goes first: its marker needs the number, and the batch may wait for that marker. */
-static void ask(struct brk_partition *part, struct join *join)
+ * without a number goes first: its marker needs the number, and the batch may wait for that marker.
+ * @param urgent  the question counts towards NODE_CHECKS_MAX */
+static void ask(struct brk_partition *part, struct join *join, bool urgent)
 {
     const struct txlog_span *open = open_of(part, join->producer_id);
     struct brk_question *q = join->question = calloc(1, sizeof *q);
@@ -385,6 +389,7 @@ static void ask(struct brk_partition *part, struct join *join)
                    .leader_epoch = part->role->leader_epoch,
                    .is_volatile = part->role->replica_count == 1 &&
                                   (part->storage.vtable->caps & STI_STORAGE_DURABLE) == 0},
+        .urgent = urgent,
         .done = answered,
         .part = part,
         .task.run = answer_run};
@@ -405,6 +410,7 @@ static void ask(struct brk_partition *part, struct join *join)
     }
     pthread_mutex_unlock(&part->mu);
     join->is_check = q->kind == BRK_ASK_CHECK;
+    atomic_fetch_add(&part->broker->partitions->urgent_checks, urgent);
     brk_partition_ref(part);
     part->broker->partitions->callbacks->ask(part->broker, q);
 }
@@ -429,23 +435,12 @@ static bool is_nearly_full(const struct brk_partition *part)
     return part->transactions.join_count >= max - max / LEDGER_RESERVE_PART;
 }
 
-/* Joins without an owner count for every client, so they keep all clients out of a nearly full
- * partition. There, each answer causes the next question. Joins that were asked about go last. */
-static void ask_next_owner(struct brk_partition *part)
+/* A join whose owner is unknown counts for every client. So it must not wait long for its question
+ * in a nearly full partition. */
+static bool is_urgent(const struct brk_partition *part, const struct join *join)
 {
-    if (!is_nearly_full(part)) {
-        return;
-    }
-    uint64_t now = sti_now_us(part->broker->host);
-    LIST_FOR_EACH (join, &part->transactions.joins, struct join, node) {
-        if (join->owner == 0 && join->question == NULL && join->due_us <= now &&
-            !end_if_lost(part, join)) {
-            list_remove(&join->node);
-            list_push_back(&part->transactions.joins, &join->node);
-            ask(part, join);
-            return;
-        }
-    }
+    return join->owner == 0 && !join->failed && is_nearly_full(part) &&
+           atomic_load(&part->broker->partitions->urgent_checks) < NODE_CHECKS_MAX;
 }
 
 /* Ask about the transactions that are new to this leader, or whose time is over. No client pays for
@@ -465,8 +460,8 @@ static void ask_due(struct brk_partition *part)
     }
     LIST_FOR_EACH_SAFE (join, joins, struct join, node) {
         if (join->question == NULL && join->due_us <= now && !end_if_lost(part, join) &&
-            checks++ < CHECKS_MAX) {
-            ask(part, join);
+            checks < (is_urgent(part, join) ? URGENT_CHECKS_MAX : CHECKS_MAX)) {
+            ask(part, join, checks++ >= CHECKS_MAX);
             list_remove(&join->node);
             list_push_back(&asked, &join->node);
         }
@@ -573,7 +568,7 @@ static int check_marker(struct brk_partition *part, const struct brk_marker *mar
     struct join *join = is_open ? join_get(part, producer_id) : join_find(part, producer_id);
     if (is_open && (join == NULL || join->number != marker->number)) {
         if (join != NULL && join->question == NULL) {
-            ask(part, join);
+            ask(part, join, false);
         }
         return sti_err_set(err, STI_E_UNAVAILABLE, "the marker may belong to another transaction");
     }
@@ -588,7 +583,7 @@ static int check_marker(struct brk_partition *part, const struct brk_marker *mar
     }
     /* This cancels the question: its answer could open the transaction again. */
     if (has_parked(part, join)) {
-        ask(part, join); /* with the number still set, this asks for the batch */
+        ask(part, join, false); /* with the number still set, this asks for the batch */
         join->confirmed = false;
         join->number = 0;
     } else {
@@ -680,6 +675,6 @@ void brk_join_park(struct brk_partition *part, struct brk_batch *batch)
         !has_parked(part, join)) {
         join_free(part, join);
     } else {
-        ask(part, join);
+        ask(part, join, false);
     }
 }

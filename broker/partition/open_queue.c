@@ -3,8 +3,8 @@
  * A node is ready before its partitions are open, because recovering all logs can take a long time.
  * Partitions wait in the background queue and are opened a few at a time. A request moves its
  * partition to the urgent queue, which has priority and one reserved slot. So a client never waits
- * behind a long background recovery. Partitions of new topics are urgent from the start. In the
- * urgent queue, the owners of topics take turns.
+ * behind a long background recovery. Partitions of new and of internal topics are urgent from the
+ * start. In the urgent queue, the owners of topics take turns.
  *
  *     BACKGROUND --request--> URGENT --free slot--> POSTED to the strand --> online or offline
  *

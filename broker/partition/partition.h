@@ -200,6 +200,7 @@ struct brk_partitions {
     _Atomic uint64_t checks_without_read; /* runs of stall.c since a follower last read */
     _Atomic bool progressed;              /* some work on a disk has ended since stall.c last ran */
     _Atomic bool has_transactions;        /* see brk_has_transactions */
+    _Atomic uint32_t urgent_checks;       /* such questions in flight: see joins.c */
     _Atomic uint32_t offline;
     pthread_mutex_t offline_mu;
     struct list offline_list; /* starts with the earliest failure. @locks offline_mu */
@@ -299,10 +300,13 @@ struct brk_joined {
     bool is_volatile; /* it has one replica, on storage that is not durable */
 };
 
+enum { BRK_EVICT_US = 60000000 }; /* clients commit offsets just before a transaction ends */
+
 enum brk_question_kind {
     BRK_ASK_JOIN = 1,  /* may batches of this transactional id, producer and epoch be appended? */
     BRK_ASK_CHECK = 2, /* what has become of the transaction of this producer and epoch? */
-    BRK_ASK_ABORT = 3  /* from an operator: abort it */
+    BRK_ASK_ABORT = 3, /* from an operator: abort it */
+    BRK_ASK_EVICT = 4  /* from a group coordinator: abort it, so that its log can be compacted */
 };
 
 /* A question to the coordinator of a producer: joins.c. */
@@ -325,7 +329,8 @@ struct brk_question {
     uint64_t owner; /* ledger_owner_key of the client of the transaction */
     struct sti_err err;
     void (*done)(struct brk_question *question); /* any thread, without locks */
-    struct brk_partition *part;                  /* for joins.c, like `task` */
+    struct brk_partition *part;                  /* for joins.c, like the next two */
+    bool urgent;
     struct sti_task task;
 };
 
@@ -504,6 +509,7 @@ struct brk_partition {
         struct brk_compacted progress;
         _Atomic uint64_t retry_us; /* after a failure, the cleaner does not run before this time */
         _Atomic bool running;      /* the cleaner works on this partition */
+        _Atomic uint32_t loads;    /* replays by coordinators; no run begins during one */
         /* The log was opened at `opened_end`, and may be older than the leader's removal of
          * tombstones: see compaction/stale_replica.c. Strand writes. */
         bool unchecked;
@@ -669,7 +675,7 @@ void brk_load_write(struct broker *broker, struct brk_load *load);
 void brk_load_journaled(struct broker *broker, struct brk_load *load, uint64_t bytes);
 /* The rest of the owner's pause; 0 outside of one, and for NULL. @thread any */
 uint32_t brk_load_pause_left_us(const struct broker *broker, const struct brk_load *load);
-/* The time until the owner's next pause can begin; 0 during one. @thread any */
+/* The time until a pause of the owner would begin in this period; 0 after that. @thread any */
 uint32_t brk_load_open_left_us(const struct broker *broker, const struct brk_load *load);
 /* Note a call that counts in load->busy. If its client is paused, run `resume` at the end of the
  * pause, without locks. It must not block. @return false if `resume` does not run @thread any */
@@ -894,6 +900,10 @@ int brk_aborted_find(struct brk_partition *part, struct sti_storage_partition *s
 int brk_transaction_outcome(struct brk_partition *part, struct sti_storage_partition *store,
                             int64_t producer_id, int64_t offset, int64_t *since,
                             enum sti_outcome *outcome);
+/* Ask the coordinators to abort the open transactions that began below `before`, and have more than
+ * `bytes_max` of the log after them. A coordinator spares those younger than BRK_EVICT_US.
+ * @thread any @locks takes part->mu */
+void brk_transactions_evict(struct brk_partition *part, int64_t before, uint64_t bytes_max);
 /* Check that the client of a transactional batch has paid for its refused joins.
  * @return STI_OK, or STI_E_THROTTLED with retry_after_ms in its row, if any. @thread any */
 int brk_transaction_admit(const struct brk_batch *batch, struct sti_err *err);

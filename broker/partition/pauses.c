@@ -388,9 +388,6 @@ uint32_t brk_load_pause_left_us(const struct broker *broker, const struct brk_lo
 uint32_t brk_load_open_left_us(const struct broker *broker, const struct brk_load *load)
 {
     uint32_t at_us = (uint32_t)(real_us(broker) % BRK_PERIOD_US);
-    if (!atomic_load(&load->paused)) {
-        return BRK_PERIOD_US - at_us + OPEN_US;
-    }
     return OPEN_US - MIN(at_us + atomic_load(&load->lead_us), OPEN_US);
 }
 

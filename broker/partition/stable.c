@@ -240,3 +240,61 @@ int brk_transaction_outcome(struct brk_partition *part, struct sti_storage_parti
     }
     return rc;
 }
+
+/* ---- transactions that block compaction ------------------------------------------------------ */
+
+/* Return the end of the last segment from whose start on the log has more than `bytes_max`, or 0. */
+static int64_t far_end(struct brk_partition *part, uint64_t bytes_max)
+{
+    const struct sti_storage *vt = sti_storage_of(&part->storage);
+    struct sti_storage_state state = {.struct_size = sizeof state};
+    struct sti_storage_partition *store = brk_partition_read_begin(part);
+    int64_t end = 0, start = atomic_load(&part->offsets.log_start), newest_ms;
+    if (store == NULL) {
+        return 0;
+    }
+    vt->state(store, &state);
+    for (uint64_t left = state.bytes, bytes; left > bytes_max; left -= MIN(bytes, left)) {
+        if (vt->segment(store, MAX(start, end), &end, &bytes, &newest_ms) != STI_OK) {
+            end = INT64_MAX; /* the active segment */
+            break;
+        }
+    }
+    brk_partition_read_end(part);
+    return end;
+}
+
+static void evicted(struct brk_question *question)
+{
+    free(question); /* after a failure the transaction is still open, and the caller asks again */
+}
+
+void brk_transactions_evict(struct brk_partition *part, int64_t before, uint64_t bytes_max)
+{
+    if (!brk_has_transactions(part->broker) ||
+        !STI_IFACE_HAS(sti_storage_of(&part->storage), replace)) {
+        return;
+    }
+    int64_t end = far_end(part, bytes_max);
+    struct buffer old = {0};
+    pthread_mutex_lock(&part->mu);
+    const struct txlog_spans *open = &part->transactions.log.open;
+    for (uint32_t i = 0; part->transactions.known && i < open->count; i++) {
+        if (open->rows[i].first < MIN(before, end)) {
+            buffer_put(&old, &open->rows[i], sizeof *open->rows);
+        }
+    }
+    pthread_mutex_unlock(&part->mu);
+    const struct txlog_span *spans = (const void *)old.data;
+    for (size_t i = 0; !old.failed && i < old.len / sizeof *spans; i++) {
+        struct brk_question *question = malloc(sizeof *question);
+        if (question != NULL) {
+            *question = (struct brk_question){.kind = BRK_ASK_EVICT,
+                                              .producer_id = spans[i].producer_id,
+                                              .epoch = (int32_t)spans[i].epoch,
+                                              .done = evicted};
+            part->broker->partitions->callbacks->ask(part->broker, question);
+        }
+    }
+    free(old.data);
+}

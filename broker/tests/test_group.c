@@ -123,6 +123,7 @@ static void log_read(struct world *w, struct grp_table *table)
             assert_int_equal(grp_read_record(table, &records[i], &err), STI_OK);
         }
     }
+    assert_int_equal(grp_read_end(table, &err), STI_OK);
     sti_batch_iter_fini(&iter);
     free(records);
 }
@@ -528,11 +529,11 @@ static void chosen_names_do_not_collide_and_groups_keep_their_order(void **state
     grp_clear(&table);
 }
 
-/* Write an offset of partition 999, or its tombstone, and load that record. */
+/* Write an offset, or its tombstone, and load that record. */
 static void load_offset(struct grp_table *table, struct sti_batch_builder *builder,
-                        const char *group, int64_t offset)
+                        const char *group, int32_t partition, int64_t offset)
 {
-    const struct sti_group_row row = {.partition = 999, .topic = "t", .offset = offset};
+    const struct sti_group_row row = {.partition = partition, .topic = "t", .offset = offset};
     struct sti_batch_iter iter = {.pos = NULL};
     struct sti_record record;
     const uint8_t *data;
@@ -552,22 +553,46 @@ static void a_load_does_not_keep_what_later_records_have_deleted(void **state)
     struct sti_batch_builder *builder = batch_begin();
     char name[16];
     (void)state;
-    load_offset(&table, builder, "kept", 7);
-    for (int i = 0; i < 100; i++) {
+    load_offset(&table, builder, "kept", 999, 7);
+    for (int i = 0; i < 5000; i++) {
         snprintf(name, sizeof name, "g%d", i);
-        load_offset(&table, builder, name, 1);
-        load_offset(&table, builder, name, -1);
-        assert_in_range(table.count, 1, 12);
+        load_offset(&table, builder, name, 999, 1);
+        load_offset(&table, builder, name, 999, -1);
+        assert_in_range(table.count, 1, 2000);
     }
+    assert_int_equal(grp_find(&table, "kept")->topics[0]->count, 0); /* it has no array yet */
+    assert_int_equal(grp_read_end(&table, NULL), STI_OK);
+    assert_int_equal(table.count, 1);
     assert_int_equal(grp_find(&table, "kept")->topics[0]->partitions[999].offset, 7);
     sti_batch_builder_free(builder);
     grp_clear(&table);
+}
+
+static void a_load_takes_partitions_in_any_order(void **state)
+{
+    struct sti_batch_builder *builder = batch_begin();
+    (void)state;
+    for (int32_t count = 1; count < 200; count += 7) {
+        struct grp_table table = {.ledger = NULL};
+        for (int32_t i = 0; i < 2 * count; i++) { /* each one twice; 211 is a prime */
+            load_offset(&table, builder, "g", (i * 211 + count / 2) % count, i / count + 1);
+        }
+        assert_int_equal(grp_read_end(&table, NULL), STI_OK);
+        const struct grp_topic *topic = grp_find(&table, "g")->topics[0];
+        assert_true(topic->count == count && topic->sparse == NULL);
+        for (int32_t i = 0; i < count; i++) {
+            assert_int_equal(topic->partitions[i].offset, 2);
+        }
+        grp_clear(&table);
+    }
+    sti_batch_builder_free(builder);
 }
 
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(a_partition_has_one_reader_in_every_history),
+        cmocka_unit_test(a_load_takes_partitions_in_any_order),
         cmocka_unit_test(a_load_does_not_keep_what_later_records_have_deleted),
         cmocka_unit_test(patterns_match_topic_names),
         cmocka_unit_test(patterns_match_like_fnmatch_and_read_a_name_once),

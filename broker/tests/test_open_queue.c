@@ -3,6 +3,7 @@
 #include <string.h>
 #include <time.h>
 
+#include "broker/groups/groups.h"
 #include "fixture.h"
 
 enum { TOPICS = 8 };
@@ -245,6 +246,20 @@ static void test_a_touch_goes_first(void **state)
     assert_int_equal(fs_get(fix->fs, &fix->fs->opens_begun), 2 * TOPICS);
     produce_fini(&g);
     produce_fini(&h);
+}
+
+static void test_the_partitions_of_coordinators_go_first(void **state)
+{
+    struct fixture *fix = *state;
+    int32_t index, leader;
+    (void)brk_journal_find(&((struct broker *)fix->self)->groups->topic, "g", &index, &leader,
+                           NULL);
+    fix_wait_idle(fix);
+    restarted(state, NULL, NULL, NULL);
+    fs_wait(fix->fs, &fix->fs->opens_begun, 2); /* the background has only one place */
+    assert_in_range(position_of(fix, "__consumer_offs"), 0, 1); /* the fake storage cuts names */
+    release(fix);
+    fix_wait_idle(fix);
 }
 
 /* A long recovery in the background does not delay requests for other partitions. */
@@ -593,6 +608,7 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         TEST(a_touch_goes_first),
+        TEST(the_partitions_of_coordinators_go_first),
         TEST(a_long_recovery_holds_up_nobody),
         TEST(rows_are_answered_in_order),
         TEST(fetches_and_looks_wait),

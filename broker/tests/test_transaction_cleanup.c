@@ -404,7 +404,7 @@ static void test_compaction_waits_for_the_meter(void **state)
     assert_string_equal(shape(fix), ".r");
 }
 
-/* Abort a transaction whose first partition is stalled, at a time of a period with a pause.
+/* Abort a transaction whose first partition is stalled, `at_us` after the start of a period.
  * @return the markers that are sent at once */
 static uint32_t markers_sent_at(struct fixture *fix, uint64_t at_us, int partitions)
 {
@@ -420,15 +420,14 @@ static uint32_t markers_sent_at(struct fixture *fix, uint64_t at_us, int partiti
     pthread_mutex_unlock(&stalled->mu);
     virtual_host_run(vh, BRK_PERIOD_US + at_us -
                              host->clock_us(host->ctx, STI_CLOCK_REALTIME) % BRK_PERIOD_US);
-    atomic_store(&load->paused, true);
+    uint32_t before = atomic_load(&load->markers_sent);
     assert_int_equal(end(fix, &p, false), STI_OK);
     virtual_host_run(vh, 1000);
-    uint32_t sent = atomic_load(&load->markers_sent);
-    atomic_store(&load->paused, false);
+    uint32_t sent = atomic_load(&load->markers_sent) - before;
     brk_log_release(stalled);
     brk_partition_unref(stalled);
     virtual_host_run(vh, SECOND_US);
-    assert_int_equal(atomic_load(&load->markers_sent), 0);
+    assert_int_equal(atomic_load(&load->markers_sent), before);
     return sent;
 }
 
@@ -444,7 +443,26 @@ static void test_the_window_of_markers_shrinks_before_a_pause(void **state)
     assert_int_equal(markers_sent_at(fix, 0, WIDE), WIDE);
     assert_int_equal(markers_sent_at(fix, BRK_OPEN_TICKS * BRK_SAMPLE_US - 1500, WIDE),
                      TXN_WINDOW_SHARED);
+    /* The other shards of the client have used the rest of the open part. */
+    struct brk_load *load = brk_load_of(fix->self, ledger_owner_key(&brk_internal_request));
+    atomic_store(&load->markers_sent, TXN_WINDOW);
+    assert_int_equal(markers_sent_at(fix, 0, WIDE), TXN_WINDOW_SHARED);
     atomic_store(&pauses->ticking, false);
+}
+
+static void test_no_compaction_begins_during_a_load(void **state)
+{
+    struct fixture *fix = *state;
+    put(fix, "x");
+    put(fix, "x");
+    struct brk_partition *part = partition_of(fix, 0);
+    atomic_store(&part->compaction.loads, 1);
+    virtual_host_run(vh, 30 * SECOND_US);
+    assert_string_equal(shape(fix), "rr");
+    atomic_store(&part->compaction.loads, 0);
+    brk_partition_unref(part);
+    virtual_host_run(vh, 30 * SECOND_US);
+    assert_string_equal(shape(fix), ".r");
 }
 
 static unsigned rolls;
@@ -555,10 +573,38 @@ static void test_offsets_survive_compaction(void **state)
         assert_int_equal(committed(fix, 0), 1);
         virtual_host_run(vh, TIMEOUT_MS * 1000 + PURGE_US);
     }
+    virtual_host_run(vh, 300 * SECOND_US); /* internal topics have their own delete.retention.ms */
     assert_int_equal(brk_lookup(fix->self, CAT_OFFSETS_TOPIC, any, 0, &part, NULL), STI_OK);
     struct brk_partition_snapshot snapshot = brk_partition_snapshot(part);
     assert_int_equal(snapshot.compacted.end, snapshot.written_end);
     brk_partition_unref(part);
+    fix_restart(fix);
+    assert_int_equal(committed(fix, 0), 1);
+}
+
+/* Commit an offset in a transaction. @return the result of its end, `seconds` later */
+static int end_after(struct fixture *fix, int64_t bytes_max, uint64_t seconds)
+{
+    struct producer p = start(fix, "a", 0);
+    struct offsets o;
+    p.timeout_ms = 600000;
+    assert_int_equal(call(fix, &p, STI_TRANSACTION_INIT, 0), STI_OK);
+    offsets_init(&o, STI_GROUP_COMMIT, "g", NULL);
+    offsets_add(&o, "t", 0, 1);
+    o.call.transaction = &p.t;
+    o.call.request = &p.request;
+    assert_int_equal(offsets_run(fix, &o), STI_OK);
+    assert_int_equal(o.rows[0].status, STI_OK);
+    fix->conf.groups.log_bytes_max = bytes_max;
+    virtual_host_run(vh, seconds * SECOND_US);
+    return end(fix, &p, true);
+}
+
+static void test_an_old_transaction_does_not_block_the_compaction_of_offsets(void **state)
+{
+    assert_int_equal(end_after(*state, MIB, 130), STI_OK);
+    assert_int_equal(end_after(*state, 1, 55), STI_OK);
+    assert_int_equal(end_after(*state, 1, 130), STI_E_FENCED);
 }
 
 enum { WRITERS = 3, KEYS = 8, STEPS = 400 };
@@ -678,11 +724,13 @@ int main(void)
         TEST(test_a_corrupted_log_fails_and_can_be_deleted),
         COMPACTED(test_aborted_records_go_first_and_markers_later),
         COMPACTED(test_compaction_waits_for_the_meter),
+        COMPACTED(test_no_compaction_begins_during_a_load),
         COMPACTED(test_extra_checks_do_not_repeat_retention),
         COMPACTED(test_a_fetch_overlaps_a_compaction),
         COMPACTED(test_an_old_snapshot_has_an_aborted_transaction),
         COMPACTED(test_an_old_snapshot_has_an_open_transaction),
         COMPACTED(test_offsets_survive_compaction),
+        COMPACTED(test_an_old_transaction_does_not_block_the_compaction_of_offsets),
         COMPACTED(test_random_transactions),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);

@@ -36,7 +36,8 @@ int call_once(struct fixture *fix, struct producer *p, int operation, int32_t va
                                         .rows = rows,
                                         .row_count = 1,
                                         .group = "g",
-                                        .timeout_ms = TIMEOUT_MS,
+                                        .timeout_ms =
+                                            p->timeout_ms != 0 ? p->timeout_ms : TIMEOUT_MS,
                                         .commit = value != 0,
                                         .visit = visited,
                                         .visit_producer = visited_producer,

@@ -10,7 +10,8 @@ enum { MOMENT_US = 50000, TIMEOUT_MS = 10000, TEXT_MAX = 200 };
 struct producer {
     struct sti_transaction t;
     struct sti_request request;
-    const char *key; /* of the next records, or NULL */
+    const char *key;     /* of the next records, or NULL */
+    uint32_t timeout_ms; /* of its next INIT; 0: TIMEOUT_MS */
     int32_t sequences[2];
     int32_t state, leader_hint;
     unsigned visits, rows;

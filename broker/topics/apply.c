@@ -373,6 +373,12 @@ static void topic_add_local(struct broker *broker, const struct cat_topic *from,
     topic_extend(topic, from, broker->topics->booted && has_backlog(broker, topic->owner));
     brk_topic_metrics_add(broker, topic, from->owner);
     topic_open(topic, 0, urgent);
+    /* Groups and transactions need these partitions, but their calls do not make them urgent. */
+    for (int32_t i = 0; cat_is_journal(from->name) && i < topic->partition_count; i++) {
+        if (topic->partitions[i] != NULL) {
+            brk_open_queue_prioritize(topic->partitions[i]);
+        }
+    }
 }
 
 static void topic_alter(struct broker *broker, const struct cat_topic *before,

@@ -9,11 +9,12 @@
  * A pause of the client on the leaders thereby stops its work here too. Markers count only in the
  * *round* in which they were sent, so that a partition that does not answer cannot block the others.
  *
- * While owners compete, markers must not outlast the start of a pause, so the window is small. Beyond
- * it, all shards together may send what can be written before the client's next pause.
- *
  * Slow markers thus leave the window, and are sent again after a timeout. So the leader has a limit
  * too: once it holds TXN_MARKERS_HELD for an owner of topics, it takes only one for each partition.
+ *
+ * While owners compete, markers must not outlast the start of a pause, so the window is small.
+ * Together, the shards of this node may send more: as many markers as can be written before the next
+ * pause. This node does not know whether the leaders pause, so it assumes that they do.
  */
 #include <stdlib.h>
 #include <string.h>
@@ -360,7 +361,7 @@ static uint32_t turn_size(const struct txn_shard *shard, const struct txn *txn)
         uint32_t fit = brk_load_open_left_us(shard->broker, load) / TXN_MARKER_US;
         uint32_t sent = atomic_load(&load->markers_sent);
         if (fit > sent + window) {
-            return MIN(fit - sent, TXN_WINDOW);
+            return MIN(fit - sent, TXN_TURN_MAX); /* other shards may have read the same `sent` */
         }
     }
     return txn->owner->flying < window ? window : 0;

@@ -361,7 +361,7 @@ static int end(struct txn_shard *shard, struct txn_request *request, struct txn 
 
 /* ---- operators ------------------------------------------------------------------------------- */
 
-static int abort_open(struct txn_shard *shard, struct txn *txn, struct sti_err *err)
+static int abort_open(struct txn_shard *shard, struct txn *txn, int kind, struct sti_err *err)
 {
     if (txn != NULL && txn_is_ending(txn)) {
         return sti_err_set(err, STI_E_NO_TRANSACTION,
@@ -372,7 +372,16 @@ static int abort_open(struct txn_shard *shard, struct txn *txn, struct sti_err *
     if (txn == NULL || txn->state != STI_TRANSACTION_OPEN) {
         return sti_err_set(err, STI_E_NO_TRANSACTION, "no such transaction is open");
     }
-    txn_abort(shard, txn, "an operator has aborted the transaction");
+    /* In the old protocol, a delayed question can meet the next transaction of its producer. */
+    uint64_t began_us = txn->due_us - txn->timeout_ms * UINT64_C(1000);
+    if (kind == BRK_ASK_EVICT && sti_now_us(shard->broker->host) < began_us + BRK_EVICT_US) {
+        return sti_err_set(err, STI_E_NO_TRANSACTION, "the transaction is too young");
+    }
+    txn_abort(shard, txn,
+              kind == BRK_ASK_ABORT
+                  ? "an operator has aborted the transaction"
+                  : "the transaction has stayed open for a minute after its commit of "
+                    "offsets, and broker.offsets_log_bytes_max is exceeded");
     return STI_OK;
 }
 
@@ -491,8 +500,9 @@ static int apply_call(struct txn_shard *shard, struct txn_request *request, stru
         return txn == NULL
                    ? sti_err_set(&request->err, STI_E_NOT_FOUND,
                                  "transactional id %.120s does not exist", call->transaction.id)
-               : call->operation == STI_TRANSACTION_ABORT ? abort_open(shard, txn, &request->err)
-                                                          : show(shard, call, txn, &request->err);
+               : call->operation == STI_TRANSACTION_ABORT
+                   ? abort_open(shard, txn, BRK_ASK_ABORT, &request->err)
+                   : show(shard, call, txn, &request->err);
     }
 }
 
@@ -542,9 +552,10 @@ static int apply_question(struct txn_shard *shard, struct txn_request *request,
         q->kind == BRK_ASK_JOIN
             ? txn_find(shard, q->id)
             : find_writer(shard, (struct txn_producer){q->producer_id, q->epoch});
-    int rc = q->kind == BRK_ASK_JOIN    ? join(shard, request, txn)
-             : q->kind == BRK_ASK_ABORT ? abort_open(shard, txn, &request->err)
-                                        : STI_OK;
+    int rc = q->kind == BRK_ASK_JOIN ? join(shard, request, txn)
+             : q->kind == BRK_ASK_ABORT || q->kind == BRK_ASK_EVICT
+                 ? abort_open(shard, txn, q->kind, &request->err)
+                 : STI_OK;
     if (rc == STI_OK && txn != NULL && row_find(txn, &q->joined) != NULL) {
         q->number = txn->number;
         q->owner = txn_owner_key(txn);

@@ -22,6 +22,7 @@ enum {
     TXN_INDEX_SIZE = 1024,    /* lists in the indexes of a shard */
     TXN_WINDOW = 1024,        /* markers that a client has in flight: see markers.c */
     TXN_WINDOW_SHARED = 8,    /* the same near a pause, while owners compete for the node */
+    TXN_TURN_MAX = 64,        /* markers that a transaction sends at a time beyond that window */
     TXN_MARKER_US = 200,      /* the estimated time of a marker on all replicas */
     TXN_MARKERS_HELD = 4096,  /* by a leader for one owner of topics: see markers.c */
     TXN_ROUND_US = 200000,    /* a marker counts for at most this long */

@@ -30,7 +30,7 @@ streamit_fuzzer(batch LINK streamit_batch)
 streamit_fuzzer(files SOURCES "${PROJECT_SOURCE_DIR}/broker/partition/producer_state.c" LINK streamit_batch
   INCLUDE "${PROJECT_SOURCE_DIR}")
 streamit_fuzzer(groups SOURCES "${PROJECT_SOURCE_DIR}/broker/groups/charge.c" "${PROJECT_SOURCE_DIR}/broker/groups/pattern.c"
-  "${PROJECT_SOURCE_DIR}/broker/groups/index.c"
+  "${PROJECT_SOURCE_DIR}/broker/groups/index.c" "${PROJECT_SOURCE_DIR}/broker/groups/topics.c"
   "${PROJECT_SOURCE_DIR}/broker/groups/group.c" "${PROJECT_SOURCE_DIR}/broker/groups/records.c"
   "${PROJECT_SOURCE_DIR}/broker/groups/classic.c" "${PROJECT_SOURCE_DIR}/broker/groups/classic_records.c"
   LINK streamit_batch INCLUDE "${PROJECT_SOURCE_DIR}")

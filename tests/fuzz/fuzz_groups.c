@@ -42,6 +42,7 @@ static void read_input(struct grp_table *table, const uint8_t *data, size_t len)
         free(key);
         free(value);
     }
+    FUZZ_EXPECT(grp_read_end(table, NULL) == STI_OK);
 }
 
 /* Encode the whole table as one batch. */
@@ -81,6 +82,7 @@ static void read_batch(struct grp_table *table, const uint8_t *data, size_t len)
         FUZZ_EXPECT(grp_read_record(table, &record, &err) == STI_OK);
     }
     sti_batch_iter_fini(&iter);
+    FUZZ_EXPECT(grp_read_end(table, NULL) == STI_OK);
 }
 
 /* Remove the members of each classic group one by one, with a new generation after each. */
