@@ -176,10 +176,11 @@ static int reload(void *self, const void *conf, struct sti_err *err)
 }
 
 /* The protocol cannot announce a shutdown. Each connection closes after its last response, which
- * makes the client ask another node. */
+ * makes the client ask another node. Any client can leave a response unread, so most of the time is
+ * left to the broker, which must close all partitions. */
 static int drain(void *self, uint32_t deadline_ms, struct sti_err *err)
 {
-    return net_stop(((struct kfk_listener *)self)->net, deadline_ms / 2, err);
+    return net_stop(((struct kfk_listener *)self)->net, deadline_ms / 6, err);
 }
 
 static int stop(void *self, uint32_t deadline_ms, struct sti_err *err)

@@ -507,7 +507,7 @@ class End(Streams):
         sender.close()
 
     def test_drain_with_clients_that_do_not_read(self):
-        """They are cut off when half of the time is over."""
+        """They are cut off early, so that the broker has most of the time."""
         self.assertEqual(self.host.stop(), 0)
         self.host = self.node("impatient", sets=[f"node.drain_timeout_ms={2 * harness.EXPIRY_MS}"]).start()
         self.client.close()
@@ -524,6 +524,24 @@ class End(Streams):
             with self.assertRaises(grpc.RpcError):
                 for _ in stream:
                     pass
+
+    def test_an_unread_response_leaves_the_time_of_a_shutdown_to_the_broker(self):
+        self.assertEqual(self.host.stop(), 0)
+        timeout_ms = 2 * harness.EXPIRY_MS
+        self.host = self.node("impatient", sets=[f"node.drain_timeout_ms={timeout_ms}"]).start()
+        self.client.close()
+        self.client = Client(self.host)
+        self.addCleanup(self.client.close)
+        self.client.create("t")
+        self.produce_large("t", 20)
+        options = [("grpc.http2.lookahead_bytes", 65535), ("grpc.http2.bdp_probe", 0), ("grpc.use_local_subchannel_pool", 1)]
+        with grpc.insecure_channel(self.host.server, options=options) as channel:
+            call = channel.unary_stream("/streamit.v1.StreamIt/Fetch")(fetch_request([("t", 0, 0)]).SerializeToString(), timeout=harness.WAIT_S)
+            call.initial_metadata()
+            self.assertEqual(self.host.stop(), 0)
+        waits = [int(event["error"].split()[-2]) for event in self.host.events("drain_incomplete")]
+        self.assertTrue(waits, "the response has not delayed the shutdown")
+        self.assertLessEqual(sum(waits), timeout_ms / 4)
 
 
 class Attacks(Streams):

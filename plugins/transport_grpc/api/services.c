@@ -241,6 +241,7 @@ int gsv_drain(void *self, uint32_t deadline_ms, struct sti_err *err)
     atomic_store(&gsv->draining, true);
     gsv_watches_notify(gsv);
     gsv_parked_each(gsv, drain);
+    deadline_ms /= GSV_STOP_PART;
     if (!wait_for(gsv, false, now_us + (uint64_t)deadline_ms * 500u)) {
         gsv_parked_each(gsv, cut);
     }

@@ -204,7 +204,7 @@ int tgr_server_stop(void *self, uint32_t deadline_ms, struct sti_err *err)
         tgr_thread_release(&t->shutdown_tag);
         grpc_server_shutdown_and_notify(t->server, t->cq, &t->shutdown_tag);
     }
-    if (gsv_wait(t->gsv, deadline_ms / 2, &late) != STI_OK) {
+    if (gsv_wait(t->gsv, deadline_ms / GSV_STOP_PART, &late) != STI_OK) {
         sti_log(t->host, STI_LOG_WARN, "calls_cancelled",
                 "calls did not end in time and were cancelled", STI_F_STR("reason", late.msg));
     }

@@ -351,7 +351,10 @@ static int stop(void *self, uint32_t deadline_ms, struct sti_err *err)
     struct listener *listener = self;
     tls_stop(listener->h2_conf.net.tls);
     gsv_end(listener->gsv);
-    int rc = h2_stop(listener->h2, deadline_ms, err);
+    int rc = h2_stop(listener->h2, deadline_ms / GSV_STOP_PART, NULL);
+    if (rc != STI_OK) { /* the connections are being aborted, and that may take all the time */
+        rc = h2_stop(listener->h2, deadline_ms, err);
+    }
     if (rc == STI_OK) {
         rc = gsv_wait(listener->gsv, deadline_ms, err);
     }
