@@ -341,6 +341,16 @@ static bool should_replace(struct brk_partition *part, const struct cat_partitio
            (uint32_t)__builtin_popcount(current->isr) >= current->min_insync;
 }
 
+/* Open a replica soon if clients need it, although their calls do not make it urgent: it belongs to a
+ * coordinator, or its leader has too few in-sync replicas. `part` may be NULL. */
+static void open_if_needed(struct brk_partition *part, const struct cat_partition *state)
+{
+    bool lacks = state->leader >= 0 && (uint32_t)__builtin_popcount(state->isr) < state->min_insync;
+    if (part != NULL && (lacks || cat_is_journal(part->topic))) {
+        brk_open_queue_prioritize(part);
+    }
+}
+
 static void partition_alter(struct brk_topic *topic, const struct cat_topic *after, int32_t i)
 {
     STI_ASSERT_LOCKED(&topic->broker->admin_mu);
@@ -359,6 +369,7 @@ static void partition_alter(struct brk_topic *topic, const struct cat_topic *aft
         partition_replace(topic, part, current);
     } else {
         brk_partition_update_role(part, brk_role_new(current));
+        open_if_needed(part, current);
     }
 }
 
@@ -373,11 +384,8 @@ static void topic_add_local(struct broker *broker, const struct cat_topic *from,
     topic_extend(topic, from, broker->topics->booted && has_backlog(broker, topic->owner));
     brk_topic_metrics_add(broker, topic, from->owner);
     topic_open(topic, 0, urgent);
-    /* Groups and transactions need these partitions, but their calls do not make them urgent. */
-    for (int32_t i = 0; cat_is_journal(from->name) && i < topic->partition_count; i++) {
-        if (topic->partitions[i] != NULL) {
-            brk_open_queue_prioritize(topic->partitions[i]);
-        }
+    for (int32_t i = 0; !urgent && i < topic->partition_count; i++) {
+        open_if_needed(topic->partitions[i], &from->partitions[i]);
     }
 }
 
