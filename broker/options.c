@@ -205,11 +205,11 @@ const struct sti_option *const brk_options[] = {
         CONF, "metrics_topics_max", topics.metrics_topics_max, "200", 0, 100000, NULL,
         "Topics with metrics of their own; all others are summed under topic=\"*\". The same "
         "number limits the pairs of group and topic. Clients get equal shares."),
-    OPTION_INT(
-        CONF, "offsets_log_bytes_max", groups.log_bytes_max, "256M", 0, INT64_MAX, "bytes",
-        "A transaction that commits offsets blocks the compaction of that partition of "
-        "__consumer_offsets. It is aborted if it then stays open for over a minute, and more "
-        "than this follows its commit. 0: no limit."),
+    OPTION_INT(CONF, "offsets_log_bytes_max", groups.log_bytes_max, "256M", 0, INT64_MAX, "bytes",
+               "Size of a partition of __consumer_offsets from which each authenticated client may "
+               "write only 1 MB/s to it. A transaction is aborted if it stays open for over a "
+               "minute after committing offsets, and more than this follows that commit. 0: no "
+               "limit."),
     OPTION_INT(CONF, "offsets_partitions", groups.partitions, "16", 1, BRK_OFFSETS_PARTITIONS_MAX,
                NULL,
                "Partitions of the internal topic __consumer_offsets. Only used when the topic is "

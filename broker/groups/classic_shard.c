@@ -242,13 +242,17 @@ uint64_t grp_classic_tick(struct grp_shard *shard, struct grp_group *group, uint
 void grp_classic_end_cancelled(struct grp_shard *shard, struct grp_group *group,
                                const struct sti_err *err)
 {
-    for (uint32_t i = group->member_count; i > 0; i--) {
+    for (uint32_t i = group->member_count, removed = 0; i > 0; i--) {
         struct grp_member *member = group->members[i - 1];
         struct sti_group_classic *call = member->classic->call;
         if (call == NULL || !atomic_load(&grp_classic_state(call)->cancelled)) {
             continue;
         }
         bool unreachable = call->member_id[0] == '\0' && member->instance_id[0] == '\0';
+        if (unreachable && !grp_may_evict(shard, &removed)) {
+            atomic_store(&shard->cancels, true); /* the next tick continues */
+            return;
+        }
         call_end(shard, member, err->code, err);
         if (unreachable) {
             grp_evict(shard, group, member, "the client has disconnected before it got its id");

@@ -459,7 +459,7 @@ void grp_evict_denied(struct grp_shard *shard, struct grp_group *group)
     if (brk_managed_auth(broker) == NULL || brk_check_serving(broker, NULL) != STI_OK) {
         return;
     }
-    for (uint32_t i = 0; i < group->member_count; i++) {
+    for (uint32_t i = 0, removed = 0; i < group->member_count; i++) {
         struct grp_member *member = group->members[i];
         group->behind = group->behind || grp_has_old_rules(broker, member);
         if (member->charge.account == allowed || grp_owner(&member->charge)[0] == '\0') {
@@ -469,6 +469,10 @@ void grp_evict_denied(struct grp_shard *shard, struct grp_group *group)
         if (brk_is_authorized(broker, &request, STI_OP_READ, STI_RESOURCE_GROUP, group->name)) {
             allowed = member->charge.account;
             continue;
+        }
+        if (!grp_may_evict(shard, &removed)) {
+            shard->denied_left = true;
+            return;
         }
         if (member->poll != NULL) {
             struct sti_err err;
@@ -647,17 +651,19 @@ static void tick(struct grp_shard *shard)
     const struct cat_image *image = cat_get(shard->broker->catalog);
     bool is_round = now >= shard->round_us;
     bool expires = now >= shard->expire_us;
+    bool checks_rights = expires || shard->denied_left;
     uint64_t visited = 0;
+    shard->denied_left = false;
     if (atomic_exchange(&shard->cancels, false)) {
         grp_end_cancelled_polls(shard);
     }
     grp_settle(shard, true);
     if (not_serving == NULL) {
-        grp_evict_transactions(shard, now);
+        grp_limit_log(shard, now);
     }
     GRP_FOR_EACH (group, &shard->groups) {
         visited += 1u + group->member_count;
-        if (expires && not_serving == NULL) {
+        if (checks_rights && not_serving == NULL) {
             grp_evict_denied(shard, group);
         }
         if (now > shard->tick_due_us + LATE_US) {

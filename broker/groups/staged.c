@@ -511,9 +511,10 @@ int grp_check_stable(const struct grp_group *group, struct sti_err *err)
 
 /* ---- time and roles ------------------------------------------------------------------------ */
 
-void grp_evict_transactions(struct grp_shard *shard, uint64_t now)
+void grp_limit_log(struct grp_shard *shard, uint64_t now)
 {
     int64_t max = shard->broker->groups->conf->log_bytes_max;
+    shard->backlog.log_is_long = max > 0 && brk_log_far_end(shard->part, (uint64_t)max) > 0;
     if (max > 0 && now >= shard->evict_us) {
         brk_transactions_evict(shard->part, shard->evict_end, (uint64_t)max);
         shard->evict_end = brk_partition_snapshot(shard->part).high_watermark;

@@ -9,7 +9,7 @@
  * of groups until it is stored. An owner that writes much or often waits in its pauses (decision
  * 0093). That is not enough: a tiny request can rewrite a record of 8 MiB, whose replication outlasts
  * a pause. So an owner also has a rate, in all coordinators of the node together. It applies to turns
- * that are used up, and to all turns while owners compete.
+ * that are used up, and to all turns while owners compete or the log is long.
  */
 #include "broker/journal/journal.h"
 
@@ -22,6 +22,7 @@ enum {
     SHARED_BYTES = 128 << 10, /* a turn, while several owners write */
     SHARED_US = 1000000,      /* that lasts this long after the writing owner has changed */
     BYTES_PER_US = 8,         /* the rate of an owner */
+    LONG_LOG_TIMES = 8,       /* compaction keeps up with this fraction of that rate */
     CREDIT_US = 4000000,      /* it may use that rate this far ahead */
     FREE_US = BRK_PERIOD_US,  /* with a smaller debt, it need not wait in pauses */
     BATCH_US = 2000           /* a batch of groups adds this, until the debt outlasts a pause */
@@ -158,8 +159,9 @@ void brk_backlog_charge(struct brk_backlog *backlog, size_t bytes)
         return;
     }
     brk_load_journaled(broker, load, bytes);
-    bool compete = brk_owners_compete(broker);
+    bool compete = brk_owners_compete(broker) || backlog->log_is_long;
     lane->limited = compete || lane->pos >= backlog->end;
     uint64_t owed = compete ? bytes : lane->limited ? lane->pos - backlog->start : 0;
+    owed *= backlog->log_is_long ? LONG_LOG_TIMES : 1;
     meter_add_debt(&load->journal_paid_us, now, owed / BYTES_PER_US, BRK_NEVER);
 }

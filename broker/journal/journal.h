@@ -217,6 +217,7 @@ struct brk_backlog {
     const struct brk_backlog_lane *last; /* the last one that has written */
     struct brk_backlog_lane *held;       /* the first lane that is busy with this batch */
     uint64_t shared_us;                  /* turns are short until this time */
+    bool log_is_long; /* the caller sets it while compaction must catch up: all bytes cost more */
 };
 
 /* Queue an entry that is in no list. list_remove takes it out again. */

@@ -243,8 +243,7 @@ int brk_transaction_outcome(struct brk_partition *part, struct sti_storage_parti
 
 /* ---- transactions that block compaction ------------------------------------------------------ */
 
-/* Return the end of the last segment from whose start on the log has more than `bytes_max`, or 0. */
-static int64_t far_end(struct brk_partition *part, uint64_t bytes_max)
+int64_t brk_log_far_end(struct brk_partition *part, uint64_t bytes_max)
 {
     const struct sti_storage *vt = sti_storage_of(&part->storage);
     struct sti_storage_state state = {.struct_size = sizeof state};
@@ -253,7 +252,9 @@ static int64_t far_end(struct brk_partition *part, uint64_t bytes_max)
     if (store == NULL) {
         return 0;
     }
-    vt->state(store, &state);
+    if (STI_IFACE_HAS(vt, replace)) {
+        vt->state(store, &state);
+    }
     for (uint64_t left = state.bytes, bytes; left > bytes_max; left -= MIN(bytes, left)) {
         if (vt->segment(store, MAX(start, end), &end, &bytes, &newest_ms) != STI_OK) {
             end = INT64_MAX; /* the active segment */
@@ -271,11 +272,10 @@ static void evicted(struct brk_question *question)
 
 void brk_transactions_evict(struct brk_partition *part, int64_t before, uint64_t bytes_max)
 {
-    if (!brk_has_transactions(part->broker) ||
-        !STI_IFACE_HAS(sti_storage_of(&part->storage), replace)) {
+    if (!brk_has_transactions(part->broker)) {
         return;
     }
-    int64_t end = far_end(part, bytes_max);
+    int64_t end = brk_log_far_end(part, bytes_max);
     struct buffer old = {0};
     pthread_mutex_lock(&part->mu);
     const struct txlog_spans *open = &part->transactions.log.open;

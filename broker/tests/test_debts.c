@@ -182,6 +182,26 @@ static void the_syncs_of_a_light_owner_are_no_overload(void **state)
     backlog_end(fix, &backlog, "wide");
 }
 
+static void a_long_log_lowers_the_rate_of_its_writers(void **state)
+{
+    enum { BYTES = 10000, SECONDS = 4 };
+    static struct brk_backlog backlog = {.log_is_long = true};
+    struct list_node entry = {0};
+    uint64_t due_us, bytes = 0;
+    backlog.broker = ((struct fixture *)*state)->self;
+    brk_backlog_add(&backlog, "User:eve", &entry);
+    for (unsigned i = 0; i < SECONDS * 1000000 / STEP_US; i++) {
+        for (int k = 0; k < 10 && brk_backlog_begin(&backlog, &due_us); k++) {
+            assert_ptr_equal(brk_backlog_next(&backlog), &entry);
+            brk_backlog_charge(&backlog, BYTES);
+            brk_backlog_add(&backlog, "User:eve", &entry);
+            bytes += BYTES;
+        }
+        virtual_host_run(vh, STEP_US);
+    }
+    assert_in_range(bytes / 1000000, SECONDS, SECONDS + 4); /* with its credit */
+}
+
 /* A user commits in transactions, `count` times in each step. @return the percentage that waited */
 static unsigned commits_paused_percent(struct fixture *fix, unsigned count)
 {
@@ -302,6 +322,7 @@ int main(void)
         TEST_PAUSES(an_owner_does_not_become_heavy_when_an_equal_one_leaves),
         TEST_PAUSES(appends_wait_while_the_syncs_of_their_owner_outlast_its_pauses),
         TEST_PAUSES(the_syncs_of_a_light_owner_are_no_overload),
+        TEST_PAUSES(a_long_log_lowers_the_rate_of_its_writers),
         TEST_PAUSES(only_many_commits_in_transactions_are_a_load),
         TEST_PAUSES(a_client_that_uses_the_cores_is_paused_while_that_helps),
         TEST_PAUSES(writes_to_the_topic_of_another_owner_count_at_the_meter),
