@@ -214,8 +214,8 @@ int gsv_start(struct gsv *gsv, struct sti_err *err);
 bool gsv_authenticates(const struct gsv *gsv);
 /* Announce the port on which the transport now listens. */
 void gsv_listening(struct gsv *gsv, int port);
-/* Any client can leave a response unread. So each step of a shutdown waits for clients only for this
- * part of its time, and leaves the rest to the broker, which must close all partitions. */
+/* Any client can leave a response unread. So each step of a shutdown waits for clients for only
+ * 1/GSV_STOP_PART of its timeout, and leaves the rest to the broker, which must close all partitions. */
 enum { GSV_STOP_PART = 6 };
 /* Refuse new broker calls as UNAVAILABLE, report NOT_SERVING to health checks, cancel fetches that
  * wait, end the streams of records, and wait for the calls in progress. The transport keeps
