@@ -41,6 +41,13 @@ const struct sti_option *const brk_options[] = {
                   "Auth plugin that authenticates clients and authorizes requests. Without it, "
                   "everything is allowed.",
                   .iface = STI_AUTH_ID),
+    OPTION_INT(CONF, "coordinator_log_bytes_max", partitions.coordinator_log_bytes_max, "64M", 0,
+               INT64_MAX, "bytes",
+               "Limit on the bytes that are not compacted yet in a partition of an internal topic. "
+               "Beyond it, each client may write 1 MB/s there; that needs authentication and "
+               "pause_heavy_owners. A transaction is aborted if it stays open for over 15 s after "
+               "committing offsets, and about this much is written to that partition meanwhile. "
+               "Use at least 64M, or 0 for no limit."),
     OPTION_INT(
         CONF, "logins_waiting_max", limits.logins_waiting_max, "2048", 1, 65536, NULL,
         "Limit on logins that wait for their password to be checked. Beyond it, a login whose "
@@ -205,11 +212,6 @@ const struct sti_option *const brk_options[] = {
         CONF, "metrics_topics_max", topics.metrics_topics_max, "200", 0, 100000, NULL,
         "Topics with metrics of their own; all others are summed under topic=\"*\". The same "
         "number limits the pairs of group and topic. Clients get equal shares."),
-    OPTION_INT(CONF, "offsets_log_bytes_max", groups.log_bytes_max, "256M", 0, INT64_MAX, "bytes",
-               "Size of a partition of __consumer_offsets from which each authenticated client may "
-               "write only 1 MB/s to it. A transaction is aborted if it stays open for over a "
-               "minute after committing offsets, and more than this follows that commit. 0: no "
-               "limit."),
     OPTION_INT(CONF, "offsets_partitions", groups.partitions, "16", 1, BRK_OFFSETS_PARTITIONS_MAX,
                NULL,
                "Partitions of the internal topic __consumer_offsets. Only used when the topic is "

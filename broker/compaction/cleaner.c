@@ -685,6 +685,7 @@ static void query_horizon(struct run *run)
 bool brk_compact_begin(const struct brk_compact_plan *plan)
 {
     struct brk_partition *part = plan->part;
+    atomic_store(&part->compaction.wanted, false);
     struct broker *broker = part->broker;
     const struct brk_compaction_conf *conf = broker->compaction->conf;
     struct run *run = calloc(1, sizeof *run);

@@ -10,6 +10,7 @@
  * The dirty part of a log is the part that was never compacted. A partition is due when
  *   - its dirty ratio is at least min.cleanable.dirty.ratio, or
  *   - its first dirty batch is older than max.compaction.lag.ms, or
+ *   - it has a dirty part, and its coordinator finds the log too long, or
  *   - a tombstone or a marker may be removed.
  * A segment counts only if it is closed, synced and below the last stable offset, and has no record
  * younger than min.compaction.lag.ms. The retention task closes the active segment of an idle log.
@@ -74,7 +75,8 @@ static bool is_due(struct brk_partition *part, struct sti_storage_partition *sto
     uint64_t ratio =
         usage->dirty == 0 ? 0 : usage->dirty * RATIO_ONE / (usage->clean + usage->dirty);
     int64_t first_ms = now_ms;
-    if (usage->dirty > 0 && ratio >= (uint64_t)values->min_cleanable_dirty_ratio) {
+    if (usage->dirty > 0 && (ratio >= (uint64_t)values->min_cleanable_dirty_ratio ||
+                             atomic_load(&part->compaction.wanted))) {
         return true;
     }
     if (usage->dirty > 0 && values->max_compaction_lag_ms < now_ms) {

@@ -20,7 +20,6 @@ struct brk_groups_conf {
     const char *assignment; /* name of the plugin instance; NULL: the only one */
     int64_t partitions;     /* partition count for a new offsets topic */
     int64_t retention_ms;   /* how long an unused group keeps its offsets */
-    int64_t log_bytes_max;  /* beyond this, old transactions are aborted: see staged.c */
     int64_t session_timeout_ms, session_timeout_min_ms, session_timeout_max_ms;
     int64_t rebalance_timeout_ms;
     int64_t initial_delay_ms; /* of the first rebalance of a classic group */

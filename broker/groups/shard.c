@@ -659,7 +659,7 @@ static void tick(struct grp_shard *shard)
     }
     grp_settle(shard, true);
     if (not_serving == NULL) {
-        grp_limit_log(shard, now);
+        grp_evict_transactions(shard, now);
     }
     GRP_FOR_EACH (group, &shard->groups) {
         visited += 1u + group->member_count;

@@ -140,7 +140,7 @@ struct grp_shard {
     uint64_t cancels_us; /* no search for cancelled polls begins before this time */
     uint64_t expire_us;  /* time of the next search for expired groups and lost permissions */
     bool denied_left;    /* the last tick has not removed all members without rights */
-    uint64_t evict_us;   /* when grp_limit_log next looks for old transactions */
+    uint64_t evict_us;   /* when grp_evict_transactions next looks for old transactions */
     int64_t evict_end;   /* the high watermark when it last did */
     char spender[LEDGER_OWNER_SIZE]; /* the last payer of grp_spend in this refresh, or "" */
     enum grp_shard_state state;
@@ -487,9 +487,8 @@ int grp_check_stable(const struct grp_group *group, struct sti_err *err);
 void grp_settle(struct grp_shard *shard, bool all);
 /* Discard the staged commits of a shard that is being unloaded, and fail the waiting calls. */
 void grp_staged_clear(struct grp_shard *shard);
-/* While the log exceeds broker.offsets_log_bytes_max, slow its writers down, and abort the
- * transactions that block its compaction. The shard must be serving. */
-void grp_limit_log(struct grp_shard *shard, uint64_t now);
+/* Abort the transactions that block the compaction of a long log. The shard must be serving. */
+void grp_evict_transactions(struct grp_shard *shard, uint64_t now);
 /* Apply the rule of STI_TRANSACTION_SAME_CONNECTION. @param leader  out, after a refusal by it
  * @return STI_OK, STI_E_UNAVAILABLE, STI_E_RESOURCE_EXHAUSTED */
 int grp_admit_caller(struct grp_shard *shard, struct grp_group *group,

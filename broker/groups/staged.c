@@ -11,7 +11,7 @@
  *
  * Nothing here depends on the last stable offset, which the transactions of other groups hold back.
  * But compaction ends at that offset, and a load reads all records after it. So a transaction is
- * aborted if it stays open for a minute, and over broker.offsets_log_bytes_max follow its commit.
+ * aborted if it stays open for BRK_EVICT_US, and broker.coordinator_log_bytes_max are written meanwhile.
  */
 #include "broker/groups/shard.h"
 
@@ -511,10 +511,9 @@ int grp_check_stable(const struct grp_group *group, struct sti_err *err)
 
 /* ---- time and roles ------------------------------------------------------------------------ */
 
-void grp_limit_log(struct grp_shard *shard, uint64_t now)
+void grp_evict_transactions(struct grp_shard *shard, uint64_t now)
 {
-    int64_t max = shard->broker->groups->conf->log_bytes_max;
-    shard->backlog.log_is_long = max > 0 && brk_log_far_end(shard->part, (uint64_t)max) > 0;
+    int64_t max = shard->broker->partitions->conf->coordinator_log_bytes_max;
     if (max > 0 && now >= shard->evict_us) {
         brk_transactions_evict(shard->part, shard->evict_end, (uint64_t)max);
         shard->evict_end = brk_partition_snapshot(shard->part).high_watermark;

@@ -628,6 +628,7 @@ void grp_flush(struct grp_shard *shard)
     while (!shard->writer.busy && shard->state == GRP_SERVING &&
            sti_now_us(shard->broker->host) >= shard->retry_us) {
         uint64_t due_us;
+        brk_backlog_watch(&shard->backlog, shard->part);
         if (!brk_backlog_begin(&shard->backlog, &due_us)) {
             grp_shard_schedule(shard, due_us);
             break;

@@ -9,23 +9,27 @@
  * of groups until it is stored. An owner that writes much or often waits in its pauses (decision
  * 0093). That is not enough: a tiny request can rewrite a record of 8 MiB, whose replication outlasts
  * a pause. So an owner also has a rate, in all coordinators of the node together. It applies to turns
- * that are used up, and to all turns while owners compete or the log is long.
+ * that are used up, and to all turns while owners compete. It has a lower rate in a
+ * partition whose compaction is far behind, because a new coordinator must replay all of that.
  */
 #include "broker/journal/journal.h"
 
 #include <string.h>
 #include <sys/param.h>
 
+#include "broker/compaction/compaction.h"
 #include "lib/base/owner_key.h"
 
 enum {
     SHARED_BYTES = 128 << 10, /* a turn, while several owners write */
     SHARED_US = 1000000,      /* that lasts this long after the writing owner has changed */
     BYTES_PER_US = 8,         /* the rate of an owner */
-    LONG_LOG_TIMES = 8,       /* compaction keeps up with this fraction of that rate */
-    CREDIT_US = 4000000,      /* it may use that rate this far ahead */
-    FREE_US = BRK_PERIOD_US,  /* with a smaller debt, it need not wait in pauses */
-    BATCH_US = 2000           /* a batch of groups adds this, until the debt outlasts a pause */
+    LONG_BYTES_PER_US = 1, /* its rate in a log that is too long; compaction keeps up with that */
+    WATCH_US = 500000,
+    WATCH_BYTES = 4 << 20,
+    CREDIT_US = 4000000,     /* it may use that rate this far ahead */
+    FREE_US = BRK_PERIOD_US, /* with a smaller debt, it need not wait in pauses */
+    BATCH_US = 2000          /* a batch of groups adds this, until the debt outlasts a pause */
 };
 
 static struct brk_backlog_lane *first_lane(const struct brk_backlog *backlog)
@@ -47,6 +51,9 @@ static uint64_t wait_us(struct broker *broker, const struct brk_backlog_lane *la
 {
     const struct brk_load *load = brk_load_of(broker, lane->owner);
     uint64_t paid_us = load != NULL ? atomic_load(&load->journal_paid_us) : 0;
+    if (lane->paid_us > now + CREDIT_US) {
+        return lane->paid_us - now - CREDIT_US;
+    }
     if (lane->limited && paid_us > now + CREDIT_US) {
         return paid_us - now - CREDIT_US;
     }
@@ -63,6 +70,24 @@ void brk_backlog_add(struct brk_backlog *backlog, const char *owner, struct list
     if (!list_is_linked(&lane->node)) {
         list_push_back(&backlog->due, &lane->node);
     }
+}
+
+void brk_backlog_watch(struct brk_backlog *backlog, struct brk_partition *part)
+{
+    uint64_t max = (uint64_t)backlog->broker->partitions->conf->coordinator_log_bytes_max;
+    uint64_t now = sti_now_us(backlog->broker->host);
+    if (max == 0 || (now < backlog->watch_us && backlog->unwatched < WATCH_BYTES)) {
+        return;
+    }
+    backlog->watch_us = now + WATCH_US;
+    backlog->unwatched = 0;
+    int64_t compacted = brk_partition_snapshot(part).compacted.end;
+    bool wanted = brk_log_far_end(part, max / 2) > compacted;
+    atomic_store(&part->compaction.wanted, wanted);
+    if (wanted && !atomic_load(&part->compaction.running)) {
+        brk_ticker_schedule(&backlog->broker->compaction->ticker, now);
+    }
+    backlog->log_is_long = wanted && brk_log_far_end(part, max) > compacted;
 }
 
 bool brk_backlog_begin(struct brk_backlog *backlog, uint64_t *due_us)
@@ -154,14 +179,17 @@ void brk_backlog_charge(struct brk_backlog *backlog, size_t bytes)
         backlog->shared_us = now + SHARED_US;
     }
     backlog->last = lane;
+    backlog->unwatched += bytes;
     lane->pos = MAX(lane->pos, backlog->start) + bytes;
     if (load == NULL) {
         return;
     }
     brk_load_journaled(broker, load, bytes);
-    bool compete = brk_owners_compete(broker) || backlog->log_is_long;
+    bool compete = brk_owners_compete(broker);
     lane->limited = compete || lane->pos >= backlog->end;
     uint64_t owed = compete ? bytes : lane->limited ? lane->pos - backlog->start : 0;
-    owed *= backlog->log_is_long ? LONG_LOG_TIMES : 1;
+    if (backlog->log_is_long) {
+        lane->paid_us = MAX(lane->paid_us, now) + bytes / LONG_BYTES_PER_US;
+    }
     meter_add_debt(&load->journal_paid_us, now, owed / BYTES_PER_US, BRK_NEVER);
 }

@@ -208,6 +208,7 @@ struct brk_backlog {
         struct list_node node;
         uint64_t owner;
         uint64_t pos;          /* where its last entry has ended */
+        uint64_t paid_us;      /* the end of its debt for writes to a long log */
         bool limited;          /* the rate of its owner applied to its last entry */
         struct brk_load *load; /* while it is held */
         struct brk_backlog_lane *next_held;
@@ -217,11 +218,15 @@ struct brk_backlog {
     const struct brk_backlog_lane *last; /* the last one that has written */
     struct brk_backlog_lane *held;       /* the first lane that is busy with this batch */
     uint64_t shared_us;                  /* turns are short until this time */
-    bool log_is_long; /* the caller sets it while compaction must catch up: all bytes cost more */
+    bool log_is_long;                    /* compaction must catch up: see brk_backlog_watch */
+    uint64_t watch_us, unwatched; /* the next look at the log, and the bytes since the last */
 };
 
 /* Queue an entry that is in no list. list_remove takes it out again. */
 void brk_backlog_add(struct brk_backlog *backlog, const char *owner, struct list_node *entry);
+/* Call this before a batch. While over broker.coordinator_log_bytes_max of the coordinator's partition
+ * are not compacted, each owner has a low rate. At half of that, the partition is due for compaction. */
+void brk_backlog_watch(struct brk_backlog *backlog, struct brk_partition *part);
 /* Begin a batch. @return false if no entry may be written now
  * @param due_us  out: when to try again for an owner that is paused, or BRK_NEVER */
 bool brk_backlog_begin(struct brk_backlog *backlog, uint64_t *due_us);

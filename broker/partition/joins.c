@@ -27,10 +27,9 @@
 enum {
     RETRY_US = 100000, /* after a question that has failed */
     LOAD_RETRY_US = 1000000,
-    CHECKS_MAX = 4, /* questions that ask_due has in flight */
-    /* Further ones for joins without an owner in a nearly full partition, and in the whole node. */
-    URGENT_CHECKS_MAX = 128,
-    NODE_CHECKS_MAX = 256,
+    CHECKS_MAX = 4,  /* questions that ask_due has in flight */
+    URGENT_MAX = 96, /* further ones in the node: see is_urgent. A lane of relay.c carries more */
+    URGENT_RETRY_US = 500000,
     RETRIED_MAX = 64, /* batches of a client that are checked again after its question has failed */
     GRACE_US = 500000 /* after its timeout, the coordinator normally ends a transaction itself */
 };
@@ -49,7 +48,7 @@ struct join {
     uint64_t number;               /* of the transaction; 0: not known */
     uint64_t due_us;               /* when to ask again */
     struct brk_question *question; /* in flight, or NULL */
-    bool failed;                   /* the last question got no answer */
+    uint64_t urgent_us;            /* after a failed question, it is not urgent before this time */
     bool is_check;                 /* its kind; a close can free the question on any thread */
     struct brk_parked parked;
     bool confirmed; /* batches with this epoch and transactional id may be appended */
@@ -331,7 +330,8 @@ static void answer_run(struct sti_task *task)
     if (join != NULL && join->question == q) {
         bool lost = false;
         join->question = NULL;
-        join->failed = q->status != STI_OK;
+        join->urgent_us =
+            q->status == STI_OK ? 0 : sti_now_us(part->broker->host) + URGENT_RETRY_US;
         if (brk_partition_snapshot(part).state != BRK_PART_ONLINE ||
             brk_producers_load(part, &q->err) != STI_OK ||
             check_loss(part, q->producer_id, &lost) != STI_OK) {
@@ -372,7 +372,7 @@ static void answered(struct brk_question *q)
 
 /* Ask for the first parked batch of the producer, or else about its transaction. An open transaction
  * without a number goes first: its marker needs the number, and the batch may wait for that marker.
- * @param urgent  the question counts towards NODE_CHECKS_MAX */
+ * @param urgent  the question counts towards URGENT_MAX */
 static void ask(struct brk_partition *part, struct join *join, bool urgent)
 {
     const struct txlog_span *open = open_of(part, join->producer_id);
@@ -437,10 +437,10 @@ static bool is_nearly_full(const struct brk_partition *part)
 
 /* A join whose owner is unknown counts for every client. So it must not wait long for its question
  * in a nearly full partition. */
-static bool is_urgent(const struct brk_partition *part, const struct join *join)
+static bool is_urgent(const struct brk_partition *part, const struct join *join, uint64_t now)
 {
-    return join->owner == 0 && !join->failed && is_nearly_full(part) &&
-           atomic_load(&part->broker->partitions->urgent_checks) < NODE_CHECKS_MAX;
+    return join->owner == 0 && join->urgent_us <= now && is_nearly_full(part) &&
+           atomic_load(&part->broker->partitions->urgent_checks) < URGENT_MAX;
 }
 
 /* Ask about the transactions that are new to this leader, or whose time is over. No client pays for
@@ -460,7 +460,7 @@ static void ask_due(struct brk_partition *part)
     }
     LIST_FOR_EACH_SAFE (join, joins, struct join, node) {
         if (join->question == NULL && join->due_us <= now && !end_if_lost(part, join) &&
-            checks < (is_urgent(part, join) ? URGENT_CHECKS_MAX : CHECKS_MAX)) {
+            (checks < CHECKS_MAX || is_urgent(part, join, now))) {
             ask(part, join, checks++ >= CHECKS_MAX);
             list_remove(&join->node);
             list_push_back(&asked, &join->node);

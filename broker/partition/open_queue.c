@@ -4,7 +4,8 @@
  * Partitions wait in the background queue and are opened a few at a time. A request moves its
  * partition to the urgent queue, which has priority and one reserved slot. So a client never waits
  * behind a long background recovery. Partitions of new and of internal topics are urgent from the
- * start. In the urgent queue, the owners of topics take turns.
+ * start, and so are followers that a leader needs for its ISR. In the urgent queue,
+ * the owners of topics take turns.
  *
  *     BACKGROUND --request--> URGENT --free slot--> POSTED to the strand --> online or offline
  *
@@ -214,17 +215,32 @@ void brk_open_queue_add(struct brk_partition *part, bool urgent)
     pthread_mutex_unlock(&queue->mu);
 }
 
-void brk_open_queue_prioritize(struct brk_partition *part)
+static void make_urgent(struct brk_partition *part, bool requested)
 {
     struct brk_open_queue *queue = &part->broker->partitions->open_queue;
     pthread_mutex_lock(&queue->mu);
     if (part->open.queue_state == BRK_OPEN_BACKGROUND) {
         list_remove(&part->open.node);
         part->open.queue_state = BRK_OPEN_URGENT;
+        part->open.promoted = !requested;
         list_push_back(urgent_lane(queue, part), &part->open.node);
         start_next(queue);
+    } else if (part->open.queue_state == BRK_OPEN_URGENT && part->open.promoted && requested) {
+        list_remove(&part->open.node);
+        part->open.promoted = false;
+        list_push_front(urgent_lane(queue, part), &part->open.node);
     }
     pthread_mutex_unlock(&queue->mu);
+}
+
+void brk_open_queue_prioritize(struct brk_partition *part)
+{
+    make_urgent(part, true);
+}
+
+void brk_open_queue_promote(struct brk_partition *part)
+{
+    make_urgent(part, false);
 }
 
 void brk_open_queue_post_now(struct brk_partition *part)

@@ -48,6 +48,7 @@ struct brk_partitions_conf {
     int64_t inline_append_bytes_max;
     int64_t producer_bytes_max, producer_bytes_per_client_max;
     int64_t transactions_open_max, transactions_aborted_max; /* in one partition */
+    int64_t coordinator_log_bytes_max;
     bool pause_heavy_owners;
 };
 
@@ -200,7 +201,7 @@ struct brk_partitions {
     _Atomic uint64_t checks_without_read; /* runs of stall.c since a follower last read */
     _Atomic bool progressed;              /* some work on a disk has ended since stall.c last ran */
     _Atomic bool has_transactions;        /* see brk_has_transactions */
-    _Atomic uint32_t urgent_checks;       /* such questions in flight: see joins.c */
+    _Atomic uint32_t urgent_checks;       /* urgent questions in flight: see joins.c */
     _Atomic uint32_t offline;
     pthread_mutex_t offline_mu;
     struct list offline_list; /* starts with the earliest failure. @locks offline_mu */
@@ -300,7 +301,7 @@ struct brk_joined {
     bool is_volatile; /* it has one replica, on storage that is not durable */
 };
 
-enum { BRK_EVICT_US = 60000000 }; /* clients commit offsets just before a transaction ends */
+enum { BRK_EVICT_US = 15000000 }; /* the lowest age of a transaction that may be evicted */
 
 enum brk_question_kind {
     BRK_ASK_JOIN = 1,  /* may batches of this transactional id, producer and epoch be appended? */
@@ -509,7 +510,8 @@ struct brk_partition {
         struct brk_compacted progress;
         _Atomic uint64_t retry_us; /* after a failure, the cleaner does not run before this time */
         _Atomic bool running;      /* the cleaner works on this partition */
-        _Atomic uint32_t loads;    /* replays by coordinators; no run begins during one */
+        _Atomic bool wanted;    /* a coordinator finds its log too long: any dirty segment is due */
+        _Atomic uint32_t loads; /* replays by coordinators; no run begins during one */
         /* The log was opened at `opened_end`, and may be older than the leader's removal of
          * tombstones: see compaction/stale_replica.c. Strand writes. */
         bool unchecked;
@@ -554,6 +556,7 @@ struct brk_partition {
         struct list_node node;
         struct sti_task task;
         int queue_state; /* enum brk_open_state */
+        bool promoted;   /* it is urgent, but no client has requested it */
         bool at_startup; /* the partition counts in the progress reports of the startup */
     } open;
 
@@ -737,6 +740,8 @@ void brk_partition_unref(struct brk_partition *part);
 void brk_partition_open(struct brk_partition *part, bool urgent);
 /* Open this partition before those for which no client waits. Has no effect once the open runs. */
 void brk_open_queue_prioritize(struct brk_partition *part);
+/* The same for a partition that clients need but do not request. A request overtakes it. */
+void brk_open_queue_promote(struct brk_partition *part);
 /* Take the references that the close drops, for a partition that is closed without an open. */
 void brk_partition_adopt(struct brk_partition *part);
 /* Apply a new role on the strand. A role that is not newer is ignored.

@@ -465,6 +465,26 @@ static void test_no_compaction_begins_during_a_load(void **state)
     assert_string_equal(shape(fix), ".r");
 }
 
+static void test_only_bytes_that_are_not_compacted_make_a_log_long(void **state)
+{
+    static struct brk_backlog backlog;
+    static const char *const keys[] = {"a", "b", "c", "d", "e", "f"};
+    struct fixture *fix = *state;
+    struct brk_partition *part = partition_of(fix, 0);
+    backlog.broker = fix->self;
+    fix->conf.partitions.coordinator_log_bytes_max = 200;
+    for (size_t i = 0; i < sizeof keys / sizeof *keys; i++) {
+        put(fix, keys[i]);
+    }
+    brk_backlog_watch(&backlog, part);
+    assert_true(backlog.log_is_long);
+    virtual_host_run(vh, 30 * SECOND_US);
+    assert_string_equal(shape(fix), "rrrrrr");
+    brk_backlog_watch(&backlog, part);
+    assert_false(backlog.log_is_long);
+    brk_partition_unref(part);
+}
+
 static unsigned rolls;
 
 static int count_roll(struct sti_storage_partition *store, struct sti_err *err)
@@ -595,16 +615,16 @@ static int end_after(struct fixture *fix, int64_t bytes_max, uint64_t seconds)
     o.call.request = &p.request;
     assert_int_equal(offsets_run(fix, &o), STI_OK);
     assert_int_equal(o.rows[0].status, STI_OK);
-    fix->conf.groups.log_bytes_max = bytes_max;
+    fix->conf.partitions.coordinator_log_bytes_max = bytes_max;
     virtual_host_run(vh, seconds * SECOND_US);
     return end(fix, &p, true);
 }
 
 static void test_an_old_transaction_does_not_block_the_compaction_of_offsets(void **state)
 {
-    assert_int_equal(end_after(*state, MIB, 130), STI_OK);
-    assert_int_equal(end_after(*state, 1, 55), STI_OK);
-    assert_int_equal(end_after(*state, 1, 130), STI_E_FENCED);
+    assert_int_equal(end_after(*state, MIB, 35), STI_OK);
+    assert_int_equal(end_after(*state, 1, 14), STI_OK);
+    assert_int_equal(end_after(*state, 1, 35), STI_E_FENCED);
 }
 
 enum { WRITERS = 3, KEYS = 8, STEPS = 400 };
@@ -724,6 +744,7 @@ int main(void)
         TEST(test_a_corrupted_log_fails_and_can_be_deleted),
         COMPACTED(test_aborted_records_go_first_and_markers_later),
         COMPACTED(test_compaction_waits_for_the_meter),
+        COMPACTED(test_only_bytes_that_are_not_compacted_make_a_log_long),
         COMPACTED(test_no_compaction_begins_during_a_load),
         COMPACTED(test_extra_checks_do_not_repeat_retention),
         COMPACTED(test_a_fetch_overlaps_a_compaction),

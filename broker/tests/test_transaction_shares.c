@@ -231,6 +231,7 @@ static void transactions_of_unknown_owners_keep_the_reserve_closed(void **state)
     virtual_host_run(vh, MOMENT_US);
     parts->callbacks = usual;
     assert_int_equal(send_one(fix, &eve, 0), STI_E_THROTTLED);
+    assert_int_equal(question_count, 14); /* all of them, because the partition is nearly full */
     for (unsigned i = 0; i < question_count; i++) {
         questions[i]->status = STI_E_UNAVAILABLE;
         questions[i]->done(questions[i]);

@@ -345,9 +345,14 @@ static bool should_replace(struct brk_partition *part, const struct cat_partitio
  * coordinator, or its leader has too few in-sync replicas. `part` may be NULL. */
 static void open_if_needed(struct brk_partition *part, const struct cat_partition *state)
 {
-    bool lacks = state->leader >= 0 && (uint32_t)__builtin_popcount(state->isr) < state->min_insync;
-    if (part != NULL && (lacks || cat_is_journal(part->topic))) {
-        brk_open_queue_prioritize(part);
+    if (part == NULL) {
+        return;
+    }
+    int32_t at = cat_replica_index(state, part->broker->host->node->node_id);
+    bool is_missed = state->leader >= 0 && at >= 0 && (state->isr >> at & 1) == 0 &&
+                     (uint32_t)__builtin_popcount(state->isr) < state->min_insync;
+    if (is_missed || cat_is_journal(part->topic)) {
+        brk_open_queue_promote(part);
     }
 }
 

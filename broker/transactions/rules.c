@@ -380,8 +380,8 @@ static int abort_open(struct txn_shard *shard, struct txn *txn, int kind, struct
     txn_abort(shard, txn,
               kind == BRK_ASK_ABORT
                   ? "an operator has aborted the transaction"
-                  : "the transaction has stayed open for a minute after its commit of "
-                    "offsets, and broker.offsets_log_bytes_max is exceeded");
+                  : "the transaction has committed offsets, and has blocked their compaction for "
+                    "too long (broker.coordinator_log_bytes_max)");
     return STI_OK;
 }
 

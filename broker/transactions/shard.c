@@ -273,6 +273,7 @@ static bool fill_batch(struct txn_shard *shard)
     struct list gone = {0};
     struct list_node *node;
     uint64_t due_us;
+    brk_backlog_watch(&shard->backlog, shard->part);
     bool changes = brk_backlog_begin(&shard->backlog, &due_us);
     txn_schedule(shard, due_us);
     sti_batch_builder_reset(writer->builder);
