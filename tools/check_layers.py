@@ -65,7 +65,7 @@ FILE_ORDER = {
                        "maintenance", "describe", "producer_ids", "cluster"],
 
     # "broker/groups"
-    "broker/groups": ["charge", "pattern", "regex", "index", "group", "assign", "classic", "classic_records", "records", "state", "changes", "shares", "reply",
+    "broker/groups": ["charge", "pattern", "regex", "index", "topics", "group", "assign", "classic", "classic_records", "records", "state", "changes", "shares", "reply",
                       "shard matching writer staged log_offsets offset_reset lag classic_shard", "offsets", "heartbeat", "describe", "requests", "classic_requests", "groups"],
 
     "broker/transactions": ["records", "ids", "rules", "relay", "markers shard", "questions", "requests", "transactions"],

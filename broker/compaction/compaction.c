@@ -13,7 +13,8 @@
  *   - it has a dirty part, and its coordinator finds the log too long, or
  *   - a tombstone or a marker may be removed.
  * A segment counts only if it is closed, synced and below the last stable offset, and has no record
- * younger than min.compaction.lag.ms. The retention task closes the active segment of an idle log.
+ * younger than min.compaction.lag.ms, which does not apply to internal topics.
+ * The retention task closes the active segment of an idle log.
  */
 #include "broker/compaction/compaction.h"
 
@@ -53,7 +54,7 @@ static void measure(struct brk_partition *part, struct sti_storage_partition *st
     out->dirty_start = MAX(out->compacted.end, start);
     while (vt->segment(store, out->end, &end, &bytes, &newest_ms) == STI_OK && end <= limit) {
         bool dirty = end > out->compacted.end;
-        if (dirty && values->min_compaction_lag_ms > 0 &&
+        if (dirty && values->min_compaction_lag_ms > 0 && !cat_is_journal(part->topic) &&
             newest_ms > now_ms - values->min_compaction_lag_ms) {
             break;
         }

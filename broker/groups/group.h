@@ -383,6 +383,9 @@ void grp_remove_member(struct grp_group *group, struct grp_member *member);
 /* The same for a member that is neither assignee nor target of a partition. */
 void grp_remove_released(struct grp_group *group, struct grp_member *member);
 
+/* The index of a topic in an array that is sorted by name, or the index at which to insert it. */
+uint32_t grp_topic_index(struct grp_topic *const *topics, uint32_t count, const char *name,
+                         bool *found);
 /* Find a topic of the group. @return NULL if there is none */
 struct grp_topic *grp_find_topic(const struct grp_group *group, const char *name);
 /* Find a partition. `group` may be NULL. @return NULL if it is missing or the topic id differs */

@@ -39,9 +39,8 @@ void grp_topic_free(struct grp_topic *topic)
     free(topic);
 }
 
-/* The index of a topic in an array that is sorted by name, or the index at which to insert it. */
-static uint32_t topic_index(struct grp_topic *const *topics, uint32_t count, const char *name,
-                            bool *found)
+uint32_t grp_topic_index(struct grp_topic *const *topics, uint32_t count, const char *name,
+                         bool *found)
 {
     uint32_t low = 0, high = count;
     while (low < high) {
@@ -64,7 +63,7 @@ static uint32_t topic_index(struct grp_topic *const *topics, uint32_t count, con
 struct grp_topic *grp_find_topic(const struct grp_group *group, const char *name)
 {
     bool found;
-    uint32_t at = topic_index(group->topics, group->topic_count, name, &found);
+    uint32_t at = grp_topic_index(group->topics, group->topic_count, name, &found);
     return found ? group->topics[at] : NULL;
 }
 
@@ -178,7 +177,7 @@ struct grp_topic *grp_topic_put(struct grp_group *group, const char *name, const
                                 int32_t count, struct ledger_account *payer)
 {
     bool found;
-    uint32_t at = topic_index(group->topics, group->topic_count, name, &found);
+    uint32_t at = grp_topic_index(group->topics, group->topic_count, name, &found);
     struct grp_topic *topic = found ? group->topics[at] : NULL;
     if (topic != NULL) {
         group->stale = group->stale || (topic->subscribed && topic->count < count);
@@ -234,7 +233,7 @@ void grp_topics_trim(struct grp_group *group)
 bool grp_is_matched(const struct grp_subscription *subscription, const struct grp_topic *topic)
 {
     bool found;
-    (void)topic_index(subscription->matches, subscription->match_count, topic->name, &found);
+    (void)grp_topic_index(subscription->matches, subscription->match_count, topic->name, &found);
     return found;
 }
 
@@ -242,7 +241,7 @@ bool grp_match_add(struct grp_subscription *subscription, struct grp_topic *topi
 {
     bool found;
     uint32_t count = subscription->match_count;
-    uint32_t at = topic_index(subscription->matches, count, topic->name, &found);
+    uint32_t at = grp_topic_index(subscription->matches, count, topic->name, &found);
     if (found) {
         return true;
     }
@@ -285,38 +284,6 @@ bool grp_subscribed_before(const struct grp_group *group, const struct grp_topic
 uint64_t grp_name_bit(const char *name)
 {
     return UINT64_C(1) << hash32_text(HASH32_INIT, name) % 64;
-}
-
-void grp_topic_drop(struct grp_group *group, struct grp_topic *topic)
-{
-    bool found;
-    uint32_t at = topic_index(group->topics, group->topic_count, topic->name, &found);
-    uint64_t bit = grp_name_bit(topic->name);
-    (void)grp_raise_epoch(group);
-    group->stale = true;
-    for (int32_t i = 0; i < topic->count; i++) {
-        struct grp_partition *p = &topic->partitions[i];
-        if (p->assignee != NULL) {
-            p->assignee->epoch = p->assignee->dropped_epoch = group->epoch;
-            p->assignee->dropped |= p->assignee->kafka ? bit : 0;
-            grp_release(group, p);
-        }
-    }
-    for (struct grp_subscription *s = group->subscriptions; s != NULL; s = s->next) {
-        uint32_t k = topic_index(s->matches, s->match_count, topic->name, &found);
-        if (found) {
-            s->named_index = 0; /* its name may be missing now */
-            s->match_count--;
-            memmove(&s->matches[k], &s->matches[k + 1], (s->match_count - k) * sizeof(*s->matches));
-            s->matches = grp_pointers_fit(s->matches, s->match_count);
-            s->match_capacity = s->match_count;
-        }
-    }
-    group->topic_count--;
-    memmove(&group->topics[at], &group->topics[at + 1],
-            (group->topic_count - at) * sizeof(*group->topics));
-    group->topics = grp_pointers_fit(group->topics, group->topic_count);
-    grp_topic_free(topic);
 }
 
 bool grp_is_read(const struct grp_topic *topic)

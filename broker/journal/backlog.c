@@ -24,9 +24,9 @@ enum {
     SHARED_BYTES = 128 << 10, /* a turn, while several owners write */
     SHARED_US = 1000000,      /* that lasts this long after the writing owner has changed */
     BYTES_PER_US = 8,         /* the rate of an owner */
-    LONG_BYTES_PER_US = 1, /* its rate in a log that is too long; compaction keeps up with that */
-    WATCH_US = 500000,
-    WATCH_BYTES = 4 << 20,
+    LONG_BYTES_PER_US = 1,   /* its rate in a log that is too long; compaction keeps up with that */
+    WATCH_US = 500000,       /* the length of the log is checked this often */
+    WATCH_BYTES = 4 << 20,   /* and after this many bytes */
     CREDIT_US = 4000000,     /* it may use that rate this far ahead */
     FREE_US = BRK_PERIOD_US, /* with a smaller debt, it need not wait in pauses */
     BATCH_US = 2000          /* a batch of groups adds this, until the debt outlasts a pause */

@@ -219,7 +219,7 @@ struct brk_backlog {
     struct brk_backlog_lane *held;       /* the first lane that is busy with this batch */
     uint64_t shared_us;                  /* turns are short until this time */
     bool log_is_long;                    /* compaction must catch up: see brk_backlog_watch */
-    uint64_t watch_us, unwatched; /* the next look at the log, and the bytes since the last */
+    uint64_t watch_us, unwatched;        /* time of the next check; bytes since the last */
 };
 
 /* Queue an entry that is in no list. list_remove takes it out again. */

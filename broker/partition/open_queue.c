@@ -3,9 +3,9 @@
  * A node is ready before its partitions are open, because recovering all logs can take a long time.
  * Partitions wait in the background queue and are opened a few at a time. A request moves its
  * partition to the urgent queue, which has priority and one reserved slot. So a client never waits
- * behind a long background recovery. Partitions of new and of internal topics are urgent from the
- * start, and so are followers that a leader needs for its ISR. In the urgent queue,
- * the owners of topics take turns.
+ * behind a long background recovery. Partitions of new topics are urgent from the start. Internal
+ * topics, and followers that a leader needs for its ISR, are promoted: they are urgent, but requests
+ * go first. In the urgent queue, the owners of topics take turns.
  *
  *     BACKGROUND --request--> URGENT --free slot--> POSTED to the strand --> online or offline
  *
@@ -58,6 +58,21 @@ static void start_open(struct brk_open_queue *queue, struct brk_partition *part)
 static struct list *urgent_lane(struct brk_open_queue *queue, const struct brk_partition *part)
 {
     return &queue->urgent[owner_slot(queue->owners, BRK_OPEN_LANES, strand_owner(&part->strand))];
+}
+
+/* Queue an urgent partition. Those that were only promoted stay behind all others of their lane.
+ * @locks queue->mu held */
+static void push_urgent(struct brk_open_queue *queue, struct brk_partition *part, bool promoted)
+{
+    struct list *lane = urgent_lane(queue, part);
+    struct list_node *after = list_last(lane);
+    while (!promoted && after != NULL &&
+           STI_CONTAINER_OF(after, struct brk_partition, open.node)->open.promoted) {
+        after = list_prev(lane, after);
+    }
+    part->open.promoted = promoted;
+    part->open.queue_state = BRK_OPEN_URGENT;
+    list_insert_after(after != NULL ? after : list_sentinel(lane), &part->open.node);
 }
 
 /* True if a partition must wait for the end of a pause. @locks queue->mu held */
@@ -210,7 +225,11 @@ void brk_open_queue_add(struct brk_partition *part, bool urgent)
         atomic_fetch_add(&queue->total, 1);
         atomic_fetch_add(&queue->pending, 1);
     }
-    list_push_back(urgent ? urgent_lane(queue, part) : &queue->background, &part->open.node);
+    if (urgent) {
+        push_urgent(queue, part, false);
+    } else {
+        list_push_back(&queue->background, &part->open.node);
+    }
     start_next(queue);
     pthread_mutex_unlock(&queue->mu);
 }
@@ -219,16 +238,11 @@ static void make_urgent(struct brk_partition *part, bool requested)
 {
     struct brk_open_queue *queue = &part->broker->partitions->open_queue;
     pthread_mutex_lock(&queue->mu);
-    if (part->open.queue_state == BRK_OPEN_BACKGROUND) {
+    if (part->open.queue_state == BRK_OPEN_BACKGROUND ||
+        (part->open.queue_state == BRK_OPEN_URGENT && part->open.promoted && requested)) {
         list_remove(&part->open.node);
-        part->open.queue_state = BRK_OPEN_URGENT;
-        part->open.promoted = !requested;
-        list_push_back(urgent_lane(queue, part), &part->open.node);
+        push_urgent(queue, part, !requested);
         start_next(queue);
-    } else if (part->open.queue_state == BRK_OPEN_URGENT && part->open.promoted && requested) {
-        list_remove(&part->open.node);
-        part->open.promoted = false;
-        list_push_front(urgent_lane(queue, part), &part->open.node);
     }
     pthread_mutex_unlock(&queue->mu);
 }

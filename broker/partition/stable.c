@@ -261,6 +261,11 @@ int64_t brk_log_far_end(struct brk_partition *part, uint64_t bytes_max)
             break;
         }
     }
+    if (end > 0) { /* a compaction may have replaced segments meanwhile */
+        uint64_t before = state.bytes;
+        vt->state(store, &state);
+        end = state.bytes < before ? 0 : end;
+    }
     brk_partition_read_end(part);
     return end;
 }

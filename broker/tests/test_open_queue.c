@@ -262,6 +262,40 @@ static void test_the_partitions_of_coordinators_go_first(void **state)
     fix_wait_idle(fix);
 }
 
+static void test_a_request_overtakes_promoted_partitions(void **state)
+{
+    static const uint8_t any[16];
+    struct fixture *fix = *state;
+    struct broker *broker;
+    struct brk_partition *parts[8];
+    assert_int_equal(fix_create(fix, "wide", 8, NULL, NULL), STI_OK);
+    restarted(state, NULL, NULL, NULL);
+    broker = fix->self;
+    for (int i = 0; i < 8; i++) {
+        assert_int_equal(brk_lookup(broker, "wide", any, i, &parts[i], NULL), STI_OK);
+    }
+    for (int i = 0; i < 7; i++) { /* the first ones take the free slots */
+        brk_open_queue_promote(parts[i]);
+    }
+    brk_open_queue_prioritize(parts[7]);
+    brk_open_queue_prioritize(parts[6]);
+    struct brk_open_queue *queue = &broker->partitions->open_queue;
+    char order[9] = "";
+    pthread_mutex_lock(&queue->mu);
+    for (int lane = 0; lane < BRK_OPEN_LANES; lane++) {
+        LIST_FOR_EACH (part, &queue->urgent[lane], struct brk_partition, open.node) {
+            order[strlen(order)] = (char)('0' + part->index);
+        }
+    }
+    pthread_mutex_unlock(&queue->mu);
+    assert_true(strlen(order) > 2 && strncmp(order, "76", 2) == 0);
+    release(fix);
+    for (int i = 0; i < 8; i++) {
+        brk_partition_unref(parts[i]);
+    }
+    fix_wait_idle(fix);
+}
+
 /* A long recovery in the background does not delay requests for other partitions. */
 static void test_a_long_recovery_holds_up_nobody(void **state)
 {
@@ -608,6 +642,7 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         TEST(a_touch_goes_first),
+        TEST(a_request_overtakes_promoted_partitions),
         TEST(the_partitions_of_coordinators_go_first),
         TEST(a_long_recovery_holds_up_nobody),
         TEST(rows_are_answered_in_order),
