@@ -42,6 +42,9 @@ static void read_input(struct grp_table *table, const uint8_t *data, size_t len)
         free(key);
         free(value);
     }
+    GRP_FOR_EACH (group, table) {
+        group->split = false; /* as write_table does; the end of a load then drops an empty group */
+    }
     FUZZ_EXPECT(grp_read_end(table, NULL) == STI_OK);
 }
 
