@@ -608,6 +608,7 @@ static int end_after(struct fixture *fix, int64_t bytes_max, uint64_t seconds)
     struct producer p = start(fix, "a", 0);
     struct offsets o;
     p.timeout_ms = 600000;
+    struct producer again = p;
     assert_int_equal(call(fix, &p, STI_TRANSACTION_INIT, 0), STI_OK);
     offsets_init(&o, STI_GROUP_COMMIT, "g", NULL);
     offsets_add(&o, "t", 0, 1);
@@ -615,6 +616,8 @@ static int end_after(struct fixture *fix, int64_t bytes_max, uint64_t seconds)
     o.call.request = &p.request;
     assert_int_equal(offsets_run(fix, &o), STI_OK);
     assert_int_equal(o.rows[0].status, STI_OK);
+    again.timeout_ms = 1; /* a repeated init must not make the transaction look younger */
+    assert_int_equal(call(fix, &again, STI_TRANSACTION_INIT, 0), STI_OK);
     fix->conf.partitions.coordinator_log_bytes_max = bytes_max;
     virtual_host_run(vh, seconds * SECOND_US);
     return end(fix, &p, true);

@@ -373,8 +373,8 @@ static int abort_open(struct txn_shard *shard, struct txn *txn, int kind, struct
         return sti_err_set(err, STI_E_NO_TRANSACTION, "no such transaction is open");
     }
     /* In the old protocol, a delayed question can meet the next transaction of its producer. */
-    uint64_t began_us = txn->due_us - txn->timeout_ms * UINT64_C(1000);
-    if (kind == BRK_ASK_EVICT && sti_now_us(shard->broker->host) < began_us + BRK_EVICT_US) {
+    if (kind == BRK_ASK_EVICT &&
+        sti_now_ms(shard->broker->host) < txn->started_ms + BRK_EVICT_US / 1000) {
         return sti_err_set(err, STI_E_NO_TRANSACTION, "the transaction is too young");
     }
     txn_abort(shard, txn,
