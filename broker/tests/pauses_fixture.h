@@ -2,6 +2,7 @@
 #ifndef STREAMIT_BROKER_TESTS_PAUSES_FIXTURE_H
 #define STREAMIT_BROKER_TESTS_PAUSES_FIXTURE_H
 
+#include "broker/journal/journal.h"
 #include "broker/partition/internal.h"
 #include "transaction_fixture.h"
 
@@ -115,6 +116,20 @@ static inline void pause_begin(struct fixture *fix, struct produce_call *backlog
     for (int i = 0; !step(fix, SUFFERS); i++) {
         assert_true(i < 4 * STEPS);
     }
+}
+
+/* Write `entry` as often as the backlog allows, at most ten times. @return the bytes written */
+static inline uint64_t journal_write(struct brk_backlog *backlog, struct list_node *entry,
+                                     size_t bytes)
+{
+    uint64_t due_us, written = 0;
+    for (int k = 0; k < 10 && brk_backlog_begin(backlog, &due_us); k++) {
+        assert_ptr_equal(brk_backlog_next(backlog), entry);
+        brk_backlog_charge(backlog, bytes);
+        brk_backlog_add(backlog, "User:eve", entry);
+        written += bytes;
+    }
+    return written;
 }
 
 #endif /* STREAMIT_BROKER_TESTS_PAUSES_FIXTURE_H */

@@ -187,16 +187,11 @@ static void a_long_log_lowers_the_rate_of_its_writers(void **state)
     enum { BYTES = 10000, SECONDS = 4 };
     static struct brk_backlog backlog = {.log_is_long = true};
     struct list_node entry = {0};
-    uint64_t due_us, bytes = 0;
+    uint64_t bytes = 0;
     backlog.broker = ((struct fixture *)*state)->self;
     brk_backlog_add(&backlog, "User:eve", &entry);
     for (unsigned i = 0; i < SECONDS * 1000000 / STEP_US; i++) {
-        for (int k = 0; k < 10 && brk_backlog_begin(&backlog, &due_us); k++) {
-            assert_ptr_equal(brk_backlog_next(&backlog), &entry);
-            brk_backlog_charge(&backlog, BYTES);
-            brk_backlog_add(&backlog, "User:eve", &entry);
-            bytes += BYTES;
-        }
+        bytes += journal_write(&backlog, &entry, BYTES);
         virtual_host_run(vh, STEP_US);
     }
     assert_in_range(bytes / 1000000, SECONDS, SECONDS + 4); /* with its credit */

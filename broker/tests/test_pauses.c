@@ -625,17 +625,12 @@ static void writes_below_a_turn_have_that_rate_while_owners_compete(void **state
     struct fixture *fix = *state;
     struct produce_call wide;
     struct list_node entry = {0};
-    uint64_t due_us, bytes = 0;
+    uint64_t bytes = 0;
     backlog.broker = fix->self;
     pause_begin(fix, &wide);
     brk_backlog_add(&backlog, "User:eve", &entry);
     for (unsigned i = 0; i < SECONDS * 1000000 / STEP_US; i++) {
-        for (int k = 0; k < 10 && brk_backlog_begin(&backlog, &due_us); k++) {
-            assert_ptr_equal(brk_backlog_next(&backlog), &entry);
-            brk_backlog_charge(&backlog, BYTES);
-            brk_backlog_add(&backlog, "User:eve", &entry);
-            bytes += BYTES;
-        }
+        bytes += journal_write(&backlog, &entry, BYTES);
         (void)step(fix, SUFFERS);
     }
     assert_in_range(bytes / 8000000, SECONDS, SECONDS + 4);

@@ -506,8 +506,8 @@ class End(Streams):
         self.assertIn(waiting.code(), (grpc.StatusCode.OK, grpc.StatusCode.UNAVAILABLE))
         sender.close()
 
-    def test_drain_with_clients_that_do_not_read(self):
-        """They are cut off early, so that the broker has most of the time."""
+    def stop_with_unread(self, method):
+        """Stop a node while the response of a fetch method is not read. The call must be cut off."""
         self.assertEqual(self.host.stop(), 0)
         self.host = self.node("impatient", sets=[f"node.drain_timeout_ms={2 * harness.EXPIRY_MS}"]).start()
         self.client.close()
@@ -517,7 +517,7 @@ class End(Streams):
         self.produce_large("t", 20)
         options = [("grpc.http2.lookahead_bytes", 65535), ("grpc.http2.bdp_probe", 0), ("grpc.use_local_subchannel_pool", 1)]
         with grpc.insecure_channel(self.host.server, options=options) as channel:
-            stream = channel.unary_stream("/streamit.v1.StreamIt/FetchStream")(
+            stream = channel.unary_stream(f"/streamit.v1.StreamIt/{method}")(
                 fetch_request([("t", 0, 0)]).SerializeToString(), timeout=harness.WAIT_S)
             stream.initial_metadata()
             self.assertEqual(self.host.stop(), 0)
@@ -525,23 +525,15 @@ class End(Streams):
                 for _ in stream:
                     pass
 
+    def test_drain_with_clients_that_do_not_read(self):
+        self.stop_with_unread("FetchStream")
+        self.assertEqual(self.host.events("stop_failed"), [])
+
     def test_an_unread_response_leaves_the_time_of_a_shutdown_to_the_broker(self):
-        self.assertEqual(self.host.stop(), 0)
-        timeout_ms = 2 * harness.EXPIRY_MS
-        self.host = self.node("impatient", sets=[f"node.drain_timeout_ms={timeout_ms}"]).start()
-        self.client.close()
-        self.client = Client(self.host)
-        self.addCleanup(self.client.close)
-        self.client.create("t")
-        self.produce_large("t", 20)
-        options = [("grpc.http2.lookahead_bytes", 65535), ("grpc.http2.bdp_probe", 0), ("grpc.use_local_subchannel_pool", 1)]
-        with grpc.insecure_channel(self.host.server, options=options) as channel:
-            call = channel.unary_stream("/streamit.v1.StreamIt/Fetch")(fetch_request([("t", 0, 0)]).SerializeToString(), timeout=harness.WAIT_S)
-            call.initial_metadata()
-            self.assertEqual(self.host.stop(), 0)
+        self.stop_with_unread("Fetch")
         waits = [int(event["error"].split()[-2]) for event in self.host.events("drain_incomplete")]
         self.assertTrue(waits, "the response has not delayed the shutdown")
-        self.assertLessEqual(sum(waits), timeout_ms / 4)
+        self.assertLessEqual(sum(waits), harness.EXPIRY_MS / 2)  # a quarter of the timeout
 
 
 class Attacks(Streams):
