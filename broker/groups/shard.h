@@ -121,6 +121,8 @@ struct grp_changes {
     struct grp_names hashes; /* of `created` */
 };
 
+enum { GRP_STAGED_SLOTS = 256 };
+
 struct grp_shard {
     struct broker *broker;
     int32_t index; /* the partition of the offsets topic */
@@ -179,6 +181,7 @@ struct grp_shard {
     struct grp_ended ended;         /* since the last check. @locks groups->mu */
     struct list waiters;            /* calls that wait for the end of transactions */
     struct list woken; /* waiters in whose group a transaction has ended since their last check */
+    struct list staged_slots[GRP_STAGED_SLOTS]; /* `staged`, hashed by producer ID */
 };
 
 /* True if the running task should start no more costly work. */

@@ -19,6 +19,8 @@
 #include <string.h>
 #include <sys/param.h>
 
+#include "lib/base/siphash.h"
+
 enum {
     WAIT_US = 5000000,   /* the longest wait for a write, and for the end of transactions */
     WAITER_BYTES = 4096, /* more than its memory: each tick visits it */
@@ -31,6 +33,7 @@ enum {
 struct grp_staged {
     struct list_node node;     /* in a list of the shard, or in `later` of another one */
     struct list_node in_group; /* in group->staged */
+    struct list_node in_slot;  /* while it is in shard->staged: in shard->staged_slots */
     struct list later;         /* while it is in shard->staged: the others of its producer */
     struct grp_shard *shard;
     uint32_t generation;
@@ -76,6 +79,7 @@ static void staged_free(struct grp_staged *staged)
     }
     list_remove(&staged->node);
     list_remove(&staged->in_group);
+    list_remove(&staged->in_slot);
     grp_charge_end(&staged->charge);
     free(staged->copy);
     free(staged);
@@ -111,13 +115,17 @@ static struct grp_staged *staged_new(struct grp_shard *shard, struct grp_group *
 
 /* ---- outcomes ------------------------------------------------------------------------------ */
 
+static struct list *slot_of(struct grp_shard *shard, int64_t producer_id)
+{
+    return &shard->staged_slots[siphash_slot((uint64_t)producer_id, "", 0) % GRP_STAGED_SLOTS];
+}
+
 /* Return the first staged commit of a producer that is in the log, or NULL. */
 static struct grp_staged *first_of(struct grp_shard *shard, int64_t producer_id)
 {
-    LIST_FOR_EACH (first, &shard->staged, struct grp_staged, node) {
+    struct list *slot = slot_of(shard, producer_id);
+    LIST_FOR_EACH (first, slot, struct grp_staged, in_slot) {
         if (first->transaction.producer_id == producer_id) {
-            list_remove(&first->node); /* the next search is often the same */
-            list_push_front(&shard->staged, &first->node);
             return first;
         }
     }
@@ -129,8 +137,13 @@ static struct grp_staged *await_marker(struct grp_staged *staged, int64_t offset
 {
     struct grp_staged *first = first_of(staged->shard, staged->transaction.producer_id);
     staged->offset = offset;
-    list_push_back(first == NULL ? &staged->shard->staged : &first->later, &staged->node);
-    return first == NULL ? staged : first;
+    if (first != NULL) {
+        list_push_back(&first->later, &staged->node);
+        return first;
+    }
+    list_push_back(&staged->shard->staged, &staged->node);
+    list_push_back(slot_of(staged->shard, staged->transaction.producer_id), &staged->in_slot);
+    return staged;
 }
 
 /* Apply or discard a staged commit, and free it. @return the next one of its producer, or NULL */
@@ -141,6 +154,7 @@ static struct grp_staged *finish(struct grp_staged *staged, bool commit, int64_t
         next->since = staged->since;
         list_move_all(&next->later, &staged->later);
         list_insert_after(&staged->node, &next->node);
+        list_insert_after(&staged->in_slot, &next->in_slot);
     }
     grp_apply_call(staged->shard, staged->copy, commit ? staged->offset : -1, now_ms);
     staged_free(staged);
