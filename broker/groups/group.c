@@ -705,6 +705,21 @@ void grp_remove_released(struct grp_group *group, struct grp_member *member)
     group->members = grp_pointers_fit(group->members, group->member_count);
 }
 
+void grp_topic_unmatch(struct grp_group *group, const struct grp_topic *topic)
+{
+    bool found;
+    for (struct grp_subscription *s = group->subscriptions; s != NULL; s = s->next) {
+        uint32_t k = grp_topic_index(s->matches, s->match_count, topic->name, &found);
+        if (found) {
+            s->named_index = 0; /* its name may be missing now */
+            s->match_count--;
+            memmove(&s->matches[k], &s->matches[k + 1], (s->match_count - k) * sizeof(*s->matches));
+            s->matches = grp_pointers_fit(s->matches, s->match_count);
+            s->match_capacity = s->match_count;
+        }
+    }
+}
+
 void grp_topic_drop(struct grp_group *group, struct grp_topic *topic)
 {
     bool found;
@@ -718,16 +733,6 @@ void grp_topic_drop(struct grp_group *group, struct grp_topic *topic)
             p->assignee->epoch = p->assignee->dropped_epoch = group->epoch;
             p->assignee->dropped |= p->assignee->kafka ? bit : 0;
             grp_release(group, p);
-        }
-    }
-    for (struct grp_subscription *s = group->subscriptions; s != NULL; s = s->next) {
-        uint32_t k = grp_topic_index(s->matches, s->match_count, topic->name, &found);
-        if (found) {
-            s->named_index = 0; /* its name may be missing now */
-            s->match_count--;
-            memmove(&s->matches[k], &s->matches[k + 1], (s->match_count - k) * sizeof(*s->matches));
-            s->matches = grp_pointers_fit(s->matches, s->match_count);
-            s->match_capacity = s->match_count;
         }
     }
     group->topic_count--;

@@ -411,7 +411,10 @@ void grp_topics_trim(struct grp_group *group);
 void grp_topic_free(struct grp_topic *topic);
 /* Shrink an array to `count` pointers, because spare capacity is not charged. @return the array */
 void *grp_pointers_fit(void *array, uint32_t count);
-/* Free a deleted topic with its offsets, and take its partitions from their assignees. */
+/* Remove a topic from the matches of all subscriptions. A group that is being loaded has none. */
+void grp_topic_unmatch(struct grp_group *group, const struct grp_topic *topic);
+/* Free a deleted topic with its offsets, and take its partitions from their assignees. No subscription
+ * may match it. */
 void grp_topic_drop(struct grp_group *group, struct grp_topic *topic);
 /* Add a topic to the matches of a subscription. @return false if memory has run out */
 bool grp_match_add(struct grp_subscription *subscription, struct grp_topic *topic);

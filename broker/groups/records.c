@@ -597,6 +597,7 @@ static int read_assignment(struct grp_table *table, struct grp_group *group,
     for (int64_t t = 0; t < count && !data.failed; t++) {
         get_name(&topics, name);
         const uint8_t *id = cursor_get_bytes(&data, 16);
+        struct grp_topic *topic = NULL;
         for (int64_t left = (int32_t)cursor_get32(&topics);
              left > 0 && !topics.failed && id != NULL; left--) {
             int32_t i = (int32_t)cursor_get32(&topics);
@@ -604,8 +605,9 @@ static int read_assignment(struct grp_table *table, struct grp_group *group,
             if (!is_partition(table, i) || data.failed) {
                 return malformed(err, "an assignment");
             }
-            struct grp_topic *topic =
-                topic_of(table, group, name, id, i + 1, member->charge.account);
+            if (topic == NULL || i >= topic->count) {
+                topic = topic_of(table, group, name, id, i + 1, member->charge.account);
+            }
             if (topic == NULL) {
                 return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
             }

@@ -263,6 +263,7 @@ void grp_delete_topic(struct grp_shard *shard, struct grp_group *group, struct g
         grp_subscriptions_trim(group);
     }
     grp_spend(shard, &topic->charge, steps + group->topic_count / 8);
+    grp_topic_unmatch(group, topic);
     grp_topic_drop(group, topic);
 }
 
