@@ -379,7 +379,7 @@ static int abort_open(struct txn_shard *shard, struct txn *txn, int kind, struct
     }
     txn_abort(shard, txn,
               kind == BRK_ASK_ABORT
-                  ? "an operator has aborted the transaction"
+                  ? "a client has asked to abort the transaction"
                   : "the transaction has committed offsets, and has blocked their compaction for "
                     "too long (broker.coordinator_log_bytes_max)");
     return STI_OK;
