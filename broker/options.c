@@ -44,10 +44,10 @@ const struct sti_option *const brk_options[] = {
     OPTION_INT(CONF, "coordinator_log_bytes_max", partitions.coordinator_log_bytes_max, "64M", 0,
                INT64_MAX, "bytes",
                "Limit on the bytes that are not compacted yet in a partition of an internal topic. "
-               "Beyond it, each client may write 1 MB/s there; that needs authentication and "
-               "pause_heavy_owners. A transaction is aborted if it stays open for over 15 s after "
-               "committing offsets, and about this much is written to that partition meanwhile. "
-               "Use at least 64M, or 0 for no limit."),
+               "Beyond it, each client may write 8 MB/s, or 1 MB/s while the partition waits for "
+               "other compactions; that needs authentication and pause_heavy_owners. A transaction "
+               "is aborted if it stays open for over 15 s after committing offsets, and about this "
+               "much is written to that partition meanwhile. At least 64M, or 0 for no limit."),
     OPTION_INT(
         CONF, "logins_waiting_max", limits.logins_waiting_max, "2048", 1, 65536, NULL,
         "Limit on logins that wait for their password to be checked. Beyond it, a login whose "

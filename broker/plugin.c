@@ -17,7 +17,10 @@
 #include "broker/options.h"
 #include "broker/users/users.h"
 
-enum { STOP_MS = 10000 /* the time to close the partitions after a failed start */ };
+enum {
+    STOP_MS = 10000,                     /* the time to close the partitions after a failed start */
+    COORDINATOR_LOG_BYTES_MIN = 64 << 20 /* four segments of an internal topic */
+};
 
 /* The state of all folders, in one allocation. */
 struct broker_block {
@@ -138,6 +141,12 @@ static int broker_create(const struct sti_host *host, const void *options, void 
     if (broker->pending == NULL || !has_cluster || !has_topics || !has_groups ||
         !has_transactions) {
         rc = sti_err_set(err, STI_E_NO_MEMORY, "broker: out of memory");
+    }
+    int64_t log_max = conf->partitions.coordinator_log_bytes_max;
+    if (rc == STI_OK && log_max > 0 && log_max < COORDINATOR_LOG_BYTES_MIN) {
+        rc =
+            sti_err_set(err, STI_E_CONFIG,
+                        "broker.coordinator_log_bytes_max must be at least 64M, or 0 for no limit");
     }
     if (rc == STI_OK) {
         rc = brk_declared_check(host, &conf->defaults, &conf->topics, err);

@@ -824,6 +824,7 @@ static struct grp_shard *shard_new(struct broker *broker, int32_t index)
     shard->timer.strand = &shard->strand;
     shard->timer_us = GRP_NEVER;
     shard->backlog.broker = broker;
+    shard->backlog.topic = CAT_OFFSETS_TOPIC;
     ledger_init(&shard->queued, &(struct ledger_limits){.resource = "queued_commit_bytes"});
     brk_journal_queue_init(&shard->waiting, &broker->groups->time, &shard->strand,
                            &broker->groups->mu, calls_ran);

@@ -9,8 +9,10 @@
  * of groups until it is stored. An owner that writes much or often waits in its pauses (decision
  * 0093). That is not enough: a tiny request can rewrite a record of 8 MiB, whose replication outlasts
  * a pause. So an owner also has a rate, in all coordinators of the node together. It applies to turns
- * that are used up, and to all turns while owners compete. It has a lower rate in a
- * partition whose compaction is far behind, because a new coordinator must replay all of that.
+ * that are used up, and to all turns while owners compete.
+ *
+ * A new coordinator must replay all that is not compacted. So the rate also applies to all turns in a
+ * partition whose log is too long. While its compaction is overdue, the rate is lower.
  */
 #include "broker/journal/journal.h"
 
@@ -24,12 +26,13 @@ enum {
     SHARED_BYTES = 128 << 10, /* a turn, while several owners write */
     SHARED_US = 1000000,      /* that lasts this long after the writing owner has changed */
     BYTES_PER_US = 8,         /* the rate of an owner */
-    LONG_BYTES_PER_US = 1,   /* its rate in a log that is too long; compaction keeps up with that */
-    WATCH_US = 500000,       /* the length of the log is checked this often */
-    WATCH_BYTES = 4 << 20,   /* and after this many bytes */
-    CREDIT_US = 4000000,     /* it may use that rate this far ahead */
-    FREE_US = BRK_PERIOD_US, /* with a smaller debt, it need not wait in pauses */
-    BATCH_US = 2000          /* a batch of groups adds this, until the debt outlasts a pause */
+    OVERDUE_BYTES_PER_US = 1, /* its rate in a log whose compaction is overdue */
+    WATCH_US = 500000,        /* the length of the log is checked this often */
+    WATCH_BYTES = 4 << 20,    /* and after this many bytes */
+    WARN_US = 10000000,       /* between two warnings about one owner */
+    CREDIT_US = 4000000,      /* it may use that rate this far ahead */
+    FREE_US = BRK_PERIOD_US,  /* with a smaller debt, it need not wait in pauses */
+    BATCH_US = 2000           /* a batch of groups adds this, until the debt outlasts a pause */
 };
 
 static struct brk_backlog_lane *first_lane(const struct brk_backlog *backlog)
@@ -46,18 +49,46 @@ static void lane_rest(struct brk_backlog *backlog, struct brk_backlog_lane *lane
     }
 }
 
+/* How long a lane is beyond its rates. @param load  of its owner */
+static uint64_t debt_us(const struct brk_backlog_lane *lane, const struct brk_load *load,
+                        uint64_t now)
+{
+    uint64_t paid_us = MAX(lane->paid_us, lane->limited ? atomic_load(&load->journal_paid_us) : 0);
+    return paid_us > now + CREDIT_US ? paid_us - now - CREDIT_US : 0;
+}
+
 /* How long a lane must wait for its next turn. */
 static uint64_t wait_us(struct broker *broker, const struct brk_backlog_lane *lane, uint64_t now)
 {
     const struct brk_load *load = brk_load_of(broker, lane->owner);
-    uint64_t paid_us = load != NULL ? atomic_load(&load->journal_paid_us) : 0;
-    if (lane->paid_us > now + CREDIT_US) {
-        return lane->paid_us - now - CREDIT_US;
+    uint64_t debt = load != NULL ? debt_us(lane, load, now) : 0;
+    if (load == NULL || debt > 0) {
+        return debt;
     }
-    if (lane->limited && paid_us > now + CREDIT_US) {
-        return paid_us - now - CREDIT_US;
+    return atomic_load(&load->journal_paid_us) > now + FREE_US
+               ? brk_load_pause_left_us(broker, load)
+               : 0;
+}
+
+/* Count and log a write that must wait because the log is too long. */
+static void report_wait(struct brk_backlog *backlog, struct brk_backlog_lane *lane,
+                        const char *owner)
+{
+    struct broker *broker = backlog->broker;
+    const struct brk_load *load = brk_load_of(broker, lane->owner);
+    uint64_t now = sti_now_us(broker->host);
+    if (load == NULL || debt_us(lane, load, now) == 0) {
+        return;
     }
-    return paid_us > now + FREE_US ? brk_load_pause_left_us(broker, load) : 0;
+    sti_metric_add(broker->metrics.coordinator_writes_delayed, 1);
+    if (now >= lane->warn_us) {
+        lane->warn_us = now + WARN_US;
+        sti_log(broker->host, STI_LOG_WARN, "coordinator_writes_delayed",
+                "over broker.coordinator_log_bytes_max are not compacted, so the writes of this "
+                "client wait: if this repeats, raise that option or broker.compaction_parallel",
+                STI_F_STR("topic", backlog->topic), STI_F_INT("partition", backlog->partition),
+                STI_F_STR("principal", owner));
+    }
 }
 
 void brk_backlog_add(struct brk_backlog *backlog, const char *owner, struct list_node *entry)
@@ -69,6 +100,9 @@ void brk_backlog_add(struct brk_backlog *backlog, const char *owner, struct list
     list_push_back(&lane->entries, entry);
     if (!list_is_linked(&lane->node)) {
         list_push_back(&backlog->due, &lane->node);
+    }
+    if (backlog->length != BRK_LOG_SHORT) {
+        report_wait(backlog, lane, owner);
     }
 }
 
@@ -84,10 +118,18 @@ void brk_backlog_watch(struct brk_backlog *backlog, struct brk_partition *part)
     int64_t compacted = brk_partition_snapshot(part).compacted.end;
     bool wanted = brk_log_far_end(part, max / 2) > compacted;
     atomic_store(&part->compaction.wanted, wanted);
-    if (wanted && !atomic_load(&part->compaction.running)) {
+    bool running = atomic_load(&part->compaction.running);
+    if (wanted && !running) {
         brk_ticker_schedule(&backlog->broker->compaction->ticker, now);
     }
-    backlog->log_is_long = wanted && brk_log_far_end(part, max) > compacted;
+    backlog->partition = part->index;
+    if (!wanted || brk_log_far_end(part, max) <= compacted) {
+        backlog->length = BRK_LOG_SHORT;
+    } else if (running || brk_compaction_is_blocked(part, max / 2)) {
+        backlog->length = BRK_LOG_LONG;
+    } else {
+        backlog->length = BRK_LOG_OVERDUE;
+    }
 }
 
 bool brk_backlog_begin(struct brk_backlog *backlog, uint64_t *due_us)
@@ -185,11 +227,11 @@ void brk_backlog_charge(struct brk_backlog *backlog, size_t bytes)
         return;
     }
     brk_load_journaled(broker, load, bytes);
-    bool compete = brk_owners_compete(broker);
-    lane->limited = compete || lane->pos >= backlog->end;
-    uint64_t owed = compete ? bytes : lane->limited ? lane->pos - backlog->start : 0;
-    if (backlog->log_is_long) {
-        lane->paid_us = MAX(lane->paid_us, now) + bytes / LONG_BYTES_PER_US;
+    bool always = backlog->length == BRK_LOG_LONG || brk_owners_compete(broker);
+    lane->limited = always || lane->pos >= backlog->end;
+    uint64_t owed = always ? bytes : lane->limited ? lane->pos - backlog->start : 0;
+    if (backlog->length == BRK_LOG_OVERDUE) {
+        lane->paid_us = MAX(lane->paid_us, now) + bytes / OVERDUE_BYTES_PER_US;
     }
     meter_add_debt(&load->journal_paid_us, now, owed / BYTES_PER_US, BRK_NEVER);
 }

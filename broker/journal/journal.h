@@ -198,8 +198,15 @@ bool brk_journal_is_behind(struct brk_journal_queue *queue, uint64_t owner, uint
 
 /* ---- backlog.c: on the strand of the coordinator --------------------------------------------- */
 
+/* How the bytes of a partition that are not compacted compare with broker.coordinator_log_bytes_max. */
+enum brk_log_length {
+    BRK_LOG_SHORT,
+    BRK_LOG_LONG,   /* beyond it, while compaction runs or waits for an open transaction */
+    BRK_LOG_OVERDUE /* beyond it, and compaction has not begun for another reason */
+};
+
 /* The entries that a coordinator has to write. Those of one owner keep their order. The caller sets
- * `broker`, and zeroes the other fields. */
+ * `broker` and `topic`, and zeroes the other fields. */
 struct brk_backlog {
     struct broker *broker;
     _Atomic uint64_t owners[BRK_JOURNAL_LANES]; /* of the lanes: see owner_slot */
@@ -209,6 +216,7 @@ struct brk_backlog {
         uint64_t owner;
         uint64_t pos;          /* where its last entry has ended */
         uint64_t paid_us;      /* the end of its debt for writes to a long log */
+        uint64_t warn_us;      /* the earliest time of the next warning about a long log */
         bool limited;          /* the rate of its owner applied to its last entry */
         struct brk_load *load; /* while it is held */
         struct brk_backlog_lane *next_held;
@@ -218,14 +226,16 @@ struct brk_backlog {
     const struct brk_backlog_lane *last; /* the last one that has written */
     struct brk_backlog_lane *held;       /* the first lane that is busy with this batch */
     uint64_t shared_us;                  /* turns are short until this time */
-    bool log_is_long;                    /* compaction must catch up: see brk_backlog_watch */
-    uint64_t watch_us, unwatched;        /* time of the next check; bytes since the last */
+    enum brk_log_length length;          /* see brk_backlog_watch */
+    const char *topic;                   /* of the watched partition */
+    int32_t partition;
+    uint64_t watch_us, unwatched; /* time of the next check; bytes since the last */
 };
 
 /* Queue an entry that is in no list. list_remove takes it out again. */
 void brk_backlog_add(struct brk_backlog *backlog, const char *owner, struct list_node *entry);
 /* Call this before a batch. While over broker.coordinator_log_bytes_max of the coordinator's partition
- * are not compacted, each owner has a low rate. At half of that, the partition is due for compaction. */
+ * are not compacted, the rate of each owner is limited. At half of that, the partition is due for compaction. */
 void brk_backlog_watch(struct brk_backlog *backlog, struct brk_partition *part);
 /* Begin a batch. @return false if no entry may be written now
  * @param due_us  out: when to try again for an owner that is paused, or BRK_NEVER */

@@ -908,6 +908,9 @@ int brk_transaction_outcome(struct brk_partition *part, struct sti_storage_parti
 /* Return the end of the last segment that has, with all later ones, more than `bytes_max`. It is 0 if
  * the log is not that long, or if its storage cannot compact. @thread any */
 int64_t brk_log_far_end(struct brk_partition *part, uint64_t bytes_max);
+/* True if a transaction is open, and compaction has at most `bytes_max` left before it.
+ * @thread any @locks takes part->mu */
+bool brk_compaction_is_blocked(struct brk_partition *part, uint64_t bytes_max);
 /* Ask the coordinators to abort the open transactions that began below `before`, and have more than
  * `bytes_max` of the log after them. A coordinator spares those younger than BRK_EVICT_US.
  * @thread any @locks takes part->mu */

@@ -182,19 +182,43 @@ static void the_syncs_of_a_light_owner_are_no_overload(void **state)
     backlog_end(fix, &backlog, "wide");
 }
 
-static void a_long_log_lowers_the_rate_of_its_writers(void **state)
+/* A user writes small entries as fast as it may, for four seconds. @return the MB written */
+static uint64_t written_mb(struct fixture *fix, enum brk_log_length length)
 {
-    enum { BYTES = 10000, SECONDS = 4 };
-    static struct brk_backlog backlog = {.log_is_long = true};
+    enum { BYTES = 100000, SECONDS = 4 };
+    static struct brk_backlog backlog;
     struct list_node entry = {0};
     uint64_t bytes = 0;
-    backlog.broker = ((struct fixture *)*state)->self;
+    memset(&backlog, 0, sizeof backlog);
+    backlog.broker = fix->self;
+    backlog.topic = CAT_OFFSETS_TOPIC;
+    backlog.length = length;
     brk_backlog_add(&backlog, "User:eve", &entry);
     for (unsigned i = 0; i < SECONDS * 1000000 / STEP_US; i++) {
         bytes += journal_write(&backlog, &entry, BYTES);
         virtual_host_run(vh, STEP_US);
     }
-    assert_in_range(bytes / 1000000, SECONDS, SECONDS + 4); /* with its credit */
+    return bytes / 1000000;
+}
+
+static void count_warning(void *warnings, int32_t node_id, const char *event)
+{
+    (void)node_id;
+    *(unsigned *)warnings += strcmp(event, "coordinator_writes_delayed") == 0;
+}
+
+/* Each rate comes with a credit of four seconds. */
+static void a_long_log_lowers_the_rate_of_its_writers(void **state)
+{
+    struct fixture *fix = *state;
+    static unsigned warnings;
+    virtual_host_watch(vh, count_warning, &warnings);
+    assert_true(written_mb(fix, BRK_LOG_SHORT) > 1000);
+    assert_int_equal(warnings, 0);
+    assert_in_range(written_mb(fix, BRK_LOG_OVERDUE), 4, 8);
+    assert_int_equal(warnings, 1);
+    assert_in_range(written_mb(fix, BRK_LOG_LONG), 32, 64);
+    assert_int_equal(warnings, 2);
 }
 
 /* A user commits in transactions, `count` times in each step. @return the percentage that waited */

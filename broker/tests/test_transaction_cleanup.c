@@ -477,11 +477,36 @@ static void test_only_bytes_that_are_not_compacted_make_a_log_long(void **state)
         put(fix, keys[i]);
     }
     brk_backlog_watch(&backlog, part);
-    assert_true(backlog.log_is_long);
+    assert_int_equal(backlog.length, BRK_LOG_OVERDUE);
     virtual_host_run(vh, 30 * SECOND_US);
     assert_string_equal(shape(fix), "rrrrrr");
     brk_backlog_watch(&backlog, part);
-    assert_false(backlog.log_is_long);
+    assert_int_equal(backlog.length, BRK_LOG_SHORT);
+    brk_partition_unref(part);
+}
+
+/* Any client can open a transaction, so that must not give the others the low rate. */
+static void test_a_compaction_behind_an_open_transaction_is_not_overdue(void **state)
+{
+    static struct brk_backlog backlog;
+    struct fixture *fix = *state;
+    struct brk_partition *part = partition_of(fix, 0);
+    struct producer p = start(fix, "a", 0);
+    backlog.broker = fix->self;
+    p.key = "k";
+    SEND(&p, 0);
+    for (int i = 0; i < 6; i++) {
+        put(fix, "x");
+    }
+    fix->conf.partitions.coordinator_log_bytes_max = 200;
+    brk_backlog_watch(&backlog, part);
+    assert_int_equal(backlog.length, BRK_LOG_LONG);
+    atomic_store(&part->compaction.loads, 1); /* no compaction begins */
+    assert_int_equal(end(fix, &p, true), STI_OK);
+    virtual_host_run(vh, SECOND_US);
+    brk_backlog_watch(&backlog, part);
+    assert_int_equal(backlog.length, BRK_LOG_OVERDUE);
+    atomic_store(&part->compaction.loads, 0);
     brk_partition_unref(part);
 }
 
@@ -748,6 +773,7 @@ int main(void)
         COMPACTED(test_aborted_records_go_first_and_markers_later),
         COMPACTED(test_compaction_waits_for_the_meter),
         COMPACTED(test_only_bytes_that_are_not_compacted_make_a_log_long),
+        COMPACTED(test_a_compaction_behind_an_open_transaction_is_not_overdue),
         COMPACTED(test_no_compaction_begins_during_a_load),
         COMPACTED(test_extra_checks_do_not_repeat_retention),
         COMPACTED(test_a_fetch_overlaps_a_compaction),

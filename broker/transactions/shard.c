@@ -528,6 +528,7 @@ struct txn_shard *txn_shard_get(struct broker *broker, int32_t index)
     shard->broker = broker;
     shard->index = index;
     shard->backlog.broker = broker;
+    shard->backlog.topic = CAT_TRANSACTIONS_TOPIC;
     shard->check_task.run = check_run;
     shard->end_task.run = end_run;
     shard->timer.task.run = timer_run;

@@ -48,6 +48,11 @@ class Options(harness.TestCase):
         self.assertEqual(out.status, 0, repr(out))
         self.assertFalse(os.path.exists(data))
 
+    def test_check_refuses_a_coordinator_log_of_few_segments(self):
+        out = self.daemon("--config", harness.CONFIG, "--set", "broker.coordinator_log_bytes_max=16M", "--check")
+        self.assertEqual(out.status, 2, repr(out))
+        self.assertIn("broker.coordinator_log_bytes_max must be at least 64M", out.err)
+
     def test_check_beside_a_running_daemon(self):
         node = self.node().start()
         out = self.daemon(*node.args()[1:], "--check")
