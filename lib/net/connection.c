@@ -333,9 +333,9 @@ void net_conn_close_now(struct net_conn *conn, const char *error)
     list_remove(&conn->flush_node);
     net_unhold(conn);
     list_remove(&conn->gather.node);
-    if (conn->held_task != NULL) {
-        net_defer(conn, conn->held_task);
-        conn->held_task = NULL;
+    for (struct net_task *task; (task = conn->held_tasks) != NULL;) {
+        conn->held_tasks = task->next;
+        net_defer(conn, task);
     }
     list_remove(&conn->loop_node);
     list_push_back(&conn->loop->closed, &conn->loop_node);

@@ -9,8 +9,8 @@ enum {
     DEBT_MAX_US = 1000000,
     DEBT_KEPT_US = 50000, /* more is forgiven while no other client needs the loop */
     OVERDRAWN_US = 2 * DEBT_KEPT_US,
-    WAIT_MAX_US = 20000, /* the longest wait for the next request of another client */
-    SHORT_US = 100,      /* a shorter turn delays others too little to leave the loop idle for it */
+    WAIT_MAX_US = 250000, /* the longest wait for the next request of another client */
+    SHORT_US = 100, /* a shorter turn delays others too little to leave the loop idle for it */
     REFUSAL_US = 250,
     REPORT_US = 500, /* the meter gets time in pieces of this size */
     PROBES = 8,

@@ -285,15 +285,21 @@ static uint64_t conn_turn_end(struct net_conn *conn, uint64_t client, uint64_t b
     return now_us;
 }
 
+/* Note that a connection of `client` wants a turn. @return true if the loop measures turns */
+static inline bool turn_note(struct net_conn *conn, uint64_t client)
+{
+    struct net_loop *loop = conn->loop;
+    uint64_t sender = net_fair_is_guest(client) ? conn->address_hash : client;
+    return loop->fair.percent != 0 && conn->open && (!conn->dialed || client == NET_FAIR_NODES) &&
+           net_fair_is_shared(&loop->fair, sender, loop->now_us);
+}
+
 /* @return the time at which a turn of the connection begins; 0 if it is not measured */
 static uint64_t turn_begin(struct net_conn *conn)
 {
     struct net_loop *loop = conn->loop;
     uint64_t client = conn->client;
-    uint64_t sender = net_fair_is_guest(client) ? conn->address_hash : client;
-    bool measured = loop->fair.percent != 0 && conn->open &&
-                    (!conn->dialed || client == NET_FAIR_NODES) &&
-                    net_fair_is_shared(&loop->fair, sender, loop->now_us);
+    bool measured = turn_note(conn, client);
     loop->lone_client = measured ? 0 : client;
     return measured ? sti_now_us(loop->net->host) : 0;
 }
@@ -400,17 +406,27 @@ void net_unhold(struct net_conn *conn)
     list_remove(&conn->held_node);
 }
 
+static void hold_for_task(struct net_conn *conn)
+{
+    conn->loop->held_until_us = MIN(conn->loop->held_until_us, conn->loop->now_us);
+    hold(conn);
+}
+
 void net_hold(struct net_conn *conn, struct net_task *task)
 {
     struct net_loop *loop = conn->loop;
     STI_ASSERT(net_on_loop(conn));
-    if (loop->fair.percent == 0 || conn->closed || conn->held_task != NULL) {
+    if (loop->fair.percent == 0 || conn->closed) {
         net_defer(conn, task);
         return;
     }
-    conn->held_task = task;
-    loop->held_until_us = MIN(loop->held_until_us, loop->now_us);
-    hold(conn);
+    struct net_task **end = &conn->held_tasks;
+    while (*end != NULL) {
+        end = &(*end)->next;
+    }
+    task->next = NULL;
+    *end = task;
+    hold_for_task(conn);
 }
 
 /* Handle the events of an open connection, but hold its input if it has no turn. The input before a
@@ -435,13 +451,16 @@ static void serve(struct net_conn *conn, uint32_t events)
     (void)conn_turn_end(conn, client, began_us);
 }
 
-/* Run the task of a held connection. Then let it read, unless the task has held it again. */
+/* Run the first task of a held connection. Then let it read, unless it has more. */
 static void release(struct net_conn *conn)
 {
-    struct net_task *task = conn->held_task;
-    conn->held_task = NULL;
+    struct net_task *task = conn->held_tasks;
     if (task != NULL) {
+        conn->held_tasks = task->next;
         task->run(task);
+    }
+    if (conn->held_tasks != NULL) {
+        hold_for_task(conn);
     }
     if (!conn->closed && !list_is_linked(&conn->held_node)) {
         net_conn_event(conn, conn->closing ? 0 : EPOLLIN);
@@ -472,6 +491,7 @@ static uint64_t run_held(struct net_loop *loop)
         if (waits) {
             hold(conn); /* behind its new client, so that it stops nobody of the old one */
         } else {
+            (void)turn_note(conn, client); /* a long request may have only these turns */
             release(conn);
             now_us = conn_turn_end(conn, client, now_us);
         }

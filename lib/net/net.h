@@ -84,7 +84,7 @@ struct net_conn {
     uint32_t origin, network;       /* of struct origin */
     bool known;                     /* a user had authenticated from its address before */
     struct list_node held_node;     /* linked while the connection waits for its client's turn */
-    struct net_task *held_task;     /* runs in that turn; see net_hold */
+    struct net_task *held_tasks;    /* the first one runs in that turn; see net_hold */
     struct list held_later;         /* in loop->held: the others of its client that wait */
     uint64_t held_client;           /* `client` when the wait began */
     uint64_t held_round;            /* the round of the loop at that time */
@@ -323,7 +323,7 @@ bool net_post(struct net_conn *conn, struct net_task *task);
 void net_defer(struct net_conn *conn, struct net_task *task);
 
 /* Run a task in a later turn of the connection's client, or when the connection has closed. The
- * connection is not read until then. A second task of the connection is only deferred. */
+ * connection is not read until then. Its tasks keep their order, and each takes a turn. */
 void net_hold(struct net_conn *conn, struct net_task *task);
 
 /* True if the calling thread is the loop of `conn`. @thread any */

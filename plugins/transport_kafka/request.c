@@ -190,9 +190,16 @@ static void finish(struct kfk_request *request)
 
 /* ---- steps ----------------------------------------------------------------------------------- */
 
+static void on_posted(struct net_task *task);
+
 static void on_held(struct net_task *task)
 {
-    advance(STI_CONTAINER_OF(task, struct kfk_request, task));
+    struct kfk_request *request = STI_CONTAINER_OF(task, struct kfk_request, task);
+    if (request->orphaned) { /* its connection has closed instead of getting a turn */
+        on_posted(task);
+    } else {
+        advance(request);
+    }
 }
 
 /* Continue in a later turn of the client, behind its other connections that wait. */
@@ -320,7 +327,7 @@ static void advance(struct kfk_request *request)
     for (unsigned steps = 0; request->step != NULL && (!conn->base.closed || request->orphaned);
          steps++) {
         conn->holder = conn->holder == NULL ? request : conn->holder;
-        if (steps == STEPS_PER_TURN || (!request->orphaned && !net_conn_may_step(&conn->base))) {
+        if (steps == STEPS_PER_TURN || !net_conn_may_step(&conn->base)) {
             yield(request);
         } else if (!defer(request) && run_step(request)) {
             continue;

@@ -125,6 +125,17 @@ static bool waits_for(struct net_fairness *fair, uint64_t other, uint64_t now)
     return net_fair_ready_us(fair, FLOOD, now, now) > now;
 }
 
+static void test_a_long_turn_is_followed_by_as_long_a_wait(void **state)
+{
+    enum { LONG_US = 100000 };
+    struct net_fairness fair = {.percent = 50};
+    (void)state;
+    net_fair_charge(&fair, FLOOD, START_US - LONG_US, START_US);
+    net_fair_charge(&fair, POLITE, START_US, START_US);
+    assert_int_equal(net_fair_ready_us(&fair, FLOOD, START_US, START_US),
+                     START_US + LONG_US - 1000);
+}
+
 static void test_a_user_does_not_wait_for_a_guest(void **state)
 {
     struct net_fairness fair = {.percent = 40};
@@ -255,6 +266,7 @@ int main(void)
         cmocka_unit_test(test_a_flood_of_small_requests_leaves_half),
         cmocka_unit_test(test_nodes_never_wait_and_a_few_handshakes_do_not),
         cmocka_unit_test(test_a_rare_client_costs_little),
+        cmocka_unit_test(test_a_long_turn_is_followed_by_as_long_a_wait),
         cmocka_unit_test(test_a_user_does_not_wait_for_a_guest),
         cmocka_unit_test(test_an_exempt_client_waits_later),
         cmocka_unit_test(test_an_exempt_client_keeps_its_share),

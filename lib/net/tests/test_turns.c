@@ -165,6 +165,53 @@ static void test_a_resumed_read_waits_for_its_turn(void **state)
     assert_int_equal(read(pair[1], response, sizeof response), 5);
 }
 
+static void continue_later(struct net_task *task)
+{
+    net_hold(conn, task);
+}
+
+static void test_a_long_request_keeps_the_loop_shared(void **state)
+{
+    struct net_fairness *fair = &net->loops->fair;
+    struct net_task task = {.run = continue_later};
+    (void)state;
+    net_hold(conn, &task);
+    for (int i = 0; i < 4; i++) {
+        assert_true(net_fair_is_shared(fair, OTHER, clock_us));
+        clock_us += NET_FAIR_SHARED_US / 2;
+        pass();
+    }
+    conn->held_tasks = NULL;
+}
+
+static unsigned tasks_run;
+
+static void count_task(struct net_task *task)
+{
+    (void)task;
+    tasks_run++;
+}
+
+static void test_every_held_task_waits_for_a_turn(void **state)
+{
+    struct net_task tasks[3];
+    (void)state;
+    run_into_debt();
+    for (int i = 0; i < 3; i++) {
+        tasks[i].run = count_task;
+        net_hold(conn, &tasks[i]);
+    }
+    pass();
+    assert_int_equal(tasks_run, 0);
+    clock_us += WORK_US;
+    pass();
+    assert_int_equal(tasks_run, 1);
+    net_conn_close(conn);
+    pass();
+    pass();
+    assert_int_equal(tasks_run, 3);
+}
+
 static void test_a_reset_is_no_way_around_a_turn(void **state)
 {
     struct epoll_event event;
@@ -507,6 +554,8 @@ int main(void)
         TEST(test_another_thread_charges_a_client),
         TEST(test_a_burst_of_refusals_holds_a_client_briefly),
         TEST(test_a_resumed_read_waits_for_its_turn),
+        TEST(test_a_long_request_keeps_the_loop_shared),
+        TEST(test_every_held_task_waits_for_a_turn),
         TEST(test_a_reset_is_no_way_around_a_turn),
         TEST(test_waiting_connections_of_a_client_have_one_place),
         TEST(test_a_full_address_keeps_few_refused_connections),
