@@ -89,7 +89,7 @@ int topic_config_check_key(const char *key, struct sti_err *err)
     if (row_find(key) != NULL) {
         return STI_OK;
     }
-    for (int i = 0; i < TOPIC_CONFIG_TOTAL; i++) {
+    for (int i = 0; err != NULL && i < TOPIC_CONFIG_TOTAL; i++) {
         suggestion_try(&near, rows[i].key);
     }
     return sti_err_set(err, STI_E_INVALID_ARGUMENT,

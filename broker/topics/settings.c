@@ -17,6 +17,11 @@ enum { TEXT_SIZE = TOPIC_CONFIG_VALUE_MAX + 1 };
 
 static const char blanks[] = " \t\r\n";
 
+static int given_twice(const char *key, struct sti_err *err)
+{
+    return sti_err_set(err, STI_E_INVALID_ARGUMENT, "%.80s is given twice", key);
+}
+
 int brk_topic_settings_check(const struct sti_topic_change *call, bool alter, struct sti_err *err)
 {
     for (uint32_t i = 0; i < call->config_count; i++) {
@@ -42,7 +47,7 @@ int brk_topic_settings_check(const struct sti_topic_change *call, bool alter, st
         }
         for (uint32_t j = 0; j < i; j++) {
             if (strcmp(call->config[j]->key, entry->key) == 0) {
-                return sti_err_set(err, STI_E_INVALID_ARGUMENT, "%.80s is given twice", entry->key);
+                return given_twice(entry->key, err);
             }
         }
     }
@@ -69,19 +74,20 @@ static const char *item_next(const char **list, size_t *len)
     return *len > 0 ? item : NULL;
 }
 
+/* @param list  has no blanks around its items, and no empty ones */
 static bool items_contain(const char *list, const char *item, size_t len)
 {
-    size_t other_len;
-    for (const char *other; (other = item_next(&list, &other_len)) != NULL;) {
-        if (other_len == len && memcmp(other, item, len) == 0) {
+    for (const char *at = list, *comma; *at != '\0'; at = comma + (*comma == ',')) {
+        comma = strchrnul(at, ',');
+        if ((size_t)(comma - at) == len && at[0] == item[0] && memcmp(at, item, len) == 0) {
             return true;
         }
     }
     return false;
 }
 
-/* Append the items of `list` that are neither in `out` nor in `except`. Both lists together must
- * fit into `out`. */
+/* Append the items of `list` that are neither in `out` nor in `except`, which this function has
+ * written. Both lists together must fit into `out`. */
 static void items_append(char *out, const char *list, const char *except)
 {
     size_t len, used = strlen(out);
@@ -108,7 +114,9 @@ static void list_rewrite(const struct broker *broker, const struct cat_topic *to
         snprintf(out, TEXT_SIZE, "*");
         return;
     }
-    items_append(out, current, subtracts ? entry->value : "");
+    char removed[TEXT_SIZE] = "";
+    items_append(removed, subtracts ? entry->value : "", "");
+    items_append(out, current, removed);
     items_append(out, subtracts ? "" : entry->value, "");
 }
 
@@ -199,6 +207,12 @@ static int settings_rewrite(const struct broker *broker, const struct cat_image 
         }
         if (out->count == TOPIC_CONFIG_TOTAL) {
             return too_many(err);
+        }
+        /* Check this first, because a list takes long to rewrite. */
+        for (uint32_t j = 0; j < out->count; j++) {
+            if (strcmp(entries[j].key, entry.key) == 0) {
+                return given_twice(entry.key, err);
+            }
         }
         if (entry.value != NULL) {
             int operation = operations != NULL ? operations[i] : STI_CONFIG_SET;

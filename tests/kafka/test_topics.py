@@ -158,6 +158,11 @@ class OneNode(harness.TestCase):
         self.assertEqual([wire.update("missing"), wire.update(""), wire.update("t", kind=32)], [3, 42, 42])
         self.assertEqual([wire.describe("missing"), wire.describe(""), wire.describe("a b"), wire.describe("t", 32)], [3, 17, 17, 42])
 
+    def test_a_repeated_list_is_refused_before_it_is_rewritten(self):
+        configs = [{"name": "cleanup.policy", "value": "nonsense"}] * 40
+        topics = [{"name": "t", "num_partitions": 1, "replication_factor": 1, "configs": configs}]
+        self.assertEqual(self.wire.call("CreateTopics", 5, topics=topics)["topics"][0]["error_message"], "cleanup.policy is given twice")
+
     def test_concurrent_changes_of_a_list_are_all_kept(self):
         key, items = "leader.replication.throttled.replicas", [f"{i}:1" for i in range(8)]
         wires = [self.enterContext(Admin(self.host.kafka)) for _ in items]
