@@ -151,7 +151,7 @@ static void set_owner(struct txn *txn, struct txn_owner *owner, uint64_t bytes)
 
 void txn_free(struct txn *txn)
 {
-    STI_ASSERT(list_is_empty(&txn->blocked));
+    STI_ASSERT(list_is_empty(&txn->blocked) && list_is_empty(&txn->answers));
     list_remove(&txn->node);
     list_remove(&txn->by_writer);
     list_remove(&txn->unstored);

@@ -49,6 +49,7 @@ static int check_serving(struct txn_shard *shard, bool writes, int32_t *leader, 
 static void answer(struct txn_request *request)
 {
     list_remove(&request->node);
+    list_remove(&request->by_id);
     if (request->load != NULL) {
         atomic_fetch_sub(&request->load->busy, 1);
         request->load = NULL;
@@ -72,21 +73,17 @@ static uint64_t fail_old(struct txn_shard *shard, struct list *requests, uint64_
     return due;
 }
 
-/* True if the state of an id waits for a later write. With NULL: the absence of an id. */
-static bool is_dirty(const struct txn_shard *shard, const struct txn *txn)
-{
-    return txn != NULL ? txn->dirty : !list_is_empty(&shard->dropped);
-}
-
 /* Answer a request when the state that it has seen is stored. With several replicas, every answer
  * follows a write that began after its request. That proves that this node was still the leader. */
 static void answer_when_stored(struct txn_shard *shard, struct txn_request *request,
-                               const struct txn *txn)
+                               struct txn *txn)
 {
     bool replicated = brk_partition_snapshot(shard->part).replica_count > 1;
-    request->subject = txn;
-    if (replicated || is_dirty(shard, txn)) {
+    if (txn != NULL && txn->dirty) {
         list_push_back(&shard->waiting, &request->node);
+        list_push_back(&txn->answers, &request->by_id);
+    } else if (replicated || (txn == NULL && !list_is_empty(&shard->dropped))) {
+        list_push_back(&shard->unsent, &request->node);
     } else if (txn != NULL ? list_is_linked(&txn->unstored) : shard->writer.busy) {
         list_push_back(&shard->sent, &request->node);
     } else {
@@ -172,6 +169,7 @@ static void unload(struct txn_shard *shard)
     }
     list_move_all(&requests, &shard->needy);
     list_move_all(&requests, &shard->sent);
+    list_move_all(&requests, &shard->unsent);
     list_move_all(&requests, &shard->waiting);
     LIST_FOR_EACH_SAFE (request, &requests, struct txn_request, node) {
         request->leader = leader;
@@ -258,6 +256,11 @@ static void add_record(struct txn_shard *shard, struct txn *txn, struct list *to
         txn_record_write(writer->builder, txn, sti_now_ms(shard->broker->host), &writer->err);
     txn->dirty = false;
     list_push_back(to, &txn->unstored);
+    for (struct list_node *node; (node = list_pop_front(&txn->answers)) != NULL;) {
+        struct txn_request *request = STI_CONTAINER_OF(node, struct txn_request, by_id);
+        list_remove(&request->node);
+        list_push_back(&shard->sent, &request->node);
+    }
 }
 
 static bool has_room(const struct txn_shard *shard)
@@ -288,11 +291,8 @@ static bool fill_batch(struct txn_shard *shard)
         (void)brk_journal_work_for(&shard->requests, payer);
         brk_backlog_charge(&shard->backlog, txn_record_len(txn));
     }
-    LIST_FOR_EACH_SAFE (request, &shard->waiting, struct txn_request, node) {
-        if (!is_dirty(shard, request->subject)) {
-            list_remove(&request->node);
-            list_push_back(&shard->sent, &request->node);
-        }
+    if (list_is_empty(&shard->dropped)) { /* an answer may be about the absence of an id */
+        list_move_all(&shard->sent, &shard->unsent);
     }
     LIST_FOR_EACH_SAFE (txn, &gone, struct txn, unstored) {
         txn_free(txn);
@@ -410,6 +410,7 @@ static void tick(struct txn_shard *shard)
                 shard->index);
     err.traits |= STI_TRAIT_INDEFINITE;
     (void)fail_old(shard, &shard->sent, TXN_ANSWER_US, &err);
+    (void)fail_old(shard, &shard->unsent, TXN_ANSWER_US, &err);
     (void)fail_old(shard, &shard->waiting, TXN_ANSWER_US, &err);
     if (writes) {
         txn_expire(shard);

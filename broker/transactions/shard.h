@@ -79,6 +79,7 @@ struct txn {
     uint32_t next_row;  /* where its markers continue, while it is in owner->ending */
     struct brk_caller caller;
     struct list blocked;        /* requests that wait for the markers */
+    struct list answers;        /* requests that wait for its next record */
     struct list_node node;      /* in `active` or `idle` */
     struct txn_owner *owner;    /* ids.c; NULL once it is dropped */
     struct list_node by_owner;  /* in a list of `owner`; txn_changed takes it out of `ending` */
@@ -114,11 +115,11 @@ struct txn_request {
     struct brk_load *load;    /* of its client; a call or a join counts there until its answer */
     uint64_t arrived_us;
     struct txn_listing listing;
-    size_t marker_bytes;       /* result: what the partitions that it has added will cost */
-    const struct txn *subject; /* in shard->waiting: the id that the answer is about, or NULL */
-    bool applied;              /* an INIT has raised the epoch, and waits for the markers */
-    int32_t leader;            /* result: the hint of a refusal, or -1 */
-    struct sti_err err;        /* result */
+    size_t marker_bytes;    /* result: what the partitions that it has added will cost */
+    struct list_node by_id; /* in the `answers` of an id, while it is in shard->waiting */
+    bool applied;           /* an INIT has raised the epoch, and waits for the markers */
+    int32_t leader;         /* result: the hint of a refusal, or -1 */
+    struct sti_err err;     /* result */
     void (*done)(struct txn_request *request); /* any thread */
     uint32_t row_count;
     struct brk_joined rows[]; /* to add; sorted and distinct */
@@ -166,7 +167,8 @@ struct txn_shard {
     struct brk_backlog backlog; /* changed ids for the next writes */
     struct list dropped;        /* ids whose tombstones go before all of these */
     struct list writing;        /* ids in the current write */
-    struct list waiting, sent;  /* answers that wait for a later write, and for the current one */
+    struct list waiting;        /* answers that wait for the record of a dirty id */
+    struct list unsent, sent;   /* answers that wait for the next write, and for the current one */
     uint32_t deliveries;        /* of markers, in flight */
 };
 
