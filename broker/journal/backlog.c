@@ -27,6 +27,7 @@ enum {
     SHARED_US = 1000000,      /* that lasts this long after the writing owner has changed */
     BYTES_PER_US = 8,         /* the rate of an owner */
     OVERDUE_BYTES_PER_US = 1, /* its rate in a log whose compaction is overdue */
+    LONG_FACTOR = 6,          /* with this many times the limit, a compaction is always overdue */
     WATCH_US = 500000,        /* the length of the log is checked this often */
     WATCH_BYTES = 4 << 20,    /* and after this many bytes */
     WARN_US = 10000000,       /* between two warnings about one owner */
@@ -125,7 +126,9 @@ void brk_backlog_watch(struct brk_backlog *backlog, struct brk_partition *part)
     backlog->partition = part->index;
     if (!wanted || brk_log_far_end(part, max) <= compacted) {
         backlog->length = BRK_LOG_SHORT;
-    } else if (running || brk_compaction_is_blocked(part, max / 2)) {
+    } else if ((running || brk_compaction_is_blocked(part, max / 2)) &&
+               brk_log_far_end(part, MIN(max, UINT64_MAX / LONG_FACTOR) * LONG_FACTOR) <=
+                   compacted) {
         backlog->length = BRK_LOG_LONG;
     } else {
         backlog->length = BRK_LOG_OVERDUE;

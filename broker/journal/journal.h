@@ -202,7 +202,7 @@ bool brk_journal_is_behind(struct brk_journal_queue *queue, uint64_t owner, uint
 enum brk_log_length {
     BRK_LOG_SHORT,
     BRK_LOG_LONG,   /* beyond it, while compaction runs or waits for an open transaction */
-    BRK_LOG_OVERDUE /* beyond it, and compaction has not begun for another reason */
+    BRK_LOG_OVERDUE /* far beyond it, or compaction has not begun for another reason */
 };
 
 /* The entries that a coordinator has to write. Those of one owner keep their order. The caller sets

@@ -446,14 +446,19 @@ static bool is_urgent(const struct brk_partition *part, const struct join *join,
 /* Ask about the transactions that are new to this leader, or whose time is over. No client pays for
  * these questions, and all transactions of a client can be due at once. So each run asks only a few,
  * and the others follow every RETRY_US. A batch or a marker causes its own question at once. */
-static void ask_due(struct brk_partition *part)
+static void ask_due(struct brk_partition *part, int64_t evicted_end)
 {
     const struct txlog_spans *open = &part->transactions.log.open;
     struct list *joins = &part->transactions.joins, asked = {0};
     uint64_t now = sti_now_us(part->broker->host), due = BRK_NEVER;
     uint32_t checks = 0;
     for (uint32_t i = 0; i < open->count; i++) {
-        due = join_get(part, open->rows[i].producer_id) == NULL ? now + RETRY_US : due;
+        struct join *join = join_get(part, open->rows[i].producer_id);
+        if (join == NULL) {
+            due = now + RETRY_US;
+        } else if (open->rows[i].first < evicted_end) {
+            join->due_us = now;
+        }
     }
     LIST_FOR_EACH (join, joins, struct join, node) {
         checks += join->question != NULL && join->is_check;
@@ -483,6 +488,8 @@ void brk_joins_run(struct sti_task *task)
     sti_err_clear(&err);
     pthread_mutex_lock(&part->mu);
     part->transactions.posted = false;
+    int64_t evicted_end = part->transactions.evicted_end;
+    part->transactions.evicted_end = 0;
     bool readable = part->store != NULL && !part->close.requested;
     bool serves = readable && part->leads && part->state == BRK_PART_ONLINE;
     pthread_mutex_unlock(&part->mu);
@@ -493,7 +500,7 @@ void brk_joins_run(struct sti_task *task)
                 STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index));
     }
     if (serves && part->producers.complete) {
-        ask_due(part);
+        ask_due(part, evicted_end);
     } else if (serves) {
         brk_joins_schedule(part, part->transactions.retry_us);
     }

@@ -499,6 +499,7 @@ struct brk_partition {
         bool posted;
         struct brk_timeout timeout; /* posts `task`; holds a reference while due_us is not 0 */
         uint64_t due_us;
+        int64_t evicted_end;   /* `task` asks about the transactions that began below it */
         uint32_t descriptions; /* descriptions of the producers that hold the log */
         struct list joins;     /* for the active append, or with the log held */
         void *joins_by_id;     /* the same joins, in a tree of tsearch */
@@ -913,6 +914,7 @@ int64_t brk_log_far_end(struct brk_partition *part, uint64_t bytes_max);
 bool brk_compaction_is_blocked(struct brk_partition *part, uint64_t bytes_max);
 /* Ask the coordinators to abort the open transactions that began below `before`, and have more than
  * `bytes_max` of the log after them. A coordinator spares those younger than BRK_EVICT_US.
+ * The marker can be slow, so the leader also ends those that an earlier call has got aborted.
  * @thread any @locks takes part->mu */
 void brk_transactions_evict(struct brk_partition *part, int64_t before, uint64_t bytes_max);
 /* Check that the client of a transactional batch has paid for its refused joins.

@@ -310,6 +310,10 @@ void brk_transactions_evict(struct brk_partition *part, int64_t before, uint64_t
             buffer_put(&old, &open->rows[i], sizeof *open->rows);
         }
     }
+    if (old.len > 0) {
+        part->transactions.evicted_end = MIN(before, end);
+        brk_joins_post(part);
+    }
     pthread_mutex_unlock(&part->mu);
     const struct txlog_span *spans = (const void *)old.data;
     for (size_t i = 0; !old.failed && i < old.len / sizeof *spans; i++) {

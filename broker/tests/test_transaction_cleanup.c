@@ -501,6 +501,11 @@ static void test_a_compaction_behind_an_open_transaction_is_not_overdue(void **s
     fix->conf.partitions.coordinator_log_bytes_max = 200;
     brk_backlog_watch(&backlog, part);
     assert_int_equal(backlog.length, BRK_LOG_LONG);
+    fix->conf.partitions.coordinator_log_bytes_max = 20;
+    backlog.watch_us = 0;
+    brk_backlog_watch(&backlog, part);
+    assert_int_equal(backlog.length, BRK_LOG_OVERDUE);
+    fix->conf.partitions.coordinator_log_bytes_max = 200;
     atomic_store(&part->compaction.loads, 1); /* no compaction begins */
     assert_int_equal(end(fix, &p, true), STI_OK);
     virtual_host_run(vh, SECOND_US);
@@ -655,6 +660,32 @@ static void test_an_old_transaction_does_not_block_the_compaction_of_offsets(voi
     assert_int_equal(end_after(*state, 1, 35), STI_E_FENCED);
 }
 
+/* A client can make its own markers wait, with other transactions that fill its window. */
+static void test_an_evicted_transaction_ends_without_its_marker(void **state)
+{
+    struct fixture *fix = *state;
+    struct broker *broker = fix->self;
+    struct brk_partition *part = partition_of(fix, 0);
+    struct producer p = start(fix, "a", 0);
+    p.key = "k";
+    SEND(&p, 0);
+    virtual_host_run(vh, TXN_ROUND_US - sti_now_us(broker->host) % TXN_ROUND_US);
+    struct txn *txn = NULL;
+    for (struct txn_shard **shard = broker->transactions->shards; txn == NULL; shard++) {
+        txn = *shard == NULL ? NULL : txn_find(*shard, "a");
+    }
+    struct txn_owner *owner = txn->owner;
+    owner->round = sti_now_us(broker->host) / TXN_ROUND_US;
+    owner->flying = TXN_WINDOW;
+    assert_int_equal(end(fix, &p, false), STI_OK);
+    virtual_host_run(vh, TXN_ROUND_US / 10);
+    assert_string_equal(shape(fix), "t");
+    brk_transactions_evict(part, INT64_MAX, 1);
+    virtual_host_run(vh, TXN_ROUND_US / 10);
+    assert_string_equal(shape(fix), "ta");
+    brk_partition_unref(part);
+}
+
 enum { WRITERS = 3, KEYS = 8, STEPS = 400 };
 
 /* What was written at each offset. */
@@ -772,6 +803,7 @@ int main(void)
         TEST(test_a_corrupted_log_fails_and_can_be_deleted),
         COMPACTED(test_aborted_records_go_first_and_markers_later),
         COMPACTED(test_compaction_waits_for_the_meter),
+        COMPACTED(test_an_evicted_transaction_ends_without_its_marker),
         COMPACTED(test_only_bytes_that_are_not_compacted_make_a_log_long),
         COMPACTED(test_a_compaction_behind_an_open_transaction_is_not_overdue),
         COMPACTED(test_no_compaction_begins_during_a_load),
