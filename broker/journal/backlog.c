@@ -230,7 +230,7 @@ void brk_backlog_charge(struct brk_backlog *backlog, size_t bytes)
         return;
     }
     brk_load_journaled(broker, load, bytes);
-    bool always = backlog->length == BRK_LOG_LONG || brk_owners_compete(broker);
+    bool always = backlog->length != BRK_LOG_SHORT || brk_owners_compete(broker);
     lane->limited = always || lane->pos >= backlog->end;
     uint64_t owed = always ? bytes : lane->limited ? lane->pos - backlog->start : 0;
     if (backlog->length == BRK_LOG_OVERDUE) {

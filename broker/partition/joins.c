@@ -445,7 +445,8 @@ static bool is_urgent(const struct brk_partition *part, const struct join *join,
 
 /* Ask about the transactions that are new to this leader, or whose time is over. No client pays for
  * these questions, and all transactions of a client can be due at once. So each run asks only a few,
- * and the others follow every RETRY_US. A batch or a marker causes its own question at once. */
+ * and the others follow every RETRY_US. A batch or a marker causes its own question at once.
+ * @param evicted_end  transactions that began below this offset are due: see brk_transactions_evict */
 static void ask_due(struct brk_partition *part, int64_t evicted_end)
 {
     const struct txlog_spans *open = &part->transactions.log.open;

@@ -914,7 +914,7 @@ int64_t brk_log_far_end(struct brk_partition *part, uint64_t bytes_max);
 bool brk_compaction_is_blocked(struct brk_partition *part, uint64_t bytes_max);
 /* Ask the coordinators to abort the open transactions that began below `before`, and have more than
  * `bytes_max` of the log after them. A coordinator spares those younger than BRK_EVICT_US.
- * The marker can be slow, so the leader also ends those that an earlier call has got aborted.
+ * Markers can be slow, so the leader also asks for the outcome, and ends aborted transactions itself.
  * @thread any @locks takes part->mu */
 void brk_transactions_evict(struct brk_partition *part, int64_t before, uint64_t bytes_max);
 /* Check that the client of a transactional batch has paid for its refused joins.

@@ -86,8 +86,8 @@ static bool items_contain(const char *list, const char *item, size_t len)
     return false;
 }
 
-/* Append the items of `list` that are neither in `out` nor in `except`, which this function has
- * written. Both lists together must fit into `out`. */
+/* Append the items of `list` that are neither in `out` nor in `except`. These two must be empty, or
+ * results of this function. `out` must have room for `list`. */
 static void items_append(char *out, const char *list, const char *except)
 {
     size_t len, used = strlen(out);

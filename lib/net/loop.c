@@ -348,7 +348,9 @@ static bool must_wait(struct net_conn *conn, uint64_t now_us)
     if (exempt_us > now_us && !net_fair_is_guest(conn->client)) {
         net_fair_exempt(&loop->fair, conn->client, exempt_us);
     }
-    uint64_t ready_us = net_fair_ready_us(&loop->fair, conn->client, loop->now_us, now_us);
+    /* A closed connection is not held, so it never asks at the start of a pass. */
+    uint64_t pass_us = conn->closed ? now_us : loop->now_us;
+    uint64_t ready_us = net_fair_ready_us(&loop->fair, conn->client, pass_us, now_us);
     if (ready_us > now_us) {
         loop->held_until_us = MIN(loop->held_until_us, ready_us);
     }
@@ -491,7 +493,7 @@ static uint64_t run_held(struct net_loop *loop)
         if (waits) {
             hold(conn); /* behind its new client, so that it stops nobody of the old one */
         } else {
-            (void)turn_note(conn, client); /* a long request may have only these turns */
+            (void)turn_note(conn, client); /* a long request may continue without any read */
             release(conn);
             now_us = conn_turn_end(conn, client, now_us);
         }

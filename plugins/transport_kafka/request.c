@@ -216,7 +216,7 @@ static void on_posted(struct net_task *task)
     if (request->step == NULL || net_conn_has_turn(&request->conn->base)) {
         advance(request);
     } else if (request->orphaned) { /* a closed connection cannot queue for a turn */
-        request->delay_ms = ORPHAN_WAIT_MS;
+        request->delay_ms = MAX(request->delay_ms, (uint32_t)ORPHAN_WAIT_MS);
         (void)defer(request);
     } else {
         yield(request);
