@@ -6,7 +6,8 @@
  *
  *   - before the first batch of a transaction; the producer's batches are parked meanwhile;
  *   - if a marker does not name the number of the open transaction;
- *   - about each open transaction that it finds in the log, and again when its time is over.
+ *   - about each open transaction that it finds in the log, and again when its time is over
+ *     or it blocks compaction.
  *
  * A join has at most one question. The answer to a cancelled question is ignored.
  *

@@ -115,6 +115,10 @@ void net_conn_open(struct net_conn *conn)
 
 void net_conn_set_client(struct net_conn *conn, uint64_t client)
 {
+    if (net_fair_is_guest(conn->client)) {
+        (void)atomic_fetch_add(&conn->work_us, conn->tls_us + conn->guest_us);
+        conn->tls_us = conn->guest_us = 0;
+    }
     atomic_store_explicit(&conn->client, client, memory_order_relaxed);
     if (list_is_linked(&conn->stranger_node)) {
         net_stranger_leave(conn, client == conn->address_hash ? 0 : client);

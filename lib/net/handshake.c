@@ -33,7 +33,9 @@ void net_handshake_begin(struct net_conn *conn)
 
 static void run_step(struct net_conn *conn)
 {
+    uint64_t began_us = sti_now_us(conn->net->host);
     enum tls_step step = tls_handshake(conn->tls);
+    conn->tls_us += sti_now_us(conn->net->host) - began_us;
     if (step == TLS_WANTS_READ || step == TLS_WANTS_WRITE) {
         if (!net_conn_watch(conn, EPOLL_CTL_MOD,
                             (step == TLS_WANTS_READ ? EPOLLIN : EPOLLOUT) | EPOLLONESHOT)) {

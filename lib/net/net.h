@@ -90,6 +90,7 @@ struct net_conn {
     uint64_t held_round;            /* the round of the loop at that time */
     _Atomic uint64_t client;        /* see net_conn_set_client */
     uint64_t guest_us;              /* the time that it has used as a guest */
+    uint64_t tls_us;                /* the time of its TLS handshake */
     _Atomic uint64_t work_us;       /* from net_conn_charge on other threads */
     _Atomic uint64_t refusals;      /* from net_conn_charge_refusals */
     _Atomic uint64_t exempt_us;     /* from net_conn_exempt */
@@ -243,7 +244,8 @@ void net_conn_set_idle(struct net_conn *conn);
 
 /* Name the client that pays for the connection's time on the loop, by a hash. Until then the
  * connection is a guest (fairness.h) if net_conf.authenticates is set; otherwise its address pays.
- * It is then no stranger any more (accept.c). @thread loop */
+ * It is then no stranger any more (accept.c). The client also pays for the time that the connection
+ * has used as a guest, or else new connections would give it a second share. @thread loop */
 void net_conn_set_client(struct net_conn *conn, uint64_t client);
 
 /* Charge that client for further work, as if the loop did it. From another thread, this takes

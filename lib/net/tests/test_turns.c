@@ -127,6 +127,18 @@ static void test_another_thread_charges_a_client(void **state)
     assert_int_equal(net_fair_ready_us(fair, CLIENT, NOW_US, NOW_US), NOW_US + WORK_US);
 }
 
+static void test_a_client_pays_for_its_handshake_and_login(void **state)
+{
+    struct net_fairness *fair = &net->loops->fair;
+    (void)state;
+    net_conn_set_client(conn, NET_FAIR_NEW);
+    conn->tls_us = conn->guest_us = WORK_US / 2;
+    net_conn_set_client(conn, CLIENT);
+    pass();
+    net_fair_charge(fair, OTHER, NOW_US, NOW_US);
+    assert_int_equal(net_fair_ready_us(fair, CLIENT, NOW_US, NOW_US), NOW_US + WORK_US);
+}
+
 static void test_a_burst_of_refusals_holds_a_client_briefly(void **state)
 {
     struct net_fairness *fair = &net->loops->fair;
@@ -556,6 +568,7 @@ int main(void)
         TEST(test_a_resumed_read_waits_for_its_turn),
         TEST(test_a_long_request_keeps_the_loop_shared),
         TEST(test_every_held_task_waits_for_a_turn),
+        TEST(test_a_client_pays_for_its_handshake_and_login),
         TEST(test_a_reset_is_no_way_around_a_turn),
         TEST(test_waiting_connections_of_a_client_have_one_place),
         TEST(test_a_full_address_keeps_few_refused_connections),
