@@ -1,10 +1,15 @@
 /* test_debts.c -- when a client waits because it owes time of the disk or of the cores. */
+#include <stdlib.h>
 #include <string.h>
 
+#include "broker/cluster/cluster.h"
 #include "broker/journal/journal.h"
+#include "broker/partition/producer_id.h"
+#include "broker/transactions/transactions.h"
 #include "fake_storage.h"
 #include "lib/base/cores.h"
 #include "pauses_fixture.h"
+#include "streamit/internal/control.pb-c.h"
 
 /* Let the storage report a sync of the first partition of `topic`. */
 static void report_sync(struct fixture *fix, const char *topic, uint32_t flags)
@@ -262,6 +267,54 @@ static void only_many_commits_in_transactions_are_a_load(void **state)
     assert_in_range(commits_paused_percent(fix, 4), 30, 65);
 }
 
+static void count_response(struct sti_peer_incoming *incoming, int status,
+                           const struct sti_err *err, const struct sti_slice *response,
+                           uint32_t response_count)
+{
+    (void)err;
+    (void)response;
+    (void)response_count;
+    *(unsigned *)incoming->user += status == STI_OK;
+}
+
+/* Let another node send the markers of `owner`. */
+static void serve_markers(struct broker *broker, uint64_t owner, struct sti_peer_incoming *incoming)
+{
+    Streamit__Internal__MarkersRequest m = STREAMIT__INTERNAL__MARKERS_REQUEST__INIT;
+    size_t len;
+    m.producer_id = INT64_C(1) << PRODUCER_ID_TRANSACTIONAL_BIT;
+    m.number = 1;
+    m.owner = owner;
+    uint8_t *data = cat_pack(&m.base, &len);
+    const struct sti_slice slice = sti_slice_borrow(data, len);
+    incoming->request = &slice;
+    incoming->request_count = 1;
+    brk_transactions_serve_markers(broker, incoming);
+    incoming->request = NULL;
+    free(data);
+}
+
+static void markers_for_offsets_wait_in_the_pause_of_their_client(void **state)
+{
+    static const struct sti_peer peer = {.respond = count_response};
+    struct fixture *fix = *state;
+    struct broker *broker = fix->self;
+    const struct brk_pauses *pauses = &broker->partitions->pauses;
+    struct produce_call backlog;
+    unsigned responses = 0;
+    struct sti_peer_incoming incoming = {.user = &responses};
+    pause_begin(fix, &backlog);
+    broker->cluster->peer.vtable = (const void *)&peer;
+    serve_markers(broker, 0, &incoming);
+    assert_int_equal(responses, 1);
+    serve_markers(broker, pauses->owners[part_of(fix, "wide", 0)->load - pauses->loads], &incoming);
+    assert_int_equal(responses, 1);
+    virtual_host_run(vh, BRK_PERIOD_US);
+    assert_int_equal(responses, 2);
+    broker->cluster->peer.vtable = NULL;
+    backlog_end(fix, &backlog, "wide");
+}
+
 /* A client uses `percent` of the cores outside its pauses, while "light" gets records.
  * @return the percentage of the time for which that client was paused, after a warm-up */
 static unsigned calls_paused_percent(struct fixture *fix, uint64_t client, enum writer writer,
@@ -342,6 +395,7 @@ int main(void)
         TEST_PAUSES(appends_wait_while_the_syncs_of_their_owner_outlast_its_pauses),
         TEST_PAUSES(the_syncs_of_a_light_owner_are_no_overload),
         TEST_PAUSES(a_long_log_lowers_the_rate_of_its_writers),
+        TEST_PAUSES(markers_for_offsets_wait_in_the_pause_of_their_client),
         TEST_PAUSES(only_many_commits_in_transactions_are_a_load),
         TEST_PAUSES(a_client_that_uses_the_cores_is_paused_while_that_helps),
         TEST_PAUSES(writes_to_the_topic_of_another_owner_count_at_the_meter),

@@ -12,6 +12,9 @@
  * Slow markers thus leave the window, and are sent again after a timeout. So the leader has a limit
  * too: once it holds TXN_MARKERS_HELD for an owner of topics, it takes only one for each partition.
  *
+ * __consumer_offsets has no owner that could be paused, and only its leader knows that a client commits
+ * there. So a request with a marker for it counts as a call of the transaction's client on that node.
+ *
  * While owners compete, markers must not outlast the start of a pause, so the window is small.
  * Together, the shards of this node may send more: as many markers as can be written before the next
  * pause. This node does not know whether the leaders pause, so it assumes that they do.
@@ -139,12 +142,50 @@ static bool append_all(struct broker *broker, const Streamit__Internal__MarkersR
     return true;
 }
 
-static void served(struct appends *appends)
+/* The request of another node. */
+struct served {
+    struct sti_task task;
+    struct broker *broker;
+    struct sti_peer_incoming *incoming;
+    struct brk_load *load; /* counts this request; may be NULL */
+    Streamit__Internal__MarkersRequest *m;
+};
+
+static void served_free(struct served *served)
 {
+    if (served->load != NULL) {
+        atomic_fetch_sub(&served->load->busy, 1);
+    }
+    free(served);
+}
+
+static void served_done(struct appends *appends)
+{
+    struct served *served = appends->user;
+    struct sti_peer_incoming *incoming = served->incoming;
     Streamit__Internal__MarkersAnswer m = STREAMIT__INTERNAL__MARKERS_ANSWER__INIT;
     m.n_written = appends->count;
     m.written = appends->written;
-    brk_peer_reply(appends->broker, appends->user, &m.base);
+    served_free(served);
+    brk_peer_reply(appends->broker, incoming, &m.base);
+}
+
+static void refuse(struct broker *broker, struct sti_peer_incoming *incoming)
+{
+    sti_peer_of(&broker->cluster->peer)->respond(incoming, STI_E_UNAVAILABLE, NULL, NULL, 0);
+}
+
+static void served_run(struct sti_task *task)
+{
+    struct served *served = STI_CONTAINER_OF(task, struct served, task);
+    struct broker *broker = served->broker;
+    struct sti_peer_incoming *incoming = served->incoming;
+    Streamit__Internal__MarkersRequest *m = served->m;
+    if (brk_check_serving(broker, NULL) != STI_OK || !append_all(broker, m, served_done, served)) {
+        served_free(served);
+        refuse(broker, incoming);
+    }
+    streamit__internal__markers_request__free_unpacked(m, NULL);
 }
 
 void brk_transactions_serve_markers(struct broker *broker, struct sti_peer_incoming *incoming)
@@ -152,11 +193,22 @@ void brk_transactions_serve_markers(struct broker *broker, struct sti_peer_incom
     Streamit__Internal__MarkersRequest *m =
         brk_peer_unpack(&streamit__internal__markers_request__descriptor, incoming->request,
                         incoming->request_count);
-    if (m == NULL || m->number == 0 || !producer_id_is_transactional(m->producer_id) ||
-        brk_check_serving(broker, NULL) != STI_OK || !append_all(broker, m, served, incoming)) {
-        sti_peer_of(&broker->cluster->peer)->respond(incoming, STI_E_UNAVAILABLE, NULL, NULL, 0);
+    bool valid = m != NULL && m->number != 0 && producer_id_is_transactional(m->producer_id);
+    struct served *served = valid ? malloc(sizeof *served) : NULL;
+    if (served == NULL) {
+        refuse(broker, incoming);
+        streamit__internal__markers_request__free_unpacked(m, NULL);
+        return;
     }
-    streamit__internal__markers_request__free_unpacked(m, NULL);
+    struct brk_load *load = m->owner != 0 ? brk_load_of(broker, m->owner) : NULL;
+    *served = (struct served){
+        .task.run = served_run, .broker = broker, .incoming = incoming, .load = load, .m = m};
+    if (load != NULL) {
+        atomic_fetch_add(&load->busy, 1);
+    }
+    if (load == NULL || !brk_pause_wait_call(broker, load, &served->task)) {
+        served_run(&served->task);
+    }
 }
 
 /* ---- on the coordinator ---------------------------------------------------------------------- */
@@ -262,8 +314,9 @@ static void delivered_there(struct sti_peer_call *call, int status, const struct
 
 /* A marker that is about to be sent. */
 struct target {
-    uint32_t index; /* in txn->rows */
-    int32_t leader; /* -1: it was sent */
+    uint32_t index;  /* in txn->rows */
+    int32_t leader;  /* -1: it was sent */
+    bool of_offsets; /* it is for __consumer_offsets */
 };
 
 /* Send the markers of all targets that have the leader of the first one. */
@@ -297,6 +350,7 @@ static void deliver(struct txn_shard *shard, struct txn *txn, struct target *tar
     m.commit = txn->state == STI_TRANSACTION_COMMITTING;
     for (struct target *target = targets; target < targets + count; target++) {
         if (target->leader == node) {
+            m.owner = target->of_offsets ? txn_owner_key(txn) : m.owner;
             uint32_t i = target->index;
             struct brk_joined *row = &txn->rows[i].joined;
             target->leader = -1;
@@ -337,8 +391,10 @@ static void send_some(struct txn_shard *shard, struct txn *txn, uint32_t max)
         /* The ID of a deleted topic can return, as a topic that takes no markers. */
         if (topic != NULL && row->joined.partition < topic->partition_count &&
             topic->partitions[row->joined.partition].added <= row->joined.added) {
-            targets[count++] = (struct target){
-                .index = txn->next_row, .leader = topic->partitions[row->joined.partition].leader};
+            targets[count++] =
+                (struct target){.index = txn->next_row,
+                                .leader = topic->partitions[row->joined.partition].leader,
+                                .of_offsets = strcmp(topic->name, CAT_OFFSETS_TOPIC) == 0};
         } else if (image->index >= row->joined.added) {
             row->marker = TXN_MARKER_WRITTEN; /* the partition was deleted, and is not too new */
         }
