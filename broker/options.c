@@ -45,7 +45,7 @@ const struct sti_option *const brk_options[] = {
                INT64_MAX, "bytes",
                "Limit on the bytes that are not compacted yet in a partition of an internal topic. "
                "Beyond it, each client may write 8 MB/s, or 1 MB/s while the partition waits for "
-               "other compactions or has six times as much; that needs authentication and "
+               "other compactions or has six times the limit; that needs authentication and "
                "pause_heavy_owners. A transaction "
                "is aborted if it stays open for over 15 s after committing offsets, and about this "
                "much is written to that partition meanwhile. At least 64M, or 0 for no limit."),

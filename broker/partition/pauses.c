@@ -15,7 +15,7 @@
  * An owner is paused if its load in the last open part was HEAVY_TIMES that of a light owner, which
  * must be light in the whole period. Its new appends, the checks of its compressed batches, the
  * syncs of its transactions and the reads for its followers then wait. The appends of a follower
- * and internal topics never wait.
+ * and internal topics never wait, except for the markers that markers.c delays.
  *
  * A partition is also busy while its files are created or removed, and that work waits too. So do
  * the calls of the owner at transaction coordinators, the snapshots of producers, and the deletion

@@ -22,7 +22,7 @@ enum {
 
 /* The work of one owner of topics: pauses.c. Only the ticker uses the fields that are not atomic. */
 struct brk_load {
-    _Atomic uint32_t busy;             /* partitions, and calls at coordinators */
+    _Atomic uint32_t busy;             /* partitions, calls, and requests with markers */
     _Atomic uint32_t appending;        /* those with a batch to append, unless paused */
     _Atomic uint32_t markers;          /* the sum of `markers` of its partitions */
     _Atomic uint32_t markers_sent;     /* by this node's coordinators, and not answered yet */

@@ -12,8 +12,8 @@
  * Slow markers thus leave the window, and are sent again after a timeout. So the leader has a limit
  * too: once it holds TXN_MARKERS_HELD for an owner of topics, it takes only one for each partition.
  *
- * __consumer_offsets has no owner that could be paused, and only its leader knows that a client commits
- * there. So a request with a marker for it counts as a call of the transaction's client on that node.
+ * __consumer_offsets has no owner that could be paused, and only its leader counts the commits of a
+ * client. So a request with a marker for it counts as a call of the transaction's client on that node.
  *
  * While owners compete, markers must not outlast the start of a pause, so the window is small.
  * Together, the shards of this node may send more: as many markers as can be written before the next
@@ -350,7 +350,9 @@ static void deliver(struct txn_shard *shard, struct txn *txn, struct target *tar
     m.commit = txn->state == STI_TRANSACTION_COMMITTING;
     for (struct target *target = targets; target < targets + count; target++) {
         if (target->leader == node) {
-            m.owner = target->of_offsets ? txn_owner_key(txn) : m.owner;
+            if (target->of_offsets && txn->failed_us == 0) { /* retries could pile up as load */
+                m.owner = txn_owner_key(txn);
+            }
             uint32_t i = target->index;
             struct brk_joined *row = &txn->rows[i].joined;
             target->leader = -1;

@@ -14,12 +14,16 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/epoll.h>
+#include <sys/param.h>
 #include <sys/socket.h>
 #include <unistd.h>
 
 #include "net_internal.h"
 
 enum { REFUSED_BYTES_MAX = 8192, REFUSED_US = 2000000 };
+
+/* The most that a client pays at a login. Its connection may have served a guest for hours. */
+enum { LOGIN_CHARGE_US = 50000 };
 
 static const char peer_closed[] = "the other side closed it";
 
@@ -116,7 +120,8 @@ void net_conn_open(struct net_conn *conn)
 void net_conn_set_client(struct net_conn *conn, uint64_t client)
 {
     if (net_fair_is_guest(conn->client)) {
-        (void)atomic_fetch_add(&conn->work_us, conn->tls_us + conn->guest_us);
+        (void)atomic_fetch_add(&conn->work_us,
+                               MIN(conn->tls_us + conn->guest_us, (uint64_t)LOGIN_CHARGE_US));
         conn->tls_us = conn->guest_us = 0;
     }
     atomic_store_explicit(&conn->client, client, memory_order_relaxed);

@@ -8,6 +8,7 @@
  *     A user never waits for the next request of a guest. An exempt client waits only if it is
  *     overdrawn: the broker will pause it soon, and it pays its debt in that pause.
  *   - Otherwise it goes on, but only at the start of a pass, so that others wait for one turn.
+ *     A closed connection may go on later in a pass.
  * Work that needs no read is done in steps. In one round of the loop, a client's steps end after
  * NET_FAIR_ROUND_US. Its first step always runs, and the loop never idles for this limit.
  * A loop with one client measures only steps. No client pays the debt of another one: if the table
