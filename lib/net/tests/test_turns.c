@@ -220,7 +220,7 @@ static void test_every_held_task_waits_for_a_turn(void **state)
     assert_int_equal(tasks_run, 1);
     net_conn_close(conn);
     pass();
-    pass();
+    net_loop_pass(net->loops); /* the connection is freed */
     assert_int_equal(tasks_run, 3);
 }
 
