@@ -550,7 +550,7 @@ struct brk_partition {
         uint8_t alone;        /* this leader needs its followers, and none has fetched */
         int64_t synced_end;   /* at the last check */
         uint32_t disk_syncs;  /* disk->syncs at the last check */
-        uint64_t alone_index; /* the index of the cluster state when the ISR became too small */
+        uint64_t processes; /* a sum of the replicas' incarnations when the ISR became too small */
     } stall;
 
     struct { /* open_queue.c. @locks open_queue.mu */

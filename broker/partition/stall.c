@@ -85,19 +85,20 @@ static void check_followers(struct brk_partition *part, struct check *check)
         topic->partitions[part->index].epoch != part->role->partition_epoch) {
         return; /* the role is about to change */
     }
-    if (part->stall.alone_index == 0) {
-        part->stall.alone_index = check->image->index;
-    }
     const struct cat_partition *p = &topic->partitions[part->index];
     uint32_t up = 0;
-    bool restarted = false;
+    uint64_t processes = 1; /* 0 means that none are noted */
     for (uint32_t i = 0; i < p->replica_count; i++) {
         const struct cat_node *node = cat_node(check->image, p->replicas[i]);
         if (node != NULL && !node->fenced && node->id != p->leader) {
             up |= 1u << i;
-            restarted = restarted || node->changed > part->stall.alone_index;
         }
+        processes += node != NULL ? node->incarnation : 0;
     }
+    if (part->stall.processes == 0) {
+        part->stall.processes = processes;
+    }
+    bool restarted = processes != part->stall.processes; /* a node that was only fenced has not */
     /* A restarted replica may come from a snapshot. It leads only after a comparison of the logs. */
     struct handover handover = {
         .topic = topic, .index = part->index, .heirs = up & p->eligible & ~p->restarted};
@@ -123,7 +124,7 @@ static void check_partition(struct brk_partition *part, struct check *check)
         check_followers(part, check);
     } else {
         part->stall.alone = 0;
-        part->stall.alone_index = 0;
+        part->stall.processes = 0;
     }
     pthread_mutex_unlock(&part->mu);
 }

@@ -151,6 +151,25 @@ static void test_is_patient_with_followers_that_read_other_partitions(void **sta
     fix_free(fix);
 }
 
+static void test_is_patient_after_a_restart_but_not_after_a_fence(void **state)
+{
+    (void)state;
+    for (int restarts = 0; restarts < 2; restarts++) {
+        struct fixture *fix = alone_new();
+        size_t len = 0;
+        assert_int_equal(brk_stall_check(fix->self, false).handed_over, 0);
+        if (restarts) {
+            crash(fix, SECOND);
+        } else {
+            cl_fence(fix, SECOND);
+            commit(fix, cat_encode_node(SECOND, 100 + SECOND, CAT_UNFENCE, 0, &len), &len);
+            wait_role(fix);
+        }
+        assert_int_equal(quiet_checks(fix, -1), restarts ? PATIENT_CHECKS : ALONE_CHECKS);
+        fix_free(fix);
+    }
+}
+
 static void test_a_restarted_replica_is_no_heir(void **state)
 {
     struct fixture *fix = alone_new();
@@ -388,6 +407,7 @@ int main(void)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_hands_over_when_no_follower_reads),
         cmocka_unit_test(test_is_patient_with_followers_that_read_other_partitions),
+        cmocka_unit_test(test_is_patient_after_a_restart_but_not_after_a_fence),
         cmocka_unit_test(test_a_restarted_replica_is_no_heir),
         cmocka_unit_test(test_keeps_a_partition_whose_other_replicas_have_all_restarted),
         cmocka_unit_test(test_keeps_a_partition_that_is_being_opened),
