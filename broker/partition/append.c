@@ -593,7 +593,7 @@ static bool queue_add(struct brk_partition *part, struct brk_batch *batches,
         brk_open_queue_prioritize(part); /* the append starts when the partition is open */
         return false;
     }
-    if (append_pause(part)) {
+    if (part->load != NULL && append_pause(part)) {
         return false;
     }
     bool run_inline = (mode & BRK_APPEND_INLINE) != 0 && can_inline(part, batches);

@@ -474,9 +474,6 @@ bool brk_pause_wait_call(struct broker *broker, struct brk_load *load, struct st
 void brk_load_writer(struct brk_partition *part, uint64_t client, uint64_t bytes)
 {
     struct broker *broker = part->broker;
-    if (part->load == NULL) {
-        return;
-    }
     struct brk_load *writer = brk_load_of(broker, client);
     if (writer != part->load) {
         (void)brk_pauses_spend(broker, client, APPEND_US + bytes / APPEND_BYTES_PER_US);

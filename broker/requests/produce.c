@@ -261,7 +261,9 @@ static int batch_submit(struct brk_produce *p, struct brk_batch *batch, bool que
         }
     }
     if (rc == STI_OK) {
-        brk_load_writer(batch->part, p->claim.owner, batch->header.total_len);
+        if (batch->part->load != NULL) {
+            brk_load_writer(batch->part, p->claim.owner, batch->header.total_len);
+        }
         brk_batch_set_payload(batch, in->slices, in->slice_count);
         rc = brk_log_append(batch->part, batch, p->may_inline ? BRK_APPEND_INLINE : BRK_APPEND_NEW,
                             err);
