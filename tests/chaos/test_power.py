@@ -176,6 +176,20 @@ class Chain:
                 self.node.kill()
 
 
+class Model(harness.TestCase):
+    def test_a_write_that_was_killed_before_it_began_leaves_no_hole(self):
+        def record(number, op, **fields):
+            made = powerloss.Record()
+            for name, value in {"number": number, "op": op, "done": True, "id": 2, "other": 1, "pos": 0, "result": 0, "name": "note",
+                                "name2": "", "data": b"", **fields}.items():
+                setattr(made, name, value)
+            return made
+        powerloss.write_tree({"note": b""}, self.path("data"))
+        records = [record(0, powerloss.INIT_DIR, id=1, other=0), record(1, powerloss.CREATE),
+                   record(2, powerloss.WRITE, done=False, pos=64, data=b"payload")]
+        self.assertEqual(powerloss.settle(records, {}, self.path("data"))[1], [])
+
+
 @unittest.skipUnless(faultfs.available(), "no fault layer in this build")
 class Power(harness.TestCase):
     def test_nothing_promised_is_lost(self):

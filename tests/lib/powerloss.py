@@ -227,7 +227,7 @@ class Disk:
             self.objects[r.other].pending.append((number, r.name, None, None))
         elif op == RENAME:
             self.objects[r.other].pending.append((number, r.name, r.name2, self.objects[r.id]))
-        elif op == WRITE:
+        elif op == WRITE and r.data:  # a write of no bytes does not extend the file
             self.objects[r.id].pending.append((number, "write", r.pos, r.data))
         elif op == TRUNC:
             obj = self.objects[r.id]
