@@ -613,17 +613,21 @@ static bool has_more(const struct brk_partition *part, uint64_t owner, int64_t l
 }
 
 /* Check that a client may have one more join. */
-static int check_room(const struct brk_partition *part, uint64_t owner, struct sti_err *err)
+static int check_room(const struct brk_partition *part, const struct sti_request *request,
+                      struct sti_err *err)
 {
+    uint64_t owner = ledger_owner_key(request);
     int64_t max = part->broker->partitions->conf->transactions_open_max;
     int64_t count = part->transactions.join_count;
     if (!is_nearly_full(part) || (count < max && !has_more(part, owner, max / LEDGER_SMALL_PART))) {
         return STI_OK;
     }
+    char name[LEDGER_OWNER_SIZE];
+    ledger_owner_of(request, name);
     return sti_err_set(err, STI_E_THROTTLED,
-                       "%.80s-%d has too many open transactions "
+                       "%.80s-%d has too many open transactions, so %.60s cannot open one "
                        "(broker.transactions_per_partition_max = %lld)",
-                       part->topic, part->index, (long long)max);
+                       part->topic, part->index, name, (long long)max);
 }
 
 int brk_join_check(struct brk_partition *part, struct brk_batch *batch, struct sti_err *err)
@@ -637,8 +641,8 @@ int brk_join_check(struct brk_partition *part, struct brk_batch *batch, struct s
     }
     struct join *join = join_find(part, header->producer_id);
     if (join == NULL) {
-        uint64_t owner = ledger_owner_key(batch->request);
-        if (open_of(part, header->producer_id) == NULL && check_room(part, owner, err) != STI_OK) {
+        if (open_of(part, header->producer_id) == NULL &&
+            check_room(part, batch->request, err) != STI_OK) {
             if (batch->row != NULL) {
                 batch->row->retry_after_ms = RETRY_US / 1000;
             }
@@ -648,7 +652,7 @@ int brk_join_check(struct brk_partition *part, struct brk_batch *batch, struct s
             return sti_err_set(err, STI_E_NO_MEMORY, "%.80s-%d: out of memory", part->topic,
                                part->index);
         }
-        join->owner = owner;
+        join->owner = ledger_owner_key(batch->request);
     }
     if (join->confirmed && strcmp(join->id, batch->transaction->id) != 0) {
         return sti_err_set(err, STI_E_UNKNOWN_PRODUCER,
