@@ -424,9 +424,9 @@ static int fill_batch(struct grp_shard *shard, int64_t now_ms, struct sti_err *e
             group->cleared = group->dirty || group->calls == NULL ? NULL : group->last_call;
         }
         len = sti_batch_builder_len(shard->writer.builder) - len;
-        if (len >
-            0) { /* not for a commit in a transaction, which would compete with its own topic */
+        if (len > 0) { /* a commit in a transaction has a batch of its own */
             brk_backlog_hold(&shard->backlog);
+            brk_backlog_write(&shard->backlog, shard->writer.builder);
             brk_backlog_charge(&shard->backlog, len);
         }
         if (group->dirty || group->calls != NULL) {

@@ -140,6 +140,7 @@ bool brk_backlog_begin(struct brk_backlog *backlog, uint64_t *due_us)
     struct broker *broker = backlog->broker;
     uint64_t now = sti_now_us(broker->host), lowest = UINT64_MAX;
     *due_us = BRK_NEVER;
+    backlog->tagged = NULL;
     list_move_all(&backlog->due, &backlog->resting);
     LIST_FOR_EACH_SAFE (lane, &backlog->due, struct brk_backlog_lane, node) {
         if (list_is_empty(&lane->entries)) {
@@ -203,7 +204,24 @@ void brk_backlog_hold(struct brk_backlog *backlog)
         atomic_fetch_add(&load->busy, 1);
         (void)batch_charge(backlog->broker, load);
     }
+}
+
+static bool is_lighter(const struct brk_load *load, const struct brk_load *other)
+{
+    bool paused = atomic_load(&load->paused), other_paused = atomic_load(&other->paused);
+    return paused != other_paused ? other_paused
+                                  : atomic_load(&load->busy) < atomic_load(&other->busy);
+}
+
+void brk_backlog_write(struct brk_backlog *backlog, struct sti_batch_builder *builder)
+{
+    uint64_t owner = first_lane(backlog)->owner;
+    struct brk_load *load = brk_load_of(backlog->broker, owner);
     brk_load_write(backlog->broker, load);
+    if (load != NULL && (backlog->tagged == NULL || is_lighter(load, backlog->tagged))) {
+        backlog->tagged = load;
+        sti_batch_builder_producer(builder, -1, -1, brk_load_tag(owner));
+    }
 }
 
 void brk_backlog_release(struct brk_backlog *backlog)

@@ -225,6 +225,7 @@ struct brk_backlog {
     uint64_t start, end;                 /* the range of this batch */
     const struct brk_backlog_lane *last; /* the last one that has written */
     struct brk_backlog_lane *held;       /* the first lane that is busy with this batch */
+    const struct brk_load *tagged;       /* the owner whose tag this batch has, or NULL */
     uint64_t shared_us;                  /* turns are short until this time */
     enum brk_log_length length;          /* see brk_backlog_watch */
     const char *topic;                   /* of the watched partition */
@@ -242,7 +243,10 @@ void brk_backlog_watch(struct brk_backlog *backlog, struct brk_partition *part);
 bool brk_backlog_begin(struct brk_backlog *backlog, uint64_t *due_us);
 /* Take the next entry for this batch. @return NULL if all owners have had their turns */
 struct list_node *brk_backlog_next(struct brk_backlog *backlog);
-/* Count the last entry as a write of its owner. The owner is busy here until brk_backlog_release. */
+/* Count the last entry as a write of its owner, for which heavy owners may be paused. The write also
+ * waits for the followers. So the batch gets the tag of its lightest owner, as its base sequence. */
+void brk_backlog_write(struct brk_backlog *backlog, struct sti_batch_builder *builder);
+/* Make the owner of the last entry busy here until brk_backlog_release. */
 void brk_backlog_hold(struct brk_backlog *backlog);
 /* Count an entry that gets a batch of its own, as a commit in a transaction does. Beyond 500 a second
  * on a node, such batches are a load of their owner. Fewer must not compete with its own topics. */

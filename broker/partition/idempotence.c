@@ -631,7 +631,7 @@ static int check_producer(struct brk_partition *part, struct brk_batch *batch, s
 {
     const struct sti_batch_header *header = &batch->header;
     int rc = brk_producers_load(part, err);
-    /* Markers and the batches of a coordinator have no sequence. */
+    /* Markers and the transactional batches of a coordinator have no sequence. */
     if (rc == STI_OK && !batch->replicated && header->base_sequence >= 0 &&
         (header->attributes & STI_BATCH_CONTROL) == 0) {
         rc = check_client(part, batch, err);

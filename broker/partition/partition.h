@@ -671,10 +671,18 @@ void brk_reopen_stop(struct broker *broker);
 /* Return the load of a client or of the owner of a topic, or NULL on a node without pauses.
  * @param owner  as ledger_owner_key */
 struct brk_load *brk_load_of(struct broker *broker, uint64_t owner);
-/* Count a batch at the meter, unless `client` is the topic's owner. @thread any */
+/* Count a batch at the meter, unless `client` is the topic's owner. The partition must have a load.
+ * @thread any */
 void brk_load_writer(struct brk_partition *part, uint64_t client, uint64_t bytes);
-/* Count a write of a group coordinator like an append of its client. `load` may be NULL. @thread any */
+/* Count a write of a coordinator like an append of its client. `load` may be NULL. @thread any */
 void brk_load_write(struct broker *broker, struct brk_load *load);
+/* The tag of an owner. A coordinator stores it as the base sequence of a batch without a producer. */
+static inline int32_t brk_load_tag(uint64_t owner)
+{
+    return (int32_t)(owner & INT32_MAX);
+}
+/* Count a batch that a follower copies like brk_load_write, if it is new and has a tag. @thread any */
+void brk_load_copied(struct brk_partition *part, const struct sti_batch_header *header);
 /* Count bytes that a coordinator has written from a backlog. `load` may be NULL. @thread any */
 void brk_load_journaled(struct broker *broker, struct brk_load *load, uint64_t bytes);
 /* The rest of the owner's pause; 0 outside of one, and for NULL. @thread any */

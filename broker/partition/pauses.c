@@ -28,11 +28,11 @@
  *
  * A pause must be useful. After FREE_MISSES pauses in which a light owner did not append clearly
  * faster, it gets half as many each time, down to one in 2^RARITY_MAX periods. A commit of offsets
- * or a change of a group counts as an append of its client. A node that cannot keep up with the
- * appends of a wide owner is an exception: one pause is too short there to show a gain. So a light
- * owner whose writes take SLOW_TICKS needs no gain. An attacker could stop its flood during the rare
- * pauses, so an owner also gets one when its rate has been below half of that in the last one for
- * SLOWED_PERIODS.
+ * or a change of a group counts as an append of its client, also on followers. A node that cannot
+ * keep up with the appends of a wide owner is an exception: one pause is too short there to show a
+ * gain. So a light owner whose writes take SLOW_TICKS needs no gain. An attacker could stop its flood
+ * during the rare pauses, so an owner also gets one when its rate has been below half of that in the
+ * last one for SLOWED_PERIODS.
  *
  * Pauses slow the followers down, so an owner must not run far ahead of them. While it is heavy,
  * its backlog is limited to what they replicate in BACKLOG_PERIODS. Beyond that, its appends wait
@@ -65,6 +65,7 @@
  */
 #include <float.h>
 
+#include "broker/catalog/catalog.h"
 #include "broker/partition/internal.h"
 #include "lib/base/cores.h"
 #include "lib/base/owner_key.h"
@@ -79,6 +80,7 @@ enum {
     WIDE_PERIODS = 20, /* an owner stays wide for this long, so that gaps do not end its limit */
     SYNC_TICKS = BRK_PERIOD_TICKS * 4 / 5,
     SLOW_TICKS = 2,
+    AWAITED_MS = 2000, /* an older batch of a coordinator is copied only to catch up */
     HEAVY_TIMES = 4,
     CORES_PART = 3,
     TIME_CREDIT_US = BRK_PERIOD_US, /* a client may use its part of the cores this far ahead */
@@ -230,6 +232,31 @@ void brk_load_write(struct broker *broker, struct brk_load *load)
 {
     if (load != NULL) {
         count_append(broker, load);
+    }
+}
+
+/* The load of the owner with this tag. All tags that this node does not know share one load. */
+static struct brk_load *load_of_tag(struct broker *broker, int32_t tag)
+{
+    struct brk_pauses *pauses = &broker->partitions->pauses;
+    for (size_t half = 0; half < BRK_LOADS; half += BRK_LOADS / 2) {
+        for (size_t i = 0; i < OWNER_PROBES; i++) { /* as in owner_slot */
+            size_t at = half + ((size_t)tag + i) % (BRK_LOADS / 2);
+            if (brk_load_tag(atomic_load(&pauses->owners[at])) == tag) {
+                return &pauses->loads[at];
+            }
+        }
+    }
+    return brk_load_of(broker, owner_key_of_topic(CAT_OFFSETS_TOPIC));
+}
+
+void brk_load_copied(struct brk_partition *part, const struct sti_batch_header *header)
+{
+    struct broker *broker = part->broker;
+    if (part->load == NULL && broker->partitions->pauses.enabled && header->producer_id < 0 &&
+        header->base_sequence >= 0 &&
+        header->max_timestamp > sti_now_ms(broker->host) - AWAITED_MS) {
+        count_append(broker, load_of_tag(broker, header->base_sequence));
     }
 }
 

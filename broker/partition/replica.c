@@ -273,6 +273,7 @@ static int replica_append(void *ctx, struct sti_replica_append *op)
     for (uint32_t i = 0; i < set->count; i++) {
         set->rows[i].batch.part = part;
         set->rows[i].batch.replicated_epoch = op->leader_epoch;
+        brk_load_copied(part, &set->rows[i].batch.header);
     }
     bool small = sti_slices_len(op->slices, op->slice_count) <=
                  (uint64_t)part->broker->partitions->conf->inline_append_bytes_max;

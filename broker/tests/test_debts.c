@@ -217,11 +217,15 @@ static void a_long_log_lowers_the_rate_of_its_writers(void **state)
 {
     struct fixture *fix = *state;
     static unsigned warnings;
+    static struct sti_metric delayed;
+    const uint64_t *delays = &delayed.cells[sti_metric_shard()].value;
+    ((struct broker *)fix->self)->metrics.coordinator_writes_delayed = &delayed;
     virtual_host_watch(vh, count_warning, &warnings);
     assert_true(written_mb(fix, BRK_LOG_SHORT) > 1000);
-    assert_int_equal(warnings, 0);
+    assert_int_equal(warnings + *delays, 0);
     assert_in_range(written_mb(fix, BRK_LOG_OVERDUE), 4, 8);
     assert_int_equal(warnings, 1);
+    assert_true(*delays > 0);
     assert_in_range(written_mb(fix, BRK_LOG_LONG), 32, 64);
     assert_int_equal(warnings, 2);
 }
@@ -274,7 +278,7 @@ static void count_response(struct sti_peer_incoming *incoming, int status,
     (void)err;
     (void)response;
     (void)response_count;
-    *(unsigned *)incoming->user += status == STI_OK;
+    ((unsigned *)incoming->user)[status != STI_OK]++;
 }
 
 /* Let another node send the markers of `owner`. */
@@ -301,18 +305,118 @@ static void markers_for_offsets_wait_in_the_pause_of_their_client(void **state)
     struct broker *broker = fix->self;
     const struct brk_pauses *pauses = &broker->partitions->pauses;
     struct produce_call backlog;
-    unsigned responses = 0;
-    struct sti_peer_incoming incoming = {.user = &responses};
+    unsigned responses[2] = {0}; /* served and refused */
+    struct sti_peer_incoming incoming = {.user = responses};
     pause_begin(fix, &backlog);
+    uint64_t wide = pauses->owners[part_of(fix, "wide", 0)->load - pauses->loads];
     broker->cluster->peer.vtable = (const void *)&peer;
     serve_markers(broker, 0, &incoming);
-    assert_int_equal(responses, 1);
-    serve_markers(broker, pauses->owners[part_of(fix, "wide", 0)->load - pauses->loads], &incoming);
-    assert_int_equal(responses, 1);
+    assert_int_equal(responses[0], 1);
+    serve_markers(broker, wide, &incoming);
+    assert_int_equal(responses[0], 1);
     virtual_host_run(vh, BRK_PERIOD_US);
-    assert_int_equal(responses, 2);
+    assert_int_equal(responses[0], 2);
+
+    /* The node no longer serves when the pause ends. */
+    for (int i = 0; !step(fix, SUFFERS) || brk_pause_left_us(part_of(fix, "wide", 0)) == 0; i++) {
+        assert_true(i < 4 * STEPS);
+    }
+    serve_markers(broker, wide, &incoming);
+    assert_int_equal(responses[0] + responses[1], 2);
+    atomic_store(&broker->state, BRK_CREATED);
+    virtual_host_run(vh, BRK_PERIOD_US);
+    atomic_store(&broker->state, BRK_SERVING);
+    assert_int_equal(responses[1], 1);
     broker->cluster->peer.vtable = NULL;
     backlog_end(fix, &backlog, "wide");
+}
+
+static struct brk_load *load_of(struct fixture *fix, const char *principal)
+{
+    return brk_load_of(fix->self, ledger_owner_key(&(struct sti_request){.principal = principal}));
+}
+
+/* The header of a batch with one write of each of two clients. */
+static struct sti_batch_header batch_of(struct fixture *fix, const char *first, const char *second)
+{
+    static struct brk_backlog backlog;
+    struct list_node entries[2];
+    struct sti_batch_builder *builder;
+    struct sti_batch_header header;
+    const uint8_t *data;
+    size_t len;
+    uint64_t due_us;
+    memset(entries, 0, sizeof entries);
+    memset(&backlog, 0, sizeof backlog);
+    backlog.broker = fix->self;
+    brk_backlog_add(&backlog, first, &entries[0]);
+    brk_backlog_add(&backlog, second, &entries[1]);
+    assert_int_equal(sti_batch_builder_new(&builder, STI_CODEC_NONE, 0, NULL), STI_OK);
+    assert_true(brk_backlog_begin(&backlog, &due_us));
+    while (brk_backlog_next(&backlog) != NULL) {
+        assert_int_equal(sti_batch_builder_append(builder, sti_now_ms(&fix->host), "k", 1, "v", 1,
+                                                  NULL, 0, NULL),
+                         STI_OK);
+        brk_backlog_write(&backlog, builder);
+    }
+    assert_int_equal(sti_batch_builder_finish(builder, &data, &len, NULL), STI_OK);
+    assert_int_equal(sti_batch_header_decode(data, len, &header, NULL), STI_OK);
+    sti_batch_builder_free(builder);
+    return header;
+}
+
+/* The load for which a follower of an internal topic counts a batch, or NULL. */
+static const struct brk_load *counted_for(struct fixture *fix, struct sti_batch_header header)
+{
+    atomic_store(&pauses_of(fix)->shared, false);
+    atomic_store(&pauses_of(fix)->ticking, false);
+    atomic_store(&pauses_of(fix)->last, NULL);
+    brk_load_copied(&(struct brk_partition){.broker = fix->self}, &header);
+    return atomic_load(&pauses_of(fix)->last);
+}
+
+static void a_follower_counts_a_new_batch_of_a_coordinator_for_its_lightest_client(void **state)
+{
+    struct fixture *fix = *state;
+    struct brk_load *eve = load_of(fix, "User:eve"), *shop = load_of(fix, "User:shop");
+    atomic_store(&eve->busy, 2);
+    assert_ptr_equal(counted_for(fix, batch_of(fix, "User:eve", "User:shop")), shop);
+    assert_ptr_equal(counted_for(fix, batch_of(fix, "User:shop", "User:eve")), shop);
+    atomic_store(&eve->busy, 0);
+    atomic_store(&eve->paused, true);
+    struct sti_batch_header header = batch_of(fix, "User:eve", "User:shop");
+    assert_ptr_equal(counted_for(fix, header), shop);
+
+    header.base_sequence ^= 1 << 20; /* a client that this node does not know */
+    const struct brk_load *unknown = counted_for(fix, header);
+    assert_true(unknown != NULL && unknown != shop && unknown != eve);
+    header.max_timestamp -= 60000;
+    assert_null(counted_for(fix, header));
+}
+
+/* Commit a transaction with a group. @return true if that counted as a write of its client */
+static bool commit_counts(struct fixture *fix, struct producer *p, bool with_topic)
+{
+    assert_int_equal(call(fix, p, STI_TRANSACTION_ADD_GROUP, 0), STI_OK);
+    if (with_topic) {
+        assert_int_equal(call(fix, p, STI_TRANSACTION_ADD, 0), STI_OK);
+    }
+    assert_int_equal(end(fix, p, true), STI_OK);
+    uint32_t writes = 0;
+    for (int i = 0; i < BRK_PERIOD_TICKS; i++) {
+        writes += atomic_exchange(&load_of(fix, p->request.principal)->appends[i], 0);
+    }
+    return writes > 0;
+}
+
+static void a_transaction_counts_as_a_write_if_it_has_only_offsets(void **state)
+{
+    struct fixture *fix = *state;
+    struct producer p = start(fix, "a", 0);
+    brk_ticker_stop(&pauses_of(fix)->ticker); /* it would take the counts */
+    atomic_store(&pauses_of(fix)->ticking, true);
+    assert_false(commit_counts(fix, &p, true));
+    assert_true(commit_counts(fix, &p, false));
 }
 
 /* A client uses `percent` of the cores outside its pauses, while "light" gets records.
@@ -396,6 +500,8 @@ int main(void)
         TEST_PAUSES(the_syncs_of_a_light_owner_are_no_overload),
         TEST_PAUSES(a_long_log_lowers_the_rate_of_its_writers),
         TEST_PAUSES(markers_for_offsets_wait_in_the_pause_of_their_client),
+        TEST_PAUSES(a_follower_counts_a_new_batch_of_a_coordinator_for_its_lightest_client),
+        TEST_PAUSES(a_transaction_counts_as_a_write_if_it_has_only_offsets),
         TEST_PAUSES(only_many_commits_in_transactions_are_a_load),
         TEST_PAUSES(a_client_that_uses_the_cores_is_paused_while_that_helps),
         TEST_PAUSES(writes_to_the_topic_of_another_owner_count_at_the_meter),

@@ -660,6 +660,7 @@ static void small_writes_in_many_coordinators_are_paused(void **state)
             }
             assert_ptr_equal(brk_backlog_next(&backlogs[k]), &entries[k]);
             brk_backlog_hold(&backlogs[k]);
+            brk_load_write(fix->self, load);
             brk_backlog_charge(&backlogs[k], 100);
             brk_backlog_add(&backlogs[k], "User:eve", &entries[k]);
         }

@@ -263,6 +263,23 @@ static void add_record(struct txn_shard *shard, struct txn *txn, struct list *to
     }
 }
 
+/* True if a transaction is being committed, and has only offsets. One with records counts as a write
+ * through those, so that its client does not compete with the topics to which it writes. */
+static bool commits_only_offsets(struct broker *broker, const struct txn *txn)
+{
+    if (txn->state != STI_TRANSACTION_COMMITTING || txn->row_count == 0) {
+        return false;
+    }
+    const struct cat_image *image = cat_get(broker->catalog);
+    const struct cat_topic *offsets = cat_find(image, CAT_OFFSETS_TOPIC);
+    const struct txn_row *last = &txn->rows[txn->row_count - 1]; /* rows are sorted by topic */
+    bool only = offsets != NULL &&
+                memcmp(txn->rows[0].joined.topic_id, offsets->id, sizeof offsets->id) == 0 &&
+                memcmp(last->joined.topic_id, offsets->id, sizeof offsets->id) == 0;
+    cat_unref(image);
+    return only;
+}
+
 static bool has_room(const struct txn_shard *shard)
 {
     return shard->writer.status == STI_OK && brk_journal_has_room(&shard->writer);
@@ -289,6 +306,9 @@ static bool fill_batch(struct txn_shard *shard)
         uint64_t payer = brk_journal_work_for(&shard->requests, txn_owner_key(txn));
         add_record(shard, txn, &shard->writing);
         (void)brk_journal_work_for(&shard->requests, payer);
+        if (commits_only_offsets(shard->broker, txn)) {
+            brk_backlog_write(&shard->backlog, writer->builder);
+        }
         brk_backlog_charge(&shard->backlog, txn_record_len(txn));
     }
     if (list_is_empty(&shard->dropped)) { /* an answer may be about the absence of an id */
