@@ -140,7 +140,7 @@ bool brk_backlog_begin(struct brk_backlog *backlog, uint64_t *due_us)
     struct broker *broker = backlog->broker;
     uint64_t now = sti_now_us(broker->host), lowest = UINT64_MAX;
     *due_us = BRK_NEVER;
-    backlog->tagged = NULL;
+    backlog->tag_rank = UINT64_MAX;
     list_move_all(&backlog->due, &backlog->resting);
     LIST_FOR_EACH_SAFE (lane, &backlog->due, struct brk_backlog_lane, node) {
         if (list_is_empty(&lane->entries)) {
@@ -206,11 +206,12 @@ void brk_backlog_hold(struct brk_backlog *backlog)
     }
 }
 
-static bool is_lighter(const struct brk_load *load, const struct brk_load *other)
+/* The owner with the lowest rank gets the tag of a batch. Among equals, that changes with each batch. */
+static uint64_t tag_rank(const struct brk_backlog *backlog, const struct brk_load *load,
+                         uint64_t owner)
 {
-    bool paused = atomic_load(&load->paused), other_paused = atomic_load(&other->paused);
-    return paused != other_paused ? other_paused
-                                  : atomic_load(&load->busy) < atomic_load(&other->busy);
+    uint64_t busy = atomic_load(&load->paused) ? INT32_MAX : atomic_load(&load->busy);
+    return busy << 32 | owner_mix(owner ^ owner_mix(backlog->end)) >> 32;
 }
 
 void brk_backlog_write(struct brk_backlog *backlog, struct sti_batch_builder *builder)
@@ -218,8 +219,9 @@ void brk_backlog_write(struct brk_backlog *backlog, struct sti_batch_builder *bu
     uint64_t owner = first_lane(backlog)->owner;
     struct brk_load *load = brk_load_of(backlog->broker, owner);
     brk_load_write(backlog->broker, load);
-    if (load != NULL && (backlog->tagged == NULL || is_lighter(load, backlog->tagged))) {
-        backlog->tagged = load;
+    uint64_t rank = load != NULL ? tag_rank(backlog, load, owner) : UINT64_MAX;
+    if (rank < backlog->tag_rank) {
+        backlog->tag_rank = rank;
         sti_batch_builder_producer(builder, -1, -1, brk_load_tag(owner));
     }
 }

@@ -225,7 +225,7 @@ struct brk_backlog {
     uint64_t start, end;                 /* the range of this batch */
     const struct brk_backlog_lane *last; /* the last one that has written */
     struct brk_backlog_lane *held;       /* the first lane that is busy with this batch */
-    const struct brk_load *tagged;       /* the owner whose tag this batch has, or NULL */
+    uint64_t tag_rank;                   /* of the owner whose tag this batch has */
     uint64_t shared_us;                  /* turns are short until this time */
     enum brk_log_length length;          /* see brk_backlog_watch */
     const char *topic;                   /* of the watched partition */
