@@ -51,7 +51,8 @@ static const struct brk_partitions_callbacks partition_callbacks = {
     .role_changed = on_role,
     .confirm_leadership = brk_confirm_leadership,
     .ask = brk_transactions_ask,
-    .transaction_ended = brk_groups_on_marker};
+    .transaction_ended = brk_groups_on_marker,
+    .heavy = brk_report_heavy};
 
 /* Start the background work and accept requests. The partitions may still be opening. */
 static void begin_serving(struct broker *broker)

@@ -158,6 +158,9 @@ struct brk_partitions_callbacks {
     /* A marker of this leader is below the high watermark, or with the producer ID -1, the
      * transactions were loaded. */
     void (*transaction_ended)(struct brk_partition *part, int64_t producer_id);
+    /* Send the load of a heavy owner to the other nodes, which call brk_load_reported.
+     * @thread the ticker of the pauses */
+    void (*heavy)(struct broker *broker, uint64_t owner, uint32_t load);
 };
 
 /* The bump of leader epochs at startup: epoch_bump.c. */
@@ -683,6 +686,8 @@ static inline int32_t brk_load_tag(uint64_t owner)
 }
 /* Count a batch that a follower copies like brk_load_write, if it is new and has a tag. @thread any */
 void brk_load_copied(struct brk_partition *part, const struct sti_batch_header *header);
+/* Note that an owner is heavy on another node. @param amount  its load there @thread any */
+void brk_load_reported(struct broker *broker, uint64_t owner, uint32_t amount);
 /* Count bytes that a coordinator has written from a backlog. `load` may be NULL. @thread any */
 void brk_load_journaled(struct broker *broker, struct brk_load *load, uint64_t bytes);
 /* The rest of the owner's pause; 0 outside of one, and for NULL. @thread any */

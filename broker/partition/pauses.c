@@ -54,6 +54,10 @@
  * pauses, the syncs of an owner with WIDE_PARTITIONS may run for SYNC_TICKS of a period. With a longer
  * backlog, no pause could show a gain.
  *
+ * An owner can be heavy on some nodes and light on others. Those would not pause it, so it would still
+ * slow their writers. So a node reports its heavy owners. The others pause them by the reported load,
+ * if that helps a writer which is heavy nowhere.
+ *
  * A client can also occupy the cores without a load, with reads or refused requests. So the meter
  * (lib/base/meter.h) adds up its time on all threads. Beyond a CORES_PART of the cores it is in debt.
  * Its calls are then paused for any owner that has a writer without such a debt.
@@ -80,7 +84,10 @@ enum {
     WIDE_PERIODS = 20, /* an owner stays wide for this long, so that gaps do not end its limit */
     SYNC_TICKS = BRK_PERIOD_TICKS * 4 / 5,
     SLOW_TICKS = 2,
-    AWAITED_MS = 2000, /* an older batch of a coordinator is copied only to catch up */
+    AWAITED_MS = 2000,             /* an older batch of a coordinator is copied only to catch up */
+    REPORT_US = 4 * BRK_PERIOD_US, /* between two reports of a heavy owner */
+    REPORT_VALID_US = 3 * REPORT_US,
+    REPORTS_MAX = 16, /* in one period; further owners follow in the next ones */
     HEAVY_TIMES = 4,
     CORES_PART = 3,
     TIME_CREDIT_US = BRK_PERIOD_US, /* a client may use its part of the cores this far ahead */
@@ -190,6 +197,28 @@ static bool owes_time(const struct brk_load *load, uint64_t now_us)
     return atomic_load(&load->time_paid_us) > now_us + TIME_CREDIT_US;
 }
 
+/* The load that another node has reported lately, or 0. */
+static uint32_t reported_load(const struct broker *broker, struct brk_load *load)
+{
+    if (atomic_load(&load->reported) > 0 &&
+        sti_now_us(broker->host) > atomic_load(&load->reported_us) + REPORT_VALID_US) {
+        atomic_store(&load->reported, 0);
+    }
+    return atomic_load(&load->reported);
+}
+
+void brk_load_reported(struct broker *broker, uint64_t owner, uint32_t amount)
+{
+    struct brk_load *load = brk_load_of(broker, owner);
+    uint64_t now_us = sti_now_us(broker->host);
+    /* Several nodes may report an owner. The largest load counts, until its node is overdue. */
+    if (load != NULL && (amount >= atomic_load(&load->reported) ||
+                         now_us > atomic_load(&load->reported_us) + REPORT_US + BRK_PERIOD_US)) {
+        atomic_store(&load->reported_us, now_us);
+        atomic_store(&load->reported, amount);
+    }
+}
+
 /* Note that an owner has work. Start the ticker if it is `heavy` and not alone, or if another client
  * is in debt at the meter. Call this only while the ticker does not run. */
 static void watch(struct broker *broker, struct brk_load *load, bool heavy)
@@ -205,6 +234,7 @@ static void watch(struct broker *broker, struct brk_load *load, bool heavy)
             atomic_store(&pauses->shared, true);
         }
     }
+    heavy = heavy || (shared && reported_load(broker, load) > 0);
     bool overdrawn = atomic_load(&pauses->overdrawn) && !owes_time(load, sti_now_us(broker->host));
     if (((shared && heavy) || overdrawn) && !atomic_exchange(&pauses->ticking, true)) {
         brk_ticker_schedule(&pauses->ticker, sti_now_us(broker->host));
@@ -650,6 +680,21 @@ static double open_load(const struct brk_load *load)
     return (double)load->open_sum / BRK_OPEN_TICKS;
 }
 
+/* Tell the other nodes about the owners that have at least this load here. */
+static void report_heavy(struct broker *broker, double heavy, uint64_t now_us)
+{
+    struct brk_pauses *pauses = &broker->partitions->pauses;
+    for (size_t i = 0, count = 0; i < BRK_LOADS && count < REPORTS_MAX; i++) {
+        struct brk_load *load = &pauses->loads[i];
+        if (open_load(load) >= heavy && now_us >= load->report_us) {
+            load->report_us = now_us + REPORT_US - BRK_SAMPLE_US;
+            broker->partitions->callbacks->heavy(broker, atomic_load(&pauses->owners[i]),
+                                                 (uint32_t)MIN(open_load(load), UINT32_MAX));
+            count++;
+        }
+    }
+}
+
 /* Set the limit of an owner's backlog for this period. The limit begins at the current backlog, and
  * falls half as fast as the followers work. So no append waits until a long backlog is gone. */
 static void backlog_limit(struct brk_load *load, bool heavy)
@@ -741,15 +786,18 @@ static bool disk_limits(struct brk_pauses *pauses, double limited)
 
 /* Choose the owners that this period pauses: those with a load of at least `heavy`. Loads vary, so
  * half of that keeps an owner paused. Then resume the tasks that waited in the last pause.
+ * @param heavy_elsewhere  the same for reported loads
  * @param limited  from this load on, the backlog of an owner has a limit
  * @return true if the syncing appends of an owner have a limit */
-static bool period_begin(struct brk_pauses *pauses, double heavy, double limited)
+static bool period_begin(struct brk_pauses *pauses, double heavy, double heavy_elsewhere,
+                         double limited)
 {
     bool syncs_limited = false;
     pauses->pausing = false;
     for (struct brk_load *load = pauses->loads; load < pauses->loads + BRK_LOADS; load++) {
         bool was_paused = atomic_load(&load->paused);
-        bool paused = open_load(load) >= (was_paused ? heavy / 2 : heavy);
+        bool paused = open_load(load) >= (was_paused ? heavy / 2 : heavy) ||
+                      load->elsewhere >= heavy_elsewhere;
         if (paused != was_paused) {
             atomic_store(&load->paused, paused);
         }
@@ -796,8 +844,9 @@ static bool has_held_back(const struct brk_pauses *pauses)
 }
 
 /* End a period, and begin the one of `tick`. @return false if owners no longer compete */
-static bool period_next(struct brk_pauses *pauses, uint64_t tick, uint64_t now_us)
+static bool period_next(struct broker *broker, uint64_t tick, uint64_t now_us)
 {
+    struct brk_pauses *pauses = &broker->partitions->pauses;
     /* If the ticker is so late that the open part is over, do not pause the same work again. */
     bool missed = pauses->pausing && tick % BRK_PERIOD_TICKS >= BRK_OPEN_TICKS;
     bool overloaded = pauses->appending_sum >= (uint64_t)WIDE_PARTITIONS * BRK_OPEN_TICKS;
@@ -807,7 +856,7 @@ static bool period_next(struct brk_pauses *pauses, uint64_t tick, uint64_t now_u
     }
     bool had_pause = has_held_back(pauses);
     pauses->appending_sum = 0;
-    double heavy = DBL_MAX, limited = DBL_MAX, peak = 0;
+    double heavy = DBL_MAX, heavy_elsewhere = DBL_MAX, limited = DBL_MAX, peak = 0;
     uint32_t owners = 0;
     bool needs_cores = false;
     for (struct brk_load *load = pauses->loads; load < pauses->loads + BRK_LOADS; load++) {
@@ -816,13 +865,17 @@ static bool period_next(struct brk_pauses *pauses, uint64_t tick, uint64_t now_u
                               ? 0
                               : MAX(load->misses, FREE_MISSES) - FREE_MISSES;
         owners += active;
-        peak = MAX(peak, open_load(load));
+        load->elsewhere = active ? reported_load(broker, load) : 0;
+        peak = MAX(peak, MAX(open_load(load), load->elsewhere));
         load->asks = active && !missed && tick / BRK_PERIOD_TICKS % (1u << rarity) == 0;
         if (active) {
             double light = MAX(open_load(load), (double)load->period_sum / BRK_PERIOD_TICKS);
             double times = MAX(light, 1) * HEAVY_TIMES;
             limited = MIN(limited, times);
             heavy = load->asks ? MIN(heavy, times) : heavy;
+            if (load->asks && load->elsewhere == 0 && light < HEAVY_TIMES) {
+                heavy_elsewhere = MIN(heavy_elsewhere, times);
+            }
             const struct brk_load *writer = atomic_exchange(&load->writer, NULL);
             bool owes = owes_time(writer != NULL ? writer : load, now_us);
             needs_cores = needs_cores || (load->asks && !owes);
@@ -832,10 +885,11 @@ static bool period_next(struct brk_pauses *pauses, uint64_t tick, uint64_t now_u
     pauses->heavy_load = owners > 1 ? limited : MAX(pauses->heavy_load, HEAVY_TIMES);
     if (owners > 1) {
         atomic_store(&pauses->shared, true); /* the meter may have started the ticker */
+        report_heavy(broker, limited, now_us);
     }
     bool shared = atomic_load(&pauses->shared) && pauses->lone_periods < LONE_PERIODS_MAX;
     bool disk_limited = disk_limits(pauses, shared ? pauses->heavy_load : DBL_MAX);
-    bool syncs_limited = period_begin(pauses, heavy, limited);
+    bool syncs_limited = period_begin(pauses, heavy, heavy_elsewhere, limited);
     calls_pause(pauses, needs_cores, now_us);
     atomic_store(&pauses->overdrawn, false);
     pauses->late_ticks = 0;
@@ -866,7 +920,7 @@ uint64_t brk_pauses_tick(void *ctx)
         sample(pauses, (uint32_t)(last - first), (uint32_t)(tick - first));
     } else { /* the next period, or the clock has jumped */
         sample(pauses, (uint32_t)(last % BRK_PERIOD_TICKS), BRK_PERIOD_TICKS);
-        if (!period_next(pauses, tick, now_us)) {
+        if (!period_next(broker, tick, now_us)) {
             pauses->tick = 0;
             pauses->lone_periods = 0;
             pauses->heavy_load = 0;
@@ -889,6 +943,6 @@ void brk_pauses_stop(struct broker *broker)
     for (struct brk_load *load = pauses->loads; load < pauses->loads + BRK_LOADS; load++) {
         load->wide_periods = 0;
     }
-    (void)period_begin(pauses, DBL_MAX, DBL_MAX);
+    (void)period_begin(pauses, DBL_MAX, DBL_MAX, DBL_MAX);
     calls_pause(pauses, false, 0);
 }

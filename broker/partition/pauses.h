@@ -40,6 +40,10 @@ struct brk_load {
     _Atomic uint64_t caught_up;    /* read by each follower outside the ISR in this period */
     _Atomic int64_t allowance;     /* bytes that it may append while they catch up */
     _Atomic bool catching_up;      /* `allowance` applies in this period */
+    _Atomic uint32_t reported;     /* its load on another node, where it is heavy */
+    _Atomic uint64_t reported_us;  /* when that was reported */
+    uint64_t report_us;            /* the earliest time of this node's next report */
+    uint32_t elsewhere;            /* `reported` in this period, if it has worked here; else 0 */
     uint64_t open_sum, period_sum; /* of the load in each tick: in the open part, and in all */
     uint64_t busy_sum;             /* `period_sum` of the last period, without the bytes */
     uint32_t misses;               /* pauses that did not help it, less a credit for the others */

@@ -347,7 +347,6 @@ static struct sti_batch_header batch_of(struct fixture *fix, const char *first, 
     size_t len;
     uint64_t due_us;
     memset(entries, 0, sizeof entries);
-    memset(&backlog, 0, sizeof backlog);
     backlog.broker = fix->self;
     brk_backlog_add(&backlog, first, &entries[0]);
     brk_backlog_add(&backlog, second, &entries[1]);
@@ -383,6 +382,11 @@ static void a_follower_counts_a_new_batch_of_a_coordinator_for_its_lightest_clie
     assert_ptr_equal(counted_for(fix, batch_of(fix, "User:eve", "User:shop")), shop);
     assert_ptr_equal(counted_for(fix, batch_of(fix, "User:shop", "User:eve")), shop);
     atomic_store(&eve->busy, 0);
+    unsigned tags = 0;
+    for (unsigned i = 0; i < 100; i++) {
+        tags += counted_for(fix, batch_of(fix, "User:eve", "User:shop")) == shop;
+    }
+    assert_in_range(tags, 30, 70);
     atomic_store(&eve->paused, true);
     struct sti_batch_header header = batch_of(fix, "User:eve", "User:shop");
     assert_ptr_equal(counted_for(fix, header), shop);
@@ -417,6 +421,64 @@ static void a_transaction_counts_as_a_write_if_it_has_only_offsets(void **state)
     atomic_store(&pauses_of(fix)->ticking, true);
     assert_false(commit_counts(fix, &p, true));
     assert_true(commit_counts(fix, &p, false));
+}
+
+/* "wide" and "light" both get small writes. @return the percentage for which "wide" was paused */
+static unsigned reported_paused_percent(struct fixture *fix, uint32_t reported, unsigned periods)
+{
+    struct brk_pauses *pauses = pauses_of(fix);
+    uint64_t wide = pauses->owners[part_of(fix, "wide", 0)->load - pauses->loads];
+    unsigned sum = 0;
+    for (unsigned i = 0; i < periods; i++) {
+        if (reported > 0) {
+            brk_load_reported(fix->self, wide, reported);
+            brk_load_reported(fix->self, wide, 1); /* by a third node */
+        }
+        for (unsigned k = 0; k < STEPS; k++) {
+            sum += step(fix, SUFFERS);
+            if (k % 10 == 0 && brk_pause_left_us(part_of(fix, "wide", 0)) == 0) {
+                (void)fix_produce(fix, "wide", 0, 1);
+            }
+        }
+    }
+    return sum * 100 / (periods * STEPS);
+}
+
+static void an_owner_that_is_heavy_on_another_node_is_paused_while_that_is_reported(void **state)
+{
+    struct fixture *fix = *state;
+    assert_int_equal(fix_create(fix, "light", 1, NULL, NULL), STI_OK);
+    assert_int_equal(fix_create(fix, "wide", 1, NULL, NULL), STI_OK);
+    assert_int_equal(reported_paused_percent(fix, 0, 4), 0);
+    assert_in_range(reported_paused_percent(fix, WIDE, 20), 35, 55);
+    (void)reported_paused_percent(fix, 0, 14);
+    assert_int_equal(reported_paused_percent(fix, 0, 4), 0);
+    assert_false(brk_owners_compete(fix->self));
+}
+
+static unsigned reports;
+
+static void count_report(struct broker *broker, uint64_t owner, uint32_t load)
+{
+    assert_in_range(load, WIDE / 2, WIDE + 1);
+    assert_true(atomic_load(&brk_load_of(broker, owner)->busy) >= WIDE);
+    reports++;
+}
+
+static void a_heavy_owner_is_reported_in_every_fourth_period(void **state)
+{
+    struct fixture *fix = *state;
+    struct brk_partitions *parts = ((struct broker *)fix->self)->partitions;
+    static struct brk_partitions_callbacks callbacks;
+    struct produce_call backlog;
+    callbacks = *parts->callbacks;
+    callbacks.heavy = count_report;
+    parts->callbacks = &callbacks;
+    pause_begin(fix, &backlog);
+    assert_int_equal(reports, 1);
+    (void)paused_percent(fix, SUFFERS, 8);
+    assert_int_equal(reports, 3);
+    backlog_end(fix, &backlog, "wide");
 }
 
 /* A client uses `percent` of the cores outside its pauses, while "light" gets records.
@@ -502,6 +564,8 @@ int main(void)
         TEST_PAUSES(markers_for_offsets_wait_in_the_pause_of_their_client),
         TEST_PAUSES(a_follower_counts_a_new_batch_of_a_coordinator_for_its_lightest_client),
         TEST_PAUSES(a_transaction_counts_as_a_write_if_it_has_only_offsets),
+        TEST_PAUSES(an_owner_that_is_heavy_on_another_node_is_paused_while_that_is_reported),
+        TEST_PAUSES(a_heavy_owner_is_reported_in_every_fourth_period),
         TEST_PAUSES(only_many_commits_in_transactions_are_a_load),
         TEST_PAUSES(a_client_that_uses_the_cores_is_paused_while_that_helps),
         TEST_PAUSES(writes_to_the_topic_of_another_owner_count_at_the_meter),
