@@ -68,7 +68,8 @@ const struct sti_option *const krn_node_options[] = {
                "Limit on what the allowed requests of one principal add to the audit log within "
                "audit_repeat_ms. Each different action, name and address takes about 250 bytes. "
                "Beyond half of it, names and addresses get separate lines. Beyond it, requests "
-               "that need a new line fail with THROTTLED."),
+               "that need a new line fail with THROTTLED; descriptions are counted without their "
+               "names instead."),
     OPTION_INT(CONF, "audit_entries_max", audit.entries_max, "100000", 1000, 10000000, NULL,
                "Limit on the different allowed events that the audit log counts at a time; one "
                "principal can use half of it. Beyond it, requests fail with THROTTLED."),

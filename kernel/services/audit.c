@@ -39,8 +39,8 @@ static const struct {
                   [UNAUTHENTICATED] = {"denied", 50, 1000, 64, ADDRESS, 64}};
 
 /* How much of the limits an entry may use. Summaries get more room than the events that they stand
- * for. ROOM_HALF halves only the shares of the client. */
-enum room { ROOM_HALF, ROOM_NORMAL, ROOM_DOUBLE, ROOM_UNLIMITED };
+ * for. The first four differ only in the part of the client's shares that they allow. */
+enum room { ROOM_HALF, ROOM_MOST, ROOM_NORMAL, ROOM_RESERVE, ROOM_DOUBLE, ROOM_UNLIMITED };
 
 struct entry {
     struct entry *chain; /* in its bucket */
@@ -183,10 +183,14 @@ static uint32_t line_len_of(const struct key *key)
 static bool has_room(const struct krn_audit *audit, enum kind kind, uint32_t client,
                      uint32_t line_len, enum room room)
 {
+    static const int share_eighths[] = {
+        [ROOM_HALF] = 4, [ROOM_MOST] = 6, [ROOM_NORMAL] = 8, [ROOM_RESERVE] = 9};
     const struct usage *usage = &audit->usage[kind];
-    int64_t factor = room == ROOM_DOUBLE ? 2 : 1, weight = room == ROOM_HALF ? 2 : 1;
-    int64_t max = audit->conf.entries_max * factor, own = usage->clients[client] * weight;
-    int64_t bytes = (usage->client_bytes[client] + line_len) * kinds[kind].bytes_part * weight;
+    int64_t factor = room == ROOM_DOUBLE ? 2 : 1;
+    int64_t eighths = room <= ROOM_RESERVE ? share_eighths[room] : 8;
+    int64_t max = audit->conf.entries_max * factor;
+    int64_t own = (int64_t)usage->clients[client] * 8 / eighths;
+    int64_t bytes = (usage->client_bytes[client] + line_len) * kinds[kind].bytes_part * 8 / eighths;
     return room == ROOM_UNLIMITED ||
            (own < max / kinds[kind].client_part && own < max / kinds[kind].part - usage->all &&
             bytes <= audit->conf.bytes_per_client_max * factor);
@@ -250,24 +254,42 @@ static bool count(struct krn_audit *audit, const struct sti_audit *event, enum r
 
 /* Count an allowed event once by its name, and once by its address. The machines of a large
  * application then need an entry each, and not one for each name that they use. */
-static bool count_apart(struct krn_audit *audit, const struct sti_audit *event)
+static bool count_apart(struct krn_audit *audit, const struct sti_audit *event, enum room room)
 {
     struct sti_audit by_name = *event, by_address = *event;
     by_name.peer = "*";
     by_address.name = "*";
     by_address.reason = "the names are in the lines with the address *";
-    return count(audit, &by_name, ROOM_NORMAL) && count(audit, &by_address, ROOM_NORMAL);
+    return count(audit, &by_name, room) && count(audit, &by_address, room);
+}
+
+static bool begins_with(const char *text, const char *prefix)
+{
+    return text != NULL && strncmp(text, prefix, strlen(prefix)) == 0;
+}
+
+/* The room for an allowed event. A monitor describes names that other clients have chosen, so
+ * descriptions must not use up its share. A superuser must always be able to lock a client out. */
+static enum room room_of(const struct sti_audit *event)
+{
+    if (begins_with(event->resource, "user") || begins_with(event->resource, "acl")) {
+        return ROOM_RESERVE;
+    }
+    return begins_with(event->action, "describe") ? ROOM_MOST : ROOM_NORMAL;
 }
 
 int krn_audit_add(struct krn_audit *audit, const struct sti_audit *event)
 {
     enum kind kind = kind_of(event);
-    if (kind == ALLOWED ? count(audit, event, ROOM_HALF) || count_apart(audit, event)
-                        : count(audit, event, ROOM_NORMAL)) {
+    if (count(audit, event, kind == ALLOWED ? ROOM_HALF : ROOM_NORMAL) ||
+        (kind == ALLOWED && count_apart(audit, event, room_of(event)))) {
         return STI_OK;
     }
+    /* A description is served without its name in the log, unless the log cannot be written. */
+    bool refused = kind == ALLOWED && (room_of(event) != ROOM_MOST || audit->error != 0);
     struct sti_audit rest = *event;
-    rest.allowed = kind == DONE;
+    rest.allowed = event->allowed && !refused;
+    rest.peer = kind == ALLOWED && !refused ? "*" : rest.peer; /* addresses must not multiply it */
     rest.name = "*";
     rest.reason = "too many different events to list";
     if (!count(audit, &rest, ROOM_DOUBLE)) {
@@ -275,8 +297,8 @@ int krn_audit_add(struct krn_audit *audit, const struct sti_audit *event)
         rest.peer = "*";
         (void)count(audit, &rest, ROOM_UNLIMITED);
     }
-    audit->refused += kind == ALLOWED;
-    return kind == ALLOWED ? STI_E_THROTTLED : STI_OK;
+    audit->refused += refused;
+    return refused ? STI_E_THROTTLED : STI_OK;
 }
 
 /* ---- lines --------------------------------------------------------------------------------- */

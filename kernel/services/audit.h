@@ -7,14 +7,16 @@
  *
  * Nothing is dropped, and the table is limited. If there is no room for an entry,
  *   - a denied event is counted in an entry of its client and action, without the name;
- *   - an allowed event is refused, and counted as denied. One principal gets at most half of the
- *     free entries. So nothing is allowed without a line that names it.
+ *   - a description is served, and counted without name and address, while the file can be written.
+ *     Descriptions may use three quarters of a principal's share;
+ *   - any other allowed event is refused, and counted as denied. So nothing is read or changed
+ *     without a line that names it. One principal gets about half of the free entries.
  * From half of a principal's share on, its allowed events are counted twice: by name without the
  * address, and by address without the name.
  *
  * Growth. An entry is charged the length of its line, and stays for `repeat_ms` after each line. So
- * the allowed events of a principal write at most `bytes_per_client_max` in that time. Denials get a
- * 64th of it for each action and kind of resource.
+ * the allowed events of a principal write at most `bytes_per_client_max` in that time, and an eighth
+ * more for users and rules. Denials get a 64th of it for each action and kind of resource.
  *
  * Failure. Lines that cannot be written are retried every second, and entries stay meanwhile. What
  * is left at the end goes to the node's log. A crash loses the counts that were not due yet. The

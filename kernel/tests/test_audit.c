@@ -177,6 +177,38 @@ static void test_many_machines_with_many_names_are_not_refused(void **state)
     assert_int_equal(sum_of("name", "t49").events, 50);
 }
 
+static int add_for_admin(const char *action, const char *resource, int number)
+{
+    char name[256];
+    snprintf(name, sizeof name, "%255d", number);
+    return krn_audit_add(audit, &(struct sti_audit){.allowed = true,
+                                                    .principal = "User:admin",
+                                                    .peer = "h:1",
+                                                    .action = action,
+                                                    .resource = resource,
+                                                    .name = name});
+}
+
+static void test_the_names_of_another_client_do_not_lock_an_administrator_out(void **state)
+{
+    (void)state;
+    for (int i = 0; i < 2000; i++) {
+        assert_int_equal(add_for_admin("describe", "group", i), STI_OK);
+    }
+    int deleted = 0;
+    for (int i = 0; i < 2000; i++) {
+        deleted += add_for_admin("delete", "group", i) == STI_OK;
+    }
+    assert_in_range(deleted, 50, 200);
+    assert_int_equal(add_for_admin("describe", "cluster", 0), STI_OK);
+    assert_int_equal(add_for_admin("login", "user", 0), STI_OK);
+    assert_int_equal(add_for_admin("delete", "user", 0), STI_OK);
+    assert_int_equal(add_for_admin("delete", "acl", 0), STI_OK);
+    krn_audit_flush(audit);
+    assert_int_equal(sum_of("result", "denied").events, 2000 - deleted);
+    assert_true(sum_of("reason", "too many different events to list").events > 3000);
+}
+
 static void test_lines_wait_for_the_file(void **state)
 {
     (void)state;
@@ -247,14 +279,16 @@ static int tear_down(void **state)
 
 int main(void)
 {
-    const struct CMUnitTest tests[] = {TEST(test_repeats_become_one_line),
-                                       TEST(test_denials_are_written_when_they_stop),
-                                       TEST(test_names_cannot_forge_lines),
-                                       TEST(test_floods_are_counted_and_leave_room),
-                                       TEST(test_many_machines_with_many_names_are_not_refused),
-                                       TEST(test_lines_wait_for_the_file),
-                                       TEST(test_the_last_lines_go_to_the_log),
-                                       TEST(test_a_cut_line_does_not_spoil_the_next),
-                                       TEST(test_long_names_have_a_share_of_the_file)};
+    const struct CMUnitTest tests[] = {
+        TEST(test_repeats_become_one_line),
+        TEST(test_denials_are_written_when_they_stop),
+        TEST(test_names_cannot_forge_lines),
+        TEST(test_floods_are_counted_and_leave_room),
+        TEST(test_many_machines_with_many_names_are_not_refused),
+        TEST(test_the_names_of_another_client_do_not_lock_an_administrator_out),
+        TEST(test_lines_wait_for_the_file),
+        TEST(test_the_last_lines_go_to_the_log),
+        TEST(test_a_cut_line_does_not_spoil_the_next),
+        TEST(test_long_names_have_a_share_of_the_file)};
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

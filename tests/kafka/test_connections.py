@@ -374,8 +374,8 @@ class Secured(Case):
         self.start("broker.auth=auth_acl", "node.audit_bytes_per_client_max=256K",
                    *self.ca.sets("transport_kafka", client_certificate="accept"), config=self.path("node.cfg"))
         root = self.connect(tls=self.ca.context(self.ca.client("root")))
-        root.send("DescribeGroups", 0, groups=[f"{i:0200}" for i in range(5000)])
-        self.host.wait_log("request_delayed", api="DescribeGroups", principal="Cert:root")
+        root.send("DeleteGroups", 0, groups_names=[f"{i:0200}" for i in range(5000)])
+        self.host.wait_log("request_delayed", api="DeleteGroups", principal="Cert:root")
 
     def test_connections_without_credentials_take_no_memory_of_users(self):
         with open(self.path("node.cfg"), "wb") as file:  # anonymous clients may also read the metrics

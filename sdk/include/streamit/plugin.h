@@ -480,7 +480,8 @@ struct sti_host {
      * become one line with a count. Does no I/O, and is fast enough for every request. Any thread,
      * from start on.
      * @return STI_OK; STI_E_THROTTLED, for an allowed event only: the log cannot take it now and
-     * has counted it as denied, so the caller must refuse the request */
+     * has counted it as denied, so the caller must refuse the request. An action that begins with
+     * "describe" is counted without its name instead, while the log can be written */
     int (*audit)(void *ctx, const struct sti_audit *event);
 
     /* Since 0.7. Add or remove a resource. resource_remove waits until `measure` no longer runs. It
