@@ -25,6 +25,8 @@ enum {
      * two pieces of plaintext, which GnuTLS does not allow inside a message. */
     UNDELIVERED_BYTES_MAX = HANDSHAKE_BYTES_MAX + (8 << 10),
     PULLS_MAX = 64, /* socket reads in one call; then other connections get their turn */
+    HTTP_PULLS_MAX =
+        4, /* in tls_read on the HTTP port: two records, which hold any usual request */
     /* Includes the overhead of 512-byte records, which a client may request. */
     CIPHERTEXT_MAX = TLS_WRITE_MAX + (12 << 10)
 };
@@ -35,7 +37,7 @@ struct tls_session {
     gnutls_session_t gnutls; /* NULL until the handshake begins */
     const char *peer;
     int fd;
-    unsigned pulls;
+    unsigned pulls_left;
     size_t undelivered; /* bytes read since the start, the end of the handshake, or any plaintext */
     bool dialed, peer_uses_tls, done;
     bool ended;          /* nothing more can be read */
@@ -77,10 +79,11 @@ static void fail_code(struct tls_session *session, int code)
 static ssize_t pull(gnutls_transport_ptr_t arg, void *data, size_t len)
 {
     struct tls_session *session = arg;
-    if (!session->peer_uses_tls || session->pulls++ >= PULLS_MAX) {
+    if (!session->peer_uses_tls || session->pulls_left == 0) {
         errno = EAGAIN;
         return -1;
     }
+    session->pulls_left--;
     ssize_t got = recv(session->fd, data, len, 0);
     session->undelivered += got > 0 ? (size_t)got : 0;
     if (session->undelivered > UNDELIVERED_BYTES_MAX) {
@@ -267,7 +270,7 @@ enum tls_step tls_handshake(struct tls_session *session)
         fail(session, "out of memory for TLS", NULL);
         return TLS_FAILED;
     }
-    session->pulls = 0;
+    session->pulls_left = PULLS_MAX;
     int code = gnutls_handshake(session->gnutls);
     if (code == GNUTLS_E_AGAIN || code == GNUTLS_E_INTERRUPTED) {
         return gnutls_record_get_direction(session->gnutls) == 1 ? TLS_WANTS_WRITE : TLS_WANTS_READ;
@@ -340,7 +343,8 @@ ssize_t tls_read(struct tls_session *session, const struct iovec *iov, int count
         fail(session, "the certificate has been revoked", NULL);
         session->ended = true; /* what it has sent already is not read */
     }
-    session->pulls = tls_pending(session) ? PULLS_MAX : 0;
+    unsigned pulls_max = session->tls->port == TLS_PORT_HTTP ? HTTP_PULLS_MAX : PULLS_MAX;
+    session->pulls_left = tls_pending(session) ? 0 : pulls_max;
     for (int i = 0; i < count && !session->ended;) {
         ssize_t got = gnutls_record_recv(session->gnutls, (uint8_t *)iov[i].iov_base + pos,
                                          iov[i].iov_len - pos);

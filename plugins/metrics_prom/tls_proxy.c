@@ -2,6 +2,9 @@
  *
  * A step of a handshake can take a millisecond. So each pass runs only one, and addresses take turns.
  * Addresses from which a user has authenticated get every second step.
+ *
+ * A client can split a request into thousands of padded records. So only the first read after a
+ * response is immediate, and pacer.h limits the responses. Further reads take turns with handshakes.
  */
 #include "tls_proxy.h"
 
@@ -24,7 +27,8 @@ enum {
     ACCEPTS = 8,   /* connections accepted in one pass */
     PAUSE_MS = 50, /* pause of the listener when descriptors run out */
     PIECE = 16 << 10,
-    OWN_FDS = 2 /* `stop` and the listener */
+    ANSWER_PIECES = 16, /* in one pass, so that slow handshakes do not make a large page time out */
+    OWN_FDS = 2         /* `stop` and the listener */
 };
 
 struct client {
@@ -32,6 +36,7 @@ struct client {
     struct tls_session *session;
     struct mpr_connection *limited; /* `outer`, while the limits apply to it */
     bool blocked;                   /* a write to `outer` would block */
+    bool unanswered;                /* it was read, and has got no response since then */
     bool client_ended, server_ended;
     union {
         struct sockaddr any;
@@ -40,7 +45,7 @@ struct client {
     socklen_t from_len;
     char peer[80];
     uint64_t address; /* a hash of the IP address */
-    uint64_t round;   /* in which its handshake continues; 0 if it waits for its socket */
+    uint64_t round;   /* in which it has its next turn; 0 if it waits for its socket */
     size_t request_pos, request_len; /* decrypted bytes that the server has not read yet */
     uint8_t request[PIECE];
 };
@@ -52,8 +57,8 @@ struct mpr_proxy {
     struct mpr_connections *all;
     pthread_t thread;
     size_t count, count_max;
-    uint64_t round;   /* of the last step of a handshake */
-    bool known_first; /* in the next step */
+    uint64_t round;   /* of the last turn */
+    bool known_first; /* in the next turn */
     struct client **clients;
     struct pollfd *fds; /* OWN_FDS, then `outer` and `inner` of each client */
 };
@@ -128,10 +133,13 @@ static bool handshake(struct mpr_proxy *proxy, struct client *client)
                             : step == TLS_WANTS_READ || step == TLS_WANTS_WRITE;
 }
 
-/* Give the client the first round in which its address has no turn yet. */
-static void handshake_queue(struct mpr_proxy *proxy, struct client *client)
+/* Give the client the first round in which its address has no turn yet, unless it has one. */
+static void turn_queue(struct mpr_proxy *proxy, struct client *client)
 {
     uint64_t last = proxy->round;
+    if (client->round != 0) {
+        return;
+    }
     for (size_t i = 0; i < proxy->count; i++) {
         if (proxy->clients[i]->address == client->address) {
             last = MAX(last, proxy->clients[i]->round);
@@ -142,6 +150,8 @@ static void handshake_queue(struct mpr_proxy *proxy, struct client *client)
 
 static void copy_request(struct client *client)
 {
+    client->round = 0;
+    client->unanswered = true;
     do {
         if (client->request_len == 0) {
             ssize_t got = tls_read(client->session, &(struct iovec){client->request, PIECE}, 1);
@@ -172,12 +182,14 @@ static bool copy_answer(struct client *client)
 {
     uint8_t piece[PIECE];
     ssize_t sent = tls_flush(client->session);
+    ssize_t got = PIECE;
     client->blocked = false;
-    if (sent >= 0) {
-        ssize_t got = recv(client->inner, piece, sizeof piece, 0);
+    for (int i = 0; i < ANSWER_PIECES && sent >= 0 && got == PIECE; i++) {
+        got = recv(client->inner, piece, sizeof piece, 0);
         if (got <= 0) {
             return got < 0 && errno == EAGAIN;
         }
+        client->unanswered = false;
         sent = tls_write(client->session, piece, (size_t)got);
     }
     client->blocked = sent < 0;
@@ -192,16 +204,17 @@ static bool client_run(struct mpr_proxy *proxy, struct client *client, const str
     if (client->inner < 0) {
         /* connections.c has shut it down */
         bool cut = (fds[0].revents & (POLLHUP | POLLERR)) == POLLHUP;
-        if (client->round == 0) {
-            handshake_queue(proxy, client);
-        }
+        turn_queue(proxy, client);
         return !cut;
     }
     if ((fds[0].revents & (POLLHUP | POLLERR)) != 0) {
         return false;
     }
-    if (!client->client_ended) {
+    bool readable = (fds[0].revents & POLLIN) != 0;
+    if (client->request_len > 0 || (readable && !client->unanswered)) {
         copy_request(client);
+    } else if (readable) {
+        turn_queue(proxy, client);
     }
     if (!copy_answer(client)) {
         return false;
@@ -265,8 +278,8 @@ static void drop(struct mpr_proxy *proxy, size_t index)
     proxy->clients[index] = proxy->clients[--proxy->count];
 }
 
-/* The client with the earliest round, or proxy->count if no handshake can continue. */
-static size_t handshake_find(const struct mpr_proxy *proxy, bool known_only)
+/* The client with the earliest round, or proxy->count if none waits for a turn. */
+static size_t turn_find(const struct mpr_proxy *proxy, bool known_only)
 {
     size_t found = proxy->count;
     for (size_t i = 0; i < proxy->count; i++) {
@@ -279,20 +292,23 @@ static size_t handshake_find(const struct mpr_proxy *proxy, bool known_only)
     return found;
 }
 
-/* Run one step of a handshake. The other sockets stay ready, so poll does not wait. */
-static void handshake_next(struct mpr_proxy *proxy)
+/* Run one step of a handshake, or one read. The other sockets stay ready, so poll does not wait. */
+static void turn_next(struct mpr_proxy *proxy)
 {
-    size_t index = proxy->known_first ? handshake_find(proxy, true) : proxy->count;
+    size_t index = proxy->known_first ? turn_find(proxy, true) : proxy->count;
     proxy->known_first = index == proxy->count;
     if (index == proxy->count) {
-        index = handshake_find(proxy, false);
+        index = turn_find(proxy, false);
         if (index == proxy->count) {
             return;
         }
         proxy->round = proxy->clients[index]->round;
     }
-    proxy->clients[index]->round = 0;
-    if (!handshake(proxy, proxy->clients[index])) {
+    struct client *client = proxy->clients[index];
+    client->round = 0;
+    if (client->inner >= 0) {
+        copy_request(client);
+    } else if (!handshake(proxy, client)) {
         drop(proxy, index);
     }
 }
@@ -316,7 +332,7 @@ static void *run(void *arg)
                 drop(proxy, i);
             }
         }
-        handshake_next(proxy);
+        turn_next(proxy);
         why = fds[1].revents != 0 ? 0 : EAGAIN;
         for (int i = 0; i < ACCEPTS && why == 0 && proxy->count < proxy->count_max; i++) {
             why = accept_one(proxy);

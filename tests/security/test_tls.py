@@ -10,6 +10,7 @@ import json
 import os
 import re
 import resource
+import select
 import shutil
 import signal
 import socket
@@ -410,6 +411,41 @@ class Http(GnuTls, Revoking, Port, Case):
         for group, served in ("X25519", True), ("ffdhe2048:ffdhe8192", False):  # finite-field groups are slow
             self.assertEqual(bool(curl("--cert", alice.certificate, "--key", alice.key, "--curves", group, *args)), served)
         self.assertEqual(curl(f"http://{node.http}/metrics"), b"this port requires TLS: use https://\n")
+
+    def trickle(self, node, address, length):
+        """Connect from `address`. Returns the socket, and a request of `length` bytes with one TLS record for each."""
+        host, _, port = node.http.rpartition(":")
+        sock = self.enterContext(socket.create_connection((host, int(port)), timeout=30, source_address=(address, 0)))
+        incoming, outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+        tls = self.ca.context().wrap_bio(incoming, outgoing, server_hostname="localhost")
+        response = b""
+        for step in tls.do_handshake, lambda: tls.write(b"HEAD /live HTTP/1.1\r\nHost: localhost\r\n\r\n"), tls.read:
+            while True:
+                try:
+                    response = step()
+                    break
+                except ssl.SSLWantReadError:
+                    sock.sendall(outgoing.read())
+                    incoming.write(received := sock.recv(65536))
+                    self.assertTrue(received)
+        self.assertTrue(response.endswith(b"\r\n\r\n"), response)
+        for byte in b"GET /live HTTP/1.1\r\nHost: localhost\r\nX: ".ljust(length - 4, b"x") + b"\r\n\r\n":
+            tls.write(bytes([byte]))
+        return sock, outgoing.read()
+
+    def test_addresses_take_turns_at_requests_in_many_records(self):
+        node = self.start("plugins.metrics_prom.timeout_ms=60000")
+        requests = [self.trickle(node, "127.0.0.2", 1000) for _ in range(28)] + [self.trickle(node, "127.0.0.3", 1500)]
+        arrivals = self.enterContext(select.epoll())  # lists sockets in the order in which they became readable
+        node.process.send_signal(signal.SIGSTOP)
+        try:
+            for sock, records in requests:
+                arrivals.register(sock, select.EPOLLIN)
+                sock.sendall(records)
+        finally:
+            node.process.send_signal(signal.SIGCONT)
+        self.assertEqual(arrivals.poll(30)[0][0], requests[-1][0].fileno(), "the longest request is answered first")
+        self.assertTrue(all(sock.recv(1) for sock, _ in requests))
 
     def ask_much(self, node):
         wire = self.enterContext(http2.Wire(node.http, timeout=30, receive_buffer=65536, tls=self.ca.context()))
