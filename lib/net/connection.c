@@ -264,7 +264,8 @@ void net_conn_flush(struct net_conn *conn)
     if (conn->resumed && !conn->closing && !run_read(conn)) {
         return;
     }
-    if ((conn->open && !net_out_flush(conn)) || conn->closing) {
+    bool sends = conn->open && (!conn->output_held || conn->closing);
+    if ((sends && !net_out_flush(conn)) || conn->closing) {
         net_conn_close_now(conn, NULL);
         return;
     }

@@ -15,6 +15,9 @@
  * its first one, so that thousands of them cost nothing while it has no turn. epoll also ignores the
  * input of a connection during a pause of gather.c.
  *
+ * Requests that wait, such as fetches, cause output without a read. So the output of an overdrawn
+ * client is held too.
+ *
  * There are no timers. At `check_us` the loop checks the timeouts of all its connections. Those that
  * remain are checked again after CHECK_MIN_US at the earliest. A new timeout may be checked sooner.
  * But any client can cause one in each pass, so checks then get only a CHECK_PART of the time. A loop
@@ -453,7 +456,8 @@ static void serve(struct net_conn *conn, uint32_t events)
     (void)conn_turn_end(conn, client, began_us);
 }
 
-/* Run the first task of a held connection. Then let it read, unless it has more. */
+/* Run the first task of a held connection. Then let it read, unless it has more. Held output is sent
+ * now, so that it counts before the client's next turn is granted. */
 static void release(struct net_conn *conn)
 {
     struct net_task *task = conn->held_tasks;
@@ -466,6 +470,10 @@ static void release(struct net_conn *conn)
     }
     if (!conn->closed && !list_is_linked(&conn->held_node)) {
         net_conn_event(conn, conn->closing ? 0 : EPOLLIN);
+    }
+    if (!conn->closed && conn->output_held) {
+        conn->output_held = false;
+        net_conn_flush(conn);
     }
 }
 
@@ -594,8 +602,10 @@ static void run_flushes(struct net_loop *loop)
     while ((node = list_pop_front(&due)) != NULL) {
         struct net_conn *conn = STI_CONTAINER_OF(node, struct net_conn, flush_node);
         uint64_t began_us = turn_begin(conn);
-        if (began_us != 0 && conn->resumed && must_wait(conn, began_us)) {
+        bool overdrawn = began_us != 0 && net_conn_is_overdrawn(conn);
+        if (began_us != 0 && (conn->resumed || overdrawn) && must_wait(conn, began_us)) {
             conn->resumed = false; /* `release` reads in any case */
+            conn->output_held |= overdrawn;
             hold(conn);
         }
         uint64_t client = conn->client;

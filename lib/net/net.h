@@ -99,6 +99,7 @@ struct net_conn {
     bool open;                      /* the callback `open` has been called */
     bool served;                    /* net_conn_set_busy has been called */
     bool blocked;                   /* the socket's send buffer is full */
+    bool output_held;               /* nothing is sent until the turn that held_node waits for */
     bool paused, close_on_eof;      /* see net_pause_reading */
     bool resumed;                   /* `read` must run even if the socket is not readable */
     uint32_t refused_bytes;         /* read so far, if `refusal` or `lacks_tls` is set */
@@ -147,7 +148,7 @@ struct net_protocol {
 
     /* Queue what is ready to be sent, with the functions of output.h. The callback runs at the end
      * of a pass of the loop after `open`, `read` or net_schedule_flush, unless the socket is
-     * full. */
+     * full. For an overdrawn client it runs in a later turn. */
     enum net_fill (*fill)(struct net_conn *conn);
 
     /* Take no new requests, finish the current ones, and then return NET_FILL_LAST from `fill`. The

@@ -330,7 +330,7 @@ bool net_borrow(struct net_conn *conn)
         return false;
     }
     if (loop->lendable && atomic_load(&loop->posted) == NULL && conn->open && !conn->closing &&
-        !conn->closed && conn->out == NULL) {
+        !conn->closed && conn->out == NULL && !conn->output_held) {
         loop->now_us = sti_now_us(conn->net->host);
         if (loop->now_us >= loop->lend_us && output_acquire(conn)) {
             return true;

@@ -177,6 +177,40 @@ static void test_a_resumed_read_waits_for_its_turn(void **state)
     assert_int_equal(read(pair[1], response, sizeof response), 5);
 }
 
+/* Requests that wait, such as fetches, can end at times of the client's choice. */
+static void test_responses_of_an_overdrawn_client_wait_for_turns(void **state)
+{
+    enum { CONNS = 3, DEBT_US = 200000 };
+    struct net_conn *conns[CONNS];
+    struct request *held[CONNS];
+    int fds[CONNS][2];
+    uint8_t response[8];
+    (void)state;
+    for (int i = 0; i < CONNS; i++) {
+        conns[i] = admit(fds[i]);
+        assert_int_equal(write(fds[i][1], "\0\0\0\1h", 5), 5);
+        pass();
+        held[i] = frames.held;
+    }
+    net_conn_charge(conn, DEBT_US);
+    net_fair_charge(&net->loops->fair, OTHER, NOW_US, NOW_US);
+    for (int i = 0; i < CONNS; i++) {
+        assert_true(frames_release(held[i]));
+        pass();
+        assert_int_equal(read(fds[i][1], response, sizeof response), -1);
+    }
+    net_conn_close(conns[0]); /* its last flush does not wait */
+    pass();
+    assert_int_equal(read(fds[0][1], response, sizeof response), 5);
+    assert_int_equal(read(fds[1][1], response, sizeof response), -1);
+    clock_us += DEBT_US;
+    pass();
+    for (int i = 0; i < CONNS; i++) {
+        assert_int_equal(read(fds[i][1], response, sizeof response), i == 0 ? 0 : 5);
+        (void)close(fds[i][1]);
+    }
+}
+
 static void continue_later(struct net_task *task)
 {
     net_hold(conn, task);
@@ -566,6 +600,7 @@ int main(void)
         TEST(test_another_thread_charges_a_client),
         TEST(test_a_burst_of_refusals_holds_a_client_briefly),
         TEST(test_a_resumed_read_waits_for_its_turn),
+        TEST(test_responses_of_an_overdrawn_client_wait_for_turns),
         TEST(test_a_long_request_keeps_the_loop_shared),
         TEST(test_every_held_task_waits_for_a_turn),
         TEST(test_a_client_pays_for_its_handshake_and_login),
