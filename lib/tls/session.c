@@ -25,8 +25,8 @@ enum {
      * two pieces of plaintext, which GnuTLS does not allow inside a message. */
     UNDELIVERED_BYTES_MAX = HANDSHAKE_BYTES_MAX + (8 << 10),
     PULLS_MAX = 64, /* socket reads in one call; then other connections get their turn */
-    HTTP_PULLS_MAX =
-        4, /* in tls_read on the HTTP port: two records, which hold any usual request */
+    /* The same for tls_read on the HTTP port. A record takes two reads. */
+    HTTP_PULLS_MAX = 4,
     /* Includes the overhead of 512-byte records, which a client may request. */
     CIPHERTEXT_MAX = TLS_WRITE_MAX + (12 << 10)
 };

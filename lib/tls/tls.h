@@ -100,7 +100,7 @@ const char *tls_name(const struct tls_session *session);
 /* After TLS_DONE on TLS_PORT_PEER: the node ID in the peer's certificate. Otherwise -1. */
 int32_t tls_node(const struct tls_session *session);
 
-/* Read and decrypt, like readv(2).
+/* Read and decrypt, like readv(2). One call reads at most 32 records, or two on TLS_PORT_HTTP.
  * @return the number of bytes; 0 at the end of input; -1 with EAGAIN, or with EPROTO (see
  * tls_error) */
 ssize_t tls_read(struct tls_session *session, const struct iovec *iov, int count);

@@ -3,8 +3,9 @@
  * A step of a handshake can take a millisecond. So each pass runs only one, and addresses take turns.
  * Addresses from which a user has authenticated get every second step.
  *
- * A client can split a request into thousands of padded records. So only the first read after a
- * response is immediate, and pacer.h limits the responses. Further reads take turns with handshakes.
+ * A client can split a request into thousands of padded records. So a read is immediate only if
+ * something was sent to the client since the previous one. The pacer limits the rate of responses.
+ * Further reads wait in the same queue as handshakes.
  */
 #include "tls_proxy.h"
 
@@ -27,8 +28,10 @@ enum {
     ACCEPTS = 8,   /* connections accepted in one pass */
     PAUSE_MS = 50, /* pause of the listener when descriptors run out */
     PIECE = 16 << 10,
-    ANSWER_PIECES = 16, /* in one pass, so that slow handshakes do not make a large page time out */
-    OWN_FDS = 2         /* `stop` and the listener */
+    /* Pieces sent to a client at a known address in one pass. With only one, a flood of slow
+     * handshakes could make a large page time out. */
+    KNOWN_PIECES = 16,
+    OWN_FDS = 2 /* `stop` and the listener */
 };
 
 struct client {
@@ -36,7 +39,8 @@ struct client {
     struct tls_session *session;
     struct mpr_connection *limited; /* `outer`, while the limits apply to it */
     bool blocked;                   /* a write to `outer` would block */
-    bool unanswered;                /* it was read, and has got no response since then */
+    bool unanswered;                /* nothing was sent to the client since the last read */
+    bool known;                     /* a user had authenticated from its address before */
     bool client_ended, server_ended;
     union {
         struct sockaddr any;
@@ -133,7 +137,8 @@ static bool handshake(struct mpr_proxy *proxy, struct client *client)
                             : step == TLS_WANTS_READ || step == TLS_WANTS_WRITE;
 }
 
-/* Give the client the first round in which its address has no turn yet, unless it has one. */
+/* Give the client the first round in which its address has no turn yet. Do nothing if the client
+ * is already queued. */
 static void turn_queue(struct mpr_proxy *proxy, struct client *client)
 {
     uint64_t last = proxy->round;
@@ -184,7 +189,7 @@ static bool copy_answer(struct client *client)
     ssize_t sent = tls_flush(client->session);
     ssize_t got = PIECE;
     client->blocked = false;
-    for (int i = 0; i < ANSWER_PIECES && sent >= 0 && got == PIECE; i++) {
+    for (int i = 0; i < (client->known ? KNOWN_PIECES : 1) && sent >= 0 && got == PIECE; i++) {
         got = recv(client->inner, piece, sizeof piece, 0);
         if (got <= 0) {
             return got < 0 && errno == EAGAIN;
@@ -216,7 +221,7 @@ static bool client_run(struct mpr_proxy *proxy, struct client *client, const str
     } else if (readable) {
         turn_queue(proxy, client);
     }
-    if (!copy_answer(client)) {
+    if ((fds[1].revents != 0 || (fds[0].revents & POLLOUT) != 0) && !copy_answer(client)) {
         return false;
     }
     if ((fds[1].revents & (POLLHUP | POLLERR)) != 0 && client->blocked && !client->server_ended) {
@@ -268,6 +273,7 @@ static int accept_one(struct mpr_proxy *proxy)
     address_format(client->peer, sizeof client->peer, host, ntohs(client->from.in6.sin6_port));
     client->address = siphash_slot(0, host, strlen(host));
     client->limited = mpr_connection_open(proxy->all, client->outer, &client->from.any);
+    client->known = mpr_connection_is_known(client->limited);
     proxy->clients[proxy->count++] = client;
     return 0;
 }
@@ -284,7 +290,7 @@ static size_t turn_find(const struct mpr_proxy *proxy, bool known_only)
     size_t found = proxy->count;
     for (size_t i = 0; i < proxy->count; i++) {
         const struct client *client = proxy->clients[i];
-        if (client->round != 0 && (!known_only || mpr_connection_is_known(client->limited)) &&
+        if (client->round != 0 && (!known_only || client->known) &&
             (found == proxy->count || client->round < proxy->clients[found]->round)) {
             found = i;
         }
