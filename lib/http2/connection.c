@@ -137,7 +137,7 @@ void h2_schedule_stall_check(struct conn *conn)
 }
 
 /* Estimate the backlog of a connection. @return 0 if it is small enough to be ignored
- * @param blocked  the socket is full; otherwise only headers count, because a flush sends the rest */
+ * @param blocked  nothing can be sent; otherwise only headers count, because a flush sends the rest */
 static uint64_t backlog_of(const struct conn *conn, bool blocked)
 {
     uint64_t bytes = (uint64_t)conn->block_bytes * BLOCK_TIMES;
@@ -164,7 +164,7 @@ static uint64_t check_backlog(struct conn *conn, uint64_t now_us)
     if (max == 0 || (conn->backlog_bytes == 0 && backlog_of(conn, true) == 0)) {
         return UINT64_MAX;
     }
-    uint64_t bytes = backlog_of(conn, conn->base.blocked);
+    uint64_t bytes = backlog_of(conn, conn->base.blocked || conn->base.output_held);
     uint64_t more = bytes - conn->backlog_bytes; /* wraps if the backlog has shrunk */
     uint64_t sum = atomic_fetch_add(&conn->h2->backlog_bytes, more) + more;
     conn->backlog_bytes = bytes;

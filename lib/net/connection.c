@@ -261,9 +261,13 @@ static uint32_t input_events(const struct net_conn *conn)
 
 void net_conn_flush(struct net_conn *conn)
 {
-    if (conn->resumed && !conn->closing && !run_read(conn)) {
-        return;
+    if (!conn->resumed || conn->closing || run_read(conn)) {
+        net_conn_send(conn);
     }
+}
+
+void net_conn_send(struct net_conn *conn)
+{
     bool sends = conn->open && (!conn->output_held || conn->closing);
     if ((sends && !net_out_flush(conn)) || conn->closing) {
         net_conn_close_now(conn, NULL);
@@ -378,7 +382,7 @@ uint64_t net_conn_check(struct net_conn *conn)
     if (!conn->open) {
         return conn->dialed ? net_dial_check(conn) : net_handshake_check(conn);
     }
-    if (conn->out != NULL && net->conf.stall_ms > 0) {
+    if (conn->out != NULL && (conn->blocked || !conn->output_held) && net->conf.stall_ms > 0) {
         due_us = conn->write_us + (uint64_t)net->conf.stall_ms * 1000;
     }
     if (conn->loop->now_us >= due_us) {

@@ -15,8 +15,8 @@
  * its first one, so that thousands of them cost nothing while it has no turn. epoll also ignores the
  * input of a connection during a pause of gather.c.
  *
- * Requests that wait, such as fetches, cause output without a read. So the output of an overdrawn
- * client is held too.
+ * Requests that wait, such as fetches, cause output without a read. So the output of a client with
+ * a debt of over 0.1 s is held too.
  *
  * There are no timers. At `check_us` the loop checks the timeouts of all its connections. Those that
  * remain are checked again after CHECK_MIN_US at the earliest. A new timeout may be checked sooner.
@@ -473,7 +473,8 @@ static void release(struct net_conn *conn)
     }
     if (!conn->closed && conn->output_held) {
         conn->output_held = false;
-        net_conn_flush(conn);
+        conn->write_us = conn->blocked ? conn->write_us : conn->loop->now_us;
+        net_conn_send(conn);
     }
 }
 

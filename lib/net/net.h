@@ -72,6 +72,7 @@ struct net_conn {
     bool draining;           /* `drain` has been called */
     bool closing;            /* net_conn_close has been called */
     bool closed;             /* set before the callback `closed` */
+    bool output_held;        /* nothing is sent until the client's next turn */
     uint64_t read_us;        /* when the last bytes arrived, or else when the connection opened */
     char error[160];         /* why the connection closes, or "" */
 
@@ -99,7 +100,6 @@ struct net_conn {
     bool open;                      /* the callback `open` has been called */
     bool served;                    /* net_conn_set_busy has been called */
     bool blocked;                   /* the socket's send buffer is full */
-    bool output_held;               /* nothing is sent until the turn that held_node waits for */
     bool paused, close_on_eof;      /* see net_pause_reading */
     bool resumed;                   /* `read` must run even if the socket is not readable */
     uint32_t refused_bytes;         /* read so far, if `refusal` or `lacks_tls` is set */
@@ -148,7 +148,7 @@ struct net_protocol {
 
     /* Queue what is ready to be sent, with the functions of output.h. The callback runs at the end
      * of a pass of the loop after `open`, `read` or net_schedule_flush, unless the socket is
-     * full. For an overdrawn client it runs in a later turn. */
+     * full. It may wait for a turn: see net_conn_is_overdrawn. */
     enum net_fill (*fill)(struct net_conn *conn);
 
     /* Take no new requests, finish the current ones, and then return NET_FILL_LAST from `fill`. The
@@ -267,7 +267,7 @@ void net_conn_exempt(struct net_conn *conn, uint64_t until_us);
 bool net_conn_has_turn(struct net_conn *conn);
 
 /* True if the client has used so much of the loop that even the work for its last read should wait
- * for a new turn. This reads no clock. */
+ * for a new turn: its debt is over 0.1 s. Its output then waits too. This reads no clock. */
 bool net_conn_is_overdrawn(struct net_conn *conn);
 
 /* Limit the length of a client's turn. Ask before each step of work, and count it afterwards. If the

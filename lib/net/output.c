@@ -9,7 +9,8 @@
  * keeps one spare, so a flush normally allocates nothing.
  *
  * Encrypting a response of 1 MB takes as long as many small requests. So on a loop with several
- * clients, a flush ends after STEP_BYTES, and the connection continues in the next pass.
+ * clients, a flush ends after STEP_BYTES, and the connection continues in the next pass. The last
+ * flush of a connection is limited only if its client is overdrawn.
  *
  * Waking a loop takes longer than sending a short response. So another thread may borrow a loop
  * that sleeps, and send such a response itself. No callback runs on that thread. If the loop wakes
@@ -288,7 +289,8 @@ bool net_out_flush(struct net_conn *conn)
     if (conn->blocked) {
         return true;
     }
-    bool steps = conn->loop->now_us < conn->loop->fair.shared_until_us && !conn->closing;
+    bool steps = conn->closing ? net_conn_is_overdrawn(conn)
+                               : conn->loop->now_us < conn->loop->fair.shared_until_us;
     uint64_t until = steps ? conn->sent_bytes + STEP_BYTES : UINT64_MAX;
     for (int i = 0; i < FILLS_MAX; i++) {
         enum net_fill fill =

@@ -56,7 +56,7 @@ void net_out_mark(struct net_conn *conn, struct net_mark *mark,
  * it. The caller may then use the protocol's state of this connection, and queue bytes in the empty
  * output. It must not block, take a lock or set a mark. Of net.h, it may call only net_now_us.
  * @return false if the loop is awake, has tasks, or was just borrowed, or if the connection is
- * closing or has unsent output; use net_post then
+ * closing or has unsent or held output; use net_post then
  * @thread any */
 bool net_borrow(struct net_conn *conn);
 

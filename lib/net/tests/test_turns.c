@@ -14,7 +14,7 @@
 #include "lib/net/net_internal.h"
 #include "test_host.h"
 
-enum { CLIENT = 1, OTHER = 2, NOW_US = 1000000, WORK_US = 5000, MANY = 100 };
+enum { CLIENT = 1, OTHER = 2, NOW_US = 1000000, WORK_US = 5000, DEBT_US = 200000, MANY = 100 };
 
 static uint8_t pattern[FRAMES_FILE_BYTES];
 static struct frames frames = {.pattern = pattern};
@@ -180,7 +180,7 @@ static void test_a_resumed_read_waits_for_its_turn(void **state)
 /* Requests that wait, such as fetches, can end at times of the client's choice. */
 static void test_responses_of_an_overdrawn_client_wait_for_turns(void **state)
 {
-    enum { CONNS = 3, DEBT_US = 200000 };
+    enum { CONNS = 3 };
     struct net_conn *conns[CONNS];
     struct request *held[CONNS];
     int fds[CONNS][2];
@@ -209,6 +209,40 @@ static void test_responses_of_an_overdrawn_client_wait_for_turns(void **state)
         assert_int_equal(read(fds[i][1], response, sizeof response), i == 0 ? 0 : 5);
         (void)close(fds[i][1]);
     }
+}
+
+/* Ask for a long response, and let it wait for a turn after its first step. */
+static void hold_long_response(void)
+{
+    const int socket_bytes = 1 << 20;
+    assert_int_equal(setsockopt(pair[0], SOL_SOCKET, SO_SNDBUF, &socket_bytes, sizeof(int)), 0);
+    assert_int_equal(write(pair[1], "\0\0\0\1f", 5), 5);
+    pass();
+    assert_in_range(read(pair[1], pattern, sizeof pattern), 1, 2 * TLS_WRITE_MAX);
+    net_conn_charge(conn, DEBT_US);
+    net_fair_charge(&net->loops->fair, OTHER, NOW_US, NOW_US);
+    pass();
+    assert_int_equal(read(pair[1], pattern, sizeof pattern), -1);
+}
+
+static void test_held_output_is_no_stall(void **state)
+{
+    (void)state;
+    hold_long_response();
+    net->conf.stall_ms = 100;
+    clock_us += 150000;
+    net_check_at(conn, clock_us);
+    pass();
+    assert_int_equal(atomic_load(&net->connections), 1);
+}
+
+static void test_a_close_is_no_way_around_held_output(void **state)
+{
+    (void)state;
+    hold_long_response();
+    net_conn_close(conn);
+    pass();
+    assert_in_range(read(pair[1], pattern, sizeof pattern), 1, 2 * TLS_WRITE_MAX);
 }
 
 static void continue_later(struct net_task *task)
@@ -601,6 +635,8 @@ int main(void)
         TEST(test_a_burst_of_refusals_holds_a_client_briefly),
         TEST(test_a_resumed_read_waits_for_its_turn),
         TEST(test_responses_of_an_overdrawn_client_wait_for_turns),
+        TEST(test_held_output_is_no_stall),
+        TEST(test_a_close_is_no_way_around_held_output),
         TEST(test_a_long_request_keeps_the_loop_shared),
         TEST(test_every_held_task_waits_for_a_turn),
         TEST(test_a_client_pays_for_its_handshake_and_login),
