@@ -146,14 +146,16 @@ int acl_superuser_check(struct acl *acl, const struct acl_conf *conf, struct sti
         return rc;
     }
     if (first_user(conf, NULL) == NULL) {
-        return sti_err_set(err, STI_E_CONFIG,
-                           "no superuser could log in: all need a certificate, but no listener has "
-                           "tls_client_certificate");
+        return sti_err_set(
+            err, STI_E_CONFIG,
+            "no superuser could log in: all need a certificate, but no gRPC or Kafka listener has "
+            "tls_client_certificate");
     }
     if ((acl->offers & STI_OFFERS_TLS) == 0 && !conf->allow_plaintext) {
-        return sti_err_set(err, STI_E_CONFIG,
-                           "no superuser could log in: passwords need TLS, but no listener has it. "
-                           "Set tls, or allow_plaintext in auth_acl");
+        return sti_err_set(
+            err, STI_E_CONFIG,
+            "no superuser could log in: passwords need TLS, but no gRPC or Kafka listener has it. "
+            "Set tls, or allow_plaintext in auth_acl");
     }
     if (acl->host->node_state(acl->host->ctx) == STI_NODE_STARTING) {
         return has_marker(acl, conf) ? STI_OK : from_password_file(conf, NULL, err);
