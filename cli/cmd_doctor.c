@@ -168,6 +168,8 @@ static const struct advice advice[] = {
      "SIGHUP."},
     {"tls_expires", false, "New TLS connections will fail after that.",
      "Replace the certificate: see \"Renew a certificate\" in docs/guides/tls.md."},
+    {"tls_crl_missing", false, "A revoked certificate still works on this listener.",
+     "Set tls_crl for it too, and send SIGHUP."},
     {"tls_key_readable", false, "Everybody who has the key can act as this node.",
      "Give the file to the user that runs the node (chown), and run `chmod 600` on it."},
     {"memory", false, "The page cache is small, so consumers read from the disk.",

@@ -92,6 +92,22 @@ static void report_crl(struct tls *tls)
     set_health(tls->host, "tls_crl", any ? STI_HEALTH_DEGRADED : STI_HEALTH_OK, problem.msg);
 }
 
+/* Warn if this listener would accept a certificate that another one refuses as revoked.
+ * @locks watch_mu held */
+static void report_missing_crl(struct tls *tls)
+{
+    bool has_crl = tls_has_crl(tls->files->conf);
+    uint64_t listeners = 0;
+    sti_metric_add(tls->crl_listeners, (uint64_t)has_crl - tls->crl_counted);
+    tls->crl_counted = has_crl;
+    for (unsigned i = 0; tls->crl_listeners != NULL && i < STI_METRIC_SHARDS; i++) {
+        listeners += __atomic_load_n(&tls->crl_listeners->cells[i].value, __ATOMIC_RELAXED);
+    }
+    bool missing = !has_crl && listeners > 0 && tls->client_certificate != TLS_OFF;
+    set_health(tls->host, "tls_crl_missing", missing ? STI_HEALTH_ADVICE : STI_HEALTH_OK,
+               "it accepts certificates and has no tls_crl, although another listener has one");
+}
+
 /* Update the metrics and health conditions. @locks watch_mu held */
 static void report(struct tls *tls)
 {
@@ -113,6 +129,7 @@ static void report(struct tls *tls)
                expired ? "the certificate has expired" : tls->failure.msg);
     report_risks(tls);
     report_crl(tls);
+    report_missing_crl(tls);
 }
 
 /* Put newly read files into use if they are valid. Takes over their reference.
@@ -241,6 +258,8 @@ static void metrics_init(struct tls *tls)
     tls->crl_problem = host->metric(
         host->ctx, STI_METRIC_GAUGE, "streamit_tls_crl_problem", labels,
         "1 while the revocation list cannot be loaded, has expired, or revokes this node.");
+    tls->crl_listeners = host->metric(host->ctx, STI_METRIC_GAUGE, "streamit_tls_crl_listeners",
+                                      NULL, "Listeners that have a revocation list (tls_crl).");
     for (int i = 0; i < TLS_FILES; i++) {
         if (i == TLS_CERTIFICATE || (i == TLS_CA && tls->client_certificate != TLS_OFF)) {
             (void)snprintf(labels, sizeof labels, "listener=\"%.64s\",file=\"%s\"", host->instance,

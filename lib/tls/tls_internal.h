@@ -47,10 +47,12 @@ struct tls {
     int32_t mode, client_certificate;
     gnutls_priority_t priority;
     struct sti_metric *handshakes, *refused, *reload_failed, *crl_problem, *expiry[TLS_FILES];
+    struct sti_metric *crl_listeners; /* shared by all listeners of the node */
 
     pthread_mutex_t watch_mu; /* held while files are read; guards the fields up to `mu` */
     pthread_cond_t idle;
     bool armed, stopping, expired;
+    bool crl_counted;             /* in crl_listeners */
     uint8_t seen[TLS_DIGEST];     /* the digest at the last check */
     struct sti_err failure;       /* the result of the last reload */
     uint8_t crl_seen[TLS_DIGEST]; /* the same two for the revocation list */

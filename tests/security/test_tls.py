@@ -545,6 +545,16 @@ class Reports(Case):
         self.ca.node()
         harness.until("no findings", lambda: not found())
 
+    def test_doctor_names_a_listener_without_the_revocation_list(self):
+        node = self.start(*self.ca.sets("transport_kafka", client_certificate="accept"), *self.ca.sets("metrics_prom"),
+                          f"plugins.transport_grpc.tls_crl={self.ca.revoke()}", client_certificate="accept")
+
+        def found():
+            findings = self.cli(node, "doctor", "--json", "--tls-ca", self.ca.file, status=None).json["findings"]
+            return [(f["what"].partition(":")[0], "tls_crl" in f["remedy"]) for f in findings if f["name"] == "tls_crl_missing"]
+
+        self.assertEqual(harness.until("a finding", found), [("transport_kafka", True)], "the HTTP port accepts no certificates")
+
     def test_one_warning_names_the_open_listeners(self):
         self.assertNotIn("no_authentication", self.node("local").start().log_text())
         node = self.start("plugins.transport_grpc.host=0.0.0.0", "plugins.transport_kafka.host=0.0.0.0", "plugins.metrics_prom.address=0.0.0.0")
