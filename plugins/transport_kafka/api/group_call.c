@@ -1,7 +1,7 @@
 /* group_call.c -- runs sti_broker.group_call for a request, and translates parts of its result. */
 #include "group_call.h"
 
-/* Each row of a call with more than WIDE_ROWS costs its client ROW_US of its share of the loop.
+/* Above WIDE_ROWS, ROW_US per row is charged to the client's share of the loop.
  * Otherwise a flood of such calls could use that share and its share of the coordinators at once. */
 enum { WIDE_ROWS = 1024, ROW_US = 1 };
 
@@ -28,7 +28,7 @@ static void on_done(struct sti_group_call *call)
     if (limit != NULL) {
         kfk_warn(request, "group_refused", limit);
     }
-    if (call->row_count > WIDE_ROWS) {
+    if (call->row_count > WIDE_ROWS && call->status != STI_E_THROTTLED) { /* not for each retry */
         kfk_charge_work(request, (uint64_t)call->row_count * ROW_US);
     }
     if (call->status == STI_E_THROTTLED) {
