@@ -92,7 +92,7 @@ static void report_crl(struct tls *tls)
     set_health(tls->host, "tls_crl", any ? STI_HEALTH_DEGRADED : STI_HEALTH_OK, problem.msg);
 }
 
-/* Warn if this listener would accept a certificate that another one refuses as revoked.
+/* Warn if this listener accepts certificates without a revocation list, although another has one.
  * @locks watch_mu held */
 static void report_missing_crl(struct tls *tls)
 {
