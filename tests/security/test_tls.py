@@ -439,6 +439,7 @@ class Http(GnuTls, Revoking, Port, Case):
         arrivals = self.enterContext(select.epoll())  # lists sockets in the order in which they became readable
         node.process.send_signal(signal.SIGSTOP)
         try:
+            os.waitid(os.P_PID, node.process.pid, os.WSTOPPED)
             for sock, records in requests:
                 arrivals.register(sock, select.EPOLLIN)
                 sock.sendall(records)
