@@ -267,7 +267,7 @@ void net_conn_exempt(struct net_conn *conn, uint64_t until_us);
 bool net_conn_has_turn(struct net_conn *conn);
 
 /* True if the client has used so much of the loop that even the work for its last read should wait
- * for a new turn: its debt is over 0.1 s. Its output then waits too. This reads no clock. */
+ * for a new turn: its debt is over 0.1 s. Its output may then wait too. This reads no clock. */
 bool net_conn_is_overdrawn(struct net_conn *conn);
 
 /* Limit the length of a client's turn. Ask before each step of work, and count it afterwards. If the

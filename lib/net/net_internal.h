@@ -175,7 +175,7 @@ void net_conn_open(struct net_conn *conn);
 bool net_conn_may_read(const struct net_conn *conn);
 /* Handle epoll events of an open connection. */
 void net_conn_event(struct net_conn *conn, uint32_t events);
-/* Read if net_resume_reading has asked for it, and then call net_conn_send. */
+/* Read if `resumed` is set, and then call net_conn_send. */
 void net_conn_flush(struct net_conn *conn);
 /* Send, unless the output is held. Then close the connection, or update its epoll events. */
 void net_conn_send(struct net_conn *conn);

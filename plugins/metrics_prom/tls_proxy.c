@@ -40,7 +40,7 @@ struct client {
     struct mpr_connection *limited; /* `outer`, while the limits apply to it */
     bool blocked;                   /* a write to `outer` would block */
     bool unanswered;                /* nothing was sent to the client since the last read */
-    bool known;                     /* a user had authenticated from its address before */
+    bool known;                     /* its address was known when it was accepted */
     bool client_ended, server_ended;
     union {
         struct sockaddr any;

@@ -225,7 +225,7 @@ static void hold_long_response(void)
     assert_int_equal(read(pair[1], pattern, sizeof pattern), -1);
 }
 
-static void test_held_output_is_no_stall(void **state)
+static void test_held_output_does_not_count_as_a_stall(void **state)
 {
     (void)state;
     hold_long_response();
@@ -236,7 +236,7 @@ static void test_held_output_is_no_stall(void **state)
     assert_int_equal(atomic_load(&net->connections), 1);
 }
 
-static void test_a_close_is_no_way_around_held_output(void **state)
+static void test_the_last_flush_of_an_overdrawn_client_is_limited(void **state)
 {
     (void)state;
     hold_long_response();
@@ -635,8 +635,8 @@ int main(void)
         TEST(test_a_burst_of_refusals_holds_a_client_briefly),
         TEST(test_a_resumed_read_waits_for_its_turn),
         TEST(test_responses_of_an_overdrawn_client_wait_for_turns),
-        TEST(test_held_output_is_no_stall),
-        TEST(test_a_close_is_no_way_around_held_output),
+        TEST(test_held_output_does_not_count_as_a_stall),
+        TEST(test_the_last_flush_of_an_overdrawn_client_is_limited),
         TEST(test_a_long_request_keeps_the_loop_shared),
         TEST(test_every_held_task_waits_for_a_turn),
         TEST(test_a_client_pays_for_its_handshake_and_login),
