@@ -245,6 +245,30 @@ static void test_the_last_flush_of_an_overdrawn_client_is_limited(void **state)
     assert_in_range(read(pair[1], pattern, sizeof pattern), 1, 2 * TLS_WRITE_MAX);
 }
 
+static bool can_borrow(void)
+{
+    net_current_loop = NULL;
+    net->loops->lendable = true;
+    bool borrowed = net_borrow(conn);
+    if (borrowed) {
+        net_give_back(conn);
+    }
+    net_current_loop = net->loops;
+    return borrowed;
+}
+
+static void test_another_thread_cannot_send_past_held_output(void **state)
+{
+    (void)state;
+    net_conn_charge(conn, DEBT_US);
+    net_fair_charge(&net->loops->fair, OTHER, NOW_US, NOW_US);
+    pass();
+    assert_false(can_borrow());
+    clock_us += DEBT_US;
+    pass();
+    assert_true(can_borrow());
+}
+
 static void continue_later(struct net_task *task)
 {
     net_hold(conn, task);
@@ -637,6 +661,7 @@ int main(void)
         TEST(test_responses_of_an_overdrawn_client_wait_for_turns),
         TEST(test_held_output_does_not_count_as_a_stall),
         TEST(test_the_last_flush_of_an_overdrawn_client_is_limited),
+        TEST(test_another_thread_cannot_send_past_held_output),
         TEST(test_a_long_request_keeps_the_loop_shared),
         TEST(test_every_held_task_waits_for_a_turn),
         TEST(test_a_client_pays_for_its_handshake_and_login),
