@@ -129,9 +129,7 @@ static void test_id_in_use(void **state)
     fix_start(fix);
     assert_int_equal(other_registers(fix, SELF, 7, 9), STI_OK);
     FAKE_SET(fix->fm, propose_status, STI_OK);
-    while (test_host_logged(fix->th, "node_id_in_use") == 0) {
-        test_host_settle(fix->th, NULL);
-    }
+    assert_true(test_host_wait_logged(fix->th, "node_id_in_use", 1) >= 1);
     assert_int_equal(atomic_load(&((struct broker *)fix->self)->state), BRK_CREATED);
     uint8_t *command = cat_encode_node(SELF, 7, CAT_FENCE, 0, &len);
     assert_int_equal(fm_commit(fix->fm, command, len, &index, &err), STI_OK);
@@ -407,9 +405,7 @@ static void test_fences_what_is_silent(void **state)
     fp_state(fix->fp, OTHER, STI_PEER_UP, 7);
     lead(fix, true, 5);
     wait_image(fix, other_is_fenced);
-    while (test_host_logged(fix->th, "node_fenced") == 0) {
-        test_host_settle(fix->th, NULL);
-    }
+    assert_true(test_host_wait_logged(fix->th, "node_fenced", 1) >= 1);
     /* Without leadership nothing is decided. */
     lead(fix, false, 6);
     assert_int_equal(other_registers(fix, THIRD, 7, 9), STI_OK);

@@ -252,15 +252,6 @@ static void test_the_watermark_is_noted(void **state)
     assert_int_equal(fr_partition(fix->fr, "t", 0).role.high_watermark, 5);
 }
 
-static void wait_log(struct fixture *fix, const char *event)
-{
-    const struct timespec moment = {.tv_nsec = 100000};
-    for (int i = 0; test_host_logged(fix->th, event) == 0 && i < FIX_PATIENCE_S * 10000; i++) {
-        nanosleep(&moment, NULL);
-    }
-    assert_int_equal(test_host_logged(fix->th, event), 1);
-}
-
 /* t-0 moves away while the node is down. */
 static void move_while_down(struct fixture *fix)
 {
@@ -281,7 +272,7 @@ static void test_moved_while_down(void **state)
     struct fixture *fix = *state;
     move_while_down(fix);
     cl_start(fix);
-    wait_log(fix, "replica_removed");
+    assert_int_equal(test_host_wait_logged(fix->th, "replica_removed", 1), 1);
     fix_wait_idle(fix);
     assert_false(fs_has(fix->fs, "t", 0));
 }
@@ -302,7 +293,7 @@ static void test_moved_by_old_metadata(void **state)
     size_t len = streamit__internal__marks__pack(&marks, bytes);
     blobs_set(&fix->fm->notes, "watermarks", bytes, len);
     cl_start(fix);
-    wait_log(fix, "replica_kept");
+    assert_int_equal(test_host_wait_logged(fix->th, "replica_kept", 1), 1);
     assert_int_equal(fs_check_dense(fix->fs, "t", 0), 5);
 }
 

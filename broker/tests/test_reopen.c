@@ -25,7 +25,7 @@ static void test_a_poisoned_partition_comes_back(void **state)
     assert_int_equal(test_host_metric(fix->th, "streamit_partitions_offline", NULL), 0);
     assert_int_equal(fs_get(fix->fs, &fix->fs->opens),
                      opens + 1); /* the other one was left alone */
-    assert_int_equal(test_host_logged(fix->th, "partition_reopened"), 1);
+    assert_int_equal(test_host_wait_logged(fix->th, "partition_reopened", 1), 1);
     assert_int_equal(fix_produce(fix, "t", 0, 1), 3); /* the log as it was read */
     assert_int_equal(fs_check_dense(fix->fs, "t", 0), 4);
     assert_int_equal(fix_partition(fix, "t", 0).status, STI_OK);

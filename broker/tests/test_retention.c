@@ -183,15 +183,6 @@ static void restart_with(struct fixture *fix, int64_t settle_ms)
     fix_start(fix);
 }
 
-static void wait_logged(struct fixture *fix, const char *event, unsigned at_least)
-{
-    const struct timespec moment = {.tv_nsec = 1000000};
-    for (int i = 0; i < FIX_PATIENCE_S * 1000 && test_host_logged(fix->th, event) < at_least; i++) {
-        nanosleep(&moment, NULL);
-    }
-    assert_true(test_host_logged(fix->th, event) >= at_least);
-}
-
 static void test_clock_jumps(void **state)
 {
     struct fixture *fix = *state;
@@ -204,7 +195,8 @@ static void test_clock_jumps(void **state)
         atomic_store(&ahead_us, i % 2 == 0 ? 8 * 24 * HOUR_MS * 1000 : 0);
         brk_retention_check_now(fix->self, NULL);
         fix_settle(fix, "t", 0);
-        wait_logged(fix, "clock_jumped", (unsigned)i + 1);
+        assert_true(test_host_wait_logged(fix->th, "clock_jumped", (unsigned)i + 1) >=
+                    (unsigned)i + 1);
     }
     assert_int_equal(fs_get(fix->fs, &fix->fs->trims), 0);
     for (int i = 0; i < 3; i++) {
@@ -223,7 +215,7 @@ static void test_clock_settles(void **state)
     produce_at(fix, sti_now_ms(&fix->host));
     atomic_store(&ahead_us, 2 * HOUR_MS * 1000);
     fix_wait_metric(fix, "streamit_retention_segments_total", 1);
-    wait_logged(fix, "clock_settled", 1);
+    assert_true(test_host_wait_logged(fix->th, "clock_settled", 1) >= 1);
     assert_int_equal(test_host_logged(fix->th, "clock_jumped"), 1);
     assert_int_equal(test_host_metric(fix->th, "streamit_clock_jumps_total", NULL), 1);
 }

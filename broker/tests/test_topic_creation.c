@@ -232,10 +232,7 @@ static void test_auto_once_for_many(void **state)
     assert_int_equal(produce_to(fix, "t", &err), STI_OK);
     FAKE_SET(fix->fm, commit_status, STI_E_DISK_FULL);
     (void)produce_to(fix, "u", &err);
-    for (int i = 0; i < 20000 && test_host_logged(fix->th, "topic_auto_create_failed") == 0; i++) {
-        test_host_settle(fix->th, NULL);
-    }
-    assert_int_equal(test_host_logged(fix->th, "topic_auto_create_failed"), 1);
+    assert_int_equal(test_host_wait_logged(fix->th, "topic_auto_create_failed", 1), 1);
     FAKE_SET(fix->fm, commit_status, STI_OK);
     assert_int_equal(produce_to(fix, "u", &err), STI_E_UNAVAILABLE); /* tried again */
     fix_wait_metric(fix, "streamit_topics_auto_created_total", 2);

@@ -424,6 +424,15 @@ unsigned test_host_logged(struct test_host *th, const char *event)
     return count;
 }
 
+unsigned test_host_wait_logged(struct test_host *th, const char *event, unsigned at_least)
+{
+    enum { STEP_US = 200, STEPS_MAX = 20 * 1000 * 1000 / STEP_US };
+    for (int i = 0; i < STEPS_MAX && test_host_logged(th, event) < at_least; i++) {
+        (void)usleep(STEP_US);
+    }
+    return test_host_logged(th, event);
+}
+
 struct settle {
     struct sti_task task;
     pthread_mutex_t mu;

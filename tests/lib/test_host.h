@@ -29,6 +29,9 @@ uint64_t test_host_histogram(struct test_host *th, const char *name, const char 
 void test_host_collect(struct test_host *th, const struct sti_metrics_visitor *visitor, void *arg);
 /* The number of times that an event was logged. */
 unsigned test_host_logged(struct test_host *th, const char *event);
+/* Wait until an event was logged `at_least` times, for at most 20 seconds. Use it for an event of
+ * another thread, which may log after its effect is visible. @return as test_host_logged */
+unsigned test_host_wait_logged(struct test_host *th, const char *event, unsigned at_least);
 /* Post a task on `strand`, or on the executor if it is NULL, and wait until the task has run. */
 void test_host_settle(struct test_host *th, struct sti_strand *strand);
 

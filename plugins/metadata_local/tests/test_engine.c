@@ -71,13 +71,6 @@ static bool is_fresh(void)
     return access(path, F_OK) != 0;
 }
 
-static void await_log(const char *event)
-{
-    while (test_host_logged(fx.th, event) == 0) {
-        (void)usleep(500);
-    }
-}
-
 /* The first log is made behind the open: where there is none, wait for it. */
 static void begin(void)
 {
@@ -87,7 +80,7 @@ static void begin(void)
         fail_msg("%s", err.msg);
     }
     if (fresh) {
-        await_log("metadata_log_begun");
+        assert_true(test_host_wait_logged(fx.th, "metadata_log_begun", 1) >= 1);
     }
 }
 
@@ -662,7 +655,7 @@ static void test_first_log_in_doubt_breaks(void **state)
     struct sti_err err;
     fault_set(FAULT_FSYNC, 2, 1, EIO); /* the first is the folder above */
     assert_int_equal(begin_rc(&err), STI_OK);
-    await_log("metadata_broken");
+    assert_true(test_host_wait_logged(fx.th, "metadata_broken", 1) >= 1);
     assert_int_equal(commit(1), STI_E_UNAVAILABLE);
     end();
     fault_reset();
