@@ -158,13 +158,26 @@ def commit(bench):
             return
         os.sync()
         with bench.watch(player):
-            acks = raw("raw_paced", "commit", bench.folder, load.rate, load.count)["ack_us"]
-        bench.put(player, p50=measure.percentile_ms(acks, 0.5))
-    bench.in_turns(("native", "bare"), play)
+            if player == "bare":
+                p50 = measure.percentile_ms(raw("raw_paced", "commit", bench.folder, load.rate, load.count)["ack_us"], 0.5)
+            else:
+                p50 = raw("raw_ack", bench.folder, load.rate, load.count, "grpc", "thread", "app")["p50_us"] / 1e3
+        bench.put(player, p50=p50)
+    bench.in_turns(("native", "bare", "bare_grpc"), play)
 
 
 def one_at_a_time(bench):
-    bench.in_turns(EVERYBODY, lambda player: bench.produce(player, Load(bench.plan.one, one=True)))
+    load, bare_clients = Load(bench.plan.one, one=True), {"bare": "socket", "bare_grpc": "grpc", "bare_polled": "polled"}
+
+    def play(player):
+        if player not in bare_clients:
+            bench.produce(player, load)
+            return
+        topic = bench.keep(player, lambda: bench.place("native", load))
+        port = bench.streamit().grpc.rpartition(":")[2]
+        with bench.watch(player):
+            bench.put(player, p50=raw("raw_produce", bare_clients[player], port, topic, load.count)["p50_us"] / 1e3)
+    bench.in_turns((*EVERYBODY, *bare_clients), play)
 
 
 def cpu(bench):
@@ -296,17 +309,22 @@ GROUPS = (
     Group("fetch", fetch, 3, "2 GB of one partition, every CRC checked. Before each load, mincore checks that the files are in the page cache", (
         *both("warm fetch", "MB/s", "mb", fastest(">=", 1), (">=", 1), peer("java", "mb"), Limit("bare sendfile", "bare.mb")),
         *both("warm fetch: CPU of the node", "s/GB", "cpu_per_gb", peer("kafka", "cpu_per_gb", "<=", 0.5), ()))),
-    Group("latency", latency, 5, "20,000 records/s of 1 KB for 1.5 s after 0.3 s of warm-up, acks=leader; open loop, from the scheduled time to the ack", (
+    Group("latency", latency, 11, "20,000 records/s of 1 KB for 1.5 s after 0.3 s of warm-up, acks=leader; open loop, from the scheduled time to the ack", (
         *both("20,000 records/s, onroll: p50", "ms", "p50", best("the best peer", ("kafka", "nats", "redis"), "p50"), ()),
         *tail("p99", "p99"), *tail("p999", "p99.9"))),
-    Group("commit", commit, 3, "the same with flush.policy=commit. The bare program is raw_paced.c", (
-        Row("20,000 records/s, commit: p50", "ms", "native.p50", (Limit("bare, recycled file", "bare.p50", "<=", 2.5),)),)),
+    Group("commit", commit, 3, "the same with flush.policy=commit. The bare file is raw_paced.c. The bare client and node are `raw_ack grpc thread app`", (
+        Row("20,000 records/s, commit: p50", "ms", "native.p50",
+            (Limit("bare, recycled file", "bare.p50", "<=", 2.5), Limit("bare client and node", "bare_grpc.p50"))),
+        Row("the same: bare client and node", "ms", "bare_grpc.p50", (Limit("bare, recycled file", "bare.p50"),)))),
     Group("cpu", cpu, 3, "20,000 records/s of 1 KB, and a consumer that waits for them. The bare server is raw_paced.c", (
         *both("20,000 records/s in and out: CPU of the node", "cores", "cpu_cores", Limit("the machine", "machine.cpu_cores", "<=", 0.13), (),
               Limit("bare server, as many requests", "bare.cpu_cores", "<=", 1.5), peer("kafka", "cpu_cores")),
         Row("20,000 records/s in and out: appends; libstreamit", "per s", "native.requests", (Limit("bare server", "bare.requests"),)))),
-    Group("one-at-a-time", one_at_a_time, 5, "2,000 records of 1 KB, each after the ack of the one before, acks=leader",
-          both("one record at a time: p50", "ms", "p50", peer("nats", "p50", "<=", 1), ("<=", 1), peer("redis", "p50"), peer("kafka", "p50"))),
+    Group("one-at-a-time", one_at_a_time, 5, "2,000 records of 1 KB, each after the ack of the one before, acks=leader. The bare clients are raw_produce.c", (
+        *both("one record at a time: p50", "ms", "p50", peer("nats", "p50", "<=", 1), ("<=", 1), peer("redis", "p50"), peer("kafka", "p50")),
+        Row("the same: a bare client on gRPC's C core, with a poll thread", "ms", "bare_polled.p50", (peer("nats", "p50"),)),
+        Row("the same: a bare client on gRPC's C core", "ms", "bare_grpc.p50", (peer("nats", "p50"),)),
+        Row("the same: a bare client on a socket", "ms", "bare.p50", (peer("nats", "p50"),)))),
     Group("followed", followed, 3, "1,000 records/s to one partition, while one consumer of libstreamit follows all partitions of the topic", (
         Row("3,000 followed partitions: CPU of the node", "cores", "native.cpu_cores", (Limit("one partition", "narrow.cpu_cores", "<=", 1.5),)),)),
     three_paced_group("leader"),

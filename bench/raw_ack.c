@@ -12,6 +12,7 @@
  *     loop      the same, but the network thread sends the answer
  *     padded    the file is new, and the server writes padding ahead of the records
  *     two       two requests are in flight
+ *     app       an application thread sleeps until each record is due, and hands it to the client
  */
 #include <fcntl.h>
 #include <netinet/in.h>
@@ -24,6 +25,7 @@
 #include <stdbool.h>
 #include <sys/eventfd.h>
 #include <sys/param.h>
+#include <sys/prctl.h>
 #include <sys/uio.h>
 #include <sys/wait.h>
 
@@ -40,10 +42,10 @@ enum { SIZE = 1024, PAGE = 4096, BATCH_MAX = 1024, BUFFER = 4 << 20, COUNT_MAX =
 enum { PADDING = 256 << 10, PAD_WRITE = 16384, TIMEOUT_S = 120 };
 enum { PREFACE = 24, FRAME_HEADER = 9, PREFIX = 5, DATA = 0, HEADERS = 1, SETTINGS = 4, PING = 6 };
 enum { WINDOW_UPDATE = 8, ACK = 1, END_HEADERS = 4 };
-enum option { GRPC, THREAD, LOOP, PADDED, TWO, OPTIONS };
+enum option { GRPC, THREAD, LOOP, PADDED, TWO, APP, OPTIONS };
 
-static const char usage[] = "raw_ack FOLDER RATE RECORDS [grpc] [thread|loop] [padded] [two]";
-static const char *const option_names[OPTIONS] = {"grpc", "thread", "loop", "padded", "two"};
+static const char usage[] = "raw_ack FOLDER RATE RECORDS [grpc] [thread|loop] [padded] [two] [app]";
+static const char *const option_names[OPTIONS] = {"grpc", "thread", "loop", "padded", "two", "app"};
 
 static bool with[OPTIONS];
 static uint8_t *payload; /* BUFFER bytes; the source of every write */
@@ -55,6 +57,12 @@ static struct {
     _Atomic uint64_t received, stored; /* bytes of DATA frames */
     uint64_t padded_end;
 } server;
+
+static struct {
+    double begin_s, rate;
+    uint64_t count;
+    _Atomic uint64_t handed; /* records that the application thread has given to the client */
+} load;
 
 static grpc_completion_queue *queue;
 static grpc_call *call;
@@ -290,15 +298,31 @@ static uint64_t response(void)
     return stored / SIZE;
 }
 
-/* Send `count` records, and store their latencies in `took`. @return the number of requests */
-static uint64_t produce(double rate, uint64_t count, double *took)
+static uint64_t records_due(void)
+{
+    return (uint64_t)((raw_now_s() - load.begin_s) * load.rate) + 1;
+}
+
+static void *application_main(void *unused)
+{
+    (void)prctl(PR_SET_TIMERSLACK, 1UL, 0UL, 0UL, 0UL);
+    while ((load.handed = records_due()) < load.count) {
+        raw_sleep_until(load.begin_s + (double)load.handed / load.rate);
+    }
+    return unused;
+}
+
+/* Send the records of `load`, and store their latencies in `took`. @return the number of requests */
+static uint64_t produce(double *took)
 {
     uint64_t acked = 0, previous = 0, sent = 0, requests = 0; /* the last two requests end there */
-    double begin = raw_now_s();
-    while (acked < count) {
-        if (sent < count && acked >= (with[TWO] ? previous : sent)) {
-            uint64_t due = (uint64_t)((raw_now_s() - begin) * rate) + 1;
-            due = MIN(due, MIN(count, sent + BATCH_MAX));
+    pthread_t application;
+    load.begin_s = raw_now_s();
+    check(!with[APP] || pthread_create(&application, NULL, application_main, NULL) == 0, "thread");
+    while (acked < load.count) {
+        if (sent < load.count && acked >= (with[TWO] ? previous : sent)) {
+            uint64_t due = with[APP] ? load.handed : records_due();
+            due = MIN(due, MIN(load.count, sent + BATCH_MAX));
             if (due > sent) {
                 request((due - sent) * SIZE);
                 previous = sent;
@@ -309,7 +333,7 @@ static uint64_t produce(double rate, uint64_t count, double *took)
         }
         uint64_t stored = response();
         for (double now = raw_now_s(); acked < stored; acked++) {
-            took[acked] = (now - begin - (double)acked / rate) * 1e6;
+            took[acked] = (now - load.begin_s - (double)acked / load.rate) * 1e6;
         }
     }
     return requests;
@@ -330,12 +354,13 @@ int main(int argc, char **argv)
         }
         with[option] = true;
     }
-    double rate = (double)raw_number(argv[2], COUNT_MAX, usage);
     uint64_t count = raw_number(argv[3], COUNT_MAX, usage);
+    load.rate = (double)raw_number(argv[2], COUNT_MAX, usage);
+    load.count = count;
     payload = raw_buffer(BUFFER);
     file_open(argv[1], count * SIZE);
     pid_t pid = start();
-    uint64_t requests = produce(rate, count, took);
+    uint64_t requests = produce(took);
     (void)kill(pid, SIGKILL);
     (void)wait(NULL);
     raw_sort(took, count);

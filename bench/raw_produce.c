@@ -1,14 +1,17 @@
 /* raw_produce.c -- produces one record at a time without libstreamit, to show the client's share.
  *
- *     raw_produce socket|grpc PORT TOPIC COUNT     {"p50_us":N,"p99_us":N}
+ *     raw_produce socket|grpc|polled PORT TOPIC COUNT     {"p50_us":N,"p99_us":N}
  *
  * One thread sends records of 1 KB to partition 0 of a node on loopback, over a ProduceStream with
  * acks=leader. `socket` writes HTTP/2 by hand, like the load for Redis and NATS in raw_peer.c, so
  * its time is that of the node and the kernel. `grpc` adds gRPC's C core, with one batch of
- * operations for each record. libstreamit adds its poll thread to that.
+ * operations for each record. `polled` adds a thread that waits for the responses, as in any client
+ * library that reports deliveries while the application does other work.
  */
 #include <arpa/inet.h>
 #include <netinet/tcp.h>
+#include <pthread.h>
+#include <semaphore.h>
 #include <unistd.h>
 
 #pragma GCC diagnostic push
@@ -27,11 +30,14 @@
 enum { COUNT_MAX = 500000, SIZE = 1024, MESSAGE_MAX = 2048, TOPIC_MAX = 255, WARM_UP = 500 };
 enum { FRAME_HEADER = 9, PREFIX = 5, DATA = 0, HEADERS = 1, SETTINGS = 4, WINDOW_UPDATE = 8 };
 
-static const char usage[] = "raw_produce socket|grpc PORT TOPIC COUNT   (COUNT at most 500000)";
+static const char usage[] =
+    "raw_produce socket|grpc|polled PORT TOPIC COUNT   (COUNT at most 500000)";
 
 static FILE *from_node;
 static grpc_completion_queue *queue;
 static grpc_call *call;
+static bool polled;
+static sem_t completed;
 
 static void check(bool ok, const char *what)
 {
@@ -99,10 +105,24 @@ static void socket_trip(const uint8_t *message, size_t len)
 
 /* ---- gRPC's C core --------------------------------------------------------------------------- */
 
+static bool core_wait(void)
+{
+    return grpc_completion_queue_next(queue, gpr_inf_future(GPR_CLOCK_MONOTONIC), NULL).success;
+}
+
+static void *poll_main(void *unused)
+{
+    while (core_wait()) {
+        (void)sem_post(&completed);
+    }
+    raw_die("gRPC");
+    return unused;
+}
+
 static void core_run(const grpc_op *ops, size_t count)
 {
     check(grpc_call_start_batch(call, ops, count, NULL, NULL) == GRPC_CALL_OK &&
-              grpc_completion_queue_next(queue, gpr_inf_future(GPR_CLOCK_MONOTONIC), NULL).success,
+              (polled ? sem_wait(&completed) == 0 : core_wait()),
           "gRPC");
 }
 
@@ -121,6 +141,10 @@ static void core_open(uint16_t port)
     call = grpc_channel_create_call(channel, NULL, GRPC_PROPAGATE_DEFAULTS, queue,
                                     grpc_slice_from_static_string(PATH), NULL,
                                     gpr_inf_future(GPR_CLOCK_MONOTONIC), NULL);
+    pthread_t poller;
+    check(!polled || (sem_init(&completed, 0, 0) == 0 &&
+                      pthread_create(&poller, NULL, poll_main, NULL) == 0),
+          "thread");
     core_run(&(grpc_op){.op = GRPC_OP_SEND_INITIAL_METADATA}, 1);
 }
 
@@ -168,7 +192,8 @@ int main(int argc, char **argv)
     Streamit__V1__ProducePartition row = STREAMIT__V1__PRODUCE_PARTITION__INIT, *rows = &row;
     static double took[COUNT_MAX];
     uint8_t message[MESSAGE_MAX];
-    bool core = argc == 5 && strcmp(argv[1], "grpc") == 0;
+    polled = argc == 5 && strcmp(argv[1], "polled") == 0;
+    bool core = polled || (argc == 5 && strcmp(argv[1], "grpc") == 0);
     if (argc != 5 || (!core && strcmp(argv[1], "socket") != 0) || strlen(argv[3]) > TOPIC_MAX) {
         raw_usage(usage);
     }

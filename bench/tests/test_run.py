@@ -172,7 +172,7 @@ class Limits(unittest.TestCase):
         self.assertEqual(measure.raw("raw_replicas", self.folder, 5 * MIB, "leader")["bytes"], 6 * MIB)
         self.assertEqual(measure.raw("raw_replicas", self.folder, 3 * MIB, "keep", 1)["bytes"], 4 * MIB)
         self.assertEqual(measure.raw("raw_replicas", self.folder, 5 * MIB, "keep", 3, "lock", "records", "packed", "queue", "file")["bytes"], 6 * MIB)
-        for options in ((), ("grpc", "loop", "padded", "two")):
+        for options in ((), ("grpc", "loop", "padded", "two", "app")):
             self.assertGreater(measure.raw("raw_ack", self.folder, 20000, 100, *options)["requests"], 0)
         sync = measure.raw("raw_disk", "sync", self.folder, 20, 1024)
         self.assertGreaterEqual(sync["write_sync_p50_us"], sync["sync_p50_us"])
