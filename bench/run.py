@@ -151,7 +151,7 @@ def chosen(text):
 def arguments():
     parser = argparse.ArgumentParser(prog="bench/run.py BUILD", description="StreamIt beside its peers and the limits of this machine.")
     parser.add_argument("--rows", default=",".join(SETS), metavar="GROUP,...", help="only these groups; `list` names them")
-    parser.add_argument("--rounds", type=int, help="of each group (default: 5 for tail latencies, 3 for most others)")
+    parser.add_argument("--rounds", type=int, help="of each group (default: 5 or 11 for tail latencies, 3 for most others)")
     parser.add_argument("--dir", help="make the data folder here: which disk is measured")
     parser.add_argument("--write", action="store_true", help="merge into bench/results.json; write bench/RESULTS.md and docs/PERFORMANCE.md")
     parser.add_argument("--json", metavar="FILE", help="merge every value of every round into this file")
