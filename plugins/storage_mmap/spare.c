@@ -16,6 +16,7 @@
 #include <errno.h>
 #include <fcntl.h>
 #include <stdio.h>
+#include <sys/stat.h>
 #include <unistd.h>
 
 #include "storage_mmap.h"
@@ -62,6 +63,14 @@ static bool create_files(const struct sti_storage_partition *part, uint32_t len)
     return ok;
 }
 
+/* Another program may have changed the spare. Its bytes must not become part of the log. */
+static bool spare_is_empty(int dir_fd)
+{
+    struct stat st;
+    return fstatat(dir_fd, STI_FILE_SPARE ".log.tmp", &st, AT_SYMLINK_NOFOLLOW) == 0 &&
+           S_ISREG(st.st_mode) && st.st_size == 0;
+}
+
 uint32_t smm_spare_take(struct sti_storage_partition *part, int dir_fd, int64_t base_offset)
 {
     STI_ASSERT_LOCKED(&part->write_mu);
@@ -71,6 +80,10 @@ uint32_t smm_spare_take(struct sti_storage_partition *part, int dir_fd, int64_t 
     sti_log_name(name, base_offset, ".log");
     if (bytes == 0 || faccessat(dir_fd, name, F_OK, 0) == 0 || errno != ENOENT) {
         return 0; /* a rename would replace an existing log */
+    }
+    if (!spare_is_empty(dir_fd)) {
+        smm_spare_drop(part);
+        return 0;
     }
     for (; renamed < FILE_COUNT; renamed++) {
         sti_log_name(name, base_offset, files[renamed].suffix);

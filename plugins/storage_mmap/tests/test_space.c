@@ -363,6 +363,22 @@ static void test_a_roll_takes_the_spare(void **state)
     assert_false(has_spare("t"));
 }
 
+static void test_a_spare_that_is_not_empty_is_dropped(void **state)
+{
+    (void)state;
+    char path[512];
+    struct fx_read read;
+    struct sti_storage_partition *part = fast_partition("t");
+    fx_path(&fx, "t", STI_FILE_SPARE ".log.tmp", path, sizeof path);
+    assert_int_equal(truncate(path, 100), 0);
+    assert_int_equal(fx_append(&fx, part, 11, 1, BIG, 1000, 9), STI_OK);
+    assert_int_equal(fx_append(&fx, part, 20, 1, BIG, 1000, 20), STI_OK);
+    assert_int_equal(fx_read(&fx, part, 20, 40, 1 << 24, STI_READ_MEMORY, &read), STI_OK);
+    assert_int_equal(fx_read_check(&read, 20), 40);
+    fx_read_release(&read);
+    assert_int_equal(fx.api->close(part, NULL), STI_OK);
+}
+
 static void test_few_partitions_have_a_spare_and_only_while_fast(void **state)
 {
     (void)state;
@@ -457,6 +473,7 @@ int main(void)
         cmocka_unit_test_setup_teardown(test_trims_when_nothing_can_be_written, setup, teardown),
         cmocka_unit_test_setup_teardown(test_discard_syncs_nothing, setup, teardown),
         cmocka_unit_test_setup_teardown(test_a_roll_takes_the_spare, setup, teardown),
+        cmocka_unit_test_setup_teardown(test_a_spare_that_is_not_empty_is_dropped, setup, teardown),
         cmocka_unit_test_setup_teardown(test_few_partitions_have_a_spare_and_only_while_fast, setup,
                                         teardown),
         cmocka_unit_test_setup_teardown(test_padding_is_no_loss_and_hides_none, setup, teardown),
