@@ -13,10 +13,11 @@ WITHOUT_CLIENT = {"native": "StreamIt", "kafka": "Kafka"}
 LINES = (
     ("Write", "MB/s", "produce", "mb", True),
     ("Read from the page cache", "MB/s", "fetch", "mb", True),
+    ("20,000 records/s: p50", "ms", "latency", "p50", True),
     ("20,000 records/s: p99", "ms", "latency", "p99", True),
     ("20,000 records/s: p99.9", "ms", "latency", "p999", False),
     ("20,000 records/s in and out: CPU", "cores", "cpu", "cpu_cores", False),
-    ("One record at a time: p50", "ms", "one-at-a-time", "p50", False),
+    ("One record at a time: p50", "ms", "one-at-a-time", "p50", True),
     ("Three replicas: write", "MB/s", "three-produce", "mb", True),
     ("Three replicas, 20,000 records/s: p95", "ms", "three-quorum", "p95", False),
     ("Wait after kill -9 of the leader", "ms", "failover", "wait_ms", True),
@@ -40,7 +41,7 @@ StreamIt beside Apache Kafka, NATS JetStream and Redis streams, with records of 
 the page cache. Do not rely on it for a comparison.
 
 The two librdkafka columns compare **the servers**: the client and the protocol are the same. To compare **each system with its fastest
-client**, take libstreamit and the better of Kafka's two columns. An empty cell has no valid measurement.
+client**, take the better of its two columns. An empty cell has no valid measurement.
 
 libstreamit is StreamIt's C client, and librdkafka a C client for Kafka. p50, p95, p99 and p99.9 are percentiles of the time until a write
 is acknowledged. The README and the full results compare round by round, so their factors can differ from the quotient of two cells.
@@ -64,6 +65,7 @@ is acknowledged. The README and the full results compare round by round, so thei
   Its failover is mostly a session timeout of 9 s, which you can lower. StreamIt sees the closed connections of a killed process at once;
   it needs a timeout too when a machine fails.
 - **To NATS and Redis:** they get a command for each record, over one connection, from a small client of ours. The others get batches.
+  On some days, the whole machine stalls for over 10 ms during the loads of Redis. That makes its p99 several times longer.
 - **To StreamIt:** it writes to the disk during a load. Kafka and NATS leave that to the kernel, and these loads end before it starts.
 - **To all:** a load lasts a few seconds at most, and there is no real network. On a virtual machine, the host can stop the CPUs for
   milliseconds, and tail latencies then differ several times between rounds. Trust factors, not percents.
@@ -74,6 +76,7 @@ is acknowledged. The README and the full results compare round by round, so thei
 
 This takes about seven minutes and rewrites this page. [All results](../bench/RESULTS.md) have the spread of the rounds, the disturbed
 rounds and the project's targets, also those that it misses. [The method](../bench/README.md) has the details.
+To measure your own cluster, see `streamit bench --help`.
 """
 
 
@@ -128,7 +131,7 @@ def text(results):
     facts = [results[group]["facts"] for _, _, group, _, _ in LINES if group in results]
 
     def all_of(name, length=None):
-        return "; ".join(sorted({one[name][:length] for one in facts}))
+        return " and ".join(sorted({one[name][:length] for one in facts}))
     where = f"Measured on {all_of('when', 10)}, at commit {all_of('commit')}. The machine: {all_of('machine')}." if facts else "Not measured yet."
     return PAGE.format(table=table.markdown(lines, ["", *PLAYERS.values()]), facts=where, kafka=measure.kafka_java.VERSION)
 
