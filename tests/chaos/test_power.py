@@ -176,14 +176,22 @@ class Chain:
                 self.node.kill()
 
 
+def record(number, op, **fields):
+    made = powerloss.Record()
+    for name, value in {"number": number, "op": op, "done": True, "id": 2, "other": 1, "pos": 0, "result": 0, "name": "note",
+                        "name2": "", "data": b"", **fields}.items():
+        setattr(made, name, value)
+    return made
+
+
 class Model(harness.TestCase):
+    def test_space_that_an_earlier_process_has_reserved_holds_no_stale_bytes(self):
+        records = [record(0, powerloss.INIT_DIR, id=1, other=0), record(1, powerloss.INIT_FILE, pos=4096), record(2, powerloss.WRITE, data=b"x" * 512)]
+        disk = powerloss.Disk.of({"note": b""})
+        disk.replay(records, 0, len(records))
+        self.assertEqual({disk.crash(random.Random(seed))["note"] for seed in range(300)}, {b"", bytes(512), b"x" * 512})
+
     def test_a_write_that_was_killed_before_it_began_leaves_no_hole(self):
-        def record(number, op, **fields):
-            made = powerloss.Record()
-            for name, value in {"number": number, "op": op, "done": True, "id": 2, "other": 1, "pos": 0, "result": 0, "name": "note",
-                                "name2": "", "data": b"", **fields}.items():
-                setattr(made, name, value)
-            return made
         powerloss.write_tree({"note": b""}, self.path("data"))
         records = [record(0, powerloss.INIT_DIR, id=1, other=0), record(1, powerloss.CREATE),
                    record(2, powerloss.WRITE, done=False, pos=64, data=b"payload")]

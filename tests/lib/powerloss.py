@@ -220,6 +220,8 @@ class Disk:
             self.objects[r.id] = self.root
         elif op in (INIT_DIR, INIT_FILE):
             self.objects[r.id] = self.objects[r.other].entries[r.name]
+            if op == INIT_FILE:  # an earlier process may have reserved space
+                self.objects[r.id].allocated = r.pos
         elif op in (CREATE, MKDIR):
             self.objects[r.id] = Folder() if op == MKDIR else File()
             self.objects[r.other].pending.append((number, None, r.name, self.objects[r.id]))

@@ -771,7 +771,8 @@ static void scan(const char *path, uint64_t id)
             continue;
         }
         uint64_t child = ffs_id_new(st.st_ino);
-        ffs_done(ffs_note(S_ISDIR(st.st_mode) ? FFS_INIT_DIR : FFS_INIT_FILE, child, id, 0,
+        uint64_t allocated = (uint64_t)st.st_blocks * 512u;
+        ffs_done(ffs_note(S_ISDIR(st.st_mode) ? FFS_INIT_DIR : FFS_INIT_FILE, child, id, allocated,
                           entry->d_name, NULL, NULL, 0, NULL),
                  0);
         if (S_ISDIR(st.st_mode)) {

@@ -20,7 +20,7 @@
 
 enum ffs_op {
     FFS_INIT_DIR = 1,  /* existed at startup: id, other = parent folder, name */
-    FFS_INIT_FILE = 2, /* existed at startup: id, other = parent folder, name */
+    FFS_INIT_FILE = 2, /* the same, and pos = the bytes that are allocated for it */
     FFS_CREATE = 3,    /* id, other = folder, name */
     FFS_MKDIR = 4,     /* id, other = folder, name */
     FFS_UNLINK = 5,    /* id, other = folder, name */
