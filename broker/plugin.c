@@ -14,6 +14,7 @@
 #include "broker/broker_plugin.h"
 #include "broker/cluster/cluster.h"
 #include "broker/compaction/compaction.h"
+#include "broker/locate.h"
 #include "broker/options.h"
 #include "broker/users/users.h"
 
@@ -336,6 +337,7 @@ static const struct sti_broker vtable = {
     .watch_remove = brk_watch_remove,
     .watch_close = brk_watch_close,
     .transaction = brk_transaction,
+    .locate = brk_locate,
 };
 static const struct gate_provider gate_vtable = {
     .iface = {.struct_size = sizeof gate_vtable, .major = GATE_MAJOR, .id = GATE_ID},

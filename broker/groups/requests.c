@@ -244,15 +244,30 @@ static int heartbeat_check(struct broker *broker, const struct sti_group_poll *c
     return rc;
 }
 
+/* Refuse a poll on a node without an assignment plugin. Only the coordinator needs one, so another
+ * node, such as one without partitions, refers the member to it. */
+static int refuse_without_assignment(struct broker *broker, struct sti_group_poll *call,
+                                     struct sti_err *err)
+{
+    int32_t index, self = broker->host->node->node_id, leader = self;
+    int rc = broker->clustered
+                 ? brk_journal_find(&broker->groups->topic, call->group, &index, &leader, err)
+                 : STI_OK;
+    if (rc == STI_OK && leader != self) {
+        call->leader_hint = leader;
+        return sti_err_set(err, STI_E_COORDINATOR_MOVED, "node %d owns group %.80s", leader,
+                           call->group);
+    }
+    return rc != STI_OK ? rc
+                        : sti_err_set(err, STI_E_UNSUPPORTED,
+                                      "this node has no plugin that assigns partitions to members: "
+                                      "add coordinator_sticky to its configuration");
+}
+
 static int poll_check(struct broker *broker, const struct sti_group_poll *call, struct sti_err *err)
 {
     bool idle = call->topic_count == 0 && !grp_is_heartbeat(call);
     int rc = grp_name_check(call->group, err);
-    if (rc == STI_OK && broker->groups->assignment.vtable == NULL) {
-        rc = sti_err_set(err, STI_E_UNSUPPORTED,
-                         "this node has no plugin that assigns partitions to members: add "
-                         "coordinator_sticky to its configuration");
-    }
     if (rc == STI_OK && (idle || call->member_id == NULL || call->instance_id == NULL ||
                          !grp_is_text(call->member_id, GRP_NAME_MAX) ||
                          !grp_is_text(call->instance_id, GRP_NAME_MAX))) {
@@ -301,6 +316,9 @@ int brk_group_poll(void *self, struct sti_group_poll *call, struct sti_err *err)
     }
     if (rc == STI_OK) {
         rc = poll_check(broker, call, &reason);
+    }
+    if (rc == STI_OK && broker->groups->assignment.vtable == NULL) {
+        rc = refuse_without_assignment(broker, call, &reason);
     }
     if (rc == STI_OK) {
         bool quick = call->topic_count <= QUICK_TOPICS_MAX &&

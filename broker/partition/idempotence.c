@@ -582,7 +582,10 @@ static int check_client(struct brk_partition *part, struct brk_batch *batch, str
         return rc;
     }
     rc = producers_check(producers, header, &first);
-    if (rc == STI_E_UNKNOWN_PRODUCER && transaction != NULL) {
+    if (rc != STI_OK && batch->row != NULL && (batch->row->flags & STI_PRODUCE_GAPS) != 0 &&
+        producers_skips(producers, header, rc)) {
+        rc = STI_OK;
+    } else if (rc == STI_E_UNKNOWN_PRODUCER && transaction != NULL) {
         /* It has no open transaction here, so this is no retry. The coordinator has confirmed it. */
         bool continues = (transaction->flags & STI_TRANSACTION_EXPLICIT) != 0 &&
                          brk_may_continue_unknown(part->broker, batch);

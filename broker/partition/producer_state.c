@@ -650,6 +650,18 @@ int producers_check(const struct producers *producers, const struct sti_batch_he
     return rc;
 }
 
+bool producers_skips(const struct producers *producers, const struct sti_batch_header *header,
+                     int status)
+{
+    if (status != STI_E_OUT_OF_ORDER_SEQUENCE) {
+        return status == STI_E_UNKNOWN_PRODUCER;
+    }
+    const struct producer *p =
+        find(table_find(producers, header->producer_id), header->producer_id);
+    return header->producer_epoch > p->epoch ||
+           producers_sequence(header->base_sequence, -(int64_t)p->next_sequence) < INT32_MAX / 2;
+}
+
 bool producers_needs(const struct producers *producers, int64_t producer_id, int64_t offset)
 {
     const struct producer *p = find(table_find(producers, producer_id), producer_id);

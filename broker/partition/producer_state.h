@@ -79,6 +79,10 @@ int producers_follows(int32_t epoch, int32_t next, int32_t batch_epoch, int32_t 
 int producers_check(const struct producers *producers, const struct sti_batch_header *header,
                     int64_t *first_offset);
 
+/* True if a batch that producers_check has refused with `status` only skips sequence numbers. */
+bool producers_skips(const struct producers *producers, const struct sti_batch_header *header,
+                     int status);
+
 /* True if the table for this ID has been charged to `owner` by producers_claim. */
 bool producers_is_claimed(const struct producers *producers, int64_t producer_id,
                           const char *owner);

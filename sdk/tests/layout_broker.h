@@ -20,7 +20,7 @@ LAYOUT_VALUE(STI_CONFIG_NODE, 1);
 LAYOUT_VALUE(STI_CONFIG_TOPIC, 2);
 LAYOUT_VALUE(STI_CONFIG_CLUSTER, 3);
 LAYOUT_VALUE(STI_BROKER_MAJOR, 0);
-LAYOUT_VALUE(STI_BROKER_MINOR, 17);
+LAYOUT_VALUE(STI_BROKER_MINOR, 18);
 LAYOUT_VALUE(STI_TOPIC_NAME_MAX, 249);
 LAYOUT_VALUE(STI_FETCH_SLICES_MAX, 16);
 LAYOUT_VALUE(STI_FETCH_MEMORY, 1);
@@ -485,7 +485,7 @@ LAYOUT_FIELD(sti_group_call, instance_id, 400, 8);
 LAYOUT_FIELD(sti_group_call, transaction, 408, 8);
 LAYOUT_FIELD(sti_group_call, transaction_refused, 416, 1);
 
-LAYOUT_SIZE(sti_broker, 312);
+LAYOUT_SIZE(sti_broker, 320);
 LAYOUT_FIELD(sti_broker, iface, 0, 24);
 LAYOUT_FIELD(sti_broker, produce, 24, 8);
 LAYOUT_FIELD(sti_broker, fetch, 32, 8);
@@ -523,6 +523,24 @@ LAYOUT_FIELD(sti_broker, watch_update, 280, 8);
 LAYOUT_FIELD(sti_broker, watch_remove, 288, 8);
 LAYOUT_FIELD(sti_broker, watch_close, 296, 8);
 LAYOUT_FIELD(sti_broker, transaction, 304, 8);
+LAYOUT_FIELD(sti_broker, locate, 312, 8);
+
+LAYOUT_VALUE(STI_PRODUCE_GAPS, 0x4);
+LAYOUT_VALUE(STI_LOCATE_PARTITION, 1);
+LAYOUT_VALUE(STI_LOCATE_GROUP, 2);
+LAYOUT_VALUE(STI_LOCATE_TRANSACTION, 3);
+LAYOUT_VALUE(STI_LOCATE_NODE, 4);
+
+LAYOUT_SIZE(sti_location, 376);
+LAYOUT_FIELD(sti_location, struct_size, 0, 4);
+LAYOUT_FIELD(sti_location, kind, 4, 4);
+LAYOUT_FIELD(sti_location, request, 8, 8);
+LAYOUT_FIELD(sti_location, name, 16, 8);
+LAYOUT_FIELD(sti_location, topic_id, 24, 16);
+LAYOUT_FIELD(sti_location, index, 40, 4);
+LAYOUT_FIELD(sti_location, node_id, 44, 4);
+LAYOUT_FIELD(sti_location, partition_count, 48, 4);
+LAYOUT_FIELD(sti_location, peer, 52, 320);
 
 LAYOUT_SIZE(sti_login, 1112);
 LAYOUT_FIELD(sti_login, struct_size, 0, 4);

@@ -68,7 +68,7 @@ extern "C" {
 
 #define STI_BROKER_ID    "streamit.broker"
 #define STI_BROKER_MAJOR 0
-#define STI_BROKER_MINOR 17
+#define STI_BROKER_MINOR 18
 
 #define STI_TOPIC_NAME_MAX 249u
 
@@ -128,6 +128,9 @@ struct sti_produce_row {
  * connection was just refused a lower one. A retry may then be stored twice. */
 #define STI_PRODUCE_ANY_SEQUENCE 0x1u
 #define STI_PRODUCE_NO_CREATE    0x2u /* do not create a missing topic */
+/* Since 0.18. The sequence may skip numbers, so one counter can serve many partitions. Only the
+ * batches since the last gap are recognized as retries, and an unknown producer is accepted. */
+#define STI_PRODUCE_GAPS 0x4u
 
 struct sti_produce {
     uint32_t struct_size;
@@ -632,6 +635,31 @@ struct sti_await {
     void *user;
 };
 
+/* ---- locating */
+
+enum sti_locate_kind {
+    STI_LOCATE_PARTITION = 1,   /* the leader of partition `index` of a topic */
+    STI_LOCATE_GROUP = 2,       /* the coordinator of the group `name` */
+    STI_LOCATE_TRANSACTION = 3, /* the coordinator of the transactional id `name` */
+    STI_LOCATE_NODE = 4         /* the node with the lowest id from `index` on that is not fenced */
+};
+
+#define STI_PEER_ADDRESS_SIZE 320u
+
+/* Since 0.18. A question of a transport that forwards calls: which node serves this? */
+struct sti_location {
+    uint32_t struct_size;
+    int32_t kind;                      /* enum sti_locate_kind */
+    const struct sti_request *request; /* only for a partition */
+    const char *name;
+    uint8_t topic_id[16];
+    int32_t index;
+    /* results */
+    int32_t node_id;
+    int32_t partition_count; /* of a topic that was found, also if it lacks `index`; else 0 */
+    char peer[STI_PEER_ADDRESS_SIZE]; /* with STI_LOCATE_NODE: its address for "streamit.peer" */
+};
+
 /* ---- admission */
 
 /* A transport that waits until more bytes may be in flight. Caller's memory until `resume`. */
@@ -868,6 +896,12 @@ struct sti_broker {
      * waits for at most 5 seconds, and cannot be cancelled.
      * @return STI_OK; STI_E_UNAVAILABLE (starting or stopping): done never runs */
     int (*transaction)(void *self, struct sti_transaction_call *call, struct sti_err *err);
+
+    /* Since minor 18. Find a node in this node's copy of the cluster state, which may be behind.
+     * This does not block, counts for no quota, and writes no audit event. Any thread.
+     * @return STI_OK; STI_E_UNAVAILABLE (there is no leader now); STI_E_NOT_FOUND (it does not exist,
+     * or the client may not describe the topic: the call itself gives the exact error) */
+    int (*locate)(void *self, struct sti_location *location);
 };
 
 /* The vtable behind a binding. */
