@@ -39,6 +39,12 @@ static void on_waiting(void *arg, const char *why)
     cli_line(stderr, "warning: %s; trying for %.1f s in all", why, cli->timeout_ms / 1000.0);
 }
 
+static void on_forwarding(void *arg, const char *why)
+{
+    (void)arg;
+    cli_line(stderr, "warning: %s", why);
+}
+
 int cli_client_new(const struct cli *cli, struct sti_client **out)
 {
     struct sti_client_config config;
@@ -52,6 +58,7 @@ int cli_client_new(const struct cli *cli, struct sti_client **out)
         config.metadata_refresh_ms = cli->refresh_ms;
     }
     config.on_waiting = on_waiting;
+    config.on_forwarding = on_forwarding;
     config.arg = (void *)(uintptr_t)cli;
     int rc = cli_credentials_apply(cli, &config, &err);
     if (rc == STI_OK) {

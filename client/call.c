@@ -146,6 +146,9 @@ size_t cl_metadata(grpc_metadata to[CL_METADATA_MAX], const struct cl_connect *c
     memset(to, 0, CL_METADATA_MAX * sizeof *to);
     to[count].key = grpc_slice_from_static_string("x-client-id");
     to[count++].value = grpc_slice_from_static_string(client->config.client_id);
+    bool direct = connect->via == connect->conn;
+    to[count].key = grpc_slice_from_static_string(direct ? "x-routing" : "x-node");
+    to[count++].value = grpc_slice_from_static_string(direct ? "client" : connect->conn->address);
     if (client->config.trace_id != NULL) {
         to[count].key = grpc_slice_from_static_string("x-trace-id");
         to[count++].value = grpc_slice_from_static_string(client->config.trace_id);
@@ -236,9 +239,7 @@ static void call_connected(struct cl_connect *connect, const struct cl_failure *
         call->done(call, NULL, failure);
         return;
     }
-    grpc_call *handle = grpc_channel_create_registered_call(
-        conn->channel, NULL, GRPC_PROPAGATE_DEFAULTS, conn->client->queue,
-        conn->methods[call->method], cl_deadline(call->due_us), NULL);
+    grpc_call *handle = cl_connect_call(connect, call->method, cl_deadline(call->due_us));
     pthread_mutex_lock(&conn->client->call_mu);
     call->call = handle;
     bool cancelled = call->cancelled;

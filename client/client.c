@@ -232,11 +232,16 @@ void cl_conn_record_status(struct cl_conn *conn, int code)
 /* ---- connecting ---------------------------------------------------------------------------------
  *
  * A channel's state shows that connecting has failed, but not why. A probe call on such a channel
- * fails at once, with the reason. */
+ * fails at once, with the reason.
+ *
+ * A node may advertise an address that this client cannot use, for example behind a load balancer.
+ * If such a node has never been reached, a call is sent to it through another server. If that
+ * succeeds, the node is alive, and the other server forwards its calls until it can be reached. */
 
 #define RECONNECT_US     10000u
-#define REFUSED_GRACE_US 300000u /* long enough for a server that has just been started */
-#define WAITING_US       900000u /* the first attempt at a silent server takes 1 s */
+#define REFUSED_GRACE_US 300000u  /* long enough for a server that has just been started */
+#define DETOUR_US        1000000u /* the timeout of such a call, and the time between two */
+#define WAITING_US       900000u  /* the first attempt at a silent server takes 1 s */
 
 static const char closed[] = "the server closed the connection; is this the gRPC port?";
 
@@ -337,23 +342,104 @@ void cl_notify_waiting(struct sti_client *client, uint64_t since_us)
 static void connect_complete(struct cl_tag *tag, bool ok);
 static void connect_step(struct cl_connect *connect);
 
+grpc_call *cl_connect_call(const struct cl_connect *connect, enum cl_method method,
+                           gpr_timespec deadline)
+{
+    const struct cl_conn *via = connect->via;
+    return grpc_channel_create_registered_call(via->channel, NULL, GRPC_PROPAGATE_DEFAULTS,
+                                               via->client->queue, via->methods[method], deadline,
+                                               NULL);
+}
+
+static void connect_fail(struct cl_connect *connect)
+{
+    struct cl_conn *via = connect->via;
+    struct cl_failure failure = {.retry_after_ms = 0};
+    pthread_mutex_lock(&via->client->mu);
+    (void)sti_err_set(&failure.err, STI_E_UNAVAILABLE, "%.120s: %s", via->address,
+                      via->reason[0] == '\0' ? "cannot connect in time" : via->reason);
+    pthread_mutex_unlock(&via->client->mu);
+    cl_conn_record_status(via, STI_E_UNAVAILABLE);
+    connect->done(connect, &failure);
+}
+
+struct detour {
+    struct cl_call call; /* first */
+    struct cl_connect *connect;
+};
+
+static void detour_done(struct cl_call *call, grpc_byte_buffer *in,
+                        const struct cl_failure *failure)
+{
+    struct cl_connect *connect = ((struct detour *)(void *)call)->connect;
+    struct cl_conn *conn = connect->conn, *via = call->connect.trial;
+    struct sti_client *client = conn->client;
+    char text[2 * CL_ADDRESS_SIZE + 200];
+    (void)in;
+    free(call);
+    if (failure != NULL) {
+        connect_fail(connect);
+        return;
+    }
+    atomic_store(&conn->via, via);
+    atomic_store(&conn->detour_due_us, 0);
+    if (client->config.on_forwarding != NULL &&
+        !atomic_exchange(&client->forwarding_reported, true)) {
+        (void)snprintf(
+            text, sizeof text,
+            "a node advertises %s, which cannot be reached; %s forwards its calls, which is slower",
+            conn->address, via->address);
+        client->config.on_forwarding(client->config.arg, text);
+    }
+    cl_connect_start(connect, conn, connect->due_us);
+}
+
+/* Try to reach a node through another server. Returns false if there is no reason to. */
+static bool detour_start(struct cl_connect *connect)
+{
+    struct cl_conn *conn = connect->conn, *via = NULL;
+    uint64_t now = cl_now_us();
+    pthread_mutex_lock(&conn->client->mu);
+    for (struct cl_conn *other = conn->client->conns; other != NULL; other = other->next) {
+        if (atomic_load(&other->reached) && (via == NULL || atomic_load(&via->failing))) {
+            via = other;
+        }
+    }
+    pthread_mutex_unlock(&conn->client->mu);
+    if (via == NULL || conn->given || atomic_load(&conn->reached) || now >= connect->due_us ||
+        now < atomic_load(&conn->detour_due_us)) {
+        return false;
+    }
+    /* This call is cheap, needs no permission, and is answered by the node that it names. */
+    Streamit__V1__ListTransactionsRequest request = STREAMIT__V1__LIST_TRANSACTIONS_REQUEST__INIT;
+    request.older_than_ms = INT32_MAX;
+    struct detour *detour = calloc(1, sizeof *detour);
+    if (detour == NULL) {
+        return false;
+    }
+    atomic_store(&conn->detour_due_us, now + DETOUR_US);
+    *detour =
+        (struct detour){.call = {.connect.trial = via, .done = detour_done}, .connect = connect};
+    cl_call_start(&detour->call, conn, CL_LIST_TRANSACTIONS, cl_pack(&request.base),
+                  connect->due_us < now + DETOUR_US ? connect->due_us : now + DETOUR_US);
+    return true;
+}
+
 static void connect_end(struct cl_connect *connect, bool connected)
 {
-    struct cl_conn *conn = connect->conn;
+    struct cl_conn *conn = connect->conn, *via = connect->via;
     if (connected) {
-        if (!atomic_load(&conn->client->connected)) {
+        if (!atomic_load(&via->reached)) {
+            atomic_store(&via->reached, true);
             atomic_store(&conn->client->connected, true);
         }
         cl_auth_connected(connect);
-        return;
+    } else if (via != conn) { /* the next attempt looks for another server */
+        atomic_store(&conn->via, NULL);
+        connect_fail(connect);
+    } else if (!detour_start(connect)) {
+        connect_fail(connect);
     }
-    struct cl_failure failure = {.retry_after_ms = 0};
-    pthread_mutex_lock(&conn->client->mu);
-    (void)sti_err_set(&failure.err, STI_E_UNAVAILABLE, "%.120s: %s", conn->address,
-                      conn->reason[0] == '\0' ? "cannot connect in time" : conn->reason);
-    pthread_mutex_unlock(&conn->client->mu);
-    cl_conn_record_status(conn, STI_E_UNAVAILABLE);
-    connect->done(connect, &failure);
 }
 
 static void probe_complete(struct cl_tag *tag, bool ok)
@@ -362,7 +448,7 @@ static void probe_complete(struct cl_tag *tag, bool ok)
     bool failed = connect->status == GRPC_STATUS_UNAVAILABLE;
     (void)ok;
     if (failed) {
-        conn_record_failure(connect->conn, (const char *)GRPC_SLICE_START_PTR(connect->details),
+        conn_record_failure(connect->via, (const char *)GRPC_SLICE_START_PTR(connect->details),
                             GRPC_SLICE_LENGTH(connect->details));
     }
     grpc_slice_unref(connect->details);
@@ -379,7 +465,6 @@ static void probe_complete(struct cl_tag *tag, bool ok)
 
 static void connect_probe(struct cl_connect *connect)
 {
-    struct cl_conn *conn = connect->conn;
     /* If the call reaches a server, gRPC reports its status only after its headers were received.
      */
     grpc_op ops[3] = {{.op = GRPC_OP_SEND_INITIAL_METADATA},
@@ -393,9 +478,7 @@ static void connect_probe(struct cl_connect *connect)
     ops[1].data.recv_status_on_client.status = &connect->status;
     ops[1].data.recv_status_on_client.status_details = &connect->details;
     ops[2].data.recv_initial_metadata.recv_initial_metadata = &connect->initial;
-    connect->probe = grpc_channel_create_registered_call(
-        conn->channel, NULL, GRPC_PROPAGATE_DEFAULTS, conn->client->queue, conn->methods[CL_PROBE],
-        cl_deadline(connect->due_us), NULL);
+    connect->probe = cl_connect_call(connect, CL_PROBE, cl_deadline(connect->due_us));
     if (cl_batch_start(connect->probe, ops, 3, &connect->tag) != GRPC_CALL_OK) {
         abort(); /* gRPC fails here only on API misuse */
     }
@@ -403,7 +486,7 @@ static void connect_probe(struct cl_connect *connect)
 
 static void connect_step(struct cl_connect *connect)
 {
-    struct cl_conn *conn = connect->conn;
+    struct cl_conn *conn = connect->via;
     connect->seen = grpc_channel_check_connectivity_state(conn->channel, 1);
     if (connect->seen == GRPC_CHANNEL_READY || cl_now_us() >= connect->due_us) {
         connect_end(connect, connect->seen == GRPC_CHANNEL_READY);
@@ -424,10 +507,21 @@ static void connect_complete(struct cl_tag *tag, bool ok)
     connect_step(STI_CONTAINER_OF(tag, struct cl_connect, tag));
 }
 
+/* Return the server whose channel carries the calls of `conn` now. */
+static struct cl_conn *via_of(struct cl_conn *conn)
+{
+    struct cl_conn *via = atomic_load(&conn->via);
+    return via == NULL ||
+                   grpc_channel_check_connectivity_state(conn->channel, 1) == GRPC_CHANNEL_READY
+               ? conn
+               : via;
+}
+
 void cl_connect_start(struct cl_connect *connect, struct cl_conn *conn, uint64_t due_us)
 {
     connect->tag = (struct cl_tag){.complete = connect_complete};
     connect->conn = conn;
+    conn = connect->via = connect->trial != NULL ? connect->trial : via_of(conn);
     connect->due_us = due_us;
     connect->seen = grpc_channel_check_connectivity_state(conn->channel, 0);
     if (connect->seen != GRPC_CHANNEL_TRANSIENT_FAILURE) {
@@ -508,6 +602,7 @@ static int servers_parse(struct sti_client *client, const char *servers, struct 
         if (conn == NULL) {
             return sti_err_set(err, STI_E_NO_MEMORY, "client: out of memory");
         }
+        conn->given = true;
         if (from[len] == '\0') {
             return STI_OK;
         }

@@ -671,9 +671,7 @@ static void stream_start(struct fstream *s)
     s->status = GRPC_STATUS_UNKNOWN;
     grpc_metadata_array_init(&s->initial);
     grpc_metadata_array_init(&s->trailing);
-    s->call = grpc_channel_create_registered_call(
-        s->conn->channel, NULL, GRPC_PROPAGATE_DEFAULTS, s->conn->client->queue,
-        s->conn->methods[CL_FETCH_STREAM], gpr_inf_future(GPR_CLOCK_MONOTONIC), NULL);
+    s->call = cl_connect_call(&s->connect, CL_FETCH_STREAM, gpr_inf_future(GPR_CLOCK_MONOTONIC));
     send[0].data.send_initial_metadata.count = cl_metadata(s->metadata, &s->connect);
     send[0].data.send_initial_metadata.metadata = s->metadata;
     send[1].data.send_message.send_message = s->out;

@@ -150,6 +150,11 @@ enum cl_method {
 struct cl_conn {
     struct cl_conn *next;
     _Atomic bool failing; /* the latest call or connection attempt failed */
+    _Atomic bool reached; /* it has been connected */
+    bool given;           /* it is one of `servers` */
+    /* The server that forwards the calls of this one, which cannot be reached; NULL: none. */
+    struct cl_conn *_Atomic via;
+    _Atomic uint64_t detour_due_us; /* no such server is tried before this time */
     struct sti_client *client;
     char *address; /* "host:port" */
     grpc_channel *channel;
@@ -171,6 +176,8 @@ struct cl_failure;
 struct cl_connect {
     struct cl_tag tag;
     struct cl_conn *conn;
+    struct cl_conn *via;   /* has the channel for the call: `conn`, or the server that forwards */
+    struct cl_conn *trial; /* set before the start: try this server as `via`; else NULL */
     grpc_connectivity_state seen;
     uint64_t due_us;
     /* `failure` is NULL on success. */
@@ -194,6 +201,9 @@ struct cl_conn *cl_conn_any(struct sti_client *client, const struct cl_conn *aft
 void cl_conn_record_status(struct cl_conn *conn, int code);
 /* Connect and log in. `done` runs exactly once, possibly before this function returns. */
 void cl_connect_start(struct cl_connect *connect, struct cl_conn *conn, uint64_t due_us);
+/* Create a call on the channel of `connect`. Call it only within its `done`, or later. */
+grpc_call *cl_connect_call(const struct cl_connect *connect, enum cl_method method,
+                           gpr_timespec deadline);
 /* Return true if a caller that has been failing since `since_us` should give up early: no server
  * was ever reached, and all refuse the connection or do not exist. `err` then has the reason for
  * each server. */
@@ -267,7 +277,7 @@ struct sti_err cl_refusal_update(struct cl_refusal *refusal, const struct cl_con
                                  const struct cl_failure *failure);
 
 /* The most metadata entries that a call has. */
-#define CL_METADATA_MAX 4u
+#define CL_METADATA_MAX 5u
 /* Fill in the metadata of a call, and return the number of entries. Call it only within the
  * `done` of `connect`. */
 size_t cl_metadata(grpc_metadata to[CL_METADATA_MAX], const struct cl_connect *connect);
@@ -556,6 +566,7 @@ struct sti_client {
     grpc_completion_queue *queue;
     pthread_t thread;
     bool thread_started;
+    _Atomic bool forwarding_reported;
     uint64_t spin_until_us;  /* the poll thread spins until then; no other thread uses it */
     pthread_mutex_t mu;      /* protects the lists */
     pthread_mutex_t call_mu; /* protects the gRPC handles of unary calls; the innermost lock */

@@ -1,9 +1,5 @@
-/* partitioner.c -- chooses the partition of a record.
- *
- * A key goes to the same partition as with Kafka's Java client (DefaultPartitioner): murmur2 with
- * seed 0x9747b28c, 32 bits, little-endian reads. The tests compare it with Kafka's results.
- */
-#include "lib/base/encoding.h"
+/* partitioner.c -- chooses the partition of a record. */
+#include "lib/base/murmur2.h"
 #include "producer.h"
 
 enum {
@@ -14,36 +10,12 @@ enum {
 
 uint32_t sti_murmur2(const void *data, size_t len)
 {
-    const uint8_t *p = data;
-    const uint32_t m = 0x5bd1e995u;
-    uint32_t h = 0x9747b28cu ^ (uint32_t)len;
-    for (; len >= 4; p += 4, len -= 4) {
-        uint32_t k = load_le32(p);
-        k *= m;
-        k ^= k >> 24;
-        k *= m;
-        h *= m;
-        h ^= k;
-    }
-    if (len == 3) {
-        h ^= (uint32_t)p[2] << 16;
-    }
-    if (len >= 2) {
-        h ^= (uint32_t)p[1] << 8;
-    }
-    if (len >= 1) {
-        h ^= p[0];
-        h *= m;
-    }
-    h ^= h >> 13;
-    h *= m;
-    h ^= h >> 15;
-    return h;
+    return murmur2(data, len);
 }
 
 int32_t sti_partition_of_key(const void *key, size_t len, int32_t count)
 {
-    return (int32_t)((sti_murmur2(key, len) & 0x7fffffffu) % (uint32_t)count);
+    return murmur2_partition(key, len, count);
 }
 
 void producer_sticky_move(struct sti_producer_topic *topic)

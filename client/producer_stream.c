@@ -235,9 +235,8 @@ static void stream_connected(struct cl_connect *connect, const struct cl_failure
         s->status = GRPC_STATUS_UNKNOWN;
         grpc_metadata_array_init(&s->initial);
         grpc_metadata_array_init(&s->trailing);
-        s->call = grpc_channel_create_registered_call(
-            s->conn->channel, NULL, GRPC_PROPAGATE_DEFAULTS, s->conn->client->queue,
-            s->conn->methods[CL_PRODUCE_STREAM], gpr_inf_future(GPR_CLOCK_MONOTONIC), NULL);
+        s->call =
+            cl_connect_call(&s->connect, CL_PRODUCE_STREAM, gpr_inf_future(GPR_CLOCK_MONOTONIC));
         stream_ops(s);
         stream_pump(s);
     }

@@ -2,7 +2,7 @@
 streamit_scripts(integration cli cli_edges cli_groups cli_produce cli_transactions client_groups client_waits daemon dump epochs grpc http idempotence
   leaders metrics prometheus records recover retention scrub storage topics LABELS integration)
 streamit_scripts(integration client_recovery compaction console recovery LABELS integration)
-streamit_scripts(integration client client_transactions flow grpc_streams hostile limits roundtrip LABELS integration threads)
+streamit_scripts(integration client client_transactions flow forwarding grpc_streams hostile limits roundtrip LABELS integration threads)
 streamit_scripts(integration large LABELS integration full TIMEOUT 3600 SERIAL)
 
 # The documents. The README uses the default ports, so its test runs alone.

@@ -53,6 +53,7 @@ CALLS = {
     "DescribeCluster": ({}, "describe", None),
     "ChangeCluster": ({"operation": 1, "node_id": 1}, "drain", "node 1"),
     "PollAssignment": ({"group": "theirs", "topics": ["own"]}, "read", "theirs"),
+    "Consume": ({"group": "theirs", "topics": ["own"]}, "read", "theirs"),
     "CommitOffsets": ({"group": "own", "partitions": [{"topic": "secret", "offset": 0}]}, "read", "secret"),
     "FetchOffsets": ({"group": "own", "partitions": ROW}, "describe", "secret"),
     "LeaveGroup": ({"group": "theirs", "member_id": "m"}, "read", "theirs"),
@@ -95,6 +96,13 @@ class Caller(grpc_client.Client):
     def call(self, method, /, **fields):
         """The first answer."""
         request = getattr(pb, SERVICE.methods_by_name[method].input_type.name)(**fields)
+        if method == "Consume":  # it leaves the group when its requests end
+            requests = queue.SimpleQueue()
+            requests.put(request)
+            try:
+                return next(self.api.Consume(iter(requests.get, None), **self.options))
+            finally:
+                requests.put(None)
         answer = getattr(self.api, method)(iter([request]) if method == "ProduceStream" else request, **self.options)
         return next(answer) if method.endswith("Stream") else answer
 

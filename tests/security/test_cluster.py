@@ -6,7 +6,7 @@ import os
 import re
 import subprocess
 
-from test_authorization import DENIED, PASSWORD, STRANGER, Case, rule  # first: it sets the path
+from test_authorization import DENIED, PASSWORD, STRANGER, Case, outcome, pb, rule  # first: it sets the path
 
 import cluster
 import cluster_load
@@ -45,6 +45,33 @@ class Cluster(Case, cluster.ClusterCase):
         # The console of another node checks the rights of the same user.
         harness.until("the console refuses the user", lambda: self.get(nodes[1], "/console/topic?name=t&node=2", "u1")[0] == 403)
         self.assertTrue(self.audit(nodes[2], result="denied", principal="User:u1", name="t", address="127.0.0.1"))
+
+    def test_a_forwarded_call_has_the_rights_and_the_share_of_its_user(self):
+        nodes = self.cluster(sets=["plugins.transport_grpc.forwarded_calls_max=8", "plugins.transport_grpc.tls=accept", *cluster.PATIENT])
+        config = self.config(base=nodes[1].config)
+        for node in nodes.nodes.values():
+            node.config = config
+            node.sets += self.ca.sets("transport_grpc", "metrics_prom", "peer_grpc", pair=self.ca.node(node.id, node.host))
+        admin = self.caller(nodes.start()[1])
+        harness.until("the superuser can log in", lambda: admin.code("Login", user="admin", password=PASSWORD) == "OK")
+        admin.login("admin").call("CreateUser", name="eve", password=PASSWORD)
+        admin.call("AddAcls", acls=[rule("User:eve", "read", "topic", "t"), rule("User:eve", "read", "group", "g")])
+        harness.until("three nodes are up", lambda: sum(node.state == 0 for node in admin.call("DescribeCluster").nodes) == 3)
+        for topic in ("secret", "t"):
+            admin.call("CreateTopic", name=topic, partitions=3, replication=1)
+        (far,) = ({"topic": "t", "partition": row.partition} for row in admin.call("DescribeTopic", name="t").topic.partitions if row.leader == 2)
+        write = [{**far, "records": [{"value": b"x"}]}]
+        self.assertEqual(admin.code("Produce", partitions=write), "OK")
+        eve = self.caller(nodes[1]).login("eve")
+        self.assertEqual([eve.code("Produce", partitions=write), eve.code("Fetch", partitions=[far])], [DENIED, "OK"])
+        (hidden,) = eve.call("Produce", partitions=[{"topic": "secret", "by_key": True, "records": [{"key": b"%d" % i} for i in range(20)]}]).partitions
+        self.assertEqual((pb.ErrorCode.Name(hidden.error.code), hidden.partition), (DENIED, -1))
+        waiting = [eve.api.Fetch.future(pb.FetchRequest(max_wait_ms=600000, partitions=[{**far, "offset": 1}]), **eve.options) for _ in range(4)]
+        harness.until("the fetches wait", lambda: "\nstreamit_fetch_parked 4\n" in self.get(nodes[2], "/metrics", "admin")[1])
+        self.assertEqual([eve.code("Fetch", partitions=[far]), admin.code("Fetch", partitions=[far])], ["THROTTLED", "OK"])
+        admin.call("DeleteUser", name="eve")
+        self.assertEqual([outcome(call.result) for call in waiting], [STRANGER] * 4)
+        self.assertTrue(self.audit(nodes[2], result="denied", principal="User:eve", action="write", name="t", address="127.0.0.1"))
 
     def shell(self, nodes, script):
         env = {**os.environ, "PATH": f"{os.path.dirname(harness.CLI)}:{os.environ['PATH']}", "STREAMIT_SERVER": nodes.servers}

@@ -113,15 +113,15 @@ struct sti_client_config {
     /* Called once if calls have waited for a second and no server was ever reached. `why` has the
      * failure of each server. It may also run on a thread that makes a call (default: NULL). */
     void (*on_waiting)(void *arg, const char *why);
-    void *arg;      /* passed to on_waiting */
+    void *arg;      /* passed to on_waiting and on_forwarding */
     uint32_t flags; /* STI_CLIENT_* (default: 0) */
     /* Paths of PEM files. They are read again every second, for new connections. */
     const char *tls_ca; /* the CAs of the servers' certificates (default: NULL, the system's) */
     const char *tls_certificate; /* client certificate, then intermediate CAs (default: NULL) */
     const char *tls_key;         /* the private key of tls_certificate, not encrypted */
-    /* Either a user and its password, or a token (default: NULL, no authentication). */
-    const char *user, *password;
-    const char *token; /* from sti_admin_login; it is not renewed */
+    const char *user, *password; /* either these or a token (default: NULL, no authentication) */
+    const char *token;           /* from sti_admin_login; it is not renewed */
+    void (*on_forwarding)(void *arg, const char *why); /* called once; see docs/client.md */
 };
 
 /* Fill a client configuration with the defaults. */

@@ -4,15 +4,18 @@
 
 #include "rpc.h"
 
-#define API "/streamit.v1.StreamIt/"
-
 #define UNARY(its_path, its_label, its_handle, ...)                                                \
     {                                                                                              \
         .path = (its_path), .label = (its_label), .payload = true, .handle = (its_handle),         \
         __VA_ARGS__                                                                                \
     }
+#define ROUTED(its_target, type)                                                                   \
+    .target = (its_target), .request = &streamit__v1__##type##_request__descriptor,                \
+    .routed = &routed
+#define JOB(its_handle)                                                                            \
+    .handle = (its_handle), .sent = gsv_job_sent, .closed = gsv_job_notify, .drain = gsv_job_notify
 #define ACCESS(name, operation, its_changes)                                                       \
-    UNARY(API name, name, gsv_access_handle, .broker = true, .access = (operation),                \
+    UNARY(GSV_API name, name, gsv_access_handle, .broker = true, .access = (operation),            \
           .changes = (its_changes))
 #define REFLECTION(version, its_label)                                                             \
     {                                                                                              \
@@ -22,69 +25,93 @@
         .closed = gsv_reflection_closed, .drain = gsv_reflection_drain                             \
     }
 
+static const struct gsv_method routed = {JOB(gsv_routed_handle)};
+static const struct gsv_method routed_produce_stream = {JOB(gsv_routed_produce_stream_handle),
+                                                        .received = gsv_job_received};
+static const struct gsv_method routed_fetch_stream = {JOB(gsv_routed_fetch_stream_handle)};
+
 /* The last row serves all unknown methods. */
 const struct gsv_method gsv_methods[GSV_METHODS] = {
-    UNARY(API "Produce", "Produce", gsv_produce_handle, .broker = true, .changes = true),
-    UNARY(API "Fetch", "Fetch", gsv_fetch_handle, .broker = true, .closed = gsv_fetch_drain,
-          .drain = gsv_fetch_drain),
-    {.path = API "ProduceStream",
+    UNARY(GSV_API "Produce", "Produce", gsv_produce_handle, .broker = true, .changes = true,
+          ROUTED(GSV_TO_LEADERS, produce)),
+    UNARY(GSV_API "Fetch", "Fetch", gsv_fetch_handle, .broker = true, .closed = gsv_fetch_drain,
+          .drain = gsv_fetch_drain, ROUTED(GSV_TO_LEADERS, fetch)),
+    {.path = GSV_API "ProduceStream",
      .label = "ProduceStream",
      .kind = GSV_RECORD_STREAM,
      .broker = true,
+     .routed = &routed_produce_stream,
      .handle = gsv_produce_stream_handle,
      .received = gsv_produce_stream_received,
      .sent = gsv_produce_stream_sent,
      .closed = gsv_produce_stream_closed,
      .drain = gsv_produce_stream_drain},
-    {.path = API "FetchStream",
+    {.path = GSV_API "FetchStream",
      .label = "FetchStream",
      .kind = GSV_RECORD_STREAM,
      .payload = true,
      .broker = true,
+     .routed = &routed_fetch_stream,
      .handle = gsv_fetch_stream_handle,
      .sent = gsv_fetch_stream_sent,
      .closed = gsv_fetch_stream_closed,
      .drain = gsv_fetch_stream_drain},
-    UNARY(API "ListOffsets", "ListOffsets", gsv_list_offsets_handle, .broker = true),
-    UNARY(API "DeleteRecords", "DeleteRecords", gsv_delete_records_handle, .broker = true,
+    {.path = GSV_API "Consume",
+     .label = "Consume",
+     .kind = GSV_RECORD_STREAM,
+     .broker = true,
+     .received = gsv_job_received,
+     JOB(gsv_consume_handle)},
+    UNARY(GSV_API "ListOffsets", "ListOffsets", gsv_list_offsets_handle, .broker = true,
+          ROUTED(GSV_TO_LEADERS, list_offsets)),
+    UNARY(GSV_API "DeleteRecords", "DeleteRecords", gsv_delete_records_handle, .broker = true,
+          .changes = true, ROUTED(GSV_TO_LEADERS, delete_records)),
+    UNARY(GSV_API "CreateTopic", "CreateTopic", gsv_create_topic_handle, .broker = true,
           .changes = true),
-    UNARY(API "CreateTopic", "CreateTopic", gsv_create_topic_handle, .broker = true,
+    UNARY(GSV_API "AlterTopic", "AlterTopic", gsv_alter_topic_handle, .broker = true,
           .changes = true),
-    UNARY(API "AlterTopic", "AlterTopic", gsv_alter_topic_handle, .broker = true, .changes = true),
-    UNARY(API "DeleteTopic", "DeleteTopic", gsv_delete_topic_handle, .broker = true,
+    UNARY(GSV_API "DeleteTopic", "DeleteTopic", gsv_delete_topic_handle, .broker = true,
           .changes = true),
-    UNARY(API "ListTopics", "ListTopics", gsv_list_topics_handle, .broker = true),
-    UNARY(API "DescribeTopic", "DescribeTopic", gsv_describe_topic_handle, .broker = true),
-    UNARY(API "FindLeader", "FindLeader", gsv_find_leader_handle, .broker = true),
-    UNARY(API "DescribeCluster", "DescribeCluster", gsv_describe_cluster_handle, .broker = true),
-    UNARY(API "ChangeCluster", "ChangeCluster", gsv_change_cluster_handle, .broker = true,
+    UNARY(GSV_API "ListTopics", "ListTopics", gsv_list_topics_handle, .broker = true),
+    UNARY(GSV_API "DescribeTopic", "DescribeTopic", gsv_describe_topic_handle, .broker = true,
+          ROUTED(GSV_TO_NAMED, describe_topic)),
+    UNARY(GSV_API "FindLeader", "FindLeader", gsv_find_leader_handle, .broker = true),
+    UNARY(GSV_API "DescribeCluster", "DescribeCluster", gsv_describe_cluster_handle, .broker = true,
+          ROUTED(GSV_TO_NAMED, describe_cluster)),
+    UNARY(GSV_API "ChangeCluster", "ChangeCluster", gsv_change_cluster_handle, .broker = true,
           .changes = true),
-    UNARY(API "InitProducer", "InitProducer", gsv_init_producer_handle, .broker = true,
-          .changes = true),
-    UNARY(API "PollAssignment", "PollAssignment", gsv_poll_assignment_handle, .broker = true,
-          .closed = gsv_poll_assignment_drain, .drain = gsv_poll_assignment_drain),
-    UNARY(API "CommitOffsets", "CommitOffsets", gsv_commit_offsets_handle, .broker = true,
-          .changes = true),
-    UNARY(API "FetchOffsets", "FetchOffsets", gsv_fetch_offsets_handle, .broker = true),
-    UNARY(API "LeaveGroup", "LeaveGroup", gsv_leave_group_handle, .broker = true, .changes = true),
-    UNARY(API "ListGroups", "ListGroups", gsv_list_groups_handle, .broker = true),
-    UNARY(API "DescribeGroup", "DescribeGroup", gsv_describe_group_handle, .broker = true),
-    UNARY(API "ResetOffsets", "ResetOffsets", gsv_reset_offsets_handle, .broker = true,
-          .changes = true),
-    UNARY(API "DeleteGroup", "DeleteGroup", gsv_delete_group_handle, .broker = true,
-          .changes = true),
-    UNARY(API "DeleteOffsets", "DeleteOffsets", gsv_delete_offsets_handle, .broker = true,
-          .changes = true),
-    UNARY(API "EndTransaction", "EndTransaction", gsv_end_transaction_handle, .broker = true,
-          .changes = true),
-    UNARY(API "ListTransactions", "ListTransactions", gsv_list_transactions_handle, .broker = true),
-    UNARY(API "DescribeTransaction", "DescribeTransaction", gsv_describe_transaction_handle,
-          .broker = true),
-    UNARY(API "AbortTransaction", "AbortTransaction", gsv_abort_transaction_handle, .broker = true,
-          .changes = true),
-    UNARY(API "DescribeProducers", "DescribeProducers", gsv_describe_producers_handle,
-          .broker = true),
-    UNARY(API "Login", "Login", gsv_login_handle, .broker = true, .changes = true),
+    UNARY(GSV_API "InitProducer", "InitProducer", gsv_init_producer_handle, .broker = true,
+          .changes = true, ROUTED(GSV_TO_TRANSACTION, init_producer)),
+    UNARY(GSV_API "PollAssignment", "PollAssignment", gsv_poll_assignment_handle, .broker = true,
+          .closed = gsv_poll_assignment_drain, .drain = gsv_poll_assignment_drain,
+          ROUTED(GSV_TO_GROUP, poll_assignment)),
+    UNARY(GSV_API "CommitOffsets", "CommitOffsets", gsv_commit_offsets_handle, .broker = true,
+          .changes = true, .repeatable = true, ROUTED(GSV_TO_GROUP, commit_offsets)),
+    UNARY(GSV_API "FetchOffsets", "FetchOffsets", gsv_fetch_offsets_handle, .broker = true,
+          ROUTED(GSV_TO_GROUP, fetch_offsets)),
+    UNARY(GSV_API "LeaveGroup", "LeaveGroup", gsv_leave_group_handle, .broker = true,
+          .changes = true, ROUTED(GSV_TO_GROUP, leave_group)),
+    UNARY(GSV_API "ListGroups", "ListGroups", gsv_list_groups_handle, .broker = true,
+          ROUTED(GSV_TO_ALL, list_groups)),
+    UNARY(GSV_API "DescribeGroup", "DescribeGroup", gsv_describe_group_handle, .broker = true,
+          ROUTED(GSV_TO_GROUP, describe_group)),
+    UNARY(GSV_API "ResetOffsets", "ResetOffsets", gsv_reset_offsets_handle, .broker = true,
+          .changes = true, ROUTED(GSV_TO_GROUP, reset_offsets)),
+    UNARY(GSV_API "DeleteGroup", "DeleteGroup", gsv_delete_group_handle, .broker = true,
+          .changes = true, ROUTED(GSV_TO_GROUP, delete_group)),
+    UNARY(GSV_API "DeleteOffsets", "DeleteOffsets", gsv_delete_offsets_handle, .broker = true,
+          .changes = true, ROUTED(GSV_TO_GROUP, delete_offsets)),
+    UNARY(GSV_API "EndTransaction", "EndTransaction", gsv_end_transaction_handle, .broker = true,
+          .changes = true, .repeatable = true, ROUTED(GSV_TO_TRANSACTION, end_transaction)),
+    UNARY(GSV_API "ListTransactions", "ListTransactions", gsv_list_transactions_handle,
+          .broker = true, ROUTED(GSV_TO_ALL, list_transactions)),
+    UNARY(GSV_API "DescribeTransaction", "DescribeTransaction", gsv_describe_transaction_handle,
+          .broker = true, ROUTED(GSV_TO_TRANSACTION, describe_transaction)),
+    UNARY(GSV_API "AbortTransaction", "AbortTransaction", gsv_abort_transaction_handle,
+          .broker = true, .changes = true, ROUTED(GSV_TO_TRANSACTION, abort_transaction)),
+    UNARY(GSV_API "DescribeProducers", "DescribeProducers", gsv_describe_producers_handle,
+          .broker = true, ROUTED(GSV_TO_LEADER, describe_producers)),
+    UNARY(GSV_API "Login", "Login", gsv_login_handle, .broker = true, .changes = true),
     ACCESS("CreateUser", STI_ACCESS_CREATE_USER, true),
     ACCESS("DeleteUser", STI_ACCESS_DELETE_USER, true),
     ACCESS("ListUsers", STI_ACCESS_LIST_USERS, false),
@@ -101,11 +128,12 @@ const struct gsv_method gsv_methods[GSV_METHODS] = {
      .closed = gsv_health_watch_closed},
     REFLECTION("v1", "Reflection"),
     REFLECTION("v1alpha", "ReflectionAlpha"),
+    [GSV_NESTED_METHOD] = {.path = "", .label = "nested"},
     {.label = "unknown"}};
 
 /* ---- the events of a call ---- */
 
-static const struct gsv_method *method_of(const char *path)
+const struct gsv_method *gsv_method_of(const char *path)
 {
     const struct gsv_method *method = gsv_methods;
     while (method->path != NULL && strcmp(method->path, path) != 0) {
@@ -120,6 +148,18 @@ int gsv_shutting_down(const struct gsv *gsv, struct sti_err *err)
                        (int)gsv->host->node->node_id);
 }
 
+static int take_place(struct gsv_rpc *rpc, struct sti_err *err)
+{
+    struct gsv *gsv = rpc->gsv;
+    rpc->has_place = true;
+    if ((int64_t)atomic_fetch_add(&gsv->places, 1) >= gsv->conf->calls_in_flight_max) {
+        return sti_err_set(err, STI_E_THROTTLED,
+                           "too many calls in flight (calls_in_flight_max = %lld)",
+                           (long long)gsv->conf->calls_in_flight_max);
+    }
+    return STI_OK;
+}
+
 /* Check drain, limits and credentials of a new call. @return STI_OK, or the error for the client */
 static int admit(struct gsv_rpc *rpc, const struct h2_request *request, struct sti_err *err)
 {
@@ -132,17 +172,14 @@ static int admit(struct gsv_rpc *rpc, const struct h2_request *request, struct s
     if (method->broker && atomic_load(&gsv->draining)) {
         return gsv_shutting_down(gsv, err);
     }
-    rpc->has_place = true;
-    if ((int64_t)atomic_fetch_add(&gsv->places, 1) >= gsv->conf->calls_in_flight_max) {
-        return sti_err_set(err, STI_E_THROTTLED,
-                           "too many calls in flight (calls_in_flight_max = %lld)",
-                           (long long)gsv->conf->calls_in_flight_max);
+    if (take_place(rpc, err) != STI_OK) {
+        return STI_E_THROTTLED;
     }
     if (method->handle == NULL) {
         return sti_err_set(err, STI_E_UNSUPPORTED, "there is no method %.128s", request->path);
     }
-    if (gsv_is_public(rpc) && gsv->wire->limit != NULL) {
-        gsv->wire->limit(rpc, GSV_PUBLIC_BYTES_MAX);
+    if (gsv_is_public(rpc) && rpc->wire->limit != NULL) {
+        rpc->wire->limit(rpc, GSV_PUBLIC_BYTES_MAX);
     }
     int rc = gsv_is_public(rpc) ? STI_OK : gsv_context_authenticate(rpc, err);
     if (rc != STI_OK && rpc->other_cluster) {
@@ -155,7 +192,7 @@ static void rpc_init(struct gsv *gsv, struct gsv_rpc *rpc, const struct gsv_meth
 {
     pthread_mutexattr_t attr;
     rpc->gsv = gsv;
-    rpc->method = method;
+    rpc->server = rpc->method = method;
     atomic_init(&rpc->refs, 1);
     pthread_mutexattr_init(&attr);
     pthread_mutexattr_settype(&attr, PTHREAD_MUTEX_RECURSIVE);
@@ -182,24 +219,52 @@ static void refuse(struct gsv_rpc *rpc, int code, const struct sti_err *err)
     pthread_mutex_unlock(&rpc->mu);
 }
 
+static bool is_routed(const struct gsv_rpc *rpc)
+{
+    return rpc->method->routed != NULL && !rpc->routes_itself && !rpc->other_cluster &&
+           rpc->gsv->links != NULL && (rpc->method->target != GSV_TO_NAMED || rpc->node != NULL);
+}
+
 void gsv_begin(struct gsv *gsv, struct gsv_rpc *rpc, const struct h2_request *request)
 {
     struct sti_err err;
     sti_err_clear(&err);
-    rpc_init(gsv, rpc, method_of(request->path));
+    rpc->wire = gsv->wire;
+    rpc_init(gsv, rpc, gsv_method_of(request->path));
     int rc = gsv_context_fill(rpc, request) ? admit(rpc, request, &err) : STI_E_NO_MEMORY;
     if (rc != STI_OK) {
         refuse(rpc, rc, &err);
         return;
     }
-    if (!gsv->wire->reports_lingering && gsv->auth && !gsv_is_public(rpc)) {
+    if (!rpc->wire->reports_lingering && gsv->auth && !gsv_is_public(rpc)) {
         gsv_watch_credentials(rpc);
     }
+    if (is_routed(rpc)) {
+        rpc->server = rpc->method->routed;
+    }
     if (rpc->method->payload) {
-        gsv->wire->read(rpc);
+        rpc->wire->read(rpc);
     } else {
         gsv_rpc_ref(rpc);
-        rpc->method->handle(rpc);
+        rpc->server->handle(rpc);
+    }
+}
+
+void gsv_begin_nested(struct gsv *gsv, struct gsv_rpc *rpc, const struct gsv_method *method,
+                      const struct sti_request *client, uint64_t address, bool despite_drain)
+{
+    struct sti_err err;
+    sti_err_clear(&err);
+    rpc->nested = true;
+    rpc_init(gsv, rpc, method);
+    net_share_pin(&rpc->share, method->changes); /* its request has already arrived */
+    int rc = gsv_context_copy(rpc, client) ? take_place(rpc, &err) : STI_E_NO_MEMORY;
+    if (rc == STI_OK) {
+        rc = atomic_load(&gsv->draining) && !despite_drain ? gsv_shutting_down(gsv, &err)
+                                                           : gsv_client_enter(rpc, address, &err);
+    }
+    if (rc != STI_OK) {
+        refuse(rpc, rc, &err);
     }
 }
 
@@ -241,7 +306,7 @@ static int payload_charge(struct gsv_rpc *rpc, struct sti_err *err)
     if (rpc->method->payload) { /* each message of a stream has an arena of its own */
         rpc->arena.message_bytes = len;
     }
-    if (rpc->gsv->wire->charge != NULL) {
+    if (rpc->wire->charge != NULL) {
         return STI_OK;
     }
     rpc->payload.account = rpc->arena.account;
@@ -251,14 +316,14 @@ static int payload_charge(struct gsv_rpc *rpc, struct sti_err *err)
 
 bool gsv_may_gather(const struct gsv_rpc *rpc)
 {
-    return rpc->method->handle == gsv_produce_handle ||
-           (rpc->method->handle == gsv_produce_stream_handle &&
+    return rpc->server->handle == gsv_produce_handle ||
+           (rpc->server->handle == gsv_produce_stream_handle &&
             !atomic_load_explicit(&rpc->transactional, memory_order_relaxed));
 }
 
 void gsv_received(struct gsv_rpc *rpc, const struct sti_slice *slices, size_t count)
 {
-    const struct gsv_method *method = rpc->method;
+    const struct gsv_method *server = rpc->server;
     struct sti_err err;
     sti_metric_add(gsv_metrics_of(rpc)->received_bytes, sti_slices_len(slices, count));
     net_share_touch(&rpc->share);
@@ -267,18 +332,18 @@ void gsv_received(struct gsv_rpc *rpc, const struct sti_slice *slices, size_t co
         return;
     }
     int rc = payload_charge(rpc, &err);
-    if (method->received != NULL) {
-        method->received(rpc);
+    if (server->received != NULL) {
+        server->received(rpc);
     } else if (rc != STI_OK || late_check(rpc, &err) != STI_OK) {
         gsv_payload_release(&rpc->payload);
         gsv_rpc_finish(rpc, err.code, &err);
     } else {
         rpc->handled = true;
-        net_share_pin(&rpc->share, method->changes);
+        net_share_pin(&rpc->share, rpc->method->changes);
         gsv_rpc_ref(rpc);
         gsv_rpc_ref(rpc); /* keeps the arena until the handler has returned */
-        if (method->handle != gsv_produce_handle || gsv_conn_order_enter(rpc)) {
-            method->handle(rpc);
+        if (server->handle != gsv_produce_handle || gsv_conn_order_enter(rpc)) {
+            server->handle(rpc);
         }
         gsv_rpc_unref(rpc);
     }
@@ -289,7 +354,7 @@ void gsv_sent(struct gsv_rpc *rpc)
     net_share_touch(&rpc->share);
     gsv_client_reduce_charge(rpc, 0);
     gsv_answer_release(rpc);
-    rpc->method->sent(rpc);
+    rpc->server->sent(rpc);
 }
 
 /* End a call in the middle of a message. */
@@ -334,8 +399,8 @@ void gsv_closed(struct gsv_rpc *rpc)
     }
     gsv_client_close(rpc);
     pthread_mutex_unlock(&rpc->mu);
-    if (method->closed != NULL && (rpc->handled || !method->payload)) {
-        method->closed(rpc);
+    if (rpc->server->closed != NULL && (rpc->handled || !method->payload)) {
+        rpc->server->closed(rpc);
     }
     gsv_rpc_unref(rpc);
 }

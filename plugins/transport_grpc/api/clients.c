@@ -89,9 +89,8 @@ __attribute__((noinline)) static struct ledger_account *account_by_name(struct g
  * their client, so most need no name and no lookup. @return NULL if memory has run out */
 static struct ledger_account *account_of(struct gsv_rpc *rpc, uint64_t key)
 {
-    struct gsv *gsv = rpc->gsv;
     struct ledger_account *last =
-        gsv->wire->last_account != NULL ? gsv->wire->last_account(rpc, key) : NULL;
+        rpc->wire->last_account != NULL ? rpc->wire->last_account(rpc, key) : NULL;
     return last != NULL ? ledger_ref(last) : account_by_name(rpc);
 }
 
@@ -106,16 +105,16 @@ static int open_account(struct gsv_rpc *rpc, struct sti_err *err)
     }
     rpc->arena.account = account;
     rpc->arena.unchecked = gsv->auth && gsv_is_public(rpc);
-    int rc = net_arena_check(&rpc->arena, rpc->arena.spent + gsv->wire->call_bytes, err);
+    int rc = net_arena_check(&rpc->arena, rpc->arena.spent + rpc->wire->call_bytes, err);
     if (rc != STI_OK) {
         rpc->arena.account = NULL;
         ledger_close(account);
         return rc;
     }
-    net_arena_set_account(&rpc->arena, account, gsv->wire->call_bytes);
+    net_arena_set_account(&rpc->arena, account, rpc->wire->call_bytes);
     rpc->admitted = net_arena_mark(&rpc->arena);
-    if (gsv->wire->charge != NULL) {
-        gsv->wire->charge(rpc, account, key);
+    if (rpc->wire->charge != NULL) {
+        rpc->wire->charge(rpc, account, key);
     }
     return STI_OK;
 }

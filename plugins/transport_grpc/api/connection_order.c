@@ -15,7 +15,7 @@ bool gsv_conn_order_enter(struct gsv_rpc *rpc)
     struct gsv_shard *shard = gsv_shard_of(rpc);
     /* No lock is needed: a holder of this connection was counted before the next message arrived.
      */
-    if (atomic_load_explicit(&shard->holder_count, memory_order_acquire) == 0) {
+    if (rpc->nested || atomic_load_explicit(&shard->holder_count, memory_order_acquire) == 0) {
         return true;
     }
     pthread_mutex_lock(&shard->mu);
@@ -34,6 +34,9 @@ bool gsv_conn_order_enter(struct gsv_rpc *rpc)
 void gsv_conn_order_suspend(struct gsv_rpc *rpc)
 {
     struct gsv_shard *shard = gsv_shard_of(rpc);
+    if (rpc->nested) { /* routed calls have no order */
+        return;
+    }
     rpc->order_suspended = true;
     pthread_mutex_lock(&shard->mu);
     if (!list_is_linked(&rpc->order_node)) {
@@ -91,6 +94,9 @@ void gsv_conn_order_resume(struct gsv_rpc *rpc)
 {
     struct gsv_shard *shard = gsv_shard_of(rpc);
     struct gsv_rpc *next;
+    if (rpc->nested) {
+        return;
+    }
     uint64_t ends_us = sti_now_us(rpc->gsv->host) + TURN_US;
     gsv_rpc_ref(rpc);
     while ((next = pass_on(shard, rpc)) != NULL) {

@@ -57,8 +57,8 @@ static void make_trace_id(struct gsv *gsv, char out[GSV_TRACE_ID_MAX + 1])
     }
 }
 
-const char *const gsv_header_names[] = {"authorization", "x-client-id",  "x-trace-id",
-                                        "traceparent",   "x-cluster-id", NULL};
+const char *const gsv_header_names[] = {"authorization", "x-client-id", "x-trace-id", "traceparent",
+                                        "x-cluster-id",  "x-routing",   "x-node",     NULL};
 
 /* The last header of that name, or NULL. */
 static const struct h2_header *header_of(const struct h2_request *from, const char *name)
@@ -145,6 +145,14 @@ bool gsv_context_fill(struct gsv_rpc *rpc, const struct h2_request *from)
     }
     bool complete = true;
     rpc->other_cluster = names_other_cluster(gsv, from);
+    header = header_of(from, "x-routing");
+    rpc->routes_itself = header != NULL && header->value_len == strlen("client") &&
+                         memcmp(header->value, "client", header->value_len) == 0;
+    if (!rpc->routes_itself && (header = header_of(from, "x-node")) != NULL) {
+        char node[AUTHORITY_SIZE];
+        net_listener_copy_text(node, sizeof node, header->value, header->value_len);
+        rpc->node = keep(rpc, node, &complete);
+    }
     rpc->authority =
         keep(rpc, strlen(from->authority) < AUTHORITY_SIZE ? from->authority : "", &complete);
     rpc->request = (struct sti_request){.struct_size = sizeof rpc->request,
@@ -158,6 +166,23 @@ bool gsv_context_fill(struct gsv_rpc *rpc, const struct h2_request *from)
                                         .deadline_us = from->deadline_us,
                                         .retry_after_ms = &rpc->retry_after_ms};
     credentials_fill(rpc, from, &complete);
+    return complete;
+}
+
+bool gsv_context_copy(struct gsv_rpc *rpc, const struct sti_request *client)
+{
+    bool complete = true;
+    rpc->authority = "";
+    rpc->request = (struct sti_request){.struct_size = sizeof rpc->request,
+                                        .principal = keep(rpc, client->principal, &complete),
+                                        .client_id = keep(rpc, client->client_id, &complete),
+                                        .peer = keep(rpc, client->peer, &complete),
+                                        .listener = rpc->gsv->host->instance,
+                                        .trace_id = keep(rpc, client->trace_id, &complete),
+                                        .connection = client->connection,
+                                        .received_us = sti_now_us(rpc->gsv->host),
+                                        .deadline_us = client->deadline_us,
+                                        .retry_after_ms = &rpc->retry_after_ms};
     return complete;
 }
 
@@ -179,7 +204,7 @@ int gsv_context_recheck(struct gsv_rpc *rpc, struct sti_err *err)
 {
     struct gsv *gsv = rpc->gsv;
     char principal[STI_PRINCIPAL_MAX + 1];
-    if (!gsv->auth || gsv_is_public(rpc) ||
+    if (!gsv->auth || gsv_is_public(rpc) || rpc->nested ||
         (!atomic_load(&rpc->revoked) &&
          gsv_broker(gsv)->authenticate(gsv->broker.self, &rpc->credentials, principal,
                                        sizeof principal, NULL) == STI_OK)) {

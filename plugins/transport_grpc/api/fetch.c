@@ -112,7 +112,7 @@ static struct gsv_fetch *fetch_make(struct gsv_rpc *rpc, const Streamit__V1__Fet
     fetch->rpc = rpc;
     fetch->rows = rows;
     fetch->decode = request->decode != 0;
-    bool files = rpc->gsv->wire->files && !fetch->decode;
+    bool files = rpc->wire->files && !fetch->decode;
     fetch->call = (struct sti_fetch){.struct_size = sizeof fetch->call,
                                      .flags = files ? 0 : STI_FETCH_MEMORY,
                                      .request = &rpc->request,
@@ -127,10 +127,25 @@ static struct gsv_fetch *fetch_make(struct gsv_rpc *rpc, const Streamit__V1__Fet
     return fetch;
 }
 
+int gsv_fetch_check_count(const struct gsv_rpc *rpc, const Streamit__V1__FetchRequest *request,
+                          struct sti_err *err)
+{
+    long long max = rpc->gsv->conf->partitions_per_call_max;
+    if (request->n_partitions == 0) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                           "FetchRequest.partitions: no partitions given");
+    }
+    if (request->n_partitions > (size_t)max) {
+        return sti_err_set(err, STI_E_RESOURCE_EXHAUSTED,
+                           "FetchRequest.partitions: %zu partitions, at most %lld in one call",
+                           request->n_partitions, max);
+    }
+    return STI_OK;
+}
+
 struct gsv_fetch *gsv_fetch_new(struct gsv_rpc *rpc, uint32_t bytes_default,
                                 void (*done)(struct sti_fetch *call))
 {
-    const struct gsv_conf *conf = rpc->gsv->conf;
     struct gsv_fetch *fetch = NULL;
     struct sti_err err;
     Streamit__V1__FetchRequest *request =
@@ -139,14 +154,7 @@ struct gsv_fetch *gsv_fetch_new(struct gsv_rpc *rpc, uint32_t bytes_default,
         return NULL;
     }
     sti_err_clear(&err);
-    if (request->n_partitions == 0) {
-        (void)sti_err_set(&err, STI_E_INVALID_ARGUMENT,
-                          "FetchRequest.partitions: no partitions given");
-    } else if (request->n_partitions > (size_t)conf->partitions_per_call_max) {
-        (void)sti_err_set(&err, STI_E_RESOURCE_EXHAUSTED,
-                          "FetchRequest.partitions: %zu partitions, at most %lld in one call",
-                          request->n_partitions, (long long)conf->partitions_per_call_max);
-    } else {
+    if (gsv_fetch_check_count(rpc, request, &err) == STI_OK) {
         fetch = fetch_make(rpc, request, bytes_max(rpc->gsv, request, bytes_default), &err);
     }
     if (fetch == NULL) {
@@ -357,8 +365,8 @@ static void row_end(const struct gsv_fetch *fetch, struct sti_fetch_row *row,
     }
     out->result.next_offset = row->next_offset;
     out->last_epoch = row->next_last_epoch;
-    /* The stream would send the same batches again and again. */
-    if (fetch->streamed && row->next_offset <= row->offset) {
+    /* A stream would send the same batches again and again. */
+    if ((fetch->streamed || fetch->rpc->nested) && row->next_offset <= row->offset) {
         row->status = sti_err_set(&row->err, STI_E_DATA_LOSS,
                                   "topic %s, partition %d: corrupted batches at offset %lld",
                                   row->topic, (int)row->partition, (long long)row->offset);

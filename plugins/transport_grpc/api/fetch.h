@@ -8,6 +8,10 @@
 #include "rpc.h"
 #include "streamit/v1/streamit.pb-c.h"
 
+/* The defaults of a stream: the bytes of a message, and the longest time without one. After an empty
+ * message, the next one follows no sooner than GSV_IDLE_MS_MIN. */
+enum { GSV_STREAM_BYTES = 1 << 20, GSV_STREAM_WAIT_MS = 30000, GSV_IDLE_MS_MIN = 500 };
+
 /* A fetch in progress. It is the state of its call, and lives in the call's arena. */
 struct gsv_fetch {
     struct sti_task task; /* first; decodes on the executor */
@@ -50,6 +54,9 @@ struct gsv_fetch_out {
     int32_t last_epoch;       /* epoch of the last returned batch; -1: none */
 };
 
+/* Check the number of partitions. @return STI_OK, STI_E_INVALID_ARGUMENT, STI_E_RESOURCE_EXHAUSTED */
+int gsv_fetch_check_count(const struct gsv_rpc *rpc, const Streamit__V1__FetchRequest *request,
+                          struct sti_err *err);
 /* Decode the request of a call.
  * @param bytes_default  max_bytes for a request that has none
  * @return NULL if the request was refused; the call has then been finished */

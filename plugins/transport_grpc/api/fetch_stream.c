@@ -12,7 +12,7 @@
  * turns: a partition with much data does not starve the others.
  *
  * An idle stream needs no input from its client, so it must not repeat quickly. After an empty
- * message, a stream with a short max_wait_ms waits IDLE_MS_MIN instead. That wait ends at the first
+ * message, a stream with a short max_wait_ms waits GSV_IDLE_MS_MIN instead. That wait ends at the first
  * record, whatever min_bytes is, so it delays no record.
  *
  * A round after a pause, or after a round without a message, does not begin on a network thread. The
@@ -27,7 +27,6 @@
 #include "fetch.h"
 #include "status_map.h"
 
-enum { MESSAGE_BYTES_DEFAULT = 1 << 20, WAIT_MS_DEFAULT = 30000, IDLE_MS_MIN = 500 };
 enum { ERROR_BYTES_FREE = 512 };
 enum {
     INFLATED_WEIGHT = 32
@@ -94,7 +93,7 @@ static void begin_later(struct gsv_fetch *fetch)
 {
     struct gsv_rpc *rpc = fetch->rpc;
     const struct sti_host *host = rpc->gsv->host;
-    uint32_t part_ms = MIN(fetch->pause_ms, MAX(fetch->wait_ms, (uint32_t)IDLE_MS_MIN));
+    uint32_t part_ms = MIN(fetch->pause_ms, MAX(fetch->wait_ms, (uint32_t)GSV_IDLE_MS_MIN));
     uint64_t now_us = sti_now_us(host), due_us = now_us + (uint64_t)part_ms * 1000u;
     (void)silence_ms(fetch, now_us);
     fetch->pause_ms -= part_ms;
@@ -366,8 +365,8 @@ static void begin(struct gsv_fetch *fetch)
     fetch->call.state[0] = fetch->call.state[1] = NULL;
     uint32_t wait_ms = fetch->epochs_wanted ? 0 : fetch->wait_ms;
     fetch->call.min_bytes = fetch->min_bytes;
-    if (fetch->idle && fetch->wait_ms < IDLE_MS_MIN) {
-        wait_ms = IDLE_MS_MIN;
+    if (fetch->idle && fetch->wait_ms < GSV_IDLE_MS_MIN) {
+        wait_ms = GSV_IDLE_MS_MIN;
         fetch->call.min_bytes = 1;
     }
     /* The arrival time is that of this round, not of the stream. */
@@ -432,7 +431,7 @@ static bool watch_rows(struct gsv_fetch *fetch)
 
 void gsv_fetch_stream_handle(struct gsv_rpc *rpc)
 {
-    struct gsv_fetch *fetch = gsv_fetch_new(rpc, MESSAGE_BYTES_DEFAULT, on_fetched);
+    struct gsv_fetch *fetch = gsv_fetch_new(rpc, GSV_STREAM_BYTES, on_fetched);
     struct sti_err err;
     if (fetch == NULL) {
         gsv_rpc_unref(rpc);
@@ -440,7 +439,7 @@ void gsv_fetch_stream_handle(struct gsv_rpc *rpc)
     }
     fetch->streamed = true;
     fetch->min_bytes = fetch->call.min_bytes;
-    fetch->wait_ms = fetch->call.max_wait_ms == 0 ? WAIT_MS_DEFAULT : fetch->call.max_wait_ms;
+    fetch->wait_ms = fetch->call.max_wait_ms == 0 ? GSV_STREAM_WAIT_MS : fetch->call.max_wait_ms;
     sti_err_clear(&err);
     if (gsv_client_wait(rpc, &err) != STI_OK) {
         gsv_stream_end(rpc, STI_E_THROTTLED, &err);
@@ -451,6 +450,6 @@ void gsv_fetch_stream_handle(struct gsv_rpc *rpc)
         return;
     }
     gsv_park(rpc);
-    rpc->gsv->wire->open(rpc);
+    rpc->wire->open(rpc);
     begin(fetch);
 }

@@ -226,7 +226,7 @@ static void member_answered(struct gsv_rpc *rpc, const struct sti_group_poll *ca
     struct ledger_account *account = rpc->arena.account;
     size_t bytes = sizeof(struct gsv_member) + strlen(call->group) + strlen(call->member) +
                    strlen(request->principal) + strlen(request->peer) + 4;
-    if (!rpc->gsv->wire->reports_disconnect || ledger_take(account, bytes) != LEDGER_OK) {
+    if (!rpc->wire->reports_disconnect || ledger_take(account, bytes) != LEDGER_OK) {
         return;
     }
     struct gsv_member *member = malloc(bytes);

@@ -83,6 +83,14 @@ char *gsv_leader_hint(const struct gsv_rpc *rpc, struct net_arena *arena, int32_
     return out;
 }
 
+int gsv_locate(const struct gsv *gsv, struct sti_location *location)
+{
+    const struct sti_broker *broker = gsv_broker(gsv);
+    location->struct_size = sizeof *location;
+    return STI_IFACE_HAS(broker, locate) ? broker->locate(gsv->broker.self, location)
+                                         : STI_E_NOT_FOUND;
+}
+
 void gsv_find_leader_handle(struct gsv_rpc *rpc)
 {
     struct gsv *gsv = rpc->gsv;

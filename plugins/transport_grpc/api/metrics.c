@@ -91,9 +91,15 @@ const char *gsv_labels(const struct gsv *gsv)
     return gsv->labels;
 }
 
+/* A client's call counts once, on the node that has received it. */
+static const struct gsv_method *counted_as(const struct gsv_rpc *rpc)
+{
+    return rpc->nested ? &gsv_methods[GSV_NESTED_METHOD] : rpc->method;
+}
+
 struct gsv_method_metrics *gsv_metrics_of(const struct gsv_rpc *rpc)
 {
-    return &rpc->gsv->metrics[rpc->method - gsv_methods];
+    return &rpc->gsv->metrics[counted_as(rpc) - gsv_methods];
 }
 
 /* The counter of one method and code. It is created on first use, because most pairs never occur.
@@ -106,7 +112,7 @@ static struct sti_metric *requests_of(struct gsv_rpc *rpc, unsigned number)
     if (metric == NULL) {
         char labels[GSV_LABELS_MAX + 128];
         (void)snprintf(labels, sizeof labels, "%s,method=\"%s\",code=\"%s\"", gsv->labels,
-                       rpc->method->label, sti_status_name((int)number));
+                       counted_as(rpc)->label, sti_status_name((int)number));
         metric =
             gsv->host->metric(gsv->host->ctx, STI_METRIC_COUNTER, "streamit_grpc_requests_total",
                               labels, "Requests answered, by method and status code.");

@@ -11,7 +11,7 @@
 
 /* The interface "streamit.transport". The plugin's instance begins with `struct gsv *`. */
 extern const struct sti_iface *const gsv_provides[];
-/* The requirement of the broker. */
+/* The requirements: the broker, and in a cluster the peer plugin. */
 extern const struct sti_requirement *const gsv_needs[];
 
 /* The option rows of both transports. `conf` is struct gsv_conf. */
@@ -62,6 +62,16 @@ extern const struct sti_requirement *const gsv_needs[];
             conf, "stream_partitions_max", stream_partitions_max, "16384", 1, 1 << 20, NULL,       \
             "Limit on the partitions of one produce stream that have requests in flight, or "      \
             "failures that the client has not read yet. Beyond it the stream is closed."),         \
+        OPTION_INT(                                                                                \
+            conf, "forwarded_calls_max", forwarded_calls_max, "16384", 2, 1 << 24, NULL,           \
+            "Limit on the calls in flight that this node has forwarded to others. One client "     \
+            "may use half of it; further calls fail with THROTTLED. A Consume stream needs up "    \
+            "to one for each node, and two more."),                                                \
+        OPTION_INT(                                                                                \
+            conf, "forwarded_bytes_max", forwarded_bytes_max, "128M", 0, INT64_C(1) << 40,         \
+            "bytes",                                                                               \
+            "Limit on the bytes of their requests, but at least four times max_message_bytes. "    \
+            "One client may use half of it."),                                                     \
         OPTION_INT(conf, "calls_per_client_max", calls_per_client_max, "32768", 0, 1 << 24, NULL,  \
                    "Limit on the calls in flight of one client, which is a principal, or an "      \
                    "address without authentication. Beyond it, a new call ends the one that made " \

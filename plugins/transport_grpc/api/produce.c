@@ -45,6 +45,10 @@ int gsv_produce_read(struct gsv_rpc *rpc, struct net_arena *arena, enum gsv_prod
     uint64_t began_us = len > GSV_PARSE_INLINE_BYTES ? sti_now_us(gsv->host) : 0;
     int rc = gsv_produce_decode(arena, kind, spans, count,
                                 (size_t)gsv->conf->partitions_per_call_max, out, err);
+    if (rc == STI_OK && (*out)->by_key &&
+        (rc = gsv_produce_split(rpc, arena, *out, err)) != STI_OK) {
+        *out = NULL;
+    }
     if (began_us != 0) {
         gsv_rpc_work(rpc, sti_now_us(gsv->host) - began_us);
     }
@@ -57,6 +61,29 @@ int gsv_produce_read(struct gsv_rpc *rpc, struct net_arena *arena, enum gsv_prod
         }
     }
     return rc;
+}
+
+int gsv_produce_check_ids(const struct gsv_produce *produce, uint64_t last_id, uint64_t through,
+                          uint64_t last_answered, struct sti_err *err)
+{
+    unsigned long long id = produce->id, answered = produce->answered;
+    if (id <= last_id) {
+        return sti_err_set(
+            err, STI_E_INVALID_ARGUMENT,
+            "ProduceStreamRequest.id: %llu after %llu; ids must increase, and cannot be 0", id,
+            (unsigned long long)last_id);
+    }
+    if (answered > through) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                           "ProduceStreamRequest.answered: %llu, but the last response was %llu",
+                           answered, (unsigned long long)through);
+    }
+    if (answered < last_answered) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                           "ProduceStreamRequest.answered: %llu after %llu; it cannot decrease",
+                           answered, (unsigned long long)last_answered);
+    }
+    return STI_OK;
 }
 
 int gsv_produce_encode(struct gsv_rpc *rpc, struct net_arena *arena, struct gsv_produce *produce,
@@ -106,8 +133,8 @@ static void on_answer_turn(struct sti_task *task)
 static void on_done(struct sti_produce *call)
 {
     struct gsv_produce *produce = STI_CONTAINER_OF(call, struct gsv_produce, call);
-    if (call->pause_at_us != 0 && produce->rpc->gsv->wire->exempt != NULL) {
-        produce->rpc->gsv->wire->exempt(produce->rpc, call->pause_at_us);
+    if (call->pause_at_us != 0 && produce->rpc->wire->exempt != NULL) {
+        produce->rpc->wire->exempt(produce->rpc, call->pause_at_us);
     }
     uint32_t errors = 0;
     for (uint32_t i = 0; i < call->row_count && errors <= INLINE_ERRORS_MAX; i++) {
@@ -155,7 +182,8 @@ static bool result_fill(struct gsv_rpc *rpc, struct net_arena *arena,
     out->replicas_synced = row->replicas_synced;
     out->log_start = row->log_start;
     out->append_time_ms = row->append_time_ms;
-    if (row->status == STI_OK) {
+    bool plain = STI_CONTAINER_OF(row, const struct gsv_produce_row, row)->has_producer;
+    if (row->status == STI_OK || (row->status == STI_E_IDEMPOTENT_REPLAY && plain)) {
         return true;
     }
     out->error = gsv_error_new(arena, row->status, &row->err);

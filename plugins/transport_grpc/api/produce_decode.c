@@ -17,8 +17,13 @@ enum {
     PARTITION_TOPIC_ID = 3,
     PARTITION_COMPRESSION = 4,
     PARTITION_SEQUENCE = 5,
+    PARTITION_PRODUCER = 6,
+    PARTITION_BY_KEY = 7,
+    PARTITION_GAPS = 8,
     PARTITION_RECORDS = 14,
     PARTITION_BATCH = 15,
+    PRODUCER_ID = 1,
+    PRODUCER_EPOCH = 2,
     TRANSACTION_ID = 1,
     TRANSACTION_PRODUCER_ID = 2,
     TRANSACTION_EPOCH = 3
@@ -160,6 +165,14 @@ static int read_number(struct cursor *cur, uint32_t number, const char *name,
     if (!gsv_read_varint(cur, &value)) {
         return cut(err, name);
     }
+    if (number == PARTITION_BY_KEY) {
+        row->by_key = value != 0;
+        return STI_OK;
+    }
+    if (number == PARTITION_GAPS) {
+        row->row.flags = value != 0 ? STI_PRODUCE_GAPS : 0;
+        return STI_OK;
+    }
     if (number != PARTITION_COMPRESSION) {
         *(number == PARTITION_NUMBER ? &row->row.partition : &row->sequence) =
             (int32_t)(uint32_t)value;
@@ -174,6 +187,50 @@ static int read_number(struct cursor *cur, uint32_t number, const char *name,
     return STI_OK;
 }
 
+static int read_producer(struct cursor *cur, struct gsv_produce_row *row, struct sti_err *err)
+{
+    row->has_producer = true;
+    while (cur->left > 0) {
+        uint32_t number, type;
+        uint64_t value = 0;
+        bool good = gsv_read_key(cur, &number, &type);
+        if (!good ||
+            !(number > PRODUCER_EPOCH ? gsv_skip_field(cur, type)
+                                      : type == GSV_WIRE_VARINT && gsv_read_varint(cur, &value))) {
+            return cut(err, "producer");
+        }
+        if (value > (number == PRODUCER_ID ? INT64_MAX : INT16_MAX)) {
+            return sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                               "ProducePartition.producer: its %s is out of range; send the "
+                               "response of InitProducer",
+                               number == PRODUCER_ID ? "id" : "epoch");
+        }
+        row->producer_id = number == PRODUCER_ID ? (int64_t)value : row->producer_id;
+        row->producer_epoch = number == PRODUCER_EPOCH ? (int32_t)value : row->producer_epoch;
+    }
+    return STI_OK;
+}
+
+/* Check that the fields of a row fit together. */
+static int check_row(const struct gsv_produce_row *row, struct sti_err *err)
+{
+    if (row->record_count > 0 && row->row.slice_count > 0) {
+        return sti_err_set(
+            err, STI_E_INVALID_ARGUMENT,
+            "ProducePartition.records: records and a batch are both given; send one of them");
+    }
+    if (row->record_count == 0 && (row->by_key || row->has_producer)) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT, "ProducePartition.%s: it needs `records`",
+                           row->by_key ? "by_key" : "producer");
+    }
+    if (row->has_producer && row->sequence < 0) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                           "ProducePartition.sequence: %d is negative; 0 follows 2^31 - 1",
+                           (int)row->sequence);
+    }
+    return STI_OK;
+}
+
 /* The name of a partition's field, for errors; NULL if it is unknown. */
 static const char *field_name(uint32_t number)
 {
@@ -181,7 +238,8 @@ static const char *field_name(uint32_t number)
         [PARTITION_TOPIC] = "topic",       [PARTITION_NUMBER] = "partition",
         [PARTITION_TOPIC_ID] = "topic_id", [PARTITION_COMPRESSION] = "compression",
         [PARTITION_SEQUENCE] = "sequence", [PARTITION_RECORDS] = "records",
-        [PARTITION_BATCH] = "batch"};
+        [PARTITION_BATCH] = "batch",       [PARTITION_PRODUCER] = "producer",
+        [PARTITION_BY_KEY] = "by_key",     [PARTITION_GAPS] = "sequence_gaps"};
     return number < sizeof names / sizeof names[0] ? names[number] : NULL;
 }
 
@@ -201,7 +259,8 @@ static int read_row(struct cursor *cur, struct gsv_produce_row *row, struct sti_
         }
         const char *name = field_name(number);
         bool scalar = number == PARTITION_NUMBER || number == PARTITION_COMPRESSION ||
-                      number == PARTITION_SEQUENCE;
+                      number == PARTITION_SEQUENCE || number == PARTITION_BY_KEY ||
+                      number == PARTITION_GAPS;
         if (name == NULL) {
             rc = gsv_skip_field(cur, type) ? STI_OK : cut(err, NULL);
         } else if (type != (scalar ? GSV_WIRE_VARINT : GSV_WIRE_BYTES)) {
@@ -214,6 +273,8 @@ static int read_row(struct cursor *cur, struct gsv_produce_row *row, struct sti_
             rc = read_text(&value, "ProducePartition.topic", row->topic, STI_TOPIC_NAME_MAX, err);
         } else if (number == PARTITION_TOPIC_ID) {
             rc = read_topic_id(&value, row, err);
+        } else if (number == PARTITION_PRODUCER) {
+            rc = read_producer(&value, row, err);
         } else if (number == PARTITION_RECORDS) {
             row->record_count++;
         } else {
@@ -221,14 +282,9 @@ static int read_row(struct cursor *cur, struct gsv_produce_row *row, struct sti_
             rc = value.failed ? cut(err, name) : STI_OK;
         }
     }
-    if (rc == STI_OK && row->record_count > 0 && slice_count > 0) {
-        rc = sti_err_set(
-            err, STI_E_INVALID_ARGUMENT,
-            "ProducePartition.records: records and a batch are both given; send one of them");
-    }
     row->row.slices = slices;
     row->row.slice_count = (uint32_t)slice_count;
-    return rc;
+    return rc == STI_OK ? check_row(row, err) : rc;
 }
 
 /* ---- the message ---- */
@@ -363,6 +419,7 @@ static int read_request(struct net_arena *arena, const struct layout *layout, st
         }
         struct gsv_produce_row *row = &produce->rows[i++];
         rc = read_row(&body, row, slices, slices_max, err);
+        produce->by_key = produce->by_key || row->by_key;
         slices += row->row.slice_count;
         slices_max -= row->row.slice_count;
         produce->record_bytes += row->record_count > 0 ? row->body.left : 0;

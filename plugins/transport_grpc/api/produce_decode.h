@@ -16,7 +16,10 @@ struct gsv_produce_row {
     struct cursor body;
     uint32_t record_count; /* 0: the row carries a batch */
     int32_t codec;         /* enum sti_codec, for the records */
-    int32_t sequence;      /* of the first record, in a transaction */
+    int32_t sequence;      /* of the first record, with a producer or in a transaction */
+    int32_t producer_epoch;
+    int64_t producer_id;
+    bool has_producer, by_key;
 };
 
 struct gsv_transaction {
@@ -33,6 +36,7 @@ struct gsv_produce {
     uint64_t id, answered;               /* of a ProduceStreamRequest */
     uint64_t record_bytes;               /* bytes of all partitions that have plain records */
     uint64_t encode_us;                  /* the time that their encoding took, if `slow` is set */
+    bool by_key;                         /* a row has it */
     bool slow; /* encoding the plain records is too much work for a network thread */
     /* see gsv_produce_bind */
     struct gsv_rpc *rpc;

@@ -179,7 +179,7 @@ static void read_start(struct stream *stream)
         (int64_t)stream->count < rpc->gsv->conf->stream_requests_max &&
         (stream->count == 0 || !ledger_is_tight(rpc->arena.account))) {
         stream->reading = true;
-        rpc->gsv->wire->read(rpc);
+        rpc->wire->read(rpc);
     }
 }
 
@@ -324,7 +324,7 @@ void gsv_produce_stream_sent(struct gsv_rpc *rpc)
 /* @locks rpc->mu held */
 static bool flush_later(struct gsv_rpc *rpc)
 {
-    rpc->flush_listed = rpc->gsv->wire->later(rpc);
+    rpc->flush_listed = rpc->wire->later(rpc);
     if (rpc->flush_listed) {
         gsv_rpc_ref(rpc);
     }
@@ -363,30 +363,6 @@ void gsv_later(struct gsv_rpc *rpc)
 
 /* ---- the runner ---- */
 
-/* Check the ids of a decoded request against those before it. @locks rpc->mu held */
-static int check_numbers(const struct stream *stream, const struct gsv_produce *produce,
-                         struct sti_err *err)
-{
-    unsigned long long id = produce->id, answered = produce->answered;
-    if (id <= stream->last_id) {
-        return sti_err_set(
-            err, STI_E_INVALID_ARGUMENT,
-            "ProduceStreamRequest.id: %llu after %llu; ids must increase, and cannot be 0", id,
-            (unsigned long long)stream->last_id);
-    }
-    if (answered > stream->through) {
-        return sti_err_set(err, STI_E_INVALID_ARGUMENT,
-                           "ProduceStreamRequest.answered: %llu, but the last response was %llu",
-                           answered, (unsigned long long)stream->through);
-    }
-    if (answered < stream->last_answered) {
-        return sti_err_set(err, STI_E_INVALID_ARGUMENT,
-                           "ProduceStreamRequest.answered: %llu after %llu; it cannot decrease",
-                           answered, (unsigned long long)stream->last_answered);
-    }
-    return STI_OK;
-}
-
 static int decode(struct stream *stream, struct item *item, struct sti_err *err)
 {
     struct gsv_rpc *rpc = stream->rpc;
@@ -401,7 +377,8 @@ static int decode(struct stream *stream, struct item *item, struct sti_err *err)
     }
     gsv_produce_bind(rpc, item->produce, &item->request, on_produced, item);
     pthread_mutex_lock(&rpc->mu);
-    rc = check_numbers(stream, item->produce, err);
+    rc = gsv_produce_check_ids(item->produce, stream->last_id, stream->through,
+                               stream->last_answered, err);
     if (rc == STI_OK) {
         rc = gsv_order_table_take(&stream->orders, item->produce,
                                   (size_t)conf->stream_partitions_max, err);
@@ -622,7 +599,7 @@ void gsv_produce_stream_handle(struct gsv_rpc *rpc)
     stream->rpc = rpc;
     rpc->state = stream;
     gsv_park(rpc);
-    rpc->gsv->wire->open(rpc);
+    rpc->wire->open(rpc);
     pthread_mutex_lock(&rpc->mu);
     read_start(stream);
     pthread_mutex_unlock(&rpc->mu);

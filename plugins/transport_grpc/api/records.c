@@ -224,6 +224,9 @@ static int encode_row(struct encoder *enc, struct gsv_produce_row *row, struct s
     }
     if (t != NULL) {
         sti_batch_builder_producer(enc->builder, t->producer_id, t->epoch, row->sequence);
+    } else if (row->has_producer) {
+        sti_batch_builder_producer(enc->builder, row->producer_id, row->producer_epoch,
+                                   row->sequence);
     }
     if (rc == STI_OK) {
         rc = sti_batch_builder_finish(enc->builder, &data, &len, err);

@@ -153,7 +153,7 @@ void gsv_reflection_received(struct gsv_rpc *rpc)
 
 void gsv_reflection_sent(struct gsv_rpc *rpc)
 {
-    rpc->gsv->wire->read(rpc);
+    rpc->wire->read(rpc);
 }
 
 void gsv_reflection_closed(struct gsv_rpc *rpc)
@@ -173,5 +173,5 @@ void gsv_reflection_handle(struct gsv_rpc *rpc)
 {
     gsv_park(rpc);
     gsv_reflection_drain(rpc); /* gsv_end may have missed this stream */
-    rpc->gsv->wire->read(rpc);
+    rpc->wire->read(rpc);
 }

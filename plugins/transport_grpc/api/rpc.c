@@ -72,7 +72,7 @@ void gsv_rpc_unref(struct gsv_rpc *rpc)
     ledger_close(rpc->arena.account);
     gsv_rpc_leave_place(rpc);
     pthread_mutex_destroy(&rpc->mu);
-    gsv->wire->free(rpc);
+    rpc->wire->free(rpc);
     gsv_active_drop(gsv, method);
 }
 
@@ -117,16 +117,16 @@ void gsv_rpc_post_large(struct gsv_rpc *rpc, struct sti_task *task)
 
 void gsv_rpc_work(struct gsv_rpc *rpc, uint64_t work_us)
 {
-    if (rpc->gsv->wire->work != NULL) {
-        rpc->gsv->wire->work(rpc, work_us);
+    if (rpc->wire->work != NULL) {
+        rpc->wire->work(rpc, work_us);
     }
 }
 
 void gsv_rpc_failed(struct gsv_rpc *rpc, int code)
 {
     bool transient = (sti_status_traits(code) & STI_TRAIT_RETRIABLE) != 0;
-    if (rpc->gsv->wire->refused != NULL && (!transient || code == STI_E_THROTTLED)) {
-        rpc->gsv->wire->refused(rpc);
+    if (rpc->wire->refused != NULL && (!transient || code == STI_E_THROTTLED)) {
+        rpc->wire->refused(rpc);
     }
 }
 
@@ -197,7 +197,7 @@ static void ending_init(struct ending *e, struct gsv_rpc *rpc, int code, const s
         /* Without memory the status is sent without its trailer. */
         if (error != NULL && gsv_pack(&e->arena, &error->base, &packed)) {
             e->trailers[n++] =
-                (struct h2_header){"streamit-error-bin", packed.data, (size_t)packed.len};
+                (struct h2_header){GSV_ERROR_TRAILER, packed.data, (size_t)packed.len};
         }
     }
     e->status = (struct h2_status){.code = (int)gsv_grpc_status(code),
@@ -211,7 +211,7 @@ void gsv_rpc_cut(struct gsv_rpc *rpc, int code, const struct sti_err *err)
     struct ending ending;
     pthread_mutex_lock(&rpc->mu); /* for leader_hint; see trim */
     ending_init(&ending, rpc, code, err);
-    rpc->gsv->wire->cut(rpc, &ending.status);
+    rpc->wire->cut(rpc, &ending.status);
     pthread_mutex_unlock(&rpc->mu);
     net_arena_fini(&ending.arena);
 }
@@ -229,7 +229,7 @@ static void finish(struct gsv_rpc *rpc, struct sti_slice *slices, size_t count, 
     gsv_metrics_count(rpc, code, sti_slices_len(slices, count));
     ending_init(&ending, rpc, code, err);
     answer_charge(rpc, slices, count);
-    if (rpc->gsv->wire->finish(rpc, slices, count, &ending.status) != STI_OK) {
+    if (rpc->wire->finish(rpc, slices, count, &ending.status) != STI_OK) {
         for (size_t i = 0; i < count; i++) {
             sti_slice_release(&slices[i]);
         }
@@ -317,7 +317,7 @@ int gsv_rpc_send(struct gsv_rpc *rpc, struct sti_slice *slices, size_t count)
 {
     uint64_t len = sti_slices_len(slices, count);
     answer_charge(rpc, slices, count);
-    int rc = rpc->gsv->wire->send(rpc, slices, count);
+    int rc = rpc->wire->send(rpc, slices, count);
     if (rc != STI_OK) {
         for (size_t i = 0; i < count; i++) {
             sti_slice_release(&slices[i]);
@@ -330,7 +330,7 @@ int gsv_rpc_send(struct gsv_rpc *rpc, struct sti_slice *slices, size_t count)
 
 bool gsv_rpc_send_now(struct gsv_rpc *rpc, const struct sti_slice *message)
 {
-    const struct gsv_wire *wire = rpc->gsv->wire;
+    const struct gsv_wire *wire = rpc->wire;
     bool sent = wire->send_now != NULL && wire->send_now(rpc, message->data, (size_t)message->len);
     if (sent) {
         net_share_touch(&rpc->share); /* as in gsv_sent */

@@ -18,6 +18,9 @@
 #include "streamit/engine.h"
 #include "streamit/v1/streamit.pb-c.h"
 
+#define GSV_API           "/streamit.v1.StreamIt/"
+#define GSV_ERROR_TRAILER "streamit-error-bin"
+
 #define GSV_SHARDS        256u
 #define GSV_CODES         49u /* STI_STATUS_LIST and OK */
 #define GSV_CLIENT_ID_MAX 255u
@@ -49,6 +52,17 @@ enum gsv_kind {
     GSV_LONG_STREAM    /* lasts as long as the client wants; drain leaves it open */
 };
 
+/* The nodes that serve a call, for a client that does not route. */
+enum gsv_target {
+    GSV_HERE,
+    GSV_TO_LEADERS,     /* the leader of each of its `partitions` */
+    GSV_TO_LEADER,      /* the leader of its only partition */
+    GSV_TO_GROUP,       /* the coordinator */
+    GSV_TO_TRANSACTION, /* the coordinator, if it has a transactional id */
+    GSV_TO_ALL,         /* all nodes, or the one that `x-node` names */
+    GSV_TO_NAMED        /* this node, or the one that `x-node` names */
+};
+
 struct gsv_method {
     const char *path;  /* "/streamit.v1.StreamIt/Produce" */
     const char *label; /* the method's name in metrics */
@@ -57,6 +71,10 @@ struct gsv_method {
     bool changes; /* the call can change state, so its outcome must be reported */
     bool broker;  /* needs the broker: authenticated, and refused while draining */
     int access;   /* for gsv_access_handle: enum sti_access_operation */
+    enum gsv_target target;
+    const ProtobufCMessageDescriptor *request; /* of a unary call that can be forwarded */
+    bool repeatable;                 /* it `changes` state, but a second time does no harm */
+    const struct gsv_method *routed; /* has the next five functions for a call that is routed */
     /* Start to serve the call. Takes over a reference. */
     void (*handle)(struct gsv_rpc *rpc);
     /* Later events; each may be NULL. `received` takes over rpc->payload. */
@@ -66,8 +84,10 @@ struct gsv_method {
     void (*drain)(struct gsv_rpc *rpc); /* called for a parked call */
 };
 
-enum { GSV_METHODS = 41 };
+enum { GSV_METHODS = 43, GSV_NESTED_METHOD = GSV_METHODS - 2 /* counts all nested calls */ };
 extern const struct gsv_method gsv_methods[GSV_METHODS];
+/* @return the last row if there is no such method */
+const struct gsv_method *gsv_method_of(const char *path);
 
 /* The metrics of one method. A counter of `requests` is registered when its code first occurs. */
 struct gsv_method_metrics {
@@ -131,6 +151,8 @@ struct gsv {
     struct gsv_meter meters[NET_SHARE_KINDS];
     struct net_memory memory; /* of calls; see clients.c */
     struct gsv_watch_list *watches;
+    struct gsv_links *_Atomic links; /* NULL unless this node forwards calls */
+    atomic_uint keyless_rows;        /* spreads the records without a key over the partitions */
 
     char labels[GSV_LABELS_MAX]; /* the metric labels of this listener */
     struct gsv_method_metrics metrics[GSV_METHODS];
@@ -221,6 +243,8 @@ char *gsv_list_text(struct gsv_list *list, const char *text);
 /* ---- context.c: the client of a call */
 /* Fill rpc->request and rpc->credentials. @return false if memory has run out */
 bool gsv_context_fill(struct gsv_rpc *rpc, const struct h2_request *from);
+/* Fill rpc->request of a nested call. @return false if memory has run out */
+bool gsv_context_copy(struct gsv_rpc *rpc, const struct sti_request *client);
 /* Find the client's principal. @return STI_OK, or as sti_broker.authenticate */
 int gsv_context_authenticate(struct gsv_rpc *rpc, struct sti_err *err);
 /* Describe the refusal of a call with `other_cluster`. @return STI_E_UNAVAILABLE */
@@ -344,6 +368,15 @@ void gsv_produce_stream_closed(struct gsv_rpc *rpc);
  */
 void gsv_produce_stream_drain(struct gsv_rpc *rpc);
 
+/* Calls that are served by a job (job.h), and their events. */
+void gsv_routed_handle(struct gsv_rpc *rpc);
+void gsv_routed_produce_stream_handle(struct gsv_rpc *rpc);
+void gsv_routed_fetch_stream_handle(struct gsv_rpc *rpc);
+void gsv_consume_handle(struct gsv_rpc *rpc);
+void gsv_job_received(struct gsv_rpc *rpc);
+void gsv_job_sent(struct gsv_rpc *rpc);
+void gsv_job_notify(struct gsv_rpc *rpc);
+
 void gsv_reflection_handle(struct gsv_rpc *rpc);
 void gsv_reflection_received(struct gsv_rpc *rpc);
 void gsv_reflection_sent(struct gsv_rpc *rpc);
@@ -361,8 +394,18 @@ bool gsv_node_address(const struct gsv_rpc *rpc, int32_t node_id, char host[GSV_
                       int32_t *port);
 /* Get that address as "host:port", in `arena`. @return NULL if it is unknown */
 char *gsv_leader_hint(const struct gsv_rpc *rpc, struct net_arena *arena, int32_t node_id);
+/* Call sti_broker.locate. @return as that; STI_E_NOT_FOUND if the broker lacks it */
+int gsv_locate(const struct gsv *gsv, struct sti_location *location);
 /* Choose the advertised host of this listener. */
 void gsv_advertised_init(struct gsv *gsv);
+
+/* ---- links.c ---- */
+/* Begin to forward calls, and to serve those of other nodes.
+ * @return STI_OK, STI_E_NO_MEMORY, or an error of the peer plugin */
+int gsv_links_start(struct gsv *gsv, struct sti_err *err);
+/* Fail the forwarded calls, and take no more from other nodes. May be called again. */
+void gsv_links_stop(struct gsv *gsv);
+void gsv_links_free(struct gsv *gsv);
 
 /* ---- health.c: watches ---- */
 int gsv_watches_new(struct gsv *gsv, struct sti_err *err);
@@ -384,6 +427,10 @@ static inline const struct sti_broker *gsv_broker(const struct gsv *gsv)
 }
 
 /* ---- services.c, calls.c ---- */
+/* As gsv_begin, for a nested call whose `wire` is set. Its client is already authenticated.
+ * @param despite_drain  serve it also while the listener drains */
+void gsv_begin_nested(struct gsv *gsv, struct gsv_rpc *rpc, const struct gsv_method *method,
+                      const struct sti_request *client, uint64_t address, bool despite_drain);
 /* Count the end of a call. The call must not use `gsv` afterwards. */
 void gsv_active_drop(struct gsv *gsv, const struct gsv_method *method);
 /* Fill `err` with the message of a node that is shutting down. @return STI_E_UNAVAILABLE */

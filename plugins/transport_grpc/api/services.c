@@ -9,6 +9,7 @@
 #include "lib/base/timespec.h"
 #include "plugin.h"
 #include "rpc.h"
+#include "streamit/peer.h"
 
 enum { SWEEP_US = 1000000, WAIT_SLICE_MS = 20 };
 
@@ -56,6 +57,7 @@ void gsv_free(struct gsv *gsv)
     pthread_mutex_destroy(&gsv->wait_mu);
     gsv_watches_free(gsv);
     gsv_members_free(gsv);
+    gsv_links_free(gsv);
     net_shares_fini(&gsv->shares);
     net_memory_fini(&gsv->memory);
     sti_work_free(gsv->sweeping);
@@ -68,7 +70,7 @@ static void end_if_revoked(struct gsv_rpc *rpc)
 {
     if (rpc->method->handle != gsv_poll_assignment_handle &&
         gsv_context_recheck(rpc, NULL) != STI_OK) {
-        rpc->method->drain(rpc);
+        rpc->server->drain(rpc);
     }
 }
 
@@ -140,11 +142,17 @@ void gsv_listening(struct gsv *gsv, int port)
     const struct gsv_conf *conf = gsv->conf;
     const struct sti_host *host = gsv->host;
     char address[320];
+    struct sti_err err;
     address_format(address, sizeof address, conf->host, port);
     int advertised = conf->advertised_port > 0 ? (int)conf->advertised_port : port;
     atomic_store(&gsv->advertised_port, advertised);
     sweep_arm(gsv);
     gsv_clients_publish(gsv);
+    if (host->node->cluster_count > 0 && gsv_links_start(gsv, &err) != STI_OK) {
+        sti_log(host, STI_LOG_WARN, "forwarding_off",
+                "this listener forwards no calls, so clients must find the leaders by themselves",
+                STI_F_STR("error", err.msg));
+    }
     net_listener_announce(host, &gsv->broker, address, gsv->advertised_host, advertised);
     sti_log(host, STI_LOG_INFO, "listening", "ready for gRPC clients",
             STI_F_STR("address", address), STI_F_STR("advertised_host", gsv->advertised_host),
@@ -177,7 +185,11 @@ static const struct sti_requirement need_broker = {.struct_size = sizeof need_br
                                                    .major = STI_BROKER_MAJOR,
                                                    .minor = STI_BROKER_MINOR,
                                                    .iface = STI_BROKER_ID};
-const struct sti_requirement *const gsv_needs[] = {&need_broker, NULL};
+static const struct sti_requirement need_peer = {.struct_size = sizeof need_peer,
+                                                 .major = STI_PEER_MAJOR,
+                                                 .iface = STI_PEER_ID,
+                                                 .flags = STI_NEED_OPTIONAL};
+const struct sti_requirement *const gsv_needs[] = {&need_broker, &need_peer, NULL};
 
 /* ---- the end ---- */
 
@@ -220,8 +232,8 @@ static bool wait_for(struct gsv *gsv, bool streams_too, uint64_t until_us)
 
 static void drain(struct gsv_rpc *rpc)
 {
-    if (rpc->method->drain != NULL) {
-        rpc->method->drain(rpc);
+    if (rpc->server->drain != NULL) {
+        rpc->server->drain(rpc);
     }
 }
 
@@ -263,6 +275,7 @@ void gsv_end(struct gsv *gsv)
     pthread_mutex_unlock(&gsv->wait_mu);
     gsv_clients_unpublish(gsv);
     gsv_watches_end(gsv);
+    gsv_links_stop(gsv);
     gsv_parked_each(gsv, drain);
 }
 

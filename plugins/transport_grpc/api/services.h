@@ -109,6 +109,7 @@ struct gsv_conf {
     int64_t keepalive_min_interval_ms;
     int64_t stream_requests_max;
     int64_t stream_partitions_max;
+    int64_t forwarded_calls_max, forwarded_bytes_max;
     int64_t calls_per_client_max, waiting_fetches_per_client_max, unread_bytes_per_client_max;
     struct tls_conf tls;
 };
@@ -132,7 +133,10 @@ struct gsv_payload {
  * the services. */
 struct gsv_rpc {
     struct gsv *gsv;
+    const struct gsv_wire *wire;
     const struct gsv_method *method;
+    const struct gsv_method *server; /* gets the events: `method`, or its routed form */
+    bool nested;                     /* see subcall.h */
     atomic_uint refs;
     struct turn turn; /* waits to run `posted`: see gsv_rpc_post */
     struct sti_task *posted;
@@ -141,6 +145,8 @@ struct gsv_rpc {
     atomic_bool revoked;                /* the credentials have expired or were revoked */
     atomic_bool transactional;          /* a ProduceStream has carried a transaction */
     const char *authority;              /* host and port that the client dialed, or "" */
+    const char *node;                   /* `x-node`, or NULL */
+    bool routes_itself;                 /* `x-routing: client` */
     bool other_cluster;      /* `x-cluster-id` names a cluster that this node does not belong to */
     uint32_t retry_after_ms; /* for the call's error; the broker sets it through `request` */
     const char *leader_hint; /* for the call's error: "host:port" in the arena, or NULL */
