@@ -15,6 +15,7 @@ import sys
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "security"))
 from test_authorization import PASSWORD, Case  # noqa: E402  (it sets the path for the next one)
 
+import guides  # noqa: E402
 import harness  # noqa: E402
 
 PLUGINS = ("transport_http2.so", "transport_grpc.so")
@@ -36,14 +37,31 @@ class Go(Case):
                 self.assertEqual(node.stop(), 0)
                 shutil.rmtree(node.data_dir)
 
-    def test_a_program(self):
-        folder = self.path("go", "src", "roundtrip")
+    def generate(self, name):
+        """A folder with the package streamitpb."""
+        folder = self.path("go", "src", name)
         os.makedirs(folder)
-        shutil.copy(os.path.join(os.path.dirname(os.path.abspath(__file__)), "roundtrip.go"), folder)
         guide = harness.read(os.path.join(harness.ROOT, "docs", "guides", "applications.md")).decode()
         self.output("sh", "-ec", re.search(r"```\n(M=.*?)```", guide, re.S)[1], cwd=folder, PROTO=os.path.join(harness.ROOT, "proto"))
+        return folder
+
+    def build(self, folder):
         self.output("/usr/bin/go", "build", cwd=folder, GO111MODULE="off", GOROOT="", GOFLAGS="", GOCACHE=self.path("cache"),
                     GOPATH=f"{self.path('go')}:/usr/share/gocode")
+
+    def test_the_programs_of_the_guide(self):
+        app, commands = self.generate("app"), []
+        for index, name in enumerate(("producer", "member")):
+            os.mkdir(os.path.join(app, name))
+            self.write(os.path.join(app, name, "main.go"), guides.block("applications.md", "go", index))
+            self.build(os.path.join(app, name))
+            commands.append([os.path.join(app, name, name)])
+        guides.check_producer_and_members(self, *commands, ("kill", "kill", "hang"))
+
+    def test_a_program(self):
+        folder = self.generate("roundtrip")
+        shutil.copy(os.path.join(os.path.dirname(os.path.abspath(__file__)), "roundtrip.go"), folder)
+        self.build(folder)
         for node, ca in self.variants():
             self.assertEqual(self.output(os.path.join(folder, "roundtrip"), node.server, ca, PASSWORD).split(),
                              ["SERVING", "Unauthenticated" if ca else "NotFound", "300", "300"])

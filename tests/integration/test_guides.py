@@ -3,14 +3,13 @@
 
 import os
 import re
-import signal
 import subprocess
 import sys
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import harness  # noqa: E402
-from guides import block, check_capitals  # noqa: E402
+from guides import block, check_capitals, check_producer_and_members  # noqa: E402
 
 
 class Guides(harness.TestCase):
@@ -44,53 +43,22 @@ class Guides(harness.TestCase):
         read = self.cli(node, "consume", "--topic", "weather", "--from", "beginning", "--until-end", "--format", "%k %p").out
         self.assertEqual(len(set(read.splitlines())), 2, read)
         self.run_commands(1)
-        self.assertEqual(self.run_block(2, node.server), "appended at offset 6\n[b'from afar']\n")
+        self.assertEqual(self.run_block(4, node.server), "appended at offset 6\n[b'from afar']\n")
         read = self.cli(node, "consume", "--topic", "greetings", "--from", "beginning", "--until-end").out
         self.assertEqual(read, "hello\nworld\n" * 3 + "from afar\n")
-        self.assertEqual(self.run_block(3, node.server, also=[4]), "100 requests answered, the last record is at offset 106\n"
+        self.assertEqual(self.run_block(5, node.server, also=[6]), "100 requests answered, the last record is at offset 106\n"
                          "100 records read\nall read below offset 107\n")
 
     def test_transactions_in_python(self):
         node = self.node().start()
         check_capitals(self, node, [sys.executable, "-c", block("transactions.md", "python"), node.kafka])
 
-    def test_group_consumer(self):
-        """Members of the page's own program share a topic; one is killed, and only what it had not committed comes twice."""
-        node = self.node().start()
+    def test_the_producer_and_the_member_on_a_cluster(self):
         self.run_commands(0)
-        with open(self.path("member.py"), "w", encoding="utf-8") as file:
-            file.write(block("applications.md", "python", 5))
-        self.cli(node, "create-topic", "--name", "t", "--partitions", 6)
-
-        def start(name):
-            with open(self.path(name), "wb") as out:
-                return harness.spawn([sys.executable, "member.py", node.server, "g", "t"], cwd=self.folder, stdout=out)
-
-        def lines(*names):
-            return sorted(int(line) for name in names for line in harness.read(self.path(name)).split())
-
-        def wait(names, numbers):
-            harness.until(lambda: f"all records are printed: {[len(lines(name)) for name in names]}", lambda: set(lines(*names)) == set(numbers))
-
-        def produce(numbers):
-            for partition in range(6):
-                self.cli(node, "produce", "--topic", "t", "--partition", partition, data=b"".join(b"%d\n" % i for i in numbers[partition::6]))
-        first, second = start("a"), start("b")
-        produce(range(3000))
-        wait("ab", range(3000))
-        self.assertEqual(lines("a", "b"), list(range(3000)), "nothing comes twice while members only join")
-        harness.until("everything is committed", lambda: [row["lag"] for row in self.cli(node, "describe-group", "g", "--json").json["partitions"]] == [0] * 6)
-        first.kill()
-        produce(range(3000, 6000))
-        wait("ab", range(6000))
-        self.assertEqual(lines("a", "b"), list(range(6000)))
-        second.send_signal(signal.SIGINT)
-        self.assertEqual(second.wait(60), 0)
-        third = start("c")
-        produce(range(6000, 7000))
-        wait("c", range(6000, 7000))
-        self.assertEqual(lines("c"), list(range(6000, 7000)))
-        third.kill()
+        programs = [block("applications.md", "python", index) for index in (2, 3)]
+        self.assertEqual([len([line for line in text.splitlines() if line]) for text in programs], [18, 15])
+        faults = ("kill", "hang") + ("kill",) * (5 if harness.FULL else 0)
+        check_producer_and_members(self, *([sys.executable, "-c", text] for text in programs), faults, cwd=self.folder)
 
     def test_the_smallest_plugin(self):
         with open(self.path("hello.c"), "w", encoding="utf-8") as file:

@@ -11,7 +11,6 @@ import os
 import shutil
 import subprocess
 import sys
-import unittest
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
@@ -21,6 +20,7 @@ import harness
 import kafka_wire
 import record_batch
 import test_security
+from packages import install
 from record_batch import Record
 
 SOURCES = os.path.join(os.path.dirname(os.path.abspath(__file__)), "clients")
@@ -30,25 +30,6 @@ VERSIONS = {"confluent-kafka": "2.16.1", "kafka-python": "3.0.12", "aiokafka": "
             "franz-go": "1.22.4", "sarama": "1.62.0"}
 GO_MODULES = [f"github.com/segmentio/kafka-go@v{VERSIONS['kafka-go']}", f"github.com/twmb/franz-go@v{VERSIONS['franz-go']}",
               "github.com/twmb/franz-go/pkg/kadm@v1.20.1", f"github.com/IBM/sarama@v{VERSIONS['sarama']}"]
-
-
-def install(name, *commands):
-    """The folder in which the commands have run. They run again only if they change."""
-    folder = os.path.join(harness.BUILD, "extra", name)
-    stamp = os.path.join(folder, "installed")
-    if os.path.exists(stamp) and harness.read(stamp).decode() == repr(commands):
-        return folder
-    if not shutil.which(commands[0][0]):
-        raise unittest.SkipTest(f"there is no {commands[0][0]}")
-    shutil.rmtree(folder, ignore_errors=True)
-    os.makedirs(folder)
-    for command in commands:
-        done = subprocess.run(command, cwd=folder, capture_output=True, text=True, check=False)
-        if done.returncode != 0:
-            raise unittest.SkipTest(f"{' '.join(command)} failed: {done.stderr[-300:]}")
-    with open(stamp, "w", encoding="utf-8") as file:
-        file.write(repr(commands))
-    return folder
 
 
 def python_program():

@@ -1,0 +1,27 @@
+#!/usr/bin/python3
+"""The Node.js programs of docs/guides/applications.md, with gRPC for JavaScript from npm."""
+
+import os
+import sys
+
+sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
+
+import guides  # noqa: E402
+import harness  # noqa: E402
+from packages import install  # noqa: E402
+
+PACKAGES = ["@grpc/grpc-js@1.13.4", "@grpc/proto-loader@0.7.15"]
+
+
+class Node(harness.TestCase):
+    def test_the_programs_of_the_guide(self):
+        folder = install("grpc-js", ["npm", "install", "--prefix", ".", "--no-audit", "--ignore-scripts", *PACKAGES])
+        for index, name in enumerate(("api.js", "producer.js", "member.js")):
+            with open(self.path(name), "w", encoding="utf-8") as file:
+                file.write(guides.block("applications.md", "js", index))
+        env = {**os.environ, "NODE_PATH": os.path.join(folder, "node_modules"), "PROTO": os.path.join(harness.ROOT, "proto")}
+        guides.check_producer_and_members(self, ["node", "producer.js"], ["node", "member.js"], ("kill", "kill", "hang"), cwd=self.folder, env=env)
+
+
+if __name__ == "__main__":
+    harness.main()
