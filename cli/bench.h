@@ -37,6 +37,7 @@ struct bench {
     struct bench_interval *timeline; /* NULL, or zeroed intervals for all of duration_s */
 
     /* Results, final when bench_run has returned. */
+    bool started; /* false: the setup has failed, and nothing was measured */
     uint64_t records, bytes, errors;
     uint64_t measured_real_us; /* wall clock at the end of the warm-up, where the timeline begins */
     double seconds;

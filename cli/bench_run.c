@@ -499,6 +499,7 @@ int bench_run(struct bench *bench)
     int rc = open_all(&run, &err);
     if (rc == STI_OK) {
         bool consumed = bench->consumers > 0;
+        bench->started = true;
         run.real_us = cli_real_us() - cli_now_us();
         run.started_us = cli_now_us() + (bench->rate > 0 ? LEAD_US : 0);
         run.measure_us = run.started_us + (uint64_t)bench->warm_up_ms * 1000u;

@@ -414,9 +414,9 @@ static int measure(struct bench *b, struct output *outputs)
     if (rc != STI_OK) {
         (void)cli_error(rc, &b->err);
     }
-    if (b->cli->json) {
+    if (b->started && b->cli->json) {
         cli_print_json(report(b));
-    } else {
+    } else if (b->started) {
         print_text(b);
     }
     int written = outputs_write(b, outputs);
@@ -487,11 +487,13 @@ static int run_end_to_end(struct cli *cli, int argc, char **argv)
     "  --topic T             the topic, also as the first argument; it must exist\n"               \
     "  --clients N           connections; the producers and consumers share them (default 1)\n"    \
     "  --histogram F         write all latencies to the file F, as JSON\n"
+#define RATE_HELP                                                                                  \
+    "  --rate N              records per second, of all producers (default: unlimited)\n"
 #define PRODUCER_HELP                                                                              \
-    "  --producers N         number of producers; number i writes to partition i (default 1)\n"    \
+    "  --producers N         number of producers (default 1); each writes to one partition, and\n" \
+    "                        several share one if the topic has fewer than N\n"                    \
     "  --size B              incompressible bytes of a record (default 1024)\n"                    \
     "  --keys N              each record has one of N keys, at random (default 0: no key)\n"       \
-    "  --rate N              records per second, of all producers (default: unlimited)\n"          \
     "  --count N             stop after N records\n"                                               \
     "  --duration-s N        stop after N seconds\n"                                               \
     "  --warm-up-ms N        records that were due in the first N ms are not measured (default "   \
@@ -508,7 +510,7 @@ static int run_end_to_end(struct cli *cli, int argc, char **argv)
 
 const struct cli_command cli_bench_produce = {
     "bench produce", "Measurement", "how fast records are written",
-    COMMON_HELP PRODUCER_HELP
+    COMMON_HELP RATE_HELP PRODUCER_HELP
     "\nExample:\n  streamit bench produce --topic t --size 100 --count 5000000 --acks leader\n",
     run_produce};
 
@@ -520,8 +522,9 @@ const struct cli_command cli_bench_consume = {
 
 const struct cli_command cli_bench_latency = {
     "bench latency", "Measurement", "time from send to acknowledgement",
-    COMMON_HELP PRODUCER_HELP
-    "  --one-at-a-time       instead of --rate: send a record when the last one is acknowledged\n"
+    COMMON_HELP
+    "  --rate N              records per second, of all producers (required, or --one-at-a-time)\n"
+    "  --one-at-a-time       send a record when the last one is acknowledged\n" PRODUCER_HELP
     "\nWith --rate, the latency of a record is measured from the time at which it should be sent, "
     "so\n"
     "a stall shows in every record that it delays.\n"
@@ -530,7 +533,7 @@ const struct cli_command cli_bench_latency = {
 
 const struct cli_command cli_bench_end_to_end = {
     "bench end-to-end", "Measurement", "time from send to a waiting consumer",
-    COMMON_HELP PRODUCER_HELP CONSUMER_HELP
+    COMMON_HELP RATE_HELP PRODUCER_HELP CONSUMER_HELP
     "\nFails if an acknowledged record does not arrive. Each record contains its time, so only "
     "one\n"
     "such run can write to a topic at a time.\n"

@@ -109,10 +109,22 @@ class Bench(harness.TestCase):
         bad = self.bench("produce", "--count", "1", "--histogram", "/nowhere/at/all", status=1)
         self.assertIn("/nowhere/at/all", self.error(bad, "IO"))
         self.assertEqual((bad.out, self.stored()), ("", 0))
-        self.error(self.bench("consume", status=1), "INVALID_ARGUMENT")
-        self.error(self.bench("end-to-end", "--count", "1", "--consumers", "5", status=1), "INVALID_ARGUMENT")
-        missing = self.cli(self.server, "bench", "produce", "--topic", "none", "--count", "1", status=1)
-        self.error(missing, "UNKNOWN_TOPIC")
+
+    def test_a_failed_setup_prints_no_result(self):
+        for code, *args in (("INVALID_ARGUMENT", "consume", "t"), ("INVALID_ARGUMENT", "end-to-end", "t", "--count", "1", "--consumers", "5"),
+                            ("UNKNOWN_TOPIC", "produce", "none", "--count", "1")):
+            for form in ([], ["--json"]):
+                failed = self.cli(self.server, "bench", *args, *form, status=1)
+                self.error(failed, code)
+                self.assertEqual(failed.out, "")
+
+    def test_the_help_is_true(self):
+        for kind, note in (("produce", "default: unlimited"), ("end-to-end", "default: unlimited"), ("latency", "required, or --one-at-a-time")):
+            text = " ".join(self.cli(None, "bench", kind, "--help").out.split())
+            self.assertIn(f"--rate N records per second, of all producers ({note})", text)
+            self.assertIn("several share one if the topic has fewer than N", text)
+        self.bench("produce", "--producers", "5", "--count", "5")
+        self.assertEqual([p["high_watermark"] for p in self.cli(self.server, "--json", "describe-topic", "t").json["partitions"]], [2, 1, 1, 1])
 
     def test_a_node_that_dies_ends_it_with_an_error(self):
         process = harness.spawn([harness.CLI, "--server", self.server.server, "--timeout-ms", harness.EXPIRY_MS, "bench", "end-to-end",
