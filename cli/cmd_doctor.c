@@ -136,6 +136,9 @@ static const struct advice advice[] = {
      "Add a replica, or lower min.insync.replicas."},
     {"not_synced", false, "A power failure can lose the newest acknowledged records.",
      "streamit alter-topic T --config flush.policy=commit, or use a cluster with 3 replicas."},
+    {"topic_in_memory", false, "A partition loses all its records when all its replicas restart.",
+     "The storage of a topic cannot be changed. To keep the records, create a topic with "
+     "--config storage=storage_mmap, and fill it with `streamit copy`."},
     {"node_drained", false, "It takes no leaders, so the other nodes do its work.",
      "Unless it is being removed, run `streamit undrain` with its id after the maintenance."},
     {"offsets_in_memory", false, "Groups lose their offsets when all its replicas restart.",
@@ -486,7 +489,8 @@ static const struct {
     {"one_replica", "there is only one replica"},
     {"one_in_sync", "min.insync.replicas is 1"},
     {"no_spare_replica", "min.insync.replicas needs all replicas"},
-    {"not_synced", "flush.policy is not commit, and there is only one replica"}};
+    {"not_synced", "flush.policy is not commit, and there is only one replica"},
+    {"topic_in_memory", "the records are in memory only, and a restart loses them"}};
 enum { TOPIC_RISKS = sizeof topic_risks / sizeof *topic_risks };
 
 static bool setting_is(const struct sti_admin_description *t, const char *key, const char *value)
@@ -503,18 +507,21 @@ static void check_topic(const struct sti_admin_cluster *c, const struct sti_admi
 {
     const struct cli_offline offline = cli_count_offline(c, t);
     bool alone = c->node_count == 1;
+    bool in_memory = setting_is(t, "storage", "storage_memory"); /* it has no flush.policy=commit */
+    /* The node chooses the settings of its internal topics, and reports their storage itself. */
+    bool internal =
+        strcmp(t->name, "__consumer_offsets") == 0 || strcmp(t->name, "__transaction_state") == 0;
     char all[16];
     snprintf(all, sizeof all, "%d", t->replication);
     const bool risks[TOPIC_RISKS] = {
-        offline.node_down > 0, offline.nodes_up > 0,
+        offline.node_down > 0,
+        offline.nodes_up > 0,
         t->replication > 1 && setting_is(t, "unclean.leader.election.enable", "true"),
         t->replication == 1 && !alone,
         t->replication > 2 && setting_is(t, "min.insync.replicas", "1"),
         t->replication > 1 && setting_is(t, "min.insync.replicas", all),
-        /* The node chooses the policy of its internal topics, and nobody can alter it. */
-        alone && !setting_is(t, "flush.policy", "commit") &&
-            strcmp(t->name, "__consumer_offsets") != 0 &&
-            strcmp(t->name, "__transaction_state") != 0};
+        alone && !internal && !in_memory && !setting_is(t, "flush.policy", "commit"),
+        in_memory && !internal};
     for (size_t i = 0; i < TOPIC_RISKS; i++) {
         if (risks[i]) {
             json_array_append_new(lists[i], json_string(t->name));

@@ -39,7 +39,9 @@ class Doctor(ClusterCase):
         node.config = harness.CONFIG
         found = self.doctor(node.start())
         self.assertIn("offsets_in_memory", found)
-        self.assertEqual(found["not_synced"]["topics"], ["t"])
+        self.assertNotIn("not_synced", found, "this storage refuses its remedy")
+        self.assertEqual(found["topic_in_memory"]["topics"], ["t"])
+        self.assertIn("a restart loses them", found["topic_in_memory"]["what"])
 
     def test_one_node(self):
         node = self.node(sets=["plugins.transport_grpc.host=127.0.0.1", "plugins.metrics_prom.address=127.0.0.1"]).start()
