@@ -52,6 +52,25 @@ static const struct krn_instance *find(const struct krn_registry *registry, cons
     return found;
 }
 
+/* Say that two instances provide an interface, and which option of `who` chooses one of them. */
+static int refuse_several(const struct krn_instance *who, const char *iface, const char *first,
+                          const char *second, struct sti_err *err)
+{
+    const struct sti_plugin *desc = who->plugin.desc;
+    for (size_t i = 0; desc != NULL && desc->options != NULL && desc->options[i] != NULL; i++) {
+        const struct sti_option *opt = desc->options[i];
+        if (opt->type == STI_OPT_STRING && opt->iface != NULL && strcmp(opt->iface, iface) == 0) {
+            return sti_err_set(err, STI_E_PRECONDITION,
+                               "both '%s' and '%s' provide %s: set %s.%s to one of these names, or "
+                               "remove the other instance",
+                               first, second, iface, who->section, opt->key);
+        }
+    }
+    return sti_err_set(err, STI_E_PRECONDITION,
+                       "both '%s' and '%s' provide %s: remove one of these instances", first,
+                       second, iface);
+}
+
 int krn_registry_bind(const struct krn_registry *registry, const struct krn_instance *who,
                       const char *iface, const char *instance, uint16_t major, uint16_t minor_min,
                       struct sti_binding *out, struct sti_err *err)
@@ -69,9 +88,7 @@ int krn_registry_bind(const struct krn_registry *registry, const struct krn_inst
                            instance == NULL ? "" : "'", iface);
     }
     if (second != NULL) {
-        return sti_err_set(err, STI_E_PRECONDITION,
-                           "both '%s' and '%s' provide %s: name the instance that is meant",
-                           found->name, second->name, iface);
+        return refuse_several(who, iface, found->name, second->name, err);
     }
     const struct sti_iface *vtable = krn_registry_provides(found, iface);
     if (vtable->major != major || vtable->minor < minor_min) {

@@ -137,6 +137,15 @@ class Refusals(harness.TestCase):
     def test_set_without_value_is_usage(self):
         self.assertEqual(self.daemon("--config", harness.CONFIG, "--set", "node.data_dir").status, 2)
 
+    def test_two_coordinators_need_the_option_that_chooses(self):
+        path = self.write(lambda text: text.replace("plugins: {\n", "plugins: {\n  coordinator_range: { };\n"))
+        node = self.node(config=path)
+        out = self.daemon(*node.args()[1:])
+        self.assertNotEqual(out.status, 0)
+        self.assertIn("both 'coordinator_range' and 'coordinator_sticky' provide streamit.assignment: set broker.assignment to one of", out.err)
+        node.sets.append("broker.assignment=coordinator_range")
+        self.assertEqual(node.start().stop(), 0)
+
     def test_a_plugin_that_is_not_there(self):
         err = self.refused(harness.CONFIG, "plugins.transport_grpc.file=no_such_plugin.so")
         self.assertIn("no_such_plugin.so", err)
