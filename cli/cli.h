@@ -196,6 +196,8 @@ void cli_print_wrapped(const char *text, int indent);
 /* Print one line, escaped, and a newline. Use it for all text that a server or another client has
  * chosen. Errors, tables and JSON are escaped by their own functions. */
 STI_PRINTF(2, 3) void cli_line(FILE *out, const char *fmt, ...);
+/* The server if the user names none. If it cannot be reached, cli_error adds a hint. */
+extern const char cli_default_server[];
 /* Print `error: CODE: sentence`; returns CLI_FAILED. */
 int cli_error(int code, const struct sti_err *err);
 /* Create a client with the command's settings.
@@ -282,6 +284,10 @@ struct cli_progress;
  * terminal, or the thread cannot start. */
 struct cli_progress *cli_progress_start(const char *verb, const uint64_t *records,
                                         const uint64_t *bytes);
+/* Erase the line while the caller writes to the terminal, and then show it below that output. It
+ * stays hidden while the output ends in the middle of a line. NULL is allowed. */
+void cli_progress_pause(struct cli_progress *progress);
+void cli_progress_resume(struct cli_progress *progress, bool line_ended);
 /* Erase the progress line and free it. NULL is allowed. */
 void cli_progress_stop(struct cli_progress *progress);
 

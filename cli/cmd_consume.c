@@ -58,6 +58,7 @@ struct consume {
     bool pipe_closed;
     bool caught_up; /* the group has read up to `ends` */
     struct sti_err err;
+    struct cli_progress *below; /* the progress line, if records go to the terminal too */
 };
 
 struct reader {
@@ -95,6 +96,7 @@ static void output(struct reader *r)
         return;
     }
     pthread_mutex_lock(&c->mu);
+    cli_progress_pause(c->below);
     while (pos < r->out.len && !c->pipe_closed) {
         ssize_t n = write(STDOUT_FILENO, r->out.data + pos, r->out.len - pos);
         if (n >= 0) {
@@ -106,6 +108,7 @@ static void output(struct reader *r)
             c->status = sti_err_set(&c->err, STI_E_IO, "standard output: %s", strerror(errno));
         }
     }
+    cli_progress_resume(c->below, r->out.data[r->out.len - 1] == '\n');
     pthread_mutex_unlock(&c->mu);
     r->out.len = 0;
 }
@@ -480,9 +483,9 @@ static int consume_run(struct consume *c)
         print_hint(c);
     }
     c->first_us = cli_now_us();
-    struct cli_progress *progress = rc == STI_OK && (c->quiet || !isatty(STDOUT_FILENO))
-                                        ? cli_progress_start("read", &c->records, &c->bytes)
-                                        : NULL;
+    struct cli_progress *progress =
+        rc == STI_OK ? cli_progress_start("read", &c->records, &c->bytes) : NULL;
+    c->below = isatty(STDOUT_FILENO) ? progress : NULL;
     for (; rc == STI_OK && started < count; started++) {
         if (readers[started].consumer != NULL &&
             pthread_create(&readers[started].thread, NULL, reader_main, &readers[started]) != 0) {

@@ -266,7 +266,7 @@ int main(int argc, char **argv)
                       .server = cli_or_env(NULL, "STREAMIT_SERVER"),
                       .client_id = "streamit-cli"};
     if (cli.server == NULL) {
-        cli.server = "localhost:8080";
+        cli.server = cli_default_server;
     }
     stdfds_init();
     tune_malloc();

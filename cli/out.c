@@ -24,12 +24,22 @@ void cli_line(FILE *out, const char *fmt, ...)
     fprintf(out, "%s\n", shown);
 }
 
+const char cli_default_server[] = "localhost:8080";
+static bool server_is_default; /* neither --server nor STREAMIT_SERVER has named one */
+
 int cli_error(int code, const struct sti_err *err)
 {
     bool worded = err != NULL && err->msg[0] != '\0';
     fflush(stdout);
     cli_line(stderr, "error: %s: %s", sti_status_name(code),
              worded ? err->msg : sti_status_text(code));
+    if (server_is_default && code == STI_E_UNAVAILABLE && worded &&
+        strstr(err->msg, cli_default_server) != NULL) {
+        cli_line(stderr,
+                 "hint: %s is the default server. In a cluster, name several nodes, so that one "
+                 "can be down: export STREAMIT_SERVER=HOST:PORT,HOST:PORT,HOST:PORT",
+                 cli_default_server);
+    }
     return CLI_FAILED;
 }
 
@@ -69,7 +79,11 @@ int cli_client_new(const struct cli *cli, struct sti_client **out)
 
 int cli_connect(struct cli *cli)
 {
-    return cli->client != NULL ? CLI_OK : cli_client_new(cli, &cli->client);
+    if (cli->client != NULL) {
+        return CLI_OK;
+    }
+    server_is_default = cli->server == cli_default_server;
+    return cli_client_new(cli, &cli->client);
 }
 
 bool cli_begin(struct cli *cli, int argc, char **argv, int *status)

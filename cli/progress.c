@@ -14,6 +14,8 @@ struct cli_progress {
     pthread_mutex_t mu;
     pthread_cond_t wake;
     bool stopping;
+    bool hidden;    /* other output has ended in the middle of a line, which must stay */
+    char line[160]; /* the newest text */
     const char *verb;
     const uint64_t *records, *bytes;
 };
@@ -23,6 +25,15 @@ static int width(void)
 {
     struct winsize size;
     return ioctl(STDERR_FILENO, TIOCGWINSZ, &size) == 0 && size.ws_col > 1 ? size.ws_col - 1 : 79;
+}
+
+/* Replace the terminal's current line. @locks p->mu held */
+static void draw(const struct cli_progress *p, const char *line)
+{
+    if (!p->hidden) {
+        fprintf(stderr, "\r\033[K%.*s", width(), line);
+        fflush(stderr);
+    }
 }
 
 static void *progress_main(void *arg)
@@ -41,19 +52,18 @@ static void *progress_main(void *arg)
         uint64_t bytes = __atomic_load_n(p->bytes, __ATOMIC_RELAXED);
         uint64_t now = cli_now_us();
         double seconds = (double)(now - last_us + 1) / 1e6;
-        char line[160];
-        (void)snprintf(line, sizeof line, "%s %llu records, %.1f MB; %.0f records/s, %.1f MB/s",
-                       p->verb, (unsigned long long)records, (double)bytes / 1e6,
+        (void)snprintf(p->line, sizeof p->line,
+                       "%s %llu records, %.1f MB; %.0f records/s, %.1f MB/s", p->verb,
+                       (unsigned long long)records, (double)bytes / 1e6,
                        (double)(records - last_records) / seconds,
                        (double)(bytes - last_bytes) / 1e6 / seconds);
-        fprintf(stderr, "\r\033[K%.*s", width(), line);
-        fflush(stderr);
+        draw(p, p->line);
         last_records = records;
         last_bytes = bytes;
         last_us = now;
     }
+    draw(p, "");
     pthread_mutex_unlock(&p->mu);
-    fprintf(stderr, "\r\033[K");
     return NULL;
 }
 
@@ -77,6 +87,23 @@ struct cli_progress *cli_progress_start(const char *verb, const uint64_t *record
         return NULL;
     }
     return p;
+}
+
+void cli_progress_pause(struct cli_progress *p)
+{
+    if (p != NULL) {
+        pthread_mutex_lock(&p->mu);
+        draw(p, "");
+    }
+}
+
+void cli_progress_resume(struct cli_progress *p, bool line_ended)
+{
+    if (p != NULL) {
+        p->hidden = !line_ended;
+        draw(p, p->line);
+        pthread_mutex_unlock(&p->mu);
+    }
 }
 
 void cli_progress_stop(struct cli_progress *p)

@@ -135,6 +135,7 @@ class WithoutServer(harness.TestCase):
                             ["describe-group", "--name", "g"], ["cluster"], ["bench", "produce", "--topic", "t", "--size", "10", "--count", "1"]):
                 out = self.cli(address, *command, options=["--timeout-ms", "1h"], status=1)
                 self.assertIn(f"error: UNAVAILABLE: {address}: connection refused", out.err)
+                self.assertNotIn("STREAMIT_SERVER", out.err, "that hint is for the default server")
             probe.listen()
             err = self.cli(address, "list-topics", options=["--timeout-ms", str(harness.EXPIRY_MS)], status=1).err.splitlines()
             self.assertEqual(err[0], f"warning: {address}: connected, but the server does not answer; trying for {harness.EXPIRY_MS / 1000} s in all")

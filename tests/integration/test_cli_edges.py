@@ -243,6 +243,16 @@ class Terminal(Edge):
             self.assertIn(r"\u0007\u009b\u202e", self.cli(node, "dump", "--records", node.segments("t", 0)[0], *args).out)
         self.assertIn(r"\u001b]0;x\u0007\u009b", self.cli(node, "create-topic", value, status=1).err)
 
+    def test_the_rate_is_shown_below_the_records(self):
+        node = self.node().start()
+        self.cli(node, "create-topic", "t")
+        self.cli(node, "produce", "t", data=b"one\n")
+        read = ["--server", node.server, "consume", "t", "--from", "beginning"]
+        seen = self.on_terminal(*read, enough=lambda seen: re.search(rb"\033\[Kread 1 records, .* records/s", seen.partition(b"one")[2]))
+        self.assertIn(b"\r\033[Kone\r\n\r\033[K", seen, "the records replace the line, which returns below them")
+        seen = self.on_terminal(*read, "--until-end", "--delimiter", ",")
+        self.assertNotIn(b"\033[K", seen.split(b"one,")[1], "a line of records that has not ended is not erased")
+
     def test_a_command_that_waits_says_so(self):
         node = self.node().start()
         self.cli(node, "create-topic", "t")
