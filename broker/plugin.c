@@ -78,6 +78,7 @@ static void on_joined(struct broker *broker)
 static const struct brk_cluster_callbacks cluster_callbacks = {
     .joined = on_joined,
     .log_offsets = brk_groups_serve_log_offsets,
+    .lags = brk_groups_serve_lags,
     .question = brk_transactions_serve_question,
     .markers = brk_transactions_serve_markers};
 

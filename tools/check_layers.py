@@ -66,7 +66,7 @@ FILE_ORDER = {
 
     # "broker/groups"
     "broker/groups": ["charge", "pattern", "regex", "index", "topics", "group", "assign", "classic", "classic_records", "records", "state", "changes", "shares", "reply",
-                      "shard matching writer staged log_offsets offset_reset lag classic_shard", "offsets", "heartbeat", "describe", "requests", "classic_requests", "groups"],
+                      "shard matching writer staged log_offsets offset_reset lag cluster_lag classic_shard", "offsets", "heartbeat", "describe", "requests", "classic_requests", "groups"],
 
     "broker/transactions": ["records", "ids", "rules", "relay", "markers shard", "questions", "requests", "transactions"],
 }

@@ -32,6 +32,8 @@ struct brk_cluster_callbacks {
     /* Answer the peer call "positions", which looks up offsets. Runs on a thread of the peer
      * plugin. */
     void (*log_offsets)(struct broker *broker, struct sti_peer_incoming *incoming);
+    /* Likewise for "lags", which reads the lag of groups. */
+    void (*lags)(struct broker *broker, struct sti_peer_incoming *incoming);
     /* Likewise for "question" and "markers", the calls about transactions. */
     void (*question)(struct broker *broker, struct sti_peer_incoming *incoming);
     void (*markers)(struct broker *broker, struct sti_peer_incoming *incoming);

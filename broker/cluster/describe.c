@@ -213,6 +213,28 @@ static void collect_impaired(struct broker *broker, const struct sti_metrics_vis
     }
 }
 
+static void collect_leaders(const struct broker *broker, const struct cat_image *image,
+                            const struct sti_metrics_visitor *visitor, void *arg)
+{
+    uint32_t count = image->nodes == NULL ? 1 : image->nodes->count;
+    struct sti_cluster_node *nodes = calloc(count + 1u, sizeof *nodes);
+    if (nodes == NULL) {
+        return;
+    }
+    for (uint32_t i = 0; i < count; i++) {
+        nodes[i].node_id =
+            image->nodes == NULL ? broker->host->node->node_id : image->nodes->rows[i]->id;
+    }
+    (void)count_partitions(image, nodes, count);
+    for (uint32_t i = 0; i < count; i++) {
+        char labels[32];
+        (void)snprintf(labels, sizeof labels, "node=\"%d\"", nodes[i].node_id);
+        visitor->value(arg, STI_METRIC_GAUGE, "streamit_cluster_leaders", labels,
+                       "Partitions that a node of the cluster leads", nodes[i].leads);
+    }
+    free(nodes);
+}
+
 static void collect(struct sti_collector *collector, const struct sti_metrics_visitor *visitor,
                     void *arg)
 {
@@ -272,6 +294,7 @@ static void collect(struct sti_collector *collector, const struct sti_metrics_vi
         visitor->value(arg, rows[i].type, rows[i].name, rows[i].labels, rows[i].help,
                        rows[i].value);
     }
+    collect_leaders(broker, image, visitor, arg);
     collect_impaired(broker, visitor, arg);
     cat_unref(image);
 }

@@ -146,6 +146,8 @@ static void handle(void *ctx, struct sti_peer_incoming *incoming)
         serve_heavy(broker, peer, incoming);
     } else if (strcmp(incoming->method, "positions") == 0) {
         broker->cluster->callbacks->log_offsets(broker, incoming);
+    } else if (strcmp(incoming->method, "lags") == 0) {
+        broker->cluster->callbacks->lags(broker, incoming);
     } else if (strcmp(incoming->method, "question") == 0) {
         broker->cluster->callbacks->question(broker, incoming);
     } else if (strcmp(incoming->method, "markers") == 0) {

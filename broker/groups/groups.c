@@ -1,4 +1,5 @@
 /* groups.c -- starts and stops the group coordinator, and passes role changes to the shards. */
+#include "broker/cluster/cluster.h"
 #include "broker/groups/shard.h"
 
 #include <stdlib.h>
@@ -52,6 +53,7 @@ bool brk_groups_init(struct broker *broker, const struct brk_groups_conf *conf)
     brk_journal_time_init(&groups->time, broker->host);
     pthread_mutex_init(&groups->mu, NULL);
     pthread_mutex_init(&groups->lags_mu, NULL);
+    brk_ticker_init(&groups->polling, broker->host, grp_reports_poll, groups);
     brk_journal_topic_init(&groups->topic, broker, BRK_OFFSETS_TOPIC, (int32_t)conf->partitions,
                            "offsets_in_memory");
     groups->pending = sti_work_new();
@@ -71,6 +73,8 @@ void brk_groups_fini(struct broker *broker)
     brk_journal_time_fini(&groups->time);
     quota_fini(&groups->matching);
     brk_journal_topic_fini(&groups->topic);
+    brk_ticker_fini(&groups->polling);
+    grp_reports_clear(groups);
     sti_work_free(groups->pending);
     pthread_mutex_destroy(&groups->lags_mu);
     pthread_mutex_destroy(&groups->mu);
@@ -160,11 +164,15 @@ void brk_groups_start(struct broker *broker)
     ledger_publish(&broker->groups->queries, broker->host);
     ledger_publish(&broker->groups->lookups, broker->host);
     brk_journal_topic_start(&broker->groups->topic);
+    if (broker->clustered && broker->cluster->conf->controller_only) {
+        brk_ticker_schedule(&broker->groups->polling, sti_now_us(broker->host));
+    }
 }
 
 void brk_groups_drain(struct broker *broker)
 {
     brk_journal_topic_stop(&broker->groups->topic);
+    brk_ticker_stop(&broker->groups->polling);
     post_all(broker, false);
 }
 

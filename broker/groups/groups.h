@@ -54,7 +54,9 @@ struct brk_groups {
     struct broker *broker;
     struct sti_collector collector; /* exports the lag */
     pthread_mutex_t lags_mu;        /* not `mu`: calls must not wait while the metrics are read */
-    struct list lags; /* see lag.c. The entries of one client are adjacent. @locks lags_mu */
+    struct list lags;    /* see lag.c. The entries of one client are adjacent. @locks lags_mu */
+    struct list reports; /* the lags of other nodes: see cluster_lag.c. @locks lags_mu */
+    struct brk_ticker polling; /* refreshes them, only on a node without partitions */
     struct sti_metric *rebalances, *commits, *skipped;
     struct sti_histogram *rebalance_us;
 };
@@ -72,6 +74,8 @@ void brk_groups_on_role(struct brk_partition *part);
 void brk_groups_on_marker(struct brk_partition *part, int64_t producer_id);
 /* Answer the offset query of another coordinator. */
 void brk_groups_serve_log_offsets(struct broker *broker, struct sti_peer_incoming *incoming);
+/* Answer a node without partitions that asks for the lag of the groups of this node. */
+void brk_groups_serve_lags(struct broker *broker, struct sti_peer_incoming *incoming);
 /* Register the metrics and, in a cluster, start the maintenance of the offsets topic. */
 void brk_groups_start(struct broker *broker);
 /* Unload all shards. Waiting and later calls fail with STI_E_UNAVAILABLE. */

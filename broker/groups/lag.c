@@ -19,9 +19,8 @@
 
 enum {
     REFRESH_US = 5000000,
-    ROW_US = 100,     /* the least rest of an owner, for each offset that it has on this node */
-    QUERY_ROWS = 512, /* a query ends with the topic that reaches this many partitions */
-    LABELS_MAX = 1200
+    ROW_US = 100,    /* the least rest of an owner, for each offset that it has on this node */
+    QUERY_ROWS = 512 /* a query ends with the topic that reaches this many partitions */
 };
 
 /* A pair of group and topic that can get its own series. */
@@ -362,6 +361,13 @@ static char *label(char *at, const char *name, const char *value)
     return at;
 }
 
+void grp_lag_labels(char *labels, const char *group, const char *topic)
+{
+    char *at = label(labels, "group", group);
+    *at++ = ',';
+    (void)label(at, "topic", topic);
+}
+
 /* Count the series if each client gets at most `share`. @locks groups->lags_mu held */
 static uint64_t series_count(const struct brk_groups *groups, uint32_t share)
 {
@@ -400,22 +406,12 @@ static struct division divide(const struct brk_groups *groups)
     return (struct division){.share = low, .spare = max - (uint32_t)series_count(groups, low)};
 }
 
-static double field_of(const struct grp_lag *lag, size_t field)
-{
-    int64_t value;
-    memcpy(&value, (const char *)lag + field, sizeof value);
-    return (double)value;
-}
-
-/* Export one field of struct grp_lag for all rows. @locks groups->lags_mu held */
-static void report_gauge(const struct brk_groups *groups, struct division division, size_t field,
-                         double scale, const char *name, const char *help,
-                         const struct sti_metrics_visitor *visitor, void *arg)
+void grp_lags_visit(const struct brk_groups *groups, grp_lag_fn *visit, void *arg)
 {
     STI_ASSERT_LOCKED(&groups->lags_mu);
+    struct division division = divide(groups);
     const struct ledger_account *account = NULL;
     struct grp_lag rest = {.known = false};
-    char labels[LABELS_MAX];
     uint32_t taken = 0;
     LIST_FOR_EACH (owner, &groups->lags, struct lag_owner, in_node) {
         const struct lag_result *result = owner->result;
@@ -425,11 +421,7 @@ static void report_gauge(const struct brk_groups *groups, struct division divisi
             const struct lag_row *row = &result->rows[k];
             if (taken < division.share + (division.spare > 0)) {
                 division.spare -= taken == division.share;
-                char *at = label(labels, "group", row->group);
-                *at++ = ',';
-                (void)label(at, "topic", row->topic);
-                visitor->value(arg, STI_METRIC_GAUGE, name, labels, help,
-                               field_of(&row->lag, field) * scale);
+                visit(arg, row->group, row->topic, &row->lag);
             } else {
                 lag_add(&rest, &row->lag);
                 rest.known = true;
@@ -441,21 +433,49 @@ static void report_gauge(const struct brk_groups *groups, struct division divisi
         }
     }
     if (rest.known) {
-        visitor->value(arg, STI_METRIC_GAUGE, name, "group=\"*\",topic=\"*\"", help,
-                       field_of(&rest, field) * scale);
+        visit(arg, "*", "*", &rest);
     }
+}
+
+/* The export of one field of struct grp_lag. */
+struct gauge {
+    size_t field;
+    double scale;
+    const char *name, *help;
+    const struct sti_metrics_visitor *visitor;
+    void *arg;
+};
+
+static void gauge_row(void *arg, const char *group, const char *topic, const struct grp_lag *lag)
+{
+    const struct gauge *gauge = arg;
+    char labels[GRP_LABELS_MAX];
+    int64_t value;
+    memcpy(&value, (const char *)lag + gauge->field, sizeof value);
+    grp_lag_labels(labels, group, topic);
+    gauge->visitor->value(gauge->arg, STI_METRIC_GAUGE, gauge->name, labels, gauge->help,
+                          (double)value * gauge->scale);
 }
 
 static void collect(struct sti_collector *collector, const struct sti_metrics_visitor *visitor,
                     void *arg)
 {
     struct brk_groups *groups = STI_CONTAINER_OF(collector, struct brk_groups, collector);
+    struct gauge gauges[] = {
+        {offsetof(struct grp_lag, records), 1, "streamit_group_lag_records",
+         "Lag of a consumer group: records of a topic that it has not committed yet", visitor, arg},
+        {offsetof(struct grp_lag, records_max), 1, "streamit_group_lag_records_max",
+         "Lag of a consumer group in the partition of a topic that is furthest behind, in records",
+         visitor, arg},
+        {offsetof(struct grp_lag, ms), 0.001, "streamit_group_lag_seconds",
+         "Lag of a consumer group in time: age of the oldest record of a topic that it has not "
+         "committed yet",
+         visitor, arg}};
     uint64_t count = 0, members = 0;
     if (visitor->value == NULL) {
         return;
     }
     pthread_mutex_lock(&groups->lags_mu);
-    const struct division division = divide(groups);
     LIST_FOR_EACH (owner, &groups->lags, struct lag_owner, in_node) {
         count += owner->result == NULL ? 0 : owner->result->groups;
         members += owner->result == NULL ? 0 : owner->result->members;
@@ -464,19 +484,10 @@ static void collect(struct sti_collector *collector, const struct sti_metrics_vi
                    "Consumer groups owned by this node", (double)count);
     visitor->value(arg, STI_METRIC_GAUGE, "streamit_group_members", NULL,
                    "Members of the consumer groups owned by this node", (double)members);
-    report_gauge(
-        groups, division, offsetof(struct grp_lag, records), 1, "streamit_group_lag_records",
-        "Lag of a consumer group: records of a topic that it has not committed yet", visitor, arg);
-    report_gauge(
-        groups, division, offsetof(struct grp_lag, records_max), 1,
-        "streamit_group_lag_records_max",
-        "Lag of a consumer group in the partition of a topic that is furthest behind, in records",
-        visitor, arg);
-    report_gauge(
-        groups, division, offsetof(struct grp_lag, ms), 0.001, "streamit_group_lag_seconds",
-        "Lag of a consumer group in time: age of the oldest record of a topic that it has not "
-        "committed yet",
-        visitor, arg);
+    for (size_t i = 0; i < sizeof gauges / sizeof gauges[0]; i++) {
+        grp_lags_visit(groups, gauge_row, &gauges[i]);
+    }
+    grp_reports_export(groups, visitor, arg);
     pthread_mutex_unlock(&groups->lags_mu);
 }
 

@@ -576,11 +576,27 @@ void grp_lags_clear(struct grp_shard *shard);
 /* Return the lag of a partition in records or in milliseconds; -1 if it is not known. */
 int64_t grp_lag_records(const struct grp_log_offset *row);
 int64_t grp_lag_ms(const struct grp_log_offset *row, int64_t now_ms);
+/* Visit the rows that this node exports. @locks groups->lags_mu held */
+typedef void grp_lag_fn(void *arg, const char *group, const char *topic, const struct grp_lag *lag);
+void grp_lags_visit(const struct brk_groups *groups, grp_lag_fn *visit, void *arg);
+/* Write the labels of a row. GRP_LABELS_MAX bytes hold them and one more short label. */
+enum { GRP_LABELS_MAX = 4 * GRP_NAME_MAX + 64 };
+void grp_lag_labels(char *labels, const char *group, const char *topic);
 /* Register and unregister the metrics of groups. @thread main */
 void grp_metrics_start(struct broker *broker);
 void grp_metrics_stop(struct broker *broker);
 /* Count and log the start or the end of a rebalance, after grp_reconcile. */
 void grp_track_rebalance(struct grp_shard *shard, struct grp_group *group, uint64_t now_us);
+
+/* ---- cluster_lag.c ---- */
+
+/* The function of groups->polling, which asks the brokers for their lags. `ctx` is the groups. */
+uint64_t grp_reports_poll(void *ctx);
+/* Export what the brokers have answered. @locks groups->lags_mu held */
+void grp_reports_export(const struct brk_groups *groups, const struct sti_metrics_visitor *visitor,
+                        void *arg);
+/* Free the answers, when no call is left. */
+void grp_reports_clear(struct brk_groups *groups);
 
 /* ---- offsets.c ---- */
 

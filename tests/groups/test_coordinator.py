@@ -1,6 +1,7 @@
 #!/usr/bin/python3
 """Consumer groups of three nodes: the coordinator of a group fails, and the group continues at its offsets."""
 
+import json
 import os
 import sys
 import time
@@ -148,6 +149,38 @@ class OffsetsTopic(ClusterCase):
         cluster.add(9).start()
         harness.until("there are three replicas", lambda: state() == (3, "2", "commit"))
         cluster.wait_in_sync("t")
+
+
+class Overview(ClusterCase):
+    def test_a_node_without_partitions_shows_lag_and_failover(self):
+        cluster = self.cluster()
+        controller = cluster.add(4, "controller1.cfg")
+        cluster.start().wait_formed()
+        harness.until("three nodes vote", lambda: sum(node["voter"] for node in cluster.wait_formed()["nodes"]) == 3)
+        group = 'a "quoted" \\ name'
+        self.cli(cluster.servers, "create-topic", "t", "--partitions", 3, "--replication", 3)
+        self.cli(cluster.servers, "produce", "t", "--size", 1, "--count", 7)
+        self.cli(cluster.servers, "reset-offsets", "--group", group, "--topic", "t", "--to", "beginning")
+        rows = cluster.wait_in_sync("__consumer_offsets")
+        index = partition_of(group, len(rows))
+
+        def wait_lag():
+            """@return the coordinator, when its row is the only one"""
+            def shown():
+                node = cluster.leader("__consumer_offsets", index)
+                series = f'streamit_cluster_group_lag_records{{coordinator="{node.id}",group={json.dumps(group)},topic="t"}}'
+                return {name: value for name, value in controller.metrics().items() if "group_lag_records" in name} == {series: 7} and node
+            return harness.until("the node has the lag", shown)
+
+        first = wait_lag()
+        self.assertGreater(controller.metric("streamit_cluster_group_lag_seconds"), 0)
+        self.assertEqual(first.metric("streamit_cluster_group_lag_records", "none"), "none", "a broker asks nobody")
+        cluster.wait_in_sync("t")
+        first.kill()
+        harness.until("another node leads", lambda: controller.metric(f'streamit_cluster_leaders{{node="{first.id}"}}') == 0)
+        self.assertNotEqual(wait_lag(), first)
+        self.assertEqual(controller.metric("streamit_cluster_leaders"), 3 + len(rows))
+        self.assertEqual(controller.stop(), 0)
 
 
 class TooFewReplicas(ClusterCase):
