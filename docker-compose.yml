@@ -3,6 +3,7 @@
 #   export STREAMIT_SERVER=localhost:8080,localhost:8081,localhost:8082
 # Other containers of this network connect to broker1:8080, broker2:8080 and broker3:8080.
 # Kafka clients connect to localhost:9092,localhost:9192,localhost:9292, or in this network to broker1:9092 and so on.
+# localhost:9090/metrics has the state of the cluster and the lag of all groups; 9101, 9102 and 9103 have the traffic of each broker.
 
 x-node: &node
   build: .
@@ -14,7 +15,7 @@ services:
     <<: *node
     container_name: streamit-broker1
     hostname: broker1         # what a node tells others to connect to
-    ports: [ "8080:8082", "9092:9094" ]
+    ports: [ "8080:8082", "9092:9094", "9101:9090" ]
     volumes: [ "broker1:/var/lib/streamit" ]
     command:
       - --set=node.node_id=1
@@ -29,7 +30,7 @@ services:
     <<: *node
     container_name: streamit-broker2
     hostname: broker2
-    ports: [ "8081:8082", "9192:9094" ]
+    ports: [ "8081:8082", "9192:9094", "9102:9090" ]
     volumes: [ "broker2:/var/lib/streamit" ]
     command:
       - --set=node.node_id=2
@@ -44,7 +45,7 @@ services:
     <<: *node
     container_name: streamit-broker3
     hostname: broker3
-    ports: [ "8082:8082", "9292:9094" ]
+    ports: [ "8082:8082", "9292:9094", "9103:9090" ]
     volumes: [ "broker3:/var/lib/streamit" ]
     command:
       - --set=node.node_id=3
@@ -77,7 +78,12 @@ services:
       broker2: { condition: service_healthy }
       broker3: { condition: service_healthy }
     ports: [ "9091:9090" ]
-    volumes: [ "./deploy/prometheus:/etc/prometheus:ro", "prometheus:/prometheus" ]
+    volumes: [ "./deploy/prometheus:/etc/prometheus:ro", "./docs:/docs:ro", "prometheus:/prometheus" ]
+    command:
+      - --config.file=/etc/prometheus/prometheus.yml
+      - --storage.tsdb.path=/prometheus
+      - --web.external-url=http://localhost:9091    # this and the next line make the runbook_url of the alerts work
+      - --web.user-assets=/docs
 
   grafana:                    # opens on the dashboard, without a login
     image: grafana/grafana:11.2.0

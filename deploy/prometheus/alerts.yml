@@ -1,5 +1,6 @@
 # Alerts for Prometheus. docs/OPERATIONS.md says what to do about each. None fires during a rolling restart, if each node is back within
 # 3 minutes, and all of them within 15. If one Prometheus watches several clusters, give the targets of each a label `cluster`.
+# Prometheus serves the page of runbook_url if it is started with --web.user-assets=FOLDER, and OPERATIONS.md is in that folder.
 groups:
   - name: streamit
     rules:
@@ -9,7 +10,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.instance }} does not answer"
-          runbook_url: docs/OPERATIONS.md#streamitnodedown
+          runbook_url: "{{ $externalURL }}/user/OPERATIONS.md#streamitnodedown"
 
       - alert: StreamItNodeImpaired
         expr: streamit_node_impaired > 0
@@ -17,7 +18,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.instance }} runs, but cannot do its work: {{ $labels.cause }}"
-          runbook_url: docs/OPERATIONS.md#streamitnodeimpaired
+          runbook_url: "{{ $externalURL }}/user/OPERATIONS.md#streamitnodeimpaired"
 
       - alert: StreamItNoController
         expr: max by (cluster) (streamit_controller_active) == 0
@@ -25,7 +26,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: The cluster has no controller
-          runbook_url: docs/OPERATIONS.md#streamitnocontroller
+          runbook_url: "{{ $externalURL }}/user/OPERATIONS.md#streamitnocontroller"
 
       - alert: StreamItPartitionsOffline
         expr: >
@@ -36,7 +37,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "Partitions that refuse records: {{ $value }}"
-          runbook_url: docs/OPERATIONS.md#streamitpartitionsoffline
+          runbook_url: "{{ $externalURL }}/user/OPERATIONS.md#streamitpartitionsoffline"
 
       - alert: StreamItPartitionsUnderReplicated
         expr: max by (cluster) (streamit_cluster_partitions_under_replicated) > 0
@@ -44,7 +45,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Partitions with replicas that are not in sync: {{ $value }}"
-          runbook_url: docs/OPERATIONS.md#streamitpartitionsunderreplicated
+          runbook_url: "{{ $externalURL }}/user/OPERATIONS.md#streamitpartitionsunderreplicated"
 
       # Two windows: a short import does not count, nor does a disk on which retention deletes as much as arrives.
       - alert: StreamItDiskFullSoon
@@ -55,7 +56,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.storage }} on {{ $labels.instance }} will be full within 24 hours"
-          runbook_url: docs/OPERATIONS.md#streamitdiskfullsoon
+          runbook_url: "{{ $externalURL }}/user/OPERATIONS.md#streamitdiskfullsoon"
 
       - alert: StreamItDiskLow
         expr: streamit_disk_level > 0
@@ -63,7 +64,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.storage }} on {{ $labels.instance }} is nearly full, so producers are slowed or refused"
-          runbook_url: docs/OPERATIONS.md#streamitdisklow
+          runbook_url: "{{ $externalURL }}/user/OPERATIONS.md#streamitdisklow"
 
       - alert: StreamItLagGrowing
         expr: >
@@ -74,7 +75,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Group {{ $labels.group }} is {{ $value | humanizeDuration }} behind in topic {{ $labels.topic }}, and falls further behind"
-          runbook_url: docs/OPERATIONS.md#streamitlaggrowing
+          runbook_url: "{{ $externalURL }}/user/OPERATIONS.md#streamitlaggrowing"
 
       - alert: StreamItTransactionOpenTooLong
         expr: max by (cluster) (streamit_transactions_oldest_seconds) > 300
@@ -82,7 +83,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "A transaction has been open for {{ $value | humanizeDuration }}, and consumers with read_committed wait for it"
-          runbook_url: docs/OPERATIONS.md#streamittransactionopentoolong
+          runbook_url: "{{ $externalURL }}/user/OPERATIONS.md#streamittransactionopentoolong"
 
       # The second part: damage that was found before the first scrape.
       - alert: StreamItDamageFound
@@ -93,7 +94,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.storage }} on {{ $labels.instance }} has corrupted records"
-          runbook_url: docs/OPERATIONS.md#streamitdamagefound
+          runbook_url: "{{ $externalURL }}/user/OPERATIONS.md#streamitdamagefound"
 
       - alert: StreamItAuditLogFailing
         expr: streamit_audit_failing > 0
@@ -101,7 +102,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} cannot write its audit log"
-          runbook_url: docs/OPERATIONS.md#streamitauditlogfailing
+          runbook_url: "{{ $externalURL }}/user/OPERATIONS.md#streamitauditlogfailing"
 
       - alert: StreamItCertificateExpiresSoon
         expr: min without (listener) (streamit_tls_expiry_timestamp_seconds) - time() < 14 * 86400
@@ -109,7 +110,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "A certificate in {{ $labels.file }} on {{ $labels.instance }} has {{ $value | humanizeDuration }} left"
-          runbook_url: docs/OPERATIONS.md#streamitcertificateexpiressoon
+          runbook_url: "{{ $externalURL }}/user/OPERATIONS.md#streamitcertificateexpiressoon"
 
       - alert: StreamItLimitNearlyUsed
         expr: streamit_resource_used / (streamit_resource_limit > 0) >= 0.8
@@ -117,4 +118,4 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.resource }} on {{ $labels.instance }} is at {{ $value | humanizePercentage }} of its limit"
-          runbook_url: docs/OPERATIONS.md#streamitlimitnearlyused
+          runbook_url: "{{ $externalURL }}/user/OPERATIONS.md#streamitlimitnearlyused"

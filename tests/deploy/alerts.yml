@@ -1,5 +1,6 @@
 # promtool's tests of deploy/prometheus/alerts.yml. test_alerts.py runs them, and checks that each alert has its two tests here.
 # "1x39" is 40 samples of 1, "5+2x3" is 5 7 9 11, "_x7" 7 missing samples. "stale" ends a series, as a failed scrape does.
+# $externalURL is empty here, so runbook_url is only a path.
 rule_files: [ ../../deploy/prometheus/alerts.yml ]
 evaluation_interval: 15s
 
@@ -63,7 +64,7 @@ tests:
         eval_time: 63m
         exp_alerts:
           - exp_labels: { job: streamit, instance: a, severity: critical }
-            exp_annotations: { summary: "a does not answer", runbook_url: "docs/OPERATIONS.md#streamitnodedown" }
+            exp_annotations: { summary: "a does not answer", runbook_url: "/user/OPERATIONS.md#streamitnodedown" }
 
   - name: StreamItNodeImpaired
     interval: 1m
@@ -77,7 +78,7 @@ tests:
           - exp_labels: { instance: a, cause: disk_hangs, severity: critical }
             exp_annotations:
               summary: "a runs, but cannot do its work: disk_hangs"
-              runbook_url: docs/OPERATIONS.md#streamitnodeimpaired
+              runbook_url: /user/OPERATIONS.md#streamitnodeimpaired
       - { alertname: StreamItNodeImpaired, eval_time: 14m, exp_alerts: [] }
 
   # Two of three nodes have lost each other; the third is down.
@@ -92,7 +93,7 @@ tests:
         eval_time: 62m
         exp_alerts:
           - exp_labels: { severity: critical }
-            exp_annotations: { summary: The cluster has no controller, runbook_url: "docs/OPERATIONS.md#streamitnocontroller" }
+            exp_annotations: { summary: The cluster has no controller, runbook_url: "/user/OPERATIONS.md#streamitnocontroller" }
 
   # Cluster x: no leader. y: too few replicas in sync. z: damage on a node, with no other replica.
   - name: StreamItPartitionsOffline
@@ -108,11 +109,11 @@ tests:
         eval_time: 63m
         exp_alerts:
           - exp_labels: { cluster: x, severity: critical }
-            exp_annotations: { summary: "Partitions that refuse records: 2", runbook_url: "docs/OPERATIONS.md#streamitpartitionsoffline" }
+            exp_annotations: { summary: "Partitions that refuse records: 2", runbook_url: "/user/OPERATIONS.md#streamitpartitionsoffline" }
           - exp_labels: { cluster: y, severity: critical }
-            exp_annotations: { summary: "Partitions that refuse records: 3", runbook_url: "docs/OPERATIONS.md#streamitpartitionsoffline" }
+            exp_annotations: { summary: "Partitions that refuse records: 3", runbook_url: "/user/OPERATIONS.md#streamitpartitionsoffline" }
           - exp_labels: { cluster: z, severity: critical }
-            exp_annotations: { summary: "Partitions that refuse records: 4", runbook_url: "docs/OPERATIONS.md#streamitpartitionsoffline" }
+            exp_annotations: { summary: "Partitions that refuse records: 4", runbook_url: "/user/OPERATIONS.md#streamitpartitionsoffline" }
 
   - name: StreamItPartitionsUnderReplicated
     interval: 1m
@@ -126,7 +127,7 @@ tests:
           - exp_labels: { severity: warning }
             exp_annotations:
               summary: "Partitions with replicas that are not in sync: 8"
-              runbook_url: docs/OPERATIONS.md#streamitpartitionsunderreplicated
+              runbook_url: /user/OPERATIONS.md#streamitpartitionsunderreplicated
 
   # Node a fills within ten hours. Node b got an import of a third of its disk, which is over. On node c retention deletes as much as arrives.
   - name: StreamItDiskFullSoon
@@ -142,7 +143,7 @@ tests:
           - exp_labels: { storage: storage_mmap, instance: a, severity: warning }
             exp_annotations:
               summary: storage_mmap on a will be full within 24 hours
-              runbook_url: docs/OPERATIONS.md#streamitdiskfullsoon
+              runbook_url: /user/OPERATIONS.md#streamitdiskfullsoon
     promql_expr_test:
       - expr: count by (instance) (sum by (instance) (count_over_time(ALERTS{alertname="StreamItDiskFullSoon",alertstate="firing"}[4h])))
         eval_time: 4h
@@ -159,7 +160,7 @@ tests:
           - exp_labels: { storage: storage_mmap, instance: a, severity: critical }
             exp_annotations:
               summary: storage_mmap on a is nearly full, so producers are slowed or refused
-              runbook_url: docs/OPERATIONS.md#streamitdisklow
+              runbook_url: /user/OPERATIONS.md#streamitdisklow
 
   # Group g has stopped. Group old is catching up, and group far is behind by the same time as before.
   - name: StreamItLagGrowing
@@ -175,7 +176,7 @@ tests:
           - exp_labels: { group: g, topic: t, severity: warning }
             exp_annotations:
               summary: Group g is 15m 0s behind in topic t, and falls further behind
-              runbook_url: docs/OPERATIONS.md#streamitlaggrowing
+              runbook_url: /user/OPERATIONS.md#streamitlaggrowing
 
   # A transaction begins at minute 0, moves from node a to node b after minute 4, and ends after minute 10.
   - name: StreamItTransactionOpenTooLong
@@ -191,7 +192,7 @@ tests:
           - exp_labels: { severity: warning }
             exp_annotations:
               summary: A transaction has been open for 8m 0s, and consumers with read_committed wait for it
-              runbook_url: docs/OPERATIONS.md#streamittransactionopentoolong
+              runbook_url: /user/OPERATIONS.md#streamittransactionopentoolong
       - { alertname: StreamItTransactionOpenTooLong, eval_time: 12m, exp_alerts: [] }
 
   # Node a finds it while it runs, node b when it starts for the first time. Node c found some long ago.
@@ -206,9 +207,9 @@ tests:
         eval_time: 65m
         exp_alerts:
           - exp_labels: { storage: storage_mmap, instance: a, severity: warning }
-            exp_annotations: { summary: storage_mmap on a has corrupted records, runbook_url: "docs/OPERATIONS.md#streamitdamagefound" }
+            exp_annotations: { summary: storage_mmap on a has corrupted records, runbook_url: "/user/OPERATIONS.md#streamitdamagefound" }
           - exp_labels: { storage: storage_mmap, instance: b, severity: warning }
-            exp_annotations: { summary: storage_mmap on b has corrupted records, runbook_url: "docs/OPERATIONS.md#streamitdamagefound" }
+            exp_annotations: { summary: storage_mmap on b has corrupted records, runbook_url: "/user/OPERATIONS.md#streamitdamagefound" }
       - { alertname: StreamItDamageFound, eval_time: 130m, exp_alerts: [] }
 
   - name: StreamItAuditLogFailing
@@ -223,7 +224,7 @@ tests:
           - exp_labels: { instance: a, severity: warning }
             exp_annotations:
               summary: a cannot write its audit log
-              runbook_url: docs/OPERATIONS.md#streamitauditlogfailing
+              runbook_url: /user/OPERATIONS.md#streamitauditlogfailing
       - { alertname: StreamItAuditLogFailing, eval_time: 14m, exp_alerts: [] }
 
   # Two listeners share a certificate that has 14 days left after 30 minutes. It is renewed after 90. The CA has a year.
@@ -241,7 +242,7 @@ tests:
           - exp_labels: { file: tls_certificate, instance: a, severity: warning }
             exp_annotations:
               summary: A certificate in tls_certificate on a has 13d 23h 30m 0s left
-              runbook_url: docs/OPERATIONS.md#streamitcertificateexpiressoon
+              runbook_url: /user/OPERATIONS.md#streamitcertificateexpiressoon
       - { alertname: StreamItCertificateExpiresSoon, eval_time: 95m, exp_alerts: [] }
 
   # The topics are near their limit from minute 11 to minute 41. The other resource has no limit.
@@ -260,5 +261,5 @@ tests:
           - exp_labels: { plugin: broker, resource: topics, instance: a, severity: warning }
             exp_annotations:
               summary: topics on a is at 85% of its limit
-              runbook_url: docs/OPERATIONS.md#streamitlimitnearlyused
+              runbook_url: /user/OPERATIONS.md#streamitlimitnearlyused
       - { alertname: StreamItLimitNearlyUsed, eval_time: 45m, exp_alerts: [] }

@@ -1,6 +1,7 @@
 #!/usr/bin/python3
 """Alerts and dashboard: promtool's tests of each alert, and a real Prometheus that asks a cluster everything that they ask."""
 
+import json
 import os
 import re
 import subprocess
@@ -13,6 +14,7 @@ import yaml  # noqa: E402
 
 import certificates  # noqa: E402
 import cluster  # noqa: E402
+import grpc_client  # noqa: E402
 import harness  # noqa: E402
 import prometheus  # noqa: E402
 
@@ -27,6 +29,27 @@ def load(path):
 
 def alerts():
     return [rule for group in load(RULES)["groups"] for rule in group["rules"]]
+
+
+def panels():
+    with open(os.path.join(harness.ROOT, "deploy", "grafana", "dashboards", "streamit.json"), encoding="utf-8") as file:
+        return json.load(file)["panels"]
+
+
+class Dashboard(unittest.TestCase):
+    def test_tiles_show_the_present_and_are_red_without_data(self):
+        tiles = [panel for panel in panels() if panel["type"] == "stat"]
+        self.assertEqual(len(tiles), 6)
+        for tile in tiles:
+            self.assertEqual([(target["instant"], target["range"]) for target in tile["targets"]], [(True, False)])
+            missing = tile["fieldConfig"]["defaults"]["mappings"][0]["options"]
+            self.assertEqual((missing["match"], missing["result"]["text"], missing["result"]["color"]), ("null+nan", "no data", "red"))
+
+    def test_panels_fill_the_grid_without_overlap(self):
+        places = [panel["gridPos"] for panel in panels()]
+        cells = [(y, x) for at in places for y in range(at["y"], at["y"] + at["h"]) for x in range(at["x"], at["x"] + at["w"])]
+        self.assertEqual(sorted(cells), [(y, x) for y in range(max(cells)[0] + 1) for x in range(24)])
+        self.assertEqual(len({panel["id"] for panel in panels()}), len(places))
 
 
 @unittest.skipUnless(prometheus.INSTALLED, prometheus.MISSING)
@@ -55,7 +78,7 @@ class Rules(unittest.TestCase):
         for alert in alerts():
             self.assertIn(alert["labels"]["severity"], ("critical", "warning"))
             self.assertRegex(alert["for"], r"^[1-9]\d*m$")
-            self.assertEqual(alert["annotations"]["runbook_url"], f"docs/OPERATIONS.md#{alert['alert'].lower()}")
+            self.assertEqual(alert["annotations"]["runbook_url"], "{{ $externalURL }}/user/OPERATIONS.md#" + alert["alert"].lower())
 
 
 @unittest.skipUnless(prometheus.INSTALLED, prometheus.MISSING)
@@ -81,6 +104,10 @@ class Live(cluster.ClusterCase):
     def traffic(self):
         self.cli(self.brokers.servers, "produce", "--topic", "orders", "--size", "100", "--count", "1000")
         self.cli(self.brokers.servers, "consume", "--topic", "orders", "--group", "g", "--from", "beginning", "--until-end", "--quiet")
+        self.cli(self.brokers.servers, "describe-topic", "--name", "absent", status=1)
+        with grpc_client.Client(self.brokers[1]) as client:
+            client.produce("absent", 0, [b"x"])
+            client.fetch("absent", 0, 0)
 
     def test_queries_have_data_and_a_dead_node_is_reported(self):
         for title, query, legend in prometheus.dashboard():
@@ -94,8 +121,16 @@ class Live(cluster.ClusterCase):
         harness.until("no alert fires", lambda: not self.firing() & down)
         self.brokers[2].kill()
         harness.until("the alerts fire", lambda: down <= self.firing())
+        for alert in self.server.get("alerts")["alerts"]:
+            self.assertRegex(alert["annotations"]["runbook_url"], r"^http://[^/]+/user/OPERATIONS\.md#streamit\w+$")
         self.brokers[2].start()
         harness.until("the alerts end", lambda: not self.firing() & down)
+        for node in self.brokers.running:
+            node.kill()
+        queries = {title: query for title, query, _ in prometheus.dashboard()}
+        tiles = [queries[title] for title in ("Nodes down", "Controller", "Partitions offline", "Under-replicated", "Least free disk")]
+        harness.until("without nodes, no tile looks healthy",
+                      lambda: [[row["value"][1] for row in self.server.query(query)] for query in tiles] == [["3"], [], [], [], []])
 
 
 if __name__ == "__main__":

@@ -39,6 +39,15 @@ def kafka_brokers():
     return None
 
 
+def curl(url):
+    return subprocess.run(["curl", "-sSf", url], capture_output=True, text=True, check=True).stdout
+
+
+def metrics(port):
+    rows = (line.rpartition(" ") for line in curl(f"http://localhost:{port}/metrics").splitlines() if not line.startswith("#"))
+    return {series: float(value) for series, _, value in rows}
+
+
 class File(unittest.TestCase):
     @unittest.skipUnless(shutil.which("docker-compose"), "no docker-compose: tools/install-deps.sh test")
     def test_compose_accepts_it(self):
@@ -49,7 +58,7 @@ class File(unittest.TestCase):
         found = services()
         self.assertEqual({name: service["container_name"] for name, service in found.items()}, {name: f"streamit-{name}" for name in found})
         ports = {name: [port.partition(":")[0] for port in service["ports"]] for name, service in found.items()}
-        self.assertEqual(ports, {"broker1": ["8080", "9092"], "broker2": ["8081", "9192"], "broker3": ["8082", "9292"],
+        self.assertEqual(ports, {"broker1": ["8080", "9092", "9101"], "broker2": ["8081", "9192", "9102"], "broker3": ["8082", "9292", "9103"],
                                  "controller1": ["8083", "9090"], "prometheus": ["9091"], "grafana": ["3000"]})
 
 
@@ -151,6 +160,30 @@ class Compose(Case):
         container.start()
         harness.until(f"{container.name} is in sync", lambda: self.ask("cluster").get("partitions", {}).get("under_replicated") == 0)
 
+    def panel(self, title):
+        """What the first query of a panel shows, by the text of its legend."""
+        query, legend = next(row[1:] for row in prometheus.dashboard() if row[0] == title)
+        return {legend.replace("{{", "{").replace("}}", "}").format(**row["metric"]): float(row["value"][1]) for row in self.query(query)}
+
+    def failover_is_visible(self):
+        """Broker 1 is dead, and the group has read everything."""
+        harness.until("port 9090 has a lag", lambda: any(
+            name.startswith("streamit_cluster_group_lag_records{") and 'group="g1",topic="orders"' in name and 'coordinator="1"' not in name
+            for name in metrics(9090)))
+        found = metrics(9090)
+        self.assertEqual([found['streamit_cluster_nodes{state="fenced"}'], found['streamit_cluster_leaders{node="1"}']], [1, 0])
+        self.assertGreaterEqual(found["streamit_cluster_elections_total"], 2)
+        self.assertGreater(found["streamit_cluster_partitions_under_replicated"], 0)
+        for port in (9102, 9103):
+            self.assertGreater(metrics(port)["streamit_produce_records_total"], 0)
+        without = {name: value for name, value in os.environ.items() if name != "STREAMIT_SERVER"}
+        self.assertIn("\nhint: localhost:8080 is the default server. In a cluster, name several nodes, so that one can be down: export STREAMIT_SERVER=",
+                      self.cli(None, "describe-group", "--name", "g1", env=without, status=1).err)
+        if self.project["prometheus"].process:
+            harness.until("the dashboard has the failover", lambda: self.panel("Nodes down") == {"": 1} and
+                          {node for node, count in self.panel("Leaders by node").items() if count > 0} == {"node 2", "node 3"})
+            harness.until("the dashboard has the lag", lambda: "g1: orders" in self.panel("Consumer groups: lag in records"))
+
     def test_the_guide(self):
         self.start_project(services())
         self.start_all()
@@ -170,11 +203,10 @@ class Compose(Case):
         produced = self.summary("produce")
         self.assertEqual(produced["errors"], 0)
         harness.until("the lag recovers", lambda: self.lag() == 0)
+        self.failover_is_visible()
         consumer.send_signal(signal.SIGINT)
         self.end(consumer)
         self.assertGreaterEqual(self.summary("consume")["records"], produced["records"])
-        metrics = subprocess.run(["curl", "-sS", "http://localhost:9090/metrics"], capture_output=True, text=True, check=True).stdout
-        self.assertIn("\nstreamit_controller_active", metrics)
         self.come_back(killed)
         for name in ("broker2", "broker3", "controller1"):
             self.project[name].signal(signal.SIGKILL)
@@ -192,7 +224,10 @@ class Compose(Case):
         """Prometheus has data for every panel."""
         harness.until("four nodes are scraped", lambda: [row["value"][1] for row in self.query('sum(up{job="streamit"})')] == ["4"])
         for title, query, _ in prometheus.dashboard():
-            harness.until(f"data for {title}: {query}", lambda text=query: self.query(text))
+            if title != "Failed requests by code":  # test_alerts.py causes such failures
+                harness.until(f"data for {title}: {query}", lambda text=query: self.query(text))
+        self.assertEqual({row["metric"]["cluster"] for row in self.query("streamit_build_info")}, {"compose"}, "the values of the variable")
+        self.assertIn("\n### StreamItNodeDown\n", curl("http://localhost:9091/user/OPERATIONS.md"))
 
 
 if __name__ == "__main__":

@@ -21,9 +21,8 @@ import harness
 
 NETWORK = "10.99.0."
 RUN = "/run/streamit-containers"  # a file system of our own, see enter()
-# What an image that is not built here runs by default, as its documentation says. Taken from this machine.
-FOREIGN = {"prom/prometheus": ["prometheus", "--config.file=/etc/prometheus/prometheus.yml", "--storage.tsdb.path=/prometheus"],
-           "grafana/grafana": ["grafana-server"]}
+# The entry point of an image that is not built here, as its documentation says. Taken from this machine.
+FOREIGN = {"prom/prometheus": ["prometheus"], "grafana/grafana": ["grafana-server"]}
 SOURCES = """Types: deb
 URIs: http://deb.debian.org/debian
 Suites: bookworm bookworm-updates
