@@ -91,6 +91,7 @@ struct brk_member {
     struct sti_peer_call ping;              /* in flight while `pinging` */
     struct brk_proposal decision;           /* a command in flight while `deciding` */
     enum cat_node_action action;            /* the action of that command */
+    const struct cat_image *before;         /* a reference to the state before that command */
     struct brk_member *decided; /* links the members that need a command, in monitor_run */
     /* The controller's mu protects the fields from here to timed_out. */
     /* Send times of the last ping, and of the last answered ping. */

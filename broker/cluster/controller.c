@@ -190,6 +190,39 @@ static bool is_ping_due(const struct brk_member *member, uint64_t now, uint64_t 
 
 /* ---- fencing and unfencing ------------------------------------------------------------------ */
 
+/* Log that a node was fenced, and what became of the partitions that it led. */
+static void fence_log(struct broker *broker, int32_t node_id, const struct cat_image *before,
+                      const char *reason)
+{
+    const struct cat_image *image = cat_get(broker->catalog);
+    const struct cat_topic *old;
+    struct cat_cursor at = {0};
+    char leaders[512] = "";
+    size_t len = 0;
+    int32_t moved = 0, leaderless = 0;
+    while ((old = cat_next(before, &at)) != NULL) {
+        const struct cat_topic *topic = cat_find_id(image, old->id);
+        for (int32_t i = 0; topic != NULL && i < old->partition_count; i++) {
+            int32_t leader = topic->partitions[i].leader;
+            if (old->partitions[i].leader != node_id || leader == node_id) {
+                continue;
+            }
+            leaderless += leader < 0;
+            moved += leader >= 0;
+            /* The list is short, so it leaves out the many partitions of internal topics. */
+            if (!sti_topic_is_internal(topic->name) &&
+                len + strlen(topic->name) + 32 < sizeof leaders) {
+                len += (size_t)snprintf(leaders + len, sizeof leaders - len, "%s%s-%d:%d",
+                                        len > 0 ? " " : "", topic->name, i, leader);
+            }
+        }
+    }
+    cat_unref(image);
+    sti_log(broker->host, STI_LOG_WARN, "node_fenced", reason, STI_F_INT("node_id", node_id),
+            STI_F_INT("moved", moved), STI_F_INT("leaderless", leaderless),
+            STI_F_STR("leaders", leaders));
+}
+
 static void decision_done(struct brk_proposal *proposal, int status, const struct sti_err *err)
 {
     struct brk_member *member = STI_CONTAINER_OF(proposal, struct brk_member, decision);
@@ -197,6 +230,7 @@ static void decision_done(struct brk_proposal *proposal, int status, const struc
     struct brk_controller *c = &broker->cluster->controller;
     pthread_mutex_lock(&c->mu);
     bool fence = member->action == CAT_FENCE;
+    const struct cat_image *before = member->before;
     const char *reason =
         member->timed_out ? "a node does not answer: other nodes take over its partitions"
         : member->hangs ? "a node cannot write to its disk, or gets no metadata: other nodes take "
@@ -213,12 +247,12 @@ static void decision_done(struct brk_proposal *proposal, int status, const struc
                 STI_F_INT("node_id", member->id));
         monitor_schedule(broker, sti_now_us(broker->host) + RETRY_US);
     } else if (fence) {
-        sti_log(broker->host, STI_LOG_WARN, "node_fenced", reason,
-                STI_F_INT("node_id", member->id));
+        fence_log(broker, member->id, before, reason);
     } else {
         sti_log(broker->host, STI_LOG_INFO, "node_unfenced", "a node is part of the cluster again",
                 STI_F_INT("node_id", member->id));
     }
+    cat_unref(before);
     member_unref(member);
 }
 
@@ -420,6 +454,7 @@ static uint64_t monitor_run(void *ctx)
         size_t len = 0;
         decided = member->decided;
         member->decision.done = decision_done;
+        member->before = cat_get(broker->catalog);
         uint8_t *command = cat_encode_node(member->id, cat_node(image, member->id)->incarnation,
                                            member->action, term, &len);
         brk_propose(broker, &member->decision, STI_PROPOSAL_FREES_SPACE, command, len);
