@@ -1,7 +1,7 @@
 /* describe.c -- describes the nodes and partitions of the cluster to clients, operators and
  * metrics.
  *
- * The data comes from the current image, without a lock. A standalone node is not registered, and
+ * The data comes from the current image. A standalone node is not registered, and
  * is shown as a cluster of one node.
  */
 #include <stdlib.h>
@@ -108,6 +108,18 @@ static void nodes_fill(struct broker *broker, const struct sti_request *request,
     }
 }
 
+/* The port of the requesting listener on a standalone node, which is not registered; 0: unknown. */
+static int32_t own_port(struct broker *broker, const struct sti_request *request)
+{
+    struct brk_membership *m = &broker->cluster->membership;
+    pthread_mutex_lock(&m->mu);
+    const struct cat_node self = {.listeners = m->listeners, .listener_count = m->listener_count};
+    const struct cat_listener *listener = brk_listener_of(&self, request);
+    int32_t port = listener == NULL ? 0 : listener->port;
+    pthread_mutex_unlock(&m->mu);
+    return port;
+}
+
 static int describe(struct broker *broker, const struct sti_request *request,
                     const struct cat_image *image, struct sti_cluster_info *info,
                     struct sti_cluster_node *nodes, struct sti_err *err)
@@ -121,6 +133,7 @@ static int describe(struct broker *broker, const struct sti_request *request,
     if (image->nodes == NULL) {
         nodes[0] = (struct sti_cluster_node){.struct_size = sizeof nodes[0],
                                              .node_id = broker->host->node->node_id,
+                                             .port = own_port(broker, request),
                                              .host = "",
                                              .rack = broker->cluster->conf->rack,
                                              .version = broker->host->node->version,
