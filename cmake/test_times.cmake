@@ -32,7 +32,7 @@ set(STREAMIT_TEST_TIMES
   "chaos_copy                    15 2"
   "chaos_cluster                 15 1"
   "integration_hostile           15 1"
-  "integration_console           15 2"
+  "integration_console           23 2"
   "integration_grpc_streams      15 1"
   "chaos_groups                  15 1"
   "integration_flow              14 1"

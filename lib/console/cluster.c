@@ -23,20 +23,33 @@ static json_t *ids(const int32_t *nodes, uint32_t count)
 
 /* ---- cluster ------------------------------------------------------------------------------- */
 
+struct cluster {
+    const struct con_query *query;
+    const struct sti_request *request;
+    json_t *out;
+};
+
 static void on_cluster(void *arg, const struct sti_cluster_info *info)
 {
+    struct cluster *cluster = arg;
     static const char *const states[] = {"up", "fenced", "draining"};
     json_t *nodes = json_array();
     for (uint32_t i = 0; i < info->node_count && i < CON_ROWS_MAX; i++) {
         const struct sti_cluster_node *node = info->nodes[i];
+        char host[256] = ""; /* the description lacks the host of this node */
+        if (node->host[0] == '\0') {
+            (void)con_broker(cluster->query)
+                ->find_node(cluster->query->con->broker.self, cluster->request, node->node_id, host,
+                            &(struct sti_node_info){0});
+        }
         json_t *row = json_pack("{s:i,s:s,s:i,s:o,s:o,s:o,s:i,s:i,s:b}", "id", node->node_id,
                                 "state", NAME_OF(states, node->state), "port", node->port, "host",
-                                con_text(node->host), "rack", con_text(node->rack), "version",
-                                con_text(node->version), "leads", node->leads, "replicas",
-                                node->replicas, "voter", (int)node->voter);
+                                con_text(host[0] != '\0' ? host : node->host), "rack",
+                                con_text(node->rack), "version", con_text(node->version), "leads",
+                                node->leads, "replicas", node->replicas, "voter", (int)node->voter);
         (void)json_array_append_new(nodes, row);
     }
-    *(json_t **)arg =
+    cluster->out =
         json_pack("{s:s,s:i,s:i,s:i,s:i,s:i,s:i,s:o}", "id", info->cluster_id, "controller",
                   info->controller, "partitions", info->partitions, "leaderless", info->offline,
                   "under_replicated", info->under_replicated, "below_min_insync",
@@ -58,14 +71,16 @@ void con_cluster(struct con_query *q)
     struct sti_request request = q->request;
     const char *listener = NULL;
     struct sti_err err = {0};
-    json_t *out = NULL;
+    struct cluster cluster = {.query = q, .request = &request};
     con->host->each(con->host->ctx, "streamit.transport", first_name, (void *)&listener);
     request.listener = listener == NULL ? "" : listener; /* selects the addresses that are shown */
-    int rc = con_broker(q)->describe_cluster(con->broker.self, &request, on_cluster, &out, &err);
+    int rc =
+        con_broker(q)->describe_cluster(con->broker.self, &request, on_cluster, &cluster, &err);
     if (rc != STI_OK) {
         con_fail(q, rc, &err);
         return;
     }
+    json_t *out = cluster.out;
     (void)json_object_set_new(out, "node", json_integer(con->host->node->node_id));
     (void)json_object_set_new(out, "records", json_boolean(q->local || !con_is_anonymous(q)));
     con_finish(q, out);
@@ -79,6 +94,7 @@ enum { SEVERITIES = 3 };
 struct topics {
     const char *find;
     size_t limit;
+    bool internal; /* list internal topics even if all their partitions have leaders */
     json_t *lists[SEVERITIES];
     json_int_t count, found;
 };
@@ -87,6 +103,9 @@ static void on_listed(void *arg, const struct sti_topic_info *topic)
 {
     struct topics *topics = arg;
     json_t *list = topics->lists[topic->leaderless > 0 ? 0 : topic->under_replicated > 0 ? 1 : 2];
+    if (!topics->internal && topic->leaderless == 0 && sti_topic_is_internal(topic->name)) {
+        return;
+    }
     topics->count++;
     if (topics->find != NULL && strcasestr(topic->name, topics->find) == NULL) {
         return;
@@ -100,10 +119,47 @@ static void on_listed(void *arg, const struct sti_topic_info *topic)
     }
 }
 
+struct totals {
+    int32_t node_id;
+    json_t *row;
+};
+
+/* Append the number of partitions that this node leads, and their records, bytes and end offsets. */
+static void on_totals(void *arg, const struct sti_topic_info *topic)
+{
+    struct totals *totals = arg;
+    json_int_t sums[4] = {0};
+    for (uint32_t i = 0; i < topic->partition_count; i++) {
+        const struct sti_partition_info *p = topic->partitions[i];
+        if (p->leader == totals->node_id && p->log_start >= 0 && p->high_watermark >= 0) {
+            sums[0]++;
+            sums[1] += MAX(p->high_watermark - p->log_start, 0);
+            sums[2] += (json_int_t)p->bytes;
+            sums[3] += p->high_watermark;
+        }
+    }
+    for (size_t i = 0; sums[0] > 0 && i < 4; i++) {
+        (void)json_array_append_new(totals->row, json_integer(sums[i]));
+    }
+}
+
+/* Each topic counts as one request of the caller. Beyond its quota, the rest has no totals. */
+static void totals_add(struct con_query *q, json_t *rows)
+{
+    int rc = STI_OK;
+    for (size_t i = 0; i < json_array_size(rows) && rc != STI_E_THROTTLED; i++) {
+        struct totals totals = {q->con->host->node->node_id, json_array_get(rows, i)};
+        rc = con_broker(q)->describe_topic(q->con->broker.self, &q->request,
+                                           json_string_value(json_array_get(totals.row, 0)),
+                                           on_totals, &totals, &(struct sti_err){0});
+    }
+}
+
 void con_topics(struct con_query *q)
 {
     int64_t limit = con_number(q, "limit", CON_ROWS_MAX);
     struct topics topics = {.find = con_arg(q, "find"),
+                            .internal = con_number(q, "internal", 1) != 0,
                             .limit =
                                 limit < 0 || limit > CON_ROWS_MAX ? CON_ROWS_MAX : (size_t)limit};
     struct sti_err err = {0};
@@ -118,6 +174,9 @@ void con_topics(struct con_query *q)
             (void)json_array_append(rows, json_array_get(topics.lists[i], k));
         }
         json_decref(topics.lists[i]);
+    }
+    if (rc == STI_OK && con_number(q, "sizes", 0) != 0) {
+        totals_add(q, rows);
     }
     if (rc == STI_OK) {
         con_finish(q, json_pack("{s:I,s:I,s:o}", "count", topics.count, "found", topics.found,
@@ -137,12 +196,13 @@ struct topic {
 
 static json_t *settings_of(const struct sti_topic_info *info)
 {
+    static const char *const sources[] = {"default", "node", "topic", "cluster"};
     json_t *out = json_array();
     for (uint32_t i = 0; i < info->config_count; i++) {
-        if (info->config[i]->source == STI_CONFIG_TOPIC) {
-            (void)json_array_append_new(
-                out, json_pack("[s,o]", info->config[i]->key, con_text(info->config[i]->value)));
-        }
+        const struct sti_topic_config *config = info->config[i];
+        (void)json_array_append_new(
+            out, json_pack("[s,o,s,o]", config->key, con_text(config->value),
+                           NAME_OF(sources, config->source), con_text(config->help)));
     }
     return out;
 }
@@ -177,6 +237,7 @@ void con_topic(struct con_query *q)
                  : con_broker(q)->describe_topic(q->con->broker.self, &q->request, name, on_topic,
                                                  &topic, &err);
     if (rc == STI_OK) {
+        (void)json_object_set_new(topic.out, "node", json_integer(q->con->host->node->node_id));
         con_finish(q, topic.out);
     } else {
         con_fail(q, rc, &err);
@@ -185,7 +246,7 @@ void con_topic(struct con_query *q)
 
 /* ---- node ---------------------------------------------------------------------------------- */
 
-enum { EVENTS_MAX = 50 };
+enum { EVENTS_MAX = 100 };
 
 static void on_condition(void *arg, const char *instance, const char *condition, int level,
                          const char *detail)
@@ -198,27 +259,14 @@ static void on_condition(void *arg, const char *instance, const char *condition,
                                                NAME_OF(levels, level), con_text(detail)));
 }
 
-/* True for the metrics that the page shows. */
-static bool is_shown(const char *name)
-{
-    static const char *const names[] = {
-        "streamit_produce_bytes_total", "streamit_produce_records_total",
-        "streamit_fetch_bytes_total",   "streamit_produce_seconds",
-        "streamit_disk_free_bytes",     "streamit_disk_total_bytes"};
-    for (size_t i = 0; i < sizeof names / sizeof names[0]; i++) {
-        if (strcmp(names[i], name) == 0) {
-            return true;
-        }
-    }
-    return false;
-}
-
 static void on_value(void *arg, int type, const char *name, const char *labels, const char *help,
                      double value)
 {
     (void)type;
     (void)help;
-    if (is_shown(name) && isfinite(value)) {
+    bool shown = strcmp(name, "streamit_disk_free_bytes") == 0 ||
+                 strcmp(name, "streamit_disk_total_bytes") == 0;
+    if (shown && isfinite(value)) {
         char key[256];
         (void)snprintf(key, sizeof key, "%s%s%s", name,
                        labels == NULL || *labels == '\0' ? "" : " ", labels == NULL ? "" : labels);
@@ -226,22 +274,21 @@ static void on_value(void *arg, int type, const char *name, const char *labels, 
     }
 }
 
-static void on_histogram(void *arg, const char *name, const char *labels, const char *help,
-                         const struct sti_histogram_totals *totals)
+static void on_option(void *arg, const struct sti_topic_config *option)
 {
-    (void)labels;
-    (void)help;
-    if (is_shown(name)) {
-        json_t *buckets = json_array();
-        for (size_t i = 0; i < STI_HISTOGRAM_BUCKETS; i++) {
-            (void)json_array_append_new(buckets, json_integer((json_int_t)totals->buckets[i]));
-        }
-        (void)json_object_set_new(arg, name, buckets);
+    if (option->source != STI_CONFIG_DEFAULT) {
+        (void)json_object_set_new(arg, option->key, con_text(option->value));
     }
 }
 
+/* One failure breaks a dozen connections between nodes, and these lines would hide its cause. */
 static void on_event(void *arg, uint64_t number, const char *line)
 {
+    if (strstr(line, "\"event\":\"peer_connected\"") != NULL ||
+        strstr(line, "\"event\":\"peer_lost\"") != NULL ||
+        strstr(line, "\"event\":\"metrics\"") != NULL) {
+        return;
+    }
     (void)json_array_append_new(arg,
                                 json_pack("[I,o]", (json_int_t)number, json_loads(line, 0, NULL)));
     if (json_array_size(arg) > EVENTS_MAX) {
@@ -254,8 +301,8 @@ static void on_event(void *arg, uint64_t number, const char *line)
 void con_node(struct con_query *q)
 {
     static const char *const states[] = {"starting", "ready", "draining", "stopped"};
-    static const struct sti_metrics_visitor visitor = {
-        .struct_size = sizeof visitor, .value = on_value, .histogram = on_histogram};
+    static const struct sti_metrics_visitor visitor = {.struct_size = sizeof visitor,
+                                                       .value = on_value};
     const struct sti_host *host = q->con->host;
     if (!con_may_describe(q)) {
         return;
@@ -267,10 +314,17 @@ void con_node(struct con_query *q)
     if (STI_HAS(host, log_visit)) {
         host->log_visit(host->ctx, after < 0 ? 0 : (uint64_t)after, on_event, events);
     }
-    con_finish(q,
-               json_pack("{s:i,s:s,s:s,s:I,s:I,s:o,s:o,s:o}", "id", host->node->node_id, "version",
-                         host->node->version, "state", NAME_OF(states, host->node_state(host->ctx)),
-                         "started_us", (json_int_t)host->node->started_us, "now_us",
-                         (json_int_t)sti_now_us(host), "conditions", conditions, "metrics", metrics,
-                         "events", events));
+    json_t *options = json_object();
+    if (con_number(q, "options", 0) != 0) {
+        (void)con_broker(q)->describe_options(q->con->broker.self, &q->request, on_option, options,
+                                              &(struct sti_err){0});
+    }
+    json_t *samples =
+        con_history_rows(&q->con->history, (uint64_t)MAX(con_number(q, "since", 0), 0));
+    con_finish(q, json_pack("{s:i,s:s,s:s,s:I,s:I,s:o,s:o,s:o,s:o,s:o}", "id", host->node->node_id,
+                            "version", host->node->version, "state",
+                            NAME_OF(states, host->node_state(host->ctx)), "started_us",
+                            (json_int_t)host->node->started_us, "now_us",
+                            (json_int_t)sti_now_us(host), "conditions", conditions, "metrics",
+                            metrics, "events", events, "options", options, "samples", samples));
 }

@@ -147,9 +147,19 @@ static void turn_wait(struct con_query *q, bool begun)
     }
 }
 
+void con_charge(struct con_query *q, int64_t used_us)
+{
+    int64_t now_us = (int64_t)sti_now_us(q->con->host);
+    int64_t paid_us = MAX((int64_t)*q->paid_us, now_us) + used_us * TIME_FACTOR;
+    *q->paid_us = (uint64_t)MIN(MAX(paid_us, now_us), now_us + CREDIT_US + REST_MAX_US);
+}
+
 static void go_on(struct sti_task *task)
 {
-    turn_wait(query_of(task), true);
+    struct con_query *q = query_of(task);
+    con_charge(q, q->extra_us);
+    q->extra_us = 0;
+    turn_wait(q, true);
 }
 
 void con_continue(struct con_query *q, void (*next)(struct con_query *q))
@@ -272,9 +282,10 @@ static void con_access(struct con_query *q)
 static const struct {
     const char *what;
     void (*answer)(struct con_query *q);
-} answers[] = {{"cluster", con_cluster}, {"topics", con_topics}, {"topic", con_topic},
-               {"node", con_node},       {"groups", con_groups}, {"group", con_group},
-               {"records", con_records}};
+} answers[] = {{"cluster", con_cluster}, {"topics", con_topics},  {"topic", con_topic},
+               {"node", con_node},       {"groups", con_groups},  {"group", con_group},
+               {"records", con_records}, {"record", con_records}, {"users", con_users},
+               {"acls", con_users}};
 
 /* Look up the broker. It is available from when the node is ready until it drains. */
 static int find_broker(struct con *con, struct sti_err *err)
@@ -375,6 +386,7 @@ void con_query_start(struct con *con, struct con_query *q)
     q->login = false;
     q->body = NULL;
     q->len = 0;
+    q->extra_us = 0;
     q->from.listener = con->host->instance;
     q->request = (struct sti_request){.struct_size = sizeof q->request,
                                       .principal = q->principal,
@@ -475,6 +487,10 @@ static bool wait_until(struct con *con, bool (*is)(const struct con *con), uint3
 static void last_run(struct sti_task *task)
 {
     struct con *con = STI_CONTAINER_OF(task, struct con, last);
+    if (con->history.armed && !con->host->timer_cancel(con->host->ctx, &con->history.timer)) {
+        con->ending = true;
+        return;
+    }
     con_peers_hang_up(con);
     con->host->strand_fini(con->host->ctx, &con->strand);
     pthread_mutex_lock(&con->mu);

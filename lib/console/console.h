@@ -7,12 +7,20 @@
  *
  *     name     arguments                  result
  *     cluster                             nodes, and the counts of unhealthy partitions
- *     topics   find, limit                topics, the unhealthy ones first
- *     topic    name, from                 partitions with leader, replicas, ISR and offsets
- *     node     after                      state, health, metrics, log lines after number `after`
+ *     topics   find, limit, internal,     topics, the unhealthy ones first; with `sizes` also the
+ *              sizes                      totals of the partitions that the node leads
+ *     topic    name, from                 settings; partitions with leader, replicas, ISR, offsets
+ *     node     after, since, options      state, health, disks, the log lines after number `after`,
+ *                                         and the samples of the load after number `since`
  *     groups                              the groups that the node coordinates, with their lag
  *     group    name                       members, and the offset of each partition
- *     records  topic, partition, before   the newest records, or those before an offset
+ *     records  topic, partition, from,    one step of a search, see records.c
+ *              time, to, key, text,
+ *              limit, last
+ *     record   topic, partition, offset,  a piece of the key, value and headers of one record
+ *              pos
+ *     users    find                       the users
+ *     acls     find                       the ACL rules
  *     login                               the caller's principal; an error if not authenticated
  *     access                              nothing; an error without DESCRIBE of the cluster
  *
@@ -68,6 +76,7 @@ struct con_query {
     struct ledger_account *place; /* of its address at first, then of its principal */
     struct list_node node;        /* while it waits for its turn */
     uint64_t *paid_us;            /* its owner's slot in con->paid_us */
+    int64_t extra_us;             /* see con_continue */
     struct sti_request request;
     void (*next)(struct con_query *query); /* the next step of the query */
     void *work;                            /* state of the query's handler */
@@ -84,6 +93,9 @@ struct con *con_new(const struct sti_host *host, uint64_t total, uint64_t share)
 /* Start the console. With `peers` it also serves queries of other nodes.
  * @return STI_OK, or an error of `serve` in streamit/peer.h */
 int con_start(struct con *con, bool peers, struct sti_err *err);
+/* Keep the node's throughput and latency of the last 15 minutes, from now on. Call it once, after
+ * con_start. */
+void con_history_start(struct con *con);
 void con_query_start(struct con *con, struct con_query *query);
 /* Refuse new queries, and wait for the running ones. @return false if some are still running */
 bool con_drain(struct con *con, uint32_t deadline_ms);

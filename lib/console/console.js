@@ -1,30 +1,57 @@
 'use strict';
-// The web console: asks the node for data every two seconds and shows it. Nothing here writes.
+// The web console: requests, and the parts that pages are made of. Nothing here writes.
+// The scripts are loaded in this order: console.js, cluster.js, records.js, pages.js.
 //
 // Names, keys and values come from clients. They reach the page through textContent and through
 // URLSearchParams only, never as HTML.
 
-const TICK_MS = 2000, SLOW = 3 /* ticks between lists */, POINTS = 150 /* of a chart */, FIRST_ROWS = 100, EVENTS = 40;
+const TICK_MS = 2000, SLOW = 3 /* ticks between lists */, SAMPLE_S = 5, SAMPLES = 180, FIRST_ROWS = 100, ROWS_MAX = 1000;
 const $ = id => document.getElementById(id);
 
 const state = {
   cluster: null,      // the last answer about the cluster
-  nodes: new Map(),   // id -> {answer, rate, error, after: number of the last event}
-  events: new Map(),  // key -> {node, number, line}
-  limit: FIRST_ROWS,  // of topics
+  denied: false,      // the user may not describe the cluster
+  nodes: new Map(),   // id -> {answer, error, options, samples: end_s -> sample, after, since: numbers of the last event and sample}
+  lines: [],          // of the logs, oldest first: {key, node, starting, ms, line}
+  sick: [],           // the first topics with a problem
+  page: null,         // see pages.js
+  failure: undefined, // why the last request about the cluster has failed
   turn: 0,
 };
 
 // ---- data ----
 
-async function ask(what, args = {}) {
-  const answer = await fetch(`console/${what}?${new URLSearchParams(args)}`, {signal: AbortSignal.timeout(8000)})
-    .catch(() => { throw new Error('this node does not answer'); });
-  const body = await answer.json().catch(() => ({error: `the answer is not from StreamIt (HTTP ${answer.status})`}));
-  if (body.login || answer.status === 403) $('login').hidden = false;
-  if (!answer.ok || body.error) throw new Error(body.error);
-  return body;
+// Arguments without a value are left out.
+const query = args => new URLSearchParams(Object.entries(args).filter(([, value]) => value != null && value !== ''));
+
+async function ask(what, args = {}, signal = null) {
+  signal?.throwIfAborted();
+  const request = new AbortController(), abort = () => request.abort(), timer = setTimeout(abort, 8000);
+  signal?.addEventListener('abort', abort);
+  try {
+    const answer = await fetch(`console/${what}?${query(args)}`, {signal: request.signal})
+      .catch(() => { throw new Error('this node does not answer'); });
+    const body = await answer.json().catch(() => ({error: `the answer is not from StreamIt (HTTP ${answer.status})`}));
+    if (body.login || answer.status === 403) $('login').hidden = false;
+    if (!answer.ok || body.error) throw Object.assign(new Error(body.error), {status: answer.status});
+    return body;
+  } finally {
+    clearTimeout(timer);
+    signal?.removeEventListener('abort', abort);
+  }
 }
+
+// The answers of all nodes that run. It fails only if none answers.
+async function askAll(what, args) {
+  const ids = state.cluster?.nodes.filter(node => node.state !== 'fenced').map(node => node.id) ?? [];
+  const results = await Promise.allSettled((ids.length ? ids : ['']).map(node => ask(what, {...args, node})));
+  const answers = results.filter(result => result.value).map(result => result.value);
+  if (!answers.length) throw results[0].reason;
+  return answers;
+}
+
+const sleep = ms => new Promise(resolve => setTimeout(resolve, ms));
+const sum = (list, of) => list.reduce((total, item) => total + of(item), 0);
 
 // ---- numbers as text ----
 
@@ -37,11 +64,19 @@ const bytes = value => scaled(value, 1000, [' B', ' kB', ' MB', ' GB', ' TB', ' 
 const rate = value => value == null ? '' : `${bytes(value)}/s`;
 const count = value => value.toLocaleString('en');
 const time = us => us == null ? '' : scaled(us, 1000, [' µs', ' ms', ' s']);
+const capital = text => text.charAt(0).toUpperCase() + text.slice(1);
 const plural = (n, one, many = `${one}s`) => `${count(n)} ${n === 1 ? one : many}`;
 function duration(s) {
   return s < 60 ? `${Math.round(s)} s` : s < 3600 ? `${Math.round(s / 60)} min` : s < 172800 ? `${Math.round(s / 3600)} h`
     : `${Math.round(s / 86400)} days`;
 }
+
+// A local time as 2026-12-18T10:00:00.000; '' if there is none.
+function localTime(ms) {
+  return ms >= 0 && ms < 253e12 ? new Date(ms - new Date(ms).getTimezoneOffset() * 60000).toISOString().slice(0, -1) : '';
+}
+const stamp = ms => localTime(ms).replace('T', ' ');
+const clock = ms => stamp(ms).slice(Date.now() - ms < 864e5 ? 11 : 0, 19);
 
 // ---- elements ----
 
@@ -58,13 +93,51 @@ function element(tag, className, ...content) {
   return out;
 }
 
-function link(text, args) {
-  const out = element('a', '', text);
-  out.href = `#${new URLSearchParams(args)}`;
-  return out;
+const having = (out, properties) => Object.assign(out, properties);
+const link = (text, args) => having(element('a', '', text), {href: `#${query(args)}`});
+const button = (text, onclick) => having(element('button', '', text), {type: 'button', onclick});
+const joined = (items, between) => items.flatMap(item => [between, item]).slice(1);
+
+function say(out, text) {
+  if (out.textContent !== visible(text)) out.textContent = visible(text);
 }
 
-// A cell is a text, or {text, more, cls, href, title}.
+// A box with a title. Its property `note` is the text beside the title.
+function section(title, controls, ...content) {
+  const note = element('span', 'dim');
+  return having(element('section', '', element('div', 'head', element('h2', '', title), note, ...controls), ...content), {note});
+}
+
+function finder(id, label, changed) {
+  let typing;
+  return having(element('input'), {id, type: 'search', placeholder: label, ariaLabel: label, autocomplete: 'off', spellcheck: false,
+    oninput() {
+      clearTimeout(typing);
+      typing = setTimeout(changed, 200);
+    }});
+}
+
+function checkbox(id, label, onchange) {
+  const box = having(element('input'), {id, type: 'checkbox', onchange});
+  return [box, element('label', '', box, ` ${label}`)];
+}
+
+// Show one element for each key. Those that are there already stay as they are, open or closed.
+function sync(parent, items, make) {
+  const keys = new Set(items.map(item => item.key)), old = new Map();
+  for (const child of [...parent.children]) {
+    if (keys.has(child.key)) old.set(child.key, child);
+    else child.remove();
+  }
+  let at = parent.firstElementChild;
+  for (const item of items.filter(({key}) => keys.delete(key))) {
+    const child = old.get(item.key) ?? having(make(item), {key: item.key});
+    if (child === at) at = at.nextElementSibling;
+    else parent.insertBefore(child, at);
+  }
+}
+
+// A cell is a text, or {text, more, href, title, cls, sort: the value to sort by}.
 function setCell(td, cell) {
   const {text, more, cls = '', href, title = ''} = typeof cell === 'object' ? cell : {text: cell};
   td.className = cls;
@@ -96,72 +169,108 @@ function fill(body, rows, none) {
   at?.remove();
 }
 
-// ---- charts ----
-
-// Two lines over the last minutes. Under the pointer the legend shows the values of that moment.
-class Chart {
-  constructor(figure, names, format) {
-    this.format = format;
-    this.series = names.map(() => []);
-    this.at = Infinity; // the point that the legend shows: the last one there is
-    this.top = element('span');
-    this.since = element('span');
-    this.when = element('span');
-    this.values = names.map(() => element('b', '', '–'));
-    this.svg = document.createElementNS('http://www.w3.org/2000/svg', 'svg');
-    this.svg.setAttribute('preserveAspectRatio', 'none');
-    this.svg.setAttribute('aria-hidden', 'true');
-    this.lines = names.map((_, i) => {
-      const line = document.createElementNS(this.svg.namespaceURI, 'polyline');
-      line.setAttribute('class', 'ab'[i]);
-      return this.svg.appendChild(line);
-    });
-    const plot = element('div', 'plot', this.svg, this.top);
-    figure.append(element('div', 'legend', ...names.map((name, i) => element('span', 'ab'[i], `${name} `, this.values[i]))),
-      plot, element('div', 'ends', this.since, this.when));
-    plot.addEventListener('pointermove', ({offsetX}) => {
-      this.at = Math.round(offsetX / plot.clientWidth * (this.width - 1));
-      this.showValues();
-    });
-    plot.addEventListener('pointerleave', () => {
-      this.at = Infinity;
-      this.showValues();
-    });
-  }
-
-  // Points from the left edge to now, with or without a value.
-  get width() { return Math.max(30, this.series[0].length); }
-
-  showValues() {
-    const last = this.width - 1, at = Math.min(this.at, last), ago = (last - at) * TICK_MS / 1000;
-    this.series.forEach((series, i) => {
-      const value = series[at - this.width + series.length];
-      this.values[i].textContent = value == null ? '–' : this.format(value);
-    });
-    this.when.textContent = ago ? `${duration(ago)} ago` : 'now';
-  }
-
-  add(...values) {
-    this.series.forEach((series, i) => {
-      series.push(values[i]);
-      if (series.length > POINTS) series.shift();
-    });
-    const most = Math.max(1, ...this.series.flat().map(value => value ?? 0)), unit = 10 ** Math.floor(Math.log10(most));
-    const top = unit * [1, 2, 5, 10].find(step => step * unit >= most);
-    this.top.textContent = this.format(top);
-    this.since.textContent = `${duration(this.width * TICK_MS / 1000)} ago`;
-    this.svg.setAttribute('viewBox', `0 0 ${this.width - 1} 100`);
-    this.lines.forEach((line, i) => {
-      const series = this.series[i], from = this.width - series.length;
-      line.setAttribute('points', series.flatMap((value, x) => value == null ? [] :
-        [`${from + x},${(99 - 97 * value / top).toFixed(1)}`]).join(' '));
-    });
-    this.showValues();
-  }
+// A table with the columns "Name:classes". A click on a column sorts by it. Its method show(rows, none) takes rows as `fill` does.
+function table(id, columns, sorting = () => {}) {
+  const body = having(element('tbody'), {id}), heads = columns.map(column => column.split(':'));
+  let rows = [], none = 'Loading …', by = -1, order = 1;
+  const value = ([, cells]) => cells[by].sort ?? cells[by].text;
+  const compare = (x, y) => order * (typeof x === 'number' && typeof y === 'number' ? x - y : `${x}`.localeCompare(y, 'en', {numeric: true}));
+  const draw = () => fill(body, by < 0 ? rows : [...rows].sort((x, y) => compare(value(x), value(y))), none);
+  const titles = heads.map(([name, cls = ''], i) => element('th', cls, button(name, () => {
+    order = by === i ? -order : cls.split(' ').includes('n') ? -1 : 1;
+    by = i;
+    titles.forEach((th, k) => { th.ariaSort = k !== i ? null : order > 0 ? 'ascending' : 'descending'; });
+    draw();
+    sorting();
+  })));
+  draw();
+  return having(element('div', 'scroll', element('table', '', element('thead', '', element('tr', '', ...titles)), body)), {
+    show(newRows, text) {
+      rows = newRows.map(([key, cells]) => [key, cells.map(cell => typeof cell === 'object' ? cell : {text: cell})
+        .map((cell, i) => ({...cell, cls: `${heads[i][1] ?? ''} ${cell.cls ?? ''}`}))]);
+      none = text;
+      draw();
+    }});
 }
 
-const throughput = new Chart($('rate'), ['in', 'out'], rate);
-const latency = new Chart($('latency'), ['p50', 'p99'], time);
+// A cell with a number that may be unknown.
+const figure = (value, format = count) => ({text: value == null ? '' : format(value), sort: value ?? -1});
+const behind = s => ({...figure(s >= 0.5 ? s : null, duration), cls: s > 300 ? 'bad' : ''});
+
+// ---- commands ----
+
+// A word for the shell. Characters that cannot be shown become their bytes.
+function quoted(word) {
+  if (/^[\w.@:/=,+-]+$/.test(word)) return word;
+  const octal = text => Array.from(new TextEncoder().encode(text), byte => `\\${byte.toString(8).padStart(3, '0')}`).join('');
+  return visible(word) === word && !/[\n\t\\']/.test(word) ? `'${word}'` : `$'${word.replace(/[^ -&(-[\]-~]+/g, octal)}'`;
+}
+
+const isControllerOnly = id => state.nodes.get(id)?.options.controller_only === 'true';
+
+function address(node) {
+  const host = node.host || (node.id === state.cluster.node ? location.hostname : '');
+  return host && node.port ? `${host.includes(':') && host[0] !== '[' ? `[${host}]` : host}:${node.port}` : '';
+}
+
+function copy(source) {
+  getSelection().selectAllChildren(source);
+  document.execCommand('copy'); // navigator.clipboard needs HTTPS
+}
+
+// A `streamit` command to copy. Placeholders are in capitals.
+function command(label, words, before = '') {
+  const servers = (state.cluster?.nodes ?? []).filter(node => node.state !== 'fenced' && !isControllerOnly(node.id))
+    .map(address).filter(Boolean).slice(0, 3).join(',');
+  const code = element('pre', '', `${before}streamit ${words}${servers && servers !== 'localhost:8080' ? ` --server ${quoted(servers)}` : ''}`);
+  return element('div', 'command', element('span', '', label), code, button('Copy', () => copy(code)));
+}
+
+function commands(...list) {
+  const out = section('Commands', [], ...list.map(args => command(...args)));
+  say(out.note, 'The console changes nothing. Run these in a terminal.');
+  return out;
+}
+
+// ---- charts ----
+
+// Two lines over the last 15 minutes. Under the pointer the legend shows the values of that moment.
+function chart(title, names, format) {
+  const draw = (tag, cls) => {
+    const out = document.createElementNS('http://www.w3.org/2000/svg', tag);
+    out.setAttribute('class', cls);
+    return out;
+  };
+  const svg = having(draw('svg', ''), {ariaHidden: 'true'}), [marks, ...lines] = ['mark', 'a', 'b'].map(cls => svg.appendChild(draw('path', cls)));
+  const values = names.map(() => element('b', '', '–')), [top, since, when] = [0, 1, 2].map(() => element('span')), note = element('p', 'dim');
+  const plot = element('div', 'plot', svg, top);
+  let points = [], at = Infinity; // a point is [end_s, first value, second value]
+  const legend = () => {
+    const [s, ...now] = points[Math.min(at, points.length - 1)] ?? [];
+    values.forEach((value, i) => say(value, now[i] == null ? '–' : format(now[i])));
+    say(when, at < points.length ? clock(s * 1000) : 'now');
+  };
+  svg.setAttribute('preserveAspectRatio', 'none');
+  plot.onpointermove = plot.onpointerleave = ({type, offsetX}) => {
+    at = type === 'pointermove' ? Math.max(0, Math.round(offsetX / plot.clientWidth * (points.length - 1))) : Infinity;
+    legend();
+  };
+  const legends = names.map((name, i) => element('span', 'ab'[i], `${name} `, values[i]));
+  return having(section(title, [element('div', 'legend', ...legends)], element('figure', '', plot, element('div', 'ends', since, when), note)), {
+    show(newPoints, deaths, text) {
+      points = newPoints;
+      const most = Math.max(1, ...points.flatMap(([, a, b]) => [a ?? 0, b ?? 0])), unit = 10 ** Math.floor(Math.log10(most));
+      const height = unit * [1.5, 2, 3, 5, 8, 10, 15].find(step => step * unit >= 1.15 * most);
+      say(top, most > 1 ? format(height) : '');
+      say(since, `${duration(points.length * SAMPLE_S)} ago`);
+      say(note, text);
+      svg.setAttribute('viewBox', `0 0 ${points.length - 1} 100`);
+      marks.setAttribute('d', deaths.map(s => `M${(s - points[0][0]) / SAMPLE_S},0V100`).join(''));
+      lines.forEach((line, i) => line.setAttribute('d', points.map((point, x) => point[i + 1] == null ? ''
+        : `${points[x - 1]?.[i + 1] == null ? 'M' : 'L'}${x},${(99 - 98 * point[i + 1] / height).toFixed(1)}h0`).join('')));
+      legend();
+    }});
+}
 
 // Bucket i of a histogram counts microseconds from 2^(i-1) to below 2^i.
 function quantile(buckets, q) {
@@ -177,290 +286,27 @@ function quantile(buckets, q) {
   return null;
 }
 
-// ---- nodes ----
-
-// What has happened between two answers of a node; null without two of the same process.
-function difference(before, after) {
-  if (!before || after.started_us !== before.started_us) return null;
-  const s = (after.now_us - before.now_us) / 1e6;
-  const per = name => Math.max(0, (after.metrics[name] ?? 0) - (before.metrics[name] ?? 0)) / s;
-  const now = after.metrics.streamit_produce_seconds ?? [], then = before.metrics.streamit_produce_seconds ?? [];
-  return {in: per('streamit_produce_bytes_total'), out: per('streamit_fetch_bytes_total'),
-          latency: now.map((n, i) => Math.max(0, n - (then[i] ?? 0)))};
+// The charts of some nodes together. Its method show(ids) draws them.
+function charts() {
+  const throughput = chart('Throughput', ['in', 'out'], rate), latency = chart('Produce latency', ['p50', 'p99'], time);
+  return having(element('div', 'pair', throughput, latency), {
+    show(ids) {
+      const nodes = ids.map(id => state.nodes.get(id)).filter(node => node?.samples.size), ends = node => [...node.samples.keys()];
+      // The newest sample of some nodes may not have arrived yet.
+      const live = nodes.filter(node => node.since && !node.error && !node.down);
+      const end = live.length ? Math.min(...live.map(node => ends(node).at(-1))) : Math.floor(Date.now() / 1000 / SAMPLE_S) * SAMPLE_S;
+      const length = Math.min(SAMPLES, Math.max(12, ...nodes.map(node => (end - ends(node)[0]) / SAMPLE_S + 1)));
+      const slots = Array.from({length}, (_, i) => end - (length - 1 - i) * SAMPLE_S)
+        .map(s => [s, nodes.map(node => node.samples.get(s)).filter(Boolean)]);
+      const deaths = state.lines.filter(({line, ms}) => line.event === 'node_fenced' && ids.includes(line.node_id) && ms / 1000 > slots[0][0]);
+      // A node keeps its samples in memory, so they end with its process.
+      const lost = [...new Set(deaths.filter(({line, ms}) => !(state.nodes.get(line.node_id)?.samples.keys().next().value < ms / 1000)).map(({line}) => line.node_id))];
+      const note = deaths.length ? `A dashed line shows when a node went down.${lost.length ? ` Before it, the share of node ${lost.join(', ')} is missing.` : ''}` : '';
+      const marks = deaths.map(({ms}) => Math.min(end, ms / 1000));
+      throughput.show(slots.map(([s, all]) => [s, ...['in', 'out'].map(way => all.length ? sum(all, one => one[way]) : null)]), marks, note);
+      latency.show(slots.map(([s, all]) => {
+        const buckets = Array.from({length: 32}, (_, i) => sum(all, one => one.latency[i] ?? 0));
+        return [s, quantile(buckets, 0.5), quantile(buckets, 0.99)];
+      }), marks, note);
+    }});
 }
-
-async function pollNode(id) {
-  const node = state.nodes.get(id) ?? {after: 0};
-  state.nodes.set(id, node);
-  try {
-    const answer = await ask('node', {node: id, after: node.after});
-    node.rate = difference(node.answer, answer);
-    if (node.answer && answer.started_us !== node.answer.started_us) node.after = 0; // another process counts from 1
-    else if (answer.events.length) node.after = answer.events.at(-1)[0];
-    node.answer = answer;
-    node.error = null;
-    for (const [number, line] of answer.events) state.events.set(`${answer.id} ${number} ${line.time}`, {node: answer.id, number, line});
-  } catch (error) {
-    node.error = error.message;
-    node.rate = null;
-  }
-}
-
-// A node that is down has no rates. Its last answer tells whether it comes back as another process.
-function forget(id) {
-  const node = state.nodes.get(id);
-  if (node) node.rate = node.error = null;
-}
-
-// The fullest disk: [free, total].
-function disk(metrics) {
-  return Object.keys(metrics).filter(name => name.startsWith('streamit_disk_total_bytes'))
-    .map(name => [metrics[name.replace('total', 'free')], metrics[name]]).filter(([free, total]) => total > 0 && free != null)
-    .sort((x, y) => x[0] / x[1] - y[0] / y[1])[0];
-}
-
-const NODE_STATES = {up: ['up', 'good'], fenced: ['down', 'bad'], draining: ['draining', 'warn']};
-
-function nodeRow(info) {
-  const {answer, rate: now, error} = state.nodes.get(info.id) ?? {}, cluster = state.cluster;
-  const [word, cls] = error && info.state !== 'fenced' ? ['no answer', 'bad'] : NODE_STATES[info.state] ?? [info.state, 'warn'];
-  const live = answer && !error && info.state !== 'fenced', [free, total] = live && disk(answer.metrics) || [];
-  return [info.id, [
-    {text: info.id, more: info.id === cluster.controller ? 'controller' : '', cls: 'nowrap'},
-    {text: word, cls: `nowrap ${cls}`, title: error ?? ''},
-    {text: info.host ? `${info.host}:${info.port}` : info.id === cluster.node ? 'this node' : '', cls: 'wide'},
-    {text: count(info.leads), cls: 'n'}, {text: count(info.replicas), cls: 'n wide'},
-    {text: rate(now?.in), cls: 'n'}, {text: rate(now?.out), cls: 'n'},
-    {text: now ? time(quantile(now.latency, 0.99)) : '', cls: 'n wide'},
-    {text: total ? `${Math.floor(100 * free / total)}%` : '', more: total && bytes(free), cls: `n${total && free / total < 0.1 ? ' bad' : ''}`},
-    {text: live ? duration((answer.now_us - answer.started_us) / 1e6) : '', cls: 'n wide'},
-    {text: info.version, cls: 'wide'}]];
-}
-
-function showProblems(failure) {
-  const cluster = state.cluster, list = [];
-  const add = (n, text) => { if (n > 0) list.push(text); };
-  const describe = (id, node) => list.push(...(node?.answer?.conditions ?? []).map(([, , , detail]) => `Node ${id}: ${detail}`));
-  if (failure) {
-    list.push(`No data: ${failure}`);
-    describe(state.nodes.get('')?.answer?.id, state.nodes.get(''));
-  } else {
-    add(cluster.controller < 0, 'The cluster has no controller. Leaders cannot change until a majority of the voters is up.');
-    for (const info of cluster.nodes) {
-      const node = state.nodes.get(info.id);
-      if (info.state === 'fenced') list.push(`Node ${info.id} is down.`);
-      else if (node?.error) list.push(`Node ${info.id} does not answer: ${node.error}`);
-      else describe(info.id, node);
-    }
-    add(cluster.leaderless, `${plural(cluster.leaderless, 'partition')} without a leader: records can be neither written nor read.`);
-    add(cluster.below_min_insync, `${plural(cluster.below_min_insync, 'partition')} with too few replicas in sync for acks=quorum.`);
-    add(cluster.under_replicated, `${plural(cluster.under_replicated, 'partition')} with a replica that is not in sync.`);
-  }
-  const shown = list.join('\n');
-  if ($('problems').shown !== shown) {
-    $('problems').shown = shown;
-    $('problems').replaceChildren(...list.map(text => element('li', '', text)));
-  }
-  const word = list.length ? plural(list.length, 'problem') : 'healthy';
-  if ($('state').textContent !== word) $('state').textContent = word;
-  $('state').className = list.length ? 'bad' : 'good';
-  document.body.className = failure && cluster ? 'old' : '';
-  document.title = list.length ? `(${list.length}) StreamIt` : 'StreamIt';
-}
-
-function showEvents() {
-  const only = $('warnings').checked, levels = {warn: 'warn', error: 'bad'};
-  const newest = [...state.events].sort(([, x], [, y]) => x.line.time < y.line.time ? 1 : x.line.time > y.line.time ? -1 : y.number - x.number);
-  state.events = new Map(newest.slice(0, 10 * EVENTS));
-  const shown = newest.filter(([, {line}]) => line.event !== 'metrics' && (!only || levels[line.level])).slice(0, EVENTS);
-  fill($('events'), shown.map(([key, {node, line: {time: at, level, component, event, message, ...fields}}]) => [key, [
-    {text: new Date(at).toLocaleTimeString([], {hour12: false}), cls: 'nowrap', title: at}, node,
-    {text: level, cls: `nowrap wide ${levels[level] ?? 'dim'}`},
-    {text: message, more: Object.entries(fields).map(([name, value]) => `${name}=${typeof value === 'string' ? value : JSON.stringify(value)}`).join(' '),
-     cls: levels[level] ?? '', title: `${component}: ${event}`}]]), 'No events.');
-}
-
-async function pollCluster() {
-  let cluster;
-  try {
-    cluster = state.cluster = await ask('cluster');
-    state.nodes.delete('');
-  } catch (error) { // this node may know why
-    await pollNode('');
-    showEvents();
-    throw error;
-  }
-  await Promise.all(cluster.nodes.map(node => node.state === 'fenced' ? forget(node.id) : pollNode(node.id)));
-  $('cluster').textContent = cluster.id ? `cluster ${cluster.id.slice(0, 8)}` : '';
-  fill($('nodes'), cluster.nodes.map(nodeRow), 'No nodes.');
-  const rates = cluster.nodes.map(node => state.nodes.get(node.id)?.rate).filter(Boolean);
-  const sum = rates.reduce((all, one) => all.map((n, i) => n + (one.latency[i] ?? 0)), Array(28).fill(0));
-  throughput.add(...['in', 'out'].map(way => rates.length ? rates.reduce((all, one) => all + one[way], 0) : null));
-  latency.add(quantile(sum, 0.5), quantile(sum, 0.99));
-  showEvents();
-}
-
-// ---- topics and groups ----
-
-async function pollTopics() {
-  const {count: all, found, topics} = await ask('topics', {find: $('find').value.trim(), limit: state.limit});
-  fill($('topics'), topics.map(([name, partitions, replication, leaderless, behind]) => [name, [
-    {text: name, href: {topic: name}}, {text: count(partitions), cls: 'n'}, {text: replication, cls: 'n wide'},
-    leaderless ? {text: `${leaderless} without a leader`, cls: 'bad'} : behind ? {text: `${behind} not in sync`, cls: 'warn'}
-      : {text: 'ok', cls: 'good'}]]), all ? 'No topic has this in its name.' : 'There are no topics that you may see.');
-  $('topic-count').textContent = found < all ? `${count(found)} of ${count(all)}` : count(all);
-  $('more').hidden = topics.length >= found || state.limit > FIRST_ROWS;
-  $('more').textContent = `Show ${found > 1000 ? 'the first 1,000' : `all ${count(found)}`}`;
-}
-
-// The labels of a metric: group="g",topic="t".
-function labels(text) {
-  return Object.fromEntries(Array.from(text.matchAll(/(\w+)="((?:\\.|[^"\\])*)"/g), ([, name, value]) =>
-    [name, value.replace(/\\(.)/g, '$1')]));
-}
-
-async function pollGroups() {
-  const nodes = state.cluster?.nodes.filter(node => node.state !== 'fenced').map(node => node.id) ?? ['' /* the one that is asked */];
-  const answers = await Promise.allSettled(nodes.map(node => ask('groups', {node})));
-  const rows = [];
-  for (const {value} of answers.filter(result => result.status === 'fulfilled')) {
-    const lag = new Map();
-    for (const [text, [records, seconds]] of Object.entries(value.lag)) {
-      const {group} = labels(text), [r, s] = lag.get(group) ?? [0, 0];
-      lag.set(group, [r + (records ?? 0), Math.max(s, seconds ?? 0)]);
-    }
-    for (const [name, word, members] of value.groups) rows.push([name, word, members, ...lag.get(name) ?? [null, null]]);
-  }
-  rows.sort((x, y) => (y[4] ?? -1) - (x[4] ?? -1) || (x[0] < y[0] ? -1 : 1));
-  $('group-count').textContent = rows.length ? count(rows.length) : '';
-  fill($('groups'), rows.slice(0, 1000).map(([name, word, members, records, seconds]) => [name, [
-    {text: name, href: {group: name}}, {text: word, cls: word === 'stable' ? 'good' : word === 'empty' ? 'dim' : 'warn'},
-    {text: count(members), cls: 'n'}, {text: records == null ? 'not known' : count(records), cls: records == null ? 'n dim' : 'n'},
-    {text: seconds ? duration(seconds) : '', cls: seconds > 300 ? 'n bad' : 'n'}]]), 'There are no consumer groups.');
-}
-
-// ---- details: a topic, the records of a partition, a group ----
-
-// Show blocks {title, text, head, rows, none}. Tables that are there already are only brought up to date.
-function showBlocks(name, blocks) {
-  const body = $('detail-body'), shape = JSON.stringify([name, blocks.map(block => [block.title, block.text, block.head])]);
-  $('detail-name').textContent = visible(name);
-  if (body.shape !== shape) {
-    body.shape = shape;
-    body.replaceChildren(...blocks.flatMap(({title, text, head, links}) => [
-      ...title ? [element('h3', '', title)] : [], ...text ? [element('p', 'dim', text)] : [],
-      ...links ? [element('p', '', ...links.flatMap(([word, args]) => [link(word, args), '  ·  ']).slice(0, -1))] : [],
-      ...head ? [element('div', 'scroll', element('table', '',
-        element('thead', '', element('tr', '', ...head.map(([word, cls]) => element('th', cls, word)))), element('tbody')))] : []]));
-  }
-  const bodies = body.querySelectorAll('tbody');
-  blocks.filter(block => block.head).forEach((block, i) => fill(bodies[i], block.rows, block.none));
-}
-
-async function showTopic(name) {
-  const topic = await ask('topic', {name});
-  // The leader of a partition knows its offsets.
-  const leaders = [...new Set(topic.partitions.map(p => p.leader))].filter(id => id >= 0 && id !== state.cluster?.node);
-  const others = new Map((await Promise.allSettled(leaders.map(async id => [id, await ask('topic', {name, node: id})])))
-    .filter(result => result.status === 'fulfilled').map(result => result.value));
-  return [`Topic ${name}`, [
-    {text: [plural(topic.count, 'partition'), `replication ${topic.replication}`, ...topic.settings.map(([key, value]) => `${key}=${value}`)].join(', ')},
-    {head: [['Partition'], ['Leader'], ['In sync'], ['Not in sync'], ['Records', 'n'], ['Offsets', 'n wide'], ['Size', 'n wide']], none: 'No partitions.',
-     rows: topic.partitions.map(own => {
-       const p = others.get(own.leader)?.partitions.find(other => other.id === own.id) ?? own;
-       const missing = own.replicas.filter(id => !own.isr.includes(id)), known = p.end >= 0 && p.start >= 0;
-       return [own.id, [{text: own.id, href: {topic: name, partition: own.id}},
-         own.leader < 0 ? {text: 'none', cls: 'bad'} : own.leader, own.isr.sort((x, y) => x - y).join(', '), {text: missing.join(', '), cls: 'warn'},
-         {text: known ? count(p.end - p.start) : '', cls: 'n'}, {text: known ? `${p.start} – ${p.end}` : '', cls: 'n wide'},
-         {text: p.bytes ? bytes(p.bytes) : '', cls: 'n wide'}]];
-     })},
-    ...topic.count > topic.partitions.length ? [{text: `The first ${topic.partitions.length} partitions are shown.`}] : []]];
-}
-
-// Bytes of a record: [length, text], or [length, null, hex digits], or null.
-function dataCell(data) {
-  if (data === null) return {text: 'null', cls: 'data dim'};
-  const [length, text, hex] = data, shown = text ?? hex.replace(/../g, '$& ');
-  const all = text === null ? hex.length / 2 >= length : new TextEncoder().encode(text).length >= length;
-  return {text: all ? shown : `${shown} … (${bytes(length)})`, cls: text === null ? 'data dim' : 'data'};
-}
-
-async function showRecords({topic, partition, before}) {
-  const answer = await ask('records', {topic, partition, ...before && {before}});
-  const links = [['All partitions', {topic}]];
-  if (before) links.push(['Newest', {topic, partition}]);
-  if (answer.from > answer.start) links.push(['Older', {topic, partition, before: answer.from}]);
-  return [`Topic ${topic}, partition ${partition}`, [
-    {links, text: `Offsets ${answer.start} to ${answer.end}`, head: [['Offset', 'n'], ['Time'], ['Key'], ['Value'], ['Headers', 'wide']],
-     none: 'No records.', rows: answer.records.reverse().map(([offset, at, key, value, headers]) => [offset, [
-       {text: offset, cls: 'n'}, {text: new Date(at).toLocaleString(), cls: 'nowrap'}, dataCell(key), dataCell(value),
-       {text: headers.map(([name, data]) => `${dataCell(name).text}: ${dataCell(data).text}`).join('\n'), cls: 'data wide'}]])}]];
-}
-
-async function showGroup({group}) {
-  const answer = await ask('group', {name: group});
-  return [`Group ${group}`, [
-    {text: `${answer.state}, ${plural(answer.members.length, 'member')}`, head: [['Topic'], ['Partition', 'n'], ['Committed', 'n'], ['Lag', 'n'], ['Behind', 'n'], ['Member', 'wide']],
-     none: 'No partitions.', rows: answer.partitions.map(([topic, partition, offset, end, ms, member, start]) => [`${topic} ${partition}`, [
-       {text: topic, href: {topic}}, {text: partition, cls: 'n'}, {text: offset < 0 ? 'nothing' : offset, cls: 'n'},
-       {text: offset < 0 || end < 0 ? '' : count(Math.max(0, end - Math.max(offset, start))), cls: 'n'},
-       {text: ms > 0 ? duration(ms / 1000) : '', cls: ms > 300000 ? 'n bad' : 'n'}, {text: member, cls: member ? 'wide' : 'wide dim'}]])},
-    {title: 'Members', head: [['Id'], ['Client'], ['Address']], none: 'No members.', rows: answer.members.map(member => [member[0], member])}]];
-}
-
-// The part of the address behind # says what is shown, so that links, history and bookmarks work.
-async function route() {
-  const hash = location.hash, args = Object.fromEntries(new URLSearchParams(hash.slice(1))), dialog = $('detail');
-  if (!args.topic && !args.group) {
-    if (dialog.open) dialog.close();
-    return;
-  }
-  let shown;
-  try {
-    shown = await (args.group ? showGroup(args) : args.partition ? showRecords(args) : showTopic(args.topic));
-  } catch (error) {
-    shown = [args.group ? `Group ${args.group}` : `Topic ${args.topic}`, [{text: error.message}]];
-  }
-  if (location.hash !== hash) return; // it has taken too long
-  showBlocks(...shown);
-  if (!dialog.open) dialog.showModal();
-}
-
-// ---- the clock ----
-
-async function tick() {
-  const slow = state.turn++ % SLOW === 0;
-  const results = await Promise.allSettled([pollCluster(), slow && pollTopics()]);
-  if (slow) results.push(...await Promise.allSettled([pollGroups(), $('detail').open && !location.hash.includes('partition=') && route()]));
-  showProblems(results.find(result => result.status === 'rejected')?.reason.message);
-}
-
-let wake, typing;
-
-// A page that nobody sees asks nothing.
-async function run() {
-  for (;;) {
-    const began = performance.now();
-    if (!document.hidden || !state.cluster) await tick();
-    await new Promise(resolve => {
-      wake = resolve;
-      setTimeout(resolve, Math.max(TICK_MS / 4, TICK_MS - (performance.now() - began)));
-    });
-  }
-}
-
-document.addEventListener('visibilitychange', () => wake?.());
-$('find').addEventListener('input', () => {
-  clearTimeout(typing);
-  typing = setTimeout(() => pollTopics().catch(() => {}), 200);
-});
-$('more').addEventListener('click', () => {
-  state.limit = 1000;
-  pollTopics().catch(() => {});
-});
-$('warnings').addEventListener('change', showEvents);
-$('close').addEventListener('click', () => $('detail').close());
-$('detail').addEventListener('close', () => { if (location.hash) history.pushState(null, '', location.pathname); });
-addEventListener('hashchange', route);
-run();
-route();

@@ -19,6 +19,24 @@ enum {
     CON_TIMEOUT_MS = 3000 /* timeout of a query */
 };
 
+enum { CON_SAMPLE_MS = 5000, CON_SAMPLES = 180 };
+
+/* The load of the node in one interval. */
+struct con_sample {
+    int64_t end_s;    /* wall clock; a multiple of the interval, so that nodes can be added up */
+    uint64_t in, out; /* bytes per second */
+    uint32_t latency[STI_HISTOGRAM_BUCKETS]; /* produce requests */
+};
+
+/* @thread strand */
+struct con_history {
+    struct sti_timer timer;
+    bool armed;
+    uint64_t count; /* sample n, counted from 1, is at (n - 1) % CON_SAMPLES */
+    uint64_t at_us, in, out, latency[STI_HISTOGRAM_BUCKETS]; /* totals at the last sample */
+    struct con_sample samples[CON_SAMPLES];
+};
+
 struct con {
     const struct sti_host *host;
     struct sti_binding broker; /* vtable NULL: not looked up yet. @thread strand */
@@ -33,9 +51,11 @@ struct con {
     bool turn_posted;          /* or armed. @thread strand */
     _Atomic uint64_t owners[CON_OWNERS]; /* see owner_slot */
     uint64_t paid_us[CON_OWNERS]; /* when each has rested for its steps so far. @thread strand */
-    struct sti_strand strand;     /* every query starts here */
-    struct sti_task last;         /* ends the strand */
-    pthread_mutex_t mu;           /* a leaf; protects the fields below */
+    struct con_history history;
+    bool ending;              /* `last` waits for the timer of the history. @thread strand */
+    struct sti_strand strand; /* every query starts here */
+    struct sti_task last;     /* ends the strand */
+    pthread_mutex_t mu;       /* a leaf; protects the fields below */
     pthread_cond_t idle;
     uint32_t active;
     bool started, closed, strand_gone;
@@ -52,7 +72,9 @@ static inline const struct sti_broker *con_broker(const struct con_query *q)
 void con_finish(struct con_query *q, json_t *out);
 void con_finish_text(struct con_query *q, char *body, size_t len);
 void con_fail(struct con_query *q, int status, const struct sti_err *err);
-/* Run `next` on the strand, in the next turn of the query's owner. */
+/* Charge time outside the strand to the query's owner; a negative one is a refund. @thread strand */
+void con_charge(struct con_query *q, int64_t used_us);
+/* Charge q->extra_us, and run `next` on the strand, in the next turn of the query's owner. */
 void con_continue(struct con_query *q, void (*next)(struct con_query *q));
 
 /* True if nobody waits for the result any more. The request is then marked as cancelled.
@@ -97,6 +119,10 @@ static inline bool con_is_forwarded(const struct con_query *q)
     return q->from.mechanism == NULL;
 }
 
+/* The samples after number `since`, as rows [number, end_s, in, out, first bucket, counts ...].
+ * @thread strand */
+json_t *con_history_rows(const struct con_history *history, uint64_t since);
+
 /* The handlers of the queries. Each ends its query, now or later. */
 void con_cluster(struct con_query *q);
 void con_topics(struct con_query *q);
@@ -104,6 +130,7 @@ void con_topic(struct con_query *q);
 void con_node(struct con_query *q);
 void con_groups(struct con_query *q);
 void con_group(struct con_query *q);
-void con_records(struct con_query *q);
+void con_records(struct con_query *q); /* also for `record` */
+void con_users(struct con_query *q);   /* also for `acls` */
 
 #endif /* STREAMIT_LIB_CONSOLE_INTERNAL_H */

@@ -1,11 +1,18 @@
-/* records.c -- the query for the newest committed records of a partition.
+/* records.c -- the queries for the committed records of a partition.
  *
- * The partition's leader fetches the last RECORDS_MAX offsets. If they exceed the size of one
- * fetch, it retries with fewer, so that the newest records are always included.
+ * `records` is one step of a search. The partition's leader reads from the offset `from`, or from
+ * the first record at or after `time`, up to the offset `to`. Without a start it reads the newest
+ * `limit` offsets. A record matches if it has the key `key`, and if its key, value or headers contain
+ * `text`. The step returns the first `limit` matches, or with `last` the last ones. It ends after
+ * STEP_US or STEP_BYTES, and the caller goes on at the offset `next`. So a node keeps nothing
+ * between two steps, and a search ends when its caller stops asking.
+ *
+ * `record` returns the bytes of one record, in pieces.
  *
  * One batch can take a second to decompress. So the work leaves the strand, and has a turn in
  * con->readers from its first fetch until its result is built. A client thus uses one thread, and
- * holds the batches of one query.
+ * holds the batches of one query. It pays for a whole step in advance, so that many queries at once
+ * get no more time than one after the other.
  */
 #include "internal.h"
 
@@ -18,11 +25,13 @@
 
 enum {
     RECORDS_MAX = 50,
+    STEP_US = 25000,
+    STEP_BYTES = 8 << 20,             /* of stored batches */
     FETCH_BYTES = 1 << 20,            /* one batch may be larger, up to the topic's limit */
-    INFLATED_BYTES = GATE_FREE_BYTES, /* a batch that decompresses to more is not shown */
-    SHOWN_BYTES = 1024,               /* shown of a key or a value */
-    HEADERS_MAX = 20,
-    HEADER_BYTES = 256 /* shown of a header's name or value */
+    INFLATED_BYTES = GATE_FREE_BYTES, /* a batch that decompresses to more is skipped */
+    TEXT_BYTES = 256,                 /* of `text`; it bounds the worst case of memmem */
+    SHOWN_BYTES = 256,                /* of a key or a value in a list */
+    PIECE_BYTES = 256 << 10           /* of each part of a whole record */
 };
 
 struct records {
@@ -31,21 +40,42 @@ struct records {
     struct sti_fetch fetch;
     struct sti_fetch_row row;
     struct sti_fetch_row *rows[1];
-    int64_t start, end; /* the log start, and the end of the requested range */
-    int64_t want;       /* number of offsets to fetch */
-    int64_t from;       /* the first offset of the result */
+    struct sti_list_offsets seek;
+    struct sti_list_offsets_row seek_row;
+    struct sti_list_offsets_row *seek_rows[1];
+    struct sti_batch_iter iter;
+    const char *key, *text; /* NULL: any */
+    size_t key_len, text_len, limit;
+    bool last;
+    int64_t pos;        /* of the piece of a whole record; -1 for a list */
+    int64_t start, end; /* of the committed records of the partition */
+    int64_t from, next, to;
+    int64_t skipped; /* records in batches that are too large */
+    uint64_t began_us, bytes;
     json_t *out;
     struct sti_err err;
 };
 
 /* ---- records as JSON ----------------------------------------------------------------------- */
 
-/* At most `max` bytes as JSON: [length, text], or [length, null, hex digits] if they are not text,
- * or null for NULL. */
-static json_t *bytes_of(const uint8_t *data, size_t len, size_t max)
+static json_t *hex_of(const uint8_t *data, size_t len)
 {
-    char hex[2 * HEADER_BYTES + 1];
-    size_t shown = len < max ? len : max, cut = shown;
+    static const char digits[] = "0123456789abcdef";
+    char *hex = malloc(2 * len + 1);
+    for (size_t i = 0; hex != NULL && i < len; i++) {
+        hex[2 * i] = digits[data[i] >> 4];
+        hex[2 * i + 1] = digits[data[i] & 15];
+    }
+    json_t *out = hex == NULL ? NULL : json_stringn_nocheck(hex, 2 * len);
+    free(hex);
+    return out;
+}
+
+/* The first bytes as JSON: [length, text], or [length, null, hex digits] if they are not text, or
+ * null for NULL. */
+static json_t *bytes_of(const uint8_t *data, size_t len)
+{
+    size_t shown = MIN(len, SHOWN_BYTES), cut = shown;
     if (data == NULL) {
         return json_null();
     }
@@ -53,164 +83,212 @@ static json_t *bytes_of(const uint8_t *data, size_t len, size_t max)
         cut--; /* do not split a UTF-8 character */
     }
     json_t *text = json_stringn((const char *)data, cut);
-    if (text != NULL) {
-        return json_pack("[I,o]", (json_int_t)len, text);
-    }
-    shown = MIN(shown, sizeof hex / 2);
-    for (size_t i = 0; i < shown; i++) {
-        (void)snprintf(hex + 2 * i, 3, "%02x", data[i]);
-    }
-    hex[2 * shown] = '\0';
-    return json_pack("[I,n,s]", (json_int_t)len, hex);
+    return text != NULL
+               ? json_pack("[I,o]", (json_int_t)len, text)
+               : json_pack("[I,n,o]", (json_int_t)len, hex_of(data, MIN(shown, SHOWN_BYTES / 4)));
 }
 
-static json_t *headers_of(const struct sti_record *record)
+/* The bytes from `pos` on as JSON: [length of all, hex digits], or null for NULL. */
+static json_t *piece_of(const uint8_t *data, size_t len, int64_t pos)
 {
-    json_t *out = json_array();
-    const uint8_t *pos = record->headers, *end = pos + record->headers_len, *value;
-    const char *name;
-    uint32_t name_len;
-    int64_t value_len;
-    while (json_array_size(out) < HEADERS_MAX &&
-           sti_record_header_next(&pos, end, &name, &name_len, &value, &value_len) == STI_OK) {
-        (void)json_array_append_new(
-            out, json_pack("[o,o]", bytes_of((const uint8_t *)name, name_len, HEADER_BYTES),
-                           bytes_of(value_len < 0 ? NULL : value,
-                                    value_len < 0 ? 0 : (size_t)value_len, HEADER_BYTES)));
-    }
-    return out;
+    size_t from = (size_t)MIN((uint64_t)pos, len);
+    return data == NULL ? json_null()
+                        : json_pack("[I,o]", (json_int_t)len,
+                                    hex_of(data + from, MIN(len - from, PIECE_BYTES)));
 }
 
-/* Add the requested records of one batch to the result. */
-static int batch_show(struct records *work, const uint8_t *data, size_t len)
+static json_t *row_of(const struct records *work, const struct sti_record *record)
 {
-    struct sti_batch_iter iter = {0};
-    struct sti_record record;
-    int rc = sti_batch_iter_init(&iter, data, len, INFLATED_BYTES, &work->err);
-    while (rc == STI_OK && (rc = sti_batch_iter_next(&iter, &record, &work->err)) == STI_OK) {
-        if (record.offset >= work->end - RECORDS_MAX && record.offset < work->end) {
-            work->from = MIN(work->from, record.offset);
-            json_t *row = json_pack(
-                "[I,I,o,o,o]", (json_int_t)record.offset, (json_int_t)record.timestamp,
-                bytes_of(record.key, record.key_len, SHOWN_BYTES),
-                bytes_of(record.value, record.value_len, SHOWN_BYTES), headers_of(&record));
-            (void)json_array_append_new(work->out, row);
+    json_int_t offset = record->offset, timestamp = record->timestamp;
+    return work->pos < 0
+               ? json_pack("[I,I,o,o]", offset, timestamp, bytes_of(record->key, record->key_len),
+                           bytes_of(record->value, record->value_len))
+               : json_pack("[I,I,o,o,o]", offset, timestamp,
+                           piece_of(record->key, record->key_len, work->pos),
+                           piece_of(record->value, record->value_len, work->pos),
+                           piece_of(record->headers, record->headers_len, work->pos));
+}
+
+/* ---- searching ----------------------------------------------------------------------------- */
+
+static bool has_text(const struct records *work, const uint8_t *data, size_t len)
+{
+    return data != NULL && memmem(data, len, work->text, work->text_len) != NULL;
+}
+
+static bool matches(const struct records *work, const struct sti_record *record)
+{
+    if (work->key != NULL && (record->key == NULL || record->key_len != work->key_len ||
+                              memcmp(record->key, work->key, work->key_len) != 0)) {
+        return false;
+    }
+    return work->text == NULL || has_text(work, record->key, record->key_len) ||
+           has_text(work, record->value, record->value_len) ||
+           has_text(work, record->headers, record->headers_len);
+}
+
+static bool is_full(const struct records *work)
+{
+    return !work->last && json_array_size(work->out) >= work->limit;
+}
+
+static uint64_t used_us(const struct records *work)
+{
+    return sti_now_us(work->query->con->host) - work->began_us;
+}
+
+/* True if the step must end. It reads at least one batch, so that a search always advances. */
+static bool is_over(const struct records *work)
+{
+    return work->next >= work->to || is_full(work) ||
+           (work->next > work->from && (work->bytes >= STEP_BYTES || used_us(work) >= STEP_US));
+}
+
+/* Add the matches of one batch to the result. With `last`, a batch can have a million of them, so
+ * they become JSON only at its end. */
+static int batch_search(struct records *work, const uint8_t *data, size_t len)
+{
+    struct sti_record found[RECORDS_MAX], record;
+    size_t count = 0, room = work->last ? SIZE_MAX : work->limit - json_array_size(work->out);
+    int rc = sti_batch_iter_init(&work->iter, data, len, INFLATED_BYTES, &work->err);
+    while (rc == STI_OK && count < room &&
+           (rc = sti_batch_iter_next(&work->iter, &record, &work->err)) == STI_OK &&
+           record.offset < work->to) {
+        if (record.offset >= work->next && matches(work, &record)) {
+            found[count++ % RECORDS_MAX] = record;
+            work->next = record.offset + 1;
         }
     }
-    sti_batch_iter_fini(&iter);
+    for (size_t i = count - MIN(count, work->limit); i < count; i++) {
+        if (json_array_append_new(work->out, row_of(work, &found[i % RECORDS_MAX])) != 0) {
+            return sti_err_set(&work->err, STI_E_NO_MEMORY, "no memory to show a record");
+        }
+        if (json_array_size(work->out) > work->limit) {
+            (void)json_array_remove(work->out, 0);
+        }
+    }
     return rc == STI_E_END ? STI_OK : rc;
 }
 
-/* ---- fetching ------------------------------------------------------------------------------ */
-
-/* End the turn and the query. */
-static void finish(struct records *work, int rc)
-{
-    struct con_query *q = work->query;
-    struct sti_err err = work->err;
-    char *body = NULL;
-    if (rc == STI_OK) {
-        body = con_dump(json_pack("{s:I,s:I,s:I,s:O}", "start", (json_int_t)work->start, "from",
-                                  (json_int_t)work->from, "end", (json_int_t)work->end, "records",
-                                  work->out));
-    }
-    json_decref(work->out);
-    turns_leave(&q->con->readers, work->turn.owner);
-    free(work);
-    if (rc == STI_OK) {
-        con_finish_text(q, body, body == NULL ? 0 : strlen(body));
-    } else {
-        con_fail(q, rc, &err);
-    }
-}
-
-static int batches_show(struct records *work, const uint8_t *data, size_t len)
+static int batches_search(struct records *work, const uint8_t *data, size_t len)
 {
     struct sti_batch_header header;
     size_t count;
     const struct sti_aborted *aborted = sti_fetch_aborted(&work->row, &count);
-    for (size_t pos = 0; pos < len; pos += (size_t)header.total_len) {
-        int rc = con_is_gone(work->query)
-                     ? STI_E_CANCELLED
-                     : sti_batch_header_decode(data + pos, len - pos, &header, &work->err);
-        if (rc != STI_OK || header.base_offset >= work->end) {
+    for (size_t pos = 0; pos < len && !is_over(work); pos += (size_t)header.total_len) {
+        int rc = sti_batch_header_decode(data + pos, len - pos, &header, &work->err);
+        if (rc != STI_OK) {
             return rc;
         }
         if (header.total_len > len - pos) {
             return sti_err_set(&work->err, STI_E_CORRUPT_BATCH,
                                "a batch is longer than what was read");
         }
-        if (!sti_batch_is_visible(&header, aborted, count)) {
-            continue;
+        if (header.base_offset < work->to && sti_batch_is_visible(&header, aborted, count)) {
+            /* Input takes time even if it gives no output, so the limit applies to both. */
+            rc = header.total_len > INFLATED_BYTES &&
+                         (header.attributes & STI_BATCH_CODEC_MASK) != STI_CODEC_NONE
+                     ? STI_E_MESSAGE_TOO_LARGE
+                     : batch_search(work, data + pos, (size_t)header.total_len);
         }
-        /* Input takes time even if it gives no output, so the limit applies to both. */
-        if (header.total_len > INFLATED_BYTES &&
-            (header.attributes & STI_BATCH_CODEC_MASK) != STI_CODEC_NONE) {
-            return sti_err_set(&work->err, STI_E_MESSAGE_TOO_LARGE,
-                               "the console does not show compressed batches of more than %d MiB",
-                               INFLATED_BYTES >> 20);
-        }
-        rc = batch_show(work, data + pos, (size_t)header.total_len);
-        if (rc != STI_OK) {
+        int64_t end = MIN(header.base_offset + header.last_offset_delta + 1, work->to);
+        if (rc == STI_E_MESSAGE_TOO_LARGE) {
+            work->skipped += end - MAX(header.base_offset, work->next);
+        } else if (rc != STI_OK) {
             return rc;
         }
+        work->bytes += header.total_len;
+        work->next = is_full(work) ? work->next : MAX(work->next, end);
     }
     return STI_OK;
 }
 
 /* A batch beyond FETCH_BYTES comes alone. It is not copied, because nobody pays for that memory. */
-static int slices_show(struct records *work, const struct sti_slice *slices, size_t count)
+static int slices_search(struct records *work, const struct sti_slice *slices, size_t count)
 {
     if (count == 1) {
-        return batches_show(work, slices->data, (size_t)slices->len);
+        return batches_search(work, slices->data, (size_t)slices->len);
     }
     size_t len;
     uint8_t *data = slices_join(slices, count, &len);
-    int rc = data == NULL ? STI_E_NO_MEMORY : batches_show(work, data, len);
+    int rc = data == NULL ? STI_E_NO_MEMORY : batches_search(work, data, len);
     free(data);
     return rc;
 }
 
-static void fetch(struct sti_task *task);
+/* ---- fetching ------------------------------------------------------------------------------ */
+
+static void respond(struct con_query *q)
+{
+    if (q->status == STI_OK) {
+        con_finish_text(q, q->work, q->work == NULL ? 0 : strlen(q->work));
+    } else {
+        con_fail(q, q->status, &q->err);
+    }
+}
+
+/* End the turn. The query ends on the strand, where its owner pays for the time that it took. */
+static void finish(struct records *work, int rc)
+{
+    struct con_query *q = work->query;
+    q->status = rc;
+    q->err = work->err;
+    q->work =
+        rc != STI_OK
+            ? NULL
+            : con_dump(json_pack("{s:I,s:I,s:I,s:I,s:I,s:O}", "start", (json_int_t)work->start,
+                                 "end", (json_int_t)work->end, "from", (json_int_t)work->from,
+                                 "next", (json_int_t)work->next, "skipped",
+                                 (json_int_t)work->skipped, "records", work->out));
+    json_decref(work->out);
+    sti_batch_iter_fini(&work->iter);
+    q->extra_us = (int64_t)used_us(work) - STEP_US;
+    turns_leave(&q->con->readers, work->turn.owner);
+    free(work);
+    con_continue(q, respond);
+}
+
+static void post(struct records *work, void (*run)(struct sti_task *task))
+{
+    const struct sti_host *host = work->query->con->host;
+    work->turn.task.run = run;
+    host->post(host->ctx, &work->turn.task);
+}
+
+static void fetch(struct records *work);
 
 static void fetched(struct sti_task *task)
 {
     struct records *work = STI_CONTAINER_OF(task, struct records, turn.task);
+    int64_t before = work->next;
     int rc = work->row.status;
     if (rc != STI_OK) {
         work->err = work->row.err;
-        sti_fetch_release(&work->fetch);
-    } else if (work->row.next_offset < work->end && work->want > 1) {
-        sti_fetch_release(&work->fetch);
-        work->want = work->want > 4 ? work->want / 4 : 1;
-        fetch(task);
-        return;
-    } else {
-        rc = slices_show(work, work->row.slices, work->row.slice_count);
-        sti_fetch_release(&work->fetch);
+    } else if (work->row.slice_count > 0) {
+        rc = slices_search(work, work->row.slices, work->row.slice_count);
     }
-    finish(work, rc);
+    sti_fetch_release(&work->fetch);
+    if (rc != STI_OK || work->next == before || is_over(work)) {
+        finish(work, rc);
+    } else {
+        fetch(work);
+    }
 }
 
-static void on_fetched(struct sti_fetch *fetch)
+static void on_fetched(struct sti_fetch *call)
 {
-    struct records *work = fetch->user;
-    const struct sti_host *host = work->query->con->host;
-    work->turn.task.run = fetched;
-    host->post(host->ctx, &work->turn.task);
+    post(call->user, fetched);
 }
 
-static void fetch(struct sti_task *task)
+/* It also runs for an empty range, because the fetch checks the permission to read. */
+static void fetch(struct records *work)
 {
-    struct records *work = STI_CONTAINER_OF(task, struct records, turn.task);
     struct con_query *q = work->query;
-    work->from = work->end - work->want;
-    work->from = MAX(work->from, work->start);
     work->rows[0] = &work->row;
     work->row = (struct sti_fetch_row){.struct_size = sizeof work->row,
                                        .partition = (int32_t)con_number(q, "partition", 0),
                                        .topic = con_arg(q, "topic"),
-                                       .offset = work->from,
+                                       .offset = work->next,
                                        .max_bytes = FETCH_BYTES,
                                        .leader_epoch = -1,
                                        .last_epoch = -1};
@@ -225,6 +303,54 @@ static void fetch(struct sti_task *task)
                                      .user = work};
     int rc = con_is_gone(q) ? STI_E_CANCELLED
                             : con_broker(q)->fetch(q->con->broker.self, &work->fetch, &work->err);
+    if (rc != STI_OK) {
+        finish(work, rc);
+    }
+}
+
+static void sought(struct sti_task *task)
+{
+    struct records *work = STI_CONTAINER_OF(task, struct records, turn.task);
+    const struct sti_list_offsets_row *row = &work->seek_row;
+    if (row->status != STI_OK) {
+        work->err = row->err;
+        finish(work, row->status);
+        return;
+    }
+    work->from = work->next = row->offset < 0 ? work->to : MIN(row->offset, work->to);
+    fetch(work);
+}
+
+static void on_sought(struct sti_list_offsets *call)
+{
+    post(call->user, sought);
+}
+
+/* Find the offset of `time` if there is one, and then fetch. */
+static void begin(struct sti_task *task)
+{
+    struct records *work = STI_CONTAINER_OF(task, struct records, turn.task);
+    struct con_query *q = work->query;
+    work->began_us = sti_now_us(q->con->host);
+    work->seek_rows[0] = &work->seek_row;
+    work->seek_row =
+        (struct sti_list_offsets_row){.struct_size = sizeof work->seek_row,
+                                      .partition = (int32_t)con_number(q, "partition", 0),
+                                      .topic = con_arg(q, "topic"),
+                                      .timestamp_ms = con_number(q, "time", -1),
+                                      .flags = STI_OFFSETS_COMMITTED,
+                                      .known_epoch = -1};
+    work->seek = (struct sti_list_offsets){.struct_size = sizeof work->seek,
+                                           .row_count = 1,
+                                           .request = &q->request,
+                                           .rows = work->seek_rows,
+                                           .done = on_sought,
+                                           .user = work};
+    if (work->seek_row.timestamp_ms < 0) {
+        fetch(work);
+        return;
+    }
+    int rc = con_broker(q)->list_offsets(q->con->broker.self, &work->seek, &work->err);
     if (rc != STI_OK) {
         finish(work, rc);
     }
@@ -266,6 +392,10 @@ static int find_ends(struct con_query *q, struct ends *ends, struct sti_err *err
     if (topic == NULL || topic[0] == '\0') {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "topic: missing");
     }
+    if (json_string_length(json_object_get(q->args, "text")) > TEXT_BYTES) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT, "the text to find has more than %d bytes",
+                           TEXT_BYTES);
+    }
     int rc =
         con_broker(q)->describe_topic(q->con->broker.self, &q->request, topic, on_topic, ends, err);
     if (rc != STI_OK) {
@@ -283,6 +413,31 @@ static int find_ends(struct con_query *q, struct ends *ends, struct sti_err *err
                : sti_err_set(err, STI_E_NOT_LEADER, "node %d leads the partition", ends->leader);
 }
 
+static int64_t clamp(int64_t value, int64_t low, int64_t high)
+{
+    return MAX(low, MIN(value, high));
+}
+
+static void range_set(struct records *work)
+{
+    const struct con_query *q = work->query;
+    if (strcmp(q->what, "record") == 0) {
+        int64_t offset = con_number(q, "offset", -1);
+        bool exists = offset >= work->start && offset < work->end;
+        work->from = exists ? offset : work->end;
+        work->to = work->from + exists;
+        work->limit = 1;
+        work->pos = clamp(con_number(q, "pos", 0), 0, INT64_MAX);
+    } else {
+        int64_t limit = clamp(con_number(q, "limit", RECORDS_MAX), 1, RECORDS_MAX);
+        work->to = clamp(con_number(q, "to", work->end), work->start, work->end);
+        work->from = clamp(con_number(q, "from", work->to - limit), work->start, work->to);
+        work->limit = (size_t)limit;
+        work->pos = -1;
+    }
+    work->next = work->from;
+}
+
 void con_records(struct con_query *q)
 {
     struct ends ends = {.partition = con_number(q, "partition", 0), .leader = -1};
@@ -298,13 +453,18 @@ void con_records(struct con_query *q)
         con_fail(q, rc == STI_OK ? STI_E_NO_MEMORY : rc, &err);
         return;
     }
-    int64_t before = con_number(q, "before", ends.end);
     work->query = q;
     work->out = json_array();
     work->start = ends.start;
-    work->end = before < ends.start ? ends.start : before < ends.end ? before : ends.end;
-    work->want = RECORDS_MAX;
+    work->end = MAX(ends.start, ends.end);
+    work->key = con_arg(q, "key");
+    work->key_len = work->key == NULL ? 0 : strlen(work->key);
+    work->text = con_arg(q, "text");
+    work->text_len = work->text == NULL ? 0 : strlen(work->text);
+    work->last = con_number(q, "last", 0) != 0;
+    range_set(work);
     work->turn.owner = ledger_owner_key(&q->request);
-    work->turn.task.run = fetch; /* even for an empty range: the fetch checks permissions */
+    work->turn.task.run = begin;
+    con_charge(q, STEP_US);
     turns_enter(&q->con->readers, &work->turn);
 }

@@ -168,6 +168,8 @@ static unsigned http_status(int status)
     case STI_E_UNKNOWN_TOPIC:
     case STI_E_UNKNOWN_PARTITION:
         return 404;
+    case STI_E_UNSUPPORTED:
+        return 501;
     default:
         return 503;
     }

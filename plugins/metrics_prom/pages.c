@@ -135,7 +135,7 @@ static void page_version(struct mpr_page *page, FILE *out, const struct sti_host
 
 /* ---- the console's page -------------------------------------------------------------------- */
 
-#define FILE_OF(name, file)                                                                        \
+#define FILE_OF(name, type, file)                                                                  \
     __asm__(".pushsection .rodata\n"                                                               \
             ".hidden mpr_" #name "\n"                                                              \
             ".hidden mpr_" #name "_end\n"                                                          \
@@ -150,26 +150,30 @@ static void page_version(struct mpr_page *page, FILE *out, const struct sti_host
     static void page_##name(struct mpr_page *page, FILE *out, const struct sti_host *host)         \
     {                                                                                              \
         (void)host;                                                                                \
-        page->content_type = type_##name;                                                          \
+        page->content_type = type_##type;                                                          \
         (void)fwrite(mpr_##name, 1, (size_t)(mpr_##name##_end - mpr_##name), out);                 \
     }
 
 static const char type_html[] = "text/html; charset=utf-8";
 static const char type_css[] = "text/css; charset=utf-8";
 static const char type_js[] = "text/javascript; charset=utf-8";
-FILE_OF(html, "console.html")
-FILE_OF(css, "console.css")
-FILE_OF(js, "console.js")
+FILE_OF(html, html, "console.html")
+FILE_OF(css, css, "console.css")
+FILE_OF(js, js, "console.js")
+FILE_OF(cluster_js, js, "cluster.js")
+FILE_OF(records_js, js, "records.js")
+FILE_OF(pages_js, js, "pages.js")
 
 static const struct {
     const char *path;
     void (*make)(struct mpr_page *page, FILE *out, const struct sti_host *host);
     bool console;
-} routes[] = {{"/metrics", page_metrics, false}, {"/live", page_live, false},
-              {"/ready", page_ready, false},     {"/in-sync", page_in_sync, false},
-              {"/version", page_version, false}, {"/", page_html, true},
-              {"/console", page_html, true},     {"/console.css", page_css, true},
-              {"/console.js", page_js, true}};
+} routes[] = {{"/metrics", page_metrics, false},      {"/live", page_live, false},
+              {"/ready", page_ready, false},          {"/in-sync", page_in_sync, false},
+              {"/version", page_version, false},      {"/", page_html, true},
+              {"/console", page_html, true},          {"/console.css", page_css, true},
+              {"/console.js", page_js, true},         {"/cluster.js", page_cluster_js, true},
+              {"/records.js", page_records_js, true}, {"/pages.js", page_pages_js, true}};
 
 static const char hint[] = "Pages: /, /metrics, /live, /ready, /in-sync and /version.\n";
 

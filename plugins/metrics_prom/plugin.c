@@ -95,6 +95,9 @@ static int prom_start(void *self, struct sti_err *err)
     } else {
         tls_start(prom->tls);
     }
+    if (rc == STI_OK && prom->conf->console) {
+        con_history_start(prom->con);
+    }
     return rc;
 }
 

@@ -26,6 +26,16 @@ class Transactions(harness.TestCase):
     def read(self, *args, topic="t"):
         return self.cli(self.server, "consume", topic, "--from", "beginning", "--until-end", *args).out.splitlines()
 
+    def in_console(self, node, args="", what="records"):
+        """The offsets that the console shows. On a busy machine it takes several steps."""
+        offsets, answer = [], {"next": 0, "end": 1}
+        while answer["next"] < answer["end"]:
+            answer = json.loads(node.get(f"/console/{what}?topic=t&from={answer['next']}&{args}")[1])
+            offsets += [row[0] for row in answer["records"]]
+            if what == "record":
+                break
+        return offsets
+
     def begin(self, line):
         """A producer whose transaction stays open, with one record in partition 0."""
         def end():
@@ -63,7 +73,7 @@ class Transactions(harness.TestCase):
                          ("open", 3600, [{"topic": "t", "partition": 0, "first_offset": 3}]))
         self.assertRegex(self.cli(node, "list-transactions", "--topic", "t").out, r"\npay +open ")
         self.assertEqual(self.ask("list-transactions", "--older-than", "1h"), {"transactions": []})
-        self.assertEqual([row[0] for row in json.loads(node.get("/console/records?topic=t")[1])["records"]], [0, 1])
+        self.assertEqual((self.in_console(node), self.in_console(node, "text=open"), self.in_console(node, "offset=3", "record")), ([0, 1], [], []))
 
         jump("+10m")
         node.wait_metric("streamit_transactions_open", 1)
@@ -76,7 +86,7 @@ class Transactions(harness.TestCase):
         self.cli(node, "abort-transaction", "--id", "pay")
         self.assertEqual(self.read(), ["a", "b", "later"])
         self.assertNotIn("warning", self.cli(node, "consume", "t", "--until-end").err)
-        self.assertEqual([row[0] for row in json.loads(node.get("/console/records?topic=t")[1])["records"]], [0, 1, 4])
+        self.assertEqual((self.in_console(node), self.in_console(node, "text=open"), self.in_console(node, "offset=3", "record")), ([0, 1, 4], [], []))
         self.assertIn(b"error: MUST_ABORT", producer.communicate(timeout=harness.WAIT_S)[1])
         self.assertEqual(producer.returncode, 1)
         self.assertEqual([(t["state"], t["age_s"]) for t in self.ask("list-transactions", "--all")["transactions"]], [("idle", None)])

@@ -4,6 +4,7 @@
 import base64
 import json
 import os
+import subprocess
 import sys
 import unittest
 import urllib.error
@@ -14,7 +15,6 @@ sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), ".."
 
 import browser  # noqa: E402
 import harness  # noqa: E402
-import record_batch  # noqa: E402
 from cluster import ClusterCase  # noqa: E402
 from grpc_client import Client, pb  # noqa: E402
 
@@ -27,12 +27,26 @@ LIST = """plugins: {
   };"""
 HOSTILE = '<img src=x onerror="document.title=1"><script>document.title=1</script>\'"`${1}&amp;\u202e'
 SHOWN = HOSTILE.replace("\u202e", "\\u202e")
-TEXT_LIMIT, PAGE_LIMIT, PAINT_LIMIT_MS = 1024, 150_000, 1000
+TEXT_LIMIT, PAGE_LIMIT, PAINT_LIMIT_MS = 256, 150_000, 1000
 
 
 def rows(selector):
     """An expression for the texts of the cells of a table."""
     return f"Array.from(document.querySelectorAll('{selector} tr'), row => Array.from(row.cells, cell => cell.innerText))"
+
+
+RECORDS = "Array.from(document.querySelectorAll('#records summary'), row => Array.from(row.children, cell => cell.textContent))"
+EVENTS = "Array.from(document.querySelectorAll('#events summary > :last-child'), line => line.innerText)"
+BLOCKS = "Array.from(document.querySelectorAll('#records [open] pre'), pre => pre.textContent)"
+
+
+def produce(node, topic, partition, *batches, **kwargs):
+    with Client(node) as client:
+        for records in batches:
+            request = pb.ProduceRequest(acks=pb.ACKS_LEADER)
+            request.partitions.add(topic=topic, partition=partition, records=records, **kwargs)
+            answer = client.api.Produce(request, timeout=60).partitions[0]
+            assert not answer.HasField("error"), answer
 
 
 class Data(harness.TestCase):
@@ -53,28 +67,32 @@ class Data(harness.TestCase):
         self.cli(node, "produce", "--topic", "orders", "--partition", "1", data=b"4\n")
         status, cluster = self.get(node, "cluster")
         self.assertEqual((status, cluster["node"], cluster["leaderless"], cluster["records"]), (200, 1, 0, True))
-        self.assertEqual([(n["id"], n["state"]) for n in cluster["nodes"]], [(1, "up")])
+        self.assertEqual([(n["id"], n["state"], str(n["port"])) for n in cluster["nodes"]], [(1, "up", node.server.split(":")[-1])])
         self.assertIn(["orders", 2, 1, 0, 0], self.get(node, "topics")[1]["topics"])
         self.assertEqual(self.get(node, "topics", find="ORD", limit=5)[1], {"count": 2, "found": 1, "topics": [["orders", 2, 1, 0, 0]]})
+        (row,) = self.get(node, "topics", internal=0, sizes=1)[1]["topics"]
+        self.assertEqual((row[0], row[5], row[6], row[7] > 0, row[8]), ("orders", 2, 4, True, 4))
         partitions = self.get(node, "topic", name="orders")[1]["partitions"]
         self.assertEqual([(p["id"], p["leader"], p["isr"], p["start"], p["end"]) for p in partitions], [(0, 1, [1], 0, 0), (1, 1, [1], 0, 4)])
         answer = self.get(node, "node")[1]
-        self.assertEqual(answer["metrics"]["streamit_produce_records_total"] >= 4, True)
+        self.assertTrue(any(name.startswith("streamit_disk_free_bytes") for name in answer["metrics"]))
         self.assertIn("ready", [line["event"] for _, line in answer["events"]])
         last = answer["events"][-1][0]
         self.assertEqual([event for event in self.get(node, "node", after=last)[1]["events"] if event[0] <= last], [])
         self.assertEqual(self.get(node, "groups")[1]["groups"], [["g", "empty", 0]])
         self.assertIn(["orders", 1, 3, 4], [row[:4] for row in self.get(node, "group", name="g")[1]["partitions"]])
-        records = self.get(node, "records", topic="orders", partition=1)[1]
-        self.assertEqual((records["start"], records["end"]), (0, 4))
-        self.assertEqual([(offset, key, value) for offset, _, key, value, _ in records["records"]],
+        steps = self.search(node, topic="orders", partition=1)
+        self.assertEqual((steps[0]["start"], steps[0]["end"]), (0, 4))
+        self.assertEqual([(offset, key, value) for step in steps for offset, _, key, value in step["records"]],
                          [(0, [1, "a"], [1, "1"]), (1, [1, "b"], [2, None, "ff00"]), (2, [0, ""], [1, "3"]), (3, None, [1, "4"])])
-        self.assertEqual([row[0] for row in self.get(node, "records", topic="orders", partition=1, before=2)[1]["records"]], [0, 1])
+        self.assertEqual([row[0] for row in self.get(node, "records", topic="orders", partition=1, to=2)[1]["records"]], [0, 1])
         for number in (-1 << 63, -1, 0, (1 << 63) - 1, 1 << 64, "x", ""):  # out of range, or no number at all
-            for what, name in (("records", "before"), ("records", "partition"), ("topic", "from"), ("topics", "limit"), ("node", "after")):
-                self.assertIn(self.get(node, what, **{"topic": "orders", "name": "orders", name: number})[0], (200, 404), (what, name, number))
+            for what, name in (*(("records", name) for name in ("from", "to", "time", "limit", "partition")), ("record", "offset"), ("record", "pos"),
+                               ("topic", "from"), ("topics", "limit"), ("node", "after"), ("node", "since")):
+                self.assertIn(self.get(node, what, **{"topic": "orders", "name": "orders", "partition": 1, "offset": 1, name: number})[0], (200, 404), (what, name, number))
         for what, args, expected in (("nothing", {}, 404), ("topic", {"name": "none"}, 404), ("topic", {}, 400), ("group", {"name": "none"}, 404),
-                                     ("records", {"topic": "orders", "partition": 2}, 404), ("node", {"node": 7}, 404)):
+                                     ("records", {"topic": "orders", "partition": 2}, 404), ("node", {"node": 7}, 404), ("users", {}, 501),
+                                     ("records", {"topic": "orders", "text": "x" * 257}, 400)):
             with self.subTest(what=what, args=args):
                 status, answer = self.get(node, what, **args)
                 self.assertEqual(status, expected, answer)
@@ -91,6 +109,7 @@ class Data(harness.TestCase):
         self.assertEqual(self.get(node, "records", topic="t")[0], 200)
         for headers in ({"Host": "evil.example"}, {"Host": "127.0.0.1.evil.example:9090"}, {"X-Forwarded-For": "10.0.0.1"}):
             with self.subTest(headers=headers):
+                self.assertEqual(self.get(node, "record", headers, topic="t", offset=0)[0], 403)
                 status, answer = self.get(node, "records", headers, topic="t")
                 self.assertEqual(status, 403)
                 self.assertNotIn("secret", str(answer))
@@ -99,35 +118,53 @@ class Data(harness.TestCase):
 
     def test_a_foreign_web_page_reads_nothing(self):
         node = self.node(sets=["plugins.metrics_prom.host_names=ops.example"]).start()
-        for what in ("cluster", "topics", "topic", "node", "groups", "group", "records"):
+        for what in ("cluster", "topics", "topic", "node", "groups", "group", "records", "record", "users", "acls"):
             status, answer = self.get(node, what, {"Host": "page.example"})
             self.assertEqual(status, 403, what)
             self.assertIn("host_names", answer["error"])
         self.assertEqual(self.get(node, "topics", {"Host": "ops.example:9090"})[0], 200)
 
-    def test_the_newest_records_are_there_however_large(self):
+    def search(self, node, **args):
+        """The steps of a search in the topic t, from its start to its end."""
+        steps = [self.get(node, "records", **{"topic": "t", "from": 0, **args})[1]]
+        args.pop("time", None)
+        while steps[-1]["next"] < steps[-1]["end"]:
+            steps.append(self.get(node, "records", **{"topic": "t", **args, "from": steps[-1]["next"]})[1])
+            self.assertGreater(steps[-1]["next"], steps[-2]["next"])
+        return steps
+
+    def found(self, node, **args):
+        return [row[0] for step in self.search(node, **args) for row in step["records"]]
+
+    def test_filters(self):
         node = self.node().start()
-        with Client(node) as client:
-            client.api.CreateTopic(pb.CreateTopicRequest(name="t", partitions=1), timeout=30)
-            for records, size in [(10, 90_000)] * 6 + [(2, 450_000)]:  # one batch fills a fetch
-                request = pb.ProduceRequest(acks=pb.ACKS_LEADER)
-                request.partitions.add(topic="t", batch=record_batch.encode([b"x" * size] * records))
-                self.assertFalse(client.api.Produce(request, timeout=30).partitions[0].HasField("error"))
-        before, expected = {}, [range(60, 62), range(50, 60), range(40, 50)]
-        for offsets in expected:
-            answer = self.get(node, "records", topic="t", **before)[1]
-            self.assertEqual([row[0] for row in answer["records"]], list(offsets))
-            self.assertEqual(answer["records"][-1][3][1], "x" * TEXT_LIMIT)
-            before = {"before": answer["from"]}
+        self.cli(node, "create-topic", "--name", "t")
+        records = [pb.Record(key=b"k%d" % i, value=b"\xff value %d." % i, timestamp_ms=10**12 + i) for i in range(300)]
+        records[7].headers.add(key="origin", value=b"shop")
+        produce(node, "t", 0, records[:100])
+        produce(node, "t", 0, records[100:200], records[200:], compression=pb.COMPRESSION_LZ4)
+        for args, expected in (({}, range(300)), ({"key": "k12"}, [12]), ({"text": "k12"}, [12, *range(120, 130)]), ({"text": "e 250."}, [250]),
+                               ({"text": "shop"}, [7]), ({"key": "k12", "text": "shop"}, []), ({"key": "K12"}, []),
+                               ({"time": 10**12 + 295}, range(295, 300)), ({"time": 10**13}, []), ({"from": 298, "limit": 1}, [298, 299])):
+            self.assertEqual(self.found(node, **args), list(expected), args)
+        self.assertEqual(len(self.search(node)[0]["records"]), 50)
+        last = self.get(node, "records", **{"topic": "t", "from": 100, "to": 190, "last": 1, "limit": 3})[1]
+        self.assertEqual(([row[0] for row in last["records"]], last["next"]), ([187, 188, 189], 190))
+
+    def test_a_step_is_bounded(self):
+        node = self.node().start()
+        self.cli(node, "create-topic", "--name", "t")
+        produce(node, "t", 0, *[[pb.Record(value=b"x" * (1 << 20))]] * 10, [pb.Record(value=b"x" * 1000 + b"needle")])
+        steps = self.search(node, text="needle")
+        self.assertLessEqual(max(step["next"] - step["from"] for step in steps), 8)
+        self.assertEqual([(row[0], row[3]) for step in steps for row in step["records"]], [(10, [1006, "x" * TEXT_LIMIT])])
 
     def test_a_huge_compressed_batch_is_not_decompressed(self):
         node = self.node(sets=["broker.max_message_bytes=20M", "plugins.transport_grpc.max_message_bytes=20M"]).start()
-        with Client(node) as client:
-            client.api.CreateTopic(pb.CreateTopicRequest(name="t", partitions=1), timeout=30)
-            request = pb.ProduceRequest(acks=pb.ACKS_LEADER)
-            request.partitions.add(topic="t", compression=pb.COMPRESSION_LZ4, records=[pb.Record(value=os.urandom(17 << 20))])
-            self.assertFalse(client.api.Produce(request, timeout=60).partitions[0].HasField("error"))
-        self.assertIn("compressed batches of more than 16 MiB", self.get(node, "records", topic="t")[1]["error"])
+        self.cli(node, "create-topic", "--name", "t")
+        produce(node, "t", 0, *([pb.Record(value=value)] for value in (os.urandom(17 << 20), bytes(17 << 20), b"small")), compression=pb.COMPRESSION_LZ4)
+        self.assertEqual(sum(step["skipped"] for step in self.search(node)), 2)
+        self.assertEqual(self.found(node), [2])
 
     def test_rights(self):
         text = harness.read(harness.CONFIG).decode().replace("plugins: {", LIST % AUTH, 1).replace("broker: {", 'broker: { auth = "auth_list";', 1)
@@ -136,7 +173,8 @@ class Data(harness.TestCase):
             file.write(text + '\ntopics: ( { name = "open"; }, { name = "closed"; } );\n')
         node = self.node(config=config).start()
         self.assertEqual([row[0] for row in self.get(node, "topics")[1]["topics"]], ["open"])
-        self.assertEqual(self.get(node, "records", topic="open")[0], 403)
+        for what, args in ("records", {}), ("records", {"key": "k", "time": 0}), ("record", {"offset": 0}):
+            self.assertEqual(self.get(node, what, topic="open", **args)[0], 403, args)
         for what, headers in (("node", None), ("topics", {"Host": "page.example"})):
             status, answer = self.get(node, what, headers)
             self.assertEqual((status, answer["login"]), (403, True))
@@ -178,14 +216,33 @@ class Data(harness.TestCase):
 class InBrowser:
     """For test cases that open pages."""
 
-    def page(self, node, **kwargs):
+    def page(self, node, at="", headers=None, **kwargs):
         if not hasattr(self, "browser"):
             self.browser = browser.Browser(self.folder)
             self.addCleanup(self.browser.close)
         page = self.browser.page(**kwargs)
-        page.open(f"http://{node.http}/")
-        page.wait("document.querySelectorAll('#nodes tr').length > 0")
+        page.call("Network.setExtraHTTPHeaders", headers=headers or {})
+        page.open(f"http://{node.http}/#{at}")
+        page.wait("document.querySelector('#page section')")
         return page
+
+    def go(self, page, **args):
+        page.run(f"go({json.dumps(args)})")
+
+    def shown(self, page, status, column=4):
+        """One column of the records, when the status line has this text."""
+        page.wait(f"$('status')?.innerText.includes({json.dumps(status)})")
+        return [row[column] for row in page.run(RECORDS)]
+
+    def command(self, page, label):
+        """Run the command that the page shows. @return its output"""
+        find = f"[...document.querySelectorAll('.command')].find(row => row.firstChild.innerText.startsWith({json.dumps(label)}))"
+        page.wait(find)
+        env = {**os.environ, "PATH": f"{os.path.dirname(harness.CLI)}:{os.environ['PATH']}"}
+        done = subprocess.run(["bash", "-c", page.run(f"{find}.children[1].textContent")], env=env, cwd=self.folder, capture_output=True,
+                              timeout=harness.WAIT_S, check=False)
+        self.assertEqual(done.returncode, 0, done)
+        return done.stdout
 
 
 @unittest.skipUnless(browser.PROGRAM, "no Chromium here: apt-get install chromium-headless-shell")
@@ -198,13 +255,18 @@ class Page(InBrowser, harness.TestCase):
         self.cli(node, "produce", "--topic", "__proto__", "--key-separator", "|", data=f"{HOSTILE}|{HOSTILE}\n".encode())
         self.cli(node, "consume", "--topic", "__proto__", "--group", HOSTILE, "--from", "beginning", "--until-end")
         page = self.page(node)
-        page.wait(f"{rows('#groups')}.some(row => row[0] === {json.dumps(SHOWN)})")
-        self.assertLessEqual(set(names), {row[0] for row in page.run(rows("#topics"))})
+        page.wait(f"{rows('#groups')}.some(row => row[0] === {json.dumps(SHOWN)}) && {rows('#topics')}.length === 3")
+        self.assertEqual(set(names), {row[0] for row in page.run(rows("#topics"))})
+        page.run("$('internal').click()")
+        page.wait(f"{rows('#topics')}.some(row => row[0] === '__consumer_offsets')")
         page.run("document.querySelector('#groups a').click()")
-        page.wait(f"document.querySelector('#detail[open] h2')?.innerText === {json.dumps('Group ' + SHOWN)}")
-        page.run("location.hash = new URLSearchParams({topic: '__proto__', partition: 0})")
-        page.wait(f"{rows('#detail tbody')}.some(row => row[2] === {json.dumps(SHOWN)} && row[3] === {json.dumps(SHOWN)})")
-        self.assertEqual(page.run("document.querySelectorAll('img, main script, dialog script').length"), 0)
+        page.wait(f"document.querySelector('h1')?.innerText === {json.dumps('Group ' + SHOWN)}")
+        self.assertIn(b"__proto__", self.command(page, "Reset offsets"))
+        self.command(page, "Delete the group")
+        self.go(page, topic="__proto__", partition=0, offset=0, open=1, text=HOSTILE)
+        page.wait(f"{RECORDS}.some(row => row[3] === {json.dumps(SHOWN)} && row[4] === {json.dumps(SHOWN)})")
+        page.wait(f"{BLOCKS}[1] === {json.dumps(SHOWN)}")
+        self.assertEqual(page.run("document.querySelectorAll('img, main script').length"), 0)
         self.assertIn("StreamIt", page.run("document.title"))
         # Names that are not UTF-8 can have the same key. Their rows must not pile up.
         self.assertEqual(page.run("""(body => [1, 2, 3].map(() => (fill(body, [['a?', ['1']], ['a?', ['2']]], ''), body.rows.length)))
@@ -212,7 +274,7 @@ class Page(InBrowser, harness.TestCase):
         # What an injected script could do is forbidden anyhow.
         page.run("document.body.append(Object.assign(document.createElement('script'), {textContent: 'document.title = 1'}))")
         self.assertIn("StreamIt", page.run("document.title"))
-        self.assertEqual(len(page.complaints()), 1, page.complaints())
+        self.assertEqual(len([c for c in page.complaints() if "console/group?" not in c.get("url", "")]), 1, page.complaints())
 
     def test_a_thousand_topics(self):
         node = self.node().start()
@@ -241,19 +303,105 @@ class Page(InBrowser, harness.TestCase):
         page.wait("document.querySelector('#topics a')")
 
         def go_to(text):
-            for _ in range(20):
+            for _ in range(60):
                 page.press("Tab")
                 if page.run("document.activeElement.innerText") == text:
                     return page.press("Enter")
             return self.fail(f"no way to {text}")
 
         go_to("orders")
-        page.wait("document.querySelector('#detail[open] h2')?.innerText === 'Topic orders'")
-        go_to("0")
-        page.wait(f"{rows('#detail tbody')}.some(row => row[3] === 'hello')")
-        page.press("Escape")
-        page.wait("!document.querySelector('#detail').open && location.hash === ''")
+        self.assertEqual(self.shown(page, "1 record."), ["hello"])
+        go_to("\n".join(page.run(RECORDS)[0]))
+        page.wait(f"{BLOCKS}[0] === 'hello'")
         self.assertEqual(page.complaints(), [])
+
+    def test_records(self):
+        node = self.node().start()
+        self.cli(node, "create-topic", "--name", "t", "--partitions", "4")
+        for partition, numbers in enumerate((range(0, 400, 2), range(1, 100, 2), range(101, 400, 2))):
+            produce(node, "t", partition, [pb.Record(key=b"k%d" % (i % 100), value=b"%d" % i, timestamp_ms=10**12 + 1000 * i) for i in numbers])
+        page = self.page(node, "topic=t")
+
+        def check(status, numbers):
+            self.assertEqual(self.shown(page, status), [str(i) for i in numbers])
+
+        check("50 records, newest first", range(399, 349, -1))
+        page.run("$('more').click()")
+        check("100 records, newest first", range(399, 299, -1))
+        page.run("$('key').focus()")
+        page.call("Input.insertText", text="k7")
+        page.press("Enter")
+        check("4 records found, newest first. Searched 400 of 400", [307, 207, 107, 7])
+        self.assertEqual(page.run("[location.hash, $('more').hidden]"), ["#topic=t&key=k7", True])
+        self.go(page, topic="t", start="oldest")
+        check("50 records, oldest first", range(50))
+        self.go(page, topic="t", partition=1, offset=47)
+        check("3 records", [95, 97, 99])
+        page.run(f"$('start').value = 'time'; $('start').onchange(); $('time').value = localTime({10**12 + 396_000}); $('partition').value = ''; $('search').click()")
+        check("4 records", range(396, 400))
+        # The search starts and is cancelled before an answer can arrive.
+        page.run("""new MutationObserver((_, observer) => $('cancel').hidden || (observer.disconnect(), $('cancel').click()))
+                    .observe($('page'), {subtree: true, attributes: true}); go({topic: 't', text: '33'})""")
+        check("Stopped. 0 records found. Searched 0 of 400", [])
+        page.run("$('more').click()")
+        check("Searched 400 of 400", [i for i in range(399, -1, -1) if "33" in str(i)])
+        page.run("$('follow').click()")
+        page.wait(f"{RECORDS}.length === 13")
+        produce(node, "t", 3, [pb.Record(value=b"new 33"), pb.Record(value=b"other")])
+        page.wait(f"{RECORDS}.length === 14 && {RECORDS}[0][4] === 'new 33'")
+        self.assertEqual(page.complaints(), [])
+
+    def test_whole_values_settings_and_commands(self):
+        node = self.node().start()
+        for topic in "a", "t":
+            self.cli(node, "create-topic", "--name", topic)
+        long = "\u20ac" * 100_000 + "end"
+        records = [pb.Record(key=b"\xff\x00", value=b'{"id":12345678901234567890,"tags":["a,b",{}]}'), pb.Record(value=long.encode())]
+        records[0].headers.add(key="origin", value=b"x" * 300)
+        produce(node, "t", 0, records)
+        self.cli(node, "consume", "--topic", "t", "--group", "g", "--from", "beginning", "--until-end")
+        page = self.page(node, "topic=t&partition=0&offset=0&open=1")
+        page.wait(f"{BLOCKS}.length === 4")
+        key, value, headers, _ = page.run(BLOCKS)
+        self.assertEqual((key.split(), headers), (["000000", "ff", "00", ".."], "origin: " + "x" * 300))
+        self.assertEqual(value, json.dumps(json.loads(records[0].value), indent=2))
+        self.assertIn(b'"offset":0', self.command(page, "Print it"))
+        self.go(page, topic="t", partition=0, offset=1, open=1)
+        page.wait(f"{BLOCKS}[0] === {json.dumps(long)}")
+        self.command(page, "Send a record")
+        self.go(page, topic="t", tab="settings")
+        page.wait(f"{rows('#settings')}.some(row => row[0] === 'retention.ms' && row[1].includes('days') && row[2] === 'default')")
+        self.go(page, topic="t", tab="groups")
+        page.wait(f"{rows('#groups')}.some(row => row[0] === 'g')")
+        self.go(page)
+        page.wait(f"{rows('#topics')}.length === 2")
+        page.run("[...document.querySelectorAll('th button')].find(button => button.innerText === 'Size').click()")
+        self.assertEqual([(row[0], row[2], row[3]) for row in page.run(rows("#topics"))], [("t", "3", "301 kB"), ("a", "0", "0 B")])
+        self.assertEqual(page.complaints(), [])
+
+    def test_users_and_rules(self):
+        password = self.path("password")
+        with open(password, "w", encoding="utf-8") as file:
+            file.write("a long password\n")
+        plugin = f'plugins: {{ auth_acl: {{ superusers = [ "admin" ]; superuser_password_file = "{password}"; allow_plaintext = true; }};'
+        with open(self.path("node.cfg"), "w", encoding="utf-8") as file:
+            file.write(harness.read(harness.CONFIG).decode().replace("plugins: {", plugin, 1).replace("broker: {", 'broker: { auth = "auth_acl";', 1))
+        node = self.node(config=self.path("node.cfg")).start()
+        for words in (["user", "create", "eve", "--new-password-file", password], ["create-topic", "own"], ["create-topic", "secret"], ["produce", "own"],
+                      ["acl", "add", "--principal", "eve", "--allow", "read", "--topic", "own"]):
+            self.cli(node, *words, data=b"hello\n", options=["--user", "admin", "--password-file", password, "--allow-plaintext"])
+        admin, eve = ({"Authorization": "Basic " + base64.b64encode(b"%s:a long password" % name).decode()} for name in (b"admin", b"eve"))
+        page = self.page(node, "users", admin)
+        page.wait(f"{rows('#users')}.length === 2")
+        self.assertEqual(page.run(rows("#users")), [["admin", "superuser"], ["eve", "user"]])
+        self.assertEqual(page.run(rows("#acls")), [["User:eve", "allow", "read", "topic own"]])
+        page = self.page(node, "users", eve)
+        page.wait("$('error').innerText.includes('only superusers may')")
+        self.go(page)
+        page.wait(f"{rows('#topics')}[0][0] === 'own'")
+        self.assertEqual(page.run(f"[{rows('#topics')}.length, $('problems').innerText]"), [1, ""])
+        self.go(page, topic="own", text="ell")
+        self.assertEqual(self.shown(page, "Searched"), ["hello"])
 
 
 @unittest.skipUnless(browser.PROGRAM, "no Chromium here: apt-get install chromium-headless-shell")
@@ -270,21 +418,37 @@ class OfACluster(InBrowser, ClusterCase):
         page = self.page(cluster[1])
         page.wait(f"{rows('#groups')}.length === 4 && {rows('#nodes')}.filter(row => row[1] === 'up').length === 3")
         page.wait("document.querySelector('#state').innerText === 'healthy'")
-        page.run("location.hash = 'topic=orders'")
-        page.wait(f"{rows('#detail tbody')}.filter(row => row[4] === '1').length === 6")
-        for partition in range(6):  # its leader may be any node
-            page.run(f"location.hash = 'topic=orders'; location.hash = document.querySelectorAll('#detail tbody a')[{partition}]?.hash")
-            page.wait(f"{rows('#detail tbody')}.some(row => row[3] === 'p{partition}')")
-            page.run("location.hash = 'topic=orders'")
-            page.wait("document.querySelector('#detail h2').innerText === 'Topic orders'")
+        self.assertEqual([row[3] for row in page.run(rows("#nodes"))], [node.server for node in cluster.running])
+        page.wait(f"{rows('#topics')}.some(row => row[0] === 'orders' && row[2] === '6' && row[4] === '0')")
+        self.go(page, topic="orders", tab="partitions")
+        page.wait(f"{rows('#partitions')}.filter(row => row[4] === '1').length === 6")
+        self.go(page, topic="orders", text="p")  # the leaders are on all nodes
+        self.assertEqual(sorted(self.shown(page, "Searched 6 of 6")), [f"p{partition}" for partition in range(6)])
         for group in ("a", "b", "c", "d"):  # its owner may be any node
-            page.run(f"location.hash = 'group={group}'")
-            page.wait(f"document.querySelector('#detail h2').innerText === 'Group {group}' && {rows('#detail tbody')}.some(row => row[0] === 'orders')")
-        page.run("location.hash = ''")
+            self.go(page, group=group)
+            page.wait(f"{rows('#partitions')}.some(row => row[0] === 'orders')")
+        # A page that opens later has the load of the past.
+        has_load = "[...state.nodes.values()].every(node => [...node.samples.values()].some(sample => sample.in > 0))"
+        page.wait(has_load)
+        page.call("Page.close")
+        page = self.page(cluster[1])
+        page.wait(f"{has_load} && document.querySelector('path.a').getAttribute('d')")
+        led = [row["partition"] for row in cluster.partitions("orders") if row["leader"] == 3]
         cluster[3].kill()
         page.wait("document.querySelector('#problems').innerText.includes('Node 3 is down.')")
-        page.wait(f"{rows('#nodes')}.some(row => row[0] === '3' && row[1] === 'down')")
+        page.wait(f"{rows('#nodes')}.some(row => row[0] === 'Node 3' && row[1] === 'down')")
         page.wait("document.querySelector('#topics a').innerText === 'single'")  # without a leader: the worst comes first
+        page.wait(f"{EVENTS}.some(line => line.startsWith('Node 3 went down'))")
+        events = page.run(EVENTS)
+        (incident,) = [line for line in events if "went down" in line]
+        self.assertRegex(incident, rf"got a new leader: orders-{led[0]}\s→\s[12].* 2 partitions had no leader: single-")
+        self.assertLessEqual(len(events), 10)
+        self.assertEqual([line for line in events if "connect" in line], [])
+        self.assertLessEqual({"#node=3", "#topic=single&tab=partitions"}, set(page.run("Array.from(document.querySelectorAll('#problems a'), a => a.hash)")))
+        self.go(page, topic="single", key="k")
+        page.wait("$('gaps').innerText.includes('could not be read: no leader')")
+        self.go(page, node=3)
+        page.wait(f"document.querySelector('h1').innerText === 'Node 3' && {EVENTS}.some(line => line.startsWith('Node 3 went down'))")
         cluster[3].start()
         page.wait("document.querySelector('#state').innerText === 'healthy'")
         # The page may ask for the dead node before the cluster has noticed.

@@ -131,8 +131,13 @@ class Page:
                 + [event["entry"] for event in self.events("Log.entryAdded") if event["entry"]["level"] == "error"])
 
     def received(self):
-        """Bytes of all answers that the page has got."""
-        return sum(event["encodedDataLength"] for event in self.events("Network.loadingFinished"))
+        """Bytes of the largest answer for each path. So it does not depend on how often the page has polled."""
+        paths = {event["requestId"]: event["request"]["url"].split("?")[0] for event in self.events("Network.requestWillBeSent")}
+        largest = {}
+        for event in self.events("Network.loadingFinished"):
+            path = paths.get(event["requestId"])
+            largest[path] = max(largest.get(path, 0), event["encodedDataLength"])
+        return sum(largest.values())
 
     def screenshot(self, path, whole=True):
         data = self.call("Page.captureScreenshot", format="png", captureBeyondViewport=whole)["data"]

@@ -299,7 +299,8 @@ class Rights(Case):
         node, admin, eve = self.populated()
         app = self.ca.client("app")
         for path in ("/metrics", "/version", "/%6detrics?node=2", "/console/node", "/console/cluster", "/console/topic?name=secret",
-                     "/console/records?topic=secret", "/console/group?name=theirs"):
+                     "/console/records?topic=secret", "/console/group?name=theirs", "/console/record?topic=secret&offset=0",
+                     "/console/users", "/console/acls"):
             for wrong in ({}, {"token": "x"}, {"user": "admin", "password": "wrong"}, {"user": "admin", "scheme": "http"},
                           {"token": admin.token, "scheme": "http"}):
                 self.assertEqual(self.get(node, path, **wrong)[0], 401, (path, wrong))
@@ -311,7 +312,7 @@ class Rights(Case):
         admin.call("AddAcls", acls=[rule("Cert:app", "describe", "cluster")])
         for right in ({"user": "admin"}, {"token": admin.token}, {"certificate": app}):
             self.assertIn("streamit_auth_users 2", self.get(node, "/metrics", **right)[1])
-        self.assertEqual(sum(line["count"] for line in self.audit(node, result="denied", listener="metrics_prom")), 8 * 8)
+        self.assertEqual(sum(line["count"] for line in self.audit(node, result="denied", listener="metrics_prom")), 11 * 8)
 
     def test_metrics_without_the_console(self):
         node = self.secured("plugins.metrics_prom.console=false").start()

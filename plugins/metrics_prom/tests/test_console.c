@@ -106,6 +106,8 @@ static int fake_describe_topic(void *self, const struct sti_request *request, co
 }
 
 static sem_t fetching, unblocked;
+/* The clock, and the time that a fetch or a visit of the metrics takes. */
+static _Atomic uint64_t now_us, visit_us;
 
 /* Keep the thread until the test posts `unblocked`, and return no records. */
 static int fake_fetch(void *self, struct sti_fetch *call, struct sti_err *err)
@@ -115,11 +117,10 @@ static int fake_fetch(void *self, struct sti_fetch *call, struct sti_err *err)
     (void)sem_post(&fetching);
     while (sem_wait(&unblocked) != 0) {
     }
+    now_us += visit_us;
     call->done(call);
     return STI_OK;
 }
-
-static _Atomic uint64_t now_us, visit_us; /* the clock, and what a visit of the metrics takes */
 
 static void fake_metrics_visit(void *ctx, const struct sti_metrics_visitor *visitor, void *arg)
 {
@@ -403,6 +404,102 @@ static void test_records_take_one_thread_and_not_the_strand(void **state)
     }
 }
 
+static void search_start(struct asked *asked)
+{
+    *asked = (struct asked){.query = {.what = "records",
+                                      .args = json_pack("{s:s}", "topic", "own"),
+                                      .principal = "User:eve",
+                                      .is_gone = is_gone,
+                                      .done = on_done}};
+    con_query_start(con, &asked->query);
+}
+
+static void wait_armed(void)
+{
+    while (armed_us == 0) {
+        test_host_settle(host, NULL);
+    }
+    test_host_settle(host, &con->strand);
+}
+
+static void test_a_search_gets_a_quarter_of_the_time(void **state)
+{
+    struct asked search, other;
+    (void)state;
+    table.timer_arm = held_timer_arm;
+    armed_us = 0;
+    visit_us = 200000;
+    search_start(&search);
+    assert_int_equal(sem_wait(&fetching), 0);
+    test_host_settle(host, &con->strand);
+    (void)sem_post(&unblocked);
+    wait_armed();
+    assert_int_equal(armed_us,
+                     now_us + 300000); /* four times the step, less its advance and the credit */
+    assert_false(__atomic_load_n(&search.answered, __ATOMIC_ACQUIRE));
+    ask_from(&other, "topics", "10.0.0.2", "none", NULL);
+    assert_int_equal(wait_for(&other), STI_OK);
+    test_host_settle(host, &con->strand);
+    now_us = armed_us;
+    ask_from(&other, "topics", "10.0.0.2", "none", NULL); /* in place of the timer */
+    assert_int_equal(wait_for(&other), STI_OK);
+    assert_int_equal(wait_for(&search), STI_OK);
+}
+
+static void test_searches_pay_in_advance_and_can_be_cancelled(void **state)
+{
+    struct asked searches[SHARE];
+    (void)state;
+    table.timer_arm = held_timer_arm;
+    armed_us = 0;
+    for (size_t i = 0; i < SHARE; i++) {
+        search_start(&searches[i]);
+    }
+    assert_int_equal(sem_wait(&fetching), 0);
+    wait_armed(); /* the credit does not cover them all */
+    for (size_t i = 1; i < SHARE; i++) {
+        __atomic_store_n(&searches[i].gone, true, __ATOMIC_RELAXED);
+    }
+    (void)sem_post(&unblocked);
+    for (size_t i = 0; i < SHARE; i++) {
+        assert_int_equal(wait_for(&searches[i]), i == 0 ? STI_OK : STI_E_CANCELLED);
+    }
+    assert_int_not_equal(sem_trywait(&fetching), 0);
+}
+
+static void test_the_history_has_15_minutes(void **state)
+{
+    struct sti_metric *in =
+        table.metric(table.ctx, STI_METRIC_COUNTER, "streamit_produce_bytes_total", NULL, "");
+    struct sti_histogram *latency =
+        table.histogram(table.ctx, "streamit_produce_seconds", NULL, "");
+    struct sti_timer *timer = &con->history.timer;
+    (void)state;
+    table.timer_arm = held_timer_arm;
+    now_us = 5000000;
+    con_history_start(con);
+    for (uint64_t n = 1; n <= 200; n++) {
+        sti_metric_add(in, 5 * n);
+        sti_histogram_record(latency, 1000);
+        now_us += 5000000;
+        assert_int_equal(armed_us, now_us + 10000);
+        assert_true(table.timer_cancel(table.ctx, timer));
+        table.strand_post(table.ctx, &con->strand, &timer->task);
+        test_host_settle(host, &con->strand);
+    }
+    json_t *rows = con_history_rows(&con->history, 0);
+    assert_int_equal(json_array_size(rows), 180);
+    assert_int_equal(json_integer_value(json_array_get(json_array_get(rows, 0), 0)), 21);
+    json_decref(rows);
+    char *text = con_dump(con_history_rows(&con->history, 199));
+    assert_string_equal(text, "[[200,1005,200,0,10,1]]");
+    free(text);
+    /* The console ends only after a timer that has fired already. */
+    assert_true(table.timer_cancel(table.ctx, timer));
+    assert_false(con_drain(con, 0));
+    table.strand_post(table.ctx, &con->strand, &timer->task);
+}
+
 /* Send a password. @return true if its login waits in the broker */
 static bool login_waits(struct asked *asked, const char *address, const char *password)
 {
@@ -516,6 +613,10 @@ int main(void)
                                                  setup, teardown, &auth),
         cmocka_unit_test_setup_teardown(test_records_take_one_thread_and_not_the_strand, setup,
                                         teardown),
+        cmocka_unit_test_setup_teardown(test_a_search_gets_a_quarter_of_the_time, setup, teardown),
+        cmocka_unit_test_setup_teardown(test_searches_pay_in_advance_and_can_be_cancelled, setup,
+                                        teardown),
+        cmocka_unit_test_setup_teardown(test_the_history_has_15_minutes, setup, teardown),
         cmocka_unit_test_setup_teardown(test_drain, setup, teardown),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);

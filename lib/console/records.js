@@ -1,0 +1,271 @@
+'use strict';
+// The records of a topic: the search, its form, and the view of one record.
+
+// ---- searching records ----
+
+const PAGE = 50 /* records */, REQUESTS = 4 /* at a time */, SEARCH_MS = 60000 /* then it pauses */, RETRIES = 5;
+const FIRST_WINDOW = 1000; // offsets of a partition that a backward search, or following, reads first
+
+// A search in ranges {id, low, high} of partitions. A node does one short step for each request; see records.c.
+class Search {
+  constructor(args, ranges, backward, time) {
+    having(this, {args, backward, skipped: 0, limit: Math.min(PAGE, Math.max(5, Math.ceil(2 * PAGE / ranges.length)))});
+    const window = args.key || args.text ? FIRST_WINDOW : this.limit;
+    this.cursors = ranges.map(range => ({...range, time, size: range.high - range.low, window, found: [], used: 0, steps: 0, failures: 0}));
+  }
+
+  get total() { return sum(this.cursors, c => c.size); }
+  get read() { return sum(this.cursors, c => c.size - (c.high - c.low) + (c.pass ? c.pass.at - c.pass.from : 0)); }
+  get complete() { return this.cursors.every(c => c.used === c.found.length && (c.error || c.low >= c.high)); }
+
+  // The first records found so far, by time. Those of a partition keep their order.
+  merge(want) {
+    const out = [], cursors = this.cursors.filter(c => c.found.length), sign = this.backward ? -1 : 1;
+    cursors.forEach(c => { c.used = 0; });
+    while (out.length < want) {
+      let best;
+      for (const c of cursors) if (c.used < c.found.length && (!best || sign * (c.found[c.used][1] - best.found[best.used][1]) < 0)) best = c;
+      if (!best) break;
+      const row = best.found[best.used++];
+      out.push({key: `${best.id} ${row[0]}`, partition: best.id, row});
+    }
+    return out;
+  }
+
+  // A node reads only forward. So a backward search makes one pass after the other over a window before what it has read.
+  async step(c, signal) {
+    const start = Math.max(c.low, c.high - c.window), pass = this.backward && (c.pass ??= {from: start, at: start, found: [], steps: 0});
+    const from = pass ? pass.at : c.low;
+    const answer = await ask('records', {...this.args, partition: c.id, from, to: c.high, time: c.time, limit: this.limit, last: +this.backward}, signal);
+    c.stable ??= answer.end; // it is before `high` while a transaction is open
+    const over = answer.next >= Math.min(c.high, answer.end);
+    if (!over && !(answer.next > from)) throw new Error('the leader returns no records');
+    this.skipped += answer.skipped;
+    if (!pass) {
+      c.size -= c.time == null ? 0 : Math.min(answer.from, c.high) - from;
+      having(c, {time: null, low: over ? c.high : answer.next}).found.push(...answer.records);
+      return;
+    }
+    having(pass, {at: answer.next, found: [...pass.found, ...answer.records].slice(-this.limit), steps: pass.steps + 1});
+    if (!over) return;
+    const full = pass.found.length === this.limit;
+    having(c, {pass: null, high: full ? pass.found[0][0] : pass.from, window: full ? this.limit : pass.steps > 1 ? c.window : 8 * c.window});
+    c.found.push(...pass.found.reverse());
+  }
+
+  // Read until the first `want` records are certain, or until `signal` aborts. `show` gets them after each step.
+  async run(want, signal, show) {
+    const running = new Set();
+    for (;;) {
+      const records = this.merge(want);
+      show(records);
+      const needed = this.cursors.filter(c => !signal.aborted && !c.busy && !c.error && c.low < c.high && c.used === c.found.length);
+      for (const c of needed.sort((x, y) => x.steps - y.steps).slice(0, REQUESTS - running.size)) {
+        const step = this.step(having(c, {busy: true, steps: c.steps + 1}), signal).then(() => { c.failures = 0; }, async error => {
+          if (signal.aborted) return;
+          if (error.status === 503 && ++c.failures <= RETRIES) await sleep(500); // a quota, or a new leader
+          else c.error = error.message;
+        }).then(() => {
+          c.busy = false;
+          running.delete(step);
+        });
+        running.add(step);
+      }
+      if (!running.size) return records;
+      await Promise.race(running);
+    }
+  }
+}
+
+// ---- one record ----
+
+const utf8 = data => {
+  try {
+    return new TextDecoder('utf-8', {fatal: true, ignoreBOM: true}).decode(data);
+  } catch {
+    return null;
+  }
+};
+const hex = data => Array.from(data, byte => byte.toString(16).padStart(2, '0')).join(' ');
+
+// Key, value and encoded headers: each is its bytes, or null.
+async function loadRecord(args) {
+  let parts, pos = 0;
+  do {
+    const pieces = (await ask('record', {...args, pos})).records[0]?.slice(2);
+    if (!pieces) throw new Error('The record has been deleted.');
+    parts ??= pieces.map(piece => piece && new Uint8Array(piece[0]));
+    pieces.forEach((piece, k) => {
+      for (let i = 0; i < piece?.[1].length; i += 2) parts[k][pos + i / 2] = parseInt(piece[1].slice(i, i + 2), 16);
+    });
+    pos += Math.max(1, ...pieces.map(piece => piece ? piece[1].length / 2 : 0));
+  } while (parts.some(part => part?.length > pos));
+  return parts;
+}
+
+// A header is a name and a value, each after its length as a zigzag varint.
+function headersText(data) {
+  const lines = [];
+  let at = 0;
+  const next = () => {
+    let n = 0, scale = 1;
+    for (; data[at] > 127; scale *= 128) n += (data[at++] & 127) * scale;
+    n += data[at++] * scale;
+    const part = n % 2 ? null : data.subarray(at, at += n / 2);
+    return part ? utf8(part) ?? hex(part) : 'null';
+  };
+  while (at < data.length) lines.push(`${next()}: ${next()}`);
+  return lines.join('\n');
+}
+
+// Indent JSON without converting it, so that long numbers keep their digits. @return texts and elements; null if it is not JSON
+function formatted(text) {
+  try {
+    if (typeof JSON.parse(text) !== 'object') return null;
+  } catch {
+    return null;
+  }
+  const tokens = text.match(/"[^"\\]*(?:\\.[^"\\]*)*"|[{[]\s*[}\]]|[{}[\],:]|[^\s"{}[\],:]+/g), colors = tokens.length < 20000;
+  let depth = 0;
+  const line = change => `\n${'  '.repeat(Math.min(depth += change, 20))}`;
+  const out = tokens.map((token, i) => token === '{' || token === '[' ? token + line(1) : token === '}' || token === ']' ? line(-1) + token
+    : token === ',' ? `,${line(0)}` : token === ':' ? ': ' : colors && tokens[i + 1] === ':' ? element('span', 'a', token) : token);
+  return colors ? out : [out.join('')];
+}
+
+function dump(data) {
+  const lines = [], shown = Math.min(data.length, 1 << 16);
+  for (let at = 0; at < shown; at += 16) {
+    const row = data.subarray(at, at + 16);
+    lines.push(`${at.toString(16).padStart(6, '0')}  ${hex(row).padEnd(49)}${String.fromCharCode(...row).replace(/[^ -~]/g, '.')}`);
+  }
+  return lines.join('\n') + (shown < data.length ? '\nDownload it to see the rest.' : '');
+}
+
+function dataBlock(title, data, file) {
+  if (!data?.length) return [element('h3', '', `${title}: ${data ? 'empty' : 'null'}`)];
+  const text = utf8(data), pre = text === null ? element('pre', 'hex', dump(data)) : element('pre', '', ...formatted(text) ?? [text]);
+  const download = button('Download', () => {
+    const href = URL.createObjectURL(new Blob([data], {type: 'application/octet-stream'}));
+    having(element('a'), {href, download: file}).click();
+    URL.revokeObjectURL(href);
+  });
+  return [element('h3', '', `${title}, ${bytes(data.length)}`, button('Copy', () => copy(pre)), download), pre];
+}
+
+// The start of a key or value: [length, text], or [length, null, hex digits], or null.
+function preview(data) {
+  return element('span', data?.[1] == null ? 'data dim' : 'data', data ? data[1] ?? data[2].replace(/../g, '$& ') : 'null');
+}
+
+function recordLine(topic, {partition, row: [offset, at, key, value]}) {
+  const body = element('div'), file = `${topic}-${partition}-${offset}`;
+  const out = element('details', '', element('summary', '', element('span', 'data dim', stamp(at)), element('span', 'data n', partition),
+    element('span', 'data n', offset), preview(key), preview(value), element('span', 'data dim n wide', value ? bytes(value[0]) : '')), body);
+  out.ontoggle = async () => {
+    if (!out.open) return body.replaceChildren();
+    body.replaceChildren('Loading …');
+    body.replaceChildren(...await loadRecord({topic, partition, offset}).then(([wholeKey, wholeValue, headers]) => [
+      ...dataBlock('Key', wholeKey, `${file}.key`), ...dataBlock('Value', wholeValue, `${file}.value`),
+      ...headers?.length ? [element('h3', '', 'Headers'), element('pre', '', headersText(headers))] : [],
+      element('h3', '', 'This record', link('Link', {topic, partition, offset, open: 1})),
+      command('Print it', `consume --topic ${quoted(topic)} --partition ${partition} --from ${offset} --count 1 --format json`)],
+    error => [element('p', 'bad', error.message)]));
+  };
+  return out;
+}
+
+// ---- the records of a topic ----
+
+function searchForm(args) {
+  const field = (label, tag, id, properties, ...options) => {
+    const input = having(element(tag, '', ...options.map(([value, text]) => new Option(text, value))), {id, ...properties});
+    return [input, element('label', '', label, input)];
+  };
+  const words = {type: 'search', autocomplete: 'off', spellcheck: false};
+  const fields = [
+    field('Key is', 'input', 'key', {...words, value: args.key ?? '', placeholder: 'the exact key'}),
+    field('Contains', 'input', 'text', {...words, value: args.text ?? '', placeholder: 'text in key, value or headers', title: 'Upper and lower case differ.'}),
+    field('Partition', 'input', 'partition', {type: 'number', min: 0, max: 999999, value: args.partition ?? '', placeholder: 'all'}),
+    field('Start at', 'select', 'start', {value: args.time ? 'time' : args.offset ? 'offset' : args.start === 'oldest' ? 'oldest' : ''},
+      ['', 'the newest'], ['oldest', 'the oldest'], ['offset', 'an offset'], ['time', 'a time']),
+    field('Offset', 'input', 'offset', {type: 'number', min: 0, max: 1e15, value: args.offset ?? 0}),
+    field('Time', 'input', 'time', {type: 'datetime-local', step: 1, value: localTime(Number(args.time ?? Date.now() - 900000)).slice(0, 19)})];
+  const [key, text, partition, start, offset, when] = fields.map(([input]) => input);
+  const search = follow => go({topic: args.topic, key: key.value, text: text.value, partition: partition.value, ...follow ? {follow: 1}
+    : start.value === 'time' ? {time: Date.parse(when.value) || 0} : start.value === 'offset' ? {offset: offset.value || 0} : {start: start.value}});
+  start.onchange = () => [offset, when].forEach(input => { input.parentNode.hidden = input.disabled = start.value !== input.id; });
+  start.onchange();
+  return having(element('form', '', ...fields.map(([, label]) => label), having(element('button', '', 'Search'), {id: 'search', type: 'submit'}),
+    having(button(args.follow ? 'Stop following' : 'Follow live', () => search(!args.follow)), {id: 'follow'})), {
+    onsubmit(event) {
+      event.preventDefault();
+      search(false);
+    }});
+}
+
+// `loading` is the promise of the topic. The search ends when `closed` aborts.
+function recordList(args, loading, closed) {
+  const {topic, key, text, follow} = args, filtered = key || text, backward = !!follow || !(args.time || args.offset || args.start === 'oldest');
+  const [list, status, gaps, progress] = [['div', 'records'], ['span', 'status'], ['div', 'gaps'], ['progress', 'progress']].map(([tag, id]) => having(element(tag), {id}));
+  let search, running, want = PAGE;
+  const cancel = having(button('Cancel', () => running.abort()), {id: 'cancel'}), more = having(button('', () => run()), {id: 'more'});
+  const show = records => sync(list, records, record => having(recordLine(topic, record), {open: !!args.open && record.key === `${args.partition} ${args.offset}`}));
+  const rangesOf = ({partitions}, low) => partitions.filter(p => !args.partition || p.id === Number(args.partition))
+    .map(p => ({id: p.id, error: p.error, low: Math.min(p.end, Math.max(p.start, low(p))), high: p.end}));
+  const showGaps = () => {
+    const errors = new Map();
+    search.cursors.filter(c => c.error).forEach(c => errors.set(c.error, [...errors.get(c.error) ?? [], c.id]));
+    const texts = [...errors].slice(0, 5).map(([error, ids]) => `${ids.length > 1 ? 'Partitions' : 'Partition'} ${ids.slice(0, 20).join(', ')}${ids.length > 20 ? ' and more' : ''} could not be read: ${error}`);
+    if (search.skipped) texts.push('Some records are left out: the console does not read compressed batches of more than 16 MiB. Use streamit consume.');
+    sync(gaps, texts.map(line => ({key: line})), ({key: line}) => element('p', 'problem', line));
+  };
+
+  async function run() {
+    running = new AbortController();
+    const began = performance.now(), timer = setTimeout(() => running.abort(), SEARCH_MS);
+    const searched = () => `${count(search.read)} of ${count(search.total)}`;
+    having(more, {hidden: true});
+    cancel.hidden = progress.hidden = false;
+    const records = await search.run(want, running.signal, found => {
+      show(found);
+      having(progress, {max: search.total || 1, value: search.read});
+      say(status, filtered ? `Searching: ${searched()} records read, ${count(found.length)} found` : 'Loading …');
+    });
+    clearTimeout(timer);
+    const stopped = running.signal.aborted, order = records.length > 1 ? `, ${backward ? 'newest' : 'oldest'} first` : '';
+    cancel.hidden = progress.hidden = true;
+    say(status, filtered ? `${stopped ? 'Stopped. ' : ''}${plural(records.length, 'record')} found${order}. Searched ${searched()} in ${((performance.now() - began) / 1000).toFixed(1)} s.`
+      : `${stopped ? 'Stopped. ' : ''}${records.length ? plural(records.length, 'record') : 'No records'}${order}.`);
+    if (!stopped) want += PAGE;
+    if (want > ROWS_MAX && !search.complete) status.append(' To see others, use a filter or another start.');
+    having(more, {hidden: search.complete || want > ROWS_MAX, textContent: stopped ? 'Continue' : backward ? 'Show older' : 'Show newer'});
+    showGaps();
+  }
+
+  // Search what is new, once a second. If there is more than a page, the rest is skipped.
+  async function keepFollowing(loaded) {
+    const ends = new Map(); // of what has been read
+    for (let records = []; !closed.aborted; await sleep(1000)) {
+      const paused = document.hidden || list.querySelector('[open]');
+      say(status, paused ? 'Paused while a record is open.' : `Following: the newest ${filtered ? 'matches' : 'records'} appear at the top.`);
+      if (paused) continue;
+      search = new Search({topic, key, text}, rangesOf(loaded = await loadTopic(topic, closed).catch(() => loaded), p => ends.get(p.id) ?? p.end - FIRST_WINDOW), true);
+      const highs = search.cursors.map(c => c.high);
+      records = [...await search.run(PAGE, closed, () => {}), ...records].slice(0, PAGE);
+      search.cursors.forEach((c, i) => c.error || ends.set(c.id, Math.min(highs[i], c.stable ?? Infinity)));
+      if (!list.querySelector('[open]')) show(records);
+      showGaps();
+    }
+  }
+
+  cancel.hidden = progress.hidden = more.hidden = true;
+  closed.addEventListener('abort', () => running?.abort());
+  loading.then(loaded => {
+    if (closed.aborted) return null;
+    search = new Search({topic, key, text}, rangesOf(loaded, () => Number(args.offset) || 0), backward, backward || !args.time ? null : Math.max(0, Number(args.time) || 0));
+    return !search.cursors.length ? say(status, `The topic has only ${plural(loaded.count, 'partition')}, counted from 0.`) : follow ? keepFollowing(loaded) : run();
+  }, () => {});
+  return element('section', '', searchForm(args), element('div', 'status', progress, cancel, having(status, {className: 'dim'})), gaps,
+    element('div', 'columns', ...['Time', 'Partition', 'Offset', 'Key', 'Value', 'Size'].map(name => element('span', /Part|Off|Size/.test(name) ? 'n' : '', name))), list, more);
+}
