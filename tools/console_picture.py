@@ -1,5 +1,5 @@
 #!/usr/bin/python3
-"""Takes the README's picture of the web console: three real nodes under a small load, in headless Chromium. Takes about a minute.
+"""Takes the README's picture of the web console: three real nodes under a small load, in headless Chromium. Takes about two minutes.
 
     tools/console_picture.py [FILE]      default: docs/console.png; STREAMIT_BUILD: the build folder
 """
@@ -18,8 +18,8 @@ from cluster import Cluster  # noqa: E402
 
 # name, partitions, records per second, and the group that reads it
 TOPICS = (("orders", 6, 300, "billing"), ("payments", 3, 100, "fraud-check"), ("page-views", 12, 600, "analytics"))
-WIDTH, HEIGHT = 1200, 656
-CHART_S = 62  # the charts show a minute, and are empty when the page opens
+WIDTH, HEIGHT = 1200, 590
+CHART_S = 120  # of load before the page opens
 
 
 def start_load(cluster):
@@ -42,9 +42,10 @@ def main():
         try:
             cluster.start().wait_formed()
             clients = start_load(cluster)
+            time.sleep(CHART_S)
             page = browser.page(WIDTH, HEIGHT)
             page.open(f"http://{cluster[1].http}/")
-            time.sleep(CHART_S)
+            page.wait("document.querySelector('#topics td:nth-child(5)')?.innerText")  # a rate needs two answers
             assert all(client.poll() is None for client in clients), "a client has ended"
             page.screenshot(path, whole=False)
         finally:
