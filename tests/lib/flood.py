@@ -96,7 +96,8 @@ def largest(most, is_legal):
 class Connection:
     """Sends calls as fast as flow control allows, and drops what it receives. It decodes no header, and never blocks.
 
-    calls: an iterator that several connections can share. Each call is its header block and a list of bytes.
+    calls: an iterator that several connections can share. Each call is its header block and a list of bytes. If the list
+    ends with None, the client does not close its side of the stream.
     reading: "read"; "unread" keeps the window of every stream at 0, so that no response can be sent; "deaf" opens the windows, but
     stops reading the socket when the server has opened its own.
     """
@@ -111,6 +112,7 @@ class Connection:
         self.settings = {}
         self.window = 65535
         self.open, self.unsent, self.sent = set(), {}, {}  # by stream; `sent` is reduced by window updates
+        self.endless = set()
         self.begun, self.exhausted, self.closed = 0, False, False
 
     @property
@@ -131,6 +133,8 @@ class Connection:
         stream = 2 * self.begun + 1
         self.begun += 1
         self.open.add(stream)
+        if pieces[-1] is None:
+            self.endless.add(stream)
         self.unsent[stream], self.sent[stream] = collections.deque(memoryview(piece) for piece in pieces if piece), 0
         self.output += http2.frame(http2.HEADERS, http2.END_HEADERS, stream, headers)
         return stream
@@ -141,7 +145,7 @@ class Connection:
             piece = pieces.popleft()
             if size < len(piece):
                 pieces.appendleft(piece[size:])
-            self.output += http2.frame(http2.DATA, 0 if pieces else http2.END_STREAM, stream, length=size)
+            self.output += http2.frame(http2.DATA, 0 if pieces or stream in self.endless else http2.END_STREAM, stream, length=size)
             self.output += piece[:size]
             self.window -= size
             self.sent[stream] += size

@@ -85,7 +85,7 @@ VALUES = {
 # Fields that differ in each request of a flood, so that it leaves state behind. The function gets the number of the request.
 SERIAL = {
     "streamit.v1.ProduceStreamRequest.id": lambda n: n + 1,
-    **{f"streamit.v1.{call}Request.group": "eve-{}".format for call in ("PollAssignment", "CommitOffsets", "ResetOffsets")},
+    **{f"streamit.v1.{call}Request.group": "eve-{}".format for call in ("PollAssignment", "CommitOffsets", "ResetOffsets", "Consume")},
     **{f"streamit.v1.{call}Request.name": "eve-{}".format for call in ("CreateTopic", "DeleteTopic", "CreateUser", "DeleteUser")},
 }
 
@@ -256,7 +256,7 @@ def readings(method, shape, role):
     """Long texts and strangers are tried only without reading. A socket fills up only with the responses to fetches and to many rows."""
     if role == "stranger" or shape.name.startswith("long"):
         return ["unread"]
-    large = method.name in ("Fetch", "FetchStream") and shape.name in ("plain", "decode") or shape.name == "many partitions"
+    large = method.name in ("Fetch", "FetchStream", "Consume") and shape.name in ("plain", "decode") or shape.name == "many partitions"
     return ["unread", "read"] + ["deaf"] * (large and role == "allowed")
 
 
@@ -335,6 +335,8 @@ class Target:
             word = error.details().partition(":")[0]
             return word if word in pb.ErrorCode.keys() else error.code().name, 0
         answers.cancel()
+        if answer is None and method.name == "Consume":  # it ends when the client has closed its side
+            return "OK", 0
         assert answer is not None, f"{method.name} {shape.name} of size {size} ends with OK, but without a response"
         message = method.output.FromString(answer)
         rows = getattr(message.results[0] if getattr(message, "results", None) else message, "partitions", None)
@@ -353,12 +355,12 @@ class Target:
         return Plan(user, size, max(FLOOD_BYTES // weight, 2 * CONNECTIONS))
 
     def calls(self, method, shape, user, size, count):
-        """`count` requests. A stream of requests gets four."""
+        """`count` requests. A stream of requests gets four. Consume gets one, and stays open."""
         headers, body = http2.request(method.path, self.metadata(user)), body_of(method, shape, size)
-        each = 4 if method.client_streaming else 1
+        each, end = (1, [None]) if method.name == "Consume" else (4 if method.client_streaming else 1, [])
         for _ in range(0, count, each):
             tails = [self.tail(method, shape) for _ in range(each)]
-            yield headers, [piece for tail in tails for piece in (http2.message(b"", len(body) + len(tail)), body, tail)]
+            yield headers, [piece for tail in tails for piece in (http2.message(b"", len(body) + len(tail)), body, tail)] + end
 
     def connect(self, calls, reading):
         return [flood.Connection(self.node.server, self.tls, calls, reading, harness.WAIT_S) for _ in range(CONNECTIONS)]
