@@ -20,6 +20,7 @@
 #include "kernel/node.h"
 #include "lib/base/escape.h"
 #include "lib/datadir/system_limits.h"
+#include "streamit/auth.h"
 
 enum {
     OPT_CONFIG = CLI_OPT_OWN,
@@ -509,8 +510,7 @@ static void check_topic(const struct sti_admin_cluster *c, const struct sti_admi
     bool alone = c->node_count == 1;
     bool in_memory = setting_is(t, "storage", "storage_memory"); /* it has no flush.policy=commit */
     /* The node chooses the settings of its internal topics, and reports their storage itself. */
-    bool internal =
-        strcmp(t->name, "__consumer_offsets") == 0 || strcmp(t->name, "__transaction_state") == 0;
+    bool internal = sti_topic_is_internal(t->name);
     char all[16];
     snprintf(all, sizeof all, "%d", t->replication);
     const bool risks[TOPIC_RISKS] = {

@@ -143,8 +143,9 @@ static void on_totals(void *arg, const struct sti_topic_info *topic)
     }
 }
 
-/* Each topic counts as one request of the caller. Beyond its quota, the rest has no totals. */
-static void totals_add(struct con_query *q, json_t *rows)
+/* Each topic counts as one request of the caller. Beyond its quota, the rest has no totals.
+ * @return false in that case */
+static bool totals_add(struct con_query *q, json_t *rows)
 {
     int rc = STI_OK;
     for (size_t i = 0; i < json_array_size(rows) && rc != STI_E_THROTTLED; i++) {
@@ -153,6 +154,7 @@ static void totals_add(struct con_query *q, json_t *rows)
                                            json_string_value(json_array_get(totals.row, 0)),
                                            on_totals, &totals, &(struct sti_err){0});
     }
+    return rc != STI_E_THROTTLED;
 }
 
 void con_topics(struct con_query *q)
@@ -175,12 +177,10 @@ void con_topics(struct con_query *q)
         }
         json_decref(topics.lists[i]);
     }
-    if (rc == STI_OK && con_number(q, "sizes", 0) != 0) {
-        totals_add(q, rows);
-    }
+    bool throttled = rc == STI_OK && con_number(q, "sizes", 0) != 0 && !totals_add(q, rows);
     if (rc == STI_OK) {
-        con_finish(q, json_pack("{s:I,s:I,s:o}", "count", topics.count, "found", topics.found,
-                                "topics", rows));
+        con_finish(q, json_pack("{s:I,s:I,s:o,s:o*}", "count", topics.count, "found", topics.found,
+                                "topics", rows, "throttled", throttled ? json_true() : NULL));
     } else {
         json_decref(rows);
         con_fail(q, rc, &err);
@@ -315,9 +315,11 @@ void con_node(struct con_query *q)
         host->log_visit(host->ctx, after < 0 ? 0 : (uint64_t)after, on_event, events);
     }
     json_t *options = json_object();
-    if (con_number(q, "options", 0) != 0) {
-        (void)con_broker(q)->describe_options(q->con->broker.self, &q->request, on_option, options,
-                                              &(struct sti_err){0});
+    if (con_number(q, "options", 0) != 0 &&
+        con_broker(q)->describe_options(q->con->broker.self, &q->request, on_option, options,
+                                        &(struct sti_err){0}) != STI_OK) {
+        json_decref(options);
+        options = json_null();
     }
     json_t *samples =
         con_history_rows(&q->con->history, (uint64_t)MAX(con_number(q, "since", 0), 0));

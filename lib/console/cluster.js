@@ -4,11 +4,12 @@
 // ---- nodes and problems ----
 
 async function pollNode(id, down) {
-  const node = state.nodes.get(id) ?? {after: 0, since: 0, samples: new Map(), options: {}};
+  const node = state.nodes.get(id) ?? {after: 0, since: 0, samples: new Map()};
   state.nodes.set(id, having(node, {down, error: down ? null : node.error}));
   if (down) return;
   try {
-    const first = !node.answer, answer = await ask('node', {node: id, after: node.after, since: node.since, options: +first});
+    const first = !node.answer, options = first || !node.options && state.turn % (10 * SLOW) === 0;
+    const answer = await ask('node', {node: id, after: node.after, since: node.since, options: +options});
     if (!first && answer.started_us !== node.answer.started_us) { // another process counts from 1
       having(node, {answer: null, after: 0, since: 0});
       return;
@@ -19,7 +20,7 @@ async function pollNode(id, down) {
     state.lines = [...state.lines, ...lines.filter(({key}) => !known.has(key))].sort((x, y) => x.ms - y.ms).slice(-ROWS_MAX);
     for (const [, s, input, out, zeros, ...latency] of answer.samples) node.samples.set(s, {in: input, out, latency: [...Array(zeros).fill(0), ...latency]});
     node.samples = new Map([...node.samples].slice(-SAMPLES));
-    having(node, {answer, error: null, options: first ? answer.options : node.options,
+    having(node, {answer, error: null, options: options ? answer.options : node.options,
       after: answer.events.at(-1)?.[0] ?? node.after, since: answer.samples.at(-1)?.[0] ?? node.since});
   } catch (error) {
     node.error = error.message;
@@ -219,7 +220,7 @@ function groupRow({name, word, members}, lags) {
 }
 
 function topicList() {
-  let limit = FIRST_ROWS, asked = 0, before = new Map(); // topic -> [time, partitions with offsets, sum of their ends, rate]
+  let limit = FIRST_ROWS, asked = 0, restsUntil = 0, before = new Map(); // topic -> [time, partitions with offsets, sum of their ends, rate]
   const again = () => out.load().catch(() => {});
   const showAll = () => {
     if (more.hidden) return;
@@ -230,8 +231,9 @@ function topicList() {
   const more = having(button('', showAll), {id: 'more', hidden: true});
   const list = table('topics', ['Topic', 'Partitions:n wide', 'Records:n', 'Size:n wide', 'Records/s:n', 'State:nowrap'], showAll);
   const out = having(section('Topics', [find, label], list, more), {
-    // The figures of a long list take long, so they are refreshed less often.
-    isDue: slow => before.size > FIRST_ROWS ? state.turn % (5 * SLOW) === 0 : slow || [...before.values()].some(row => row[3] === undefined),
+    // The figures of a long list take long, so they are refreshed less often. The list rests for a minute if it has used up a request quota.
+    isDue: slow => performance.now() >= restsUntil
+      && (before.size > FIRST_ROWS ? state.turn % (5 * SLOW) === 0 : slow || [...before.values()].some(row => row[3] === undefined)),
     async load() {
       const number = ++asked, answers = await askAll('topics', {find: find.value.trim(), limit, internal: +internal.checked, sizes: 1});
       if (number !== asked) return;
@@ -240,6 +242,7 @@ function topicList() {
         totals.set(name, (totals.get(name) ?? [0, 0, 0, 0]).map((n, i) => n + (own[i] ?? 0)));
       }
       before = new Map();
+      if (answers.some(answer => answer.throttled)) restsUntil = now + 60000;
       list.show(topics.map(([name, partitions, , leaderless, lagging]) => {
         const [known, records, size, ends] = totals.get(name), [then, knownThen, endsThen, last] = old.get(name) ?? [];
         const perS = !then ? undefined : known !== knownThen || !known ? null : now - then < 1000 ? last : Math.max(0, ends - endsThen) * 1000 / (now - then);

@@ -206,7 +206,7 @@ function quoted(word) {
   return visible(word) === word && !/[\n\t\\']/.test(word) ? `'${word}'` : `$'${word.replace(/[^ -&(-[\]-~]+/g, octal)}'`;
 }
 
-const isControllerOnly = id => state.nodes.get(id)?.options.controller_only === 'true';
+const isControllerOnly = id => state.nodes.get(id)?.options?.controller_only === 'true';
 
 function address(node) {
   const host = node.host || (node.id === state.cluster.node ? location.hostname : '');

@@ -107,7 +107,7 @@ function nodePage(args) {
       row.show([nodeRow(info)]);
       load.show([id]);
       events.show();
-      options.show(Object.entries(node?.options ?? {}).map(([name, value]) => [name, [`broker.${name}`, value]]), node?.answer ? 'All options of the broker have their defaults.' : 'Not known.');
+      options.show(Object.entries(node?.options ?? {}).map(([name, value]) => [name, [`broker.${name}`, value]]), node?.options ? 'All options of the broker have their defaults.' : 'Not known.');
       if (!slow) return;
       const answer = node?.down ? {topics: []} : await ask('topics', {node: id, limit: FIRST_ROWS, sizes: 1});
       say(led.note, answer.found > FIRST_ROWS ? `in the first ${FIRST_ROWS} of ${count(answer.found)} topics` : '');
@@ -181,7 +181,7 @@ function go(args) {
 
 let wake;
 
-// A page that nobody sees asks nothing.
+// A hidden tab does not poll.
 async function run() {
   for (;;) {
     const began = performance.now();

@@ -203,7 +203,7 @@ static int batches_search(struct records *work, const uint8_t *data, size_t len)
     return STI_OK;
 }
 
-/* A batch beyond FETCH_BYTES comes alone. It is not copied, because nobody pays for that memory. */
+/* A batch beyond FETCH_BYTES comes alone. It is not copied, because no limit covers that memory. */
 static int slices_search(struct records *work, const struct sti_slice *slices, size_t count)
 {
     if (count == 1) {

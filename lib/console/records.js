@@ -32,7 +32,7 @@ class Search {
     return out;
   }
 
-  // A node reads only forward. So a backward search makes one pass after the other over a window before what it has read.
+  // A node reads only forward. So a backward search makes passes over successively earlier windows.
   async step(c, signal) {
     const start = Math.max(c.low, c.high - c.window), pass = this.backward && (c.pass ??= {from: start, at: start, found: [], steps: 0});
     const from = pass ? pass.at : c.low;
@@ -88,11 +88,23 @@ const utf8 = data => {
 };
 const hex = data => Array.from(data, byte => byte.toString(16).padStart(2, '0')).join(' ');
 
-// Key, value and encoded headers: each is its bytes, or null.
-async function loadRecord(args) {
+// A piece of a record. Each one counts as a fetch of its batch, so a quota may refuse it for a while.
+async function loadPiece(args, wanted) {
+  for (let failures = 0; wanted(); await sleep(1000)) {
+    try {
+      return (await ask('record', args)).records[0]?.slice(2);
+    } catch (error) {
+      if (error.status !== 503 || ++failures > 6 * RETRIES) throw error;
+    }
+  }
+  throw new Error('The record was closed.');
+}
+
+// Key, value and encoded headers: each is its bytes, or null. It stops when `wanted` returns false.
+async function loadRecord(args, wanted) {
   let parts, pos = 0;
   do {
-    const pieces = (await ask('record', {...args, pos})).records[0]?.slice(2);
+    const pieces = await loadPiece({...args, pos}, wanted);
     if (!pieces) throw new Error('The record has been deleted.');
     parts ??= pieces.map(piece => piece && new Uint8Array(piece[0]));
     pieces.forEach((piece, k) => {
@@ -165,7 +177,7 @@ function recordLine(topic, {partition, row: [offset, at, key, value]}) {
   out.ontoggle = async () => {
     if (!out.open) return body.replaceChildren();
     body.replaceChildren('Loading …');
-    body.replaceChildren(...await loadRecord({topic, partition, offset}).then(([wholeKey, wholeValue, headers]) => [
+    body.replaceChildren(...await loadRecord({topic, partition, offset}, () => out.open && out.isConnected).then(([wholeKey, wholeValue, headers]) => [
       ...dataBlock('Key', wholeKey, `${file}.key`), ...dataBlock('Value', wholeValue, `${file}.value`),
       ...headers?.length ? [element('h3', '', 'Headers'), element('pre', '', headersText(headers))] : [],
       element('h3', '', 'This record', link('Link', {topic, partition, offset, open: 1})),
