@@ -306,7 +306,7 @@ static uint64_t records_due(void)
 static void *application_main(void *unused)
 {
     (void)prctl(PR_SET_TIMERSLACK, 1UL, 0UL, 0UL, 0UL);
-    while ((load.handed = records_due()) < load.count) {
+    for (load.handed = records_due(); load.handed < load.count; load.handed = records_due()) {
         raw_sleep_until(load.begin_s + (double)load.handed / load.rate);
     }
     return unused;
