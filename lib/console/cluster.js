@@ -23,7 +23,7 @@ async function pollNode(id, down) {
     having(node, {answer, error: null, options: options ? answer.options : node.options,
       after: answer.events.at(-1)?.[0] ?? node.after, since: answer.samples.at(-1)?.[0] ?? node.since});
   } catch (error) {
-    node.error = error.message;
+    if (!error.unanswered) node.error = error.message; // behind a load balancer, another node may have failed
   }
 }
 

@@ -30,7 +30,7 @@ async function ask(what, args = {}, signal = null) {
   signal?.addEventListener('abort', abort);
   try {
     const answer = await fetch(`console/${what}?${query(args)}`, {signal: request.signal})
-      .catch(() => { throw new Error('this node does not answer'); });
+      .catch(() => { throw Object.assign(new Error('the server of this page does not answer'), {status: 503, unanswered: true}); });
     const body = await answer.json().catch(() => ({error: `the answer is not from StreamIt (HTTP ${answer.status})`}));
     if (body.login || answer.status === 403) $('login').hidden = false;
     if (!answer.ok || body.error) throw Object.assign(new Error(body.error), {status: answer.status});
