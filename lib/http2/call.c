@@ -85,6 +85,13 @@ void h2_call_set_message_max(struct h2_call *call, uint64_t bytes)
     call->message_max = bytes;
 }
 
+void h2_call_dismiss(struct h2_call *call, uint64_t age_us)
+{
+    if (h2_now_us(call->conn) >= call->conn->base.open_us + age_us) {
+        net_conn_drain(&call->conn->base);
+    }
+}
+
 void h2_call_count_request(struct h2_call *call)
 {
     net_conn_count_request(&call->conn->base);

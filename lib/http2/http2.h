@@ -169,6 +169,9 @@ void *h2_call_user(const struct h2_call *call);
  * limit below message_bytes_max. Such a call may exceed the share of its account, but fails
  * if its unread messages exceed twice the limit. @thread the loop of the call */
 void h2_call_set_message_max(struct h2_call *call, uint64_t bytes);
+/* Ask the client to use a new connection for its next calls, unless this one is younger than
+ * `age_us`. The calls in progress continue. @thread the loop of the call, in `begin` */
+void h2_call_dismiss(struct h2_call *call, uint64_t age_us);
 /* Charge the call's incoming messages to a client, and also outgoing ones that outlast the call.
  * If those exceed the share or the ledger's total, the connection is closed.
  * The call takes a reference; the ledger must outlive the call, the slices that it delivers, and

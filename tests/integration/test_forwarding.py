@@ -13,6 +13,7 @@ import cluster  # noqa: E402
 import grpc_client  # noqa: E402
 import harness  # noqa: E402
 import record_batch  # noqa: E402
+from balancer import Balancer  # noqa: E402
 from grpc_client import grpc, pb  # noqa: E402
 from harness import WAIT_S  # noqa: E402
 
@@ -101,9 +102,9 @@ class Case(harness.TestCase):
         self.addCleanup(client.close)
         return client
 
-    def cluster(self, *sets, third=(), patient=True):
+    def cluster(self, *sets, third=(), patient=True, proxied=False):
         """Three nodes that are not started yet. `third` has more options for one of them."""
-        nodes = cluster.Cluster(self.folder, sets=[*(cluster.PATIENT if patient else []), *sets])
+        nodes = cluster.Cluster(self.folder, sets=[*(cluster.PATIENT if patient else []), *sets], proxied=proxied)
         nodes[3].sets += third
         self.nodes += nodes.nodes.values()
         return nodes
@@ -153,10 +154,13 @@ class OneNode(Case):
                                 ({"topic": "t", "by_key": True, "batch": record_batch.encode([b"x"])}, "INVALID_ARGUMENT", "by_key"),
                                 (plain("t", 0, b"x", producer={"producer_id": -1}), "INVALID_ARGUMENT", "its id"),
                                 (plain("t", 0, b"x", producer={"producer_epoch": 1 << 15}), "INVALID_ARGUMENT", "its epoch"),
-                                (plain("t", 0, b"x", producer={}, sequence=-1), "INVALID_ARGUMENT", "sequence")):
+                                (plain("t", 0, b"x", producer={}, sequence=-1), "INVALID_ARGUMENT", "sequence"),
+                                (keyed("t", [b"a"], producer={}), "INVALID_ARGUMENT", "partition_count"),
+                                (keyed("t", [b"a"], partition_count=-1), "INVALID_ARGUMENT", "partition_count")):
             name, sentence, _ = self.refused(client.send, row)
             self.assertEqual(name, code)
             self.assertIn(text, sentence)
+        self.assertIn("two rows", self.refused(client.send, *[keyed("t", [b"a"], producer={}, partition_count=6)] * 2)[1])
 
     def test_a_retry_of_plain_records_is_stored_once(self):
         client = self.start()
@@ -167,13 +171,15 @@ class OneNode(Case):
         client.create("u", 6)
         sequence, sent = (1 << 31) - 20, []
         for number in range(12):
-            row = keyed("u", [b"%d-%d" % (number, i) for i in range(4)], producer=producer, sequence=sequence)
+            row = keyed("u", [b"%d-%d" % (number, i) for i in range(4)], producer=producer, sequence=sequence, partition_count=6 + number)
             row["records"].append({"value": b"keyless %d" % number})
-            answers = [[(r.partition, r.base_offset, r.error.code) for r in client.send(row)] for _ in range(2)]
+            answers = [[(r.partition, r.base_offset, r.error.code) for r in client.send(row)]]
+            client("AlterTopic", name="u", partitions=7 + number)
+            answers.append([(r.partition, r.base_offset, r.error.code) for r in client.send(row)])
             self.assertEqual(answers[0], answers[1])
             sent, sequence = [*sent, row], (sequence + 5) % (1 << 31)
         self.assertIn("OUT_OF_ORDER_SEQUENCE", codes(client.send(sent[0])), "a late copy of an old request")
-        self.assertEqual(sorted(v for p in range(6) for v in client.values("u", p)), sorted(r["value"] for row in sent for r in row["records"]))
+        self.assertEqual(sorted(v for p in range(18) for v in client.values("u", p)), sorted(r["value"] for row in sent for r in row["records"]))
 
     def test_consume_commits_only_what_is_confirmed(self):
         for sets in (), (CORE,):
@@ -270,6 +276,9 @@ class ThreeNodes(Case):
         nodes.wait_formed()
         clients = [self.client(node) for node in nodes.running]
         led = self.spread(nodes, clients[0], "t")
+        for i in range(6):  # another node may not know a new topic yet
+            clients[i % 3]("CreateTopic", name=f"new{i}", partitions=1, replication=1)
+            self.assertEqual(codes(clients[(i + 1) % 3].send(plain(f"new{i}", 0, b"x") if i % 2 else keyed(f"new{i}", [b"x"]))), ["OK"])
         self.check_records(clients, led)
         self.check_waiting_fetches(nodes, clients[0], led)
         self.check_streams(clients[2])
@@ -368,7 +377,7 @@ class ThreeNodes(Case):
         for i, client in enumerate(clients):
             given = client("InitProducer", transactional_id="x")
             transaction = {"id": "x", "producer_id": given.producer_id, "epoch": given.producer_epoch}
-            rows = client.send(keyed("s", [b"%d" % key for key in range(20)]), transaction=transaction)
+            rows = client.send(keyed("s", [b"%d" % key for key in range(20)], partition_count=3), transaction=transaction)
             self.assertEqual(codes(rows), ["OK"] * 3)
             self.assertEqual(len(client("DescribeTransaction", id="x").transaction.partitions), 3)
             self.assertEqual([row.transaction.id for row in client("ListTransactions").transactions], ["x"])
@@ -428,6 +437,20 @@ class ThreeNodes(Case):
             self.assertEqual(codes(client.send({**row, "records": [{"value": b"back"}]})), ["OK"])
             update = next(response.partitions for response in reading if response.partitions)
             self.assertEqual((codes(update), update[0].topic, len(update[0].records)), (["OK"], row["topic"], 1))
+
+    def test_a_client_leaves_a_node_that_is_cut_off(self):
+        nodes = self.cluster(patient=False, proxied=True).start()
+        self.addCleanup(nodes.network.close)
+        nodes.wait_voters()
+        balancer = Balancer([nodes[1].server])
+        self.addCleanup(balancer.close)
+        client = self.client(balancer.server)
+        led = self.spread(nodes, client, "t")
+        nodes.cut(1)
+        balancer.servers = [(nodes[2].host, cluster.CLIENTS)]
+        harness.until("a call reaches another node", lambda: OneNode.attempt(client, "ListOffsets", timeout=1, partitions=[{"topic": "t", "partition": led[3]}])
+                      and nodes[2].metric('streamit_grpc_requests_total{method="ListOffsets"}', 0) > 0)
+        self.assertEqual(codes(client.send(plain("t", led[3], b"x"))), ["OK"])
 
     def test_libstreamit_falls_back_to_forwarding(self):
         nodes = self.cluster("plugins.transport_grpc.advertised_port=1").start()

@@ -56,7 +56,7 @@ class Guides(harness.TestCase):
     def test_the_producer_and_the_member_on_a_cluster(self):
         self.run_commands(0)
         programs = [block("applications.md", "python", index) for index in (2, 3)]
-        self.assertEqual([len([line for line in text.splitlines() if line]) for text in programs], [18, 15])
+        self.assertEqual([len([line for line in text.splitlines() if line]) for text in programs], [19, 15])
         faults = ("kill", "hang") + ("kill",) * (5 if harness.FULL else 0)
         check_producer_and_members(self, *([sys.executable, "-c", text] for text in programs), faults, cwd=self.folder)
 

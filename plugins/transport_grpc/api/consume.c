@@ -19,7 +19,9 @@ enum {
     FETCH_BYTES_MIN = 1 << 10,
     FETCH_GROWTH_MAX = 4, /* for each confirmation */
     FETCH_WORTH_US = 500000,
-    DELIVERY_BYTES = 512, /* what a delivery counts as, besides its records */
+    FETCH_RECORDS_MAX = 2000, /* about; a client that becomes slow must finish a response in time */
+    RECORD_BYTES_MIN = 32,    /* the offsets of a compacted log overstate the number of records */
+    DELIVERY_BYTES = 512,     /* what a delivery counts as, besides its records */
     MISSING_TOPIC_US = 1000000
 };
 
@@ -101,6 +103,10 @@ static void on_result(struct gsv_reader *reader, struct gsv_position *position,
                           owned->topic, (int)result->partition, (long long)result->next_offset);
         deliver(consume, owned, reading, &gap);
     } else if (err->code == STI_OK && reading->advanced) {
+        if (reading->records.left > 0) {
+            consume->record_bytes = reading->records.left /
+                                    (uint64_t)MAX(result->next_offset - reading->row->offset, 1);
+        }
         deliver(consume, owned, reading, NULL);
     } else if (err->code == STI_E_OFFSET_OUT_OF_RANGE && result != NULL) {
         int64_t nearest = position->request.offset < result->log_start ? result->log_start
@@ -125,6 +131,8 @@ static void adapt(struct gsv_consume *consume, uint64_t bytes, uint64_t took_us)
     uint32_t *limit = &consume->reader.request.max_bytes;
     uint64_t wanted =
         MIN(bytes * FETCH_WORTH_US / (took_us + 1), (uint64_t)*limit * FETCH_GROWTH_MAX);
+    wanted =
+        MIN(wanted, MAX(consume->record_bytes, (uint64_t)RECORD_BYTES_MIN) * FETCH_RECORDS_MAX);
     *limit = (uint32_t)MIN(MAX(wanted, (uint64_t)FETCH_BYTES_MIN), bytes_max(consume));
 }
 

@@ -41,6 +41,7 @@ struct gsv_consume {
     /* consume.c: the flow of records */
     struct list unsent, sent; /* the deliveries, in their order */
     uint64_t held_bytes;      /* of both lists */
+    uint64_t record_bytes;    /* the average in the last result */
     uint64_t last_id;
     uint64_t waiting_since_us; /* the last confirmation, or the first send after it */
 

@@ -2,7 +2,11 @@
  *
  * The first pass finds the partition of each record, and the second one copies the records. A new
  * row is a complete ProducePartition, so it can be forwarded as it is.
+ *
+ * All new rows have the sequence of the old one. So a retry must be divided in exactly the same way,
+ * or a partition would take other records for a repetition. Such a row names its partition count.
  */
+#include <stdlib.h>
 #include <string.h>
 
 #include "lib/base/murmur2.h"
@@ -130,11 +134,16 @@ static int split_plan(struct split *split, struct gsv_rpc *rpc, struct net_arena
                       const struct gsv_produce *produce, const struct gsv_produce_row *row,
                       uint32_t room, struct sti_err *err)
 {
-    struct sti_location at = {
-        .kind = STI_LOCATE_PARTITION, .request = &rpc->request, .name = row->topic, .index = -1};
+    struct sti_location at = {.kind = STI_LOCATE_PARTITION,
+                              .request = &rpc->request,
+                              .name = row->topic,
+                              .index = -1,
+                              .partition_count = row->partition_count};
     struct cursor cur = row->body, field, record;
     memcpy(at.topic_id, row->row.topic_id, sizeof at.topic_id);
-    (void)gsv_locate(rpc->gsv, &at);
+    if (row->partition_count == 0) {
+        (void)gsv_locate(rpc->gsv, &at);
+    }
     int32_t count = at.partition_count;
     int32_t keyless = count == 0 ? -1 : keyless_partition(rpc->gsv, produce, row, count);
     int rc = split_init(split, arena, row,
@@ -212,13 +221,59 @@ static bool split_copy(const struct split *split, struct net_arena *arena,
     return true;
 }
 
+static int by_topic_and_producer(const void *a, const void *b)
+{
+    const struct gsv_produce_row *x = *(const struct gsv_produce_row *const *)a;
+    const struct gsv_produce_row *y = *(const struct gsv_produce_row *const *)b;
+    int order = strcmp(x->topic, y->topic);
+    order = order != 0 ? order : memcmp(x->row.topic_id, y->row.topic_id, sizeof x->row.topic_id);
+    return order != 0 ? order
+                      : (x->producer_id > y->producer_id) - (x->producer_id < y->producer_id);
+}
+
+/* Refuse the rows with a sequence whose retry could not be recognized. */
+static int sequences_check(struct net_arena *arena, const struct gsv_produce *produce,
+                           struct sti_err *err)
+{
+    const struct gsv_produce_row **rows = (const struct gsv_produce_row **)net_arena_alloc(
+        arena, produce->call.row_count, sizeof(void *));
+    size_t count = 0;
+    if (rows == NULL) {
+        return no_memory(err);
+    }
+    for (const struct gsv_produce_row *row = produce->rows;
+         row < produce->rows + produce->call.row_count; row++) {
+        bool has_sequence = row->has_producer || produce->call.transaction != NULL;
+        if (row->by_key && row->partition_count < (has_sequence ? 1 : 0)) {
+            return sti_err_set(
+                err, STI_E_INVALID_ARGUMENT,
+                "ProducePartition.partition_count: %d; `by_key` with `producer` or in a "
+                "transaction needs the number of the topic's partitions",
+                (int)row->partition_count);
+        }
+        if (row->by_key && has_sequence) {
+            rows[count++] = row;
+        }
+    }
+    qsort((void *)rows, count, sizeof(void *), by_topic_and_producer);
+    for (size_t i = 1; i < count; i++) {
+        if (by_topic_and_producer((const void *)&rows[i - 1], (const void *)&rows[i]) == 0) {
+            return sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                               "ProducePartition.by_key: a producer has two rows for %.150s; put "
+                               "its records into one",
+                               rows[i]->topic);
+        }
+    }
+    return STI_OK;
+}
+
 int gsv_produce_split(struct gsv_rpc *rpc, struct net_arena *arena, struct gsv_produce *produce,
                       struct sti_err *err)
 {
     uint32_t before = produce->call.row_count, count = before;
     uint32_t max = (uint32_t)rpc->gsv->conf->partitions_per_call_max;
     struct split *splits = net_arena_alloc(arena, before, sizeof *splits);
-    int rc = splits == NULL ? no_memory(err) : STI_OK;
+    int rc = splits == NULL ? no_memory(err) : sequences_check(arena, produce, err);
     for (uint32_t i = 0; rc == STI_OK && i < before; i++) {
         if (produce->rows[i].by_key) {
             rc = split_plan(&splits[i], rpc, arena, produce, &produce->rows[i], max - count + 1,

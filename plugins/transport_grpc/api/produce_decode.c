@@ -20,6 +20,7 @@ enum {
     PARTITION_PRODUCER = 6,
     PARTITION_BY_KEY = 7,
     PARTITION_GAPS = 8,
+    PARTITION_COUNT = 9,
     PARTITION_RECORDS = 14,
     PARTITION_BATCH = 15,
     PRODUCER_ID = 1,
@@ -174,8 +175,9 @@ static int read_number(struct cursor *cur, uint32_t number, const char *name,
         return STI_OK;
     }
     if (number != PARTITION_COMPRESSION) {
-        *(number == PARTITION_NUMBER ? &row->row.partition : &row->sequence) =
-            (int32_t)(uint32_t)value;
+        *(number == PARTITION_NUMBER  ? &row->row.partition
+          : number == PARTITION_COUNT ? &row->partition_count
+                                      : &row->sequence) = (int32_t)(uint32_t)value;
         return STI_OK;
     }
     if (value > STI_CODEC_ZSTD) {
@@ -235,11 +237,12 @@ static int check_row(const struct gsv_produce_row *row, struct sti_err *err)
 static const char *field_name(uint32_t number)
 {
     static const char *const names[] = {
-        [PARTITION_TOPIC] = "topic",       [PARTITION_NUMBER] = "partition",
-        [PARTITION_TOPIC_ID] = "topic_id", [PARTITION_COMPRESSION] = "compression",
-        [PARTITION_SEQUENCE] = "sequence", [PARTITION_RECORDS] = "records",
-        [PARTITION_BATCH] = "batch",       [PARTITION_PRODUCER] = "producer",
-        [PARTITION_BY_KEY] = "by_key",     [PARTITION_GAPS] = "sequence_gaps"};
+        [PARTITION_TOPIC] = "topic",          [PARTITION_NUMBER] = "partition",
+        [PARTITION_TOPIC_ID] = "topic_id",    [PARTITION_COMPRESSION] = "compression",
+        [PARTITION_SEQUENCE] = "sequence",    [PARTITION_RECORDS] = "records",
+        [PARTITION_BATCH] = "batch",          [PARTITION_PRODUCER] = "producer",
+        [PARTITION_BY_KEY] = "by_key",        [PARTITION_GAPS] = "sequence_gaps",
+        [PARTITION_COUNT] = "partition_count"};
     return number < sizeof names / sizeof names[0] ? names[number] : NULL;
 }
 
@@ -260,7 +263,7 @@ static int read_row(struct cursor *cur, struct gsv_produce_row *row, struct sti_
         const char *name = field_name(number);
         bool scalar = number == PARTITION_NUMBER || number == PARTITION_COMPRESSION ||
                       number == PARTITION_SEQUENCE || number == PARTITION_BY_KEY ||
-                      number == PARTITION_GAPS;
+                      number == PARTITION_GAPS || number == PARTITION_COUNT;
         if (name == NULL) {
             rc = gsv_skip_field(cur, type) ? STI_OK : cut(err, NULL);
         } else if (type != (scalar ? GSV_WIRE_VARINT : GSV_WIRE_BYTES)) {

@@ -14,9 +14,10 @@ struct gsv_produce_row {
     /* The fields of this partition, among which are the records that records.h turns into a batch.
      */
     struct cursor body;
-    uint32_t record_count; /* 0: the row carries a batch */
-    int32_t codec;         /* enum sti_codec, for the records */
-    int32_t sequence;      /* of the first record, with a producer or in a transaction */
+    uint32_t record_count;   /* 0: the row carries a batch */
+    int32_t codec;           /* enum sti_codec, for the records */
+    int32_t sequence;        /* of the first record, with a producer or in a transaction */
+    int32_t partition_count; /* with `by_key`; 0: all partitions */
     int32_t producer_epoch;
     int64_t producer_id;
     bool has_producer, by_key;

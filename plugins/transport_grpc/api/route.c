@@ -38,7 +38,8 @@ static bool is_cancelled(const struct gsv_route *route)
 
 static bool is_misdirected(int code)
 {
-    return code == STI_E_NOT_LEADER || code == STI_E_COORDINATOR_MOVED;
+    return code == STI_E_NOT_LEADER || code == STI_E_COORDINATOR_MOVED ||
+           code == STI_E_NOT_CONTROLLER;
 }
 
 /* Let the row that a row holds follow it, or refuse all later rows of the partition. */
@@ -193,9 +194,16 @@ static bool part_collect(struct gsv_route *route, struct part *part, uint64_t no
 
 /* ---- sending ---- */
 
-/* Find the node of a row. This node answers if it does not know the row's topic.
- * @return false if the row has no node now */
-static bool row_locate(struct gsv_route *route, struct gsv_route_row *row)
+static bool awaits_new_topics(const struct gsv_route *route, uint64_t now_us)
+{
+    return route->job->rpc->gsv->links != NULL && !route->hurried &&
+           (route->failed_us == 0 || now_us < route->failed_us + GSV_NEW_TOPIC_US) &&
+           now_us + GSV_NEW_TOPIC_US + MARGIN_US < route->deadline_us;
+}
+
+/* Find the node of a row. This node answers if it still does not know the row's partition after a
+ * short wait. @return false if the row has no node now */
+static bool row_locate(struct gsv_route *route, struct gsv_route_row *row, uint64_t now_us)
 {
     static const int32_t kinds[] = {[GSV_TO_LEADERS] = STI_LOCATE_PARTITION,
                                     [GSV_TO_LEADER] = STI_LOCATE_PARTITION,
@@ -220,6 +228,9 @@ static bool row_locate(struct gsv_route *route, struct gsv_route_row *row)
     if (at.kind == STI_LOCATE_NODE && (first->located != STI_OK || first->node_id != row->index)) {
         route->patience_ms = 0; /* the nodes that have answered may have taken over from it */
         (void)sti_err_set(&row->err, STI_E_UNAVAILABLE, "node %d is down", (int)row->index);
+    } else if (first->located == STI_E_NOT_FOUND && at.kind == STI_LOCATE_PARTITION &&
+               row->index >= 0 && awaits_new_topics(route, now_us)) {
+        sti_err_clear(&row->err);
     } else if (first->located == STI_E_UNAVAILABLE && at.kind == STI_LOCATE_PARTITION) {
         (void)sti_err_set(&row->err, STI_E_UNAVAILABLE, "%.200s-%d has no leader now", row->name,
                           (int)row->index);
@@ -301,7 +312,7 @@ static void rows_send(struct gsv_route *route, uint64_t now_us)
     uint32_t count = 0;
     route->pass++;
     for (struct gsv_route_row *row = route->rows; row < route->rows + route->row_count; row++) {
-        if (row->state != GSV_ROW_WAITING || !row_locate(route, row)) {
+        if (row->state != GSV_ROW_WAITING || !row_locate(route, row, now_us)) {
             continue;
         }
         struct part *part = part_get(route, &parts, row->first->node_id);

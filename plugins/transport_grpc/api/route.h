@@ -10,7 +10,10 @@
 #include "produce_decode.h"
 #include "subcall.h"
 
-enum { GSV_PATIENCE_MS = 30000 };
+enum {
+    GSV_PATIENCE_MS = 30000,
+    GSV_NEW_TOPIC_US = 250000 /* the wait for a topic that another node may just have created */
+};
 
 struct gsv_route_row {
     const char *name; /* of the topic, group or transactional id; borrowed */

@@ -32,15 +32,41 @@ static int unary_route(struct unary *call, struct sti_err *err)
     return request == NULL ? err->code : gsv_route_request(route, request, err);
 }
 
+/* Records with `by_key` cannot be divided before their topic is known. Take a new route back, and
+ * try again shortly. @return false if the route can begin */
+static bool unary_postpone(struct unary *call)
+{
+    struct gsv_route *route = call->route;
+    struct gsv_rpc *rpc = call->job.rpc;
+    uint64_t now_us = gsv_job_now_us(&call->job);
+    bool unknown = false;
+    for (uint32_t i = 0; route->produce != NULL && i < route->row_count; i++) {
+        unknown = unknown || (route->produce->rows[i].by_key && route->rows[i].index < 0);
+    }
+    if (!unknown || now_us >= rpc->request.received_us + GSV_NEW_TOPIC_US) {
+        return false;
+    }
+    rpc->payload = route->payload;
+    route->payload = (struct gsv_payload){.count = 0};
+    gsv_route_free(route);
+    call->route = NULL;
+    gsv_job_wake_at(&call->job, now_us + GSV_NEW_TOPIC_US / 4);
+    return true;
+}
+
 static void unary_step(struct gsv_job *job)
 {
     struct unary *call = (struct unary *)(void *)job;
     struct gsv_builder response = {.slices = NULL};
     struct sti_err err;
     int rc = gsv_job_check(job, &err);
-    if (call->route == NULL && (rc != STI_OK || (rc = unary_route(call, &err)) != STI_OK)) {
+    bool begins = call->route == NULL;
+    if (begins && (rc != STI_OK || (rc = unary_route(call, &err)) != STI_OK)) {
         gsv_route_free(call->route);
         gsv_job_end(job, rc, &err);
+        return;
+    }
+    if (begins && unary_postpone(call)) {
         return;
     }
     struct gsv_route *route = call->route;

@@ -152,6 +152,8 @@ struct gsv {
     struct net_memory memory; /* of calls; see clients.c */
     struct gsv_watch_list *watches;
     struct gsv_links *_Atomic links; /* NULL unless this node forwards calls */
+    _Atomic uint64_t health_due_us;  /* `unready` is valid until then */
+    atomic_bool unready;             /* a health condition has the level NOT_READY */
     atomic_uint keyless_rows;        /* spreads the records without a key over the partitions */
 
     char labels[GSV_LABELS_MAX]; /* the metric labels of this listener */

@@ -77,6 +77,8 @@ struct gsv_wire {
     /* Refuse longer messages on this call before they take memory. NULL if the transport cannot.
      * @thread within gsv_begin */
     void (*limit)(struct gsv_rpc *rpc, uint64_t bytes);
+    /* As h2_call_dismiss. NULL if the transport cannot. @thread within gsv_begin */
+    void (*dismiss)(struct gsv_rpc *rpc, uint64_t age_us);
     /* Count further work, as that of other threads, against the client's share of the transport's
      * thread. NULL if the transport has no such shares. @thread any */
     void (*work)(struct gsv_rpc *rpc, uint64_t work_us);

@@ -51,6 +51,11 @@ static void wire_read(struct gsv_rpc *rpc)
     h2_call_read(h2_of(rpc));
 }
 
+static void wire_dismiss(struct gsv_rpc *rpc, uint64_t age_us)
+{
+    h2_call_dismiss(h2_of(rpc), age_us);
+}
+
 static void wire_limit(struct gsv_rpc *rpc, uint64_t bytes)
 {
     h2_call_set_message_max(h2_of(rpc), bytes);
@@ -126,6 +131,7 @@ static void wire_free(struct gsv_rpc *rpc)
 static const struct gsv_wire wire = {.read = wire_read,
                                      .open = wire_open,
                                      .limit = wire_limit,
+                                     .dismiss = wire_dismiss,
                                      .work = wire_work,
                                      .refused = wire_refused,
                                      .exempt = wire_exempt,
