@@ -150,6 +150,8 @@ class OneNode(Case):
         client = self.start("plugins.transport_grpc.partitions_per_call_max=3")
         (row,) = client.send(keyed("missing", [b"a", b"b"]))
         self.assertEqual((codes([row]), row.partition), (["UNKNOWN_TOPIC"], -1))
+        (row,) = client.send(keyed("t", [b"%d" % i for i in range(50)], partition_count=7))
+        self.assertEqual((codes([row]), row.partition), (["UNKNOWN_PARTITION"], -1))
         for row, code, text in ((keyed("t", [b"%d" % i for i in range(50)]), "RESOURCE_EXHAUSTED", "partitions_per_call_max"),
                                 ({"topic": "t", "by_key": True, "batch": record_batch.encode([b"x"])}, "INVALID_ARGUMENT", "by_key"),
                                 (plain("t", 0, b"x", producer={"producer_id": -1}), "INVALID_ARGUMENT", "its id"),
@@ -282,6 +284,7 @@ class ThreeNodes(Case):
         self.check_records(clients, led)
         self.check_waiting_fetches(nodes, clients[0], led)
         self.check_streams(clients[2])
+        self.check_stream_behind_unknown_topic(clients[0])
         self.check_groups(clients)
         self.check_transactions(clients)
 
@@ -350,6 +353,16 @@ class ThreeNodes(Case):
         idle = client.api.FetchStream(pb.FetchRequest(max_wait_ms=20, partitions=[{"topic": "s", "offset": 27}]), timeout=WAIT_S)
         self.assertEqual(len(next(idle).partitions), 0)
         idle.cancel()
+
+    def check_stream_behind_unknown_topic(self, client):
+        """A request that could not be divided stops the later ones, but not its own retry."""
+        stream = Stream(client, "ProduceStream", id=1, partitions=[keyed("late", [b"1"])])
+        results = [codes(stream.get().results[0].partitions)]
+        client("CreateTopic", name="late", partitions=1, replication=1)
+        for number, answered, key in (2, 0, b"2"), (3, 1, b"1"), (4, 2, b"2"):
+            stream.put(id=number, answered=answered, partitions=[keyed("late", [key])])
+            results.append(codes(stream.get().results[0].partitions))
+        self.assertEqual((results, stream.close()), ([["UNKNOWN_TOPIC"], ["PRECONDITION"], ["OK"], ["OK"]], "OK"))
 
     def check_groups(self, clients):
         groups = [f"g{i}" for i in range(9)]

@@ -225,32 +225,6 @@ static bool is_routed(const struct gsv_rpc *rpc)
            rpc->gsv->links != NULL && (rpc->method->target != GSV_TO_NAMED || rpc->node != NULL);
 }
 
-static void on_condition(void *unready, const char *instance, const char *condition, int level,
-                         const char *detail)
-{
-    (void)instance;
-    (void)condition;
-    (void)detail;
-    *(bool *)unready |= level == STI_HEALTH_NOT_READY;
-}
-
-/* A node that is cut off from the others still answers pings, so a client that does not route would
- * stay with it. A new connection lets a load balancer choose a node that is ready. */
-static void dismiss_if_unready(struct gsv_rpc *rpc)
-{
-    enum { HEALTH_VALID_US = 250000, CONNECTION_AGE_US = 2000000 };
-    struct gsv *gsv = rpc->gsv;
-    if (rpc->request.received_us >= atomic_load(&gsv->health_due_us)) {
-        bool unready = false;
-        atomic_store(&gsv->health_due_us, rpc->request.received_us + HEALTH_VALID_US);
-        gsv->host->health_visit(gsv->host->ctx, on_condition, &unready);
-        atomic_store(&gsv->unready, unready);
-    }
-    if (atomic_load(&gsv->unready) && rpc->wire->dismiss != NULL) {
-        rpc->wire->dismiss(rpc, CONNECTION_AGE_US);
-    }
-}
-
 void gsv_begin(struct gsv *gsv, struct gsv_rpc *rpc, const struct h2_request *request)
 {
     struct sti_err err;
@@ -269,7 +243,7 @@ void gsv_begin(struct gsv *gsv, struct gsv_rpc *rpc, const struct h2_request *re
         rpc->server = rpc->method->routed;
     }
     if (gsv->links != NULL && rpc->server->closed == gsv_job_notify) {
-        dismiss_if_unready(rpc);
+        gsv_links_dismiss_if_unready(rpc);
     }
     if (rpc->method->payload) {
         rpc->wire->read(rpc);

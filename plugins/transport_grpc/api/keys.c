@@ -128,23 +128,19 @@ static int split_init(struct split *split, struct net_arena *arena,
                                                                                     : STI_OK;
 }
 
-/* Find the shares of a row, at most `room`. The records of an unknown topic get the partition -1,
- * and so the broker's error. */
+/* Find the shares of a row, at most `room`. If the topic is unknown or has too few partitions, all
+ * records get the partition -1, and so the broker's error. */
 static int split_plan(struct split *split, struct gsv_rpc *rpc, struct net_arena *arena,
                       const struct gsv_produce *produce, const struct gsv_produce_row *row,
                       uint32_t room, struct sti_err *err)
 {
-    struct sti_location at = {.kind = STI_LOCATE_PARTITION,
-                              .request = &rpc->request,
-                              .name = row->topic,
-                              .index = -1,
-                              .partition_count = row->partition_count};
+    struct sti_location at = {
+        .kind = STI_LOCATE_PARTITION, .request = &rpc->request, .name = row->topic, .index = -1};
     struct cursor cur = row->body, field, record;
     memcpy(at.topic_id, row->row.topic_id, sizeof at.topic_id);
-    if (row->partition_count == 0) {
-        (void)gsv_locate(rpc->gsv, &at);
-    }
-    int32_t count = at.partition_count;
+    (void)gsv_locate(rpc->gsv, &at);
+    int32_t count = row->partition_count == 0 ? at.partition_count : row->partition_count;
+    count = count > at.partition_count ? 0 : count;
     int32_t keyless = count == 0 ? -1 : keyless_partition(rpc->gsv, produce, row, count);
     int rc = split_init(split, arena, row,
                         MIN(MIN(row->record_count, (uint32_t)MAX(count, 1)), room), err);

@@ -20,7 +20,14 @@
 #include "streamit/peer/forward.pb-c.h"
 #include "subcall.h"
 
-enum { WATCH_US = 250000, SERVED_BUCKETS = 256, QUICK_FIELDS_MAX = 16, CALLS = 0, BYTES = 1 };
+enum {
+    WATCH_US = 250000,
+    HEALTH_US = 1000000,
+    SERVED_BUCKETS = 256,
+    QUICK_FIELDS_MAX = 16,
+    CALLS = 0,
+    BYTES = 1
+};
 _Static_assert(GSV_MESSAGE_SLICES_MAX < STI_PEER_SLICE_MAX, "a header and a message must fit");
 
 struct gsv_link {
@@ -45,6 +52,9 @@ struct gsv_links {
     struct sti_timer watch;
     bool armed, serving;
     uint64_t next_id;
+    atomic_bool asked,
+        unready;            /* a call has read `unready` since the last watch; see health_check */
+    uint64_t health_due_us; /* only the watch uses it */
     pthread_mutex_t served_mu;          /* a leaf */
     struct list served[SERVED_BUCKETS]; /* the nested calls of other nodes, by id */
 };
@@ -129,10 +139,49 @@ static void links_close(struct gsv_links *links, bool all)
 static void watch_arm(struct gsv_links *links)
 {
     const struct sti_host *host = links->gsv->host;
-    if (!links->armed && links->serving && !list_is_empty(&links->all)) {
+    bool needed =
+        !list_is_empty(&links->all) || atomic_load(&links->asked) || atomic_load(&links->unready);
+    if (!links->armed && links->serving && needed) {
         links->armed = true;
         sti_work_begin(links->watching);
         host->timer_arm(host->ctx, &links->watch, sti_now_us(host) + WATCH_US);
+    }
+}
+
+static void on_condition(void *unready, const char *instance, const char *condition, int level,
+                         const char *detail)
+{
+    (void)instance;
+    (void)condition;
+    (void)detail;
+    *(bool *)unready |= level == STI_HEALTH_NOT_READY;
+}
+
+/* Find out whether /ready would fail. This reads files, so a network thread must not do it. */
+static void health_check(struct gsv_links *links)
+{
+    const struct sti_host *host = links->gsv->host;
+    bool unready = false;
+    atomic_store(&links->asked, false);
+    if (sti_now_us(host) >= links->health_due_us) {
+        links->health_due_us = sti_now_us(host) + HEALTH_US;
+        host->health_visit(host->ctx, on_condition, &unready);
+        atomic_store(&links->unready, unready);
+    }
+}
+
+/* A node that is cut off from the others still answers pings, so a client that does not route would
+ * stay with it. A new connection lets a load balancer choose a node that is ready. */
+void gsv_links_dismiss_if_unready(struct gsv_rpc *rpc)
+{
+    struct gsv_links *links = rpc->gsv->links;
+    if (!atomic_load(&links->asked) && !atomic_exchange(&links->asked, true)) {
+        pthread_mutex_lock(&links->mu);
+        watch_arm(links);
+        pthread_mutex_unlock(&links->mu);
+    }
+    if (atomic_load(&links->unready) && rpc->wire->dismiss != NULL) {
+        rpc->wire->dismiss(rpc, UINT64_C(2) * HEALTH_US);
     }
 }
 
@@ -140,6 +189,7 @@ static void on_watch(struct sti_task *task)
 {
     struct gsv_links *links = STI_CONTAINER_OF(task, struct gsv_links, watch.task);
     links_close(links, false);
+    health_check(links);
     pthread_mutex_lock(&links->mu);
     links->armed = false;
     watch_arm(links);

@@ -122,12 +122,17 @@ static int by_key(const void *a, const void *b)
     return (x->key > y->key) - (x->key < y->key);
 }
 
-static const struct failure *failure_of(const struct stream *stream, uint64_t key)
+static bool has_failure(const struct stream *stream, uint64_t key)
 {
-    return stream->failure_count == 0
-               ? NULL
-               : bsearch(&(struct failure){.key = key}, stream->failures, stream->failure_count,
-                         sizeof(struct failure), by_key);
+    return bsearch(&(struct failure){.key = key}, stream->failures, stream->failure_count,
+                   sizeof(struct failure), by_key) != NULL;
+}
+
+/* A row with `by_key` fails as partition -1 if it cannot be divided. That stops its whole topic. */
+static bool is_behind_failure(const struct stream *stream, const struct gsv_route_row *row)
+{
+    return stream->failure_count > 0 &&
+           (has_failure(stream, row->key) || has_failure(stream, gsv_route_key(row, -1)));
 }
 
 /* Forget the failures that the client has read, and refuse the rows behind the others. */
@@ -141,10 +146,7 @@ static void refuse_behind_failures(struct stream *stream)
     }
     stream->failure_count = kept;
     for (struct gsv_route_row *row = route->rows; row < route->rows + route->row_count; row++) {
-        /* A row with `by_key` fails as partition -1 if this node does not know its topic yet. */
-        if (kept > 0 && row->state == GSV_ROW_WAITING &&
-            (failure_of(stream, row->key) != NULL ||
-             failure_of(stream, gsv_route_key(row, -1)) != NULL)) {
+        if (row->state == GSV_ROW_WAITING && is_behind_failure(stream, row)) {
             gsv_route_row_behind(row);
             gsv_route_refuse(route, row);
         }
@@ -159,7 +161,7 @@ static int remember_failures(struct stream *stream, struct sti_err *err)
     size_t count = stream->failure_count;
     for (const struct gsv_route_row *row = route->rows; row < route->rows + route->row_count;
          row++) {
-        if (row->appended || failure_of(stream, row->key) != NULL) {
+        if (row->appended || is_behind_failure(stream, row)) {
             continue;
         }
         if (count >= (size_t)rpc->gsv->conf->stream_partitions_max) {

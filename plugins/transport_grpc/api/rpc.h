@@ -152,8 +152,6 @@ struct gsv {
     struct net_memory memory; /* of calls; see clients.c */
     struct gsv_watch_list *watches;
     struct gsv_links *_Atomic links; /* NULL unless this node forwards calls */
-    _Atomic uint64_t health_due_us;  /* `unready` is valid until then */
-    atomic_bool unready;             /* a health condition has the level NOT_READY */
     atomic_uint keyless_rows;        /* spreads the records without a key over the partitions */
 
     char labels[GSV_LABELS_MAX]; /* the metric labels of this listener */
@@ -405,6 +403,8 @@ void gsv_advertised_init(struct gsv *gsv);
 /* Begin to forward calls, and to serve those of other nodes.
  * @return STI_OK, STI_E_NO_MEMORY, or an error of the peer plugin */
 int gsv_links_start(struct gsv *gsv, struct sti_err *err);
+/* Ask the client to connect again if this node is not ready. @thread within gsv_begin */
+void gsv_links_dismiss_if_unready(struct gsv_rpc *rpc);
 /* Fail the forwarded calls, and take no more from other nodes. May be called again. */
 void gsv_links_stop(struct gsv *gsv);
 void gsv_links_free(struct gsv *gsv);
