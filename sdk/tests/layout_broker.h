@@ -20,7 +20,7 @@ LAYOUT_VALUE(STI_CONFIG_NODE, 1);
 LAYOUT_VALUE(STI_CONFIG_TOPIC, 2);
 LAYOUT_VALUE(STI_CONFIG_CLUSTER, 3);
 LAYOUT_VALUE(STI_BROKER_MAJOR, 0);
-LAYOUT_VALUE(STI_BROKER_MINOR, 18);
+LAYOUT_VALUE(STI_BROKER_MINOR, 19);
 LAYOUT_VALUE(STI_TOPIC_NAME_MAX, 249);
 LAYOUT_VALUE(STI_FETCH_SLICES_MAX, 16);
 LAYOUT_VALUE(STI_FETCH_MEMORY, 1);
@@ -180,7 +180,7 @@ LAYOUT_FIELD(sti_topic_change, refused, 380, 4);
 LAYOUT_FIELD(sti_topic_change, operations, 384, 8);
 LAYOUT_FIELD(sti_topic_change, visit_config, 392, 8);
 
-LAYOUT_SIZE(sti_partition_info, 88);
+LAYOUT_SIZE(sti_partition_info, 112);
 LAYOUT_FIELD(sti_partition_info, struct_size, 0, 4);
 LAYOUT_FIELD(sti_partition_info, partition, 4, 4);
 LAYOUT_FIELD(sti_partition_info, leader, 8, 4);
@@ -196,6 +196,9 @@ LAYOUT_FIELD(sti_partition_info, bytes, 64, 8);
 LAYOUT_FIELD(sti_partition_info, status, 72, 4);
 LAYOUT_FIELD(sti_partition_info, target_count, 76, 4);
 LAYOUT_FIELD(sti_partition_info, last_stable, 80, 8);
+LAYOUT_FIELD(sti_partition_info, local_start, 88, 8);
+LAYOUT_FIELD(sti_partition_info, remote_end, 96, 8);
+LAYOUT_FIELD(sti_partition_info, remote_bytes, 104, 8);
 
 LAYOUT_SIZE(sti_topic_config, 64);
 LAYOUT_FIELD(sti_topic_config, struct_size, 0, 4);
@@ -485,7 +488,7 @@ LAYOUT_FIELD(sti_group_call, instance_id, 400, 8);
 LAYOUT_FIELD(sti_group_call, transaction, 408, 8);
 LAYOUT_FIELD(sti_group_call, transaction_refused, 416, 1);
 
-LAYOUT_SIZE(sti_broker, 320);
+LAYOUT_SIZE(sti_broker, 336);
 LAYOUT_FIELD(sti_broker, iface, 0, 24);
 LAYOUT_FIELD(sti_broker, produce, 24, 8);
 LAYOUT_FIELD(sti_broker, fetch, 32, 8);
@@ -524,6 +527,8 @@ LAYOUT_FIELD(sti_broker, watch_remove, 288, 8);
 LAYOUT_FIELD(sti_broker, watch_close, 296, 8);
 LAYOUT_FIELD(sti_broker, transaction, 304, 8);
 LAYOUT_FIELD(sti_broker, locate, 312, 8);
+LAYOUT_FIELD(sti_broker, upload_records, 320, 8);
+LAYOUT_FIELD(sti_broker, remote, 328, 8);
 
 LAYOUT_VALUE(STI_PRODUCE_GAPS, 0x4);
 LAYOUT_VALUE(STI_LOCATE_PARTITION, 1);
@@ -675,5 +680,55 @@ LAYOUT_FIELD(sti_transaction_call, retry_after_ms, 120, 4);
 LAYOUT_FIELD(sti_transaction_call, err, 124, 256);
 LAYOUT_FIELD(sti_transaction_call, done, 384, 8);
 LAYOUT_FIELD(sti_transaction_call, user, 392, 8);
+
+/* ---- broker_remote.h */
+
+LAYOUT_VALUE(STI_REMOTE_LIST, 1);
+LAYOUT_VALUE(STI_REMOTE_VERIFY, 2);
+LAYOUT_VALUE(STI_REMOTE_RESTORE, 3);
+LAYOUT_VALUE(STI_REMOTE_RECORDS, 0x1);
+LAYOUT_VALUE(STI_REMOTE_TAKE_OVER, 0x2);
+LAYOUT_VALUE(STI_REMOTE_DRY_RUN, 0x4);
+LAYOUT_VALUE(STI_REMOTE_UNKNOWN, 0);
+LAYOUT_VALUE(STI_REMOTE_IN_USE, 1);
+LAYOUT_VALUE(STI_REMOTE_DELETING, 2);
+
+LAYOUT_SIZE(sti_remote_topic, 64);
+LAYOUT_FIELD(sti_remote_topic, struct_size, 0, 4);
+LAYOUT_FIELD(sti_remote_topic, use, 4, 4);
+LAYOUT_FIELD(sti_remote_topic, name, 8, 8);
+LAYOUT_FIELD(sti_remote_topic, id, 16, 16);
+LAYOUT_FIELD(sti_remote_topic, partition_count, 32, 4);
+LAYOUT_FIELD(sti_remote_topic, setting_count, 36, 4);
+LAYOUT_FIELD(sti_remote_topic, settings, 40, 8);
+LAYOUT_FIELD(sti_remote_topic, bytes, 48, 8);
+LAYOUT_FIELD(sti_remote_topic, uploaded_ms, 56, 8);
+
+LAYOUT_SIZE(sti_remote_partition, 296);
+LAYOUT_FIELD(sti_remote_partition, struct_size, 0, 4);
+LAYOUT_FIELD(sti_remote_partition, partition, 4, 4);
+LAYOUT_FIELD(sti_remote_partition, start, 8, 8);
+LAYOUT_FIELD(sti_remote_partition, end, 16, 8);
+LAYOUT_FIELD(sti_remote_partition, objects, 24, 8);
+LAYOUT_FIELD(sti_remote_partition, bytes, 32, 8);
+LAYOUT_FIELD(sti_remote_partition, err, 40, 256);
+
+LAYOUT_SIZE(sti_remote_call, 368);
+LAYOUT_FIELD(sti_remote_call, struct_size, 0, 4);
+LAYOUT_FIELD(sti_remote_call, operation, 4, 4);
+LAYOUT_FIELD(sti_remote_call, request, 8, 8);
+LAYOUT_FIELD(sti_remote_call, topic, 16, 8);
+LAYOUT_FIELD(sti_remote_call, new_name, 24, 8);
+LAYOUT_FIELD(sti_remote_call, id, 32, 16);
+LAYOUT_FIELD(sti_remote_call, partition, 48, 4);
+LAYOUT_FIELD(sti_remote_call, replication, 52, 4);
+LAYOUT_FIELD(sti_remote_call, flags, 56, 4);
+LAYOUT_FIELD(sti_remote_call, status, 60, 4);
+LAYOUT_FIELD(sti_remote_call, topic_id, 64, 16);
+LAYOUT_FIELD(sti_remote_call, err, 80, 256);
+LAYOUT_FIELD(sti_remote_call, visit_topic, 336, 8);
+LAYOUT_FIELD(sti_remote_call, visit_partition, 344, 8);
+LAYOUT_FIELD(sti_remote_call, done, 352, 8);
+LAYOUT_FIELD(sti_remote_call, user, 360, 8);
 
 #endif /* STREAMIT_LAYOUT_BROKER_H */

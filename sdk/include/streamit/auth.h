@@ -18,6 +18,8 @@
  *   create, alter, delete a topic   CREATE, ALTER, DELETE of it
  *   describe, change its settings   DESCRIBE_CONFIGS, ALTER_CONFIGS of it; defaults: of the cluster
  *   delete records                  DELETE of each topic
+ *   upload, verify remote records   ALTER of each topic
+ *   list, restore remote logs       DESCRIBE, ALTER of the cluster
  *   join a group, commit, reset     READ of the group, and of each topic or TOPIC_PREFIX
  *   describe a group, its offsets   DESCRIBE of the group; topics without DESCRIBE are left out
  *   list groups, delete a group     DESCRIBE of each group; DELETE of it

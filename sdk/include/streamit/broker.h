@@ -56,6 +56,7 @@
 
 #include "streamit/auth.h"
 #include "streamit/broker_groups.h"
+#include "streamit/broker_remote.h"
 #include "streamit/broker_topology.h"
 #include "streamit/broker_transactions.h"
 #include "streamit/plugin.h"
@@ -68,7 +69,7 @@ extern "C" {
 
 #define STI_BROKER_ID    "streamit.broker"
 #define STI_BROKER_MAJOR 0
-#define STI_BROKER_MINOR 18
+#define STI_BROKER_MINOR 19
 
 #define STI_TOPIC_NAME_MAX 249u
 
@@ -446,6 +447,11 @@ struct sti_partition_info {
      * stay; otherwise 0. */
     uint32_t target_count;
     int64_t last_stable; /* since minor 16: the LSO; -1 where this node does not know */
+    /* Since minor 19. Records below local_start are only in the object store; it is -1 where
+     * log_start is. The store has the records below remote_end, which is -1 unless the topic is
+     * tiered. `bytes` counts the local records, and remote_bytes those in the store. */
+    int64_t local_start, remote_end;
+    uint64_t remote_bytes;
 };
 
 enum sti_config_source {
@@ -902,6 +908,21 @@ struct sti_broker {
      * @return STI_OK; STI_E_UNAVAILABLE (there is no leader now); STI_E_NOT_FOUND (it does not exist,
      * or the client may not describe the topic: the call itself gives the exact error) */
     int (*locate)(void *self, struct sti_location *location);
+
+    /* Since minor 19. Upload the records of each row's partition to the object store, up to the
+     * last stable offset, and wait until that is committed. `offset` must be STI_OFFSET_LATEST; the
+     * result in it is the remote end. The client needs ALTER of the topic. Row statuses: as
+     * list_offsets, and PRECONDITION (the topic is not tiered, or the cluster state is older than
+     * the store), TIMED_OUT (the upload goes on; repeat the call). UNAVAILABLE names the store if
+     * that has failed.
+     * @return as list_offsets */
+    int (*upload_records)(void *self, struct sti_list_offsets *call, struct sti_err *err);
+    /* Since minor 19. Run one operation of enum sti_remote_operation; the struct lists the
+     * statuses. Any thread; `done` runs on any thread, possibly before the call returns.
+     * @return STI_OK; STI_E_UNSUPPORTED (the node has no objects plugin), STI_E_INVALID_ARGUMENT,
+     * STI_E_PERMISSION_DENIED, STI_E_THROTTLED, STI_E_TIMED_OUT, STI_E_UNAVAILABLE, STI_E_NO_MEMORY:
+     * done never runs */
+    int (*remote)(void *self, struct sti_remote_call *call, struct sti_err *err);
 };
 
 /* The vtable behind a binding. */
