@@ -8,6 +8,7 @@
 #include "streamit/broker.h"
 #include "streamit/metadata.h"
 #include "streamit/metrics.h"
+#include "streamit/objects.h"
 #include "streamit/peer.h"
 #include "streamit/replication.h"
 #include "streamit/storage.h"
@@ -80,6 +81,11 @@ static const struct krn_slot peer_slots[] = {
     SLOT(sti_peer, sever), SLOT(sti_peer, hang_up),  SLOT(sti_peer, info),
 };
 
+static const struct krn_slot objects_slots[] = {
+    SLOT(sti_objects, put),    SLOT(sti_objects, get),    SLOT(sti_objects, list),
+    SLOT(sti_objects, remove), SLOT(sti_objects, cancel), SLOT(sti_objects, location),
+};
+
 static const struct krn_slot transport_slots[] = {SLOT(sti_transport, endpoint)};
 static const struct krn_slot metrics_slots[] = {SLOT(sti_metrics, export_now)};
 static const struct krn_slot assignment_slots[] = {SLOT(sti_assignment, assign)};
@@ -111,6 +117,7 @@ static const struct krn_interface interfaces[] = {
     ROW(METRICS, metrics),
     ROW(ASSIGNMENT, assignment),
     ROW_SINCE(AUTH, auth, offsetof(struct sti_auth, load)),
+    ROW(OBJECTS, objects),
 };
 
 const struct krn_interface *krn_interface_at(size_t index)

@@ -364,7 +364,7 @@ static void test_every_sdk_interface_is_known(void **state)
                         known->slots[i].minor > known->minor_min);
         }
     }
-    assert_int_equal(count, 9);
+    assert_int_equal(count, 10);
     assert_null(krn_interface_find("streamit.nothing"));
 }
 

@@ -17,6 +17,7 @@ STARTS_WITH_IFACE(sti_peer);
 STARTS_WITH_IFACE(sti_metrics);
 STARTS_WITH_IFACE(sti_auth);
 STARTS_WITH_IFACE(sti_assignment);
+STARTS_WITH_IFACE(sti_objects);
 
 /* A host with another major ABI version may read only the first 16 bytes of a descriptor. */
 _Static_assert(offsetof(struct sti_plugin, flags) + sizeof(((struct sti_plugin *)0)->flags) == 16,

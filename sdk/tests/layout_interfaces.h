@@ -12,6 +12,7 @@
 #include "streamit/auth.h"
 #include "streamit/metadata.h"
 #include "streamit/metrics.h"
+#include "streamit/objects.h"
 #include "streamit/peer.h"
 #include "streamit/peer_sim.h"
 #include "streamit/replication.h"
@@ -616,5 +617,35 @@ LAYOUT_FIELD(sti_assignment_input, current, 32, 8);
 LAYOUT_SIZE(sti_assignment, 32);
 LAYOUT_FIELD(sti_assignment, iface, 0, 24);
 LAYOUT_FIELD(sti_assignment, assign, 24, 8);
+
+/* ---- objects.h */
+
+LAYOUT_VALUE(STI_OBJECTS_MAJOR, 0);
+LAYOUT_VALUE(STI_OBJECTS_MINOR, 1);
+LAYOUT_VALUE(STI_OBJECTS_KEY_MAX, 512);
+LAYOUT_VALUE(STI_OBJECTS_PART_MAX, 255);
+
+LAYOUT_SIZE(sti_objects_call, 80);
+LAYOUT_FIELD(sti_objects_call, struct_size, 0, 4);
+LAYOUT_FIELD(sti_objects_call, timeout_ms, 4, 4);
+LAYOUT_FIELD(sti_objects_call, key, 8, 8);
+LAYOUT_FIELD(sti_objects_call, done, 16, 8);
+LAYOUT_FIELD(sti_objects_call, slices, 24, 8);
+LAYOUT_FIELD(sti_objects_call, slice_count, 32, 4);
+LAYOUT_FIELD(sti_objects_call, reserved, 36, 4);
+LAYOUT_FIELD(sti_objects_call, buffer, 40, 8);
+LAYOUT_FIELD(sti_objects_call, pos, 48, 8);
+LAYOUT_FIELD(sti_objects_call, len, 56, 8);
+LAYOUT_FIELD(sti_objects_call, object_len, 64, 8);
+LAYOUT_FIELD(sti_objects_call, visit, 72, 8);
+
+LAYOUT_SIZE(sti_objects, 72);
+LAYOUT_FIELD(sti_objects, iface, 0, 24);
+LAYOUT_FIELD(sti_objects, put, 24, 8);
+LAYOUT_FIELD(sti_objects, get, 32, 8);
+LAYOUT_FIELD(sti_objects, list, 40, 8);
+LAYOUT_FIELD(sti_objects, remove, 48, 8);
+LAYOUT_FIELD(sti_objects, cancel, 56, 8);
+LAYOUT_FIELD(sti_objects, location, 64, 8);
 
 #endif /* STREAMIT_LAYOUT_INTERFACES_H */

@@ -100,6 +100,25 @@ struct sti_objects {
     const char *(*location)(void *self);
 };
 
+/* True if `key` is a valid key; with `is_folder`, if it is a valid folder for `list`. */
+static inline bool sti_objects_key_ok(const char *key, bool is_folder)
+{
+    const char *part = key;
+    while (!is_folder || *part != '\0') {
+        size_t len = strspn(part, "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz"
+                                  "0123456789._-");
+        if (len > STI_OBJECTS_PART_MAX || (size_t)(part - key) + len > STI_OBJECTS_KEY_MAX ||
+            (len <= 2 && strspn(part, ".") == len)) { /* "", "." or ".." */
+            return false;
+        }
+        if (part[len] != '/') {
+            return !is_folder && part[len] == '\0';
+        }
+        part += len + 1;
+    }
+    return true;
+}
+
 /* The vtable behind a binding. */
 static inline const struct sti_objects *sti_objects_of(const struct sti_binding *binding)
 {
