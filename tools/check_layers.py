@@ -48,7 +48,7 @@ LAYERS = {
 FOLDER_ORDER = {
     "broker": ["common", "catalog", "limits", "partition", "cluster", "users", "compaction", "topics", "requests", "journal", "groups",
                "transactions"],
-    "lib": ["base", "datadir", "tls", "net", "http2", "peer", "metadata_log", "console"],
+    "lib": ["base", "datadir", "tls", "net", "http2", "peer", "metadata_log", "console", "objects"],
 }
 
 # The order of the C files inside a folder. A file may use the functions of the files before it. Names in one string

@@ -1,0 +1,1 @@
+streamit_plugin(objects_folder plugin.c files.c LINK lib_objects)
