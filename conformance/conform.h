@@ -26,7 +26,8 @@
 
 struct cfm_host;
 
-#define CFM_THREADS 8 /* threads of the node's executor */
+#define CFM_THREADS  8       /* threads of the node's executor */
+#define CFM_DIR_WORD "{dir}" /* as the value of --set, it stands for instance_dir */
 
 /* The environment of a case. */
 struct cfm {
@@ -36,9 +37,10 @@ struct cfm {
     const struct sti_host *host; /* the stand-in's host table; NULL without a node */
     struct sti_binding subject;  /* the plugin under test; valid while a node runs */
     uint64_t random;
-    uint64_t caps;     /* the plugin's capability bits */
-    uint32_t answer_s; /* timeout of a call, in seconds */
-    uint32_t rounds;   /* factor for the length of a run: 1, or more with --full */
+    uint64_t caps;              /* the plugin's capability bits */
+    uint32_t answer_s;          /* timeout of a call, in seconds */
+    uint32_t rounds;            /* factor for the length of a run: 1, or more with --full */
+    const char *const *outages; /* the values of --outage, NULL-terminated; or NULL */
     struct cfm_host *node;
 };
 
@@ -62,7 +64,7 @@ struct cfm_suite {
 /* All suites, NULL-terminated. */
 extern const struct cfm_suite *const cfm_suites[];
 extern const struct cfm_suite cfm_storage_suite, cfm_metrics_suite, cfm_peer_suite,
-    cfm_metadata_suite, cfm_assignment_suite, cfm_auth_suite;
+    cfm_metadata_suite, cfm_assignment_suite, cfm_auth_suite, cfm_objects_suite;
 
 /* Start a node in data_dir, and stop it. An error fails the case. No thread remains after cfm_stop,
  * so the case may fork. */

@@ -128,8 +128,13 @@ static void on_missed(void *arg, const char *instance, const char *phase)
     CFM_FAIL("%s of '%s' did not return within %d ms", phase, instance, DRAIN_MS);
 }
 
+static bool names_dir(const char *set)
+{
+    return strcmp(set + strcspn(set, "="), "=" CFM_DIR_WORD) == 0;
+}
+
 /* Turn --set KEY=VALUE and the suite's own options `more` into overrides for the instance. */
-static const char **make_sets(const char *const *more, size_t *count)
+static const char **make_sets(const char *dir, const char *const *more, size_t *count)
 {
     size_t more_count = 0;
     while (more != NULL && more[more_count] != NULL) {
@@ -139,9 +144,11 @@ static const char **make_sets(const char *const *more, size_t *count)
     const char **sets = calloc(*count + 1, sizeof *sets);
     for (size_t i = 0; sets != NULL && i < *count; i++) {
         char *text;
-        if (asprintf(&text, "plugins." CFM_SUBJECT ".%s",
-                     i < running->set_count ? running->sets[i] : more[i - running->set_count]) <
-            0) {
+        const char *set = i < running->set_count ? running->sets[i] : more[i - running->set_count];
+        int key_len = (int)strcspn(set, "=");
+        if ((names_dir(set) ? asprintf(&text, "plugins." CFM_SUBJECT ".%.*s=%s/data/" CFM_SUBJECT,
+                                       key_len, set, dir)
+                            : asprintf(&text, "plugins." CFM_SUBJECT ".%s", set)) < 0) {
             abort();
         }
         sets[i] = text;
@@ -168,7 +175,7 @@ static int node_open(struct cfm_host *host, const char *dir, const char *data_di
         abort();
     }
     host->log = krn_log_new(log_fd, KRN_LOG_TEXT, STI_LOG_DEBUG);
-    host->sets = make_sets(more, &set_count);
+    host->sets = make_sets(dir, more, &set_count);
     if (host->log == NULL || host->sets == NULL) {
         free(config);
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
@@ -231,6 +238,11 @@ static int start(struct cfm *cfm, struct sti_err *err)
     if (rc != STI_OK) {
         node_free(&host);
         return rc;
+    }
+    for (size_t i = 0; i < running->set_count; i++) {
+        if (names_dir(running->sets[i])) {
+            (void)mkdir(cfm->instance_dir, 0750);
+        }
     }
     cfm->node = &host;
     cfm->host = own_host;

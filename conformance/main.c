@@ -15,13 +15,9 @@
 
 enum { EXIT_USAGE = 2 };
 
-const struct cfm_suite *const cfm_suites[] = {&cfm_storage_suite,
-                                              &cfm_metrics_suite,
-                                              &cfm_peer_suite,
-                                              &cfm_metadata_suite,
-                                              &cfm_assignment_suite,
-                                              &cfm_auth_suite,
-                                              NULL};
+const struct cfm_suite *const cfm_suites[] = {
+    &cfm_storage_suite,    &cfm_metrics_suite, &cfm_peer_suite,    &cfm_metadata_suite,
+    &cfm_assignment_suite, &cfm_auth_suite,    &cfm_objects_suite, NULL};
 
 static void print_help(void)
 {
@@ -34,7 +30,10 @@ static void print_help(void)
         "does not\n"
         "have are skipped. If a case fails, its folder and log are kept, and the path is printed.\n"
         "\n"
-        "  --set KEY=VALUE   set an option of the plugin; repeatable\n"
+        "  --set KEY=VALUE   set an option of the plugin; repeatable. The value {dir} stands for\n"
+        "                    an empty folder of the case\n"
+        "  --outage KEY=VALUE\n"
+        "                    an option with which an object store cannot be reached; repeatable\n"
         "  --with FILE.so    load another plugin that this one needs, with its defaults; "
         "repeatable\n"
         "  --seed N          seed of the random runs (default: random; it is printed)\n"
@@ -96,10 +95,26 @@ static bool is_case(const char *name)
     return false;
 }
 
-enum { WITHS_MAX = 8 };
-enum { SET = 1, SEED, SUITE, CASE, FULL, FAIL_FAST, JSON, LOG, REPEAT, DIR_, LIST, TIMEOUT, WITH };
+enum { WITHS_MAX = 8, OUTAGES_MAX = 8 };
+enum {
+    SET = 1,
+    SEED,
+    SUITE,
+    CASE,
+    FULL,
+    FAIL_FAST,
+    JSON,
+    LOG,
+    REPEAT,
+    DIR_,
+    LIST,
+    TIMEOUT,
+    WITH,
+    OUTAGE
+};
 static const struct option options[] = {{"set", required_argument, NULL, SET},
                                         {"with", required_argument, NULL, WITH},
+                                        {"outage", required_argument, NULL, OUTAGE},
                                         {"seed", required_argument, NULL, SEED},
                                         {"suite", required_argument, NULL, SUITE},
                                         {"case", required_argument, NULL, CASE},
@@ -113,6 +128,19 @@ static const struct option options[] = {{"set", required_argument, NULL, SET},
                                         {"list", no_argument, NULL, LIST},
                                         {"help", no_argument, NULL, 'h'},
                                         {NULL, 0, NULL, 0}};
+
+/* @return -1 to continue, or an exit status */
+static int take_outage(struct cfm_args *args)
+{
+    static const char *outages[OUTAGES_MAX + 1];
+    static size_t count;
+    if (strchr(optarg, '=') == NULL || optarg[0] == '=' || count == OUTAGES_MAX) {
+        return usage("--outage: expected KEY=VALUE, at most 8 times, found ", optarg);
+    }
+    outages[count++] = optarg;
+    args->outages = outages;
+    return -1;
+}
 
 /* Parse an option that has a value. @return -1 to continue, or an exit status */
 static int take_value(struct cfm_args *args, int opt, const char **sets, const char **cases)
@@ -134,6 +162,8 @@ static int take_value(struct cfm_args *args, int opt, const char **sets, const c
         args->extras = extras;
         return extras[count] != NULL ? -1 : usage("--with: cannot be loaded: ", optarg);
     }
+    case OUTAGE:
+        return take_outage(args);
     case SEED:
         return parse_number(optarg, &args->seed)
                    ? -1

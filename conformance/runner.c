@@ -252,6 +252,7 @@ static void run_case(const struct cfm_args *args, const struct cfm_suite *suite,
                        .random = seed_of(args->seed, c->name),
                        .caps = caps,
                        .answer_s = args->timeout_s,
+                       .outages = args->outages,
                        .rounds = args->full ? ROUNDS_FULL : 1};
     cfm_host_setup(args, suite, log_fd);
     c->run(&cfm);

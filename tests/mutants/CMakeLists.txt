@@ -20,7 +20,7 @@ endif()
 set(bugs none answer_lost_on_error answer_twice blob_not_replaced blob_put_in_two_steps close_loses_tail configure_ignored epoch_stays event_after_close gap_accepted headers_skip_batch list_visits_twice lock_across_done next_offset_short no_wait_waits opened_not_synced read_skips_batch recovery_cuts_more refusal_appends_part remove_by_name remove_keeps_data replace_keeps_old reset_keeps_start segment_too_long short_read slice_reused status_undocumented sync_answers_old_end synced_too_far time_one_batch_late topic_id_ignored trim_too_much truncate_leaves_batch would_block_always)
 
 function(streamit_mutant name bug engine)
-  if(engine MATCHES "^(peer|metadata)_")
+  if(engine MATCHES "^(peer|metadata|objects)_")
     add_library(mutant_${name} MODULE ${CMAKE_MATCH_1}_mutant.c)
   elseif(engine MATCHES "^coordinator_")
     add_library(mutant_${name} MODULE assignment_mutant.c)
@@ -68,5 +68,11 @@ foreach(bug moves_all order_matters partition_lost remembers status_wrong subscr
   streamit_mutant(assignment_${bug} assignment_${bug} coordinator_sticky)
 endforeach()
 streamit_mutant(assignment_topics_apart assignment_topics_apart coordinator_range)
+
+# The same of streamit.objects, over objects_folder.
+streamit_mutant(none_objects none objects_folder)
+foreach(bug list_incomplete outage_as_not_found partial short_read)
+  streamit_mutant(objects_${bug} objects_${bug} objects_folder)
+endforeach()
 
 streamit_test(conformance_mutants LABELS conformance release slow COMMAND test_mutants.py)

@@ -73,6 +73,11 @@ enum bug {
     BUG_peer_timeout_ignored,     /* a call never times out */
     BUG_peer_withdraw_early,      /* withdraw does not wait for the handler that runs */
 
+    BUG_objects_list_incomplete,     /* a list ends after its first 100 objects */
+    BUG_objects_outage_as_not_found, /* a get says NOT_FOUND while the store is down */
+    BUG_objects_partial,             /* a put hangs, and a part of its object is visible */
+    BUG_objects_short_read,          /* a get reads at most 1 MiB */
+
     BUG_metadata_command_lost, /* one command in 40 is not applied */
     BUG_metadata_done_early,   /* `done` runs before the command is committed, and again after it */
     BUG_metadata_note_kept,    /* the first note of a name stays for ever */

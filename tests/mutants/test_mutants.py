@@ -82,6 +82,10 @@ CAUGHT_BY = {
     "peer_timeout_early": (["timeout"], r"a timeout of 150 ms came after \d+ us", None),
     "peer_timeout_ignored": (["timeout"], r"`done` was not called within 3 s", 3),
     "peer_withdraw_early": (["withdraw_waits"], r"withdraw returned while a handler ran", None),
+    "objects_list_incomplete": (["long_list"], r"many/\d+ was visited 0 times", None),
+    "objects_outage_as_not_found": (["outage"], r"is NOT_FOUND, expected UNAVAILABLE", None),
+    "objects_partial": (["whole"], r"(object has|is listed with) \d+ bytes, expected \d+", None),
+    "objects_short_read": (["put_and_get"], r"byte \d+ of a get of \d+ bytes at 0 is wrong", None),
     "metadata_command_lost": (["order"], r"index \d+ is applied after \d+|ran before command \d+ was applied", None),
     "metadata_done_early": (["order"], r"`done` ran before command \d+ was applied|called twice", None),
     "metadata_note_kept": (["notes"], r"note a-note has another content", None),
@@ -100,6 +104,8 @@ JOURNALS = {
 
 
 def run(name, *args):
+    if "objects" in name:
+        args += ("--set", "path={dir}", "--outage", "path=/nonexistent/store")
     with tempfile.TemporaryDirectory(prefix="streamit-mutants-") as folder:
         return subprocess.run([TOOL, os.path.join(MUTANTS, name + ".so"), "--seed", "1", "--dir", folder, *args],
                               capture_output=True, text=True, timeout=500, check=False)
@@ -113,7 +119,7 @@ class Mutants(unittest.TestCase):
         self.assertGreaterEqual(len(bugs), 10)
 
     def test_control(self):
-        for name in ("none", "none_memory", "none_peer", "none_metadata", "none_assignment"):
+        for name in ("none", "none_memory", "none_peer", "none_metadata", "none_assignment", "none_objects"):
             done = run(name)
             self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
             self.assertRegex(done.stdout, r"\n\d+ passed, 0 failed, \d+ skipped\n$")
