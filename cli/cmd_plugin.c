@@ -13,9 +13,9 @@
 
 /* ---- plugin new ---------------------------------------------------------------------------- */
 
-static const char *const interfaces[] = {"storage",  "transport",   "metrics",
-                                         "metadata", "replication", "assignment",
-                                         "auth",     "peer",        NULL};
+static const char *const interfaces[] = {"storage",     "transport",  "metrics", "metadata",
+                                         "replication", "assignment", "auth",    "peer",
+                                         "objects",     NULL};
 static const char *const languages[] = {"c", "c++", NULL};
 
 /* A placeholder in a template, and its replacement. */
@@ -108,6 +108,8 @@ static int make_plugin(const char *interface, const char *name, bool cpp, struct
     if (strcmp(interface, "peer") == 0) { /* the template wraps another peer plugin */
         (void)snprintf(conform, sizeof conform,
                        " --with \"%s/streamit/peer_sim.so\" --set through=with1", lib);
+    } else if (strcmp(interface, "objects") == 0) {
+        (void)snprintf(conform, sizeof conform, " --set 'path={dir}' --outage path=missing");
     }
     const struct word words[] = {
         {"myplugin", name},         {"@FOLDER@", folder},   {"@PREFIX@", prefix}, {"@LIBDIR@", lib},
@@ -187,7 +189,7 @@ static int run_new(struct cli *cli, int argc, char **argv)
 const struct cli_command cli_plugin_new = {
     "plugin new", "Plugins", "create a plugin to begin with",
     "  --interface I         what it provides: storage, transport, metrics, metadata,\n"
-    "                        replication, assignment, auth or peer\n"
+    "                        replication, assignment, auth, peer or objects\n"
     "  --name N              name of the plugin and of its new folder\n"
     "  --language c|c++      language of the source (default c)\n\n"
     "The folder has a source file that works, a Makefile, a test, a configuration and a README.\n\n"
