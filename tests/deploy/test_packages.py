@@ -45,8 +45,11 @@ while test "$(systemctl show -P MainPID streamit)" = "$pid" || ! systemctl is-ac
 : the plugin for clusters
 streamitd --config /usr/share/doc/streamit/examples/broker1.cfg --check
 
+: the plugin for S3
+streamit plugin check /usr/lib/streamit/objects_s3.so
+
 : removal and purge keep the data
-dpkg -r streamit-raft streamit
+dpkg -r streamit-raft streamit-s3 streamit
 ! systemctl is-active streamit
 dpkg -P streamit
 test ! -e /etc/streamit/streamit.cfg
@@ -107,7 +110,7 @@ class Packages(harness.TestCase):
         shutil.copy("/etc/resolv.conf", f"{self.root}/etc/resolv.conf")
         self.make_packages()
         self.run_inside(f"apt-get update; cd /packages; {commands()}")
-        self.run_inside("apt-get install -y --no-install-recommends systemd-sysv")
+        self.run_inside("apt-get install -y --no-install-recommends systemd-sysv /packages/streamit-s3_*.deb")
         self.write("steps", STEPS)
         self.write("etc/hosts", "127.0.0.1 localhost\n")
         self.write("etc/systemd/system/steps.service", SERVICE)

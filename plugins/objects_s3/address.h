@@ -1,0 +1,26 @@
+/* address.h -- the options of objects_s3, and the URLs that follow from them. */
+#ifndef STREAMIT_OBJECTS_S3_ADDRESS_H
+#define STREAMIT_OBJECTS_S3_ADDRESS_H
+
+#include "streamit/plugin.h"
+
+enum { OS3_ENDPOINT_MAX = 300, OS3_NAME_MAX = 63, OS3_PREFIX_MAX = 255 }; /* characters */
+
+struct os3_conf {
+    const char *endpoint, *region, *bucket, *prefix, *tls_ca, *credentials_file;
+    bool path_style;
+    int64_t calls_max, list_page_keys, stall_timeout_ms;
+};
+
+struct os3_address {
+    char bucket_url[OS3_ENDPOINT_MAX + OS3_NAME_MAX + 8]; /* without a slash at its end */
+    char prefix[OS3_PREFIX_MAX + 2];                      /* "", or ends with a slash */
+    char location[OS3_ENDPOINT_MAX + OS3_NAME_MAX + OS3_PREFIX_MAX + 16];
+    char signing[OS3_NAME_MAX + 16]; /* for CURLOPT_AWS_SIGV4 */
+};
+
+/* Check all options except the credentials. It does not contact the server.
+ * @return STI_OK; STI_E_CONFIG, with the name of the option; STI_E_NO_MEMORY */
+int os3_address_init(struct os3_address *address, const struct os3_conf *conf, struct sti_err *err);
+
+#endif /* STREAMIT_OBJECTS_S3_ADDRESS_H */

@@ -1,0 +1,95 @@
+/* credentials.c -- parses the profile `default` of a credentials file in the format of AWS. */
+#include "credentials.h"
+
+#include <errno.h>
+#include <fcntl.h>
+#include <stdlib.h>
+
+#include "streamit/engine.h"
+
+enum { FILE_BYTES_MAX = 65536 };
+
+static char *trim(char *text)
+{
+    text += strspn(text, " \t\r");
+    for (size_t len = strlen(text); len > 0 && strchr(" \t\r", text[len - 1]) != NULL; len--) {
+        text[len - 1] = '\0';
+    }
+    return text;
+}
+
+/* @return what is wrong with the value, or NULL */
+static const char *copy_value(char *to, size_t size, const char *value)
+{
+    for (const unsigned char *at = (const unsigned char *)value; *at != '\0'; at++) {
+        if (*at <= ' ' || *at > '~' || *at == '"' || *at == '\'') {
+            return "the value has a quote, a space or a character that is not ASCII";
+        }
+    }
+    explicit_bzero(to, size);
+    return (size_t)snprintf(to, size, "%s", value) < size ? NULL : "the value is too long";
+}
+
+/* @return what is wrong with the line, or NULL */
+static const char *parse_setting(char *line, struct os3_credentials *out)
+{
+    const char *name = trim(strsep(&line, "="));
+    if (line == NULL) {
+        return "expected NAME = VALUE";
+    }
+    if (strcmp(name, "aws_access_key_id") == 0) {
+        return copy_value(out->key, sizeof out->key, trim(line));
+    }
+    if (strcmp(name, "aws_secret_access_key") == 0) {
+        return copy_value(out->secret, sizeof out->secret, trim(line));
+    }
+    if (strcmp(name, "aws_session_token") == 0) {
+        return copy_value(out->token, sizeof out->token, trim(line));
+    }
+    return NULL;
+}
+
+static int parse(char *text, struct os3_credentials *out, struct sti_err *err)
+{
+    bool is_default = true;
+    for (unsigned number = 1; text != NULL; number++) {
+        char *line = trim(strsep(&text, "\n"));
+        const char *flaw = NULL;
+        if (line[0] == '[') {
+            is_default = strcmp(line, "[default]") == 0;
+        } else if (is_default && line[0] != '\0' && line[0] != '#' && line[0] != ';') {
+            flaw = parse_setting(line, out);
+        }
+        if (flaw != NULL) {
+            return sti_err_set(err, STI_E_CONFIG, "line %u: %s", number, flaw);
+        }
+    }
+    if (out->key[0] == '\0' || out->secret[0] == '\0') {
+        return sti_err_set(err, STI_E_CONFIG, "%s is missing from the profile [default]",
+                           out->key[0] == '\0' ? "aws_access_key_id" : "aws_secret_access_key");
+    }
+    return STI_OK;
+}
+
+int os3_credentials_read(const char *path, struct os3_credentials *out, struct sti_err *err)
+{
+    char *text = NULL;
+    size_t len = 0;
+    char *real = realpath(path, NULL); /* Kubernetes mounts a secret as a symbolic link */
+    int error = real == NULL ? errno : sti_file_read(AT_FDCWD, real, FILE_BYTES_MAX, &text, &len);
+    free(real);
+    explicit_bzero(out, sizeof *out);
+    int rc = text != NULL ? parse(text, out, err)
+                          : sti_err_set(err, STI_E_CONFIG, "%s",
+                                        error == EFBIG ? "expected a file of at most 64 KiB"
+                                                       : strerror(error));
+    if (text != NULL) {
+        explicit_bzero(text, len);
+        free(text);
+    }
+    if (rc != STI_OK) {
+        explicit_bzero(out, sizeof *out);
+        return sti_err_wrap(err, rc, "credentials_file: %.130s", path);
+    }
+    return STI_OK;
+}

@@ -1,0 +1,152 @@
+/* plugin.c -- objects_s3: an object store in an S3 bucket. Its lifecycle, options and descriptor.
+ *
+ * The start does not contact the server, so a node starts while the store is down.
+ */
+#include <stdlib.h>
+
+#include "lib/base/option_row.h"
+#include "store.h"
+
+static bool wake(struct obj_calls *calls)
+{
+    (void)curl_multi_wakeup(STI_CONTAINER_OF(calls, struct os3_store, calls)->multi);
+    return true;
+}
+
+static void destroy(void *self)
+{
+    struct os3_store *store = self;
+    obj_calls_fini(&store->calls);
+    explicit_bzero(&store->client.credentials, sizeof store->client.credentials);
+    free(store);
+}
+
+static int create(const struct sti_host *host, const void *given, void **self, struct sti_err *err)
+{
+    const struct os3_conf *conf = given;
+    struct os3_store *store = calloc(1, sizeof *store);
+    *self = NULL;
+    if (store == NULL) {
+        return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
+    }
+    store->client.conf = conf;
+    store->calls = (struct obj_calls){.host = host,
+                                      .location = store->client.address.location,
+                                      .running_max = (size_t)conf->calls_max,
+                                      .wake = wake};
+    int rc = obj_calls_init(&store->calls, err);
+    if (rc == STI_OK) {
+        rc = os3_address_init(&store->client.address, conf, err);
+    }
+    if (rc == STI_OK) {
+        rc = os3_credentials_read(conf->credentials_file, &store->client.credentials, err);
+    }
+    if (rc != STI_OK) {
+        destroy(store);
+        return rc;
+    }
+    *self = store;
+    return STI_OK;
+}
+
+/* There is no curl_global_cleanup, because a DNS lookup may outlive the stop. For the same reason
+ * the plugin is resident. */
+static int start(void *self, struct sti_err *err)
+{
+    struct os3_store *store = self;
+    if (curl_global_init(CURL_GLOBAL_DEFAULT) != CURLE_OK ||
+        (store->multi = curl_multi_init()) == NULL) {
+        return sti_err_set(err, STI_E_NO_MEMORY, "cannot initialize libcurl");
+    }
+    (void)curl_multi_setopt(store->multi, CURLMOPT_MAXCONNECTS,
+                            (long)(OBJ_OPS * store->calls.running_max));
+    int error = pthread_create(&store->thread, NULL, os3_store_main, store);
+    if (error != 0) {
+        (void)curl_multi_cleanup(store->multi);
+        return sti_err_set(err, STI_E_NO_MEMORY, "cannot start a thread: %s", strerror(error));
+    }
+    return STI_OK;
+}
+
+/* The file is read here only to report its errors. The thread reads it before its next request. */
+static int reload(void *self, const void *conf, struct sti_err *err)
+{
+    struct os3_store *store = self;
+    struct os3_credentials fresh;
+    (void)conf;
+    int rc = os3_credentials_read(store->client.conf->credentials_file, &fresh, err);
+    explicit_bzero(&fresh, sizeof fresh);
+    if (rc == STI_OK) {
+        store->must_reread = true;
+    }
+    return rc;
+}
+
+static int stop(void *self, uint32_t deadline_ms, struct sti_err *err)
+{
+    struct os3_store *store = self;
+    int rc = obj_calls_stop(&store->calls, deadline_ms, err);
+    if (rc == STI_OK) {
+        (void)pthread_join(store->thread, NULL);
+        (void)curl_multi_cleanup(store->multi);
+    }
+    return rc;
+}
+
+/* ---- descriptor ----------------------------------------------------------------------------- */
+
+#define CONF struct os3_conf
+static const struct sti_option *const options[] = {
+    OPTION_STRING(CONF, "endpoint", endpoint, NULL, 1, OS3_ENDPOINT_MAX,
+                  "URL of the server, without the bucket: https://HOST[:PORT] or "
+                  "http://HOST[:PORT].",
+                  .flags = STI_OPT_REQUIRED),
+    OPTION_STRING(CONF, "region", region, "us-east-1", 1, OS3_NAME_MAX,
+                  "Region of the bucket. Most servers other than AWS accept the default."),
+    OPTION_STRING(CONF, "bucket", bucket, NULL, 1, OS3_NAME_MAX,
+                  "Name of the bucket. It must exist.", .flags = STI_OPT_REQUIRED),
+    OPTION_STRING(CONF, "prefix", prefix, NULL, 0, OS3_PREFIX_MAX,
+                  "Folder in the bucket that holds all objects of this cluster (default: the whole "
+                  "bucket)."),
+    OPTION_BOOL(CONF, "path_style", path_style, "true",
+                "Put the bucket into the path of the URL. If false, it is part of the host name."),
+    OPTION_STRING(CONF, "tls_ca", tls_ca, NULL, 1, 4095,
+                  "PEM file with the CA certificates that the server is verified against (default: "
+                  "those of the system)."),
+    OPTION_STRING(CONF, "credentials_file", credentials_file, NULL, 1, 4095,
+                  "File with the lines aws_access_key_id = ..., aws_secret_access_key = ... and "
+                  "optionally aws_session_token = ...; it is read again at SIGHUP, every minute, "
+                  "and when the server refuses the key.",
+                  .flags = STI_OPT_REQUIRED | STI_OPT_FILE),
+    OPTION_INT(CONF, "calls_max", calls_max, "16", 1, 256, NULL,
+               "How many calls of each kind (get, put, list, remove) run at once, each on a "
+               "connection. Further calls wait."),
+    OPTION_INT(CONF, "list_page_keys", list_page_keys, "1000", 1, 1000, NULL,
+               "How many keys one request of a listing asks for."),
+    OPTION_INT(CONF, "stall_timeout_ms", stall_timeout_ms, "30000", 1000, 3600000, "ms",
+               "A request fails if it cannot connect, or transfers nothing, for this long."),
+    NULL};
+
+static const struct sti_iface *const provides[] = {&obj_vtable.iface, NULL};
+
+static const struct sti_lifecycle life = {.struct_size = sizeof(struct sti_lifecycle),
+                                          .create = create,
+                                          .start = start,
+                                          .reload = reload,
+                                          .stop = stop,
+                                          .destroy = destroy};
+
+STI_PLUGIN_EXPORT const struct sti_plugin sti_plugin = {
+    .magic = STI_PLUGIN_MAGIC,
+    .struct_size = sizeof(struct sti_plugin),
+    .abi_major = STI_ABI_MAJOR,
+    .abi_minor = STI_ABI_MINOR,
+    .flags = STI_PLUGIN_RESIDENT,
+    .name = "objects_s3",
+    .version = "0.1.0",
+    .license = "Apache-2.0",
+    .summary = "Object store for tiered topics: a bucket of an S3-compatible server.",
+    .options = options,
+    .conf_size = sizeof(struct os3_conf),
+    .provides = provides,
+    .life = &life};

@@ -1,0 +1,29 @@
+/* store.h -- an instance of objects_s3, and its thread. */
+#ifndef STREAMIT_OBJECTS_S3_STORE_H
+#define STREAMIT_OBJECTS_S3_STORE_H
+
+#include "probe.h"
+
+enum { OS3_HASH_STEP_BYTES = 256 << 10 }; /* MD5 takes 0.4 ms for this */
+
+struct os3_store {
+    struct obj_calls calls; /* first */
+    CURLM *multi;
+    pthread_t thread;
+    _Atomic bool must_reread; /* a reload asks for the credentials to be read again */
+
+    /* The rest belongs to the thread. */
+    struct os3_client client;
+    uint64_t reread_due_us;
+    unsigned generation;                   /* counts the changes of the credentials */
+    struct list waiting, hashing, running; /* puts wait for the probe, and are then hashed */
+    bool has_finished;                     /* a job was finished in this turn of the loop */
+    enum { OS3_UNPROBED, OS3_PROBING, OS3_PROBED } state;
+    struct os3_probe probe;
+    char chunk[OS3_HASH_STEP_BYTES];
+};
+
+/* The thread, with the store as `arg`. It runs the jobs of `calls`, and ends when those are stopping. */
+void *os3_store_main(void *arg);
+
+#endif /* STREAMIT_OBJECTS_S3_STORE_H */
