@@ -28,7 +28,7 @@ LISTS := $(shell find CMakeLists.txt cmake sdk lib kernel conformance proto brok
 
 .DEFAULT_GOAL := help
 .PHONY: help build build-all build-faults run test test-slow test-full test-extra fuzz demo chaos bench bench-storage lint format install deb clean \
-        deps-build deps-deb deps-python deps-test deps-bench deps-lint
+        deps-build deps-deb deps-python deps-test deps-slow deps-bench deps-lint
 
 help: ## this list
 	@echo "StreamIt: make TARGET"
@@ -54,18 +54,18 @@ run: deps-build $(BUILD)/build.ninja ## build and run a node (CONFIG=etc/standal
 test: build-all build-faults ## build everything, and run the quick tests (5 min)
 	@ctest --test-dir $(BUILD) -LE '^slow$$' -j $(TEST_JOBS) --output-on-failure $(CTEST_ARGS)
 
-test-slow: build-all build-faults ## run the tests that `make test` leaves to .ci/run
+test-slow: deps-slow build-all build-faults ## run the tests that `make test` leaves to .ci/run
 	@ctest --test-dir $(BUILD) -L '^slow$$' -j $(TEST_JOBS) --output-on-failure $(CTEST_ARGS)
 
 # The long versions compute and write much more, so only one runs on each core. With CTEST_ARGS, only ctest runs.
-test-full: build-all build-faults ## run all tests at length with new seeds, the static analyzer, the fuzzers
+test-full: deps-slow build-all build-faults ## run all tests at length with new seeds, the static analyzer, the fuzzers
 	@STREAMIT_TEST_FULL=1 ctest --test-dir $(BUILD) -C full -j $(JOBS) --output-on-failure $(CTEST_ARGS)
 ifeq ($(CTEST_ARGS),)
 	@ANALYZE=all $(MAKE) --no-print-directory lint
 	@$(MAKE) --no-print-directory fuzz
 endif
 
-test-extra: build-all deps-deb ## run the tests of images, packages, Go and Kafka's tools
+test-extra: build-all deps-deb ## run the tests of images, packages, Go, Kafka's tools, S3 servers
 	@tools/install-deps.sh extra
 	@ctest --test-dir $(BUILD) -C extra -L '^extra$$' --output-on-failure -V $(CTEST_ARGS)
 
@@ -116,6 +116,9 @@ deps-deb:
 
 deps-test:
 	@tools/install-deps.sh build test
+
+deps-slow:
+	@tools/install-deps.sh slow
 
 deps-bench:
 	@tools/install-deps.sh bench || echo "bench: continues without them"

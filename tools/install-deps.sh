@@ -1,7 +1,7 @@
 #!/bin/sh
 # Install the Debian packages that a purpose needs, and only those that are missing.
 #
-#   tools/install-deps.sh PURPOSE...        purposes: build, python, deb, image, test, extra, bench, lint (see tools/packages.txt)
+#   tools/install-deps.sh PURPOSE...        purposes: build, python, deb, image, test, slow, extra, bench, lint (see tools/packages.txt)
 #   tools/install-deps.sh --print PURPOSE... print the packages of a purpose, install nothing
 #
 # Runs on a bare Debian 12: needs /bin/sh, apt and dpkg only. When nothing is missing it is one dpkg-query.
@@ -17,12 +17,12 @@ if [ "${1:-}" = --print ]; then
     shift
 fi
 if [ $# -eq 0 ]; then
-    echo "usage: tools/install-deps.sh [--print] PURPOSE...    (build, python, deb, image, test, extra, bench, lint)" >&2
+    echo "usage: tools/install-deps.sh [--print] PURPOSE...    (build, python, deb, image, test, slow, extra, bench, lint)" >&2
     exit 2
 fi
 
 wanted=
-services=
+services= # " PACKAGE=UNIT,... "
 least= # " PACKAGE=VERSION ", for packages that must have at least that version
 for purpose in "$@"; do
     found=
@@ -30,7 +30,8 @@ for purpose in "$@"; do
         if [ "$kind" = "$purpose" ]; then
             found="$found $package"
             case $mark in
-            no-service) services="$services $package " ;;
+            no-service) services="$services $package=$package.service " ;;
+            no-service=*) services="$services $package=${mark#*=} " ;;
             '>='*) least="$least ${package%/*}=${mark#>=} " ;;
             esac
         fi
@@ -168,7 +169,7 @@ policy_made=no
 new_services=
 for package in $missing; do
     case $services in
-    *" $package "*) new_services="$new_services $package" ;;
+    *" $package="*) new_services="$new_services $package" ;;
     esac
 done
 forget_policy()
@@ -209,7 +210,10 @@ if [ -n "$suite_file" ] || ! find /var/lib/apt/lists -name '*Packages*' 2> /dev/
 fi
 for service in $new_services; do
     if command -v systemctl > /dev/null; then
-        $as_root systemctl disable "$service.service" > /dev/null 2>&1 || true
+        units=${services#*" $service="}
+        for unit in $(echo "${units%% *}" | tr , ' '); do
+            $as_root systemctl disable "$unit" > /dev/null 2>&1 || true
+        done
     fi
     if command -v update-rc.d > /dev/null; then
         $as_root update-rc.d "$service" disable > /dev/null 2>&1 || true
