@@ -218,6 +218,7 @@ static const struct sti_storage storage = {
     .replace = smm_replace,
     .damage = smm_damage,
     .roll = smm_roll_expired,
+    .inspect = smm_inspect,
 };
 static const struct sti_iface *const provides[] = {&storage.iface, NULL};
 static const struct sti_lifecycle lifecycle = {.struct_size = sizeof(struct sti_lifecycle),

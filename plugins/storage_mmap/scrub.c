@@ -551,6 +551,28 @@ static size_t read_some(struct smm_scrub *s)
     return got > 0 ? got : SEGMENT_COST;
 }
 
+void smm_inspect(struct sti_storage_partition *part, int64_t offset)
+{
+    struct smm_scrub *s = calloc(1, sizeof *s + STEP_BYTES);
+    if (s == NULL) {
+        return; /* the broker finds the batch again */
+    }
+    s->store = part->store;
+    s->part = part;
+    s->buf = (uint8_t *)(s + 1);
+    s->fd = s->index.fd = s->times.fd = -1;
+    s->epoch = s->before_epoch = -1;
+    pthread_mutex_lock(&part->mu);
+    s->next_base = part->segs[smm_segment_find(part, offset)]->base_offset;
+    pthread_mutex_unlock(&part->mu);
+    (void)open_segment(s);
+    s->check_indexes = false; /* the scrub may be rebuilding them */
+    while (s->fd >= 0) {
+        (void)read_some(s);
+    }
+    free(s);
+}
+
 /* ---- a pass -------------------------------------------------------------------------------- */
 
 /* Scrub the current partition until `budget` is spent. @return false if it is finished */

@@ -325,6 +325,7 @@ int smm_stage(struct sti_storage_partition *part, int64_t *from, int64_t *to,
               struct sti_storage_partition **staged, struct sti_err *err);
 int smm_replace(struct sti_storage_partition *part, struct sti_storage_partition *staged,
                 struct sti_err *err);
+void smm_inspect(struct sti_storage_partition *part, int64_t offset);
 int smm_damage(struct sti_storage_partition *part, int64_t *from, int64_t *to);
 int smm_blob_put(struct sti_storage_partition *part, const char *name, const void *data, size_t len,
                  struct sti_err *err);

@@ -25,7 +25,7 @@ LAYOUT_VALUE(STI_FLUSH_ONROLL, 0);
 LAYOUT_VALUE(STI_FLUSH_INTERVAL, 1);
 LAYOUT_VALUE(STI_FLUSH_COMMIT, 2);
 LAYOUT_VALUE(STI_STORAGE_MAJOR, 0);
-LAYOUT_VALUE(STI_STORAGE_MINOR, 10);
+LAYOUT_VALUE(STI_STORAGE_MINOR, 11);
 LAYOUT_VALUE(STI_STORAGE_DURABLE, 1);
 LAYOUT_VALUE(STI_STORAGE_FILES, 2);
 LAYOUT_VALUE(STI_STORAGE_BLOBS, 4);
@@ -141,7 +141,7 @@ LAYOUT_FIELD(sti_storage_space, reserved, 4, 4);
 LAYOUT_FIELD(sti_storage_space, total_bytes, 8, 8);
 LAYOUT_FIELD(sti_storage_space, free_bytes, 16, 8);
 
-LAYOUT_SIZE(sti_storage, 216);
+LAYOUT_SIZE(sti_storage, 224);
 LAYOUT_FIELD(sti_storage, iface, 0, 24);
 LAYOUT_FIELD(sti_storage, open, 24, 8);
 LAYOUT_FIELD(sti_storage, configure, 32, 8);
@@ -167,6 +167,7 @@ LAYOUT_FIELD(sti_storage, stage, 184, 8);
 LAYOUT_FIELD(sti_storage, replace, 192, 8);
 LAYOUT_FIELD(sti_storage, damage, 200, 8);
 LAYOUT_FIELD(sti_storage, roll, 208, 8);
+LAYOUT_FIELD(sti_storage, inspect, 216, 8);
 
 /* ---- metadata.h */
 

@@ -86,7 +86,7 @@ extern "C" {
 
 #define STI_STORAGE_ID    "streamit.storage"
 #define STI_STORAGE_MAJOR 0
-#define STI_STORAGE_MINOR 10
+#define STI_STORAGE_MINOR 11
 
 #define STI_STORAGE_DURABLE 0x1u /* data survives a restart; needs `sync` */
 #define STI_STORAGE_FILES   0x2u /* slices carry file descriptors */
@@ -377,7 +377,7 @@ struct sti_storage {
                 struct sti_err *err);
     /* Optional, with STI_STORAGE_BLOBS: small files that the broker stores beside the log. blob_put
      * replaces one atomically. A name matches [a-z0-9.-]{1,64} and does not begin with a dot. The
-     * broker uses leader-epoch-checkpoint, producers-0.snapshot, producers-1.snapshot and
+     * broker uses leader-epoch-checkpoint, producers-0.snapshot, producers-1.snapshot, remote-state and
      * compaction-point; an engine may keep others for itself. blob_get allocates *data with malloc;
      * the caller frees it.
      * @return STI_OK, STI_E_NOT_FOUND, STI_E_IO, STI_E_DISK_FULL, STI_E_RESOURCE_EXHAUSTED,
@@ -440,6 +440,10 @@ struct sti_storage {
      * @return STI_OK (also if there was nothing to do); STI_E_DISK_FULL, STI_E_RESOURCE_EXHAUSTED,
      * STI_E_NO_MEMORY, STI_E_IO (nothing changed) */
     int (*roll)(struct sti_storage_partition *part, struct sti_err *err);
+    /* Optional, since 0.11: the broker has read a corrupted batch at `offset`. Check the synced
+     * batches of its segment now, and report what is corrupted through the event `damaged`.
+     * Threads: as for read. */
+    void (*inspect)(struct sti_storage_partition *part, int64_t offset);
 };
 
 /* The vtable behind a binding. */
