@@ -213,6 +213,10 @@ const struct sti_option *const brk_options[] = {
         CONF, "metrics_topics_max", topics.metrics_topics_max, "200", 0, 100000, NULL,
         "Topics with metrics of their own; all others are summed under topic=\"*\". The same "
         "number limits the pairs of group and topic. Clients get equal shares."),
+    OPTION_STRING(CONF, "objects", tiering.objects, NULL, 1, TOPIC_CONFIG_STORAGE_MAX,
+                  "Objects instance that stores the old records of tiered topics; needed only if "
+                  "several are configured. All nodes must reach the same store.",
+                  .iface = STI_OBJECTS_ID),
     OPTION_INT(CONF, "offsets_partitions", groups.partitions, "16", 1, BRK_OFFSETS_PARTITIONS_MAX,
                NULL,
                "Partitions of the internal topic __consumer_offsets. Only used when the topic is "
@@ -273,6 +277,17 @@ const struct sti_option *const brk_options[] = {
     OPTION_STRING(CONF, "rack", cluster.rack, "", 0, 64,
                   "Rack, zone or machine of this node. The replicas of a partition are spread over "
                   "as many racks as possible."),
+    OPTION_INT(CONF, "remote_cache_bytes", tiering.cache_bytes, "64M", 1 << 20, INT64_C(1) << 40,
+               "bytes",
+               "Memory for records that are read from the object store. It is given back when "
+               "nobody reads them."),
+    OPTION_INT(CONF, "remote_delete_delay_ms", tiering.delete_delay_ms, "10m", 10, 86400000, "ms",
+               "How long objects stay in the store after retention has dropped them, so that reads "
+               "and restores in progress can end. A deleted topic is checked again after 6 times "
+               "this delay, and an idle partition after 144 times."),
+    OPTION_INT(CONF, "remote_uploads_max", tiering.uploads_max, "4", 1, 64, NULL,
+               "Limit on the partitions that upload at the same time. Each holds up to 128 MiB of "
+               "its log in the page cache."),
     OPTION_INT(CONF, "reopen_max_ms", partitions.reopen_max_ms, "60000", 1, 86400000, "ms",
                "Longest time between two attempts to open a partition that is offline; see "
                "reopen_min_ms."),

@@ -5,6 +5,7 @@
 #include "broker/cluster/cluster.h"
 #include "broker/compaction/compaction.h"
 #include "broker/groups/groups.h"
+#include "broker/tiering/tiering.h"
 #include "broker/transactions/transactions.h"
 #include "streamit/assignment.h"
 
@@ -16,6 +17,7 @@ struct brk_conf {
     struct brk_cluster_conf cluster;
     struct brk_compaction_conf compaction;
     struct brk_topics_conf topics;
+    struct brk_tiering_conf tiering;
     struct brk_requests_conf requests;
     struct brk_groups_conf groups;
     struct brk_transactions_conf transactions;

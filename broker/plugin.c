@@ -53,7 +53,8 @@ static const struct brk_partitions_callbacks partition_callbacks = {
     .confirm_leadership = brk_confirm_leadership,
     .ask = brk_transactions_ask,
     .transaction_ended = brk_groups_on_marker,
-    .heavy = brk_report_heavy};
+    .heavy = brk_report_heavy,
+    .remote_changed = brk_tiering_changed};
 
 /* Start the background work and accept requests. The partitions may still be opening. */
 static void begin_serving(struct broker *broker)
@@ -63,6 +64,7 @@ static void begin_serving(struct broker *broker)
     brk_verify_start(broker);
     brk_compaction_start(broker);
     brk_orphans_start(broker);
+    brk_tiering_start(broker);
     brk_users_start(broker);
     (void)atomic_compare_exchange_strong(&broker->state, &created, BRK_SERVING);
 }
@@ -90,6 +92,7 @@ static void broker_destroy(void *self)
     brk_transactions_fini(broker);
     brk_groups_fini(broker);
     brk_requests_fini(broker);
+    brk_tiering_fini(broker);
     brk_topics_fini(broker);
     brk_compaction_fini(broker);
     brk_users_fini(broker);
@@ -137,11 +140,13 @@ static int broker_create(const struct sti_host *host, const void *options, void 
     brk_users_init(broker);
     brk_compaction_init(broker, &conf->compaction);
     bool has_topics = brk_topics_init(broker, &conf->topics);
+    bool has_tiering = brk_tiering_init(broker, &conf->tiering);
     brk_requests_init(broker, &conf->requests);
     bool has_groups = brk_groups_init(broker, &conf->groups);
     bool has_transactions = brk_transactions_init(broker, &conf->transactions);
+    block->topics.removals_changed = brk_tiering_on_removals;
     block->limits.run_retention = brk_retention_check_now;
-    if (broker->pending == NULL || !has_cluster || !has_topics || !has_groups ||
+    if (broker->pending == NULL || !has_cluster || !has_topics || !has_tiering || !has_groups ||
         !has_transactions) {
         rc = sti_err_set(err, STI_E_NO_MEMORY, "broker: out of memory");
     }
@@ -180,6 +185,9 @@ static int broker_bind(struct broker *broker, struct sti_err *err)
         rc = brk_groups_bind(broker, err);
     }
     if (rc == STI_OK) {
+        rc = brk_tiering_bind(broker, err);
+    }
+    if (rc == STI_OK) {
         rc = brk_limits_start(broker, err);
         broker->partitions->pauses.enabled =
             broker->limits->has_auth && broker->partitions->conf->pause_heavy_owners;
@@ -203,6 +211,7 @@ static void quiesce(struct broker *broker)
     brk_retention_stop(broker);
     brk_verify_stop(broker);
     brk_compaction_stop(broker);
+    brk_tiering_stop(broker);
     brk_reopen_stop(broker);
     brk_pauses_stop(broker);
     brk_disk_stop(broker);
@@ -236,6 +245,7 @@ static int broker_stop(void *self, uint32_t deadline_ms, struct sti_err *err)
     all = brk_transactions_stopped(broker, deadline_ms) && all;
     brk_timeouts_stop(&broker->timeouts);
     sti_metadata_of(&broker->metadata)->close(broker->metadata.self);
+    all = brk_tiering_stopped(broker, deadline_ms) && all; /* the close ends its proposals */
     if (!all) {
         return sti_err_set(err, STI_E_TIMED_OUT, "partitions were still being closed after %u ms",
                            deadline_ms);
@@ -339,6 +349,8 @@ static const struct sti_broker vtable = {
     .watch_close = brk_watch_close,
     .transaction = brk_transaction,
     .locate = brk_locate,
+    .upload_records = brk_upload_records,
+    .remote = brk_remote_call,
 };
 static const struct gate_provider gate_vtable = {
     .iface = {.struct_size = sizeof gate_vtable, .major = GATE_MAJOR, .id = GATE_ID},
@@ -363,9 +375,10 @@ NEED(replication, STI_REPLICATION_ID, STI_REPLICATION, 0);
 NEED(auth, STI_AUTH_ID, BRK_AUTH, STI_NEED_OPTIONAL);
 NEED(peer, STI_PEER_ID, STI_PEER, STI_NEED_OPTIONAL);
 NEED(assignment, STI_ASSIGNMENT_ID, STI_ASSIGNMENT, STI_NEED_OPTIONAL);
+NEED(objects, STI_OBJECTS_ID, STI_OBJECTS, STI_NEED_OPTIONAL);
 static const struct sti_requirement *const needs[] = {
-    &need_storage, &need_metadata, &need_replication, &need_auth, &need_peer, &need_assignment,
-    NULL};
+    &need_storage, &need_metadata,   &need_replication, &need_auth,
+    &need_peer,    &need_assignment, &need_objects,     NULL};
 
 static const struct sti_lifecycle life = {
     .struct_size = sizeof(struct sti_lifecycle),

@@ -26,8 +26,9 @@ install(DIRECTORY grpc DESTINATION "${CMAKE_INSTALL_DATADIR}/streamit/proto" FIL
 streamit_protobuf_c(streamit_proto_grpc grpc/health/v1/health.proto grpc/reflection/v1/reflection.proto
   grpc/reflection/v1alpha/reflection.proto)
 
-# Commands and snapshots of the cluster state machine, and calls between brokers; the broker's alone.
-streamit_protobuf_c(streamit_proto_internal streamit/internal/cluster.proto streamit/internal/control.proto)
+# Commands and snapshots of the cluster state machine, calls between brokers, and manifests; the broker's alone.
+streamit_protobuf_c(streamit_proto_internal streamit/internal/cluster.proto streamit/internal/control.proto
+  streamit/internal/remote.proto)
 
 # Calls that a gRPC listener forwards to another node.
 streamit_protobuf_c(streamit_proto_forward streamit/peer/forward.proto)

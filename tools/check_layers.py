@@ -46,7 +46,7 @@ LAYERS = {
 # The order of the folders inside a layer. A folder may include itself and the folders before it. Files that lie
 # directly in the layer come last.
 FOLDER_ORDER = {
-    "broker": ["common", "catalog", "limits", "partition", "cluster", "users", "compaction", "topics", "requests", "journal", "groups",
+    "broker": ["common", "catalog", "limits", "partition", "cluster", "users", "compaction", "topics", "tiering", "requests", "journal", "groups",
                "transactions"],
     "lib": ["base", "datadir", "tls", "net", "http2", "peer", "metadata_log", "console", "objects"],
 }
@@ -54,11 +54,11 @@ FOLDER_ORDER = {
 # The order of the C files inside a folder. A file may use the functions of the files before it. Names in one string
 # may use each other: they form one state machine. Every C file of the folder must be listed.
 FILE_ORDER = {
-    "broker/catalog": ["image", "command", "draft", "access", "elections", "nodes", "placement", "room", "topic_config", "catalog"],
+    "broker/catalog": ["image", "command", "draft", "access", "remote_logs", "elections", "nodes", "placement", "room", "topic_config", "catalog"],
 
-    "broker/partition": ["pauses", "state", "table", "epochs", "cleaner_checkpoint", "watermark_checkpoint", "timestamp",
-                         "producer_id", "producer_state", "transaction_log", "stable", "refusals", "idempotence", "joins",
-                         "open_queue", "acks", "replica_failure", "stall", "append", "role", "discarded", "retention", "isr", "replica_verify", "forward", "replica", "repair", "epoch_bump", "open", "reopen",
+    "broker/partition": ["pauses", "state", "table", "producer_id", "producer_state", "remote_base", "epochs", "cleaner_checkpoint",
+                         "watermark_checkpoint", "timestamp", "transaction_log", "stable", "refusals", "idempotence", "joins",
+                         "open_queue", "acks", "replica_failure", "stall", "append", "discarded", "reset", "remote retention", "role", "isr", "replica_verify", "forward", "replica", "repair", "epoch_bump", "open", "reopen",
                          "partition", "manager"],
 
     "broker/cluster": ["state", "impairment", "peer_service", "controller", "membership", "watchdog", "restart_election", "unclean_recovery",
@@ -67,6 +67,8 @@ FILE_ORDER = {
     # "broker/groups"
     "broker/groups": ["charge", "pattern", "regex", "index", "topics", "group", "assign", "classic", "classic_records", "records", "state", "changes", "shares", "reply",
                       "shard matching writer staged log_offsets offset_reset lag cluster_lag classic_shard", "offsets", "heartbeat", "describe", "requests", "classic_requests", "groups"],
+
+    "broker/tiering": ["format", "store", "cache", "read", "survey", "commit", "upload", "change", "sweep", "scan", "restore", "inspect", "tiering"],
 
     "broker/transactions": ["records", "ids", "rules", "relay", "markers shard", "questions", "requests", "transactions"],
 }

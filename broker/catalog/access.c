@@ -4,7 +4,7 @@
 
 #include "broker/catalog/internal.h"
 
-static const struct cat_access none;
+static const struct cat_entries none;
 
 static int compare_strings(const void *a, const void *b)
 {
@@ -12,7 +12,7 @@ static int compare_strings(const void *a, const void *b)
 }
 
 /* Set the entries that begin with `prefix` to NULL in `copy`, a copy of access->entries. */
-static void remove_prefix(const struct cat_access *access, const char *prefix, const char **copy)
+static void remove_prefix(const struct cat_entries *access, const char *prefix, const char **copy)
 {
     size_t len = strlen(prefix);
     uint32_t at = 0;
@@ -32,7 +32,7 @@ static void remove_prefix(const struct cat_access *access, const char *prefix, c
 bool cat_access_change(struct cat_image *image, uint64_t version,
                        Streamit__Internal__ChangeAccess *c)
 {
-    const struct cat_access *previous = image->access == NULL ? &none : image->access;
+    const struct cat_entries *previous = image->access == NULL ? &none : image->access;
     const char **all = calloc(c->n_add + previous->count + 1, sizeof *all);
     if (all == NULL) {
         return false;
@@ -54,7 +54,7 @@ bool cat_access_change(struct cat_image *image, uint64_t version,
             all[count++] = entry;
         }
     }
-    bool ok = cat_image_access(image, version, all, count);
+    bool ok = cat_image_strings(image, &image->access, version, all, count);
     free((void *)all);
     return ok;
 }

@@ -102,12 +102,43 @@ static int limits_check(const struct cat_image *image, const Streamit__Internal_
     return cat_check_limits(image, &limits, name, owner, topics, (uint32_t)partitions, err);
 }
 
+/* Add the topic of a creation whose names and counts were checked. */
+static int topic_add(struct cat_image *next, const Streamit__Internal__CreateTopic *c,
+                     struct sti_err *err)
+{
+    struct cat_topic draft = {.replication = c->replication,
+                              .altered = next->index,
+                              .defaults = next->defaults,
+                              .name = c->name,
+                              .owner = c->owner,
+                              .taken = c->taken};
+    struct cat_remote *remotes = NULL;
+    memcpy(draft.id, c->topic_id.data, sizeof draft.id);
+    struct cat_partition *partitions =
+        cat_draft_partitions(&draft, c->partitions, c->replicas, next->index);
+    struct cat_setting *settings = draft_settings(&draft, c->settings, c->n_settings);
+    bool ok = partitions != NULL && settings != NULL;
+    int rc = ok ? cat_check_tiering(next, &draft, err) : STI_OK;
+    if (ok && rc == STI_OK && (ok = cat_draft_remotes(next, &draft, 0, &remotes))) {
+        for (size_t i = 0; remotes != NULL && i < c->n_remotes; i++) {
+            remotes[i] = cat_remote_of(c->remotes[i]);
+            partitions[i].leader_epoch = remotes[i].epoch;
+        }
+        draft_elect(next, &draft, 0);
+        ok = cat_image_put(next, NULL, &draft);
+    }
+    free(partitions);
+    free(settings);
+    free(remotes);
+    return ok ? rc : cat_no_memory(err);
+}
+
 static int apply_create(struct cat_image *next, const Streamit__Internal__CreateTopic *c,
                         struct sti_err *err)
 {
     const struct cat_topic *other = cat_find(next, c->name);
     if (c->topic_id.len != 16 || c->partitions < 1 || c->replication < 1 ||
-        c->replication > CAT_REPLICATION_MAX ||
+        c->replication > CAT_REPLICATION_MAX || c->n_remotes > (size_t)c->partitions ||
         c->n_replicas != (size_t)c->partitions * (size_t)c->replication) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "topic %s: malformed creation", c->name);
     }
@@ -126,25 +157,7 @@ static int apply_create(struct cat_image *next, const Streamit__Internal__Create
     if (rc == STI_OK) {
         rc = limits_check(next, c->limits, c->name, c->owner, 1, c->partitions, err);
     }
-    if (rc != STI_OK) {
-        return rc;
-    }
-    struct cat_topic draft = {.replication = c->replication,
-                              .altered = next->index,
-                              .defaults = next->defaults,
-                              .name = c->name,
-                              .owner = c->owner};
-    memcpy(draft.id, c->topic_id.data, sizeof draft.id);
-    struct cat_partition *partitions =
-        cat_draft_partitions(&draft, c->partitions, c->replicas, next->index);
-    struct cat_setting *settings = draft_settings(&draft, c->settings, c->n_settings);
-    if (partitions != NULL && settings != NULL) {
-        draft_elect(next, &draft, 0);
-    }
-    bool ok = partitions != NULL && settings != NULL && cat_image_put(next, NULL, &draft);
-    free(partitions);
-    free(settings);
-    return ok ? STI_OK : cat_no_memory(err);
+    return rc != STI_OK ? rc : topic_add(next, c, err);
 }
 
 static int unknown_topic(struct sti_err *err)
@@ -177,23 +190,28 @@ static void draft_reapply_rules(const struct cat_image *image, const struct cat_
 }
 
 /* Alter a topic, and add `more` partitions. An empty command only applies new cluster defaults.
- * Returns false if out of memory. */
-static bool topic_alter(struct cat_image *next, const struct cat_topic *topic,
-                        const Streamit__Internal__AlterTopic *c, int32_t more)
+ * @return STI_OK, STI_E_NO_MEMORY, or an error of cat_check_tiering */
+static int topic_alter(struct cat_image *next, const struct cat_topic *topic,
+                       const Streamit__Internal__AlterTopic *c, int32_t more, struct sti_err *err)
 {
     struct cat_topic draft = *topic;
+    struct cat_remote *remotes = NULL;
     draft.altered = next->index;
     draft.defaults = next->defaults;
     struct cat_partition *partitions = cat_draft_partitions(&draft, more, c->replicas, next->index);
     struct cat_setting *settings = draft_settings(&draft, c->settings, c->n_settings);
-    if (partitions != NULL && settings != NULL) {
+    bool ok = partitions != NULL && settings != NULL;
+    int rc = ok ? cat_check_tiering(next, &draft, err) : STI_OK;
+    if (ok && rc == STI_OK) {
         draft_elect(next, &draft, topic->partition_count);
         draft_reapply_rules(next, topic, &draft);
+        ok = cat_draft_remotes(next, &draft, topic->partition_count, &remotes) &&
+             cat_image_put(next, topic, &draft);
     }
-    bool ok = partitions != NULL && settings != NULL && cat_image_put(next, topic, &draft);
     free(partitions);
     free(settings);
-    return ok;
+    free(remotes);
+    return ok ? rc : cat_no_memory(err);
 }
 
 /* Check that the settings from which a command was computed have not changed. `topic` may be NULL. */
@@ -242,7 +260,7 @@ static int apply_alter(struct cat_image *next, const Streamit__Internal__AlterTo
     if (rc == STI_OK && more > 0) {
         rc = limits_check(next, c->limits, topic->name, topic->owner, 0, more, err);
     }
-    return rc != STI_OK ? rc : topic_alter(next, topic, c, more) ? STI_OK : cat_no_memory(err);
+    return rc != STI_OK ? rc : topic_alter(next, topic, c, more, err);
 }
 
 /* Change the cluster's default settings. Returns false if out of memory. */
@@ -271,7 +289,7 @@ static int apply_defaults(const struct cat_image *image, struct cat_image *next,
     }
     bool ok = defaults_alter(next, c->settings, c->n_settings);
     while (ok && (topic = cat_next(image, &at)) != NULL) {
-        ok = topic_alter(next, topic, &none, 0);
+        ok = topic_alter(next, topic, &none, 0, err) != STI_E_NO_MEMORY;
     }
     return ok ? STI_OK : cat_no_memory(err);
 }
@@ -286,7 +304,8 @@ static int apply_delete(struct cat_image *next, const Streamit__Internal__Delete
     struct cat_topic draft = *topic;
     draft.deleted = next->index;
     draft.defaults = NULL; /* the defaults may be freed before the deleted topic is */
-    return cat_image_put(next, topic, NULL) && cat_image_add_deleted(next, &draft)
+    return cat_remote_drop(next, &draft) && cat_image_put(next, topic, NULL) &&
+                   cat_image_add_deleted(next, &draft)
                ? STI_OK
                : cat_no_memory(err);
 }
@@ -363,6 +382,10 @@ static int apply(const struct cat_image *image, struct cat_image *next,
         return cat_apply_level(next, c->finalize_level, err);
     case STREAMIT__INTERNAL__COMMAND__COMMAND_CHANGE_ACCESS:
         return cat_apply_access(next, c->change_access, err);
+    case STREAMIT__INTERNAL__COMMAND__COMMAND_COMMIT_REMOTE:
+        return cat_apply_commit(next, c->commit_remote, err);
+    case STREAMIT__INTERNAL__COMMAND__COMMAND_CHANGE_STORE:
+        return cat_apply_store(next, c->change_store, err);
     default: /* cat_apply has rejected unknown commands */
         return STI_OK;
     }
@@ -486,7 +509,11 @@ static int topic_write(const struct cat_topic *topic, const struct sti_metadata_
     m.settings = cat_setting_rows(topic->settings, m.n_settings);
     m.n_partitions = (size_t)topic->partition_count;
     m.partitions = cat_alloc_rows(m.n_partitions, sizeof **m.partitions);
-    bool ok = m.settings != NULL && m.partitions != NULL;
+    m.n_remotes = topic->remotes == NULL ? 0 : m.n_partitions;
+    m.remotes = cat_remote_rows(topic->remotes, m.n_remotes);
+    m.remote_generation = topic->remote_generation;
+    m.taken = (char *)(uintptr_t)topic->taken;
+    bool ok = m.settings != NULL && m.partitions != NULL && m.remotes != NULL;
     for (size_t i = 0; ok && i < m.n_partitions; i++) {
         const struct cat_partition *from = &topic->partitions[i];
         streamit__internal__partition__init(m.partitions[i]);
@@ -508,6 +535,7 @@ static int topic_write(const struct cat_topic *topic, const struct sti_metadata_
     int rc = ok ? part_write(&part, sink, err) : cat_no_memory(err);
     free(m.settings);
     free(m.partitions);
+    free(m.remotes);
     return rc;
 }
 
@@ -537,6 +565,11 @@ int cat_snapshot(const struct cat_image *image, const struct sti_metadata_sink *
     head.producer_key_1 = image->producer_key[1];
     head.term = image->term;
     head.recovered = image->recovered;
+    head.store_id = image->store_id;
+    if (image->removals != NULL) {
+        head.n_removals = image->removals->count;
+        head.removals = (char **)(uintptr_t)image->removals->entries;
+    }
     Streamit__Internal__ChangeAccess access = STREAMIT__INTERNAL__CHANGE_ACCESS__INIT;
     if (image->access != NULL) {
         access.version = image->access->version;
@@ -566,6 +599,7 @@ static int topic_restore(struct cat_image *image, const Streamit__Internal__Topi
 {
     bool ok = m->topic_id.len == 16 && m->replication >= 1 &&
               m->replication <= CAT_REPLICATION_MAX && m->n_partitions > 0 &&
+              (m->n_remotes == 0 || m->n_remotes == m->n_partitions) &&
               (m->deleted != 0 ||
                (cat_find(image, m->name) == NULL && cat_find_id(image, m->topic_id.data) == NULL));
     for (size_t i = 0; ok && i < m->n_partitions; i++) {
@@ -582,7 +616,14 @@ static int topic_restore(struct cat_image *image, const Streamit__Internal__Topi
                               .deleted = m->deleted,
                               .defaults = m->deleted != 0 ? NULL : image->defaults,
                               .name = m->name,
-                              .owner = m->owner};
+                              .owner = m->owner,
+                              .remote_generation = m->remote_generation,
+                              .taken = m->taken};
+    struct cat_remote *remotes = calloc(m->n_remotes + 1, sizeof *remotes);
+    for (size_t i = 0; remotes != NULL && i < m->n_remotes; i++) {
+        remotes[i] = cat_remote_of(m->remotes[i]);
+        draft.remotes = remotes;
+    }
     memcpy(draft.id, m->topic_id.data, sizeof draft.id);
     struct cat_partition *partitions = calloc(m->n_partitions, sizeof *partitions);
     struct cat_setting *settings = draft_settings(&draft, m->settings, m->n_settings);
@@ -608,11 +649,12 @@ static int topic_restore(struct cat_image *image, const Streamit__Internal__Topi
     for (size_t i = 0; partitions != NULL && settings != NULL && i < m->n_partitions; i++) {
         partitions[i].min_insync = cat_min_insync_of(&draft, &partitions[i]);
     }
-    ok = partitions != NULL && settings != NULL &&
+    ok = partitions != NULL && settings != NULL && remotes != NULL &&
          (m->deleted != 0 ? cat_image_add_deleted(image, &draft)
                           : cat_image_put(image, NULL, &draft));
     free(partitions);
     free(settings);
+    free(remotes);
     return ok ? STI_OK : STI_E_NO_MEMORY;
 }
 
@@ -646,7 +688,11 @@ int cat_restore(uint64_t index, const void *data, size_t len, struct cat_image *
         image->producer_key[1] = m->producer_key_1;
         image->term = m->term;
         image->recovered = m->recovered;
+        image->store_id = m->store_id;
         bool ok = m->n_defaults == 0 || defaults_alter(image, m->defaults, m->n_defaults);
+        ok = ok && (m->n_removals == 0 ||
+                    cat_image_strings(image, &image->removals, index,
+                                      (const char *const *)m->removals, (uint32_t)m->n_removals));
         rc = ok && (m->access == NULL || cat_access_change(image, m->access->version, m->access))
                  ? STI_OK
                  : cat_no_memory(err);

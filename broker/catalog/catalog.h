@@ -14,6 +14,7 @@
 #include "streamit/metadata.h"
 
 struct ProtobufCMessage;
+struct Streamit__Internal__RemoteRow;
 
 /* Feature levels (decision 0055). A release raises CAT_LEVEL when it writes a command, a file or a
  * peer call that the previous release cannot read. It uses the new format only after the cluster
@@ -31,7 +32,8 @@ enum {
     CAT_LEVEL_KAFKA_ACCESS = 3,    /* SCRAM verifiers, more operations, quotas (decision 0079) */
     CAT_LEVEL_TRANSACTIONS = 3,    /* markers, and the topic of their coordinators */
     CAT_LEVEL_FENCED_JOINS = 3,    /* new partitions do not keep a fenced node from registering */
-    CAT_LEVEL = 3                  /* the highest level that this release supports */
+    CAT_LEVEL_TIERING = 4,         /* remote logs in an object store (decision 0103) */
+    CAT_LEVEL = 4                  /* the highest level that this release supports */
 };
 
 /* True if the cluster has finalized `level`, so that its formats and rules may be used. */
@@ -105,6 +107,8 @@ struct cat_create {
     uint32_t setting_count;
     const char *owner; /* NULL or "": none. It needs CAT_LEVEL_TOPIC_OWNERS */
     struct cat_limits limits;
+    const struct cat_remote *remotes; /* NULL, or those of a restored topic */
+    const char *taken;                /* with `remotes`: see struct cat_topic */
 };
 
 /* Create a topic. */
@@ -242,6 +246,46 @@ struct cat_strings {
  * `version`. */
 uint8_t *cat_encode_access(uint64_t version, const struct cat_strings *remove,
                            const struct cat_strings *add, size_t *len);
+
+/* The next version of the remote log of one partition. */
+struct cat_commit {
+    uint8_t id[16]; /* the topic ID */
+    int32_t partition;
+    uint32_t generation; /* the row is refused unless this, `replaces` and row.epoch are current */
+    uint64_t replaces;   /* a version */
+    struct cat_remote row;
+};
+
+/* Commit remote logs. Each row is applied or refused by itself. */
+uint8_t *cat_encode_commit(const struct cat_commit *const *rows, uint32_t count, size_t *len);
+/* Name the marker of the cluster's store, unless it has one. With a folder in `emptied` instead of
+ * "", remove that from image->removals. */
+uint8_t *cat_encode_store(uint64_t store_id, const char *emptied, size_t *len);
+/* Convert a row from and to its message. */
+struct cat_remote cat_remote_of(const struct Streamit__Internal__RemoteRow *m);
+void cat_remote_message(const struct cat_remote *row, struct Streamit__Internal__RemoteRow *m);
+
+/* ---- remote_logs.c -------------------------------------------------------------------------- */
+
+#define CAT_TIERED            "remote.storage.enable"
+#define CAT_DELETE_ON_DISABLE "remote.log.delete.on.disable"
+#define CAT_TIERED_COMPACTED                                                                       \
+    "a topic with " CAT_TIERED "=true cannot be compacted: use cleanup.policy=delete"
+
+enum { CAT_FOLDER_NAME_MAX = 200, CAT_FOLDER_SIZE = CAT_FOLDER_NAME_MAX + 34 };
+
+/* Write the ID of a topic's remote log. It is the topic's ID until tiering is first turned off. */
+void cat_remote_id(const struct cat_topic *topic, uint8_t id[16]);
+/* Write the name of that log in the store, "TOPIC.ID". A long topic name is cut. */
+void cat_remote_folder(const struct cat_topic *topic, char folder[CAT_FOLDER_SIZE]);
+/* Copy the next folder of a list such as cat_topic.taken. Returns false at its end. */
+bool cat_folders_next(const char **list, char folder[CAT_FOLDER_SIZE]);
+/* True if the folder is in image->removals. */
+bool cat_is_being_removed(const struct cat_image *image, const char *folder);
+/* Check the settings of a draft against the rules of tiering. Its `remotes` are the old ones.
+ * @return STI_OK, STI_E_INVALID_ARGUMENT, STI_E_RESOURCE_EXHAUSTED */
+int cat_check_tiering(const struct cat_image *image, const struct cat_topic *draft,
+                      struct sti_err *err);
 
 /* ---- preparing commands --------------------------------------------------------------------- */
 

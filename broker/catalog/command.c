@@ -21,7 +21,8 @@ static uint8_t *pack(Streamit__Internal__Command__CommandCase kind, void *messag
                      size_t *len)
 {
     Streamit__Internal__Command command = STREAMIT__INTERNAL__COMMAND__INIT;
-    command.version = CAT_LEVEL_FIRST;
+    bool tiers = kind == KIND(COMMIT_REMOTE) || kind == KIND(CHANGE_STORE);
+    command.version = tiers ? CAT_LEVEL_TIERING : CAT_LEVEL_FIRST;
     command.term = term;
     command.command_case = kind;
     command.create_topic = message; /* all members of this union are pointers to messages */
@@ -86,6 +87,46 @@ Streamit__Internal__Listener **cat_node_message(const struct cat_node *node,
     return rows;
 }
 
+struct cat_remote cat_remote_of(const Streamit__Internal__RemoteRow *m)
+{
+    return (struct cat_remote){.version = m->version,
+                               .nonce = m->nonce,
+                               .epoch = m->epoch,
+                               .last_epoch = m->last_epoch,
+                               .start = m->start,
+                               .end = m->end,
+                               .bytes = m->bytes,
+                               .time_ms = m->time_ms,
+                               .max_timestamp = m->max_timestamp,
+                               .first_timestamp = m->first_timestamp,
+                               .first_bytes = m->first_bytes};
+}
+
+void cat_remote_message(const struct cat_remote *row, Streamit__Internal__RemoteRow *m)
+{
+    streamit__internal__remote_row__init(m);
+    m->version = row->version;
+    m->nonce = row->nonce;
+    m->epoch = row->epoch;
+    m->last_epoch = row->last_epoch;
+    m->start = row->start;
+    m->end = row->end;
+    m->bytes = row->bytes;
+    m->time_ms = row->time_ms;
+    m->max_timestamp = row->max_timestamp;
+    m->first_timestamp = row->first_timestamp;
+    m->first_bytes = row->first_bytes;
+}
+
+Streamit__Internal__RemoteRow **cat_remote_rows(const struct cat_remote *rows, size_t count)
+{
+    Streamit__Internal__RemoteRow **messages = cat_alloc_rows(count, sizeof **messages);
+    for (size_t i = 0; messages != NULL && i < count; i++) {
+        cat_remote_message(&rows[i], messages[i]);
+    }
+    return messages;
+}
+
 /* Cast away const. protobuf-c does not modify the messages that it packs. */
 static int32_t *numbers(const int32_t *from)
 {
@@ -119,7 +160,12 @@ uint8_t *cat_encode_create(const struct cat_create *create, size_t *len)
     topic.n_replicas = (size_t)create->partitions * (size_t)create->replication;
     topic.replicas = numbers(create->replicas);
     topic.limits = limits_message(&create->limits, &limits);
-    uint8_t *data = rows == NULL ? NULL : pack(KIND(CREATE_TOPIC), &topic, 0, len);
+    topic.taken = (char *)(uintptr_t)(create->taken == NULL ? "" : create->taken);
+    topic.n_remotes = create->remotes == NULL ? 0 : (size_t)create->partitions;
+    topic.remotes = cat_remote_rows(create->remotes, topic.n_remotes);
+    uint8_t *data =
+        rows == NULL || topic.remotes == NULL ? NULL : pack(KIND(CREATE_TOPIC), &topic, 0, len);
+    free(topic.remotes);
     free(rows);
     return data;
 }
@@ -319,4 +365,36 @@ uint8_t *cat_encode_producer_ids(int64_t first, int32_t count, size_t *len)
     take.first = first;
     take.count = count;
     return pack(KIND(TAKE_PRODUCER_IDS), &take, 0, len);
+}
+
+uint8_t *cat_encode_commit(const struct cat_commit *const *rows, uint32_t count, size_t *len)
+{
+    struct both {
+        Streamit__Internal__CommitRow commit; /* must be first */
+        Streamit__Internal__RemoteRow row;
+    };
+    Streamit__Internal__CommitRemote m = STREAMIT__INTERNAL__COMMIT_REMOTE__INIT;
+    m.n_rows = count;
+    m.rows = cat_alloc_rows(count, sizeof(struct both));
+    for (uint32_t i = 0; m.rows != NULL && i < count; i++) {
+        struct both *to = (struct both *)(void *)m.rows[i];
+        streamit__internal__commit_row__init(&to->commit);
+        cat_remote_message(&rows[i]->row, &to->row);
+        to->commit.topic_id = id_bytes(rows[i]->id);
+        to->commit.partition = rows[i]->partition;
+        to->commit.generation = rows[i]->generation;
+        to->commit.replaces = rows[i]->replaces;
+        to->commit.row = &to->row;
+    }
+    uint8_t *data = m.rows == NULL ? NULL : pack(KIND(COMMIT_REMOTE), &m, 0, len);
+    free(m.rows);
+    return data;
+}
+
+uint8_t *cat_encode_store(uint64_t store_id, const char *emptied, size_t *len)
+{
+    Streamit__Internal__ChangeStore m = STREAMIT__INTERNAL__CHANGE_STORE__INIT;
+    m.store_id = store_id;
+    m.emptied = (char *)(uintptr_t)emptied;
+    return pack(KIND(CHANGE_STORE), &m, 0, len);
 }

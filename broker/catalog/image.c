@@ -22,12 +22,15 @@ static struct cat_topic *topic_copy(const struct cat_topic *from)
 {
     size_t count = (size_t)from->partition_count, replica_count = 0;
     const char *owner = from->owner == NULL ? "" : from->owner;
+    const char *taken = from->taken == NULL ? "" : from->taken;
+    size_t remote_count = from->remotes == NULL ? 0 : count;
     for (size_t i = 0; i < count; i++) {
         replica_count += from->partitions[i].replica_count;
     }
     size_t size = sizeof *from + count * sizeof *from->partitions +
                   replica_count * sizeof(int32_t) + from->setting_count * sizeof *from->settings +
-                  strlen(from->name) + strlen(owner) + 2;
+                  remote_count * sizeof *from->remotes + strlen(from->name) + strlen(owner) +
+                  strlen(taken) + 3;
     for (uint32_t i = 0; i < from->setting_count; i++) {
         size += strlen(from->settings[i].key) + strlen(from->settings[i].value) + 2;
     }
@@ -36,7 +39,8 @@ static struct cat_topic *topic_copy(const struct cat_topic *from)
         return NULL;
     }
     struct cat_partition *partitions = (struct cat_partition *)(void *)(topic + 1);
-    struct cat_setting *settings = (struct cat_setting *)(void *)(partitions + count);
+    struct cat_remote *remotes = (struct cat_remote *)(void *)(partitions + count);
+    struct cat_setting *settings = (struct cat_setting *)(void *)(remotes + remote_count);
     int32_t *replicas = (int32_t *)(void *)(settings + from->setting_count);
     char *text = (char *)(replicas + replica_count);
     *topic = *from;
@@ -44,6 +48,10 @@ static struct cat_topic *topic_copy(const struct cat_topic *from)
     topic->settings = settings;
     topic->name = text_copy(&text, from->name);
     topic->owner = text_copy(&text, owner);
+    topic->taken = text_copy(&text, taken);
+    if (from->remotes != NULL) {
+        topic->remotes = memcpy(remotes, from->remotes, remote_count * sizeof *remotes);
+    }
     for (size_t i = 0; i < count; replicas += partitions[i++].replica_count) {
         partitions[i] = from->partitions[i];
         partitions[i].replicas = memcpy(replicas, partitions[i].replicas,
@@ -227,6 +235,7 @@ static void free_all(struct cat_image *image)
     free(image->nodes);
     free((void *)(uintptr_t)image->defaults);
     free((void *)(uintptr_t)image->access);
+    free((void *)(uintptr_t)image->removals);
     free(image);
 }
 
@@ -432,6 +441,8 @@ struct cat_image *cat_image_copy(const struct cat_image *from, uint64_t index)
         image->nodes = from->nodes;
         image->defaults = from->defaults;
         image->access = from->access;
+        image->removals = from->removals;
+        image->store_id = from->store_id;
     }
     return image;
 }
@@ -533,25 +544,25 @@ bool cat_image_defaults(struct cat_image *image, const struct cat_topic *value)
     return defaults != NULL;
 }
 
-bool cat_image_access(struct cat_image *image, uint64_t version, const char *const *entries,
-                      uint32_t count)
+bool cat_image_strings(struct cat_image *image, const struct cat_entries **list, uint64_t version,
+                       const char *const *entries, uint32_t count)
 {
-    size_t size = sizeof *image->access + count * sizeof *entries;
+    size_t size = sizeof **list + count * sizeof *entries;
     for (uint32_t i = 0; i < count; i++) {
         size += strlen(entries[i]) + 1;
     }
-    struct cat_access *access = malloc(size);
-    if (access == NULL) {
+    struct cat_entries *copy = malloc(size);
+    if (copy == NULL) {
         return false;
     }
-    char *text = (char *)&access->entries[count];
-    access->version = version;
-    access->count = count;
+    char *text = (char *)&copy->entries[count];
+    copy->version = version;
+    copy->count = count;
     for (uint32_t i = 0; i < count; i++) {
-        access->entries[i] = text_copy(&text, entries[i]);
+        copy->entries[i] = text_copy(&text, entries[i]);
     }
-    retire(image, image->access);
-    image->access = access;
+    retire(image, *list);
+    *list = copy;
     return true;
 }
 

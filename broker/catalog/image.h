@@ -60,6 +60,22 @@ struct cat_partition {
     const int32_t *replicas; /* node IDs; the first is the preferred leader */
 };
 
+/* The remote log of a partition: its records in the object store. All zero until the first commit.
+ * The offsets never move back. */
+struct cat_remote {
+    uint64_t version;      /* grows with each commit */
+    uint64_t nonce;        /* with `version` and `epoch`, it names the manifest */
+    int32_t epoch;         /* the leader epoch of the commit */
+    int32_t last_epoch;    /* the leader epoch of the record before `end` */
+    int64_t start, end;    /* the log start offset of the partition, and the remote end */
+    uint64_t bytes;        /* of all objects */
+    int64_t time_ms;       /* when the manifest was written */
+    int64_t max_timestamp; /* of all objects; -1 without any */
+    /* The largest timestamp and the size of the first object, so that retention needs no request. */
+    int64_t first_timestamp;
+    uint64_t first_bytes;
+};
+
 /* An address at which clients reach a node. */
 struct cat_listener {
     const char *name; /* the name of the transport instance */
@@ -120,6 +136,11 @@ struct cat_topic {
     const struct cat_topic *defaults;   /* the cluster's defaults; NULL if there are none */
     const char *name;
     const char *owner; /* the client whose share it counts for; "" (NULL in a draft): none */
+    const struct cat_remote *remotes; /* one for each partition; NULL unless the topic is tiered */
+    uint32_t remote_generation;       /* how often tiering was turned off */
+    /* The folders of other remote logs that a restore has taken over; "" (NULL in a draft): none.
+     * cat_folders_next reads the list. */
+    const char *taken;
 };
 
 struct cat_page {
@@ -132,8 +153,8 @@ struct cat_page {
     } slots[];
 };
 
-/* The entries of the auth plugin, sorted. They are allocated in one block with their strings. */
-struct cat_access {
+/* A list of strings, allocated in one block. */
+struct cat_entries {
     struct cat_block block; /* must be first */
     uint64_t version;       /* index of the last command that changed the entries */
     uint32_t count;
@@ -161,7 +182,10 @@ struct cat_image {
     /* The cluster's default settings, as a topic without name and partitions. NULL if there are
      * none. */
     const struct cat_topic *defaults;
-    const struct cat_access *access; /* NULL if there never were any entries */
+    const struct cat_entries *access; /* of the auth plugin, sorted; NULL if there never were any */
+    /* The folders of deleted remote logs that may still have objects; may be NULL. */
+    const struct cat_entries *removals;
+    uint64_t store_id; /* names the object that marks the cluster's store; 0 before its first use */
     /* Each topic is in all three. A client may choose names and IDs, so searches use secret hashes.
      * `listed` has an order that is the same on every node. */
     struct cat_page *by_name[CAT_PAGES], *by_id[CAT_PAGES], *listed[CAT_PAGES];
@@ -271,9 +295,9 @@ bool cat_image_put_node(struct cat_image *image, const struct cat_node *old,
                         const struct cat_node *value);
 /* Replace the cluster's default settings. The caller must then replace every topic. */
 bool cat_image_defaults(struct cat_image *image, const struct cat_topic *value);
-/* Replace the entries of the auth plugin with a copy of `entries`, which must be sorted. */
-bool cat_image_access(struct cat_image *image, uint64_t version, const char *const *entries,
-                      uint32_t count);
+/* Replace a list of the image with a copy of `entries`. */
+bool cat_image_strings(struct cat_image *image, const struct cat_entries **list, uint64_t version,
+                       const char *const *entries, uint32_t count);
 /* Add a copy of a topic to image->deleted. If that list is full, its oldest topic is dropped. */
 bool cat_image_add_deleted(struct cat_image *image, const struct cat_topic *value);
 /* Make an image the current one, and give the caller's reference to the catalog. The image must be

@@ -47,6 +47,19 @@ Streamit__Internal__Listener **cat_node_message(const struct cat_node *node,
 /* Convert settings to a repeated field, which the caller frees. Returns NULL if out of memory. */
 Streamit__Internal__Setting **cat_setting_rows(const struct cat_setting *settings, size_t count);
 
+/* Convert rows to a repeated field, which the caller frees. Returns NULL if out of memory. */
+Streamit__Internal__RemoteRow **cat_remote_rows(const struct cat_remote *rows, size_t count);
+
+/* ---- remote_logs.c: false means out of memory ----------------------------------------------- */
+
+/* End the remote log of a draft, if it has one, and add its folders to next->removals. */
+bool cat_remote_drop(struct cat_image *next, struct cat_topic *draft);
+/* Make the remote log of a draft fit its settings and partitions.
+ * @param old_count  the number of partitions that draft->remotes has
+ * @param out        the draft's new array, which the caller frees; NULL if it is not tiered */
+bool cat_draft_remotes(struct cat_image *next, struct cat_topic *draft, int32_t old_count,
+                       struct cat_remote **out);
+
 /* ---- elections.c: rules for one partition --------------------------------------------------- */
 
 /* The topic settings that elections depend on. They come from the cluster state alone, so that
@@ -95,6 +108,10 @@ int cat_apply_register(const struct cat_image *image, struct cat_image *next,
 int cat_apply_node(const struct cat_image *image, struct cat_image *next,
                    const Streamit__Internal__ChangeNode *c, bool by_controller,
                    struct sti_err *err);
+int cat_apply_commit(struct cat_image *next, const Streamit__Internal__CommitRemote *c,
+                     struct sti_err *err);
+int cat_apply_store(struct cat_image *next, const Streamit__Internal__ChangeStore *c,
+                    struct sti_err *err);
 int cat_apply_access(struct cat_image *next, Streamit__Internal__ChangeAccess *c,
                      struct sti_err *err);
 /* Remove and add entries without checking the version. Sorts c->add. Returns false if out of

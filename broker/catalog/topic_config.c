@@ -190,11 +190,25 @@ bool topic_config_is_throttle_list(const char *key)
     return row != NULL && row->type == TOPIC_CONFIG_REPLICAS;
 }
 
+static bool is_of_tiering(const struct config_row *row)
+{
+    return row->offset != NO_FIELD &&
+           (strncmp(row->key, "local.", 6) == 0 || strncmp(row->key, "remote.", 7) == 0);
+}
+
+bool topic_config_is_tiering(const char *key, const char *value)
+{
+    /* Earlier levels accept Kafka's defaults. */
+    return value != NULL && is_of_tiering(row_find(key)) && strcmp(value, "false") != 0 &&
+           strcmp(value, "-2") != 0;
+}
+
 bool topic_config_is_kafka_only(const char *key, const char *value)
 {
     const struct config_row *row = row_find(key);
-    return value != NULL && row->offset == NO_FIELD &&
-           (row >= &rows[TOPIC_CONFIG_COUNT] || strcmp(value, row->def) != 0);
+    return value != NULL &&
+           (is_of_tiering(row) || (row->offset == NO_FIELD && (row >= &rows[TOPIC_CONFIG_COUNT] ||
+                                                               strcmp(value, row->def) != 0)));
 }
 
 void topic_config_respell(const char *key, char *value)
@@ -289,6 +303,9 @@ int topic_config_check_combination(const struct cat_setting *given, uint32_t cou
                            (long long)values->min_compaction_lag_ms,
                            (long long)values->max_compaction_lag_ms);
     }
+    if (values->tiered != 0 && topic_config_compacts(values)) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT, CAT_TIERED_COMPACTED);
+    }
     return STI_OK;
 }
 
@@ -373,6 +390,9 @@ void topic_config_of(const struct topic_config_defaults *d, const struct cat_top
     }
     out->min_insync_replicas = cat_min_insync(topic, (uint32_t)topic->replication);
     apply_flush_limits(topic, out);
+    if (topic->remotes != NULL && out->tiered != 0) { /* a default may have changed since */
+        out->cleanup_policy = TOPIC_DELETE;
+    }
 }
 
 void topic_config_for_storage(const struct topic_config *values, struct sti_storage_settings *out)
@@ -385,6 +405,9 @@ void topic_config_for_storage(const struct topic_config *values, struct sti_stor
     }
     if (topic_config_compacts(values) && values->max_compaction_lag_ms < closed_ms) {
         closed_ms = values->max_compaction_lag_ms;
+    }
+    if (values->tiered != 0 && topic_config_local_ms(values) >= 0) {
+        closed_ms = MIN(closed_ms, topic_config_local_ms(values));
     }
     closed_ms = MAX(closed_ms, SEGMENT_MS_MIN);
     *out = (struct sti_storage_settings){.struct_size = sizeof *out,

@@ -51,6 +51,12 @@ enum { TOPIC_CONFIG_STORAGE_MAX = 64, TOPIC_CONFIG_VALUE_MAX = 1024 };
           "topic. 0: the plugin's option catch_up_bytes_per_second.")                              \
     INT("index.interval.bytes", index_interval_bytes, "4k", 64, 1 << 30, "bytes",                  \
         "Bytes of log between two entries of the offset index.")                                   \
+    INT("local.retention.bytes", local_retention_bytes, "-2", -2, INT64_MAX, "bytes",              \
+        "With remote.storage.enable: beyond this size, a replica deletes its oldest segments "     \
+        "that are uploaded. -1: no limit. -2: the same as retention.bytes.")                       \
+    INT("local.retention.ms", local_retention_ms, "1d", -2, INT64_MAX, "ms",                       \
+        "With remote.storage.enable: how long a replica keeps records that are uploaded. On a "    \
+        "low disk they are deleted earlier. -1: no limit. -2: the same as retention.ms.")          \
     INT("max.compaction.lag.ms", max_compaction_lag_ms, "9223372036854775807", 1, INT64_MAX, "ms", \
         "With cleanup.policy=compact: a partition is compacted when its oldest record that was "   \
         "not compacted yet is older than this, even if min.cleanable.dirty.ratio is not reached.") \
@@ -83,6 +89,15 @@ enum { TOPIC_CONFIG_STORAGE_MAX = 64, TOPIC_CONFIG_VALUE_MAX = 1024 };
     INT("producers.per.partition.max", producers_per_partition_max, "5000", 1, 10000000, NULL,     \
         "Limit on the idempotent producers that each partition remembers for each principal. "     \
         "Beyond it, the one that has not written for the longest time is forgotten.")              \
+    TOPIC(CAT_DELETE_ON_DISABLE, delete_on_disable, "false", 0, 0, topic_config_bools, NULL,       \
+          "Must be true to turn off remote.storage.enable, which deletes the records in the "      \
+          "object store.")                                                                         \
+    TOPIC(CAT_TIERED, tiered, "false", 0, 0, topic_config_bools, NULL,                             \
+          "Whether records are uploaded to the object store, and read from there when the "        \
+          "replicas have deleted them. Only for a single topic, not for the whole cluster.")       \
+    INT("remote.upload.ms", remote_upload_ms, "1h", 0, INT64_MAX, "ms",                            \
+        "With remote.storage.enable: records are uploaded when their segment is closed, or "       \
+        "after this time, or after a shorter local.retention.ms or retention.ms.")                 \
     INT("retention.bytes", retention_bytes, "-1", -1, INT64_MAX, "bytes",                          \
         "Limit on the size of a partition. Beyond it the oldest segments are deleted. -1: no "     \
         "limit.")                                                                                  \
@@ -102,7 +117,6 @@ enum { TOPIC_CONFIG_STORAGE_MAX = 64, TOPIC_CONFIG_VALUE_MAX = 1024 };
           "replica is available. The one with the newest records is elected.")
 
 #define TOPIC_CONFIG_NO_EFFECT "No effect. It is stored for Kafka's tools."
-#define TOPIC_CONFIG_NO_TIERS  "Only the default is supported: there is no tiered storage."
 #define TOPIC_CONFIG_UNLIMITED "9223372036854775807"
 
 /* The settings that exist only because Kafka has them. They have no field and no node option, and
@@ -122,8 +136,6 @@ enum { TOPIC_CONFIG_STORAGE_MAX = 64, TOPIC_CONFIG_VALUE_MAX = 1024 };
     ROW(TOPIC_CONFIG_LEADER_RATE, INT, TOPIC_CONFIG_UNLIMITED, 0, INT64_MAX,                       \
         TOPIC_CONFIG_NO_EFFECT)                                                                    \
     ROW("leader.replication.throttled.replicas", REPLICAS, "", 0, 0, TOPIC_CONFIG_NO_EFFECT)       \
-    ROW("local.retention.bytes", FIXED, "-2", 0, 0, TOPIC_CONFIG_NO_TIERS)                         \
-    ROW("local.retention.ms", FIXED, "-2", 0, 0, TOPIC_CONFIG_NO_TIERS)                            \
     ROW("max.decompressed.message.bytes", FIXED, "2147483639", 0, 0,                               \
         "Only the default is supported.")                                                          \
     ROW("message.downconversion.enable", BOOL, "true", 0, 0, TOPIC_CONFIG_NO_EFFECT)               \
@@ -131,9 +143,7 @@ enum { TOPIC_CONFIG_STORAGE_MAX = 64, TOPIC_CONFIG_VALUE_MAX = 1024 };
     ROW("preallocate", BOOL, "false", 0, 0, TOPIC_CONFIG_NO_EFFECT)                                \
     ROW("remote.copy.lag.bytes", INT, "-1", -1, INT64_MAX, TOPIC_CONFIG_NO_EFFECT)                 \
     ROW("remote.copy.lag.ms", INT, "0", -1, INT64_MAX, TOPIC_CONFIG_NO_EFFECT)                     \
-    ROW("remote.log.copy.disable", FIXED, "false", 0, 0, TOPIC_CONFIG_NO_TIERS)                    \
-    ROW("remote.log.delete.on.disable", FIXED, "false", 0, 0, TOPIC_CONFIG_NO_TIERS)               \
-    ROW("remote.storage.enable", FIXED, "false", 0, 0, TOPIC_CONFIG_NO_TIERS)                      \
+    ROW("remote.log.copy.disable", FIXED, "false", 0, 0, "Only the default is supported.")         \
     ROW(TOPIC_CONFIG_LOG_DIR_RATE, INT, TOPIC_CONFIG_UNLIMITED, 0, INT64_MAX,                      \
         TOPIC_CONFIG_NO_EFFECT)                                                                    \
     ROW("segment.index.bytes", INT, "10485760", 4, INT32_MAX, TOPIC_CONFIG_NO_EFFECT)              \
@@ -182,6 +192,12 @@ static inline bool topic_config_deletes(const struct topic_config *values)
     return values->cleanup_policy != TOPIC_COMPACT;
 }
 
+/* How long the replicas of a tiered topic keep their records; -1: no limit. */
+static inline int64_t topic_config_local_ms(const struct topic_config *values)
+{
+    return values->local_retention_ms == -2 ? values->retention_ms : values->local_retention_ms;
+}
+
 enum topic_timestamp_type { TOPIC_CREATE_TIME = 0, TOPIC_LOG_APPEND_TIME = 1 };
 
 /* Describe setting number `i` of a topic: its key, help, effective value and source. The source is
@@ -200,6 +216,8 @@ bool topic_config_is_cluster_wide(const char *key);
 bool topic_config_is_list(const char *key);
 /* True for the lists of throttled replicas, which have no effect. */
 bool topic_config_is_throttle_list(const char *key);
+/* True if this checked setting needs CAT_LEVEL_TIERING. */
+bool topic_config_is_tiering(const char *key, const char *value);
 /* True if this checked setting needs CAT_LEVEL_KAFKA_SETTINGS. */
 bool topic_config_is_kafka_only(const char *key, const char *value);
 /* Rewrite Kafka's spellings of a ratio or a boolean in place. Other values stay as they are.

@@ -58,7 +58,7 @@ struct brk_replica_end brk_replica_end_get(struct broker *broker, const uint8_t 
         end.failed =
             end.damaged || code == STI_E_IO || code == STI_E_POISONED || code == STI_E_DISK_FULL;
         end.epoch = snapshot.readable ? snapshot.last_epoch : -1;
-        end.start = snapshot.log_start;
+        end.start = snapshot.local_start;
         end.end = snapshot.written_end - snapshot.unreadable;
         end.high_watermark = snapshot.high_watermark;
         end.compacted_end = snapshot.compacted.end;

@@ -46,6 +46,7 @@ struct broker {
     struct brk_users *users;
     struct brk_compaction *compaction;
     struct brk_topics *topics;
+    struct brk_tiering *tiering;
     struct brk_requests *requests;
     struct brk_groups *groups;
     struct brk_transactions *transactions;

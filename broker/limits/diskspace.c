@@ -126,6 +126,9 @@ static bool level_update(struct brk_disk *disk, const struct sti_storage_space *
     atomic_store(&disk->check_after_bytes, MAX(distance, CHECK_BYTES_MIN));
     atomic_store(&disk->appended_bytes, 0);
     atomic_store(&disk->level, level);
+    uint64_t tight_below = disk->enforced ? 2 * MAX(limits.throttle_below, limits.refuse_below)
+                                          : space->total_bytes / 2;
+    atomic_store(&disk->tight, space->free_bytes < tight_below);
     if (previous == BRK_DISK_READ_ONLY && !brk_disk_reserve_is_low(disk)) {
         for (int i = 0; i < BRK_RESERVE_SLOTS; i++) {
             atomic_store_explicit(&disk->reserve_used[i], 0, memory_order_relaxed);

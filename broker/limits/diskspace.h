@@ -58,6 +58,7 @@ struct brk_disk {
     bool measured; /* the instance reports its free space */
     bool enforced; /* the instance is measured and durable, so the levels apply */
     _Atomic int level;
+    _Atomic bool tight;                       /* see brk_disk_is_tight */
     _Atomic uint32_t syncs;                   /* counts completed syncs, for partition/stall.c */
     _Atomic uint64_t total_bytes, free_bytes; /* at the last check */
     _Atomic uint64_t appended_bytes;          /* since the last check */
@@ -95,6 +96,12 @@ struct brk_disk *brk_disk_find(struct broker *broker, const char *storage);
 /* In the functions below, `disk` may be NULL if the partition's storage instance does not exist,
  * except in brk_disk_inline_done. The error messages do not name the partition. */
 
+/* True if free space is below twice the threshold for slowing appends; in memory, below half of the
+ * limit. Tiered topics then delete all that they have uploaded. Any thread. */
+static inline bool brk_disk_is_tight(const struct brk_disk *disk)
+{
+    return disk != NULL && atomic_load_explicit(&disk->tight, memory_order_relaxed);
+}
 /* Check whether a batch of `bytes` may be queued. Takes no lock and does no I/O. Any thread.
  * @param retry_after_ms  out, set with STI_E_THROTTLED
  * @return STI_OK, STI_E_THROTTLED, STI_E_DISK_FULL */

@@ -140,7 +140,7 @@ static void fill_result(struct brk_partition *part, struct brk_batch *batch)
     bool quorum = atomic_load(&part->offsets.high_watermark) >= end;
     bool synced = atomic_load(&part->offsets.synced_end) >= end;
     batch->row->leader_epoch = batch->entry.leader_epoch;
-    batch->row->log_start = atomic_load(&part->offsets.log_start);
+    batch->row->log_start = brk_log_start(part);
     bool append_time = (batch->header.attributes & STI_BATCH_LOG_APPEND_TIME) != 0;
     batch->row->append_time_ms = append_time ? batch->entry.max_timestamp : -1;
     batch->row->replicas = quorum ? MAX(part->acks.replicas, 1) : 1;
@@ -321,7 +321,8 @@ struct sti_replication_role brk_replication_role(struct brk_partition *part)
     pthread_mutex_lock(&part->mu);
     /* An offline follower must not fetch: see replica_failure.c. Nor may one with records that the leader may have deleted. */
     bool unchecked = part->compaction.unchecked && part->compaction.opened_end > 0;
-    bool idle = !part->leads && (part->state == BRK_PART_OFFLINE || unchecked);
+    bool idle = !part->leads &&
+                (part->state == BRK_PART_OFFLINE || unchecked || brk_awaits_remote_end(part));
     struct sti_replication_role out = {.struct_size = sizeof out,
                                        .generation = part->offsets.generation,
                                        .node = part->broker->host->node->node_id,
@@ -334,7 +335,7 @@ struct sti_replication_role brk_replication_role(struct brk_partition *part)
                                        .isr_count = role->isr_count,
                                        .min_insync = part->role->min_insync,
                                        .last_epoch = part->epochs.last,
-                                       .log_start = atomic_load(&part->offsets.log_start),
+                                       .log_start = brk_log_start(part),
                                        .written_end = atomic_load(&part->offsets.written_end),
                                        .synced_end = atomic_load(&part->offsets.synced_end),
                                        .high_watermark = atomic_load(&part->offsets.high_watermark),

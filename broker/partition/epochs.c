@@ -8,6 +8,9 @@
  * partitions never load it, because a reader in the newest epoch does not need it, and neither does
  * an append. A corrupted range counts as part of the epoch before it.
  *
+ * The table of a tiered partition begins with the epochs of its base (remote.h). So readers are
+ * checked in the same way wherever the local log starts.
+ *
  * The file `leader-epoch-checkpoint` (Kafka's format, log_files.h) is a copy of the table. Storage
  * uses it to detect a corrupted epoch, and tools read it. The retention task and the close write
  * it; after a failure the next retention task tries again.
@@ -39,7 +42,7 @@ bool brk_epochs_known(const struct brk_partition *part, int32_t epoch)
 int64_t brk_epochs_end(const struct brk_partition *part, int32_t epoch, int32_t *found)
 {
     STI_ASSERT_LOCKED(&part->mu);
-    int64_t log_start = atomic_load(&part->offsets.log_start);
+    int64_t log_start = brk_log_start(part);
     const struct brk_epochs *epochs = part->epochs.table;
     uint32_t i = 0;
     if (epoch >= part->epochs.last) {
@@ -57,24 +60,11 @@ int64_t brk_epochs_end(const struct brk_partition *part, int32_t epoch, int32_t 
 bool brk_epochs_diverge(const struct brk_partition *part, int64_t offset, int32_t last_epoch,
                         int64_t *end, int32_t *epoch)
 {
-    if (last_epoch < 0 || offset <= atomic_load(&part->offsets.log_start)) {
+    if (last_epoch < 0 || offset <= brk_log_start(part)) {
         return false;
     }
     *end = brk_epochs_end(part, last_epoch, epoch);
     return *end < offset;
-}
-
-static int copy_header(void *arg, const struct sti_batch_header *header)
-{
-    *(struct sti_batch_header *)arg = *header;
-    return 0;
-}
-
-int brk_read_header(struct brk_partition *part, struct sti_storage_partition *store, int64_t offset,
-                    struct sti_batch_header *out, struct sti_err *err)
-{
-    return sti_storage_of(&part->storage)
-        ->headers(store, offset, offset + 1, copy_header, out, err);
 }
 
 struct search {
@@ -150,6 +140,36 @@ static int search_all(struct search *s, const struct sti_storage_state *state, s
     return rc;
 }
 
+/* Put the epochs of the base in front of those of the local log.
+ * @return STI_OK, STI_E_NO_MEMORY, STI_E_UNAVAILABLE @locks part->mu held */
+static int search_add_remote(struct search *s, struct sti_err *err)
+{
+    const Streamit__Internal__RemoteState *base = brk_base(s->part);
+    if (base == NULL) {
+        return brk_base_is_missing(s->part) ? brk_base_missing_error(s->part, err) : STI_OK;
+    }
+    struct brk_epochs *local = s->epochs;
+    int rc = STI_OK;
+    s->epochs = NULL;
+    for (size_t i = 0;
+         rc == STI_OK && i < base->n_epochs && base->epoch_starts[i] < local->rows[0].start_offset;
+         i++) {
+        s->found.leader_epoch = base->epochs[i];
+        s->found.base_offset = base->epoch_starts[i];
+        rc = search_add(s, err);
+    }
+    for (uint32_t i = 0; rc == STI_OK && i < local->count; i++) {
+        s->found.leader_epoch = local->rows[i].epoch;
+        s->found.base_offset = local->rows[i].start_offset;
+        if (s->epochs == NULL ||
+            s->found.leader_epoch > s->epochs->rows[s->epochs->count - 1].epoch) {
+            rc = search_add(s, err);
+        }
+    }
+    free(local);
+    return rc;
+}
+
 int brk_epochs_load(struct brk_partition *part, struct sti_storage_partition *store,
                     struct sti_err *err)
 {
@@ -159,14 +179,21 @@ int brk_epochs_load(struct brk_partition *part, struct sti_storage_partition *st
         struct sti_storage_state state = {.struct_size = sizeof state};
         pthread_mutex_lock(&part->mu);
         uint32_t generation = part->offsets.generation;
+        int32_t last_epoch = part->epochs.last;
         bool known = part->epochs.table != NULL;
         pthread_mutex_unlock(&part->mu);
         if (known) {
             return STI_OK;
         }
         sti_storage_of(&part->storage)->state(store, &state);
+        if (state.log_start == state.written_end) { /* the epoch may be that of a remote record */
+            state.last_epoch = last_epoch;
+        }
         rc = search_all(&s, &state, err);
         pthread_mutex_lock(&part->mu);
+        if (rc == STI_OK) {
+            rc = search_add_remote(&s, err);
+        }
         if (rc == STI_OK && part->epochs.table == NULL) {
             if (generation == part->offsets.generation && state.last_epoch == part->epochs.last) {
                 part->epochs.table = s.epochs;

@@ -8,6 +8,9 @@
  * invalidates the state. The next batch of an idempotent producer loads it again, from the newest
  * snapshot that matches the log and from the batch headers after that snapshot.
  *
+ * Without such a snapshot, a tiered partition begins with the producers of its base (remote.h). Its
+ * transactions need only the local log, because none is open below the remote end.
+ *
  * The leader refuses an ID that belongs to another principal, before it looks at the sequence. The
  * first batch of a principal in a partition costs a keyed hash, and later ones a string comparison.
  * Followers check nothing.
@@ -100,7 +103,8 @@ void brk_producers_opened(struct brk_partition *part, const struct sti_storage_s
 {
     STI_ASSERT_ON_STRAND(&part->strand);
     brk_producers_invalidate(part);
-    part->producers.complete = state->written_end == state->log_start;
+    part->producers.complete = state->written_end == state->log_start &&
+                               (!brk_has_remote(part) || state->log_start <= brk_log_start(part));
     if (part->producers.complete) {
         transactions_publish(part, &(struct txlog){.account = NULL}, false);
     }
@@ -163,6 +167,7 @@ struct load {
     struct txlog log;
     struct txlog_limits log_limits;
     uint64_t cost;
+    int64_t producers_end; /* `producers` already has the batches below this offset */
     uint32_t now_s;
 };
 
@@ -183,7 +188,10 @@ static int replay_header(void *arg, const struct sti_batch_header *header)
         }
         txlog_note(&load->log, &load->log_limits, header, header->base_offset);
     }
-    return producers_note(load->producers, &load->limits, header, header->base_offset, load->now_s);
+    return header->base_offset < load->producers_end
+               ? STI_OK
+               : producers_note(load->producers, &load->limits, header, header->base_offset,
+                                load->now_s);
 }
 
 /* Drop what compaction has removed since a snapshot that ends at `end`.
@@ -247,8 +255,15 @@ static int load_state(struct brk_partition *part, struct sti_err *err)
         load_snapshot(&load, 0, &end);
         load_snapshot(&load, 1, &end);
     }
-    int rc = sti_storage_of(&part->storage)
+    int rc = STI_OK;
+    if (part->producers.saved_end < 0 && brk_has_remote(part)) {
+        rc =
+            brk_base_producers(part, producers, &load.limits, load.now_s, &load.producers_end, err);
+    }
+    if (rc == STI_OK) {
+        rc = sti_storage_of(&part->storage)
                  ->headers(part->store, end, part->append.next_offset, replay_header, &load, err);
+    }
     if (rc != STI_OK) {
         producers_clear(producers);
         txlog_clear(&load.log);

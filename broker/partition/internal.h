@@ -3,7 +3,8 @@
 #ifndef STREAMIT_BROKER_PARTITION_INTERNAL_H
 #define STREAMIT_BROKER_PARTITION_INTERNAL_H
 
-#include "broker/partition/partition.h"
+#include "broker/partition/remote.h"
+#include "broker/partition/stall.h"
 
 struct brk_epochs {
     uint32_t count;
@@ -82,6 +83,12 @@ static inline bool brk_has_blobs(const struct brk_partition *part)
     return (part->storage.vtable->caps & STI_STORAGE_BLOBS) != 0;
 }
 
+/* True if the partition is offline because its log is corrupted. @locks part->mu held */
+static inline bool brk_is_damaged(const struct brk_partition *part)
+{
+    return part->state == BRK_PART_OFFLINE && part->health.offline_code == STI_E_DATA_LOSS;
+}
+
 /* Return the vtable of the replication plugin. */
 static inline const struct sti_replication *brk_replication(const struct broker *broker)
 {
@@ -158,6 +165,50 @@ void brk_table_visit(struct broker *broker, void (*visit)(struct brk_partition *
                      void *arg);
 /* Remove all topics from the table, and drop their references. */
 void brk_table_clear(struct broker *broker);
+
+/* ---- remote_base.c --------------------------------------------------------------------------- */
+
+/* How a local log relates to a remote log. */
+enum brk_match {
+    BRK_CONTINUES,
+    BRK_ENDS_EARLIER,
+    BRK_BEGINS_LATER,
+    BRK_DIFFERS,
+    BRK_UNREADABLE /* the header that decides is corrupted */
+};
+
+/* The leader epoch of the record before the end of a valid state. */
+static inline int32_t brk_state_epoch(const Streamit__Internal__RemoteState *state)
+{
+    return state->epochs[state->n_epochs - 1];
+}
+/* Compare the log with a remote log that ends at `end` in `last_epoch`. Blocks on the disk. */
+enum brk_match brk_log_match(struct brk_partition *part, struct sti_storage_partition *store,
+                             int64_t end, int32_t last_epoch);
+/* Return the base, or NULL. @locks part->mu held, also for the next two */
+const Streamit__Internal__RemoteState *brk_base(const struct brk_partition *part);
+/* True if there is no base, although only the object store has the first records. */
+bool brk_base_is_missing(const struct brk_partition *part);
+/* True if the log is empty, and must start again at the remote end before it fetches. */
+bool brk_awaits_remote_end(const struct brk_partition *part);
+/* Return STI_E_UNAVAILABLE, the error of a replica whose base is missing. */
+int brk_base_missing_error(const struct brk_partition *part, struct sti_err *err);
+/* Make a copy of `state` the base. Returns false if memory has run out.
+ * @thread strand, like the next four */
+bool brk_base_set(struct brk_partition *part, const Streamit__Internal__RemoteState *state);
+/* Write the base to its blob if that has failed before. */
+void brk_base_save(struct brk_partition *part);
+/* Read the base from its blob, unless there is one. brk_base_check must follow. */
+void brk_base_load(struct brk_partition *part, struct sti_storage_partition *store);
+/* Drop the base unless the log continues it. Call this after each change other than an append or a
+ * trim. An empty log gets the epoch of the remote record before it in state->last_epoch. */
+void brk_base_check(struct brk_partition *part, struct sti_storage_partition *store,
+                    struct sti_storage_state *state);
+/* Load the producers of the base, if there is one, and raise *end to its offset.
+ * @return STI_OK, STI_E_NO_MEMORY, STI_E_UNAVAILABLE (the base is missing) */
+int brk_base_producers(struct brk_partition *part, struct producers *producers,
+                       const struct producers_limits *limits, uint32_t now_s, int64_t *end,
+                       struct sti_err *err);
 
 /* ---- epochs.c, the checkpoints, timestamp.c -------------------------------------------------- */
 
@@ -290,6 +341,37 @@ void brk_failure_report(struct brk_partition *part);
  * @param lost  true: records are missing (doubtful); false: appends are refused (faulty) */
 uint8_t *brk_failure_encode(const struct brk_partition *part, int32_t epoch, bool lost,
                             size_t *len);
+
+/* ---- reset.c and remote.c: called on the strand ---------------------------------------------- */
+
+/* Read the offsets from storage after a truncation or reset, and start a new generation. The log
+ * must be held, also for brk_log_reset. */
+void brk_offsets_reload(struct brk_partition *part);
+/* True if a record is known to be committed. After a restart the watermark can be below what was
+ * compacted. */
+bool brk_is_committed(struct brk_partition *part, int64_t offset);
+/* Replace the log with an empty one at `start`, and log the reason. brk_offsets_reload must follow.
+ * @return STI_OK, or an error of brk_committed_change or of storage's `reset` */
+int brk_log_reset(struct brk_partition *part, int64_t start, const char *reason,
+                  struct sti_err *err);
+/* Let reopen.c bring a partition online whose corruption is gone. Any thread. @locks part->mu held */
+void brk_damage_ended(struct brk_partition *part);
+/* Write the settings for storage. A tiered partition gets shorter segments while its disk is low.
+ * @return true if that has changed since the last call */
+bool brk_storage_settings(struct brk_partition *part, struct sti_storage_settings *out);
+/* Load the base of a log that was just opened, and reset the log of a leader if it must be.
+ * @param state  is updated @return STI_OK, or an error of storage's `reset` */
+int brk_remote_open(struct brk_partition *part, struct sti_storage_partition *store,
+                    struct sti_storage_state *state, struct sti_err *err);
+/* Reset the log if next_role makes this node the leader, and the log must be reset for that.
+ * @locks part->mu held; it is released meanwhile. The log must be held */
+void brk_remote_before_leading(struct brk_partition *part);
+/* Return the offset at which a follower starts again if it has nothing in common with its leader. */
+int64_t brk_remote_restart_offset(struct brk_partition *part, int64_t leader_start);
+/* Ask for an upload or a deletion up to *offset. With STI_OK, *offset is what was reached.
+ * @return STI_OK, STI_E_TIMED_OUT (not yet), or the reason of brk_goals_fail */
+int brk_goal_set(struct brk_partition *part, enum brk_goal goal, int64_t *offset,
+                 struct sti_err *err);
 
 /* ---- append.c, role.c, retention.c ----------------------------------------------------------- */
 

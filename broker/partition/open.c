@@ -174,6 +174,9 @@ static void on_damaged(void *ctx, const struct sti_err *err)
             STI_F_STR("code", sti_status_name(STI_E_DATA_LOSS)));
     brk_offline_report(part->broker);
     brk_reopen_schedule(part->broker); /* in a cluster this starts a repair */
+    if (brk_has_remote(part)) {
+        brk_retention_post(part); /* the object store may have the range */
+    }
 }
 
 /* Recovery reports progress. Returning 1 aborts it, so that a close need not wait for it. */
@@ -252,7 +255,7 @@ static int open_storage(struct brk_partition *part, struct sti_storage_partition
                                     .epoch_end = epoch_limit(part)};
     const struct sti_host *host = part->broker->host;
     memcpy(id.topic_id, part->topic_id, sizeof id.topic_id);
-    topic_config_for_storage(&part->config.values, &settings);
+    (void)brk_storage_settings(part, &settings);
     int rc = host->bind(host->ctx, STI_STORAGE_ID, part->config.values.storage, STI_STORAGE_MAJOR,
                         BRK_STORAGE_MINOR_MIN, &part->storage, err);
     if (rc != STI_OK) {
@@ -410,12 +413,12 @@ static int open_all(struct brk_partition *part, struct sti_storage_state *state,
     int rc = open_storage(part, &store, state, err);
     check_log_end(part, rc, store, state);
     if (store != NULL) {
-        struct sti_err repl_err;
+        struct sti_err later; /* only the first error is reported */
+        int later_rc = brk_remote_open(part, store, state, rc == STI_OK ? err : &later);
+        rc = rc == STI_OK ? later_rc : rc;
         load_offsets(part, store, state);
-        int repl_rc = brk_replication_open(part, rc == STI_OK ? err : &repl_err);
-        if (rc == STI_OK) {
-            rc = repl_rc;
-        }
+        later_rc = brk_replication_open(part, rc == STI_OK ? err : &later);
+        rc = rc == STI_OK ? later_rc : rc;
         part->create = false; /* from now on a missing log means data loss */
     }
     if (rc == STI_OK) {
@@ -741,7 +744,7 @@ void brk_settings_run(struct sti_task *task)
         atomic_store(&part->config.durable, durable);
         return;
     }
-    topic_config_for_storage(&part->config.values, &settings);
+    (void)brk_storage_settings(part, &settings);
     int rc = sti_storage_of(&part->storage)->configure(store, &settings, &err);
     if (rc != STI_OK) {
         sti_log(broker->host, STI_LOG_ERROR, "partition_settings_refused", err.msg,

@@ -71,6 +71,7 @@ struct brk_partition *brk_partition_new(struct brk_topic *parent, int32_t index,
     part->disk = brk_disk_find(broker, values->storage);
     memcpy(part->topic_id, parent->id, sizeof part->topic_id);
     part->index = index;
+    atomic_init(&part->offsets.remote_start, -1);
     brk_role_set(part, role);
     part->epochs.lost = part->health.reported_epoch = -1;
     part->config.values = *values;

@@ -161,6 +161,8 @@ struct brk_partitions_callbacks {
     /* Send the load of a heavy owner to the other nodes, which call brk_load_reported.
      * @thread the ticker of the pauses */
     void (*heavy)(struct broker *broker, uint64_t owner, uint32_t load);
+    /* A tiered partition may have work for the store: see remote.h. It must not block. */
+    void (*remote_changed)(struct brk_partition *part, bool attach);
 };
 
 /* The bump of leader epochs at startup: epoch_bump.c. */
@@ -397,6 +399,7 @@ struct brk_partition {
     struct sti_storage_partition *store; /* NULL unless the log can be read. Strand writes */
     struct sti_replication_partition *repl; /* strand writes */
     struct brk_counts counts;
+    struct brk_remote *remote; /* NULL if the topic was never tiered: see remote.h */
 
     /* role.c */
     struct brk_role *role;      /* strand writes */
@@ -419,8 +422,9 @@ struct brk_partition {
     } config;
 
     struct { /* Only a new generation or a reopen can lower these offsets. */
-        _Atomic int64_t log_start, high_watermark, synced_end, written_end;
-        int64_t leader_start; /* on a follower: the log start offset of the leader */
+        _Atomic int64_t log_start, high_watermark, synced_end, written_end; /* of the local log */
+        _Atomic int64_t remote_start; /* of the remote log; -1: there is none */
+        int64_t leader_start;         /* on a follower: the log start offset of the leader */
         /* The high watermark before the start, if the replica was not in sync then. It does not
          * prevent a truncation, because a power failure may have undone an earlier one. */
         int64_t former_high;
@@ -468,6 +472,7 @@ struct brk_partition {
         struct list unchecked; /* more of them, which `turn` will check for new records */
         struct turn turn;
         bool checking;           /* `turn` is in use, and holds a reference */
+        uint16_t loads;          /* counts the ends of loads from the object store */
         uint32_t changes;        /* counts BRK_WAKE_ALL, for rows that were not linked then */
         uint64_t readable_bytes; /* the part of counts.bytes below the high watermark */
         int64_t mark;            /* an earlier log end offset */
@@ -589,8 +594,8 @@ struct brk_partition_snapshot {
     int32_t loss_epoch; /* see struct brk_role */
     uint32_t isr_count, isr_count_min, replica_count;
     int32_t replicas[CAT_REPLICATION_MAX];
-    int64_t log_start, high_watermark, written_end;
-    int64_t unreadable; /* see health.unreadable */
+    int64_t log_start, local_start, high_watermark, written_end; /* see brk_log_start */
+    int64_t unreadable;                                          /* see health.unreadable */
     struct brk_compacted compacted;
 };
 
@@ -621,13 +626,14 @@ struct brk_topic {
     struct brk_topic *undone_next;
 };
 
-/* A request to delete the oldest records of a partition. */
+/* A request to delete the oldest records of a partition, or to upload them. */
 struct brk_deletion {
     struct sti_task task;
     struct brk_partition *part;
     /* In: the first offset to keep, or STI_OFFSET_LATEST for the high watermark. Out: the new log
-     * start offset. */
+     * start offset, or the remote end after an upload. */
     int64_t offset;
+    bool uploads;
     void (*done)(struct brk_deletion *deletion, int status, const struct sti_err *err);
 };
 
@@ -778,6 +784,17 @@ void brk_partition_leave(struct brk_partition *part, struct brk_role *role);
 
 /* ---- reading the state ----------------------------------------------------------------------- */
 
+/* True if the partition has committed a remote log. Any thread; it is constant under part->mu. */
+static inline bool brk_has_remote(const struct brk_partition *part)
+{
+    return atomic_load(&part->offsets.remote_start) >= 0;
+}
+/* The log start offset for clients: that of the remote log if there is one. Any thread. */
+static inline int64_t brk_log_start(const struct brk_partition *part)
+{
+    int64_t start = atomic_load(&part->offsets.remote_start);
+    return start >= 0 ? start : atomic_load(&part->offsets.log_start);
+}
 /* Return the role and the offsets, read in one critical section. @locks takes part->mu */
 struct brk_partition_snapshot brk_partition_snapshot(struct brk_partition *part);
 /* Check that this node may serve clients as the leader.
@@ -870,7 +887,8 @@ void brk_log_release(struct brk_partition *part);
 /* Delete the oldest records. Takes over a reference to `part`. `done` runs once, possibly before
  * this function returns, with STI_OK, STI_E_NOT_LEADER, STI_E_PRECONDITION (a compacted topic),
  * STI_E_OFFSET_OUT_OF_RANGE, STI_E_UNAVAILABLE, the offline reason, a storage error, or
- * STI_E_NOT_ENOUGH_REPLICAS (other replicas still have the records; repeat the call). */
+ * STI_E_NOT_ENOUGH_REPLICAS (other replicas still have the records; repeat the call). A tiered
+ * partition gives STI_E_TIMED_OUT until the change is committed; repeat the call with its offset. */
 void brk_records_delete(struct brk_partition *part, struct brk_deletion *deletion);
 /* Post the retention task of a partition, if its log is open. @locks none */
 void brk_retention_post(struct brk_partition *part);
@@ -948,23 +966,6 @@ void brk_producers_release(struct brk_partition *part);
  * @return STI_OK, STI_E_UNAVAILABLE, or an error of the load @thread strand, with the log held */
 int brk_producers_describe(struct brk_partition *part, struct sti_transaction_call *call,
                            struct sti_err *err);
-
-/* ---- stalls ---------------------------------------------------------------------------------- */
-
-enum { BRK_STALL_CHECKS_PER_SESSION = 4 };
-
-/* The result of brk_stall_check. */
-struct brk_stalls {
-    uint32_t hung;        /* partitions whose write or sync does not return */
-    bool replicated;      /* one of them has other replicas */
-    uint32_t handed_over; /* partitions that are being given to their followers */
-};
-
-/* Find partitions whose disk hangs, and hand over those that this node leads without followers.
- * Call this BRK_STALL_CHECKS_PER_SESSION times in a session timeout. Never blocks.
- * @param may_hand_over  false if the followers may be silent because their disks hang
- * @locks none */
-struct brk_stalls brk_stall_check(struct broker *broker, bool may_hand_over);
 
 /* ---- compaction ------------------------------------------------------------------------------ */
 

@@ -487,6 +487,21 @@ void producers_expire(struct producers *producers, const struct producers_limits
     }
 }
 
+void producers_forget(struct producers *producers, const struct producers_limits *limits,
+                      int64_t offset)
+{
+    for (uint32_t i = producers->table_count; i > 0 && producers->tables != NULL; i--) {
+        struct producer_table *t = producers->tables[i - 1];
+        while (oldest(t) != NULL && oldest(t)->offsets[oldest(t)->last] < offset) {
+            evict_oldest(producers, t, limits->max, 0);
+        }
+        while (t->tombstone_count > 0 && t->count < limits->max) {
+            tombstone_remove(t, &t->tombstones[t->tombstone_first]);
+        }
+        table_put(producers, t);
+    }
+}
+
 void producers_move(struct producers *to, struct producers *from)
 {
     producers_clear(to);

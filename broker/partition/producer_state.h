@@ -118,6 +118,10 @@ int producers_note(struct producers *producers, const struct producers_limits *l
 /* Remove the producers and tombstones that have been idle for too long. */
 void producers_expire(struct producers *producers, const struct producers_limits *limits,
                       uint32_t now_s);
+/* Remove the producers whose last batch begins below `offset`. Tombstones go too, unless their
+ * table is full. */
+void producers_forget(struct producers *producers, const struct producers_limits *limits,
+                      int64_t offset);
 /* Replace the state in `to` by the state in `from`, which becomes empty. */
 void producers_move(struct producers *to, struct producers *from);
 /* Remove all producers and tombstones, and free their memory. */

@@ -59,8 +59,7 @@ static bool can_repair(const struct brk_partition *part)
 bool brk_partition_is_unusable(struct brk_partition *part)
 {
     pthread_mutex_lock(&part->mu);
-    bool unusable = part->state == BRK_PART_OFFLINE &&
-                    part->health.offline_code == STI_E_DATA_LOSS && !can_repair(part);
+    bool unusable = brk_is_damaged(part) && !can_repair(part);
     pthread_mutex_unlock(&part->mu);
     return unusable;
 }
@@ -95,18 +94,13 @@ static void staged_close(struct repair *job)
 static void repair_end(struct repair *job, bool repaired)
 {
     struct brk_partition *part = job->part;
-    struct sti_err reason;
     staged_close(job);
     free(job);
-    sti_err_set(&reason, STI_E_UNAVAILABLE, "%s-%d was repaired, and is opened again", part->topic,
-                part->index);
     pthread_mutex_lock(&part->mu);
     part->health.repairing = false;
     brk_retry_backoff(part, !repaired);
     if (repaired) {
-        part->health.damaged = false;
-        part->health.retry_us = 0;
-        brk_partition_set_offline_reason(part, &reason);
+        brk_damage_ended(part);
     }
     pthread_mutex_unlock(&part->mu);
     brk_reopen_schedule(part->broker);
@@ -376,8 +370,7 @@ bool brk_repair_post(struct brk_partition *part)
 {
     STI_ASSERT_LOCKED(&part->mu);
     const struct sti_host *host = part->broker->host;
-    if (part->state != BRK_PART_OFFLINE || part->health.offline_code != STI_E_DATA_LOSS ||
-        part->role->replica_count == 1 || !can_repair(part)) {
+    if (!brk_is_damaged(part) || part->role->replica_count == 1 || !can_repair(part)) {
         return false;
     }
     bool due = repair_is_allowed(part) && !part->health.repairing &&

@@ -15,6 +15,10 @@
 #include "lib/base/cursor.h"
 #include "lib/base/strand.h"
 
+#define RENEWED                                                                                    \
+    "the leader has deleted the records that this replica needs next: the replica starts with "    \
+    "an empty log"
+
 static int not_open(const struct brk_partition *part, struct sti_err *err)
 {
     return sti_err_set(err, STI_E_UNAVAILABLE, "%s-%d is not open", part->topic, part->index);
@@ -45,8 +49,7 @@ static bool divergence_is_certain(const struct brk_partition *part,
                                   const struct sti_replica_read *op)
 {
     STI_ASSERT_LOCKED(&part->mu);
-    bool damaged = part->health.damaged || (part->state == BRK_PART_OFFLINE &&
-                                            part->health.offline_code == STI_E_DATA_LOSS);
+    bool damaged = part->health.damaged || brk_is_damaged(part);
     return part->next_role == NULL && (!damaged || op->diverging_epoch == op->last_epoch);
 }
 
@@ -78,8 +81,12 @@ static int read_prepare(struct brk_partition *part, struct sti_replica_read *op)
         /* The logs also diverge if this log lacks the follower's last epoch. Only the follower
          * knows where that epoch starts. */
         diverges = brk_epochs_diverge(part, op->read.offset, op->last_epoch, &op->diverging_offset,
-                                      &op->diverging_epoch) ||
-                   (op->diverging_offset >= 0 && op->diverging_epoch != op->last_epoch);
+                                      &op->diverging_epoch);
+        if (brk_has_remote(part) && op->read.offset == brk_log_start(part)) {
+            /* A log with other records before this offset would not continue the remote log. */
+            op->diverging_offset = brk_epochs_end(part, op->last_epoch, &op->diverging_epoch);
+        }
+        diverges = diverges || (op->diverging_offset >= 0 && op->diverging_epoch != op->last_epoch);
     }
     if (diverges && !divergence_is_certain(part, op)) {
         diverges = false;
@@ -366,38 +373,6 @@ static int find_truncation_offset(struct brk_partition *part, const struct sti_r
     return STI_OK;
 }
 
-/* Read the offsets from storage after a truncation or reset, and start a new generation. */
-static void reload_offsets(struct brk_partition *part)
-{
-    STI_ASSERT_ON_STRAND(&part->strand);
-    struct sti_storage_state state = {.struct_size = sizeof state};
-    sti_storage_of(&part->storage)->state(part->store, &state);
-    pthread_mutex_lock(&part->mu);
-    STI_ASSERT(part->append.holds > 0 && !part->append.active);
-    part->offsets.generation++;
-    part->append.next_offset = state.written_end;
-    part->fetch.mark = 0;
-    part->offsets.former_high = MIN(part->offsets.former_high, state.written_end);
-    atomic_store(&part->offsets.written_end, state.written_end);
-    atomic_store(&part->offsets.synced_end, state.synced_end);
-    int64_t high = atomic_load(&part->offsets.high_watermark);
-    high = MAX(high, state.log_start);
-    atomic_store(&part->offsets.high_watermark, MIN(high, state.written_end));
-    atomic_store(&part->offsets.log_start, state.log_start);
-    brk_epochs_changed(part, state.last_epoch);
-    pthread_mutex_unlock(&part->mu);
-    brk_producers_invalidate(part);
-    brk_replication_notify(part);
-}
-
-/* True if a record is known to be committed. After a restart the watermark can be below what was
- * compacted. */
-static bool is_committed(struct brk_partition *part, int64_t offset)
-{
-    struct brk_partition_snapshot snapshot = brk_partition_snapshot(part);
-    return offset < MAX(snapshot.high_watermark, snapshot.compacted.end);
-}
-
 /* Prepare a truncation below the high watermark. Compaction may have merged batches there, so *end
  * is rounded down to the start of a batch. @thread strand, with the log held */
 static int truncate_committed(struct brk_partition *part, int64_t *end, struct sti_err *err)
@@ -416,26 +391,8 @@ static bool keeps_nothing(const struct brk_partition *part, const struct sti_rep
 {
     int64_t start = atomic_load(&part->offsets.log_start);
     bool loss = part->role->loss_epoch > part->epochs.last;
-    return (end > 0 && end == leader_start_of(op)) || (loss && start > 0 && end <= start);
-}
-
-/* Replace the log with an empty one at `start`. @thread strand, with the log held */
-static int restart_log(struct brk_partition *part, int64_t start, struct sti_err *err)
-{
-    STI_ASSERT_ON_STRAND(&part->strand);
-    int64_t end = atomic_load(&part->offsets.written_end);
-    int rc = is_committed(part, start) ? brk_committed_change(part, start, err) : STI_OK;
-    if (rc == STI_OK) {
-        rc = sti_storage_of(&part->storage)->reset(part->store, start, err);
-    }
-    if (rc == STI_OK) {
-        sti_log(part->broker->host, STI_LOG_INFO, "log_renewed",
-                "the leader has deleted the records that this replica needs next: the replica "
-                "starts with an empty log at the leader's first record",
-                STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index),
-                STI_F_INT("log_end", end), STI_F_INT("log_start", start));
-    }
-    return rc;
+    return (end > 0 && end == leader_start_of(op)) || (loss && start > 0 && end <= start) ||
+           (brk_has_remote(part) && end < start);
 }
 
 static void truncate_run(struct sti_task *task)
@@ -452,15 +409,16 @@ static void truncate_run(struct sti_task *task)
     }
     bool restarts = rc == STI_OK && keeps_nothing(part, op, end);
     if (restarts) {
-        rc = restart_log(part, leader_start_of(op), &err);
-    } else if (rc == STI_OK && is_committed(part, end)) {
+        rc = brk_log_reset(part, brk_remote_restart_offset(part, leader_start_of(op)), RENEWED,
+                           &err);
+    } else if (rc == STI_OK && brk_is_committed(part, end)) {
         rc = truncate_committed(part, &end, &err);
     }
     if (rc == STI_OK && !restarts) {
         rc = sti_storage_of(&part->storage)->truncate(part->store, end, &err);
     }
     if (rc == STI_OK) {
-        reload_offsets(part);
+        brk_offsets_reload(part);
     }
     brk_log_release(part);
     op->done(op, rc, rc == STI_OK ? NULL : &err);
@@ -482,15 +440,15 @@ static void reset_run(struct sti_task *task)
     pthread_mutex_lock(&part->mu);
     int64_t start = job->start, end = atomic_load(&part->offsets.written_end);
     bool needed = job->generation == part->offsets.generation && !part->leads && start > end &&
-                  part->store != NULL && !part->health.poisoned;
+                  !brk_has_remote(part) && part->store != NULL && !part->health.poisoned;
     pthread_mutex_unlock(&part->mu);
     free(job);
-    int rc = needed ? restart_log(part, start, &err) : STI_OK;
+    int rc = needed ? brk_log_reset(part, start, RENEWED, &err) : STI_OK;
     if (rc != STI_OK) { /* the leader's next response causes a retry */
         sti_log(part->broker->host, STI_LOG_ERROR, "log_not_renewed", err.msg,
                 STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index));
     } else if (needed) {
-        reload_offsets(part);
+        brk_offsets_reload(part);
     }
     brk_log_release(part);
     if (rc == STI_OK && !needed) { /* an append may have reached the leader's start meanwhile */
@@ -504,7 +462,7 @@ static int stale_log_reset(struct brk_partition *part, int64_t purged_end, struc
 {
     int rc = sti_storage_of(&part->storage)->reset(part->store, 0, err);
     if (rc == STI_OK) {
-        reload_offsets(part);
+        brk_offsets_reload(part);
         sti_log(part->broker->host, STI_LOG_WARN, "stale_log_renewed",
                 "this replica is older than the removal of tombstones and may have deleted keys: "
                 "it starts with an empty log, and copies the leader's",
@@ -568,7 +526,7 @@ static void raise_start_run(struct sti_task *task)
     if (part->store != NULL && part->append.next_offset < end) {
         /* If this fails too, the lower offsets are published, as after a restart of the node. */
         (void)sti_storage_of(&part->storage)->reset(part->store, end, &err);
-        reload_offsets(part);
+        brk_offsets_reload(part);
     }
     brk_log_release(part);
     brk_retention_post(part);
@@ -630,12 +588,15 @@ static void set_log_start(void *ctx, uint32_t generation, int64_t offset)
     bool current = generation == part->offsets.generation && !part->leads;
     int64_t high = atomic_load(&part->offsets.high_watermark), start = MIN(offset, high);
     bool behind = current && offset > atomic_load(&part->offsets.written_end);
-    bool trims = current && start > atomic_load(&part->offsets.log_start);
+    bool tiered = brk_has_remote(part); /* each replica then trims by itself */
+    bool trims = current && !tiered && start > atomic_load(&part->offsets.log_start);
     if (current) {
         part->offsets.leader_start = MAX(part->offsets.leader_start, offset);
     }
     pthread_mutex_unlock(&part->mu);
-    if (behind) {
+    if (behind && tiered) {
+        part->broker->partitions->callbacks->remote_changed(part, false);
+    } else if (behind) {
         /* If memory has run out, the leader's next response causes a retry. */
         (void)log_change_post(&(struct log_change){
             .task.run = reset_run, .part = part, .start = offset, .generation = generation});

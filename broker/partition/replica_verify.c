@@ -65,7 +65,7 @@ static int64_t first_offset(struct brk_partition *part, struct sti_storage_parti
 {
     brk_compacted_load(part, store);
     struct brk_partition_snapshot snapshot = brk_partition_snapshot(part);
-    return MAX(snapshot.log_start, snapshot.compacted.changed_end);
+    return MAX(snapshot.local_start, snapshot.compacted.changed_end);
 }
 
 int brk_verify_digest(void *ctx, int32_t leader_epoch, struct sti_replica_part *op)

@@ -10,6 +10,10 @@
  * is deleted only by age, so that records expire even if the topic is idle. For the same reason,
  * every replica of a compacted topic closes an active segment that is too old.
  *
+ * In a tiered partition, broker/tiering applies the retention settings to the remote log. Each
+ * replica here deletes what lies below its base (remote.h): by the local settings, on a low disk,
+ * and if it is corrupted.
+ *
  * Deletions are load of the topic's owner, and wait in its pauses (pauses.c), also on a follower.
  *
  * Retention by time depends on the wall clock, and a deletion cannot be undone. If the wall clock
@@ -81,12 +85,13 @@ bool brk_clock_read(struct broker *broker, int64_t *now_ms)
 
 /* True if the oldest segment must be deleted. *end receives its end offset.
  * @param state  must be read before this call, so that it excludes a concurrent append
+ * @param keep_ms, keep_bytes  -1: no limit
  * @thread strand */
 static bool oldest_is_expired(struct brk_partition *part, struct sti_storage_partition *store,
-                              const struct sti_storage_state *state, int64_t *end)
+                              const struct sti_storage_state *state, int64_t keep_ms,
+                              int64_t keep_bytes, int64_t *end)
 {
     STI_ASSERT_ON_STRAND(&part->strand);
-    const struct topic_config *values = &part->config.values;
     int64_t newest_ms, now_ms;
     uint64_t bytes;
     int rc = sti_storage_of(&part->storage)->segment(store, 0, end, &bytes, &newest_ms);
@@ -95,16 +100,15 @@ static bool oldest_is_expired(struct brk_partition *part, struct sti_storage_par
         *end = state->written_end;
         newest_ms = state->max_timestamp;
     }
-    if (state->bytes == 0 || !topic_config_deletes(values) || *end > brk_deletable_end(part)) {
+    if (state->bytes == 0) {
         return false;
     }
-    if (!is_active && values->retention_bytes >= 0 &&
-        state->bytes - bytes >= (uint64_t)values->retention_bytes) {
+    if (!is_active && keep_bytes >= 0 && state->bytes - bytes >= (uint64_t)keep_bytes) {
         return true;
     }
     /* Storage plugins before 0.4 may return an implausible timestamp. Keep such a segment. */
-    return values->retention_ms >= 0 && newest_ms >= STI_TIMESTAMP_MS_MIN &&
-           brk_clock_read(part->broker, &now_ms) && now_ms - newest_ms > values->retention_ms;
+    return keep_ms >= 0 && newest_ms >= STI_TIMESTAMP_MS_MIN &&
+           brk_clock_read(part->broker, &now_ms) && now_ms - newest_ms > keep_ms;
 }
 
 /* Move the log start offset forward to `start`. @thread strand */
@@ -131,19 +135,94 @@ static int move_start(struct brk_partition *part, struct sti_storage_partition *
     return rc;
 }
 
-/* Return a follower's next log start offset, or -1 if it stays. The start moves towards the
- * leader's by one segment at a time. */
-static int64_t follower_start(struct brk_partition *part, struct sti_storage_partition *store,
-                              const struct sti_storage_state *state)
+/* Return the next log start offset on the way to `start`, or -1 if it stays. It moves by one
+ * segment at a time. */
+static int64_t step_towards(struct brk_partition *part, struct sti_storage_partition *store,
+                            const struct sti_storage_state *state, int64_t start)
 {
     int64_t high = atomic_load(&part->offsets.high_watermark), newest_ms, end;
-    pthread_mutex_lock(&part->mu);
-    int64_t start = MIN(part->offsets.leader_start, high);
-    pthread_mutex_unlock(&part->mu);
     uint64_t bytes;
+    start = MIN(start, high);
     start = MIN(start, state->written_end); /* the log may be restarting below the watermark */
     int rc = sti_storage_of(&part->storage)->segment(store, 0, &end, &bytes, &newest_ms);
     return start <= state->log_start ? -1 : rc == STI_OK ? MIN(end, start) : start;
+}
+
+/* Return the end of the last segment of the first corrupted range, or -1 if none is known. */
+static int64_t damage_end(struct brk_partition *part, struct sti_storage_partition *store,
+                          const struct sti_storage_state *state)
+{
+    const struct sti_storage *vt = sti_storage_of(&part->storage);
+    int64_t from, to, end, newest_ms;
+    uint64_t bytes;
+    if (!STI_IFACE_HAS(vt, damage) || vt->damage(store, &from, &to) != STI_OK) {
+        return -1;
+    }
+    return vt->segment(store, to - 1, &end, &bytes, &newest_ms) == STI_OK ? end
+                                                                          : state->written_end;
+}
+
+/* Delete the corrupted part of a log, if it ends at or below `limit`. @thread strand */
+static void drop_damage(struct brk_partition *part, struct sti_storage_partition *store,
+                        const struct sti_storage_state *state, int64_t limit)
+{
+    int64_t end = damage_end(part, store, state);
+    if (end > state->log_start && end <= limit && move_start(part, store, end, NULL) == STI_OK) {
+        sti_log(part->broker->host, STI_LOG_WARN, "damage_trimmed",
+                "deleted corrupted segments, whose records the object store has",
+                STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index),
+                STI_F_INT("log_start", end));
+        pthread_mutex_lock(&part->mu);
+        if (brk_is_damaged(part)) {
+            brk_damage_ended(part);
+        }
+        pthread_mutex_unlock(&part->mu);
+    }
+}
+
+/* Return the next local start offset of a replica that may delete the records below `limit`, or -1
+ * if it stays. @thread strand */
+static int64_t tiered_start(struct brk_partition *part, struct sti_storage_partition *store,
+                            const struct sti_storage_state *state, int64_t limit)
+{
+    const struct topic_config *values = &part->config.values;
+    int64_t end = step_towards(part, store, state, MIN(brk_log_start(part), limit));
+    int64_t bytes = brk_disk_is_tight(part->disk)         ? 0
+                    : values->local_retention_bytes == -2 ? values->retention_bytes
+                                                          : values->local_retention_bytes;
+    if (end >= 0) {
+        return end;
+    }
+    bool expired =
+        oldest_is_expired(part, store, state, topic_config_local_ms(values), bytes, &end);
+    return expired && end <= MIN(limit, atomic_load(&part->offsets.high_watermark)) ? end : -1;
+}
+
+/* Return the next log start offset, or -1 if it stays. @thread strand */
+static int64_t next_start(struct brk_partition *part, struct sti_storage_partition *store,
+                          const struct sti_storage_state *state)
+{
+    const struct topic_config *values = &part->config.values;
+    pthread_mutex_lock(&part->mu);
+    const Streamit__Internal__RemoteState *base = brk_base(part);
+    int64_t leader_start = part->offsets.leader_start, end;
+    int64_t limit = base != NULL && base->end <= part->remote->row.end ? base->end : -1;
+    bool has_remote = brk_has_remote(part), tiered = part->remote != NULL && part->remote->enabled;
+    bool damaged = brk_is_damaged(part);
+    pthread_mutex_unlock(&part->mu);
+    if (has_remote && damaged) {
+        drop_damage(part, store, state, limit);
+    }
+    if (has_remote) {
+        return tiered_start(part, store, state, limit);
+    }
+    if (!part->leads) {
+        return step_towards(part, store, state, leader_start);
+    }
+    bool expired =
+        !tiered && topic_config_deletes(values) &&
+        oldest_is_expired(part, store, state, values->retention_ms, values->retention_bytes, &end);
+    return expired && end <= brk_deletable_end(part) ? end : -1;
 }
 
 /* Delete the oldest segment if it has expired. Returns true if it was deleted. @thread strand */
@@ -154,14 +233,8 @@ static bool drop_oldest(struct brk_partition *part, struct sti_storage_partition
     const struct sti_storage *vt = sti_storage_of(&part->storage);
     struct sti_storage_state before = {.struct_size = sizeof before}, after = before;
     struct sti_err err;
-    int64_t end;
     vt->state(store, &before);
-    int64_t start = -1;
-    if (!part->leads) {
-        start = follower_start(part, store, &before);
-    } else if (oldest_is_expired(part, store, &before, &end)) {
-        start = end;
-    }
+    int64_t start = next_start(part, store, &before);
     if (start < 0) {
         return false;
     }
@@ -182,13 +255,16 @@ static bool drop_oldest(struct brk_partition *part, struct sti_storage_partition
     return true;
 }
 
-/* Close the active segment of a compacted log if it is too old. @thread strand */
+/* Close the active segment if it is too old, in a compacted log or in a tiered one on a low disk.
+ * @thread strand */
 static void roll_if_idle(struct brk_partition *part, struct sti_storage_partition *store)
 {
     const struct sti_storage *vt = sti_storage_of(&part->storage);
     struct sti_err err;
-    if (topic_config_compacts(&part->config.values) && STI_IFACE_HAS(vt, roll) &&
-        vt->roll(store, &err) != STI_OK) {
+    const struct topic_config *values = &part->config.values;
+    bool rolls =
+        topic_config_compacts(values) || (values->tiered != 0 && brk_disk_is_tight(part->disk));
+    if (rolls && STI_IFACE_HAS(vt, roll) && vt->roll(store, &err) != STI_OK) {
         sti_log(part->broker->host, STI_LOG_ERROR, "retention_failed", err.msg,
                 STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index));
     }
@@ -217,12 +293,25 @@ static void retention_run(struct sti_task *task)
     part->retention.posted = false;
     struct sti_storage_partition *store = part->health.poisoned ? NULL : part->store;
     bool appending = part->append.active;
+    bool remote_changed = part->remote != NULL && part->remote->unannounced;
+    if (remote_changed) {
+        part->remote->unannounced = false;
+    }
     pthread_mutex_unlock(&part->mu);
+    if (remote_changed) {
+        brk_replication_notify(part);
+        brk_wake_fetches(part, BRK_WAKE_RECORDS);
+    }
     if (!appending) { /* no append can start while this task runs */
         brk_producers_expire(part);
     }
     if (store != NULL) {
         brk_epochs_save(part, store);
+        brk_base_save(part);
+    }
+    struct sti_storage_settings settings;
+    if (store != NULL && brk_storage_settings(part, &settings)) {
+        (void)sti_storage_of(&part->storage)->configure(store, &settings, NULL);
     }
     if (store != NULL && !appending) {
         roll_if_idle(part, store);
@@ -274,15 +363,14 @@ static int check_open(const struct brk_partition *part, struct sti_err *err)
                : sti_err_set(err, STI_E_UNAVAILABLE, "%s-%d is not open", part->topic, part->index);
 }
 
-/* Delete the records below *offset, as described in struct brk_deletion.
- * @return STI_E_WOULD_BLOCK if another step must follow; *offset is its input @thread strand */
-static int records_delete(struct brk_partition *part, int64_t *offset, struct sti_err *err)
+/* Check that the records below *offset may be deleted or uploaded, and resolve STI_OFFSET_LATEST.
+ * @thread strand */
+static int check_range(struct brk_partition *part, int64_t *offset, struct sti_err *err)
 {
     STI_ASSERT_ON_STRAND(&part->strand);
     int64_t stable = brk_deletable_end(part),
             before = *offset == STI_OFFSET_LATEST ? stable : *offset;
-    int64_t high = atomic_load(&part->offsets.high_watermark),
-            start = atomic_load(&part->offsets.log_start);
+    int64_t high = atomic_load(&part->offsets.high_watermark);
     int rc = brk_role_check_leader(part, -1, err);
     if (rc == STI_OK && stable < 0) {
         rc = sti_err_set(err, STI_E_UNAVAILABLE, "%s-%d is loading its transactions; try again",
@@ -306,11 +394,20 @@ static int records_delete(struct brk_partition *part, int64_t *offset, struct st
                          "records before it, or wait for its end",
                          part->topic, part->index, (long long)stable);
     }
-    if (rc == STI_OK && before > start) {
+    *offset = before;
+    return rc;
+}
+
+/* Delete the records below *offset from a partition that is not tiered.
+ * @return STI_E_WOULD_BLOCK if another step must follow @thread strand */
+static int records_delete(struct brk_partition *part, int64_t *offset, struct sti_err *err)
+{
+    int64_t start = atomic_load(&part->offsets.log_start), before = *offset;
+    int rc = STI_OK;
+    if (before > start) {
         int64_t end = step_end(part, start, before);
         rc = move_start(part, part->store, end, err);
         if (rc == STI_OK && end < before) {
-            *offset = before;
             return STI_E_WOULD_BLOCK;
         }
         if (rc == STI_OK) {
@@ -347,9 +444,16 @@ static void deletion_run(struct sti_task *task)
     sti_err_clear(&err);
     pthread_mutex_lock(&part->mu);
     int rc = check_open(part, &err); /* a reopen may have failed since the task was posted */
+    bool tiered = part->remote != NULL && part->remote->enabled;
     pthread_mutex_unlock(&part->mu);
-    if (rc == STI_OK) {
-        rc = records_delete(part, &deletion->offset, &err);
+    if (rc == STI_OK && deletion->uploads && !tiered) {
+        rc = sti_err_set(&err, STI_E_PRECONDITION,
+                         "topic %.150s is not tiered: set remote.storage.enable=true", part->topic);
+    }
+    if (rc == STI_OK && (rc = check_range(part, &deletion->offset, &err)) == STI_OK) {
+        enum brk_goal goal = deletion->uploads ? BRK_GOAL_UPLOAD : BRK_GOAL_DELETE;
+        rc = tiered ? brk_goal_set(part, goal, &deletion->offset, &err)
+                    : records_delete(part, &deletion->offset, &err);
     }
     if (rc == STI_E_WOULD_BLOCK) {
         brk_records_delete(part, deletion);

@@ -97,6 +97,7 @@ void brk_role_run(struct sti_task *task)
     struct brk_batch *queued = NULL, *written = NULL;
     pthread_mutex_lock(&part->mu);
     STI_ASSERT(part->append.holds > 0 && !part->append.active);
+    brk_remote_before_leading(part);
     struct brk_role *old = part->role;
     bool was_leader = part->leads;
     brk_role_set(part, part->next_role);
@@ -107,6 +108,9 @@ void brk_role_run(struct sti_task *task)
         part->offsets.generation++;
         part->offsets.leader_start = 0; /* the new leader will send its own */
         brk_joins_unpark(part);
+    }
+    if (new_epoch && part->remote != NULL) { /* their offsets may get other records */
+        memset(part->remote->goals, 0, sizeof part->remote->goals);
     }
     if (new_epoch && part->role->replica_count > 1) {
         atomic_store(&part->offsets.high_known, false);

@@ -47,8 +47,7 @@ int brk_stable_check(struct brk_partition *part, struct sti_err *err)
 int64_t brk_deletable_end(struct brk_partition *part)
 {
     pthread_mutex_lock(&part->mu);
-    bool damaged = part->transactions.damaged || (part->state == BRK_PART_OFFLINE &&
-                                                  part->health.offline_code == STI_E_DATA_LOSS);
+    bool damaged = part->transactions.damaged || brk_is_damaged(part);
     pthread_mutex_unlock(&part->mu);
     return damaged ? atomic_load(&part->offsets.high_watermark) : brk_stable_offset_load(part);
 }

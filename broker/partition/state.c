@@ -1,6 +1,6 @@
 /* state.c -- the basic operations on a partition, which all other files of this folder use.
  *
- * Nothing here calls storage or replication. Work for later files is only posted or scheduled.
+ * Nothing here changes a log or calls replication. Work for later files is only posted or scheduled.
  */
 #include <stdlib.h>
 #include <string.h>
@@ -31,6 +31,10 @@ void brk_partition_unref(struct brk_partition *part)
         free(part->epochs.table);
         free(part->health.offline_reason);
         free(part->config.next);
+        if (part->remote != NULL) {
+            streamit__internal__remote_state__free_unpacked(part->remote->base, NULL);
+            free(part->remote);
+        }
         free(part);
     }
 }
@@ -55,6 +59,19 @@ void brk_partition_read_end(struct brk_partition *part)
         brk_strand_post(part, &part->close.task);
     }
     pthread_mutex_unlock(&part->mu);
+}
+
+static int copy_header(void *arg, const struct sti_batch_header *header)
+{
+    *(struct sti_batch_header *)arg = *header;
+    return 0;
+}
+
+int brk_read_header(struct brk_partition *part, struct sti_storage_partition *store, int64_t offset,
+                    struct sti_batch_header *out, struct sti_err *err)
+{
+    return sti_storage_of(&part->storage)
+        ->headers(store, offset, offset + 1, copy_header, out, err);
 }
 
 /* ---- errors ---------------------------------------------------------------------------------- */
@@ -214,7 +231,8 @@ static void snapshot_fill(const struct brk_partition *part, struct brk_partition
         .isr_count = role->isr_count,
         .isr_count_min = part->isr_count_min,
         .replica_count = role->replica_count,
-        .log_start = atomic_load(&part->offsets.log_start),
+        .log_start = brk_log_start(part),
+        .local_start = atomic_load(&part->offsets.log_start),
         .high_watermark = atomic_load(&part->offsets.high_watermark),
         .written_end = atomic_load(&part->offsets.written_end),
         .unreadable = part->health.unreadable,

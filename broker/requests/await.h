@@ -21,6 +21,11 @@ void brk_await_init(struct brk_await *await, struct broker *broker,
  * @param watermark  also wait while a new leader does not know its high watermark
  * @return true if `resume` will be called; false if the wait is over or has timed out */
 bool brk_await_partition(struct brk_await *await, struct brk_partition *part, bool watermark);
+/* True if the wait has paused since brk_await_init. */
+static inline bool brk_await_has_paused(const struct brk_await *await)
+{
+    return await->paused_count != NULL;
+}
 /* Wait for the next check of any other condition. @return as brk_await_partition */
 bool brk_await_pause(struct brk_await *await);
 

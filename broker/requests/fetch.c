@@ -25,7 +25,8 @@
  *
  * Opening. If a partition is still being opened after a start, it moves to the front of the queue,
  * and the request waits for it, even if it would not wait for records. Records of other rows are
- * not delayed by that.
+ * not delayed by that. A row whose records are being loaded from the object store waits in the same
+ * way; if other rows answer the request, it is empty, and the load goes on.
  *
  * Quotas. A request of a client that is over its quota is refused at once, in each row. Otherwise
  * it reads no more than is left of the quota, except for its first batch, and is charged for what
@@ -170,12 +171,12 @@ static void parked_set(struct brk_fetch *f, struct brk_fetch *parked)
     pthread_mutex_unlock(mu);
 }
 
-/* True if any row waits for its partition to be opened. */
+/* True if any row waits for its partition to be opened, or for the object store. */
 static bool fetch_opening(const struct brk_fetch *f)
 {
     bool opening = false;
     for (uint32_t i = 0; i < f->row_count; i++) {
-        opening = opening || f->rows[i]->opening;
+        opening = opening || f->rows[i]->opening || f->rows[i]->loading;
     }
     return opening;
 }
@@ -354,15 +355,16 @@ static uint64_t fetch_limit(const struct brk_fetch *f)
     return MAX(MIN(limit, f->quota_left), 1);
 }
 
-/* Fail the rows whose partitions are still being opened. */
+/* Fail the rows whose partitions are still being opened, or whose load has taken too long. */
 static void fetch_fail_opening(struct brk_fetch *f)
 {
     for (uint32_t i = 0; i < f->row_count; i++) {
         struct brk_fetch_row *row = f->rows[i];
         struct sti_err err;
-        if (row->opening && row->row->status == STI_OK) {
-            sti_err_set(&err, STI_E_UNAVAILABLE, "%s-%d is still being opened", row->part->topic,
-                        row->part->index);
+        bool is_late = row->loading && sti_now_us(f->broker->host) >= f->open_due_us;
+        if ((row->opening || is_late) && row->row->status == STI_OK) {
+            sti_err_set(&err, STI_E_UNAVAILABLE, "%s-%d is still being %s", row->part->topic,
+                        row->part->index, is_late ? "read from the object store" : "opened");
             row_fail(row, STI_E_UNAVAILABLE, &err);
         }
     }
@@ -378,7 +380,7 @@ static void fetch_finish(struct brk_fetch *f)
     if (fetch_cancelled(f)) {
         fetch_fail_cancelled(f);
     } else if (!f->respond_now && f->bytes < min && may_wait && serving &&
-               sti_now_us(f->broker->host) < fetch_due(f)) {
+               sti_now_us(f->broker->host) < (f->bytes > 0 ? f->due_us : fetch_due(f))) {
         uint64_t bytes_needed = min > 1 ? min - f->bytes : 0;
         f->takes_turns = f->takes_turns || f->bytes > 0;
         sti_fetch_release(f->call);
@@ -449,13 +451,14 @@ static enum row_step row_prepare(struct brk_fetch_row *row, bool loaded)
     row->committed = row->fetch->call->isolation == STI_READ_COMMITTED && part->isolated;
     int64_t stable =
         part->isolated ? brk_stable_offset(part) : atomic_load(&part->offsets.high_watermark);
-    int64_t start = atomic_load(&part->offsets.log_start), end = row_readable_end(row),
+    int64_t start = brk_log_start(part), end = row_readable_end(row),
             high = atomic_load(&part->offsets.high_watermark);
     int64_t written = atomic_load(&part->offsets.written_end);
     bool readable = part->store != NULL;
     bool known = atomic_load(&part->offsets.high_known);
     row->counted = part->fetch.readable_bytes;
     row->changes = part->fetch.changes;
+    row->loads = part->fetch.loads;
     row->version = atomic_load_explicit(&part->transactions.version, memory_order_relaxed);
     row->opening = state == BRK_PART_OPENING; /* the offsets are not known yet */
     out->current_leader_epoch = part->role->leader_epoch;
@@ -560,6 +563,31 @@ static int drop_empty(struct brk_fetch *f, struct brk_fetch_row *row, struct sti
     return STI_E_WOULD_BLOCK;
 }
 
+/* True if the next read of a row is inside the log, but below the local one. */
+static bool row_is_remote(const struct brk_fetch_row *row)
+{
+    return brk_has_remote(row->part) && row->from >= brk_log_start(row->part) &&
+           row->from < atomic_load(&row->part->offsets.log_start);
+}
+
+/* Fail a row whose read has failed. `err` may be NULL. */
+static void row_fail_read(struct brk_fetch_row *row, int status, const struct sti_err *err)
+{
+    struct sti_err own;
+    if (status == STI_E_DATA_LOSS && !row->remote &&
+        (status = corruption_status(row->part, row->from, &own)) != STI_E_DATA_LOSS) {
+        err = &own;
+    }
+    if (err == NULL || err->msg[0] == '\0') {
+        sti_err_set(&own, status, "%s-%d: offset %lld: %s", row->part->topic, row->part->index,
+                    (long long)row->from, sti_status_text(status));
+        err = &own;
+    }
+    brk_metrics_failed_and_log(row->part->broker, BRK_CALL_FETCH, row->part->topic,
+                               row->part->index, status, err);
+    row_fail(row, status, err);
+}
+
 static void read_done(struct sti_storage_read *op, int status, const struct sti_err *err)
 {
     struct brk_fetch *f = STI_CONTAINER_OF(op, struct brk_fetch, read);
@@ -573,12 +601,13 @@ static void read_done(struct sti_storage_read *op, int status, const struct sti_
     }
     if (status == STI_E_OFFSET_OUT_OF_RANGE) {
         refresh_log_start(row->part, f->store);
+        status = !row->remote && row_is_remote(row) ? STI_E_WOULD_BLOCK : status;
     }
     brk_partition_read_end(row->part);
     if (status == STI_OK && row->compacted && op->bytes > 0) {
         status = drop_empty(f, row, &own);
     } else if (status == STI_OK && op->bytes > 0) {
-        status = brk_fetch_charge_stored(f, row->part, &own);
+        status = brk_fetch_charge_stored(row, &own);
     }
     f->is_full = status == STI_E_THROTTLED;
     if (status == STI_OK && f->bytes > 0 && f->bytes + op->bytes > fetch_limit(f)) {
@@ -596,24 +625,13 @@ static void read_done(struct sti_storage_read *op, int status, const struct sti_
         row_next(row->row, op->next_offset, op->last_epoch);
         f->bytes += op->bytes;
     } else if (status == STI_E_OFFSET_OUT_OF_RANGE) {
-        row_fail_out_of_range(row, atomic_load(&row->part->offsets.log_start), op->end_offset);
+        row_fail_out_of_range(row, brk_log_start(row->part), op->end_offset);
     } else if (f->is_full && f->bytes > 0) {
         f->respond_now = true;
     } else if (status == STI_E_THROTTLED && !sti_request_delays(f->call->request)) {
         row_fail(row, status, &own); /* a Kafka client gets the row without records instead */
     } else if (status != STI_E_WOULD_BLOCK && status != STI_E_THROTTLED) {
-        if (status == STI_E_DATA_LOSS &&
-            (status = corruption_status(row->part, op->offset, &own)) != STI_E_DATA_LOSS) {
-            err = &own;
-        }
-        if (err == NULL || err->msg[0] == '\0') {
-            sti_err_set(&own, status, "%s-%d: offset %lld: %s", row->part->topic, row->part->index,
-                        (long long)op->offset, sti_status_text(status));
-            err = &own;
-        }
-        brk_metrics_failed_and_log(row->part->broker, BRK_CALL_FETCH, row->part->topic,
-                                   row->part->index, status, err);
-        row_fail(row, status, err);
+        row_fail_read(row, status, err);
     }
     if (row->committed && row->row->slice_count == 0) {
         sti_fetch_release_aborted(row->row);
@@ -637,6 +655,22 @@ static bool is_overdrawn(const struct brk_fetch *f)
                          sti_now_us(f->broker->host), &refusal);
 }
 
+/* Serve f->read from the cache of the object store. @return as read_start */
+static bool read_remote(struct brk_fetch *f, struct brk_fetch_row *row)
+{
+    struct sti_err err;
+    f->remote = (struct brk_remote_read){.owner = f->claim.owner, .committed = row->committed};
+    int rc = brk_remote_read(row->part, &f->read, &f->remote, &err);
+    row->loading = rc == STI_E_WOULD_BLOCK;
+    row->compacted = f->remote.has_empty && drops_empty(row);
+    if (row->loading) {
+        brk_partition_read_end(row->part);
+    } else {
+        read_done(&f->read, rc, rc == STI_OK ? NULL : &err);
+    }
+    return !row->loading;
+}
+
 /* Start the read of row next_row.
  * @return false if no read was started: the row has its result, or would_block is set */
 static bool read_start(struct brk_fetch *f, uint32_t flags)
@@ -644,6 +678,7 @@ static bool read_start(struct brk_fetch *f, uint32_t flags)
     struct brk_fetch_row *row = f->rows[f->next_row];
     struct sti_fetch_row *out = row->row;
     uint64_t limit = fetch_limit(f);
+    row->loading = false;
     if (out->status != STI_OK) {
         return false;
     }
@@ -677,6 +712,7 @@ static bool read_start(struct brk_fetch *f, uint32_t flags)
         return false; /* closed meanwhile: return nothing */
     }
     f->store = store;
+    row->remote = row_is_remote(row);
     f->read = (struct sti_storage_read){.struct_size = sizeof f->read,
                                         .flags = flags,
                                         .offset = row->from,
@@ -685,6 +721,9 @@ static bool read_start(struct brk_fetch *f, uint32_t flags)
                                         .slices = out->slices,
                                         .slice_max = STI_FETCH_SLICES_MAX,
                                         .done = read_done};
+    if (row->remote) {
+        return read_remote(f, row);
+    }
     int rc = sti_storage_of(&row->part->storage)->read(store, &f->read);
     if (rc != STI_OK) {
         read_done(&f->read, rc, NULL);
@@ -793,7 +832,7 @@ static void row_open(struct brk_fetch *f, struct brk_fetch_row *row)
     char name[STI_TOPIC_NAME_MAX + 1];
     struct sti_err err;
     row->fetch = f;
-    row->opening = false;
+    row->opening = row->loading = false;
     row_clear(in);
     int rc = brk_authorize_row(broker, f->call->request, STI_OP_READ, NULL, &topic, in->topic_id,
                                name, &err);
@@ -809,40 +848,6 @@ static void row_open(struct brk_fetch *f, struct brk_fetch_row *row)
     }
 }
 
-/* Check that no partition is listed twice.
- * @return STI_OK, STI_E_INVALID_ARGUMENT, STI_E_NO_MEMORY */
-static int check_unique_rows(const struct brk_fetch *f, struct sti_err *err)
-{
-    const struct brk_partition *few[2 * INLINE_ROWS_MAX] = {NULL}, **seen = few;
-    size_t size = 2 * INLINE_ROWS_MAX;
-    int rc = STI_OK;
-    while (size < 2 * (size_t)f->row_count) {
-        size *= 2;
-    }
-    if (size > 2 * INLINE_ROWS_MAX) {
-        seen = (const struct brk_partition **)calloc(size, sizeof(*seen));
-    }
-    if (seen == NULL) {
-        return sti_err_set(err, STI_E_NO_MEMORY, "fetch: out of memory");
-    }
-    for (uint32_t i = 0; i < f->row_count && rc == STI_OK; i++) {
-        const struct brk_partition *part = f->rows[i]->part;
-        size_t at = (size_t)(((uint64_t)(uintptr_t)part * UINT64_C(0x9e3779b97f4a7c15)) >> 32);
-        while (seen[at & (size - 1)] != NULL && seen[at & (size - 1)] != part) {
-            at++;
-        }
-        if (part != NULL && seen[at & (size - 1)] == part) {
-            rc = sti_err_set(err, STI_E_INVALID_ARGUMENT, "fetch: %s-%d is listed twice",
-                             part->topic, part->index);
-        }
-        seen[at & (size - 1)] = part; /* a failed row stores NULL in a free slot */
-    }
-    if (seen != few) {
-        free((void *)seen);
-    }
-    return rc;
-}
-
 /* Open the rows from `first` on. With a watch, these are the rows with news. */
 static void rows_open(struct brk_fetch *f, uint32_t first)
 {
@@ -854,11 +859,11 @@ static void rows_open(struct brk_fetch *f, uint32_t first)
     }
 }
 
-/* @return as check_unique_rows */
+/* @return as brk_fetch_check_unique */
 static int fetch_open(struct brk_fetch *f, struct sti_err *err)
 {
     rows_open(f, 0);
-    return f->row_count > 1 ? check_unique_rows(f, err) : STI_OK;
+    return f->row_count > 1 ? brk_fetch_check_unique(f, err) : STI_OK;
 }
 
 /* The call has already been accepted, so an error of the whole request goes into each row. */
@@ -870,49 +875,6 @@ static void fetch_begin_in_turn(struct brk_fetch *f)
         row_fail(f->rows[i], rc, &err);
     }
     read_begin(f);
-}
-
-/* Fail every row with STI_E_THROTTLED, and respond. */
-static void fetch_throttle(struct broker *broker, struct sti_fetch *call, const char *reason,
-                           uint32_t retry_after_ms)
-{
-    if (call_watch(call) != NULL) {
-        brk_watch_list_all(call->watch, call);
-    }
-    for (uint32_t i = 0; i < call->row_count; i++) {
-        struct sti_fetch_row *row = call->rows[i];
-        row_clear(row);
-        row->status = sti_err_set(&row->err, STI_E_THROTTLED, "%.80s-%d: %s", row->topic,
-                                  row->partition, reason);
-        row_retry_after(row, retry_after_ms);
-        brk_metrics_failed(broker, BRK_CALL_FETCH, row->status);
-    }
-    call->done(call);
-}
-
-/* Check the request against the quotas and limits, and reserve its rows in the fetch budget. The
- * caller reports STI_E_THROTTLED in the rows, and returns other errors. */
-static int fetch_enter(struct broker *broker, const struct sti_fetch *call, uint64_t now_us,
-                       struct brk_claim *claim, uint32_t *retry_after_ms, struct sti_err *err)
-{
-    struct quota_refusal refusal;
-    uint32_t count = call_watch(call) != NULL ? brk_watch_count(call->watch) : call->row_count;
-    if (count == 0) {
-        return sti_err_set(err, STI_E_INVALID_ARGUMENT, "fetch: no partitions");
-    }
-    int rc = brk_request_enter(broker, call->request, now_us, retry_after_ms, err);
-    if (rc == STI_OK && quota_active(&broker->limits->quota, QUOTA_FETCH_BYTES) &&
-        !quota_take(&broker->limits->quota, call->request, QUOTA_FETCH_BYTES, 0, now_us,
-                    &refusal)) {
-        *retry_after_ms = refusal.retry_after_ms;
-        rc = brk_quota_refused(broker, call->request, &refusal, err);
-    }
-    if (rc == STI_OK) {
-        *retry_after_ms = BRK_RETRY_AFTER_MS;
-        rc = brk_budget_enter(broker, &broker->limits->fetch_budget, call->request, count, claim,
-                              err);
-    }
-    return rc;
 }
 
 static struct brk_fetch *fetch_new(struct broker *broker, struct sti_fetch *call, uint64_t now_us)
@@ -958,9 +920,9 @@ int brk_fetch(void *self, struct sti_fetch *call, struct sti_err *err)
         call->row_count = 0;
     }
     struct brk_claim claim = {0};
-    int rc = fetch_enter(broker, call, now, &claim, &retry_after_ms, err);
+    int rc = brk_fetch_enter(broker, call, now, &claim, &retry_after_ms, err);
     if (rc == STI_E_THROTTLED && !sti_request_delays(call->request)) {
-        fetch_throttle(broker, call, err->msg, retry_after_ms);
+        brk_fetch_throttle(broker, call, err->msg, retry_after_ms);
         return STI_OK;
     }
     if (rc != STI_OK) {

@@ -5,6 +5,7 @@
 
 #include "broker/requests/requests.h"
 #include "broker/requests/timings.h"
+#include "broker/tiering/tiering.h"
 
 enum {
     BRK_FETCH_COPY_MAX = 1 << 20,   /* what one response reads from compacted parts of logs */
@@ -20,8 +21,11 @@ struct brk_fetch_row {
     struct sti_fetch_row *row;
     struct brk_partition *part; /* holds a reference, or NULL */
     bool opening;               /* the partition was being opened at the last read */
+    bool remote;                /* only the object store has the offset of the current read */
+    bool loading;               /* the last read has waited for the object store */
     bool compacted;             /* the current read may return batches without records */
     bool committed;             /* the last read was with STI_READ_COMMITTED. @locks part->mu */
+    uint16_t loads;             /* part->fetch.loads at the last read. @locks part->mu */
     uint32_t changes;           /* part->fetch.changes at the last read. @locks part->mu */
     uint32_t version;           /* part->transactions.version before the current read */
     int64_t end;                /* row_readable_end at the last read */
@@ -57,6 +61,7 @@ struct brk_fetch {
     uint64_t quota_left;          /* the client's remaining quota when reading began */
     struct sti_storage_read read; /* the read of row next_row */
     struct sti_storage_partition *store; /* the log of that row */
+    struct brk_remote_read remote;       /* more results of that read, if the row is remote */
     struct brk_fetch_row **rows;
     struct brk_fetch_row own[]; /* the rows of a fetch without a watch; `rows` follows them */
 };
@@ -101,6 +106,19 @@ static inline void fetch_turn_leave(struct broker *broker, struct turns *turns, 
     sti_work_end(broker->pending);
 }
 
+/* ---- fetch_checks.c */
+
+/* Check that no partition is listed twice.
+ * @return STI_OK, STI_E_INVALID_ARGUMENT, STI_E_NO_MEMORY */
+int brk_fetch_check_unique(const struct brk_fetch *f, struct sti_err *err);
+/* Fail every row with STI_E_THROTTLED, and respond. */
+void brk_fetch_throttle(struct broker *broker, struct sti_fetch *call, const char *reason,
+                        uint32_t retry_after_ms);
+/* Check the request against the quotas and limits, and reserve its rows in the fetch budget. The
+ * caller reports STI_E_THROTTLED in the rows, and returns other errors. */
+int brk_fetch_enter(struct broker *broker, const struct sti_fetch *call, uint64_t now_us,
+                    struct brk_claim *claim, uint32_t *retry_after_ms, struct sti_err *err);
+
 /* ---- watch.c */
 
 /* Add a row that was read to the list of its partition. Its fetch must not be parked. */
@@ -133,11 +151,11 @@ void brk_watch_list_all(struct sti_watch *watch, struct sti_fetch *call);
  * @return STI_OK; STI_E_THROTTLED, STI_E_NO_MEMORY, STI_E_DATA_LOSS: the slices were released */
 int brk_fetch_drop_empty(struct brk_fetch *f, bool is_last, struct sti_err *err);
 
-/* Charge the slices of a completed read that storage may have copied, until they are released.
+/* Charge the slices of a completed read that storage may have copied, or the part of the remote
+ * cache that they hold, until they are released.
  * @param err  set only with STI_E_THROTTLED
  * @return STI_OK; STI_E_THROTTLED, STI_E_NO_MEMORY: the slices were released */
-int brk_fetch_charge_stored(struct brk_fetch *f, const struct brk_partition *part,
-                            struct sti_err *err);
+int brk_fetch_charge_stored(struct brk_fetch_row *row, struct sti_err *err);
 
 /* Set row->aborted for a completed read that has batches.
  * @param store  NULL if this thread must not read headers

@@ -158,9 +158,9 @@ int brk_fetch_drop_empty(struct brk_fetch *f, bool is_last, struct sti_err *err)
     return STI_OK;
 }
 
-int brk_fetch_charge_stored(struct brk_fetch *f, const struct brk_partition *part,
-                            struct sti_err *err)
+int brk_fetch_charge_stored(struct brk_fetch_row *row, struct sti_err *err)
 {
+    struct brk_fetch *f = row->fetch;
     struct sti_storage_read *read = &f->read;
     size_t len = 0;
     int rc = STI_OK;
@@ -170,8 +170,10 @@ int brk_fetch_charge_stored(struct brk_fetch *f, const struct brk_partition *par
         len += slice->data != NULL && may_be_copy ? slice->len : 0;
     }
     f->storage_copied += len;
-    if (len == 0 || f->storage_copied <= FREE_BYTES ||
-        (sti_storage_of(&part->storage)->iface.caps & STI_STORAGE_FILES) == 0) {
+    if (row->remote) {
+        len = f->remote.held;
+    } else if (len == 0 || f->storage_copied <= FREE_BYTES ||
+               (sti_storage_of(&row->part->storage)->iface.caps & STI_STORAGE_FILES) == 0) {
         return STI_OK;
     }
     struct copy *copy = copy_new(f, len, 0, &rc, err);
@@ -190,9 +192,13 @@ int brk_fetch_list_aborted(struct brk_fetch_row *row, struct sti_storage_partiti
 {
     struct sti_storage_read *read = &row->fetch->read;
     struct buffer found = {0};
-    int rc = brk_aborted_find(row->part, store, read->offset, read->next_offset, &found);
-    if (row->version != atomic_load(&row->part->transactions.version)) {
-        rc = STI_E_WOULD_BLOCK;
+    int rc;
+    if (row->remote) {
+        found = row->fetch->remote.aborted;
+        rc = found.failed ? STI_E_NO_MEMORY : STI_OK;
+    } else {
+        rc = brk_aborted_find(row->part, store, read->offset, read->next_offset, &found);
+        rc = row->version != atomic_load(&row->part->transactions.version) ? STI_E_WOULD_BLOCK : rc;
     }
     if (rc == STI_OK && found.len > 0 && !row_has_aborted(row->row)) {
         rc = STI_E_UNSUPPORTED;

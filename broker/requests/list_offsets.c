@@ -9,6 +9,9 @@
  * header, or because the batch is a marker. Then the following batches are decoded one by one. As in
  * Kafka, the answer may be an aborted record, and the largest timestamp may be that of a marker.
  *
+ * In a tiered partition the search begins in the remote log, and waits for each load. A deletion or
+ * an upload is started in all rows, and then the rows are repeated until they are committed.
+ *
  * Fairness. A request that may read a log, or has many rows, takes turns with those of other clients
  * (lib/base/turns.h). So they use at most BRK_SEARCHES_MAX threads of the executor, one client uses
  * at most one, and a short search does not wait for a long one. If the client cancels or its
@@ -22,12 +25,16 @@
 #include <string.h>
 
 #include "broker/requests/await.h"
+#include "broker/tiering/tiering.h"
 #include "lib/base/ledger.h"
 
 enum {
-    FOUND_LARGE = 1,         /* a result of batch_find: repeat it with `large` set */
+    GOAL_PAUSE_US = 20000, /* between two looks at the uploads and deletions of tiered partitions */
+    FOUND_LARGE = 1,       /* a result of batch_find: repeat it with `large` set */
     DELETION_BYTES = 8 << 10 /* about what a new log start writes to disk */
 };
+
+enum request_kind { LISTS, DELETES, UPLOADS };
 
 struct brk_list_offsets {
     struct turn turn;
@@ -47,9 +54,15 @@ struct brk_list_offsets {
     struct sti_err read_err;
     int read_status;
     bool searched;         /* the last batch that was read has been searched */
+    bool located;          /* storage's time index has moved read.offset */
     bool large;            /* the batch at read.offset decompresses to more than GATE_FREE_BYTES */
     _Atomic int read_step; /* decides whether search_read or its callback continues */
-    bool deletes, deleted; /* the request is a deletion; the current row's has completed */
+    bool deletes, deleted; /* the request is a deletion or an upload; the current row's has ended */
+    bool uploads;
+    bool in_row; /* row `next` has begun, so its status is that of this pass */
+    bool unfinished,
+        repeats;          /* a row of this pass waits for its commit; it is not the first pass */
+    uint64_t goal_due_us; /* the end of that wait */
     struct brk_deletion deletion;
 };
 
@@ -176,7 +189,6 @@ static void search_read_done(struct sti_storage_read *op, int status, const stru
 static void search_begin(struct brk_list_offsets *o, struct brk_partition *part,
                          struct sti_list_offsets_row *row, int64_t end)
 {
-    int64_t offset = -1, found_ms;
     struct sti_storage_partition *store = brk_partition_read_begin(part);
     if (store == NULL) {
         row_not_open(part, row);
@@ -185,25 +197,19 @@ static void search_begin(struct brk_list_offsets *o, struct brk_partition *part,
     brk_partition_ref(part);
     o->part = part;
     o->searched = true;
+    o->located = false;
     o->timestamp_ms = row->timestamp_ms;
     int rc = row->timestamp_ms < 0 ? find_max_timestamp(o, store, end, &row->err) : STI_OK;
-    if (rc == STI_OK) {
-        rc = sti_storage_of(&part->storage)
-                 ->offset_for_time(store, o->timestamp_ms, &offset, &found_ms, &row->err);
+    if (row->timestamp_ms < 0) {
+        o->timestamp_ms = MAX(o->timestamp_ms, brk_remote_max_timestamp(part));
     }
     brk_partition_read_end(part);
-    if (rc == STI_E_NOT_FOUND || (rc == STI_OK && offset >= end)) {
-        sti_err_clear(&row->err); /* consumers may not read any such record yet */
-        search_end(o, STI_OK, -1, -1);
-        return;
-    }
     if (rc != STI_OK) {
         search_end(o, rc, -1, -1);
         return;
     }
     o->read = (struct sti_storage_read){.struct_size = sizeof o->read,
                                         .flags = STI_READ_MEMORY,
-                                        .offset = offset,
                                         .end_offset = end,
                                         .max_bytes = 1, /* storage always returns one whole batch */
                                         .slices = o->slices,
@@ -225,9 +231,62 @@ static void search_read_done(struct sti_storage_read *op, int status, const stru
     }
 }
 
-/* Read one batch. Returns false if the read is still running; its callback then posts the task. */
+/* Read the next batch that may have the record from the remote log.
+ * @return as brk_remote_read; STI_E_END if the search must continue in the local log */
+static int search_remote(struct brk_list_offsets *o, int64_t local_start, struct sti_err *err)
+{
+    struct brk_remote_read remote = {.owner = o->turn.owner};
+    o->located = false;
+    int rc = brk_remote_find_time(o->part, o->turn.owner, o->timestamp_ms, &o->read.offset, err);
+    return rc != STI_OK                    ? rc
+           : o->read.offset >= local_start ? STI_E_END
+                                           : brk_remote_read(o->part, &o->read, &remote, err);
+}
+
+/* Move the search to the first local batch that may have the record.
+ * @return STI_OK; STI_E_NOT_FOUND; STI_E_OFFSET_OUT_OF_RANGE (the records that were skipped have just
+ * been deleted); an error of storage's `offset_for_time` */
+static int search_locate(struct brk_list_offsets *o, struct sti_err *err)
+{
+    const struct sti_storage *vt = sti_storage_of(&o->part->storage);
+    struct sti_storage_state state = {.struct_size = sizeof state};
+    int64_t offset = -1, found_ms;
+    int rc = vt->offset_for_time(o->store, o->timestamp_ms, &offset, &found_ms, err);
+    vt->state(o->store, &state);
+    if (brk_has_remote(o->part) && state.log_start > o->read.offset) {
+        return STI_E_OFFSET_OUT_OF_RANGE;
+    }
+    o->located = true;
+    o->read.offset = MAX(o->read.offset, offset);
+    return rc == STI_OK && o->read.offset >= o->read.end_offset ? STI_E_NOT_FOUND : rc;
+}
+
+/* Start to read one batch.
+ * @return false if search_read_done will run; otherwise the read has ended with *status */
+static bool search_start_read(struct brk_list_offsets *o, int *status, struct sti_err *err)
+{
+    const struct sti_storage *vt = sti_storage_of(&o->part->storage);
+    struct sti_storage_state state = {.struct_size = sizeof state};
+    vt->state(o->store, &state);
+    bool tiered = brk_has_remote(o->part);
+    o->read.offset = MAX(o->read.offset, tiered ? brk_log_start(o->part) : state.log_start);
+    if (o->read.offset < state.log_start &&
+        (*status = search_remote(o, state.log_start, err)) != STI_E_END) {
+        return true;
+    }
+    *status = o->located ? STI_OK : search_locate(o, err);
+    if (*status == STI_E_NOT_FOUND) { /* consumers may not read any such record yet */
+        *status = STI_OK;
+        return true;
+    }
+    return *status != STI_OK || (*status = vt->read(o->store, &o->read)) != STI_OK;
+}
+
+/* Read one batch. Returns false if the search has to wait; a callback then continues it. */
 static bool search_read(struct brk_list_offsets *o)
 {
+    struct sti_err err;
+    int status;
     atomic_store(&o->read_step, 0);
     o->searched = false;
     o->read.slice_count = 0;
@@ -236,11 +295,27 @@ static bool search_read(struct brk_list_offsets *o)
     if (o->store == NULL) {
         return true;
     }
-    int rc = sti_storage_of(&o->part->storage)->read(o->store, &o->read);
-    if (rc != STI_OK) {
-        search_read_done(&o->read, rc, NULL);
+    sti_err_clear(&err);
+    if (search_start_read(o, &status, &err)) {
+        search_read_done(&o->read, status, &err);
     }
     return atomic_exchange(&o->read_step, 1) == 1;
+}
+
+/* Wait for a load from the object store. Returns true if the search waits; `o` must then not be
+ * used. Otherwise it has ended. */
+static bool search_wait(struct brk_list_offsets *o, struct sti_list_offsets_row *row)
+{
+    struct turns *turns = o->turns;
+    uint64_t owner = o->turn.owner;
+    if (brk_await_pause(&o->await)) {
+        turn_leave(turns, owner);
+        return true;
+    }
+    sti_err_set(&row->err, STI_E_UNAVAILABLE, "%s-%d is still being read from the object store",
+                o->part->topic, o->part->index);
+    search_end(o, STI_E_UNAVAILABLE, -1, -1);
+    return false;
 }
 
 /* Find the first record in the batch with that timestamp or a later one.
@@ -280,17 +355,13 @@ static int batch_find(const struct brk_list_offsets *o, bool markers, struct sti
     return rc >= STI_OK || rc == STI_E_END || rc == STI_E_NO_MEMORY ? rc : STI_E_DATA_LOSS;
 }
 
-/* If retention has deleted the batch, move the search to the log start and return true. */
+/* True if retention has deleted the batch. The next read then finds where the search continues. */
 static bool search_skip_deleted(struct brk_list_offsets *o)
 {
     struct sti_storage_state state = {.struct_size = sizeof state};
     sti_storage_of(&o->part->storage)->state(o->store, &state);
-    if (o->read_status != STI_E_OFFSET_OUT_OF_RANGE || state.log_start <= o->read.offset ||
-        state.log_start > o->read.end_offset) {
-        return false;
-    }
-    o->read.offset = state.log_start;
-    return true;
+    return o->read_status == STI_E_OFFSET_OUT_OF_RANGE && state.log_start > o->read.offset &&
+           state.log_start <= o->read.end_offset;
 }
 
 /* Search the batch that was read. If o->part stays set, the next batch must be read. */
@@ -310,7 +381,7 @@ static void search_batch(struct brk_list_offsets *o)
     bool skipped = o->read_status != STI_OK && search_skip_deleted(o);
     brk_partition_read_end(o->part);
     o->store = NULL;
-    if (skipped) {
+    if (skipped || o->read_status == STI_E_WOULD_BLOCK) {
         return;
     }
     if (o->read_status != STI_OK) {
@@ -389,9 +460,10 @@ static struct brk_partition *row_partition(struct brk_list_offsets *o,
         o->authorized <= o->next ? o->call->request : &brk_internal_request;
     const char *topic = row->topic;
     char name[STI_TOPIC_NAME_MAX + 1];
-    row->status = brk_authorize_row(
-        o->broker, request, o->deletes ? STI_OP_DELETE : STI_OP_DESCRIBE,
-        o->deletes ? "delete records" : NULL, &topic, row->topic_id, name, &row->err);
+    int operation = o->uploads ? STI_OP_ALTER : o->deletes ? STI_OP_DELETE : STI_OP_DESCRIBE;
+    const char *action = o->uploads ? "upload records" : o->deletes ? "delete records" : NULL;
+    row->status = brk_authorize_row(o->broker, request, operation, action, &topic, row->topic_id,
+                                    name, &row->err);
     o->authorized = MAX(o->authorized, o->next + 1);
     if (row->status == STI_OK && o->deletes) {
         row->status = brk_topic_check_not_reserved(topic, &row->err);
@@ -487,7 +559,7 @@ static void row_answer(struct brk_list_offsets *o, struct brk_partition *part,
                         part->topic, part->index);
     } else if (o->deletes) {
         bool deleted = row->offset >= 0 && row->offset <= snapshot.log_start;
-        if (deleted || (row->status = deletion_charge(o, row)) == STI_OK) {
+        if (deleted || o->repeats || (row->status = deletion_charge(o, row)) == STI_OK) {
             brk_partition_ref(part);
             o->part = part;
         }
@@ -557,6 +629,12 @@ static bool row_begin(struct brk_list_offsets *o, struct sti_list_offsets_row *r
     return !waits;
 }
 
+/* True if a row has started an upload or a deletion that is not committed yet. */
+static bool is_unfinished(const struct brk_list_offsets *o, const struct sti_list_offsets_row *row)
+{
+    return o->deletes && row->status == STI_E_TIMED_OUT;
+}
+
 /* Continue the current row. Returns false if it has to wait; a callback then continues it. */
 static bool row_continue(struct brk_list_offsets *o)
 {
@@ -568,7 +646,8 @@ static bool row_continue(struct brk_list_offsets *o)
     }
     o->deleted = false;
     if (o->deletes && o->part != NULL) {
-        o->deletion = (struct brk_deletion){.offset = row->offset, .done = deletion_done};
+        o->deletion = (struct brk_deletion){
+            .offset = row->offset, .uploads = o->uploads, .done = deletion_done};
         brk_records_delete(o->part, &o->deletion);
         return false;
     }
@@ -577,8 +656,17 @@ static bool row_continue(struct brk_list_offsets *o)
             return false;
         }
         search_batch(o);
+        if (o->part != NULL && o->read_status == STI_E_WOULD_BLOCK && search_wait(o, row)) {
+            return false;
+        }
+        if (o->read_status == STI_OK &&
+            brk_await_has_paused(&o->await)) { /* each load has the full time */
+            brk_await_init(&o->await, o->broker, o->call->request, o->await.resume);
+        }
     }
-    if (row->status != STI_OK) {
+    if (is_unfinished(o, row)) {
+        o->unfinished = true;
+    } else if (row->status != STI_OK) {
         row->offset = -1;
     }
     if (row->status == STI_E_UNAVAILABLE) {
@@ -594,11 +682,36 @@ static void fail_remaining_rows(struct brk_list_offsets *o, int status)
 {
     for (; o->next < o->call->row_count; o->next++) {
         struct sti_list_offsets_row *row = o->call->rows[o->next];
+        if (o->repeats) {
+            continue; /* each row has its result, or says how far it has come */
+        }
         row_clear(row);
         row->status =
             sti_err_set(&row->err, status, "%.80s-%d: %s", row->topic, row->partition,
                         status == STI_E_CANCELLED ? "the client has disconnected" : "timed out");
     }
+}
+
+/* Repeat the unfinished rows after a pause. Returns true if so; `o` must then not be used. */
+static bool repeat_unfinished(struct brk_list_offsets *o)
+{
+    struct turns *turns = o->turns;
+    uint64_t owner = o->turn.owner;
+    bool unfinished = o->unfinished;
+    o->unfinished = false;
+    o->repeats = true;
+    o->next = 0;
+    o->await.due_us = o->goal_due_us;
+    o->await.pause_us = GOAL_PAUSE_US;
+    if (unfinished && brk_await_pause(&o->await)) {
+        turn_leave(turns, owner);
+        return true;
+    }
+    for (uint32_t i = 0; i < o->call->row_count; i++) {
+        o->call->rows[i]->offset =
+            is_unfinished(o, o->call->rows[i]) ? -1 : o->call->rows[i]->offset;
+    }
+    return false;
 }
 
 static void offsets_run(struct sti_task *task)
@@ -613,10 +726,16 @@ static void offsets_run(struct sti_task *task)
             fail_remaining_rows(o, rc);
             break;
         }
-        if ((o->part == NULL && turn_yield(o)) || !row_continue(o)) {
+        bool skips = o->repeats && !o->in_row && !is_unfinished(o, call->rows[o->next]);
+        o->in_row = !skips;
+        if (!skips && ((o->part == NULL && turn_yield(o)) || !row_continue(o))) {
             return;
         }
+        o->in_row = false;
         o->next++;
+    }
+    if (o->deletes && repeat_unfinished(o)) {
+        return;
     }
     turn_leave(o->turns, o->turn.owner);
     free(o);
@@ -657,8 +776,8 @@ static void offsets_throttle(struct sti_list_offsets *call, const char *reason,
 }
 
 /* @param authorized  the number of rows that need no authorization */
-static int offsets_start(struct broker *broker, struct sti_list_offsets *call, bool deletes,
-                         uint32_t authorized, struct sti_err *err)
+static int offsets_start(struct broker *broker, struct sti_list_offsets *call,
+                         enum request_kind kind, uint32_t authorized, struct sti_err *err)
 {
     struct brk_list_offsets *o = calloc(1, sizeof *o);
     if (o == NULL) {
@@ -669,15 +788,17 @@ static int offsets_start(struct broker *broker, struct sti_list_offsets *call, b
     o->broker = broker;
     o->call = call;
     o->authorized = authorized;
-    o->deletes = deletes;
-    o->turns = turns_of(broker, call, deletes);
+    o->deletes = kind != LISTS;
+    o->uploads = kind == UPLOADS;
+    o->turns = turns_of(broker, call, o->deletes);
     brk_await_init(&o->await, broker, call->request, offsets_resume);
+    o->goal_due_us = o->await.due_us;
     turn_enter(o);
     return STI_OK;
 }
 
-static int offsets_call(struct broker *broker, struct sti_list_offsets *call, bool deletes,
-                        struct sti_err *err)
+static int offsets_call(struct broker *broker, struct sti_list_offsets *call,
+                        enum request_kind kind, struct sti_err *err)
 {
     uint32_t retry_after_ms;
     struct sti_err own;
@@ -693,21 +814,26 @@ static int offsets_call(struct broker *broker, struct sti_list_offsets *call, bo
     if (rc != STI_OK) {
         return rc;
     }
-    return offsets_start(broker, call, deletes, 0, err);
+    return offsets_start(broker, call, kind, 0, err);
 }
 
 int brk_list_offsets(void *self, struct sti_list_offsets *call, struct sti_err *err)
 {
-    return offsets_call(self, call, false, err);
+    return offsets_call(self, call, LISTS, err);
 }
 
 int brk_search_offsets(struct broker *broker, struct sti_list_offsets *call, struct sti_err *err)
 {
     int rc = brk_check_serving(broker, err);
-    return rc != STI_OK ? rc : offsets_start(broker, call, false, call->row_count, err);
+    return rc != STI_OK ? rc : offsets_start(broker, call, LISTS, call->row_count, err);
 }
 
 int brk_delete_records(void *self, struct sti_list_offsets *call, struct sti_err *err)
 {
-    return offsets_call(self, call, true, err);
+    return offsets_call(self, call, DELETES, err);
+}
+
+int brk_upload_records(void *self, struct sti_list_offsets *call, struct sti_err *err)
+{
+    return offsets_call(self, call, UPLOADS, err);
 }

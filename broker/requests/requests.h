@@ -71,6 +71,7 @@ int brk_list_offsets(void *self, struct sti_list_offsets *call, struct sti_err *
 /* brk_list_offsets as a part of another request, which is already authorized and counted. */
 int brk_search_offsets(struct broker *broker, struct sti_list_offsets *call, struct sti_err *err);
 int brk_delete_records(void *self, struct sti_list_offsets *call, struct sti_err *err);
+int brk_upload_records(void *self, struct sti_list_offsets *call, struct sti_err *err);
 int brk_metadata(void *self, struct sti_topology *call, struct sti_err *err);
 int brk_await_topic(void *self, struct sti_await *call, struct sti_err *err);
 

@@ -81,8 +81,11 @@ static enum row_news row_news(struct brk_fetch_row *row, int64_t *grown)
     if (part->role->leader_epoch != row->row->current_leader_epoch) {
         return NEWS_STATE;
     }
+    if (row->loading) {
+        return row->loads != part->fetch.loads ? NEWS_STATE : NEWS_NONE;
+    }
     if (row_readable_end(row) <= row->seen) {
-        bool trimmed = atomic_load(&part->offsets.log_start) != row->row->log_start;
+        bool trimmed = brk_log_start(part) != row->row->log_start;
         return trimmed ? NEWS_LOG_START : NEWS_NONE;
     }
     if (row->committed && row->end < row->row->high_watermark) {

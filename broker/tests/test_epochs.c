@@ -360,6 +360,7 @@ static int search(struct log *log)
     part->storage.vtable = &vtable.iface;
     part->epochs.last = log->epochs[log->count - 1];
     atomic_store(&part->offsets.log_start, log->start);
+    atomic_store(&part->offsets.remote_start, -1);
     atomic_store(&part->offsets.written_end, log->count * 10);
     pthread_mutex_lock(&part->mu);
     assert_true(brk_epochs_known(part, part->epochs.last));

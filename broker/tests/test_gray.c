@@ -8,6 +8,7 @@
 #include <time.h>
 
 #include "broker/cluster/cluster.h"
+#include "broker/partition/stall.h"
 #include "broker/requests/requests.h"
 #include "cluster_fixture.h"
 #include "lib/base/ledger.h"
@@ -89,7 +90,7 @@ static void crash(struct fixture *fix, int32_t id)
                                      .end = CAT_END_KILLED,
                                      .seen = UINT64_MAX};
     size_t len = 0;
-    commit(fix, cat_encode_level(CAT_LEVEL_COMPARE_LOGS, &len), &len);
+    commit(fix, cat_encode_level(CAT_LEVEL, &len), &len);
     commit(fix, cat_encode_register(&reg, &len), &len);
     wait_role(fix);
 }

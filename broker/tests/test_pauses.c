@@ -3,6 +3,7 @@
 #include <string.h>
 
 #include "broker/journal/journal.h"
+#include "broker/partition/stall.h"
 #include "pauses_fixture.h"
 
 static void pauses_last_while_they_help(void **state)

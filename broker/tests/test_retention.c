@@ -4,6 +4,7 @@
 #include <time.h>
 
 #include "broker/partition/internal.h"
+#include "broker/partition/stall.h"
 #include "fixture.h"
 
 /* Two batches a segment, looked at every ten milliseconds. */

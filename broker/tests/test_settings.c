@@ -39,6 +39,14 @@ static const struct row rows[] = {
      "index.interval.bytes: expected a size from 64 to 1G (such as 64k, 4M, 2G; a plain number "
      "counts bytes), found \"63\"",
      STI_E_INVALID_ARGUMENT},
+    {"local.retention.bytes", "local_retention_bytes", "-2", "0", "-3",
+     "local.retention.bytes: expected -1 or a size (such as 64k, 4M, 2G; a plain number counts "
+     "bytes), found \"-3\"",
+     STI_E_INVALID_ARGUMENT},
+    {"local.retention.ms", "local_retention_ms", "86400000", "-2", "-3",
+     "local.retention.ms: expected -1 or a duration (such as 500ms, 30s, 10m, 12h, 7d; a plain "
+     "number counts ms), found \"-3\"",
+     STI_E_INVALID_ARGUMENT},
     {"max.compaction.lag.ms", "max_compaction_lag_ms", "9223372036854775807", "1", "0",
      "max.compaction.lag.ms: expected a duration of at least 1ms (such as 500ms, 30s, 10m, 12h, "
      "7d; a plain number counts ms), found \"0\"",
@@ -84,6 +92,15 @@ static const struct row rows[] = {
      STI_E_INVALID_ARGUMENT},
     {"producers.per.partition.max", "producers_per_partition_max", "5000", "1", "0",
      "producers.per.partition.max: expected a whole number from 1 to 10000000, found \"0\"",
+     STI_E_INVALID_ARGUMENT},
+    {"remote.log.delete.on.disable", NULL, "false", "true", "yes",
+     "remote.log.delete.on.disable: expected one of false, true, found \"yes\"",
+     STI_E_INVALID_ARGUMENT},
+    {"remote.storage.enable", NULL, "false", "true", "yes",
+     "remote.storage.enable: expected one of false, true, found \"yes\"", STI_E_INVALID_ARGUMENT},
+    {"remote.upload.ms", "remote_upload_ms", "3600000", "0", "-1",
+     "remote.upload.ms: expected a duration (such as 500ms, 30s, 10m, 12h, 7d; a plain number "
+     "counts ms), found \"-1\"",
      STI_E_INVALID_ARGUMENT},
     {"retention.bytes", "retention_bytes", "-1", "0", "-2",
      "retention.bytes: expected -1 or a size (such as 64k, 4M, 2G; a plain number counts bytes), "
@@ -310,7 +327,8 @@ static void test_kafka_defaults_are_accepted(void **state)
 #define ROW(key, kind, def, ...) assert_int_equal(topic_config_check(key, def, NULL), STI_OK);
     TOPIC_CONFIG_KAFKA_ROWS(ROW)
 #undef ROW
-    assert_int_equal(topic_config_check("remote.storage.enable", "true", NULL), STI_E_UNSUPPORTED);
+    assert_int_equal(topic_config_check("remote.log.copy.disable", "true", NULL),
+                     STI_E_UNSUPPORTED);
     assert_int_equal(topic_config_check("leader.replication.throttled.replicas", "0:1,1:", NULL),
                      STI_E_INVALID_ARGUMENT);
 }

@@ -76,6 +76,10 @@ void brk_topic_create_for(struct broker *broker, struct sti_topic_change *call, 
  * @return STI_OK, STI_E_NOT_FOUND, STI_E_UNSUPPORTED */
 int brk_topic_storage_check(const struct sti_host *host, const struct topic_config *values,
                             struct sti_err *err);
+/* Check that this node has an object store if the topic is tiered. This too may be called before
+ * the broker has started. @return STI_OK, STI_E_UNSUPPORTED */
+int brk_topic_objects_check(const struct sti_host *host, const struct topic_config *values,
+                            struct sti_err *err);
 /* Check the replica lists of a call that adds `more` partitions, if it has any.
  * @param replication  of the topic
  * @return STI_OK, STI_E_INVALID_ARGUMENT */

@@ -71,6 +71,12 @@ static int alter_check_storage(struct broker *broker, struct sti_topic_change *c
     if (rc == STI_OK) {
         rc = brk_topic_storage_check(broker->host, &values, err);
     }
+    if (rc == STI_OK && cat->remotes == NULL) {
+        rc = brk_topic_objects_check(broker->host, &values, err);
+    }
+    if (rc == STI_OK) {
+        rc = cat_check_tiering(broker->catalog->image, &draft, err);
+    }
     rc = brk_topic_blame(call, STI_TOPIC_PART_CONFIG, rc);
     if (rc == STI_OK && call->partitions > cat->partition_count) {
         rc = brk_disk_check_create(broker, values.storage, call->name, err);

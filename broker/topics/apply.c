@@ -21,6 +21,7 @@
 #include <sys/param.h>
 
 #include "broker/cluster/cluster.h"
+#include "broker/partition/remote.h"
 #include "broker/topics/admin.h"
 #include "broker/users/users.h"
 #include "lib/base/owner_key.h"
@@ -72,6 +73,7 @@ static struct brk_partition *partition_new(struct brk_topic *topic, const struct
     if (part == NULL) {
         brk_fatal(topic->broker, "out of memory while applying committed partitions");
     }
+    brk_remote_update(part, from);
     bool stored = !topic->broker->topics->booted &&
                   brk_checkpoint_find(topic->broker, topic->id, i, &checkpoint);
     if (stored && create) {
@@ -404,6 +406,10 @@ static void topic_alter(struct broker *broker, const struct cat_topic *before,
     for (int32_t i = 0; i < old_count; i++) {
         const struct cat_partition *previous = &before->partitions[i],
                                    *current = &after->partitions[i];
+        /* The remote log comes first: a new leader checks its log against it. */
+        if (topic->partitions[i] != NULL && (before->remotes != NULL || after->remotes != NULL)) {
+            brk_remote_update(topic->partitions[i], after);
+        }
         if (previous->leader_epoch != current->leader_epoch || previous->epoch != current->epoch) {
             partition_alter(topic, after, i);
         }
@@ -474,6 +480,7 @@ static void image_install(struct broker *broker, struct cat_image *image)
         broker->topics->index = image->index;
     }
     cat_diff(broker->catalog->image, image, brk_owner_recount, broker);
+    bool removes = image->removals != broker->catalog->image->removals;
     cat_publish(broker->catalog, image);
     count_metrics(broker);
     bool replays = !broker->clustered && !broker->topics->booted;
@@ -483,6 +490,9 @@ static void image_install(struct broker *broker, struct cat_image *image)
         brk_fatal(broker, err.msg);
     }
     brk_cluster_after_publish(broker);
+    if (removes) {
+        broker->topics->removals_changed(broker);
+    }
 }
 
 /* ---- deletions that were not finished ------------------------------------------------------- */

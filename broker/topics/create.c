@@ -9,6 +9,16 @@
  * that the ID of a deleted topic never returns: a node may still have its files (decision 0097). */
 enum { CHOSEN_ID_BYTES = 8 };
 
+/* A flag of struct sti_topic_change: it is the first member of a struct brk_restoration. */
+#define RESTORES 0x40000000u
+
+void brk_topic_id_new(const struct broker *broker, uint8_t id[16])
+{
+    broker->host->random(broker->host->ctx, id, 16);
+    id[6] = (uint8_t)((id[6] & 0x0f) | 0x40); /* RFC 4122 version 4 */
+    id[8] = (uint8_t)((id[8] & 0x3f) | 0x80);
+}
+
 int32_t brk_topic_replication(const struct broker *broker, const struct cat_image *image)
 {
     int32_t configured = (int32_t)broker->topics->conf->default_replication;
@@ -97,6 +107,9 @@ static int create_check(struct broker *broker, struct sti_topic_change *call, co
     if (rc == STI_OK) {
         rc = brk_topic_storage_check(broker->host, &values, err);
     }
+    if (rc == STI_OK) {
+        rc = brk_topic_objects_check(broker->host, &values, err);
+    }
     rc = brk_topic_blame(call, STI_TOPIC_PART_CONFIG, rc);
     bool reserve = (call->flags & BRK_TOPIC_INTERNAL) != 0 &&
                    brk_disk_has_reserve(brk_disk_find(broker, values.storage),
@@ -145,9 +158,7 @@ static int create_propose(struct broker *broker, struct sti_topic_change *call, 
     if (replicas == NULL) {
         return err->code;
     }
-    broker->host->random(broker->host->ctx, id, sizeof id);
-    id[6] = (uint8_t)((id[6] & 0x0f) | 0x40); /* RFC 4122 version 4 */
-    id[8] = (uint8_t)((id[8] & 0x3f) | 0x80);
+    brk_topic_id_new(broker, id);
     if (!brk_id_is_zero(call->topic_id)) {
         memcpy(id, call->topic_id, more == 0 ? sizeof id : CHOSEN_ID_BYTES);
     }
@@ -160,11 +171,18 @@ static int create_propose(struct broker *broker, struct sti_topic_change *call, 
                                 .setting_count = count,
                                 .owner = owner,
                                 .limits = brk_topic_limits(broker, image, call, shares)};
+    if (call->request == NULL && (call->flags & RESTORES) != 0) {
+        const struct brk_restoration *from = STI_CONTAINER_OF(call, struct brk_restoration, call);
+        memcpy(id, from->id, sizeof id);
+        create.remotes = from->remotes;
+        create.taken = from->taken;
+    }
     uint8_t *command = cat_encode_create(&create, &len);
     const struct brk_bill bill = {owner, call->partitions};
     free(replicas);
-    /* A repeated creation is never rolled back: a log that is not open may have records. */
-    enum brk_change_kind kind = more > 0 ? BRK_CHANGE_CREATE : BRK_CHANGE_ADD_PARTITIONS;
+    /* A repeated creation and a restore are never rolled back: their logs may have records. */
+    enum brk_change_kind kind =
+        more > 0 && create.remotes == NULL ? BRK_CHANGE_CREATE : BRK_CHANGE_ADD_PARTITIONS;
     return brk_change_propose(broker, call, id, command, len, bill, kind, shares ? 0 : more, err);
 }
 
@@ -254,6 +272,13 @@ void brk_topic_create_for(struct broker *broker, struct sti_topic_change *call, 
     if (rc != STI_OK) {
         brk_topic_call_answer(call, rc, &cause);
     }
+}
+
+void brk_topic_restore(struct broker *broker, struct brk_restoration *restoration)
+{
+    restoration->call.request = NULL;
+    restoration->call.flags |= RESTORES;
+    brk_topic_create(broker, &restoration->call);
 }
 
 int brk_create_topic(void *self, struct sti_topic_change *call, struct sti_err *err)

@@ -134,6 +134,7 @@ static int row_check(const struct sti_host *host, const struct topic_config_defa
                 .replication = 1, .setting_count = d.call.config_count, .settings = d.settings};
             topic_config_of(defaults, &draft, &values);
             rc = brk_topic_storage_check(host, &values, &cause);
+            rc = rc == STI_OK ? brk_topic_objects_check(host, &values, &cause) : rc;
         }
         if (rc != STI_OK) {
             rc = sti_err_set(err, STI_E_CONFIG, "%s: topic %s: %s", row->where, row->name,

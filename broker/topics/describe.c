@@ -85,7 +85,7 @@ struct description {
 static void partition_describe(struct brk_partition *part, struct sti_partition_info *out)
 {
     struct sti_storage_state state = {.struct_size = sizeof state};
-    out->log_start = out->high_watermark = out->log_end = out->last_stable = -1;
+    out->log_start = out->local_start = out->high_watermark = out->log_end = out->last_stable = -1;
     out->status = STI_E_UNAVAILABLE;
     if (part == NULL) {
         return;
@@ -95,7 +95,8 @@ static void partition_describe(struct brk_partition *part, struct sti_partition_
         sti_storage_of(&part->storage)->state(store, &state);
         brk_partition_read_end(part);
         out->bytes = state.bytes;
-        out->log_start = atomic_load(&part->offsets.log_start);
+        out->log_start = brk_log_start(part);
+        out->local_start = MAX(out->log_start, atomic_load(&part->offsets.log_start));
         out->high_watermark = atomic_load(&part->offsets.high_watermark);
         out->log_end = atomic_load(&part->offsets.written_end);
     }
@@ -126,6 +127,8 @@ static void partitions_fill(struct broker *broker, const struct cat_topic *topic
                                                        .isr = isr};
         d->partitions[i].replica_count = from->replica_count;
         d->partitions[i].target_count = from->target;
+        d->partitions[i].remote_end = topic->remotes == NULL ? -1 : topic->remotes[i].end;
+        d->partitions[i].remote_bytes = topic->remotes == NULL ? 0 : topic->remotes[i].bytes;
         for (uint32_t k = 0; k < from->replica_count; k++) {
             if ((from->isr >> k & 1u) != 0) {
                 *isr++ = from->replicas[k];

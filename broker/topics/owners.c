@@ -213,7 +213,7 @@ void brk_owner_pay(struct broker *broker, const void *command, size_t len)
 
 /* ---- settings ------------------------------------------------------------------------------- */
 
-/* The first five settings decide how often a segment is started, and how long it stays. Each
+/* The first seven settings decide how often a segment or object is started, and how long it stays. Each
  * segment costs files, syncs and memory, however small it is, and no quota counts those. Each read
  * can walk over the headers of one index interval, and each new producer can evict or search as many
  * as a partition remembers. Both may happen on a network thread. */
@@ -225,6 +225,8 @@ static const struct {
               {"segment.ms", 600000, INT64_MAX, "at least 10m"},
               {"max.compaction.lag.ms", 600000, INT64_MAX, "at least 10m"},
               {"retention.ms", 60000, INT64_MAX, "at least 1m"},
+              {"local.retention.ms", 60000, INT64_MAX, "at least 1m"},
+              {"remote.upload.ms", 60000, INT64_MAX, "at least 1m"},
               {"message.timestamp.after.max.ms", 0, 86400000, "at most 1d"},
               {"index.interval.bytes", 1024, 32768, "between 1k and 32k"},
               {"producers.per.partition.max", 1, 10000, "at most 10000"}};
@@ -242,7 +244,7 @@ static const char *setting_refusal(const struct broker *broker, const struct cat
     for (size_t i = 0; i < sizeof ranges / sizeof ranges[0]; i++) {
         if (strcmp(setting->key, ranges[i].key) == 0) {
             int64_t value = strtoll(setting->value, NULL, 10);
-            bool allowed = value == -1 || (value >= ranges[i].min && value <= ranges[i].max);
+            bool allowed = value < 0 || (value >= ranges[i].min && value <= ranges[i].max);
             return allowed ? NULL : ranges[i].range;
         }
     }

@@ -41,6 +41,14 @@ int brk_topic_settings_check(const struct sti_topic_change *call, bool alter, st
                                "as a default of all topics",
                                entry->key);
         }
+        if ((call->flags & STI_TOPIC_DEFAULTS) != 0 && entry->value != NULL &&
+            strcmp(entry->value, "true") == 0 &&
+            (strcmp(entry->key, CAT_TIERED) == 0 ||
+             strcmp(entry->key, CAT_DELETE_ON_DISABLE) == 0)) {
+            return sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                               "%s cannot be a default of all topics: set it for a single topic",
+                               entry->key);
+        }
         if (alter && strcmp(entry->key, "storage") == 0) {
             return sti_err_set(err, STI_E_UNSUPPORTED,
                                "storage cannot be changed after a topic was created");
@@ -251,11 +259,13 @@ static int cluster_check(const struct broker *broker, const struct cat_image *im
                            "all nodes",
                            given, (unsigned long long)limit);
     }
-    if (topic_config_is_kafka_only(row->key, row->value)) {
-        int rc = cat_level_require(image, CAT_LEVEL_KAFKA_SETTINGS, "Kafka-only settings", err);
-        return rc == STI_OK ? rc : sti_err_wrap(err, rc, "%s=%.40s", row->key, given);
+    int rc = STI_OK;
+    if (topic_config_is_tiering(row->key, row->value)) {
+        rc = cat_level_require(image, CAT_LEVEL_TIERING, "tiered topics", err);
+    } else if (topic_config_is_kafka_only(row->key, row->value)) {
+        rc = cat_level_require(image, CAT_LEVEL_KAFKA_SETTINGS, "Kafka-only settings", err);
     }
-    return STI_OK;
+    return rc == STI_OK ? rc : sti_err_wrap(err, rc, "%s=%.40s", row->key, given);
 }
 
 int brk_topic_settings_prepare(const struct broker *broker, const struct cat_image *image,

@@ -57,6 +57,8 @@ struct brk_topic_series {
 
 struct brk_topics {
     const struct brk_topics_conf *conf;
+    /* Callback: image->removals has changed. It runs without a lock, and must not block. */
+    void (*removals_changed)(struct broker *broker);
     _Atomic uint64_t joined_us; /* when this process joined its cluster */
     /* The fields from here to auto_count are protected by admin_mu. */
     bool booted;    /* commands take effect: from brk_topics_open_all to brk_topics_close_all */
@@ -122,6 +124,19 @@ int32_t brk_topic_replication(const struct broker *broker, const struct cat_imag
 /* Fail if the name belongs to an internal topic, which clients may not change.
  * @return STI_OK, STI_E_INVALID_ARGUMENT */
 int brk_topic_check_not_reserved(const char *name, struct sti_err *err);
+
+/* Write a new random topic ID. */
+void brk_topic_id_new(const struct broker *broker, uint8_t id[16]);
+
+/* The creation of a topic from remote logs. */
+struct brk_restoration {
+    struct sti_topic_change call; /* name, counts, settings, STI_TOPIC_VALIDATE_ONLY and `done` */
+    uint8_t id[16];               /* from brk_topic_id_new */
+    const struct cat_remote *remotes;
+    const char *taken;
+};
+/* Create such a topic. The caller has authorized it. The result arrives through call.done. */
+void brk_topic_restore(struct broker *broker, struct brk_restoration *restoration);
 
 /* Check the topics that the configuration declares, without the metadata (declared.c).
  * @return STI_OK, STI_E_CONFIG (the message begins with the location), STI_E_NO_MEMORY */

@@ -3,6 +3,7 @@
 #include <string.h>
 
 #include "broker/topics/admin.h"
+#include "streamit/objects.h"
 
 int brk_topic_name_check(const char *name, struct sti_err *err)
 {
@@ -40,6 +41,23 @@ static void find_storage_visit(void *arg, const struct sti_binding *binding)
     }
     snprintf(find->known + len, sizeof find->known - len, "%s%s", len == 0 ? "" : ", ",
              binding->name);
+}
+
+static void note_instance(void *found, const struct sti_binding *binding)
+{
+    (void)binding;
+    *(bool *)found = true;
+}
+
+int brk_topic_objects_check(const struct sti_host *host, const struct topic_config *values,
+                            struct sti_err *err)
+{
+    bool found = values->tiered == 0;
+    host->each(host->ctx, STI_OBJECTS_ID, note_instance, &found);
+    return found ? STI_OK
+                 : sti_err_set(err, STI_E_UNSUPPORTED,
+                               CAT_TIERED "=true needs an object store: add the plugin "
+                                          "objects_s3 or objects_folder to every node");
 }
 
 int brk_topic_storage_check(const struct sti_host *host, const struct topic_config *values,

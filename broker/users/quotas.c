@@ -20,7 +20,7 @@
 
 enum { HEAD_LEN = sizeof OF_CLIENT_ID - 1, ENTRY_SIZE = 384, QUOTAS_MAX = 10000 };
 
-uint32_t brk_quotas_count(const struct cat_access *access)
+uint32_t brk_quotas_count(const struct cat_entries *access)
 {
     uint32_t count = 0;
     while (access != NULL && count < access->count && access->entries[count][0] == '\1') {
@@ -49,7 +49,7 @@ static bool entry_parse(const char *entry, char name[QUOTA_NAME_MAX + 1], struct
     return *end == '\0';
 }
 
-int brk_quotas_load(struct broker *broker, const struct cat_access *access, struct sti_err *err)
+int brk_quotas_load(struct broker *broker, const struct cat_entries *access, struct sti_err *err)
 {
     uint32_t count = brk_quotas_count(access);
     struct quota_stored *rows = count == 0 ? NULL : calloc(count, sizeof *rows);
@@ -87,7 +87,7 @@ static int quota_validate(const struct sti_quota *quota, struct sti_err *err)
                : sti_err_set(err, STI_E_INVALID_ARGUMENT, "a rate must not be negative");
 }
 
-static int quota_change(const struct cat_access *access, const struct sti_access_command *command,
+static int quota_change(const struct cat_entries *access, const struct sti_access_command *command,
                         struct sti_auth_change *change, struct sti_err *err)
 {
     const struct sti_quota *given = command->quota;
@@ -128,7 +128,7 @@ static int quota_change(const struct cat_access *access, const struct sti_access
     return STI_OK;
 }
 
-int brk_quotas_run(const struct cat_access *access, const struct sti_access_command *command,
+int brk_quotas_run(const struct cat_entries *access, const struct sti_access_command *command,
                    struct sti_auth_change *change, struct sti_err *err)
 {
     change->version = access == NULL ? 0 : access->version;

@@ -370,7 +370,7 @@ int brk_offer(void *self, uint32_t offers, struct sti_err *err)
 int brk_users_load(struct broker *broker, struct sti_err *err)
 {
     const struct sti_auth *auth = brk_managed_auth(broker);
-    const struct cat_access *now = broker->catalog->image->access;
+    const struct cat_entries *now = broker->catalog->image->access;
     if (cat_level_finalized(broker->catalog->image, CAT_LEVEL_KAFKA_ACCESS) &&
         atomic_exchange(&broker->users->upgrade_due, false)) {
         (void)enqueue(broker, &broker->users->upgrade, 0, NULL);

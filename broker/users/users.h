@@ -7,7 +7,7 @@
 #include "broker/partition/partition.h"
 #include "lib/base/known.h"
 
-struct cat_access;
+struct cat_entries;
 
 enum {
     BRK_LOGIN_KEYS = 5, /* address, user name, subnet, network and connection */
@@ -113,11 +113,11 @@ void brk_filters_end(struct brk_users *users, bool visit);
 /* ---- quotas.c: `access` may be NULL ---- */
 
 /* The number of quotas, which are the first entries. */
-uint32_t brk_quotas_count(const struct cat_access *access);
+uint32_t brk_quotas_count(const struct cat_entries *access);
 /* Put the stored quotas into effect. @return STI_OK, STI_E_NO_MEMORY, STI_E_DATA_LOSS */
-int brk_quotas_load(struct broker *broker, const struct cat_access *access, struct sti_err *err);
+int brk_quotas_load(struct broker *broker, const struct cat_entries *access, struct sti_err *err);
 /* Run a command about quotas, like sti_auth.manage. */
-int brk_quotas_run(const struct cat_access *access, const struct sti_access_command *command,
+int brk_quotas_run(const struct cat_entries *access, const struct sti_access_command *command,
                    struct sti_auth_change *change, struct sti_err *err);
 
 /* ---- logins.c ---- */

@@ -1,0 +1,207 @@
+/* remote_logs.c -- the remote logs of tiered topics in the cluster state.
+ *
+ * A topic is tiered while its own remote.storage.enable is true. It then has one row for each
+ * partition, which only the leader of the current epoch can replace. When the topic is deleted, or
+ * tiering is turned off, its folder in the store moves to image->removals until it is empty.
+ */
+#include <stdio.h>
+#include <stdlib.h>
+
+#include "broker/catalog/internal.h"
+
+enum { REMOVALS_MAX = 1000 /* beyond it, only an administrator can turn tiering on */ };
+
+void cat_remote_id(const struct cat_topic *topic, uint8_t id[16])
+{
+    memcpy(id, topic->id, 16);
+    for (int i = 0; i < 4; i++) {
+        id[15 - i] ^= (uint8_t)(topic->remote_generation >> (8 * i));
+    }
+}
+
+void cat_remote_folder(const struct cat_topic *topic, char folder[CAT_FOLDER_SIZE])
+{
+    uint8_t id[16];
+    int len = snprintf(folder, CAT_FOLDER_SIZE, "%.*s.", CAT_FOLDER_NAME_MAX, topic->name);
+    cat_remote_id(topic, id);
+    for (int i = 0; i < 16; i++) {
+        len += snprintf(folder + len, 3, "%02x", id[i]);
+    }
+}
+
+bool cat_folders_next(const char **list, char folder[CAT_FOLDER_SIZE])
+{
+    const char *at = *list + strspn(*list, " ");
+    size_t len = strcspn(at, " ");
+    (void)snprintf(folder, CAT_FOLDER_SIZE, "%.*s", (int)len, at);
+    *list = at + len;
+    return len > 0;
+}
+
+bool cat_is_being_removed(const struct cat_image *image, const char *folder)
+{
+    for (uint32_t i = 0; image->removals != NULL && i < image->removals->count; i++) {
+        if (strcmp(image->removals->entries[i], folder) == 0) {
+            return true;
+        }
+    }
+    return false;
+}
+
+/* ---- turning tiering on and off ------------------------------------------------------------- */
+
+static bool is_true(const struct cat_topic *topic, const char *key)
+{
+    const char *value = cat_setting(topic, key, NULL);
+    return value != NULL && strcmp(value, "true") == 0;
+}
+
+int cat_check_tiering(const struct cat_image *image, const struct cat_topic *draft,
+                      struct sti_err *err)
+{
+    bool was_tiered = draft->remotes != NULL, tiered = is_true(draft, CAT_TIERED), own = false;
+    const char *policy = cat_setting(draft, "cleanup.policy", &own);
+    if (tiered && policy != NULL && strcmp(policy, "delete") != 0 && (own || !was_tiered)) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT, CAT_TIERED_COMPACTED);
+    }
+    if (was_tiered && !tiered && !is_true(draft, CAT_DELETE_ON_DISABLE)) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                           "turning off " CAT_TIERED " deletes the records in the object store: "
+                           "to confirm that, also set " CAT_DELETE_ON_DISABLE "=true");
+    }
+    if (tiered && !was_tiered && draft->owner != NULL && draft->owner[0] != '\0' &&
+        image->removals != NULL && image->removals->count >= REMOVALS_MAX) {
+        return sti_err_set(err, STI_E_RESOURCE_EXHAUSTED,
+                           "%u deleted topics are still being removed from the object store; "
+                           "try again later",
+                           image->removals->count);
+    }
+    return STI_OK;
+}
+
+/* Add a folder to the removals. Returns false if out of memory. */
+static bool removal_add(struct cat_image *next, const char *folder)
+{
+    uint32_t count = next->removals == NULL ? 0 : next->removals->count;
+    const char **all = calloc(count + 1u, sizeof *all);
+    if (all == NULL) {
+        return false;
+    }
+    for (uint32_t i = 0; i < count; i++) {
+        all[i] = next->removals->entries[i];
+    }
+    all[count] = folder;
+    bool ok = cat_image_strings(next, &next->removals, next->index, all, count + 1);
+    free((void *)all);
+    return ok;
+}
+
+bool cat_remote_drop(struct cat_image *next, struct cat_topic *draft)
+{
+    char folder[CAT_FOLDER_SIZE];
+    if (draft->remotes == NULL) {
+        return true;
+    }
+    cat_remote_folder(draft, folder);
+    bool ok = removal_add(next, folder);
+    for (const char *list = draft->taken; ok && cat_folders_next(&list, folder);) {
+        ok = cat_is_being_removed(next, folder) || removal_add(next, folder);
+    }
+    draft->remotes = NULL;
+    draft->taken = "";
+    draft->remote_generation++;
+    return ok;
+}
+
+bool cat_draft_remotes(struct cat_image *next, struct cat_topic *draft, int32_t old_count,
+                       struct cat_remote **out)
+{
+    *out = NULL;
+    if (!is_true(draft, CAT_TIERED)) {
+        return cat_remote_drop(next, draft);
+    }
+    *out = calloc((size_t)draft->partition_count, sizeof **out);
+    if (*out != NULL && draft->remotes != NULL) {
+        memcpy(*out, draft->remotes, (size_t)old_count * sizeof **out);
+    }
+    draft->remotes = *out;
+    return *out != NULL;
+}
+
+/* ---- commands ------------------------------------------------------------------------------- */
+
+static int commit_check(const struct cat_topic *topic, const Streamit__Internal__CommitRow *c,
+                        struct sti_err *err)
+{
+    if (topic == NULL || topic->remotes == NULL || topic->remote_generation != c->generation ||
+        c->partition < 0 || c->partition >= topic->partition_count) {
+        return sti_err_set(err, STI_E_UNKNOWN_TOPIC, "the remote log was deleted in the meantime");
+    }
+    const struct cat_remote *now = &topic->remotes[c->partition];
+    const Streamit__Internal__RemoteRow *row = c->row;
+    if (row == NULL || row->version <= c->replaces || row->start < 0 || row->start > row->end) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT, "malformed commit of a remote log");
+    }
+    if (row->epoch != topic->partitions[c->partition].leader_epoch || c->replaces != now->version ||
+        row->start < now->start || row->end < now->end) {
+        return sti_err_set(err, STI_E_STALE_EPOCH, "%.80s-%d: its leader or remote log has changed",
+                           topic->name, c->partition);
+    }
+    return STI_OK;
+}
+
+int cat_apply_commit(struct cat_image *next, const Streamit__Internal__CommitRemote *c,
+                     struct sti_err *err)
+{
+    int verdict = STI_OK;
+    for (size_t i = 0; i < c->n_rows; i++) {
+        const Streamit__Internal__CommitRow *row = c->rows[i];
+        const struct cat_topic *topic = cat_find_id_bytes(next, &row->topic_id);
+        int rc = commit_check(topic, row, verdict == STI_OK ? err : NULL);
+        if (rc != STI_OK) {
+            verdict = verdict == STI_OK ? rc : verdict;
+            continue;
+        }
+        if (topic->image_index != next->index && !cat_image_put(next, topic, topic)) {
+            return cat_no_memory(err);
+        }
+        /* No reader has seen this copy of the topic. */
+        topic = cat_find_id_bytes(next, &row->topic_id);
+        *(struct cat_remote *)(uintptr_t)&topic->remotes[row->partition] = cat_remote_of(row->row);
+    }
+    return verdict;
+}
+
+static bool has_tiered_topic(const struct cat_image *image)
+{
+    struct cat_cursor at = {0};
+    const struct cat_topic *topic;
+    while ((topic = cat_next(image, &at)) != NULL && topic->remotes == NULL) {
+    }
+    return topic != NULL;
+}
+
+int cat_apply_store(struct cat_image *next, const Streamit__Internal__ChangeStore *c,
+                    struct sti_err *err)
+{
+    if (c->emptied[0] == '\0') {
+        next->store_id = next->store_id == 0 ? c->store_id : next->store_id;
+        return STI_OK;
+    }
+    if (!cat_is_being_removed(next, c->emptied)) {
+        return STI_OK; /* this command is a repeat */
+    }
+    const char **rest = calloc(next->removals->count, sizeof *rest);
+    uint32_t count = 0;
+    for (uint32_t i = 0; rest != NULL && i < next->removals->count; i++) {
+        if (strcmp(next->removals->entries[i], c->emptied) != 0) {
+            rest[count++] = next->removals->entries[i];
+        }
+    }
+    bool ok = rest != NULL && cat_image_strings(next, &next->removals, next->index, rest, count);
+    free((void *)rest);
+    if (count == 0 && !has_tiered_topic(next)) {
+        next->store_id = 0; /* the cluster may use another store from now on */
+    }
+    return ok ? STI_OK : cat_no_memory(err);
+}

@@ -1,0 +1,321 @@
+/* remote.c -- makes a replica follow the remote log of its partition (remote.h).
+ *
+ * A leader whose log does not continue the remote log starts a new one at the remote end, at once.
+ * Otherwise it would give uploaded offsets to new records. That happens only after an unclean
+ * election, after a power failure, or on storage that is not durable.
+ *
+ * A follower starts a new log there when its base arrives, if it is empty, if its records differ
+ * from the remote ones, or if it cannot catch up from its leader. Any other follower keeps its log.
+ *
+ * A log that begins above the remote end shows that the cluster state is old. A leader keeps it.
+ */
+#include <stdlib.h>
+
+#include "broker/partition/internal.h"
+
+/* The limits of a segment on a low disk: a share of the disk, and an age. */
+enum { HURRIED_SEGMENTS = 128, HURRIED_BYTES_MIN = 1 << 20, HURRIED_MS = 30000 };
+
+#define RENEWED                                                                                    \
+    "this replica lacks records that the object store has: it starts with an empty log at the "    \
+    "remote end"
+
+void brk_remote_update(struct brk_partition *part, const struct cat_topic *topic)
+{
+    const struct cat_remote none = {0};
+    const struct cat_remote *row = topic->remotes != NULL ? &topic->remotes[part->index] : &none;
+    pthread_mutex_lock(&part->mu);
+    if (part->remote == NULL && topic->remotes != NULL &&
+        (part->remote = calloc(1, sizeof *part->remote)) == NULL) {
+        brk_fatal(part->broker, "out of memory while applying a committed remote log");
+    }
+    struct brk_remote *remote = part->remote;
+    bool changed = remote != NULL && (remote->enabled != (topic->remotes != NULL) ||
+                                      remote->generation != topic->remote_generation ||
+                                      remote->row.version != row->version);
+    bool attach = changed && topic->remotes != NULL && !remote->attached;
+    if (changed) {
+        if (remote->generation != topic->remote_generation) {
+            memset(remote->goals, 0, sizeof remote->goals);
+        }
+        remote->enabled = topic->remotes != NULL;
+        remote->attached |= attach;
+        remote->unannounced = true;
+        remote->generation = topic->remote_generation;
+        remote->row = *row;
+        atomic_store(&part->offsets.remote_start, row->version > 0 ? row->start : -1);
+    }
+    pthread_mutex_unlock(&part->mu);
+    if (changed) {
+        part->broker->partitions->callbacks->remote_changed(part, attach);
+        brk_retention_post(part);
+    }
+}
+
+/* True if a follower whose log ends below the remote end must start a new one there. */
+static bool cannot_catch_up(const struct brk_partition *part)
+{
+    STI_ASSERT_LOCKED(&part->mu);
+    return brk_awaits_remote_end(part) || brk_base_is_missing(part) || brk_is_damaged(part) ||
+           atomic_load(&part->offsets.written_end) < part->offsets.leader_start ||
+           brk_disk_is_tight(part->disk);
+}
+
+static bool wants_base(const struct brk_partition *part)
+{
+    const Streamit__Internal__RemoteState *base = brk_base(part);
+    const struct cat_remote *row = &part->remote->row;
+    return brk_has_remote(part) && part->store != NULL && !part->health.poisoned &&
+           (base == NULL || base->nonce != row->nonce) &&
+           (atomic_load(&part->offsets.written_end) >= row->end || cannot_catch_up(part));
+}
+
+static int64_t upload_ms(const struct topic_config *values)
+{
+    int64_t ms = values->remote_upload_ms, local_ms = topic_config_local_ms(values);
+    ms = local_ms >= 0 ? MIN(ms, local_ms) : ms;
+    return values->retention_ms >= 0 ? MIN(ms, values->retention_ms) : ms;
+}
+
+bool brk_remote_view(struct brk_partition *part, bool detach, struct brk_remote_view *out)
+{
+    pthread_mutex_lock(&part->mu);
+    struct brk_remote *remote = part->remote;
+    /* The strand may not have applied the newest settings yet. */
+    const struct topic_config *values =
+        part->config.next != NULL ? part->config.next : &part->config.values;
+    bool tiered = remote->enabled && !part->close.requested;
+    remote->attached = remote->attached && (tiered || !detach);
+    *out = (struct brk_remote_view){.online = part->state == BRK_PART_ONLINE,
+                                    .leads = part->leads && !part->health.records_lost,
+                                    .wants_base = wants_base(part),
+                                    .generation = remote->generation,
+                                    .log_generation = part->offsets.generation,
+                                    .leader_epoch = part->role->leader_epoch,
+                                    .row = remote->row,
+                                    .local_start = atomic_load(&part->offsets.log_start),
+                                    .high_watermark = atomic_load(&part->offsets.high_watermark),
+                                    .upload_ms = upload_ms(values),
+                                    .local_ms = topic_config_local_ms(values),
+                                    .retention_ms = values->retention_ms,
+                                    .retention_bytes = values->retention_bytes};
+    memcpy(out->goals, remote->goals, sizeof out->goals);
+    pthread_mutex_unlock(&part->mu);
+    return tiered;
+}
+
+void brk_remote_loaded(struct brk_partition *part)
+{
+    pthread_mutex_lock(&part->mu);
+    part->fetch.loads++;
+    pthread_mutex_unlock(&part->mu);
+    brk_wake_fetches(part, BRK_WAKE_RECORDS);
+}
+
+bool brk_storage_settings(struct brk_partition *part, struct sti_storage_settings *out)
+{
+    STI_ASSERT_ON_STRAND(&part->strand);
+    topic_config_for_storage(&part->config.values, out);
+    pthread_mutex_lock(&part->mu);
+    struct brk_remote *remote = part->remote;
+    bool hurried = remote != NULL && remote->enabled && brk_disk_is_tight(part->disk);
+    bool changed = remote != NULL && remote->hurried != hurried;
+    if (changed) {
+        remote->hurried = hurried;
+    }
+    pthread_mutex_unlock(&part->mu);
+    if (hurried) { /* only closed segments are uploaded soon, and can be deleted */
+        int64_t bytes = (int64_t)(atomic_load(&part->disk->total_bytes) / HURRIED_SEGMENTS);
+        out->segment_bytes = MIN(out->segment_bytes, MAX(bytes, HURRIED_BYTES_MIN));
+        out->segment_ms = MIN(out->segment_ms, HURRIED_MS);
+    }
+    return changed;
+}
+
+/* ---- a new leader ---------------------------------------------------------------------------- */
+
+/* Return the remote end if the log must start again there before it leads, else -1. */
+static int64_t leader_restart_offset(struct brk_partition *part,
+                                     struct sti_storage_partition *store)
+{
+    pthread_mutex_lock(&part->mu);
+    struct cat_remote row = brk_has_remote(part) ? part->remote->row : (struct cat_remote){0};
+    pthread_mutex_unlock(&part->mu);
+    enum brk_match match =
+        row.version == 0 ? BRK_CONTINUES : brk_log_match(part, store, row.end, row.last_epoch);
+    return match == BRK_ENDS_EARLIER || match == BRK_DIFFERS ? row.end : -1;
+}
+
+int brk_remote_open(struct brk_partition *part, struct sti_storage_partition *store,
+                    struct sti_storage_state *state, struct sti_err *err)
+{
+    const struct sti_storage *vt = sti_storage_of(&part->storage);
+    int rc = STI_OK;
+    bool leads = part->leads && (state->flags & STI_STORAGE_STATE_DAMAGED) == 0;
+    int64_t start = leads ? leader_restart_offset(part, store) : -1;
+    if (start >= 0 && (rc = vt->reset(store, start, err)) == STI_OK) {
+        sti_log(part->broker->host, STI_LOG_INFO, "log_renewed", RENEWED,
+                STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index),
+                STI_F_INT("log_end", state->written_end), STI_F_INT("log_start", start));
+        vt->state(store, state);
+    }
+    brk_base_load(part, store);
+    brk_base_check(part, store, state);
+    return rc;
+}
+
+/* Start a new log at the remote end `end`. @thread strand, with the log held */
+static bool renew(struct brk_partition *part, int64_t end)
+{
+    struct sti_err err;
+    brk_discarded_keep(part, end);
+    int rc = brk_log_reset(part, end, RENEWED, &err);
+    if (rc != STI_OK) {
+        sti_log(part->broker->host, STI_LOG_ERROR, "log_not_renewed", err.msg,
+                STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index));
+    }
+    brk_offsets_reload(part);
+    return rc == STI_OK;
+}
+
+void brk_remote_before_leading(struct brk_partition *part)
+{
+    STI_ASSERT_LOCKED(&part->mu);
+    int32_t self = part->broker->host->node->node_id, checked = part->role->leader_epoch;
+    /* Another role may arrive while the lock is released. A reopen makes its own check. */
+    while (brk_has_remote(part) && part->next_role->leader == self &&
+           part->next_role->leader_epoch != checked && part->store != NULL &&
+           part->state != BRK_PART_OFFLINE) {
+        checked = part->next_role->leader_epoch;
+        pthread_mutex_unlock(&part->mu);
+        int64_t start = leader_restart_offset(part, part->store);
+        bool failed = start >= 0 && !renew(part, start);
+        pthread_mutex_lock(&part->mu);
+        part->health.records_lost = part->health.records_lost || failed;
+    }
+}
+
+/* ---- a new base ------------------------------------------------------------------------------ */
+
+/* True if a follower must start a new log at `end`, which its log does not continue. */
+static bool must_renew(const struct brk_partition *part, enum brk_match match, int64_t end)
+{
+    STI_ASSERT_LOCKED(&part->mu);
+    if (part->leads || part->health.repairing) {
+        return false;
+    }
+    if (match == BRK_DIFFERS) { /* without an accepted loss, acknowledged records never differ */
+        return atomic_load(&part->offsets.high_watermark) <= end ||
+               part->role->loss_epoch > part->epochs.last;
+    }
+    return match == BRK_ENDS_EARLIER && end >= part->offsets.leader_start && cannot_catch_up(part);
+}
+
+/* @return true if the state is the base now. @thread strand, with the log held */
+static bool base_take(struct brk_partition *part, const Streamit__Internal__RemoteState *state)
+{
+    enum brk_match match = brk_log_match(part, part->store, state->end, brk_state_epoch(state));
+    pthread_mutex_lock(&part->mu);
+    bool renews = must_renew(part, match, state->end), was_missing = brk_base_is_missing(part);
+    pthread_mutex_unlock(&part->mu);
+    if ((match != BRK_CONTINUES && !renews) || !brk_base_set(part, state)) {
+        return false;
+    }
+    if (renews && !renew(part, state->end)) {
+        return false;
+    }
+    if (was_missing) {
+        brk_producers_invalidate(part);
+    }
+    pthread_mutex_lock(&part->mu);
+    if (renews && brk_is_damaged(part)) {
+        brk_damage_ended(part);
+    }
+    if (was_missing) {
+        part->transactions.retry_us = 0;
+        brk_joins_post(part);
+    }
+    pthread_mutex_unlock(&part->mu);
+    return true;
+}
+
+static void offer_run(struct sti_task *task)
+{
+    struct brk_base_offer *offer = STI_CONTAINER_OF(task, struct brk_base_offer, task);
+    struct brk_partition *part = offer->part;
+    pthread_mutex_lock(&part->mu);
+    bool usable = part->store != NULL && !part->health.poisoned && brk_has_remote(part) &&
+                  part->remote->generation == offer->state->generation;
+    pthread_mutex_unlock(&part->mu);
+    bool taken = usable && base_take(part, offer->state);
+    brk_log_release(part);
+    if (taken) {
+        brk_retention_post(part);
+    }
+    offer->done(offer, taken);
+}
+
+bool brk_base_offer(struct brk_base_offer *offer)
+{
+    offer->task.run = offer_run;
+    return brk_log_try_hold(offer->part, &offer->task);
+}
+
+int64_t brk_remote_restart_offset(struct brk_partition *part, int64_t leader_start)
+{
+    pthread_mutex_lock(&part->mu);
+    const Streamit__Internal__RemoteState *base = brk_base(part);
+    int64_t end = brk_has_remote(part) ? part->remote->row.end : -1;
+    int64_t start = end < 0 ? leader_start
+                    : base != NULL && base->end >= leader_start && base->end <= end
+                        ? base->end
+                        : MIN(atomic_load(&part->offsets.log_start), end);
+    pthread_mutex_unlock(&part->mu);
+    return start;
+}
+
+/* ---- goals of clients ------------------------------------------------------------------------ */
+
+void brk_goals_fail(struct brk_partition *part, uint32_t goals, const struct sti_err *reason,
+                    uint64_t until_us)
+{
+    pthread_mutex_lock(&part->mu);
+    struct brk_remote *remote = part->remote;
+    for (int i = 0; i < BRK_GOALS; i++) {
+        remote->goals[i] = (goals >> i & 1u) != 0 ? 0 : remote->goals[i];
+    }
+    remote->failed_goals = goals;
+    remote->failure = *reason;
+    remote->failure_until_us = until_us;
+    pthread_mutex_unlock(&part->mu);
+}
+
+int brk_goal_set(struct brk_partition *part, enum brk_goal goal, int64_t *offset,
+                 struct sti_err *err)
+{
+    int rc = STI_OK;
+    pthread_mutex_lock(&part->mu);
+    struct brk_remote *remote = part->remote;
+    int64_t reached =
+        goal == BRK_GOAL_UPLOAD && brk_has_remote(part) ? remote->row.end : brk_log_start(part);
+    bool is_new = false;
+    if (reached >= *offset) {
+        *offset = reached;
+    } else if ((remote->failed_goals >> goal & 1u) != 0 &&
+               sti_now_us(part->broker->host) < remote->failure_until_us) {
+        *err = remote->failure;
+        rc = err->code;
+    } else {
+        is_new = *offset > remote->goals[goal];
+        remote->goals[goal] = MAX(remote->goals[goal], *offset);
+        rc = sti_err_set(err, STI_E_TIMED_OUT,
+                         "%.80s-%d: the %s up to offset %lld is still in progress; it is at %lld",
+                         part->topic, part->index, goal == BRK_GOAL_UPLOAD ? "upload" : "deletion",
+                         (long long)*offset, (long long)reached);
+    }
+    pthread_mutex_unlock(&part->mu);
+    if (is_new) {
+        part->broker->partitions->callbacks->remote_changed(part, false);
+    }
+    return rc;
+}

@@ -1,0 +1,263 @@
+/* format.c -- the keys of objects, and the encoding of manifests, pages and indexes (docs/FORMAT.md).
+ *
+ * A key has the version and the leader epoch of the change that wrote it, and a random number. So
+ * no key is written twice, and a request that arrives late replaces nothing.
+ *
+ * What is decoded comes from outside the node. It is checked here, so that other files can rely on
+ * its order and its ranges.
+ */
+#include <inttypes.h>
+#include <stdlib.h>
+
+#include "broker/tiering/internal.h"
+
+static const char *const suffixes[] = {
+    [TIER_MANIFEST] = "", [TIER_PAGE] = ".page", [TIER_INDEX] = ".index", [TIER_BLOCKS] = ".log"};
+
+/* ---- keys ------------------------------------------------------------------------------------ */
+
+void tier_folder_of(const struct brk_partition *part, uint32_t generation,
+                    char folder[CAT_FOLDER_SIZE])
+{
+    struct cat_topic topic = {.name = part->topic, .remote_generation = generation};
+    memcpy(topic.id, part->topic_id, sizeof topic.id);
+    cat_remote_folder(&topic, folder);
+}
+
+void tier_key(char key[TIER_KEY_SIZE], enum tier_kind kind, const char *folder, int32_t partition,
+              const struct tier_object *object)
+{
+    int len = snprintf(key, TIER_KEY_SIZE, "%s/%.*s/", kind == TIER_MANIFEST ? "manifests" : "logs",
+                       CAT_FOLDER_SIZE - 1, folder);
+    if (partition >= 0) {
+        len += snprintf(key + len, TIER_KEY_SIZE - (size_t)len, "%d/", partition);
+    }
+    if (object != NULL && kind != TIER_MANIFEST) {
+        len += snprintf(key + len, TIER_KEY_SIZE - (size_t)len, "%020" PRId64 "-", object->start);
+    }
+    if (object != NULL) {
+        (void)snprintf(key + len, TIER_KEY_SIZE - (size_t)len, "%010" PRIu64 "-%d-%016" PRIx64 "%s",
+                       object->version, object->epoch, object->nonce, suffixes[kind]);
+    }
+}
+
+/* Read a number, and skip the character behind it. */
+static uint64_t number_next(const char **at, int base)
+{
+    char *end;
+    uint64_t value = strtoull(*at, &end, base);
+    *at = end + (*end != '\0');
+    return value;
+}
+
+bool tier_key_parse(const char *key, enum tier_kind *kind, char folder[CAT_FOLDER_SIZE],
+                    int32_t *partition, struct tier_object *object)
+{
+    const char *name = strchr(key, '/'), *at = name == NULL ? NULL : strchr(++name, '/');
+    const char *dot = strrchr(key, '.');
+    char again[TIER_KEY_SIZE];
+    if (at == NULL || dot == NULL) {
+        return false;
+    }
+    (void)snprintf(folder, CAT_FOLDER_SIZE, "%.*s", (int)(at++ - name), name);
+    *kind = TIER_MANIFEST;
+    for (enum tier_kind k = TIER_PAGE; k <= TIER_BLOCKS; k++) {
+        *kind = strcmp(dot, suffixes[k]) == 0 ? k : *kind;
+    }
+    *partition = (int32_t)(number_next(&at, 10) & INT32_MAX);
+    *object = (struct tier_object){
+        .start = *kind == TIER_MANIFEST ? 0 : (int64_t)(number_next(&at, 10) & INT64_MAX)};
+    object->version = number_next(&at, 10) & INT64_MAX;
+    object->epoch = (int32_t)(number_next(&at, 10) & INT32_MAX);
+    object->nonce = number_next(&at, 16);
+    tier_key(again, *kind, folder, *partition, object);
+    return strcmp(key, again) == 0;
+}
+
+/* ---- manifests ------------------------------------------------------------------------------- */
+
+void tier_manifest_clear(struct tier_manifest *manifest)
+{
+    streamit__internal__manifest__free_unpacked(manifest->message, NULL);
+    free(manifest->objects);
+    *manifest = (struct tier_manifest){.count = 0};
+}
+
+/* Move the objects of a message to a plain array. Returns false if they are out of order. */
+static bool objects_take(struct tier_manifest *out)
+{
+    Streamit__Internal__Manifest *m = out->message;
+    out->objects = calloc(m->n_objects + 1, sizeof *out->objects);
+    bool valid = out->objects != NULL;
+    for (size_t i = 0; i < m->n_objects; i++) {
+        const Streamit__Internal__RemoteObject *from = m->objects[i];
+        valid = valid && from->start >= 0 && from->start < from->end && from->bytes > 0 &&
+                (i == 0 ||
+                 (out->objects[i - 1].end < from->end && out->objects[i - 1].start <= from->start));
+        if (valid) {
+            out->objects[out->count++] = (struct tier_object){.start = from->start,
+                                                              .end = from->end,
+                                                              .max_timestamp = from->max_timestamp,
+                                                              .time_ms = from->time_ms,
+                                                              .bytes = from->bytes,
+                                                              .version = from->version,
+                                                              .nonce = from->nonce,
+                                                              .epoch = from->epoch,
+                                                              .folder = from->folder,
+                                                              .page_objects = from->page_objects};
+        }
+        streamit__internal__remote_object__free_unpacked(m->objects[i], NULL);
+    }
+    m->n_objects = 0;
+    return valid;
+}
+
+static bool page_is_valid(const struct tier_manifest *page, const struct tier_object *name)
+{
+    bool valid = page->count == name->page_objects && page->count > 0 &&
+                 page->objects[0].start == name->start &&
+                 page->objects[page->count - 1].end == name->end;
+    for (uint32_t i = 0; valid && i < page->count; i++) {
+        valid = page->objects[i].page_objects == 0;
+    }
+    return valid;
+}
+
+static bool manifest_is_valid(const struct tier_manifest *manifest, const struct tier_object *name)
+{
+    const Streamit__Internal__Manifest *m = manifest->message;
+    const struct cat_remote *row = &manifest->row;
+    return row->version == name->version && row->epoch == name->epoch && row->start >= 0 &&
+           m->n_folders > 0 && m->partition >= 0 && m->partition < m->partition_count &&
+           brk_remote_state_is_valid(m->state) && m->state->end == row->end &&
+           (manifest->count == 0 ? row->start == row->end
+                                 : row->start < manifest->objects[0].end &&
+                                       manifest->objects[manifest->count - 1].end == row->end);
+}
+
+bool tier_manifest_decode(enum tier_kind kind, const struct tier_object *name, const uint8_t *data,
+                          size_t len, struct tier_manifest *out)
+{
+    *out = (struct tier_manifest){
+        .message = brk_frame_unpack(&streamit__internal__manifest__descriptor, data, len)};
+    bool valid = out->message != NULL && out->message->row != NULL &&
+                 out->message->row->nonce == name->nonce && objects_take(out);
+    if (valid) {
+        out->row = cat_remote_of(out->message->row);
+        valid = kind == TIER_PAGE ? page_is_valid(out, name) : manifest_is_valid(out, name);
+    }
+    if (!valid) {
+        tier_manifest_clear(out);
+    }
+    return valid;
+}
+
+uint8_t *tier_manifest_encode(const Streamit__Internal__Manifest *head,
+                              const struct cat_remote *row, const struct tier_object *objects,
+                              uint32_t count, size_t *len)
+{
+    Streamit__Internal__Manifest m = *head;
+    Streamit__Internal__RemoteRow row_message;
+    cat_remote_message(row, &row_message);
+    m.row = &row_message;
+    m.n_objects = count;
+    m.objects = cat_alloc_rows(count, sizeof **m.objects);
+    for (uint32_t i = 0; m.objects != NULL && i < count; i++) {
+        Streamit__Internal__RemoteObject *to = m.objects[i];
+        streamit__internal__remote_object__init(to);
+        to->start = objects[i].start;
+        to->end = objects[i].end;
+        to->max_timestamp = objects[i].max_timestamp;
+        to->time_ms = objects[i].time_ms;
+        to->bytes = objects[i].bytes;
+        to->version = objects[i].version;
+        to->nonce = objects[i].nonce;
+        to->epoch = objects[i].epoch;
+        to->folder = objects[i].folder;
+        to->page_objects = objects[i].page_objects;
+    }
+    uint8_t *data = m.objects == NULL ? NULL : brk_frame_pack(&m.base, len);
+    free(m.objects);
+    return data;
+}
+
+bool tier_manifest_expand(struct tier_manifest *manifest, uint32_t at,
+                          const struct tier_manifest *page)
+{
+    struct tier_object *all =
+        realloc(manifest->objects, ((size_t)manifest->count + page->count) * sizeof *all);
+    if (all != NULL) {
+        memmove(all + at + page->count, all + at, (manifest->count - at) * sizeof *all);
+        memcpy(all + at, page->objects, page->count * sizeof *all);
+        manifest->objects = all;
+        manifest->count += page->count;
+    }
+    return all != NULL;
+}
+
+const char *tier_object_folder(const struct tier_manifest *manifest,
+                               const struct tier_object *object)
+{
+    const Streamit__Internal__Manifest *m = manifest->message;
+    return object->folder < m->n_folders ? m->folders[object->folder] : "?";
+}
+
+/* ---- indexes and blocks ---------------------------------------------------------------------- */
+
+tier_index *tier_index_decode(const struct tier_object *object, const uint8_t *data, size_t len)
+{
+    tier_index *index = brk_frame_unpack(&streamit__internal__remote_index__descriptor, data, len);
+    size_t count = index == NULL ? 0 : index->n_ends;
+    bool valid = count > 0 && index->nonce == object->nonce && index->n_positions == count &&
+                 index->n_max_timestamps == count && index->n_crcs == count &&
+                 index->n_aborted % 3 == 0 && index->ends[count - 1] == object->end &&
+                 index->positions[count - 1] == object->bytes && object->bytes <= UINT32_MAX;
+    for (size_t i = 0; valid && i < count; i++) {
+        valid = index->ends[i] > (i == 0 ? object->start : index->ends[i - 1]) &&
+                index->positions[i] > tier_block_pos(index, i);
+    }
+    if (!valid) {
+        streamit__internal__remote_index__free_unpacked(index, NULL);
+    }
+    return valid ? index : NULL;
+}
+
+size_t tier_blocks_within(const tier_index *index, size_t first, uint64_t bytes)
+{
+    size_t end = first + 1;
+    while (end < index->n_ends && index->positions[end] - tier_block_pos(index, first) <= bytes) {
+        end++;
+    }
+    return end - first;
+}
+
+static bool block_is_intact(const tier_index *index, size_t block, const uint8_t *data,
+                            uint64_t len)
+{
+    struct sti_batch_header header = {.base_offset = -1};
+    uint32_t crc = 0;
+    for (uint64_t pos = 0; pos < len; pos += header.total_len) {
+        if (sti_batch_header_decode(data + pos, len - pos, &header, NULL) != STI_OK ||
+            header.total_len > len - pos) {
+            return false;
+        }
+        struct sti_slice batch = sti_slice_borrow(data + pos, header.total_len);
+        if (sti_batch_check(&batch, 1, STI_CHECK_CRC, batch.len, &header, NULL) != STI_OK) {
+            return false;
+        }
+        crc = sti_crc32c(crc, batch.data, STI_BATCH_HEADER_LEN);
+    }
+    return crc == index->crcs[block] && sti_batch_last_offset(&header) == index->ends[block] - 1;
+}
+
+size_t tier_blocks_check(const tier_index *index, size_t first, const uint8_t *data, uint64_t len)
+{
+    uint64_t base = tier_block_pos(index, first);
+    size_t block = first;
+    while (block < index->n_ends && index->positions[block] - base <= len &&
+           block_is_intact(index, block, data + (tier_block_pos(index, block) - base),
+                           index->positions[block] - tier_block_pos(index, block))) {
+        block++;
+    }
+    return block - first;
+}

@@ -1,0 +1,342 @@
+/* inspect.c -- accepts the calls of operators, lists the remote logs, and verifies one. */
+#include <stdlib.h>
+
+#include "broker/tiering/internal.h"
+#include "broker/topics/topics.h"
+
+enum {
+    CALLS_MAX = 8,  /* at a time; a client that may not alter the cluster gets half of them */
+    READERS_MAX = 4 /* the workers of a call that reads records */
+};
+
+static struct tier_call *job_of(struct tier_io *io)
+{
+    return STI_CONTAINER_OF(io, struct tier_call, io);
+}
+
+static struct tier_worker *worker_of(struct tier_io *io)
+{
+    return STI_CONTAINER_OF(io, struct tier_worker, survey.io);
+}
+
+/* ---- listing --------------------------------------------------------------------------------- */
+
+static void logs_visit(struct tier_io *io)
+{
+    struct tier_call *job = job_of(io);
+    struct broker *broker = io->tiering->broker;
+    struct sti_remote_call *call = job->call;
+    uint32_t count;
+    struct tier_found **all = tier_found_all(job, &count);
+    for (uint32_t i = 0, length; io->status == STI_OK && i < count; i += length) {
+        struct sti_remote_topic topic;
+        char name[CAT_FOLDER_SIZE];
+        length = tier_log_length(all + i, count - i);
+        tier_describe(broker, all + i, length, name, &topic);
+        if (brk_is_authorized(broker, call->request, STI_OP_DESCRIBE, STI_RESOURCE_TOPIC,
+                              topic.name)) {
+            call->visit_topic(call, &topic);
+        }
+    }
+    tier_call_end(io);
+}
+
+static struct tier_found *found_of(const struct tier_worker *worker)
+{
+    uint32_t count;
+    return tier_found_all(worker->job, &count)[worker->item];
+}
+
+static void summary_load(struct tier_worker *worker);
+
+static void summary_loaded(struct tier_io *io)
+{
+    struct tier_worker *worker = worker_of(io);
+    if (io->status == STI_E_DATA_LOSS) {
+        summary_load(worker);
+        return;
+    }
+    if (io->status == STI_OK) { /* only the row and the names are kept */
+        Streamit__Internal__Manifest *m = io->manifest.message;
+        streamit__internal__remote_state__free_unpacked(m->state, NULL);
+        m->state = NULL;
+        found_of(worker)->manifest = (struct tier_manifest){.message = m, .row = io->manifest.row};
+        io->manifest.message = NULL;
+    }
+    tier_work_done(worker, io->status);
+}
+
+/* Load the newest manifest that can be read. A partition without one is still listed. */
+static void summary_load(struct tier_worker *worker)
+{
+    const struct tier_found *found = found_of(worker);
+    if (worker->step < found->count) {
+        tier_fetch(&worker->survey.io, TIER_MANIFEST, found->folder, found->partition,
+                   &found->names[worker->step++], summary_loaded);
+    } else {
+        tier_work_done(worker, STI_OK);
+    }
+}
+
+static void logs_found(struct tier_io *io)
+{
+    uint32_t count;
+    (void)tier_found_all(job_of(io), &count);
+    tier_fan_out(job_of(io), count, TIER_PARALLEL, summary_load, logs_visit);
+}
+
+/* ---- verifying ------------------------------------------------------------------------------- */
+
+/* Read the current row of the worker's partition.
+ * @param folder  may be NULL @return STI_OK, STI_E_UNKNOWN_TOPIC */
+static int row_get(struct tier_worker *worker, struct cat_remote *row, char *folder)
+{
+    const struct cat_image *image = cat_get(worker->job->io.tiering->broker->catalog);
+    const struct cat_topic *topic = cat_find_id(image, worker->job->topic_id);
+    bool exists = topic != NULL && topic->remotes != NULL;
+    *row = exists ? topic->remotes[worker->info.partition] : (struct cat_remote){.version = 0};
+    if (exists && folder != NULL) {
+        cat_remote_folder(topic, folder);
+    }
+    cat_unref(image);
+    return exists ? STI_OK
+                  : sti_err_set(&worker->survey.io.err, STI_E_UNKNOWN_TOPIC,
+                                "the remote log of %.150s was deleted meanwhile",
+                                worker->job->call->topic);
+}
+
+static void partition_end(struct tier_worker *worker, int status)
+{
+    struct tier_call *job = worker->job;
+    if (status == STI_OK) {
+        pthread_mutex_lock(&job->mu);
+        job->call->visit_partition(job->call, &worker->info);
+        pthread_mutex_unlock(&job->mu);
+    }
+    tier_work_done(worker, status);
+}
+
+static void partition_begin(struct tier_worker *worker);
+
+/* End a partition with damage. It is verified again if a sweep may have removed the object. */
+static void partition_damaged(struct tier_worker *worker, int64_t from, int64_t to, bool is_list)
+{
+    struct tier_io *io = &worker->survey.io;
+    struct cat_remote row;
+    int rc = row_get(worker, &row, NULL);
+    bool has_changed = row.nonce != worker->nonce && io->missing;
+    if (rc == STI_OK && has_changed && (to <= row.start || (is_list && worker->repeats++ < 2))) {
+        tier_survey_clear(&worker->survey);
+        partition_begin(worker);
+        return;
+    }
+    if (rc == STI_OK) {
+        tier_report_damage(io, worker->job->call->topic, worker->info.partition,
+                           MAX(from, worker->info.start), to);
+        worker->info.err = io->err;
+    }
+    partition_end(worker, rc);
+}
+
+/* Read the next index or the next blocks of the manifest, after the last ones have arrived. */
+static void records_next(struct tier_io *io)
+{
+    struct tier_worker *worker = worker_of(io);
+    const struct tier_manifest *manifest = &worker->survey.manifest;
+    const struct tier_object *object = &manifest->objects[worker->step];
+    tier_index *index = worker->index;
+    if (io->status == STI_E_DATA_LOSS) {
+        bool is_block = index != NULL && !io->missing;
+        partition_damaged(
+            worker, is_block && worker->block > 0 ? index->ends[worker->block - 1] : object->start,
+            is_block ? index->ends[worker->block] : object->end, false);
+        return;
+    }
+    if (io->index != NULL) {
+        index = worker->index = io->index;
+        io->index = NULL;
+        worker->block = 0;
+    } else if (io->status == STI_OK && index != NULL &&
+               (worker->block += io->intact) == index->n_ends) {
+        streamit__internal__remote_index__free_unpacked(index, NULL);
+        index = worker->index = NULL;
+        worker->step++;
+    }
+    while (worker->step < manifest->count && manifest->objects[worker->step].page_objects > 0) {
+        worker->step++;
+    }
+    object = &manifest->objects[worker->step];
+    if (io->status != STI_OK || worker->step == manifest->count) {
+        partition_end(worker, io->status);
+    } else if (index == NULL) {
+        tier_fetch(io, TIER_INDEX, tier_object_folder(manifest, object), worker->info.partition,
+                   object, records_next);
+    } else {
+        tier_fetch_blocks(io, tier_object_folder(manifest, object), worker->info.partition, object,
+                          index, worker->block,
+                          tier_blocks_within(index, worker->block, TIER_PIECE_BYTES), records_next);
+    }
+}
+
+static void partition_surveyed(struct tier_io *io)
+{
+    struct tier_worker *worker = worker_of(io);
+    const struct tier_object *lost = worker->survey.lost;
+    if (lost != NULL) {
+        partition_damaged(worker, lost->start, lost->end, lost->page_objects > 0);
+    } else if ((worker->job->call->flags & STI_REMOTE_RECORDS) != 0) {
+        records_next(io);
+    } else {
+        partition_end(worker, io->status);
+    }
+}
+
+static void manifest_loaded(struct tier_io *io)
+{
+    struct tier_worker *worker = worker_of(io);
+    if (io->status == STI_E_DATA_LOSS) {
+        partition_damaged(worker, worker->info.start, worker->info.end, true);
+    } else if (io->status != STI_OK) {
+        partition_end(worker, io->status);
+    } else {
+        worker->survey.manifest = io->manifest;
+        io->manifest = (struct tier_manifest){.count = 0};
+        for (uint32_t i = 0; i < worker->survey.manifest.count; i++) {
+            worker->info.objects += MAX(worker->survey.manifest.objects[i].page_objects, 1);
+        }
+        tier_survey(&worker->survey, partition_surveyed);
+    }
+}
+
+static void partition_begin(struct tier_worker *worker)
+{
+    const struct sti_remote_call *call = worker->job->call;
+    char folder[CAT_FOLDER_SIZE];
+    struct cat_remote row;
+    streamit__internal__remote_index__free_unpacked(worker->index, NULL);
+    worker->index = NULL;
+    worker->step = 0;
+    worker->info = (struct sti_remote_partition){
+        .struct_size = sizeof worker->info,
+        .partition = call->partition >= 0 ? call->partition : (int32_t)worker->item};
+    int rc = row_get(worker, &row, folder);
+    const struct tier_object name = tier_name_of(&row);
+    worker->nonce = row.nonce;
+    worker->info.start = row.start;
+    worker->info.end = row.end;
+    worker->info.bytes = row.bytes;
+    if (rc != STI_OK || row.version == 0) {
+        partition_end(worker, rc);
+    } else {
+        tier_fetch(&worker->survey.io, TIER_MANIFEST, folder, worker->info.partition, &name,
+                   manifest_loaded);
+    }
+}
+
+static void verify_begin(struct tier_call *job)
+{
+    const struct sti_remote_call *call = job->call;
+    struct tier_io *io = &job->io;
+    const struct cat_image *image = cat_get(io->tiering->broker->catalog);
+    const struct cat_topic *topic = cat_find(image, call->topic);
+    uint32_t count = topic == NULL || call->partition >= 0 ? 1 : (uint32_t)topic->partition_count;
+    if (topic == NULL) {
+        io->status =
+            sti_err_set(&io->err, STI_E_UNKNOWN_TOPIC, "topic %s does not exist", call->topic);
+    } else if (topic->remotes == NULL) {
+        io->status =
+            sti_err_set(&io->err, STI_E_PRECONDITION,
+                        "topic %.150s is not tiered: set " CAT_TIERED "=true", call->topic);
+    } else if (call->partition < -1 || call->partition >= topic->partition_count) {
+        io->status = sti_err_set(&io->err, STI_E_UNKNOWN_PARTITION,
+                                 "topic %.150s has no partition %d", call->topic, call->partition);
+    } else {
+        memcpy(job->topic_id, topic->id, sizeof job->topic_id);
+    }
+    cat_unref(image);
+    if (io->status != STI_OK) {
+        tier_call_end(io);
+    } else {
+        tier_fan_out(job, count,
+                     (call->flags & STI_REMOTE_RECORDS) != 0 ? READERS_MAX : TIER_PARALLEL,
+                     partition_begin, tier_call_end);
+    }
+}
+
+/* ---- the call -------------------------------------------------------------------------------- */
+
+static void store_confirmed(struct tier_io *io)
+{
+    struct tier_call *job = job_of(io);
+    if (io->status != STI_OK) {
+        tier_call_end(io);
+    } else if (job->call->operation == STI_REMOTE_VERIFY) {
+        verify_begin(job);
+    } else {
+        tier_scan(job, job->call->operation == STI_REMOTE_LIST ? logs_found : tier_restore);
+    }
+}
+
+static int call_check(struct broker *broker, const struct sti_remote_call *call,
+                      struct sti_err *err)
+{
+    const struct sti_request *request = call->request;
+    uint32_t retry_after_ms;
+    int rc = brk_request_enter(broker, request, sti_now_us(broker->host), &retry_after_ms, err);
+    if (rc == STI_OK && (call->operation != STI_REMOTE_LIST || call->topic[0] != '\0')) {
+        rc = brk_topic_name_check(call->topic, err);
+    }
+    if (rc != STI_OK) {
+        return rc;
+    }
+    switch (call->operation) {
+    case STI_REMOTE_LIST:
+        return brk_authorize_action(broker, request, STI_OP_DESCRIBE, STI_RESOURCE_CLUSTER, "",
+                                    "list remote", err);
+    case STI_REMOTE_VERIFY:
+        return brk_authorize_action(broker, request, STI_OP_ALTER, STI_RESOURCE_TOPIC, call->topic,
+                                    "verify remote", err);
+    case STI_REMOTE_RESTORE:
+        return brk_authorize_action(broker, request, STI_OP_ALTER, STI_RESOURCE_CLUSTER,
+                                    call->topic, "restore topic", err);
+    default:
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT, "unknown operation %d", call->operation);
+    }
+}
+
+int brk_remote_call(void *self, struct sti_remote_call *call, struct sti_err *err)
+{
+    struct broker *broker = self;
+    struct brk_tiering *tiering = broker->tiering;
+    int rc = call_check(broker, call, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+    if (tiering->store.objects.vtable == NULL) {
+        return sti_err_set(
+            err, STI_E_UNSUPPORTED,
+            "node %d has no object store: add the plugin objects_s3 or objects_folder",
+            broker->host->node->node_id);
+    }
+    bool is_admin =
+        brk_is_authorized(broker, call->request, STI_OP_ALTER, STI_RESOURCE_CLUSTER, "");
+    bool has_room = atomic_fetch_add(&tiering->calls, 1) < (is_admin ? CALLS_MAX : CALLS_MAX / 2);
+    struct tier_call *job = has_room ? calloc(1, sizeof *job) : NULL;
+    if (job == NULL) {
+        atomic_fetch_sub(&tiering->calls, 1);
+        brk_retry_after(call->request, TIER_SECOND_US / 1000);
+        return has_room ? sti_err_set(err, STI_E_NO_MEMORY, "out of memory")
+                        : sti_err_set(err, STI_E_THROTTLED,
+                                      "too many calls work on the object store; try again");
+    }
+    call->status = STI_OK;
+    memset(call->topic_id, 0, sizeof call->topic_id);
+    sti_err_clear(&call->err);
+    job->call = call;
+    job->io.tiering = tiering;
+    job->io.request = call->request;
+    pthread_mutex_init(&job->mu, NULL);
+    sti_work_begin(tiering->work);
+    tier_confirm(&job->io, store_confirmed);
+    return STI_OK;
+}

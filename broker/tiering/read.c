@@ -1,0 +1,279 @@
+/* read.c -- serves reads and searches of the remote log from the cache, and reads ahead.
+ *
+ * A read that continues an earlier one of its partition belongs to the same *reader*. A reader has
+ * a window: the bytes that are requested ahead of it, in four pieces. The window grows with what
+ * the reader takes, up to its share of the cache. So a single lookup costs one block.
+ */
+#include <stdlib.h>
+
+#include "broker/tiering/internal.h"
+
+enum {
+    PIECES = 4,
+    READERS_MAX = 4096,
+    AHEAD_STEPS_MAX = 32 /* entries that one read looks at, if the objects are small */
+};
+
+static bool lookup_init(struct tier_lookup *lookup, struct brk_partition *part, uint64_t owner)
+{
+    *lookup = (struct tier_lookup){.tiering = part->broker->tiering,
+                                   .part = part,
+                                   .owner = owner,
+                                   .now_us = sti_now_us(part->broker->host)};
+    return brk_has_remote(part) && brk_remote_view(part, false, &lookup->view);
+}
+
+/* Return the blocks that have `offset`, or the entry that must be loaded first; NULL: no room. */
+static struct tier_entry *blocks_get(struct tier_lookup *lookup, int64_t offset, uint64_t bytes)
+{
+    struct tier_entry *entry = tier_cache_find(lookup, offset, TIER_BLOCKS);
+    bool is_last = entry != NULL && (entry->state != TIER_READY || entry->kind == TIER_BLOCKS);
+    return is_last ? entry : tier_cache_load(lookup, entry, offset, bytes);
+}
+
+static int entry_status(const struct tier_entry *entry, struct sti_err *err)
+{
+    if (entry != NULL && entry->state == TIER_FAILED) {
+        *err = entry->io.err;
+        return err->code;
+    }
+    return entry != NULL && entry->state == TIER_READY ? STI_OK : STI_E_WOULD_BLOCK;
+}
+
+/* ---- reading ahead --------------------------------------------------------------------------- */
+
+/* Return the reader that continues at `offset`, or repeats its last read; else a new one or NULL. */
+static struct tier_reader *reader_get(const struct tier_lookup *lookup, int64_t offset)
+{
+    struct tier_cache *cache = &lookup->tiering->cache;
+    struct tier_reader *found = NULL;
+    LIST_FOR_EACH (reader, &cache->readers, struct tier_reader, node) {
+        if (reader->part == lookup->part && reader->from <= offset && offset <= reader->next &&
+            (found == NULL || found->next != offset)) {
+            found = reader;
+        }
+    }
+    if (found == NULL && cache->reader_count < READERS_MAX &&
+        (found = malloc(sizeof *found)) != NULL) {
+        *found = (struct tier_reader){.part = lookup->part, .from = offset, .next = offset};
+        cache->reader_count++;
+        list_push_back(&cache->readers, &found->node);
+    }
+    if (found != NULL) {
+        found->used_us = lookup->now_us;
+    }
+    return found;
+}
+
+/* The bytes of one request of a reader, which may be NULL. */
+static uint64_t piece_of(const struct tier_reader *reader)
+{
+    return MAX(reader == NULL ? 0 : reader->window / PIECES, (uint64_t)TIER_BLOCK_BYTES);
+}
+
+/* Request what follows `entry`, at which the reader is, up to its window. */
+static void read_ahead(struct tier_lookup *lookup, struct tier_reader *reader,
+                       const struct tier_entry *entry)
+{
+    if (reader->ahead_end <= entry->end) {
+        reader->ahead_end = entry->end;
+        reader->ahead_bytes = 0;
+    }
+    int64_t offset = reader->ahead_end, end = MIN(lookup->view.row.end, lookup->view.local_start);
+    uint64_t bytes = reader->ahead_bytes, piece = piece_of(reader);
+    lookup->ahead = true;
+    for (int i = 0; i < AHEAD_STEPS_MAX && offset < end && bytes + piece <= reader->window; i++) {
+        const struct tier_entry *next = blocks_get(lookup, offset, piece);
+        if (next == NULL || next->state == TIER_FAILED || next->kind < TIER_INDEX) {
+            return;
+        }
+        /* The blocks of an index that is loading are requested by a later call. */
+        bool is_done = next->kind == TIER_BLOCKS && offset == reader->ahead_end;
+        bytes += next->kind == TIER_BLOCKS ? next->cost : next->object.bytes;
+        offset = next->end;
+        if (is_done) {
+            reader->ahead_end = offset;
+            reader->ahead_bytes = bytes;
+        }
+    }
+}
+
+static void reader_advance(const struct tier_lookup *lookup, struct tier_reader *reader,
+                           const struct sti_storage_read *op)
+{
+    const struct brk_tiering *tiering = lookup->tiering;
+    uint64_t share = (uint64_t)tiering->conf->cache_bytes / 2 / tiering->cache.reader_count;
+    if (op->next_offset > reader->next) {
+        reader->window = MIN(reader->window + 2 * op->bytes, (uint64_t)PIECES * TIER_PIECE_BYTES);
+        reader->window = MIN(reader->window, share);
+        reader->ahead_bytes -= MIN(reader->ahead_bytes, op->bytes);
+    }
+    reader->from = op->offset;
+    reader->next = op->next_offset;
+}
+
+/* ---- reading --------------------------------------------------------------------------------- */
+
+/* Fill `op` from blocks, whose batches were checked when they were loaded. */
+static void blocks_read(struct tier_entry *entry, struct sti_storage_read *op)
+{
+    const tier_index *index = entry->parent->io.index;
+    uint64_t base = tier_block_pos(index, entry->block);
+    uint64_t len = tier_block_pos(index, entry->block + entry->block_count) - base;
+    uint64_t pos = tier_block_pos(index, tier_entry_search(entry->parent, op->offset)) - base;
+    uint64_t first = pos;
+    op->next_offset = op->offset;
+    op->last_epoch = -1;
+    for (struct sti_batch_header header; pos < len; pos += header.total_len) {
+        (void)sti_batch_header_decode(entry->io.data + pos, len - pos, &header, NULL);
+        if (sti_batch_last_offset(&header) < op->offset) {
+            first = pos + header.total_len;
+        } else if (header.base_offset >= op->end_offset ||
+                   (pos > first && pos + header.total_len - first > op->max_bytes)) {
+            break;
+        } else {
+            op->next_offset = sti_batch_last_offset(&header) + 1;
+            op->last_epoch = header.leader_epoch;
+        }
+    }
+    op->bytes = pos - first;
+    op->slice_count = op->bytes > 0 ? 1 : 0;
+    if (op->bytes > 0) {
+        op->slices[0] = sti_shared_slice(&entry->shared, entry->io.data + first, op->bytes);
+    }
+}
+
+static void aborted_collect(const tier_index *index, const struct sti_storage_read *op,
+                            struct buffer *out)
+{
+    for (size_t i = 0; i < index->n_aborted; i += 3) {
+        const struct sti_aborted aborted = {index->aborted[i], index->aborted[i + 1],
+                                            index->aborted[i + 2]};
+        if (aborted.first_offset < op->next_offset && aborted.last_offset >= op->offset) {
+            buffer_put(out, &aborted, sizeof aborted);
+        }
+    }
+}
+
+/* Check that the remote log has `offset`. */
+static int range_check(const struct tier_lookup *lookup, bool tiered, int64_t offset,
+                       struct sti_err *err)
+{
+    const struct brk_partition *part = lookup->part;
+    if (tiered && offset < lookup->view.row.start) {
+        return sti_err_set(err, STI_E_OFFSET_OUT_OF_RANGE, "%s-%d: offset %lld was deleted",
+                           part->topic, part->index, (long long)offset);
+    }
+    return tiered && offset < lookup->view.row.end
+               ? STI_OK
+               : sti_err_set(err, STI_E_UNAVAILABLE,
+                             "%.80s-%d: offset %lld is below the local log, and the cluster state "
+                             "does not have it in the object store",
+                             part->topic, part->index, (long long)offset);
+}
+
+int brk_remote_read(struct brk_partition *part, struct sti_storage_read *op,
+                    struct brk_remote_read *more, struct sti_err *err)
+{
+    struct tier_lookup lookup;
+    bool tiered = lookup_init(&lookup, part, more->owner);
+    struct tier_cache *cache = &lookup.tiering->cache;
+    int rc = range_check(&lookup, tiered, op->offset, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+    pthread_mutex_lock(&cache->mu);
+    struct tier_reader *reader = reader_get(&lookup, op->offset);
+    struct tier_entry *entry = blocks_get(&lookup, op->offset, piece_of(reader));
+    rc = entry_status(entry, err);
+    if (rc == STI_OK) {
+        sti_shared_ref(&entry->shared);
+    } else if (rc == STI_E_WOULD_BLOCK && reader != NULL && entry != NULL &&
+               entry->kind >= TIER_INDEX) {
+        read_ahead(&lookup, reader, entry);
+    }
+    pthread_mutex_unlock(&cache->mu);
+    if (rc != STI_OK) {
+        return rc;
+    }
+    blocks_read(entry, op);
+    if (more->committed && op->bytes > 0) {
+        aborted_collect(entry->parent->io.index, op, &more->aborted);
+    }
+    more->held = entry->io.len;
+    more->has_empty = entry->parent->io.index->has_empty;
+    sti_metric_add(lookup.tiering->metrics.served, op->bytes);
+    bool finished = op->next_offset >= entry->end;
+    pthread_mutex_lock(&cache->mu);
+    entry->consumed |= finished;
+    if ((reader = reader_get(&lookup, op->offset)) != NULL) {
+        reader_advance(&lookup, reader, op);
+        read_ahead(&lookup, reader, entry);
+    }
+    pthread_mutex_unlock(&cache->mu);
+    sti_shared_unref(&entry->shared);
+    if (finished) {
+        tier_cache_wake_one(cache);
+    }
+    return STI_OK;
+}
+
+/* ---- searching by time ----------------------------------------------------------------------- */
+
+/* Return the offset of the first object or block from `offset` on that reaches `timestamp_ms`, or
+ * the end of the entry. */
+static int64_t skip_older(const struct tier_entry *entry, int64_t offset, int64_t timestamp_ms)
+{
+    const tier_index *index = entry->io.index;
+    const struct tier_object *objects = entry->io.manifest.objects;
+    for (size_t at = tier_entry_search(entry, offset); offset < entry->end; at++) {
+        if ((index != NULL ? index->max_timestamps[at] : objects[at].max_timestamp) >=
+            timestamp_ms) {
+            break;
+        }
+        offset = index != NULL ? index->ends[at] : objects[at].end;
+    }
+    return offset;
+}
+
+int brk_remote_find_time(struct brk_partition *part, uint64_t owner, int64_t timestamp_ms,
+                         int64_t *offset, struct sti_err *err)
+{
+    struct tier_lookup lookup;
+    bool tiered = lookup_init(&lookup, part, owner);
+    int64_t end = MIN(lookup.view.row.end, lookup.view.local_start);
+    *offset = MAX(*offset, lookup.view.row.start);
+    if (!tiered || lookup.view.row.max_timestamp < timestamp_ms) {
+        *offset = MAX(*offset, lookup.view.row.end);
+        return STI_OK;
+    }
+    int rc = STI_OK;
+    pthread_mutex_lock(&lookup.tiering->cache.mu);
+    while (rc == STI_OK && *offset < end) {
+        struct tier_entry *entry = tier_cache_find(&lookup, *offset, TIER_INDEX);
+        int64_t before = *offset;
+        if (entry != NULL && (rc = entry_status(entry, err)) != STI_OK) {
+            break;
+        }
+        if (entry != NULL) {
+            entry->consumed = true;
+            *offset = skip_older(entry, *offset, timestamp_ms);
+        }
+        if (*offset == before && entry != NULL && entry->kind == TIER_INDEX) {
+            break;
+        }
+        if (*offset == before) {
+            rc = entry_status(tier_cache_load(&lookup, entry, *offset, 0), err);
+        }
+    }
+    pthread_mutex_unlock(&lookup.tiering->cache.mu);
+    return rc;
+}
+
+int64_t brk_remote_max_timestamp(struct brk_partition *part)
+{
+    struct tier_lookup lookup;
+    bool tiered = lookup_init(&lookup, part, 0);
+    return tiered && lookup.view.row.start < lookup.view.local_start ? lookup.view.row.max_timestamp
+                                                                     : -1;
+}

@@ -1,0 +1,258 @@
+/* scan.c -- what the calls of operators share: the search for remote logs, and parallel work.
+ *
+ * The search lists the manifests of the store, and keeps the newest few of each partition. It needs
+ * nothing from the cluster state, so it also finds the logs of a cluster that is gone.
+ */
+#include <search.h>
+#include <stdlib.h>
+
+#include "broker/tiering/internal.h"
+#include "broker/topics/topics.h"
+
+enum { FOUND_MAX = 100000, ID_DIGITS = 32 };
+
+static struct tier_call *job_of(struct tier_io *io)
+{
+    return STI_CONTAINER_OF(io, struct tier_call, io);
+}
+
+static void found_free(void *node)
+{
+    struct tier_found *found = node;
+    tier_manifest_clear(&found->manifest);
+    free(found);
+}
+
+void tier_call_end(struct tier_io *io)
+{
+    struct tier_call *job = job_of(io);
+    struct brk_tiering *tiering = io->tiering;
+    struct sti_remote_call *call = job->call;
+    call->status = io->status;
+    if (io->status != STI_OK) {
+        call->err = io->err;
+    }
+    tier_io_clear(io);
+    tdestroy(job->tree, found_free);
+    free(job->found.data);
+    free(job->restore);
+    pthread_mutex_destroy(&job->mu);
+    free(job);
+    atomic_fetch_sub(&tiering->calls, 1);
+    call->done(call);
+    sti_work_end(tiering->work);
+}
+
+/* ---- the search ------------------------------------------------------------------------------ */
+
+static int found_compare(const void *a, const void *b)
+{
+    const struct tier_found *one = a, *other = b;
+    int order = strcmp(one->folder, other->folder);
+    return order != 0 ? order
+                      : (one->partition > other->partition) - (one->partition < other->partition);
+}
+
+static int pointer_compare(const void *a, const void *b)
+{
+    return found_compare(*(void *const *)a, *(void *const *)b);
+}
+
+/* The length of the topic name in a folder, or 0 if it is not "TOPIC.ID". */
+static size_t name_length(const char *folder)
+{
+    const char *dot = strrchr(folder, '.');
+    bool valid = dot != NULL && strlen(dot + 1) == ID_DIGITS &&
+                 strspn(dot + 1, "0123456789abcdef") == ID_DIGITS;
+    return valid ? (size_t)(dot - folder) : 0;
+}
+
+/* Return the entry that is equal to `key`, or a new copy of it; NULL if there is no room. */
+static struct tier_found *found_get(struct tier_call *job, const struct tier_found *key)
+{
+    struct tier_found **node = (struct tier_found **)tfind(key, &job->tree, found_compare);
+    if (node != NULL) {
+        return *node;
+    }
+    struct tier_found *found =
+        job->found.len / sizeof(void *) < FOUND_MAX ? malloc(sizeof *found) : NULL;
+    if (found != NULL) {
+        *found = *key;
+    }
+    if (found == NULL || tsearch(found, &job->tree, found_compare) == NULL) {
+        free(found);
+        return NULL;
+    }
+    buffer_put(&job->found, (const void *)&found, sizeof(void *));
+    return found;
+}
+
+static void manifest_listed(struct sti_objects_call *call, const char *key, uint64_t len)
+{
+    struct tier_call *job = STI_CONTAINER_OF(call, struct tier_call, io.call);
+    const char *topic = job->call->topic;
+    struct tier_found wanted = {.count = 0};
+    struct tier_object name;
+    enum tier_kind kind;
+    (void)len;
+    size_t length = tier_key_parse(key, &kind, wanted.folder, &wanted.partition, &name)
+                        ? name_length(wanted.folder)
+                        : 0;
+    if (length == 0 || (topic[0] != '\0' && (length != strnlen(topic, CAT_FOLDER_NAME_MAX) ||
+                                             strncmp(wanted.folder, topic, length) != 0))) {
+        return;
+    }
+    struct tier_found *found = found_get(job, &wanted);
+    job->too_many |= found == NULL;
+    for (uint32_t i = 0; found != NULL && i < TIER_CANDIDATES; i++) {
+        if (i == found->count) {
+            found->names[found->count++] = name;
+            break;
+        }
+        if (tier_is_newer(&name, &found->names[i])) {
+            struct tier_object older = found->names[i];
+            found->names[i] = name;
+            name = older;
+        }
+    }
+}
+
+static void manifests_listed(struct tier_io *io)
+{
+    struct tier_call *job = job_of(io);
+    uint32_t count;
+    struct tier_found **all = tier_found_all(job, &count);
+    if (io->status == STI_OK && (job->too_many || job->found.failed)) {
+        io->status = sti_err_set(&io->err, STI_E_RESOURCE_EXHAUSTED,
+                                 "the object store has too many partitions to list: name a topic");
+    }
+    if (count > 0) {
+        qsort((void *)all, count, sizeof(void *), pointer_compare);
+    }
+    (io->status == STI_OK ? job->after : tier_call_end)(io);
+}
+
+void tier_scan(struct tier_call *job, tier_step *next)
+{
+    job->after = next;
+    (void)snprintf(job->io.key, sizeof job->io.key, "manifests/");
+    tier_list(&job->io, manifest_listed, manifests_listed);
+}
+
+uint32_t tier_log_length(struct tier_found *const *found, uint32_t count)
+{
+    uint32_t length = 0;
+    while (length < count && strcmp(found[length]->folder, found[0]->folder) == 0) {
+        length++;
+    }
+    return length;
+}
+
+static enum sti_remote_use use_of(const struct cat_image *image, const char *folder)
+{
+    struct cat_cursor at = {0};
+    const struct cat_topic *topic;
+    char own[CAT_FOLDER_SIZE];
+    while ((topic = cat_next(image, &at)) != NULL) {
+        bool uses = false;
+        if (topic->remotes != NULL && strncmp(topic->name, folder, name_length(folder)) == 0) {
+            cat_remote_folder(topic, own);
+            uses = strcmp(own, folder) == 0;
+        }
+        for (const char *list = topic->taken; !uses && cat_folders_next(&list, own);) {
+            uses = strcmp(own, folder) == 0;
+        }
+        if (uses) {
+            return STI_REMOTE_IN_USE;
+        }
+    }
+    return cat_is_being_removed(image, folder) ? STI_REMOTE_DELETING : STI_REMOTE_UNKNOWN;
+}
+
+void tier_describe(struct broker *broker, struct tier_found *const *found, uint32_t count,
+                   char name[CAT_FOLDER_SIZE], struct sti_remote_topic *out)
+{
+    const char *folder = found[0]->folder;
+    size_t length = name_length(folder);
+    const struct cat_image *image = cat_get(broker->catalog);
+    *out = (struct sti_remote_topic){
+        .struct_size = sizeof *out, .use = (int32_t)use_of(image, folder), .name = name};
+    cat_unref(image);
+    (void)snprintf(name, CAT_FOLDER_SIZE, "%.*s", (int)length, folder);
+    for (size_t i = 0; i < sizeof out->id; i++) {
+        const char digits[] = {folder[length + 1 + 2 * i], folder[length + 2 + 2 * i], '\0'};
+        out->id[i] = (uint8_t)strtoul(digits, NULL, 16);
+    }
+    for (uint32_t i = 0; i < count; i++) {
+        const struct tier_manifest *manifest = &found[i]->manifest;
+        if (manifest->message != NULL) {
+            bool is_cut = length == CAT_FOLDER_NAME_MAX &&
+                          brk_topic_name_check(manifest->message->topic, NULL) == STI_OK;
+            out->name = is_cut ? manifest->message->topic : name;
+            out->partition_count = MAX(out->partition_count, manifest->message->partition_count);
+            out->bytes += manifest->row.bytes;
+            out->uploaded_ms = MAX(out->uploaded_ms, manifest->row.time_ms);
+        }
+    }
+}
+
+/* ---- parallel work --------------------------------------------------------------------------- */
+
+static void item_next(struct tier_io *io)
+{
+    struct tier_worker *worker = STI_CONTAINER_OF(io, struct tier_worker, survey.io);
+    struct tier_call *job = worker->job;
+    pthread_mutex_lock(&job->mu);
+    if (io->status != STI_OK && job->io.status == STI_OK) {
+        job->io.status = io->status;
+        job->io.err = io->err;
+    }
+    bool works = job->io.status == STI_OK && job->next_item < job->item_count;
+    bool is_last = !works && --job->workers == 0;
+    worker->item = job->next_item;
+    job->next_item += works;
+    pthread_mutex_unlock(&job->mu);
+    if (works) {
+        worker->step = worker->repeats = 0;
+        job->work(worker);
+        return;
+    }
+    free(worker);
+    if (is_last) {
+        job->after(&job->io);
+    }
+}
+
+void tier_work_done(struct tier_worker *worker, int status)
+{
+    tier_survey_clear(&worker->survey);
+    streamit__internal__remote_index__free_unpacked(worker->index, NULL);
+    worker->index = NULL;
+    tier_continue(&worker->survey.io, status, item_next);
+}
+
+void tier_fan_out(struct tier_call *job, uint32_t count, uint32_t parallel,
+                  void (*work)(struct tier_worker *worker), tier_step *after)
+{
+    struct tier_worker *workers[TIER_PARALLEL];
+    uint32_t made = 0;
+    while (made < MIN(MAX(count, 1), parallel) &&
+           (workers[made] = calloc(1, sizeof **workers)) != NULL) {
+        made++;
+    }
+    job->io.status = STI_OK;
+    job->next_item = 0;
+    job->item_count = count;
+    job->workers = made;
+    job->work = work;
+    job->after = after;
+    if (made == 0) {
+        tier_continue(&job->io, sti_err_set(&job->io.err, STI_E_NO_MEMORY, "out of memory"), after);
+    }
+    for (uint32_t i = 0; i < made; i++) { /* the job lives until its last worker has started */
+        workers[i]->job = job;
+        workers[i]->survey.io.tiering = job->io.tiering;
+        workers[i]->survey.io.request = job->io.request;
+        tier_continue(&workers[i]->survey.io, STI_OK, item_next);
+    }
+}

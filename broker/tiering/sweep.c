@@ -1,0 +1,224 @@
+/* sweep.c -- removes the objects that a partition no longer needs, and those of deleted topics.
+ *
+ * A sweep goes by a manifest that was committed at least remote_delete_delay_ms ago. It removes an
+ * object only if that manifest does not name it, and its version is not above the manifest's. No
+ * later manifest can name such an object, so a sweep is safe even on a node that no longer leads.
+ * In a folder that a restore has taken over, nobody writes, so versions do not matter there.
+ *
+ * Manifests are removed first. So a manifest that a restore finds has its objects.
+ */
+#include <stdlib.h>
+
+#include "broker/tiering/internal.h"
+#include "streamit/fault.h"
+
+enum { KEYS_MAX = 20000 /* that one job removes */ };
+
+static struct tier_sweep *sweep_of(struct tier_io *io)
+{
+    return STI_CONTAINER_OF(io, struct tier_sweep, survey.io);
+}
+
+static void sweep_end(struct tier_io *io)
+{
+    struct tier_sweep *sweep = sweep_of(io);
+    struct brk_tiering *tiering = io->tiering;
+    tier_survey_clear(&sweep->survey);
+    free(sweep->keys.data);
+    free(sweep->taken);
+    atomic_store(&sweep->ended, true);
+    tier_wake(tiering);
+    sti_work_end(tiering->work);
+}
+
+static void key_add(struct tier_sweep *sweep, const char *key)
+{
+    if (sweep->count < KEYS_MAX) {
+        buffer_put(&sweep->keys, key, strlen(key) + 1);
+        sweep->count++;
+    }
+    sweep->has_more = sweep->count == KEYS_MAX || sweep->keys.failed;
+}
+
+static void remove_next(struct tier_io *io)
+{
+    struct tier_sweep *sweep = sweep_of(io);
+    if (io->status != STI_OK || sweep->pos >= sweep->keys.len) {
+        sweep_end(io);
+        return;
+    }
+    if (sweep->pos > 0) {
+        (void)STI_FAULT("tiering.after_remove");
+    }
+    (void)snprintf(io->key, sizeof io->key, "%s", (const char *)sweep->keys.data + sweep->pos);
+    sweep->pos += strlen(io->key) + 1;
+    tier_remove(io, remove_next);
+}
+
+/* ---- a partition ----------------------------------------------------------------------------- */
+
+static bool is_taken(const struct tier_sweep *sweep, const char *folder)
+{
+    char taken[CAT_FOLDER_SIZE];
+    for (const char *list = sweep->taken; cat_folders_next(&list, taken);) {
+        if (strcmp(taken, folder) == 0) {
+            return true;
+        }
+    }
+    return false;
+}
+
+static void object_unnamed(struct tier_survey *survey, const char *key, const char *folder,
+                           const struct tier_object *object)
+{
+    struct tier_sweep *sweep = sweep_of(&survey->io);
+    if (strcmp(folder, sweep->folder) == 0 ? object->version <= sweep->view.row.version
+                                           : is_taken(sweep, folder)) {
+        key_add(sweep, key);
+    }
+}
+
+static void manifest_listed(struct sti_objects_call *call, const char *key, uint64_t len)
+{
+    struct tier_sweep *sweep = STI_CONTAINER_OF(call, struct tier_sweep, survey.io.call);
+    char folder[CAT_FOLDER_SIZE];
+    struct tier_object name;
+    enum tier_kind kind;
+    int32_t partition;
+    (void)len;
+    if (tier_key_parse(key, &kind, folder, &partition, &name) &&
+        name.nonce != sweep->view.row.nonce) {
+        object_unnamed(&sweep->survey, key, folder, &name);
+    }
+}
+
+/* Report a range as damaged, unless it was deleted, or another node may have swept by a newer manifest. */
+static void damage_report(struct tier_sweep *sweep, int64_t from, int64_t to)
+{
+    struct brk_remote_view now;
+    if (brk_remote_view(sweep->part, false, &now) && now.generation == sweep->view.generation &&
+        now.leader_epoch == sweep->view.leader_epoch && to > now.row.start) {
+        tier_report_damage(&sweep->survey.io, sweep->part->topic, sweep->part->index,
+                           MAX(from, now.row.start), to);
+    }
+}
+
+static void surveyed(struct tier_io *io)
+{
+    struct tier_sweep *sweep = sweep_of(io);
+    const struct tier_object *lost = sweep->survey.lost;
+    if (lost != NULL) { /* an operator may want the older manifests and objects then */
+        damage_report(sweep, lost->start, lost->end);
+        io->status = STI_E_DATA_LOSS;
+    }
+    sweep->pos = 0;
+    remove_next(io);
+}
+
+static void manifests_list(struct tier_io *io)
+{
+    struct tier_sweep *sweep = sweep_of(io);
+    const char *list = sweep->taken + sweep->pos;
+    char folder[CAT_FOLDER_SIZE];
+    if (io->status != STI_OK) {
+        sweep_end(io);
+    } else if (cat_folders_next(&list, folder)) {
+        sweep->pos = (size_t)(list - sweep->taken);
+        tier_key(io->key, TIER_MANIFEST, folder, sweep->part->index, NULL);
+        tier_list(io, manifest_listed, manifests_list);
+    } else {
+        sweep->survey.unnamed = object_unnamed;
+        tier_survey(&sweep->survey, surveyed);
+    }
+}
+
+static void manifest_loaded(struct tier_io *io)
+{
+    struct tier_sweep *sweep = sweep_of(io);
+    if (io->status == STI_E_DATA_LOSS) {
+        damage_report(sweep, sweep->view.row.start, sweep->view.row.end);
+    }
+    if (io->status != STI_OK) {
+        sweep_end(io);
+        return;
+    }
+    sweep->survey.manifest = io->manifest;
+    io->manifest = (struct tier_manifest){.count = 0};
+    tier_key(io->key, TIER_MANIFEST, sweep->folder, sweep->part->index, NULL);
+    tier_list(io, manifest_listed, manifests_list);
+}
+
+static void partition_begin(struct tier_io *io)
+{
+    struct tier_sweep *sweep = sweep_of(io);
+    const struct tier_object name = tier_name_of(&sweep->view.row);
+    const struct cat_image *image = cat_get(io->tiering->broker->catalog);
+    const struct cat_topic *topic = cat_find_id(image, sweep->part->topic_id);
+    sweep->taken = strdup(topic != NULL ? topic->taken : "");
+    cat_unref(image);
+    tier_folder_of(sweep->part, sweep->view.generation, sweep->folder);
+    if (sweep->taken == NULL) {
+        tier_continue(io, STI_E_NO_MEMORY, sweep_end);
+    } else {
+        tier_fetch(io, TIER_MANIFEST, sweep->folder, sweep->part->index, &name, manifest_loaded);
+    }
+}
+
+/* ---- a deleted log --------------------------------------------------------------------------- */
+
+static void deleted_listed(struct sti_objects_call *call, const char *key, uint64_t len)
+{
+    (void)len;
+    key_add(STI_CONTAINER_OF(call, struct tier_sweep, survey.io.call), key);
+}
+
+static void forgotten(struct brk_proposal *proposal, int status, const struct sti_err *err)
+{
+    struct tier_sweep *sweep = STI_CONTAINER_OF(proposal, struct tier_sweep, proposal);
+    sweep->survey.io.err = *err;
+    tier_continue(&sweep->survey.io, status, sweep_end);
+}
+
+static void deleted_confirmed(struct tier_io *io)
+{
+    struct tier_sweep *sweep = sweep_of(io);
+    size_t len = 0;
+    if (io->status != STI_OK || sweep->count > 0 || !sweep->forgets) {
+        remove_next(io);
+        return;
+    }
+    uint8_t *command = cat_encode_store(0, sweep->folder, &len);
+    sweep->proposal.done = forgotten;
+    brk_propose(io->tiering->broker, &sweep->proposal, STI_PROPOSAL_FREES_SPACE, command, len);
+}
+
+static void deleted_confirm(struct tier_io *io)
+{
+    if (io->status != STI_OK) {
+        sweep_end(io);
+    } else {
+        tier_confirm(io, deleted_confirmed);
+    }
+}
+
+static void deleted_list_logs(struct tier_io *io)
+{
+    if (io->status != STI_OK) {
+        sweep_end(io);
+    } else {
+        tier_key(io->key, TIER_BLOCKS, sweep_of(io)->folder, -1, NULL);
+        tier_list(io, deleted_listed, deleted_confirm);
+    }
+}
+
+static void deleted_begin(struct tier_io *io)
+{
+    tier_key(io->key, TIER_MANIFEST, sweep_of(io)->folder, -1, NULL);
+    tier_list(io, deleted_listed, deleted_list_logs);
+}
+
+void tier_sweep_start(struct tier_sweep *sweep)
+{
+    sti_work_begin(sweep->survey.io.tiering->work);
+    tier_continue(&sweep->survey.io, STI_OK, sweep->part != NULL ? partition_begin : deleted_begin);
+}

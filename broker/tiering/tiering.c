@@ -1,0 +1,637 @@
+/* tiering.c -- the lifecycle of this folder, and the ticker that starts its jobs.
+ *
+ * The ticker owns the list of the tiered partitions of this node. It looks at each of them up to
+ * four times a second, which needs no request to the store, and starts the job that is due. A
+ * partition has at most one change and one sweep at a time. A partition that has started a job
+ * moves to the end of the list, so all get their turns.
+ *
+ * The controller also removes the objects of deleted topics. It forgets a topic when it has found
+ * its folder empty twice, because a put of an old leader may arrive late.
+ */
+#include <stdlib.h>
+
+#include "broker/tiering/internal.h"
+
+enum {
+    ACTIVE_TICK_US = 250000,
+    LOADS_MAX = 16, /* changes at a time that upload nothing */
+    SWEEPS_MAX = 4,
+    RETRY_US = 250000,
+    RETRY_DOUBLINGS = 6,
+    TIGHT_TRIM_US = 5000000, /* between two trims of an idle partition on a low disk */
+    DELAYS_PER_HOUR = 6,     /* as multiples of the default remote_delete_delay_ms */
+    DELAYS_PER_DAY = 144
+};
+
+/* A tiered partition of this node. */
+struct tier_log {
+    struct list_node node;
+    struct brk_partition *part; /* holds a reference */
+    struct tier_change *change;
+    struct tier_sweep *sweep;
+    uint32_t failures;
+    uint64_t retry_us, trim_us;
+    bool tight;
+    struct sti_err *failure; /* of the last change, or NULL */
+    struct tier_term {       /* valid for one generation and leader epoch */
+        uint32_t generation;
+        int32_t leader_epoch;
+        bool checked;        /* see struct tier_change */
+        int64_t quiet_high;  /* no segment was closed when the high watermark was this */
+        uint64_t waiting_us; /* since when the oldest record has waited for its upload; 0: none */
+        int64_t mark;        /* the records from this offset on are newer than mark_us; 0: none */
+        uint64_t mark_us;
+        struct cat_remote swept; /* the row of the next sweep, or else of the last one */
+        uint64_t sweep_us;       /* when that sweep is due; 0: it is not planned */
+        bool is_daily;           /* nothing was committed since the last sweep */
+    } term;
+};
+
+/* A deleted log. */
+struct emptied {
+    struct list_node node;
+    uint64_t due_us;
+    bool was_empty;
+    char folder[CAT_FOLDER_SIZE];
+};
+
+/* One run of the ticker. */
+struct round {
+    struct brk_tiering *tiering;
+    uint64_t now_us, delay_us;
+    int64_t now_ms; /* -1 if the clock is not trusted */
+    int store;      /* the result of tier_store_check */
+    struct sti_err store_err;
+    struct list started; /* the logs that have started a change */
+    bool active;         /* something may be due soon */
+    uint64_t bytes, lag_us;
+    uint32_t failing;
+    const struct sti_err *failure; /* of one of those */
+};
+
+/* ---- changes --------------------------------------------------------------------------------- */
+
+static uint32_t goals_of(const struct brk_remote_view *view)
+{
+    return (view->goals[BRK_GOAL_UPLOAD] > view->row.end ? 1u << BRK_GOAL_UPLOAD : 0) |
+           (view->goals[BRK_GOAL_DELETE] > view->row.start ? 1u << BRK_GOAL_DELETE : 0);
+}
+
+static void change_collect(struct round *round, struct tier_log *log)
+{
+    const struct tier_change *change = log->change;
+    int status = change->io.status;
+    bool is_error = status != STI_OK && status != STI_E_WOULD_BLOCK &&
+                    status != STI_E_STALE_EPOCH && status != STI_E_CANCELLED;
+    if (change->view.leader_epoch == log->term.leader_epoch &&
+        change->view.generation == log->term.generation) {
+        log->term.checked = change->checked;
+        log->term.quiet_high = -1;
+        log->term.sweep_us = change->adopted ? 0 : log->term.sweep_us;
+    }
+    log->failures = status == STI_OK ? 0 : MIN(log->failures + 1, RETRY_DOUBLINGS);
+    log->retry_us = status == STI_OK ? 0 : round->now_us + ((uint64_t)RETRY_US << log->failures);
+    free(log->failure);
+    log->failure = is_error ? malloc(sizeof *log->failure) : NULL;
+    if (log->failure != NULL) {
+        /* For a client, TIMED_OUT would mean that its upload goes on. */
+        bool is_final = status == STI_E_DATA_LOSS || status == STI_E_PRECONDITION;
+        sti_err_set(log->failure, is_final ? status : STI_E_UNAVAILABLE, "%s", change->io.err.msg);
+        brk_goals_fail(log->part, goals_of(&change->view), log->failure,
+                       round->now_us + TIER_SECOND_US);
+        sti_log(round->tiering->broker->host, STI_LOG_ERROR, "remote_change_failed",
+                log->failure->msg, STI_F_STR("topic", log->part->topic),
+                STI_F_INT("partition", log->part->index),
+                STI_F_STR("code", sti_status_name(status)));
+    }
+    free(log->change);
+    log->change = NULL;
+}
+
+/* The offset at which the next upload begins. */
+static int64_t uploaded_end(const struct brk_remote_view *view)
+{
+    return view->row.version > 0 ? view->row.end : view->local_start;
+}
+
+/* Follow the time for which the oldest record of a leader has waited for its upload. */
+static void waiting_update(const struct round *round, struct tier_term *term,
+                           const struct brk_remote_view *view)
+{
+    if (term->mark > 0 && uploaded_end(view) >= term->mark) {
+        term->waiting_us = term->mark_us;
+        term->mark = 0;
+    }
+    if (view->high_watermark <= uploaded_end(view)) {
+        term->waiting_us = 0;
+    } else if (term->waiting_us == 0) {
+        term->waiting_us = round->now_us;
+    }
+}
+
+/* Decide what a leader uploads now. @return the limit of the upload, or -1 if none is due */
+static int64_t upload_plan(struct round *round, struct tier_log *log,
+                           const struct brk_remote_view *view, bool *all)
+{
+    struct tier_term *term = &log->term;
+    int64_t from = uploaded_end(view);
+    *all = view->goals[BRK_GOAL_UPLOAD] > from ||
+           (term->waiting_us != 0 &&
+            (round->now_us - term->waiting_us) / 1000 >= (uint64_t)view->upload_ms);
+    if (term->waiting_us == 0 ||
+        (!*all && view->high_watermark == term->quiet_high && !log->tight)) {
+        return -1;
+    }
+    round->active = true;
+    int64_t stable = brk_stable_offset_load(log->part);
+    bool due = stable > from && (*all || tier_segment_is_closed(log->part, from, stable));
+    term->quiet_high = !due && stable == view->high_watermark ? stable : -1;
+    return due ? stable : -1;
+}
+
+static void change_consider(struct round *round, struct tier_log *log,
+                            const struct brk_remote_view *view)
+{
+    struct brk_tiering *tiering = round->tiering;
+    bool leads = view->leads && view->online, all = false;
+    uint32_t goals = leads ? goals_of(view) : 0;
+    int64_t upload_end = leads && !view->wants_base ? upload_plan(round, log, view, &all) : -1;
+    if (upload_end < 0 && !view->wants_base && (goals & 1u << BRK_GOAL_DELETE) == 0 &&
+        !(leads && tier_is_expired(view, &view->row, round->now_ms))) {
+        free(log->failure); /* whatever has failed is no longer needed */
+        log->failure = NULL;
+        return;
+    }
+    round->active = true;
+    if (round->store != STI_OK && round->store != STI_E_WOULD_BLOCK) {
+        round->failing++;
+        round->failure = &round->store_err;
+        if (goals != 0) {
+            brk_goals_fail(log->part, goals, &round->store_err, round->now_us + TIER_SECOND_US);
+        }
+    }
+    _Atomic uint32_t *slot = upload_end >= 0 ? &tiering->uploads : &tiering->loads;
+    if (round->store != STI_OK || (round->now_us < log->retry_us && goals == 0) ||
+        atomic_load(slot) >= (upload_end >= 0 ? tiering->conf->uploads_max : LOADS_MAX) ||
+        (log->change = malloc(sizeof *log->change)) == NULL) {
+        return;
+    }
+    /* A deletion comes alone: it may be the way around what makes the upload fail. */
+    *log->change =
+        (struct tier_change){.io.tiering = tiering,
+                             .part = log->part,
+                             .view = *view,
+                             .checked = log->term.checked,
+                             .upload_end = (goals & 1u << BRK_GOAL_DELETE) != 0 ? -1 : upload_end,
+                             .uploads_all = all,
+                             .now_ms = round->now_ms,
+                             .slot = slot};
+    log->change->view.leads = leads;
+    if (upload_end >= 0 && log->term.mark == 0) {
+        log->term.mark = upload_end;
+        log->term.mark_us = round->now_us;
+    }
+    list_remove(&log->node);
+    list_push_back(&round->started, &log->node);
+    tier_change_start(log->change);
+}
+
+/* ---- sweeps ---------------------------------------------------------------------------------- */
+
+static void sweep_log(const struct tier_sweep *sweep)
+{
+    const struct tier_io *io = &sweep->survey.io;
+    bool failed =
+        io->status != STI_OK && io->status != STI_E_DATA_LOSS && io->status != STI_E_CANCELLED;
+    if (failed || (io->status == STI_OK && sweep->count > 0)) {
+        sti_log(io->tiering->broker->host,
+                failed                ? STI_LOG_WARN
+                : sweep->part == NULL ? STI_LOG_INFO
+                                      : STI_LOG_DEBUG,
+                failed ? "remote_sweep_failed" : "remote_objects_removed",
+                failed ? io->err.msg : "removed objects that are no longer needed",
+                STI_F_STR("folder", sweep->folder), STI_F_UINT("objects", sweep->count));
+    }
+}
+
+static void sweep_collect(struct round *round, struct tier_log *log)
+{
+    struct tier_term *term = &log->term;
+    const struct tier_sweep *sweep = log->sweep;
+    int status = sweep->survey.io.status;
+    if (sweep->view.row.nonce == term->swept.nonce && term->sweep_us != 0) {
+        term->is_daily = status == STI_E_DATA_LOSS || (status == STI_OK && !sweep->has_more);
+        term->sweep_us = round->now_us + (term->is_daily     ? round->delay_us * DELAYS_PER_DAY
+                                          : status == STI_OK ? 0
+                                                             : round->delay_us);
+    }
+    sweep_log(sweep);
+    free(log->sweep);
+    log->sweep = NULL;
+    round->tiering->sweeps--;
+}
+
+static void sweep_consider(struct round *round, struct tier_log *log,
+                           const struct brk_remote_view *view)
+{
+    struct brk_tiering *tiering = round->tiering;
+    const struct sti_host *host = tiering->broker->host;
+    struct tier_term *term = &log->term;
+    uint64_t day_us = round->delay_us * DELAYS_PER_DAY;
+    if (term->sweep_us == 0 || (term->is_daily && term->swept.nonce != view->row.nonce)) {
+        /* A new leader of an idle partition waits for a random part of a day. */
+        uint64_t extra_us = 0;
+        term->is_daily =
+            term->sweep_us == 0 && round->now_ms - view->row.time_ms > (int64_t)(day_us / 1000);
+        if (term->is_daily) {
+            host->random(host->ctx, &extra_us, sizeof extra_us);
+        }
+        term->swept = view->row;
+        term->sweep_us = round->now_us + round->delay_us + extra_us % day_us;
+    }
+    if (round->now_us < term->sweep_us || round->store != STI_OK || tiering->sweeps >= SWEEPS_MAX ||
+        log->failure != NULL || (log->sweep = calloc(1, sizeof *log->sweep)) == NULL) {
+        return;
+    }
+    log->sweep->survey.io.tiering = tiering;
+    log->sweep->part = log->part;
+    log->sweep->view = *view;
+    log->sweep->view.row = term->swept;
+    tiering->sweeps++;
+    tier_sweep_start(log->sweep);
+}
+
+/* ---- deleted logs ---------------------------------------------------------------------------- */
+
+static struct emptied *emptied_get(struct brk_tiering *tiering, const char *folder)
+{
+    LIST_FOR_EACH (emptied, &tiering->emptied, struct emptied, node) {
+        if (strcmp(emptied->folder, folder) == 0) {
+            return emptied;
+        }
+    }
+    struct emptied *emptied = calloc(1, sizeof *emptied);
+    if (emptied != NULL) {
+        (void)snprintf(emptied->folder, sizeof emptied->folder, "%s", folder);
+        list_push_back(&tiering->emptied, &emptied->node);
+    }
+    return emptied;
+}
+
+static void emptied_clear(struct brk_tiering *tiering)
+{
+    LIST_FOR_EACH_SAFE (emptied, &tiering->emptied, struct emptied, node) {
+        list_remove(&emptied->node);
+        free(emptied);
+    }
+}
+
+static void removal_collect(struct round *round)
+{
+    struct brk_tiering *tiering = round->tiering;
+    struct tier_sweep *sweep = tiering->removal;
+    struct emptied *emptied = emptied_get(tiering, sweep->folder);
+    bool ok = sweep->survey.io.status == STI_OK;
+    if (emptied != NULL) {
+        emptied->was_empty = ok && sweep->count == 0;
+        emptied->due_us = round->now_us + (emptied->was_empty ? round->delay_us * DELAYS_PER_HOUR
+                                           : ok               ? 0
+                                                : MIN(round->delay_us, 10u * TIER_SECOND_US));
+        list_remove(&emptied->node);
+        if (emptied->was_empty && sweep->forgets) {
+            free(emptied);
+        } else {
+            list_push_back(&tiering->emptied, &emptied->node);
+        }
+    }
+    sweep_log(sweep);
+    free(sweep);
+    tiering->removal = NULL;
+}
+
+/* Start to remove the next deleted log that is due. */
+static void removal_consider(struct round *round, const struct cat_entries *removals)
+{
+    struct brk_tiering *tiering = round->tiering;
+    if (tiering->removals_seen != removals->version) {
+        tiering->removals_seen = removals->version;
+        for (uint32_t i = 0; i < removals->count; i++) {
+            (void)emptied_get(tiering, removals->entries[i]);
+        }
+    }
+    LIST_FOR_EACH (emptied, &tiering->emptied, struct emptied, node) {
+        if (emptied->due_us <= round->now_us &&
+            (tiering->removal = calloc(1, sizeof *tiering->removal)) != NULL) {
+            tiering->removal->survey.io.tiering = tiering;
+            tiering->removal->forgets = emptied->was_empty;
+            memcpy(tiering->removal->folder, emptied->folder, sizeof emptied->folder);
+            tier_sweep_start(tiering->removal);
+            return;
+        }
+    }
+}
+
+/* ---- the ticker ------------------------------------------------------------------------------ */
+
+static void log_free(struct brk_tiering *tiering, struct tier_log *log)
+{
+    list_remove(&log->node);
+    brk_partition_unref(log->part);
+    free(log->change);
+    free(log->sweep);
+    free(log->failure);
+    free(log);
+    atomic_fetch_sub(&tiering->log_count, 1);
+}
+
+/* Run local retention more often than retention_check_interval_ms if the topic or the disk need it. */
+static void trim_consider(const struct round *round, struct tier_log *log,
+                          const struct brk_remote_view *view)
+{
+    bool tight = brk_disk_is_tight(log->part->disk);
+    uint64_t every_us = tight                ? TIGHT_TRIM_US
+                        : view->local_ms < 0 ? UINT64_MAX
+                                             : (uint64_t)MIN(view->local_ms / 4, INT32_MAX) * 1000u;
+    bool has_records = view->local_start < (tight ? view->high_watermark : view->row.end);
+    if (tight != log->tight ||
+        (has_records && round->now_us - log->trim_us >= MAX(every_us, TIER_SECOND_US))) {
+        log->trim_us = round->now_us;
+        brk_retention_post(log->part);
+    }
+    log->tight = tight;
+}
+
+static void log_visit(struct round *round, struct tier_log *log)
+{
+    struct brk_remote_view view;
+    if (log->change != NULL && atomic_load(&log->change->ended)) {
+        change_collect(round, log);
+    }
+    if (log->sweep != NULL && atomic_load(&log->sweep->ended)) {
+        sweep_collect(round, log);
+    }
+    bool idle = log->change == NULL && log->sweep == NULL;
+    if (!brk_remote_view(log->part, idle, &view)) {
+        if (idle) {
+            log_free(round->tiering, log);
+        }
+        return;
+    }
+    if (view.generation != log->term.generation || view.leader_epoch != log->term.leader_epoch) {
+        log->term =
+            (struct tier_term){.generation = view.generation, .leader_epoch = view.leader_epoch};
+        log->retry_us = 0;
+    }
+    trim_consider(round, log, &view);
+    bool leads = view.leads && view.online;
+    if (leads) {
+        waiting_update(round, &log->term, &view);
+        round->bytes += view.row.bytes;
+        round->lag_us = MAX(round->lag_us,
+                            log->term.waiting_us == 0 ? 0 : round->now_us - log->term.waiting_us);
+    }
+    uint32_t failing = round->failing;
+    if (log->change == NULL) {
+        change_consider(round, log, &view);
+    }
+    if (log->failure != NULL && round->failing == failing) {
+        round->failing++;
+        round->failure = log->failure;
+    }
+    if (leads && log->sweep == NULL && view.row.version > 0 && !view.wants_base) {
+        sweep_consider(round, log, &view);
+    }
+}
+
+static void round_report(const struct round *round)
+{
+    struct brk_tiering *tiering = round->tiering;
+    const struct sti_host *host = tiering->broker->host;
+    char detail[400];
+    sti_metric_set(tiering->metrics.bytes, round->bytes);
+    sti_metric_set(tiering->metrics.upload_lag, round->lag_us / TIER_SECOND_US);
+    sti_metric_set(tiering->metrics.failing, round->failing);
+    if (round->failing > 0 || tiering->upload_reported) {
+        (void)snprintf(
+            detail, sizeof detail,
+            "%u tiered partitions cannot use the object store; the oldest record that is "
+            "not uploaded has waited for %llu s: %s",
+            round->failing, (unsigned long long)(round->lag_us / TIER_SECOND_US),
+            round->failure == NULL ? "" : round->failure->msg);
+        host->health(host->ctx, "remote_upload",
+                     round->failing > 0 ? STI_HEALTH_DEGRADED : STI_HEALTH_OK, detail);
+        tiering->upload_reported = round->failing > 0;
+    }
+    uint64_t until_us = atomic_load(&tiering->damage_until_us);
+    if (until_us != 0 && round->now_us >= until_us &&
+        atomic_compare_exchange_strong(&tiering->damage_until_us, &until_us, 0)) {
+        host->health(host->ctx, "remote_data", STI_HEALTH_OK, "");
+    }
+}
+
+/* Run the controller's part of a round. Returns true if there are deleted logs. */
+static bool removals_visit(struct round *round, const struct cat_image *image, bool is_controller)
+{
+    struct brk_tiering *tiering = round->tiering;
+    uint32_t count = image->removals == NULL ? 0 : image->removals->count;
+    if (tiering->removal != NULL && atomic_load(&tiering->removal->ended)) {
+        removal_collect(round);
+    }
+    if (!is_controller || count == 0) {
+        emptied_clear(tiering);
+        tiering->removals_seen = 0;
+    } else if (tiering->removal == NULL && round->store == STI_OK) {
+        removal_consider(round, image->removals);
+    }
+    sti_metric_set(tiering->metrics.removals, count);
+    return count > 0 || tiering->removal != NULL;
+}
+
+static uint64_t tick(void *ctx)
+{
+    struct brk_tiering *tiering = ctx;
+    struct broker *broker = tiering->broker;
+    struct round round = {.tiering = tiering,
+                          .now_us = sti_now_us(broker->host),
+                          .delay_us = (uint64_t)tiering->conf->delete_delay_ms * 1000u};
+    uint64_t term;
+    int32_t controller;
+    pthread_mutex_lock(&tiering->mu);
+    list_move_all(&tiering->logs, &tiering->arrivals);
+    pthread_mutex_unlock(&tiering->mu);
+    const struct cat_image *image = cat_get(broker->catalog);
+    bool is_controller =
+        sti_metadata_of(&broker->metadata)->is_leader(broker->metadata.self, &term, &controller);
+    bool needed = !list_is_empty(&tiering->logs) ||
+                  (is_controller && image->removals != NULL && image->removals->count > 0);
+    if (needed || tiering->store.objects.vtable != NULL) {
+        round.store = tier_store_check(tiering, needed, &round.store_err);
+    } else {
+        broker->host->health(broker->host->ctx, "object_store", STI_HEALTH_OK, "");
+    }
+    if (!needed || !brk_clock_read(broker, &round.now_ms)) {
+        round.now_ms = -1;
+    }
+    LIST_FOR_EACH_SAFE (log, &tiering->logs, struct tier_log, node) {
+        log_visit(&round, log);
+    }
+    list_move_all(&tiering->logs, &round.started);
+    needed = removals_visit(&round, image, is_controller) || needed;
+    cat_unref(image);
+    round_report(&round);
+    return round.active || round.store == STI_E_WOULD_BLOCK ? round.now_us + ACTIVE_TICK_US
+           : needed || round.store != STI_OK || atomic_load(&tiering->damage_until_us) != 0
+               ? round.now_us + TIER_SECOND_US
+               : BRK_NEVER;
+}
+
+/* ---- lifecycle ------------------------------------------------------------------------------- */
+
+void brk_tiering_changed(struct brk_partition *part, bool attach)
+{
+    struct brk_tiering *tiering = part->broker->tiering;
+    if (attach) {
+        struct tier_log *log = calloc(1, sizeof *log);
+        if (log == NULL) {
+            brk_fatal(part->broker, "out of memory while applying a committed remote log");
+        }
+        brk_partition_ref(part);
+        log->part = part;
+        atomic_fetch_add(&tiering->log_count, 1);
+        pthread_mutex_lock(&tiering->mu);
+        list_push_back(&tiering->arrivals, &log->node);
+        pthread_mutex_unlock(&tiering->mu);
+    }
+    tier_wake(tiering);
+}
+
+void brk_tiering_on_removals(struct broker *broker)
+{
+    tier_wake(broker->tiering);
+}
+
+bool brk_tiering_init(struct broker *broker, const struct brk_tiering_conf *conf)
+{
+    struct brk_tiering *tiering = broker->tiering = calloc(1, sizeof *tiering);
+    if (tiering == NULL) {
+        return false;
+    }
+    tiering->broker = broker;
+    tiering->conf = conf;
+    tiering->page_objects = TIER_PAGE_OBJECTS;
+    tiering->store.probe.tiering = tiering;
+    pthread_mutex_init(&tiering->mu, NULL);
+    pthread_mutex_init(&tiering->store.mu, NULL);
+    pthread_mutex_init(&tiering->cache.mu, NULL);
+    pthread_mutex_init(&tiering->commits.mu, NULL);
+    brk_ticker_init(&tiering->ticker, broker->host, tick, tiering);
+    brk_ticker_init(&tiering->cache.ticker, broker->host, tier_cache_tick, tiering);
+    brk_ticker_init(&tiering->commits.ticker, broker->host, tier_commits_tick, tiering);
+    tiering->work = sti_work_new();
+    return tiering->work != NULL;
+}
+
+void brk_tiering_fini(struct broker *broker)
+{
+    struct brk_tiering *tiering = broker->tiering;
+    if (tiering == NULL) {
+        return;
+    }
+    list_move_all(&tiering->logs, &tiering->arrivals);
+    LIST_FOR_EACH_SAFE (log, &tiering->logs, struct tier_log, node) {
+        log_free(tiering, log);
+    }
+    emptied_clear(tiering);
+    free(tiering->removal);
+    brk_ticker_fini(&tiering->commits.ticker);
+    brk_ticker_fini(&tiering->cache.ticker);
+    brk_ticker_fini(&tiering->ticker);
+    pthread_mutex_destroy(&tiering->commits.mu);
+    pthread_mutex_destroy(&tiering->cache.mu);
+    pthread_mutex_destroy(&tiering->store.mu);
+    pthread_mutex_destroy(&tiering->mu);
+    sti_work_free(tiering->work);
+    free(tiering);
+}
+
+static void metrics_register(struct brk_tiering *tiering)
+{
+    static const char *const operations[] = {"operation=\"put\"", "operation=\"get\"",
+                                             "operation=\"list\"", "operation=\"remove\""};
+    struct tier_metrics *m = &tiering->metrics;
+    const struct {
+        struct sti_metric **metric;
+        const char *name, *help;
+    } rows[] = {
+        {&m->failures, "streamit_remote_request_failures_total",
+         "Requests to the object store that failed or timed out."},
+        {&m->uploaded, "streamit_remote_uploaded_bytes_total",
+         "Bytes of records uploaded to the object store."},
+        {&m->downloaded, "streamit_remote_downloaded_bytes_total",
+         "Bytes received from the object store."},
+        {&m->served, "streamit_remote_read_bytes_total",
+         "Bytes of remote records read for clients."},
+        {&m->damage, "streamit_remote_damage_total",
+         "Times that an object was found missing or corrupted."},
+        {&m->cache_bytes, "streamit_remote_cache_bytes", "Memory of the cache for remote reads."},
+        {&m->bytes, "streamit_remote_bytes",
+         "Bytes in the object store of the partitions that this node leads."},
+        {&m->upload_lag, "streamit_remote_upload_lag_seconds",
+         "How long the oldest record that is not uploaded has waited on this leader."},
+        {&m->failing, "streamit_remote_partitions_failing",
+         "Tiered partitions whose last use of the object store has failed."},
+        {&m->removals, "streamit_remote_topics_deleting",
+         "Deleted topics that may still have objects in the store."},
+        {&m->store_up, "streamit_remote_store_up",
+         "1 if the last probe of the object store has succeeded, else 0."}};
+    for (size_t i = 0; i < sizeof rows / sizeof rows[0]; i++) {
+        int type = strstr(rows[i].name, "_total") != NULL ? STI_METRIC_COUNTER : STI_METRIC_GAUGE;
+        *rows[i].metric = brk_metric(tiering->broker, type, rows[i].name, NULL, rows[i].help);
+    }
+    for (size_t i = 0; i < sizeof operations / sizeof operations[0]; i++) {
+        m->requests[i] =
+            brk_metric(tiering->broker, STI_METRIC_COUNTER, "streamit_remote_requests_total",
+                       operations[i], "Requests to the object store.");
+    }
+}
+
+int brk_tiering_bind(struct broker *broker, struct sti_err *err)
+{
+    const struct sti_host *host = broker->host;
+    struct brk_tiering *tiering = broker->tiering;
+    struct sti_err cause;
+    int rc = host->bind(host->ctx, STI_OBJECTS_ID, tiering->conf->objects, STI_OBJECTS_MAJOR,
+                        STI_OBJECTS_MINOR, &tiering->store.objects, &cause);
+    if (rc == STI_OK) {
+        metrics_register(tiering);
+        return STI_OK;
+    }
+    tiering->store.objects = (struct sti_binding){.vtable = NULL};
+    return rc == STI_E_NOT_FOUND && tiering->conf->objects == NULL
+               ? STI_OK
+               : sti_err_set(err, rc, "broker.objects: %.200s", cause.msg);
+}
+
+void brk_tiering_start(struct broker *broker)
+{
+    struct brk_tiering *tiering = broker->tiering;
+    atomic_store(&tiering->started, true);
+    if (tiering->store.objects.vtable != NULL || atomic_load(&tiering->log_count) > 0) {
+        tier_wake(tiering);
+    }
+}
+
+void brk_tiering_stop(struct broker *broker)
+{
+    brk_ticker_stop(&broker->tiering->ticker);
+    brk_ticker_stop(&broker->tiering->cache.ticker);
+    tier_commits_stop(broker->tiering);
+    tier_store_stop(broker->tiering);
+}
+
+bool brk_tiering_stopped(struct broker *broker, uint32_t deadline_ms)
+{
+    bool stopped = sti_work_wait(broker->tiering->work, deadline_ms, NULL) == STI_OK;
+    (void)tier_cache_tick(broker->tiering);
+    return stopped;
+}

@@ -1,0 +1,58 @@
+/* tiering.h -- keeps the old records of tiered topics in an object store, and reads them back. */
+#ifndef STREAMIT_BROKER_TIERING_TIERING_H
+#define STREAMIT_BROKER_TIERING_TIERING_H
+
+#include "broker/partition/partition.h"
+#include "streamit/objects.h"
+
+struct brk_tiering_conf {
+    const char *objects; /* the name of an instance; NULL: the only one, if there is one */
+    int64_t cache_bytes, delete_delay_ms, uploads_max;
+};
+
+/* What a read of the remote log has beside its struct sti_storage_read. */
+struct brk_remote_read {
+    uint64_t owner; /* the client, as ledger_owner_key */
+    bool committed; /* fill `aborted` */
+    /* Results. `aborted` is as for brk_aborted_find, and is filled only with STI_OK. */
+    struct buffer aborted;
+    size_t held;    /* bytes of memory that the slice keeps from being freed */
+    bool has_empty; /* the slice may have batches without records */
+};
+
+/* Allocate the state of this folder. `conf` must outlive it.
+ * @return false if memory has run out; brk_tiering_fini must be called all the same */
+bool brk_tiering_init(struct broker *broker, const struct brk_tiering_conf *conf);
+void brk_tiering_fini(struct broker *broker);
+/* Bind the objects plugin, if the node has one. @return STI_OK, or an error of sti_host.bind */
+int brk_tiering_bind(struct broker *broker, struct sti_err *err);
+/* Begin the work in the background. */
+void brk_tiering_start(struct broker *broker);
+/* Cancel all requests to the store, and start no more. May be called twice. */
+void brk_tiering_stop(struct broker *broker);
+/* Wait for the end of that work. Returns false if `deadline_ms` passes first. */
+bool brk_tiering_stopped(struct broker *broker, uint32_t deadline_ms);
+/* The callback remote_changed of struct brk_partitions_callbacks. */
+void brk_tiering_changed(struct brk_partition *part, bool attach);
+/* Report that image->removals has changed. It does not block. */
+void brk_tiering_on_removals(struct broker *broker);
+
+/* Read whole batches from the cache of the remote log, into one slice. This never blocks, and does
+ * not run op->done. Any thread, without part->mu.
+ * @return STI_OK; STI_E_WOULD_BLOCK (read again when part->fetch.loads has changed);
+ * STI_E_OFFSET_OUT_OF_RANGE (below the log start); STI_E_DATA_LOSS (`err` has the range);
+ * STI_E_UNAVAILABLE; STI_E_NO_MEMORY */
+int brk_remote_read(struct brk_partition *part, struct sti_storage_read *op,
+                    struct brk_remote_read *more, struct sti_err *err);
+/* Advance *offset over the remote blocks whose records are all older than `timestamp_ms`. It
+ * stops once it has reached the local start. After STI_E_WOULD_BLOCK, continue with the new *offset.
+ * @return as brk_remote_read */
+int brk_remote_find_time(struct brk_partition *part, uint64_t owner, int64_t timestamp_ms,
+                         int64_t *offset, struct sti_err *err);
+/* The largest timestamp of the remote log, or -1. */
+int64_t brk_remote_max_timestamp(struct brk_partition *part);
+
+/* The function `remote` of struct sti_broker, which documents it. */
+int brk_remote_call(void *self, struct sti_remote_call *call, struct sti_err *err);
+
+#endif /* STREAMIT_BROKER_TIERING_TIERING_H */

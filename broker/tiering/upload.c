@@ -1,0 +1,320 @@
+/* upload.c -- reads a range of the leader's log, checks it, and uploads it as one object.
+ *
+ *     read and check, a few MB in each step -> put the batches -> put the index
+ *
+ * The range begins at the remote end, wherever the local segments begin. The object is sent from
+ * the slices of storage, without a copy. Every batch is checked first, because the replicas delete
+ * their copies afterwards.
+ */
+#include <stdlib.h>
+
+#include "broker/tiering/internal.h"
+#include "lib/base/cursor.h"
+#include "streamit/fault.h"
+
+enum {
+    STEP_BYTES = 1 << 20,
+    STEP_SLICES = 64,
+    MARKERS_MAX = 10000 /* an object ends after this many, so that its index stays small */
+};
+
+static struct tier_change *change_of(struct tier_io *io)
+{
+    return STI_CONTAINER_OF(io, struct tier_change, io);
+}
+
+bool tier_segment_is_closed(struct brk_partition *part, int64_t offset, int64_t limit)
+{
+    struct sti_storage_partition *store = brk_partition_read_begin(part);
+    int64_t end = INT64_MAX, newest_ms;
+    uint64_t bytes;
+    if (store == NULL) {
+        return false;
+    }
+    int rc = sti_storage_of(&part->storage)->segment(store, offset, &end, &bytes, &newest_ms);
+    brk_partition_read_end(part);
+    return rc == STI_OK && end > offset && end <= limit;
+}
+
+/* ---- the state at the remote end ------------------------------------------------------------- */
+
+/* Move the new row over one batch, and note its epoch and its producer. */
+static int batch_note(struct tier_change *change, const struct sti_batch_header *header)
+{
+    struct cat_remote *row = &change->commit.value.row;
+    if (header->leader_epoch > row->last_epoch) {
+        buffer_put(&change->epochs, &header->leader_epoch, sizeof header->leader_epoch);
+        buffer_put(&change->epoch_starts, &header->base_offset, sizeof header->base_offset);
+    }
+    row->last_epoch = header->leader_epoch;
+    row->end = sti_batch_last_offset(header) + 1;
+    change->state.last_crc = header->crc;
+    return producers_note(&change->producers, &change->limits, header, header->base_offset, 0);
+}
+
+struct skip {
+    struct tier_change *change;
+    int64_t offset;
+};
+
+static int skip_header(void *arg, const struct sti_batch_header *header)
+{
+    const struct skip *skip = arg;
+    if (sti_batch_last_offset(header) < skip->offset) {
+        return batch_note(skip->change, header);
+    }
+    struct cat_remote *row = &skip->change->commit.value.row;
+    row->end = MAX(row->end, header->base_offset); /* the caller uploads this batch */
+    return STI_OK;
+}
+
+static int not_open(const struct brk_partition *part, struct sti_err *err)
+{
+    return sti_err_set(err, STI_E_UNAVAILABLE, "%s-%d is not open", part->topic, part->index);
+}
+
+int tier_skip(struct tier_change *change, int64_t offset, struct sti_err *err)
+{
+    struct brk_partition *part = change->part;
+    struct sti_storage_partition *store = brk_partition_read_begin(part);
+    struct skip skip = {change, offset};
+    if (store == NULL) {
+        return not_open(part, err);
+    }
+    const struct sti_storage *vt = sti_storage_of(&part->storage);
+    int64_t from = MIN(MAX(change->commit.value.row.end, change->view.local_start), offset - 1);
+    sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
+    int rc = vt->headers(store, from, offset, skip_header, &skip, err);
+    if (rc == STI_E_DATA_LOSS) { /* a deletion is the way to get rid of corrupted records */
+        rc = vt->headers(store, offset - 1, offset, skip_header, &skip, err);
+    }
+    brk_partition_read_end(part);
+    return rc;
+}
+
+/* ---- the object ------------------------------------------------------------------------------ */
+
+static void slices_release(struct buffer *slices)
+{
+    for (size_t i = 0; i < slices->len / sizeof(struct sti_slice); i++) {
+        sti_slice_release((struct sti_slice *)(void *)slices->data + i);
+    }
+    slices->len = 0;
+}
+
+static void upload_end(struct tier_io *io)
+{
+    struct tier_change *change = change_of(io);
+    struct tier_upload *upload = &change->upload;
+    struct tier_manifest added = {.objects = &upload->object, .count = 1};
+    struct buffer *const buffers[] = {&upload->slices,         &upload->ends, &upload->positions,
+                                      &upload->max_timestamps, &upload->crcs, &upload->aborted};
+    slices_release(&upload->slices);
+    for (size_t i = 0; i < sizeof buffers / sizeof buffers[0]; i++) {
+        free(buffers[i]->data);
+    }
+    if (io->status == STI_OK &&
+        !tier_manifest_expand(&change->manifest, change->manifest.count, &added)) {
+        io->status = sti_err_set(&io->err, STI_E_NO_MEMORY, "out of memory");
+    }
+    if (io->status == STI_OK) {
+        sti_metric_add(io->tiering->metrics.uploaded, upload->object.bytes);
+        change->object_count++;
+    }
+    upload->done(io);
+}
+
+static void blocks_written(struct tier_io *io)
+{
+    struct tier_change *change = change_of(io);
+    struct tier_upload *upload = &change->upload;
+    tier_index index = STREAMIT__INTERNAL__REMOTE_INDEX__INIT;
+    size_t len = 0;
+    slices_release(&upload->slices);
+    if (io->status != STI_OK) {
+        upload_end(io);
+        return;
+    }
+    (void)STI_FAULT("tiering.after_object");
+    index.n_ends = index.n_positions = index.n_max_timestamps = index.n_crcs =
+        upload->ends.len / sizeof *index.ends;
+    index.ends = (int64_t *)(void *)upload->ends.data;
+    index.positions = (uint64_t *)(void *)upload->positions.data;
+    index.max_timestamps = (int64_t *)(void *)upload->max_timestamps.data;
+    index.crcs = (uint32_t *)(void *)upload->crcs.data;
+    index.aborted = (int64_t *)(void *)upload->aborted.data;
+    index.n_aborted = upload->aborted.len / sizeof *index.aborted;
+    index.has_empty = upload->has_empty;
+    index.nonce = upload->object.nonce;
+    bool failed = upload->ends.failed || upload->positions.failed ||
+                  upload->max_timestamps.failed || upload->crcs.failed;
+    uint8_t *data = failed ? NULL : brk_frame_pack(&index.base, &len);
+    tier_key(io->key, TIER_INDEX, change->folder, change->part->index, &upload->object);
+    tier_put_data(io, data, len, upload_end);
+}
+
+static void block_end(struct tier_upload *upload)
+{
+    if (upload->object.bytes > upload->block_pos) {
+        buffer_put(&upload->ends, &upload->object.end, sizeof upload->object.end);
+        buffer_put(&upload->positions, &upload->object.bytes, sizeof upload->object.bytes);
+        buffer_put(&upload->max_timestamps, &upload->block_timestamp,
+                   sizeof upload->block_timestamp);
+        buffer_put(&upload->crcs, &upload->block_crc, sizeof upload->block_crc);
+    }
+    upload->block_pos = upload->object.bytes;
+    upload->block_timestamp = -1;
+    upload->block_crc = 0;
+}
+
+/* Check the batch at the cursor, and add it to the object. */
+static int batch_add(struct tier_change *change, struct cursor *at)
+{
+    struct tier_upload *upload = &change->upload;
+    struct tier_object *object = &upload->object;
+    const struct cat_remote *row = &change->commit.value.row;
+    struct sti_slice slices[STEP_SLICES];
+    struct sti_batch_header header;
+    uint8_t head[STI_BATCH_HEADER_LEN];
+    struct cursor peek = *at;
+    if (!cursor_copy(&peek, head, sizeof head) ||
+        sti_batch_header_decode(head, sizeof head, &header, NULL) != STI_OK) {
+        return STI_E_DATA_LOSS;
+    }
+    size_t count = cursor_get_slices(at, header.total_len, false, slices, STEP_SLICES);
+    /* The checksum of a batch does not cover its offset and its epoch. */
+    if (count == 0 ||
+        sti_batch_check(slices, count, STI_CHECK_CRC, UINT64_MAX, &header, NULL) != STI_OK ||
+        header.base_offset > row->end || sti_batch_last_offset(&header) < row->end ||
+        (object->bytes > 0 && header.base_offset != row->end) ||
+        header.leader_epoch < MAX(row->last_epoch, 0) || header.leader_epoch > row->epoch) {
+        return STI_E_DATA_LOSS;
+    }
+    object->start = object->bytes == 0 ? header.base_offset : object->start;
+    object->end = sti_batch_last_offset(&header) + 1;
+    object->bytes += header.total_len;
+    object->max_timestamp = MAX(object->max_timestamp, header.max_timestamp);
+    upload->block_timestamp = MAX(upload->block_timestamp, header.max_timestamp);
+    upload->block_crc = sti_crc32c(upload->block_crc, head, sizeof head);
+    upload->markers += (header.attributes & STI_BATCH_CONTROL) != 0;
+    upload->has_empty |= header.record_count == 0;
+    if (object->bytes - upload->block_pos >= TIER_BLOCK_BYTES) {
+        block_end(upload);
+    }
+    return batch_note(change, &header);
+}
+
+/* Let storage find the corruption at `offset`. The partition then goes offline, and is repaired. */
+static int damage_report(struct brk_partition *part, struct sti_storage_partition *store,
+                         int64_t offset, struct sti_err *err)
+{
+    const struct sti_storage *vt = sti_storage_of(&part->storage);
+    struct sti_storage_sync sync = {.struct_size = sizeof sync};
+    if (STI_IFACE_HAS(vt, inspect) &&
+        ((vt->iface.caps & STI_STORAGE_DURABLE) == 0 ||
+         sti_storage_sync_wait(vt->sync, store, &sync, NULL) == STI_OK)) {
+        vt->inspect(store, offset);
+    }
+    return sti_err_set(
+        err, STI_E_DATA_LOSS,
+        "%.80s-%d: the batch at offset %lld is corrupted on node %d, and is not uploaded",
+        part->topic, part->index, (long long)offset, part->broker->host->node->node_id);
+}
+
+/* Read and check the next batches. @return STI_E_END if the object is complete */
+static int batches_read(struct tier_change *change, struct sti_storage_partition *store,
+                        struct sti_err *err)
+{
+    struct tier_upload *upload = &change->upload;
+    const struct cat_remote *row = &change->commit.value.row;
+    uint64_t room = TIER_OBJECT_BYTES - MIN(upload->object.bytes, (uint64_t)TIER_OBJECT_BYTES);
+    struct sti_slice slices[STEP_SLICES];
+    struct sti_storage_read op = {.struct_size = sizeof op,
+                                  .flags = STI_READ_MEMORY,
+                                  .offset = row->end,
+                                  .end_offset = upload->limit,
+                                  .max_bytes = MIN(room, (uint64_t)STEP_BYTES),
+                                  .slices = slices,
+                                  .slice_max = STEP_SLICES};
+    if (row->end >= upload->limit || room == 0 || upload->markers >= MARKERS_MAX) {
+        return STI_E_END;
+    }
+    sti_err_set(err, STI_E_UNAVAILABLE, "%s-%d: its log has changed", change->part->topic,
+                change->part->index);
+    int rc = sti_storage_read_wait(sti_storage_of(&change->part->storage)->read, store, &op, err);
+    if (rc != STI_OK || op.bytes == 0) {
+        return rc != STI_OK ? rc : STI_E_UNAVAILABLE;
+    }
+    rc = upload->object.bytes > 0 && op.bytes > room ? STI_E_END : STI_OK;
+    for (struct cursor at = cursor_of_slices(slices, op.slice_count);
+         rc == STI_OK && at.left > 0;) {
+        rc = batch_add(change, &at);
+    }
+    if (rc == STI_OK) {
+        buffer_put(&upload->slices, slices, op.slice_count * sizeof slices[0]);
+        rc = upload->slices.failed ? STI_E_NO_MEMORY : STI_OK;
+    }
+    for (uint32_t i = 0; rc != STI_OK && i < op.slice_count; i++) {
+        sti_slice_release(&slices[i]);
+    }
+    return rc == STI_E_DATA_LOSS   ? damage_report(change->part, store, row->end, err)
+           : rc == STI_E_NO_MEMORY ? sti_err_set(err, rc, "out of memory")
+                                   : rc;
+}
+
+/* List the aborted transactions that overlap the object. They are final below the LSO. */
+static int aborted_list(struct tier_change *change, struct sti_storage_partition *store,
+                        struct sti_err *err)
+{
+    struct brk_partition *part = change->part;
+    struct tier_upload *upload = &change->upload;
+    uint32_t version = atomic_load(&part->transactions.version);
+    int rc = brk_aborted_find(part, store,
+                              MAX(upload->object.start, atomic_load(&part->offsets.log_start)),
+                              upload->object.end, &upload->aborted);
+    if (rc == STI_OK && version != atomic_load(&part->transactions.version)) {
+        rc = STI_E_UNAVAILABLE;
+    }
+    return rc == STI_OK
+               ? rc
+               : sti_err_set(err, rc, "%.80s-%d: its aborted transactions are not known: %s",
+                             part->topic, part->index, sti_status_text(rc));
+}
+
+static void read_step(struct tier_io *io)
+{
+    struct tier_change *change = change_of(io);
+    struct tier_upload *upload = &change->upload;
+    struct brk_partition *part = change->part;
+    struct sti_storage_partition *store = brk_partition_read_begin(part);
+    int rc = store == NULL ? not_open(part, &io->err) : batches_read(change, store, &io->err);
+    bool complete = rc == STI_E_END;
+    if (complete) {
+        rc = aborted_list(change, store, &io->err);
+    }
+    if (store != NULL) {
+        brk_partition_read_end(part);
+    }
+    if (rc != STI_OK || !complete) {
+        tier_continue(io, rc, rc == STI_OK ? read_step : upload_end);
+        return;
+    }
+    block_end(upload);
+    tier_key(io->key, TIER_BLOCKS, change->folder, part->index, &upload->object);
+    tier_put(io, (const struct sti_slice *)(void *)upload->slices.data,
+             (uint32_t)(upload->slices.len / sizeof(struct sti_slice)), blocks_written);
+}
+
+void tier_upload(struct tier_change *change, int64_t limit, tier_step *done)
+{
+    const struct cat_remote *row = &change->commit.value.row;
+    const Streamit__Internal__Manifest *old = change->manifest.message;
+    STI_ASSERT(row->end < limit);
+    change->upload = (struct tier_upload){
+        .object = tier_name_of(row), .limit = limit, .block_timestamp = -1, .done = done};
+    change->upload.object.nonce += change->object_count; /* two objects may begin in one batch */
+    change->upload.object.max_timestamp = -1;
+    change->upload.object.time_ms = row->time_ms;
+    change->upload.object.folder = old == NULL ? 0 : (uint32_t)old->n_folders - 1;
+    read_step(&change->io);
+}
