@@ -84,7 +84,7 @@ struct gsv_method {
     void (*drain)(struct gsv_rpc *rpc); /* called for a parked call */
 };
 
-enum { GSV_METHODS = 43, GSV_NESTED_METHOD = GSV_METHODS - 2 /* counts all nested calls */ };
+enum { GSV_METHODS = 47, GSV_NESTED_METHOD = GSV_METHODS - 2 /* counts all nested calls */ };
 extern const struct gsv_method gsv_methods[GSV_METHODS];
 /* @return the last row if there is no such method */
 const struct gsv_method *gsv_method_of(const char *path);
@@ -316,6 +316,7 @@ void gsv_metrics_count(struct gsv_rpc *rpc, int code, uint64_t sent_bytes);
 void gsv_produce_handle(struct gsv_rpc *rpc);
 void gsv_list_offsets_handle(struct gsv_rpc *rpc);
 void gsv_delete_records_handle(struct gsv_rpc *rpc);
+void gsv_upload_records_handle(struct gsv_rpc *rpc);
 void gsv_create_topic_handle(struct gsv_rpc *rpc);
 void gsv_alter_topic_handle(struct gsv_rpc *rpc);
 void gsv_delete_topic_handle(struct gsv_rpc *rpc);
@@ -344,6 +345,12 @@ void gsv_abort_transaction_handle(struct gsv_rpc *rpc);
 void gsv_describe_producers_handle(struct gsv_rpc *rpc);
 /* Convert the transaction of a request, whose id it borrows. NULL becomes one without a producer. */
 struct sti_transaction gsv_transaction_of(const Streamit__V1__Transaction *from);
+
+void gsv_list_remote_handle(struct gsv_rpc *rpc);
+void gsv_verify_remote_handle(struct gsv_rpc *rpc);
+void gsv_restore_topic_handle(struct gsv_rpc *rpc);
+/* Make the broker end one of these three calls early. */
+void gsv_remote_drain(struct gsv_rpc *rpc);
 
 void gsv_poll_assignment_handle(struct gsv_rpc *rpc);
 /* Cancel a member's waiting poll. Also used when the call is closed. */

@@ -1,5 +1,5 @@
-/* topics.c -- ListOffsets, DeleteRecords and everything about topics: requests that are small and
- * rare. */
+/* topics.c -- ListOffsets, DeleteRecords, UploadRecords and everything about topics: requests that
+ * are small and rare. */
 #include <string.h>
 
 #include "rpc.h"
@@ -8,7 +8,7 @@
 enum { RESULT_BYTES = 512 }; /* memory for the result of a row, with an error */
 enum { OFFSETS_ROW_US = 2 }; /* about what the executor needs to answer and encode a row */
 
-/* ---- list offsets, delete records ---- */
+/* ---- list offsets, delete and upload records ---- */
 
 static void on_offsets(struct sti_list_offsets *call)
 {
@@ -156,6 +156,29 @@ void gsv_delete_records_handle(struct gsv_rpc *rpc)
         rc = STI_IFACE_HAS(broker, delete_records)
                  ? broker->delete_records(rpc->gsv->broker.self, call, &err)
                  : sti_err_set(&err, STI_E_UNSUPPORTED, "this node cannot delete records");
+    }
+    if (rc != STI_OK) {
+        offsets_refused(rpc, rc, &err);
+    }
+}
+
+void gsv_upload_records_handle(struct gsv_rpc *rpc)
+{
+    GSV_REQUEST(UploadRecordsRequest, upload_records_request)
+    const struct sti_broker *broker = gsv_broker(rpc->gsv);
+    struct sti_list_offsets *call = NULL;
+    struct sti_err err;
+    sti_err_clear(&err);
+    int rc = offsets_new(rpc, request->n_partitions, &call, &err);
+    for (size_t i = 0; call != NULL && rc == STI_OK && i < request->n_partitions; i++) {
+        const Streamit__V1__UploadRecordsPartition *from = request->partitions[i];
+        rc = row_set(rpc, call->rows[i], from->topic, from->partition, &from->topic_id, &err);
+        call->rows[i]->offset = STI_OFFSET_LATEST;
+    }
+    if (rc == STI_OK) {
+        rc = STI_IFACE_HAS(broker, upload_records)
+                 ? broker->upload_records(rpc->gsv->broker.self, call, &err)
+                 : sti_err_set(&err, STI_E_UNSUPPORTED, "this node cannot upload records");
     }
     if (rc != STI_OK) {
         offsets_refused(rpc, rc, &err);
@@ -526,6 +549,18 @@ static Streamit__V1__PartitionDescription *describe_partition(struct gather *g, 
         out->known_last_stable_case =
             STREAMIT__V1__PARTITION_DESCRIPTION__KNOWN_LAST_STABLE_LAST_STABLE;
         out->last_stable = info->last_stable;
+    }
+    bool has_tiers = info->struct_size > offsetof(struct sti_partition_info, remote_bytes);
+    if (has_tiers && info->local_start >= 0) {
+        out->known_local_start_case =
+            STREAMIT__V1__PARTITION_DESCRIPTION__KNOWN_LOCAL_START_LOCAL_START;
+        out->local_start = info->local_start;
+    }
+    if (has_tiers && info->remote_end >= 0) {
+        out->known_remote_end_case =
+            STREAMIT__V1__PARTITION_DESCRIPTION__KNOWN_REMOTE_END_REMOTE_END;
+        out->remote_end = info->remote_end;
+        out->remote_bytes = info->remote_bytes;
     }
     if (info->status != STI_OK) {
         struct sti_err err;

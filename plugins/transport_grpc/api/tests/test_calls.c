@@ -208,10 +208,11 @@ static void test_call_errors(void **state)
     struct served *f = *state;
     struct test_call call;
     static const char *const methods[] = {
-        API "Produce",       API "Fetch",        API "ListOffsets",     API "CreateTopic",
-        API "AlterTopic",    API "DeleteTopic",  API "ListTopics",      API "DescribeTopic",
-        API "FindLeader",    API "InitProducer", API "DescribeCluster", API "ChangeCluster",
-        API "DeleteRecords", HEALTH "Check"};
+        API "Produce",       API "Fetch",         API "ListOffsets",     API "CreateTopic",
+        API "AlterTopic",    API "DeleteTopic",   API "ListTopics",      API "DescribeTopic",
+        API "FindLeader",    API "InitProducer",  API "DescribeCluster", API "ChangeCluster",
+        API "DeleteRecords", API "UploadRecords", API "ListRemote",      API "VerifyRemote",
+        API "RestoreTopic",  HEALTH "Check"};
     for (size_t i = 0; i < sizeof methods / sizeof methods[0]; i++) {
         expect(f, methods[i], "\xff\xff\xff", 3, GRPC_STATUS_INVALID_ARGUMENT,
                -STI_E_INVALID_ARGUMENT, "malformed");
