@@ -1,5 +1,6 @@
 /* admin.c -- administrative calls for topics and offsets. */
 #include "internal.h"
+#include "streamit/remote.h"
 #include "streamit/transactions.h"
 
 #include <stdlib.h>
@@ -206,10 +207,11 @@ struct description_block {
     struct description_block *next; /* responses of other nodes, which some rows point into */
     Streamit__V1__DescribeTopicResponse *message;
     struct sti_admin_partition *partitions;
+    struct sti_admin_tiers *tiers; /* one for each partition */
     struct sti_admin_config *config;
 };
 
-static void partition_fill(struct sti_admin_partition *out,
+static void partition_fill(struct sti_admin_partition *out, struct sti_admin_tiers *tiers,
                            const Streamit__V1__PartitionDescription *p)
 {
     bool failed = p->error != NULL && p->error->code != STREAMIT__V1__ERROR_CODE__OK;
@@ -230,6 +232,10 @@ static void partition_fill(struct sti_admin_partition *out,
                                         .target = p->target,
                                         .status = failed ? -(int)p->error->code : STI_OK,
                                         .status_message = failed ? p->error->message : NULL};
+    *tiers = (struct sti_admin_tiers){
+        .local_start = p->known_local_start_case == 0 ? p->log_start : p->local_start,
+        .remote_end = p->known_remote_end_case == 0 ? -1 : p->remote_end,
+        .remote_bytes = p->remote_bytes};
 }
 
 static int describe_parse(struct cl_request *req, const uint8_t *data, size_t len,
@@ -249,12 +255,13 @@ static int describe_parse(struct cl_request *req, const uint8_t *data, size_t le
     }
     block->partitions = calloc(t->n_partitions + 1, sizeof *block->partitions);
     block->config = calloc(t->n_config + 1, sizeof *block->config);
-    if (block->partitions == NULL || block->config == NULL) {
+    block->tiers = calloc(t->n_partitions + 1, sizeof *block->tiers);
+    if (block->partitions == NULL || block->tiers == NULL || block->config == NULL) {
         sti_admin_description_free(&block->description);
         return no_memory(&failure->err);
     }
     for (size_t i = 0; i < t->n_partitions; i++) {
-        partition_fill(&block->partitions[i], t->partitions[i]);
+        partition_fill(&block->partitions[i], &block->tiers[i], t->partitions[i]);
     }
     for (size_t i = 0; i < t->n_config; i++) {
         unsigned source = (unsigned)t->config[i]->source;
@@ -307,6 +314,7 @@ static void rows_take(struct description_block *block, struct description_block 
     for (size_t i = 0; i < block->description.partition_count; i++) {
         if (i < from->description.partition_count && from->partitions[i].leader == node) {
             block->partitions[i] = from->partitions[i];
+            block->tiers[i] = from->tiers[i];
         }
     }
     from->next = block->next;
@@ -344,6 +352,13 @@ int sti_admin_describe_topic(struct sti_client *client, const char *name,
     return rc;
 }
 
+const struct sti_admin_tiers *sti_admin_partition_tiers(const struct sti_admin_description *topic,
+                                                        size_t index)
+{
+    struct description_block *block = block_of((struct sti_admin_description *)(uintptr_t)topic);
+    return index < topic->partition_count ? &block->tiers[index] : NULL;
+}
+
 void sti_admin_description_free(struct sti_admin_description *description)
 {
     while (description != NULL) {
@@ -353,6 +368,7 @@ void sti_admin_description_free(struct sti_admin_description *description)
             streamit__v1__describe_topic_response__free_unpacked(block->message, NULL);
         }
         free(block->partitions);
+        free(block->tiers);
         free(block->config);
         free(block);
     }

@@ -274,7 +274,7 @@ void cl_call_start(struct cl_call *call, struct cl_conn *conn, enum cl_method me
 {
     call->tag = (struct cl_tag){.complete = call_complete};
     call->method = method;
-    call->due_us = due_us;
+    call->due_us = call->answer_due_us != 0 ? call->answer_due_us : due_us;
     call->out = out;
     call->in = NULL;
     call->details = grpc_empty_slice();

@@ -110,6 +110,10 @@ enum cl_method {
     CL_FETCH_STREAM,
     CL_LIST_OFFSETS,
     CL_DELETE_RECORDS,
+    CL_UPLOAD_RECORDS,
+    CL_LIST_REMOTE,
+    CL_VERIFY_REMOTE,
+    CL_RESTORE_TOPIC,
     CL_CREATE_TOPIC,
     CL_ALTER_TOPIC,
     CL_DELETE_TOPIC,
@@ -288,8 +292,9 @@ struct cl_call {
     struct cl_connect connect;
     enum cl_method method;
     uint64_t due_us;
-    grpc_call *call; /* @locks client->call_mu */
-    bool cancelled;  /* @locks client->call_mu */
+    uint64_t answer_due_us; /* set before the start: replaces due_us once connected; 0: none */
+    grpc_call *call;        /* @locks client->call_mu */
+    bool cancelled;         /* @locks client->call_mu */
     grpc_byte_buffer *out, *in;
     grpc_metadata_array initial, trailing;
     grpc_metadata metadata[CL_METADATA_MAX];
@@ -346,6 +351,9 @@ struct cl_request {
     const ProtobufCMessage *message; /* borrowed until cl_request_start returns */
     bool idempotent;
     uint64_t due_us;
+    /* Only for a request to the object store: an attempt that has been sent may last until then.
+     * UINT64_MAX: without limit. */
+    uint64_t store_due_us;
     struct cl_conn *conn;   /* server of the latest attempt; NULL: none */
     struct cl_topic *topic; /* send to the leader of `partition`; NULL: to any server */
     int32_t partition;

@@ -8,6 +8,9 @@
  * succeed, the retry is immediate. That includes an unknown topic, because servers learn of a new
  * topic at different times.
  *
+ * A request to the object store is slow, so that limit applies only until it is connected. The node
+ * has retried the store itself, so its UNAVAILABLE is retried only briefly.
+ *
  * A client that has never reached a server gives up early when all servers refuse the connection.
  */
 #include "internal.h"
@@ -18,6 +21,7 @@
 
 #define ATTEMPT_MIN_US 500000u
 #define SILENT_US      2000000u
+#define STORE_RETRY_US 2000000u
 #define NODE_WAIT_MS   5000u /* timeout for one of all nodes; then the round starts again */
 
 static void attempt(struct cl_request *req);
@@ -102,6 +106,10 @@ static bool may_repeat(struct cl_request *req, uint64_t *wait_us)
     }
     if (err->code == STI_E_UNAVAILABLE &&
         cl_all_servers_refuse(req->client, req->began_us, &req->failure.err)) {
+        return false;
+    }
+    if (req->store_due_us != 0 && err->code == STI_E_UNAVAILABLE && req->failure.answered &&
+        !others && cl_now_us() > req->began_us + STORE_RETRY_US) {
         return false;
     }
     cl_notify_waiting(req->client, req->began_us);
@@ -196,6 +204,7 @@ static void attempt(struct cl_request *req)
         due = MIN(due, most);
     }
     req->call.done = attempt_done;
+    req->call.answer_due_us = req->store_due_us;
     cl_call_start(&req->call, req->conn, req->method, grpc_raw_byte_buffer_create(&req->packed, 1),
                   due + CL_DEADLINE_SLACK_US);
 }
