@@ -175,6 +175,7 @@ bool cli_global_option(struct cli *cli, int option, const char *value, int *stat
             *status = CLI_USAGE;
         } else {
             cli->timeout_ms = (uint32_t)number;
+            cli->timeout_given = true;
         }
         return true;
     default:

@@ -17,6 +17,7 @@
 
 #include "histogram.h"
 #include "streamit/client.h"
+#include "streamit/remote.h"
 #include "streamit/transactions.h"
 
 enum { CLI_OK = 0, CLI_FAILED = 1, CLI_USAGE = 2, CLI_INTERRUPTED = 130 };
@@ -89,6 +90,7 @@ struct cli {
     const char *topic;     /* NULL: none was given */
     uint32_t timeout_ms;
     uint32_t refresh_ms; /* interval of topic lookups; 0: the default of the library */
+    bool timeout_given;
     bool json;
     int arguments; /* the most arguments that the command accepts; they start at argv[optind] */
     const struct cli_command *command;
@@ -111,7 +113,8 @@ extern const struct cli_command cli_create_topic, cli_alter_topic, cli_describe_
     cli_elect_leaders, cli_reassign, cli_list_groups, cli_describe_group, cli_reset_offsets,
     cli_delete_group, cli_doctor, cli_login, cli_user_create, cli_user_delete, cli_user_list,
     cli_acl_add, cli_acl_remove, cli_acl_list, cli_copy, cli_list_transactions,
-    cli_describe_transaction, cli_abort_transaction;
+    cli_describe_transaction, cli_abort_transaction, cli_upload, cli_list_remote, cli_verify_remote,
+    cli_restore_topic;
 
 /* Set by SIGINT and SIGTERM after cli_enable_graceful_stop. A second signal ends the process. */
 extern volatile sig_atomic_t cli_interrupted;

@@ -110,6 +110,18 @@ static const struct advice advice[] = {
      "Start the nodes that are down. If none is, look at the disk and the network of the slowest. "
      "Its limits must be above the rate of new records: `streamit reassign --rate` during a "
      "move, and plugins.replication_isr.catch_up_bytes_per_second."},
+    {"object_store", true,
+     "Records that are only in the store cannot be read. Nothing is uploaded, so the disks fill.",
+     "Check the store, and the address, bucket, prefix or folder and credentials of the plugin "
+     "that broker.objects names. All nodes must use the same store. See "
+     "docs/guides/tiered-storage.md."},
+    {"remote_upload", true, "Records that are not uploaded stay on the disks, which can fill.",
+     "Check the store, and that the node may write to it. The node keeps trying; "
+     "`streamit upload --topic T` shows the error. See docs/guides/tiered-storage.md."},
+    {"remote_data", true, "Consumers that reach these records get DATA_LOSS.",
+     "`streamit verify-remote --topic T --records` names the offsets. Put the objects back from a "
+     "backup, or give the records up with `streamit delete-records`. See "
+     "docs/guides/tiered-storage.md."},
     {"condition", true, "The node reports that this needs attention.",
      "`streamit doctor --json` shows the name of the finding. Search for it in "
      "docs/OPERATIONS.md."},

@@ -226,15 +226,18 @@ static int run_list(struct cli *cli, int argc, char **argv)
     return CLI_OK;
 }
 
-static json_t *partition_json(const struct sti_admin_partition *p)
+static json_t *partition_json(const struct sti_admin_partition *p,
+                              const struct sti_admin_tiers *tiers)
 {
     json_t *row = json_pack(
-        "{s:i,s:i,s:i,s:o,s:o,s:I,s:I,s:I,s:I,s:I,s:s}", "partition", p->partition, "leader",
-        p->leader, "leader_epoch", p->leader_epoch, "replicas",
+        "{s:i,s:i,s:i,s:o,s:o,s:I,s:I,s:I,s:I,s:I,s:I,s:I,s:I,s:s}", "partition", p->partition,
+        "leader", p->leader, "leader_epoch", p->leader_epoch, "replicas",
         cli_json_ints(p->replicas, p->replica_count), "isr", cli_json_ints(p->isr, p->isr_count),
         "log_start", (json_int_t)p->log_start, "last_stable", (json_int_t)p->last_stable,
         "high_watermark", (json_int_t)p->high_watermark, "log_end", (json_int_t)p->log_end, "bytes",
-        (json_int_t)p->bytes, "status", sti_status_name(p->status));
+        (json_int_t)p->bytes, "local_start", (json_int_t)tiers->local_start, "remote_end",
+        (json_int_t)tiers->remote_end, "remote_bytes", (json_int_t)tiers->remote_bytes, "status",
+        sti_status_name(p->status));
     if (p->status_message != NULL) {
         json_object_set_new(row, "message", json_string(p->status_message));
     }
@@ -287,6 +290,11 @@ static void print_partitions(const struct sti_admin_description *d, const char *
                                                 {"BYTES", "bytes", 0},
                                                 {"STATUS", "status", 0},
                                                 {NULL, NULL, 0}};
+    static const struct cli_column tiers[] = {{"PARTITION", "partition", 0},
+                                              {"LOCAL-START", "local_start", 0},
+                                              {"REMOTE-END", "remote_end", 0},
+                                              {"REMOTE-BYTES", "remote_bytes", 0},
+                                              {NULL, NULL, 0}};
     printf("topic %s, replication %d\nid %s\n\n", d->name, d->replication, id);
     cli_print_table(rows, columns);
     for (size_t i = 0; i < d->partition_count; i++) {
@@ -296,6 +304,10 @@ static void print_partitions(const struct sti_admin_description *d, const char *
         }
     }
     putchar('\n');
+    if (sti_admin_partition_tiers(d, 0)->remote_end >= 0) {
+        cli_print_table(rows, tiers);
+        putchar('\n');
+    }
 }
 
 static void print_description(const struct cli *cli, const struct sti_admin_description *d)
@@ -304,7 +316,8 @@ static void print_description(const struct cli *cli, const struct sti_admin_desc
     char id[37];
     cli_uuid(d->topic_id, id);
     for (size_t i = 0; i < d->partition_count; i++) {
-        json_array_append_new(partitions, partition_json(&d->partitions[i]));
+        json_array_append_new(partitions,
+                              partition_json(&d->partitions[i], sti_admin_partition_tiers(d, i)));
     }
     for (size_t i = 0; i < d->config_count; i++) {
         json_object_set_new(
@@ -492,6 +505,8 @@ const struct cli_command cli_describe_topic = {
     "START is the first offset, HIGH-WATERMARK the offset after the last record\n"
     "that consumers can read. LSO, the last stable offset, is where the oldest open\n"
     "transaction begins: consumers of committed records wait there.\n\n"
+    "For a tiered topic, the object store has the records before REMOTE-END, and the\n"
+    "leader's disk those from LOCAL-START on. BYTES counts only the local ones.\n\n"
     "Example:\n"
     "  streamit describe-topic orders\n",
     run_describe};

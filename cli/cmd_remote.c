@@ -1,0 +1,417 @@
+/* cmd_remote.c -- upload, list-remote, verify-remote and restore-topic: the commands for tiered
+ * topics. They wait as long as the object store needs, unless --timeout-ms is given. */
+#include <ctype.h>
+#include <stdlib.h>
+#include <string.h>
+#include <time.h>
+
+#include "cli.h"
+
+enum {
+    OPT_PARTITION = CLI_OPT_OWN,
+    OPT_RECORDS,
+    OPT_ID,
+    OPT_AS,
+    OPT_REPLICATION,
+    OPT_TAKE_OVER,
+    OPT_DRY_RUN
+};
+
+struct remote_args {
+    struct sti_admin_restore restore;
+    int64_t partition, replication;
+    bool records;
+    uint32_t timeout_ms; /* 0: none */
+};
+
+static const struct option topic_options[] = {
+    CLI_GLOBAL_OPTIONS, CLI_TOPIC_OPTIONS, {NULL, 0, NULL, 0}};
+
+/* Parse 32 hex digits. Dashes are ignored. */
+static bool parse_id(const struct cli *cli, const char *text, uint8_t id[16])
+{
+    const char *at = text;
+    size_t count = 0;
+    memset(id, 0, 16);
+    for (; *at == '-' || (count < 32 && isxdigit((unsigned char)*at)); at++) {
+        if (*at != '-') {
+            int digit = *at <= '9' ? *at - '0' : tolower((unsigned char)*at) - 'a' + 10;
+            id[count / 2] = (uint8_t)(id[count / 2] << 4 | digit);
+            count++;
+        }
+    }
+    if (count != 32 || *at != '\0') {
+        (void)cli_usage(cli, "--id: expected an ID from `streamit list-remote`, found \"%s\"",
+                        text);
+        return false;
+    }
+    return true;
+}
+
+static bool take_option(struct cli *cli, struct remote_args *args, int option)
+{
+    switch (option) {
+    case OPT_PARTITION:
+        return cli_number(cli, "partition", optarg, 0, INT32_MAX, &args->partition);
+    case OPT_REPLICATION:
+        return cli_number(cli, "replication", optarg, 1, 1000, &args->replication);
+    case OPT_ID:
+        return parse_id(cli, optarg, args->restore.id);
+    case OPT_AS:
+        args->restore.new_name = optarg;
+        return true;
+    case OPT_RECORDS:
+        args->records = true;
+        return true;
+    default:
+        args->restore.flags |= option == OPT_DRY_RUN ? STI_RESTORE_DRY_RUN : STI_RESTORE_TAKE_OVER;
+        return true;
+    }
+}
+
+/* Parse the options, and connect. Returns -1 on success, otherwise the exit status. */
+static int parse(struct cli *cli, int argc, char **argv, const struct option *options,
+                 struct remote_args *args)
+{
+    int status, option;
+    *args = (struct remote_args){.partition = -1};
+    while ((option = cli_next_option(cli, argc, argv, options, &status)) >= 0) {
+        if (!take_option(cli, args, option)) {
+            return CLI_USAGE;
+        }
+    }
+    if (option == -2) {
+        return status;
+    }
+    if (cli->command != &cli_list_remote && !cli_topic_given(cli)) {
+        return CLI_USAGE;
+    }
+    args->timeout_ms = cli->timeout_given ? cli->timeout_ms : 0;
+    return cli_connect(cli) == CLI_OK ? -1 : CLI_FAILED;
+}
+
+/* ---- upload ---------------------------------------------------------------------------------- */
+
+/* After a timeout, return true if the upload goes on: the leader that it waits for still responds.
+ * A leader whose store fails reports that as another error. */
+static bool upload_goes_on(const struct cli *cli, const int64_t *ends, int32_t count)
+{
+    int32_t p = 0;
+    int64_t end;
+    while (p < count - 1 && ends[p] >= 0) {
+        p++;
+    }
+    return sti_admin_list_offset(cli->client, cli->topic, p, STI_START_END, &end, NULL) == STI_OK;
+}
+
+static void print_uploaded(const struct cli *cli, const int64_t *ends, int32_t count)
+{
+    json_t *rows = json_array();
+    for (int32_t p = 0; p < count; p++) {
+        if (ends[p] >= 0 && cli->json) {
+            json_array_append_new(
+                rows, json_pack("{s:i,s:I}", "partition", p, "remote_end", (json_int_t)ends[p]));
+        } else if (ends[p] >= 0) {
+            printf("%s-%d is uploaded up to offset %lld\n", cli->topic, p, (long long)ends[p]);
+        }
+    }
+    if (json_array_size(rows) > 0) {
+        cli_print_json(json_pack("{s:s,s:O}", "topic", cli->topic, "partitions", rows));
+    }
+    json_decref(rows);
+}
+
+static int run_upload(struct cli *cli, int argc, char **argv)
+{
+    struct sti_admin_description *topic;
+    struct remote_args args;
+    struct sti_err err;
+    int status = parse(cli, argc, argv, topic_options, &args);
+    if (status >= 0) {
+        return status;
+    }
+    int rc = sti_admin_describe_topic(cli->client, cli->topic, &topic, &err);
+    if (rc != STI_OK) {
+        return cli_error(rc, &err);
+    }
+    int32_t count = (int32_t)topic->partition_count;
+    sti_admin_description_free(topic);
+    int64_t *ends = calloc((size_t)count + 1, sizeof *ends);
+    if (ends == NULL) {
+        return cli_error(STI_E_NO_MEMORY, NULL);
+    }
+    for (int32_t p = 0; p < count; p++) {
+        ends[p] = -1;
+    }
+    do {
+        rc = sti_admin_upload_records(cli->client, cli->topic, ends, count, &err);
+    } while (rc == STI_E_TIMED_OUT && args.timeout_ms == 0 && upload_goes_on(cli, ends, count));
+    print_uploaded(cli, ends, count); /* also the results before a failure */
+    free(ends);
+    return rc == STI_OK ? CLI_OK : cli_error(rc, &err);
+}
+
+/* ---- list-remote ----------------------------------------------------------------------------- */
+
+static json_t *topic_json(const struct sti_admin_remote_topic *t)
+{
+    char id[37], when[32] = "";
+    time_t seconds = (time_t)(t->uploaded_ms / 1000);
+    struct tm tm;
+    cli_uuid(t->id, id);
+    if (gmtime_r(&seconds, &tm) != NULL) {
+        (void)strftime(when, sizeof when, "%Y-%m-%dT%H:%M:%SZ", &tm);
+    }
+    return json_pack("{s:o,s:s,s:i,s:I,s:s,s:I,s:s}", "name", cli_json_name(t->name), "id", id,
+                     "partitions", t->partition_count, "bytes", (json_int_t)t->bytes, "last_upload",
+                     when, "last_upload_ms", (json_int_t)t->uploaded_ms, "state", t->state);
+}
+
+static int run_list(struct cli *cli, int argc, char **argv)
+{
+    static const struct cli_column columns[] = {{"TOPIC", "name", CLI_COLUMN_CUT},
+                                                {"ID", "id", 0},
+                                                {"PARTITIONS", "partitions", CLI_COLUMN_OPTIONAL},
+                                                {"BYTES", "bytes", CLI_COLUMN_OPTIONAL},
+                                                {"LAST-UPLOAD", "last_upload", 0},
+                                                {"STATE", "state", 0},
+                                                {NULL, NULL, 0}};
+    struct sti_admin_remote *remote;
+    struct remote_args args;
+    struct sti_err err;
+    int status = parse(cli, argc, argv, topic_options, &args);
+    if (status >= 0) {
+        return status;
+    }
+    int rc = sti_admin_list_remote(cli->client, cli->topic, args.timeout_ms, &remote, &err);
+    if (rc != STI_OK) {
+        return cli_error(rc, &err);
+    }
+    json_t *rows = json_array();
+    for (size_t i = 0; i < remote->topic_count; i++) {
+        json_array_append_new(rows, topic_json(&remote->topics[i]));
+    }
+    sti_admin_remote_free(remote);
+    if (cli->json) {
+        cli_print_json(json_pack("{s:O}", "topics", rows));
+    } else {
+        cli_print_table(rows, columns);
+    }
+    json_decref(rows);
+    return CLI_OK;
+}
+
+/* ---- verify-remote --------------------------------------------------------------------------- */
+
+/* Print the partitions as a table, or as a part of the JSON document `result`, which is freed. */
+static void print_partitions(const struct cli *cli, const struct sti_admin_remote *remote,
+                             json_t *result)
+{
+    static const struct cli_column columns[] = {{"PARTITION", "partition", 0},
+                                                {"START", "log_start", 0},
+                                                {"REMOTE-END", "remote_end", 0},
+                                                {"OBJECTS", "objects", 0},
+                                                {"BYTES", "bytes", 0},
+                                                {"STATUS", "status", 0},
+                                                {NULL, NULL, 0}};
+    json_t *rows = json_array();
+    for (size_t i = 0; i < remote->partition_count; i++) {
+        const struct sti_admin_remote_partition *p = &remote->partitions[i];
+        json_array_append_new(rows, json_pack("{s:i,s:I,s:I,s:I,s:I,s:s,s:s*}", "partition",
+                                              p->partition, "log_start", (json_int_t)p->log_start,
+                                              "remote_end", (json_int_t)p->remote_end, "objects",
+                                              (json_int_t)p->objects, "bytes", (json_int_t)p->bytes,
+                                              "status", sti_status_name(p->status), "message",
+                                              p->status_message));
+    }
+    if (cli->json) {
+        json_object_set_new(result, "partitions", rows);
+        cli_print_json(result);
+    } else {
+        cli_print_table(rows, columns);
+        json_decref(rows);
+        json_decref(result);
+    }
+}
+
+/* Print a line for each damaged partition. Returns true if there is one.
+ * @param level  "error" or "warning" */
+static bool print_damage(const struct sti_admin_remote *remote, const char *level)
+{
+    bool damaged = false;
+    fflush(stdout);
+    for (size_t i = 0; i < remote->partition_count; i++) {
+        const struct sti_admin_remote_partition *p = &remote->partitions[i];
+        if (p->status != STI_OK) {
+            cli_line(stderr, "%s: %s: %s", level, sti_status_name(p->status), p->status_message);
+            damaged = true;
+        }
+    }
+    return damaged;
+}
+
+static int run_verify(struct cli *cli, int argc, char **argv)
+{
+    static const struct option options[] = {CLI_GLOBAL_OPTIONS,
+                                            CLI_TOPIC_OPTIONS,
+                                            {"partition", required_argument, NULL, OPT_PARTITION},
+                                            {"records", no_argument, NULL, OPT_RECORDS},
+                                            {NULL, 0, NULL, 0}};
+    struct sti_admin_remote *remote;
+    struct remote_args args;
+    struct sti_err err;
+    int status = parse(cli, argc, argv, options, &args);
+    if (status >= 0) {
+        return status;
+    }
+    int rc = sti_admin_verify_remote(cli->client, cli->topic, (int32_t)args.partition, args.records,
+                                     args.timeout_ms, &remote, &err);
+    if (rc != STI_OK) {
+        return cli_error(rc, &err);
+    }
+    print_partitions(cli, remote, json_pack("{s:s}", "topic", cli->topic));
+    status = print_damage(remote, "error") ? CLI_FAILED : CLI_OK;
+    sti_admin_remote_free(remote);
+    return status;
+}
+
+/* ---- restore-topic --------------------------------------------------------------------------- */
+
+static json_t *settings_json(const struct sti_admin_remote_topic *log)
+{
+    json_t *settings = json_object();
+    for (uint32_t i = 0; i < log->setting_count; i++) {
+        const char *text = log->settings[i], *equals = strchr(text, '=');
+        if (equals != NULL) {
+            json_object_setn_new(settings, text, (size_t)(equals - text), json_string(equals + 1));
+        }
+    }
+    return settings;
+}
+
+/* Return an old setting for the shell, or "", which selects the default. The store is not trusted. */
+static const char *old_value(const json_t *settings, const char *key)
+{
+    const char *value = json_string_value(json_object_get(settings, key));
+    return value != NULL && value[strspn(value, "-.0123456789bdhkmstwBGKMTi")] == '\0' ? value : "";
+}
+
+static void print_restored(const struct cli *cli, const struct sti_admin_restore *restore,
+                           const struct sti_admin_remote *remote)
+{
+    const struct sti_admin_remote_topic *log = remote->topics;
+    const char *name = restore->new_name != NULL ? restore->new_name : restore->name;
+    bool dry_run = (restore->flags & STI_RESTORE_DRY_RUN) != 0;
+    json_t *settings = settings_json(log);
+    json_t *command = json_sprintf(
+        "streamit alter-topic --name=%s --config retention.ms=%s --config retention.bytes=%s", name,
+        old_value(settings, "retention.ms"), old_value(settings, "retention.bytes"));
+    char id[37], log_id[37];
+    cli_uuid(remote->topic_id, id);
+    cli_uuid(log->id, log_id);
+    if (!cli->json) {
+        cli_line(stdout, "%s topic %s from the remote log %s, id %s",
+                 dry_run ? "would restore" : "restored", name, log->name, log_id);
+        putchar('\n');
+    }
+    print_partitions(cli, remote,
+                     json_pack("{s:s,s:s?,s:b,s:o,s:o,s:O}", "name", name, "topic_id",
+                               dry_run ? NULL : id, "dry_run", dry_run, "source", topic_json(log),
+                               "old_settings", settings, "retention_command", command));
+    if (!cli->json) {
+        printf("\nSettings of the old topic:%s\n", log->setting_count == 0 ? " none" : "");
+        for (uint32_t i = 0; i < log->setting_count; i++) {
+            cli_line(stdout, "  %s", log->settings[i]);
+        }
+        printf("\nRetention %s switched off, so that it deletes no restored records.\n"
+               "This command brings the old retention back; an empty value is the default:\n",
+               dry_run ? "would be" : "is");
+        cli_line(stdout, "  %s", json_string_value(command));
+    }
+    json_decref(command);
+}
+
+static int run_restore(struct cli *cli, int argc, char **argv)
+{
+    static const struct option options[] = {
+        CLI_GLOBAL_OPTIONS,
+        CLI_TOPIC_OPTIONS,
+        {"id", required_argument, NULL, OPT_ID},
+        {"as", required_argument, NULL, OPT_AS},
+        {"replication", required_argument, NULL, OPT_REPLICATION},
+        {"take-over", no_argument, NULL, OPT_TAKE_OVER},
+        {"dry-run", no_argument, NULL, OPT_DRY_RUN},
+        {NULL, 0, NULL, 0}};
+    struct sti_admin_remote *remote;
+    struct remote_args args;
+    struct sti_err err;
+    int status = parse(cli, argc, argv, options, &args);
+    if (status >= 0) {
+        return status;
+    }
+    if (args.restore.new_name != NULL && args.restore.new_name[0] == '\0') {
+        return cli_usage(cli, "--as: the name is empty");
+    }
+    args.restore.name = cli->topic;
+    args.restore.replication = (int32_t)args.replication;
+    int rc = sti_admin_restore_topic(cli->client, &args.restore, args.timeout_ms, &remote, &err);
+    if (rc != STI_OK) {
+        status = cli_error(rc, &err);
+        if ((err.traits & STI_TRAIT_INDEFINITE) != 0 &&
+            (args.restore.flags & STI_RESTORE_DRY_RUN) == 0) {
+            fprintf(stderr, "The topic may have been restored. Check that with `streamit "
+                            "describe-topic` before you try again.\n");
+        }
+        return status;
+    }
+    print_restored(cli, &args.restore, remote);
+    if (print_damage(remote, "warning")) {
+        fprintf(stderr, "warning: objects are missing; reads of their offsets fail\n");
+    }
+    sti_admin_remote_free(remote);
+    return CLI_OK;
+}
+
+/* ---- the commands ---------------------------------------------------------------------------- */
+
+#define TIERED    "Tiered storage"
+#define WAIT_HELP "Without --timeout-ms, the command waits as long as the object store needs.\n\n"
+
+const struct cli_command cli_upload = {
+    "upload", TIERED, "upload the records of a topic to the object store now",
+    CLI_TOPIC_HELP "\n"
+                   "The topic needs remote.storage.enable=true. The upload stops at the oldest\n"
+                   "open transaction of a partition.\n" WAIT_HELP "Example:\n"
+                   "  streamit upload orders\n",
+    run_upload};
+const struct cli_command cli_list_remote = {
+    "list-remote", TIERED, "list the topics in the object store",
+    "  --topic T             only those with this name (default: all)\n\n"
+    "STATE is in_use if a topic of this cluster has the records, deleting while this\n"
+    "cluster deletes them, and unknown if they belong to another or a lost cluster.\n" WAIT_HELP
+    "Example:\n"
+    "  streamit list-remote\n",
+    run_list};
+const struct cli_command cli_verify_remote = {
+    "verify-remote", TIERED, "check that the object store has all objects of a topic",
+    CLI_TOPIC_HELP
+    "  --partition P         only this partition (default: all)\n"
+    "  --records             also read all records, and check their checksums\n\n"
+    "If objects are missing or corrupted, the command fails with DATA_LOSS, and names\n"
+    "the first damaged range of offsets in each partition.\n" WAIT_HELP "Example:\n"
+    "  streamit verify-remote orders --records\n",
+    run_verify};
+const struct cli_command cli_restore_topic = {
+    "restore-topic", TIERED, "create a topic from its records in the object store",
+    CLI_TOPIC_HELP
+    "  --id ID               from `list-remote`; needed if several have the name\n"
+    "  --as NEW              the name of the new topic (default: T)\n"
+    "  --replication R       replicas of each partition (default: the server's)\n"
+    "  --take-over           let the new topic delete the objects of the old one; use\n"
+    "                        it only if the old cluster will never run again\n"
+    "  --dry-run             show the result, but change nothing\n\n"
+    "No records are copied. Records that were not uploaded, group offsets and users\n"
+    "are not restored. Retention of the new topic is switched off; the command prints\n"
+    "how to bring it back.\n" WAIT_HELP "Example:\n"
+    "  streamit restore-topic orders --as orders-restored --dry-run\n",
+    run_restore};
