@@ -219,6 +219,12 @@ static void on_topic(void *arg, const struct sti_topic_info *info)
                                 ids(p->isr, p->isr_count), "start", (json_int_t)p->log_start, "end",
                                 (json_int_t)p->high_watermark, "bytes", (json_int_t)p->bytes,
                                 "status", sti_status_name(p->status));
+        if (p->remote_end >= 0) {
+            (void)json_object_set_new(row, "tiers",
+                                      json_pack("[I,I,I]", (json_int_t)p->local_start,
+                                                (json_int_t)p->remote_end,
+                                                (json_int_t)p->remote_bytes));
+        }
         (void)json_array_append_new(partitions, row);
     }
     topic->out = json_pack("{s:o,s:i,s:i,s:o,s:o}", "name", con_text(info->name), "replication",

@@ -189,7 +189,7 @@ async function loadTopic(name, signal) {
     [id, id < 0 ? {message: 'no leader'} : id === topic.node ? topic : await load(id).catch(error => error)])));
   return {...topic, partitions: topic.partitions.map(own => {
     const answer = answers.get(own.leader), p = answer.partitions?.[own.id];
-    return p?.start >= 0 && p.end >= 0 ? {...own, start: p.start, end: p.end, bytes: p.bytes}
+    return p?.start >= 0 && p.end >= 0 ? {...own, start: p.start, end: p.end, bytes: p.bytes, tiers: p.tiers}
       : {...own, start: 0, end: 0, bytes: 0, error: answer.message ?? 'the leader is not ready'};
   })};
 }

@@ -48,8 +48,9 @@ function topicPage(args, closed) {
   const partitions = table('partitions', ['Partition', 'Leader:nowrap', 'In sync', 'Not in sync', 'Records:n', 'First offset:n wide', 'Next offset:n wide', 'Size:n wide']);
   const settings = table('settings', ['Setting:name', 'Value:name', 'Set by:nowrap', 'Meaning:wide']), groups = table('groups', GROUP_COLUMNS);
   const readers = section('Groups that read this topic', [], groups);
+  const tiers = table('tiers', ['Partition', 'First local offset:n', 'Uploaded up to:n', 'Size in the store:n']), store = having(section('Object store', [], tiers), {hidden: true});
   let loading = loadTopic(topic, closed);
-  const content = tab === 'partitions' ? [element('section', '', partitions), commands(['Add partitions', `alter-topic ${name} --partitions TOTAL`],
+  const content = tab === 'partitions' ? [element('section', '', partitions), store, commands(['Add partitions', `alter-topic ${name} --partitions TOTAL`],
     ['Change replication (dry run)', `reassign ${name} --replication 3 --dry-run`], ['Restore preferred leaders', `elect-leaders ${name}`])]
     : tab === 'groups' ? [readers, commands(['Read in a group', `consume ${name} --group GROUP`])]
       : tab === 'settings' ? [element('section', '', settings), commands(['Change a setting', `alter-topic ${name} --config SETTING=VALUE`], ['Delete the topic', `delete-topic ${name}`])]
@@ -59,14 +60,17 @@ function topicPage(args, closed) {
     async refresh(slow) {
       if (!slow) return;
       const answer = await (loading ?? loadTopic(topic, closed)).finally(() => { loading = null; }), all = answer.partitions;
-      const unknown = all.filter(p => p.error).length, isDefault = setting => setting[2] === 'default';
+      const unknown = all.filter(p => p.error).length, tiered = all.filter(p => p.tiers), isDefault = setting => setting[2] === 'default';
       say(summary, `${plural(answer.count, 'partition')} · replication ${answer.replication} · ${plural(sum(all, p => p.end - p.start), 'record')} · ${
-        bytes(sum(all, p => p.bytes))}${unknown ? `, without ${plural(unknown, 'partition')} that cannot be read` : ''}`);
+        bytes(sum(all, p => p.bytes))}${tiered.length ? ` local, ${bytes(sum(tiered, p => p.tiers[2]))} in the object store` : ''}${
+        unknown ? `, without ${plural(unknown, 'partition')} that cannot be read` : ''}`);
       settings.show(answer.settings.sort((x, y) => isDefault(x) - isDefault(y)).map(settingRow), 'You may not see the settings.');
       if (tab === 'partitions') {
         partitions.show(all.map(p => [p.id, [{text: p.id, href: {topic, partition: p.id}}, p.leader < 0 ? {text: 'none', cls: 'bad'} : {text: `Node ${p.leader}`, href: {node: p.leader}},
           p.isr.sort((x, y) => x - y).join(', '), {text: p.replicas.filter(id => !p.isr.includes(id)).join(', '), cls: 'warn'},
           ...[[p.end - p.start], [p.start, String], [p.end, String], [p.bytes, bytes]].map(([value, format]) => figure(p.error ? null : value, format))]]), 'No partitions.');
+        store.hidden = !tiered.length;
+        tiers.show(tiered.map(({id, error, tiers: [start, end, size]}) => [id, [id, figure(error ? null : start, String), figure(end, String), figure(size, bytes)]]), 'No partitions.');
       } else if (tab === 'groups') {
         const [rows, unknown] = await readersOf(topic);
         groups.show(rows, 'No group reads this topic.');

@@ -47,8 +47,9 @@ struct records {
     const char *key, *text; /* NULL: any */
     size_t key_len, text_len, limit;
     bool last;
-    int64_t pos;        /* of the piece of a whole record; -1 for a list */
-    int64_t start, end; /* of the committed records of the partition */
+    int64_t pos;         /* of the piece of a whole record; -1 for a list */
+    int64_t start, end;  /* of the committed records of the partition */
+    int64_t local_start; /* earlier records come from the object store */
     int64_t from, next, to;
     int64_t skipped; /* records in batches that are too large */
     uint64_t began_us, bytes;
@@ -266,6 +267,11 @@ static void fetched(struct sti_task *task)
         work->err = work->row.err;
     } else if (work->row.slice_count > 0) {
         rc = slices_search(work, work->row.slices, work->row.slice_count);
+    } else if (work->next == work->from && work->next < MIN(work->to, work->local_start)) {
+        /* The load goes on, and the page asks again. */
+        rc = sti_err_set(&work->err, STI_E_UNAVAILABLE,
+                         "the object store has not sent the records at offset %lld yet",
+                         (long long)work->next);
     }
     sti_fetch_release(&work->fetch);
     if (rc != STI_OK || work->next == before || is_over(work)) {
@@ -359,7 +365,7 @@ static void begin(struct sti_task *task)
 /* ---- where the log ends, and who leads it --------------------------------------------------- */
 
 struct ends {
-    int64_t partition, start, end;
+    int64_t partition, start, local_start, end;
     uint32_t count; /* partitions of the topic */
     int32_t leader;
 };
@@ -372,6 +378,7 @@ static void on_topic(void *arg, const struct sti_topic_info *topic)
         const struct sti_partition_info *p = topic->partitions[ends->partition];
         ends->leader = p->leader;
         ends->start = p->log_start;
+        ends->local_start = p->local_start;
         ends->end = p->last_stable;
     }
 }
@@ -456,6 +463,7 @@ void con_records(struct con_query *q)
     work->query = q;
     work->out = json_array();
     work->start = ends.start;
+    work->local_start = ends.local_start;
     work->end = MAX(ends.start, ends.end);
     work->key = con_arg(q, "key");
     work->key_len = work->key == NULL ? 0 : strlen(work->key);

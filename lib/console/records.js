@@ -63,7 +63,7 @@ class Search {
       for (const c of needed.sort((x, y) => x.steps - y.steps).slice(0, REQUESTS - running.size)) {
         const step = this.step(having(c, {busy: true, steps: c.steps + 1}), signal).then(() => { c.failures = 0; }, async error => {
           if (signal.aborted) return;
-          if (error.status === 503 && ++c.failures <= RETRIES) await sleep(500); // a quota, or a new leader
+          if (error.status === 503 && ++c.failures <= RETRIES) await sleep(500); // a quota, a new leader, or the object store
           else c.error = error.message;
         }).then(() => {
           c.busy = false;
