@@ -327,6 +327,7 @@ class Manual(Edge):
         # These need other nodes, or a stopped one; `doctor` may find something wrong with this machine.
         alone = ("drain", "undrain", "remove-broker", "elect-leaders", "reassign", "cluster init", "cluster recover", "doctor")
         secured = ("login", "user ", "acl ")  # tests/security/test_client.py runs these
+        tiered = ("upload", "list-remote", "verify-remote", "restore-topic")  # test_cli_remote.py runs these
         for name, text in help_of.items():
             self.assertEqual(text.count("\nExample:\n"), 1, name)
             self.assertLessEqual(max(map(len, text.splitlines())), 80, name)
@@ -336,7 +337,7 @@ class Manual(Edge):
                 # What takes long, has no end or belongs to an installed node is cut short in that alone.
                 line = re.sub(r"--duration-s \d+", "--count 2000", line.strip()).replace("--count 5000000", "--count 5000")
                 line = line.replace("/var/lib/streamit", node.data_dir).replace("--interval-ms 2000", "--interval-ms 20 --count 1")
-                if name in alone or name.startswith(secured):
+                if name in alone + tiered or name.startswith(secured):
                     continue
                 if name == "describe-group":  # the group of the examples
                     self.cli(node, "consume", "--topic", "orders", "--group", "billing", "--from", "beginning", "--until-end")
