@@ -90,7 +90,7 @@ static void committed(struct tier_io *io)
     if (has_failed(io)) {
         return;
     }
-    (void)STI_FAULT("tiering.after_commit");
+    STI_CRASH_POINT("tiering.after_commit");
     sti_log(io->tiering->broker->host, change->adopted ? STI_LOG_WARN : STI_LOG_DEBUG,
             change->adopted ? "remote_log_adopted" : "remote_log_changed",
             change->adopted ? "the cluster state was older than the object store: it has the "
@@ -115,7 +115,7 @@ static void store_confirmed(struct tier_io *io)
 static void manifest_written(struct tier_io *io)
 {
     if (!has_failed(io)) {
-        (void)STI_FAULT("tiering.after_manifest");
+        STI_CRASH_POINT("tiering.after_manifest");
         tier_io_clear(io);
         tier_manifest_clear(&change_of(io)->manifest);
         tier_confirm(io, store_confirmed); /* a folder may have been unmounted meanwhile */
@@ -242,7 +242,7 @@ static void manifest_write(struct tier_io *io)
         tier_continue(io, STI_E_STALE_EPOCH, change_end);
         return;
     }
-    (void)STI_FAULT("tiering.after_index");
+    STI_CRASH_POINT("tiering.after_index");
     tier_key(io->key, TIER_MANIFEST, change->folder, change->part->index, &name);
     tier_put_data(io, data, len, manifest_written);
 }

@@ -48,7 +48,7 @@ static void remove_next(struct tier_io *io)
         return;
     }
     if (sweep->pos > 0) {
-        (void)STI_FAULT("tiering.after_remove");
+        STI_CRASH_POINT("tiering.after_remove");
     }
     (void)snprintf(io->key, sizeof io->key, "%s", (const char *)sweep->keys.data + sweep->pos);
     sweep->pos += strlen(io->key) + 1;

@@ -135,7 +135,7 @@ static void blocks_written(struct tier_io *io)
         upload_end(io);
         return;
     }
-    (void)STI_FAULT("tiering.after_object");
+    STI_CRASH_POINT("tiering.after_object");
     index.n_ends = index.n_positions = index.n_max_timestamps = index.n_crcs =
         upload->ends.len / sizeof *index.ends;
     index.ends = (int64_t *)(void *)upload->ends.data;
