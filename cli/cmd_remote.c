@@ -324,7 +324,7 @@ static void print_restored(const struct cli *cli, const struct sti_admin_restore
             cli_line(stdout, "  %s", log->settings[i]);
         }
         printf("\nRetention %s switched off, so that it deletes no restored records.\n"
-               "This command brings the old retention back; an empty value is the default:\n",
+               "This command brings the old retention back:\n",
                dry_run ? "would be" : "is");
         cli_line(stdout, "  %s", json_string_value(command));
     }

@@ -21,8 +21,7 @@ COMMANDS = ("upload", "list-remote", "verify-remote", "restore-topic")
 
 class Remote(harness.TestCase):
     def start(self, name="node"):
-        os.makedirs(self.path("store"), exist_ok=True)
-        self.server = self.node(name, sets=[f"plugins.objects_folder.path={self.path('store')}", "broker.objects=objects_folder"]).start()
+        self.server = self.node(name, config=harness.with_store(self.folder)).start()
 
     def run_cli(self, *args, **kwargs):
         return self.cli(self.server, *args, **kwargs)
@@ -72,7 +71,7 @@ class Remote(harness.TestCase):
 
     def test_restore_on_a_new_cluster(self):
         self.start("old")
-        self.fill("retention.ms=86400000")
+        self.fill("retention.ms=86400000", "retention.bytes=1000000")
         self.run_cli("upload", "orders")
         for name in COMMANDS:  # the examples of the help
             self.run_cli(*shlex.split(re.search(r"\nExample:\n  streamit (.*)", self.run_cli(name, "--help").out).group(1)))
@@ -96,7 +95,7 @@ class Remote(harness.TestCase):
         self.assertEqual(self.ask("describe-topic", "back")["config"]["retention.ms"]["value"], "-1")
         self.run_cli(*shlex.split(out.splitlines()[-1])[1:])
         config = self.ask("describe-topic", "back")["config"]
-        self.assertEqual([config["retention.ms"]["value"], config["retention.bytes"]["source"]], ["86400000", "default"])
+        self.assertEqual([config["retention.ms"]["value"], config["retention.bytes"]["value"]], ["86400000", "1000000"])
         self.assertEqual(self.ask("restore-topic", "orders", "--take-over")["topic_id"], self.ask("describe-topic", "orders")["topic_id"])
 
     def test_damage_and_a_store_that_is_down(self):
@@ -114,11 +113,15 @@ class Remote(harness.TestCase):
         os.remove(path)
         self.assertEqual([p["status"] for p in self.ask("verify-remote", "orders", status=1)["partitions"]], ["DATA_LOSS", "OK"])
         self.assertRegex(self.run_cli("restore-topic", "orders", "--as", "rest").err, r"warning: DATA_LOSS: .*\b(199|200)\b")
+        self.fails("DATA_LOSS", "consume", "rest", "--from", "beginning", "--until-end")
 
         os.rename(self.path("store"), self.path("away"))
         self.run_cli("produce", "orders", data=b"more")
         for name in ("upload", "list-remote"):  # they end long before their timeout
             self.assertIn(self.path("store"), self.fails("UNAVAILABLE", name, "orders", "--timeout-ms", "1h"))
+        self.assertEqual(self.server.get("/console/records?topic=rest&from=0")[0], 503)
+        advised = [self.path("store"), "docs/guides/tiered-storage.md", "streamit verify-remote", "streamit upload"]
+        harness.until("doctor has advice", lambda: all(map(" ".join(self.run_cli("doctor", status=None).out.split()).count, advised)))
 
     def test_wrong_use(self):
         self.start()

@@ -113,6 +113,15 @@ def has_kafka(config):
     return bool(re.search(r"^[^#\n]*\btransport_kafka\s*[:=]", text, re.M)) or any(map(has_kafka, re.findall(r'^@include "(.*)"', text, re.M)))
 
 
+def with_store(folder, config=CONFIG):
+    """A copy of a configuration, in `folder`, whose object store is the folder `store` there."""
+    store, path = os.path.join(folder, "store"), os.path.join(folder, f"store-{os.path.basename(config)}")
+    os.makedirs(store, exist_ok=True)
+    with open(path, "w", encoding="utf-8") as file:
+        file.write(read(config).decode().replace("plugins: {", f'plugins: {{ objects_folder: {{ path = "{store}"; }};', 1))
+    return path
+
+
 def can_mount():
     """May this machine give a test mounts of its own? Root may, but not in every container or chroot."""
     probe = ["unshare", "--mount", "--propagation", "private", "mount", "-t", "tmpfs", "streamit-test", "/mnt"]

@@ -277,7 +277,7 @@ class Target:
 
     def __init__(self, test):
         self.serial = itertools.count()
-        self.node = test.secured(*(f"{key}={value}" for key, value in self.settings().items())).start()
+        self.node = test.secured(*(f"{key}={value}" for key, value in self.settings().items()), base=harness.with_store(test.folder)).start()
         self.tls = test.ca.context()
         self.tls.set_alpn_protocols(["h2"])
         self.admin = admin = test.caller(self.node).login("admin")
