@@ -96,6 +96,24 @@ groups:
           summary: "{{ $labels.storage }} on {{ $labels.instance }} has corrupted records"
           runbook_url: "{{ $externalURL }}/user/OPERATIONS.md#streamitdamagefound"
 
+      - alert: StreamItUploadsFailing
+        expr: streamit_remote_partitions_failing > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} cannot use the object store for {{ $value }} partitions, so their records stay on disk"
+          runbook_url: "{{ $externalURL }}/user/OPERATIONS.md#streamituploadsfailing"
+
+      - alert: StreamItRemoteDataDamaged
+        expr: >
+          increase(streamit_remote_damage_total[1h]) > 0
+          or (streamit_remote_damage_total > 0 unless streamit_remote_damage_total offset 1h)
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} has found missing or corrupted objects in the object store"
+          runbook_url: "{{ $externalURL }}/user/OPERATIONS.md#streamitremotedatadamaged"
+
       - alert: StreamItAuditLogFailing
         expr: streamit_audit_failing > 0
         for: 1m

@@ -9,6 +9,8 @@ tests:
   - name: a rolling restart
     interval: 15s
     input_series:
+      - { series: 'streamit_remote_partitions_failing{instance="a"}', values: "0x39 stale _x7 0x150" }
+      - { series: 'streamit_remote_damage_total{instance="a"}', values: "0x39 stale _x7 0x150" }
       - { series: 'streamit_audit_failing{instance="a"}', values: "0x1000" }
       - { series: 'streamit_tls_expiry_timestamp_seconds{listener="peer_grpc",file="tls_certificate",instance="a"}', values: "31536000x1000" }
       - { series: 'streamit_resource_used{plugin="broker",resource="topics",instance="a"}', values: "10x39 stale _x7 10x150" }
@@ -211,6 +213,36 @@ tests:
           - exp_labels: { storage: storage_mmap, instance: b, severity: warning }
             exp_annotations: { summary: storage_mmap on b has corrupted records, runbook_url: "/user/OPERATIONS.md#streamitdamagefound" }
       - { alertname: StreamItDamageFound, eval_time: 130m, exp_alerts: [] }
+
+  - name: StreamItUploadsFailing
+    interval: 1m
+    input_series:
+      - { series: 'streamit_remote_partitions_failing{instance="a"}', values: "0x5 3x15 0x5" }
+    alert_rule_test:
+      - { alertname: StreamItUploadsFailing, eval_time: 15m, exp_alerts: [] }
+      - alertname: StreamItUploadsFailing
+        eval_time: 18m
+        exp_alerts:
+          - exp_labels: { instance: a, severity: warning }
+            exp_annotations:
+              summary: a cannot use the object store for 3 partitions, so their records stay on disk
+              runbook_url: /user/OPERATIONS.md#streamituploadsfailing
+      - { alertname: StreamItUploadsFailing, eval_time: 24m, exp_alerts: [] }
+
+  - name: StreamItRemoteDataDamaged
+    interval: 1m
+    input_series:
+      - { series: 'streamit_remote_damage_total{instance="a"}', values: "0x70 1x80" }
+    alert_rule_test:
+      - { alertname: StreamItRemoteDataDamaged, eval_time: 70m, exp_alerts: [] }
+      - alertname: StreamItRemoteDataDamaged
+        eval_time: 75m
+        exp_alerts:
+          - exp_labels: { instance: a, severity: critical }
+            exp_annotations:
+              summary: a has found missing or corrupted objects in the object store
+              runbook_url: /user/OPERATIONS.md#streamitremotedatadamaged
+      - { alertname: StreamItRemoteDataDamaged, eval_time: 140m, exp_alerts: [] }
 
   - name: StreamItAuditLogFailing
     interval: 1m

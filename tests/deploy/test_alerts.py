@@ -89,6 +89,8 @@ class Live(cluster.ClusterCase):
     def setUp(self):
         super().setUp()
         self.brokers = self.cluster(sets=certificates.Authority(self.path("ca")).sets("transport_grpc", tls="accept"))
+        for node in self.nodes:
+            node.config = harness.with_store(self.folder, node.config)
         self.brokers.start()
         self.brokers.wait_formed()
         rules = load(RULES)

@@ -77,7 +77,7 @@ def live_families(case):
     config = case.config("  metrics_log: { };\n  peer_sim: { };\n  metadata_raft: { };\n  replication_isr: { };\n"
                          '  auth_acl: { superusers = [ "Cert:admin" ]; anonymous = "allow"; };\n')
     tls = certificates.Authority(case.path("ca")).sets("transport_grpc", tls="accept", client_certificate="accept") + ["broker.auth=auth_acl"]
-    node = case.node(sets=["broker.replication=replication_none", "broker.metadata=metadata_local", *tls], config=config).start()
+    node = case.node(sets=["broker.replication=replication_none", "broker.metadata=metadata_local", *tls], config=harness.with_store(case.folder, config)).start()
     case.cli(node, "create-topic", "--name", "t")
     case.cli(node, "produce", "--topic", "t", data=b"x\n")
     case.cli(node, "consume", "--topic", "t", "--from", "beginning", "--until-end")
