@@ -110,6 +110,13 @@ class FirstFiveMinutes(harness.TestCase):
         self.assertEqual(out.count('"event":"ready"'), 2, out)
         self.assertEqual(re.findall("^.*the same bytes$", out, re.M), ["the same bytes", "still the same bytes"], out)
 
+    def test_tiered_storage(self):
+        port = str(harness.reserve_port())
+        blocks = examples("Try it with a folder", "sh", "docs/guides/tiered-storage.md")
+        status, out = self.run_commands(blocks, "-e", port=port, STREAMIT_SERVER=f"localhost:{port}")
+        self.assertEqual(status, 0, out)
+        self.assertIn('"records":100000,', out.partition("restored topic events")[2], out)
+
     def test_first_steps(self):
         """`make run` prints commands to try: they work, also if the node has another port."""
         sets = [f"--set=node.data_dir={self.path('data')}",

@@ -113,12 +113,13 @@ def has_kafka(config):
     return bool(re.search(r"^[^#\n]*\btransport_kafka\s*[:=]", text, re.M)) or any(map(has_kafka, re.findall(r'^@include "(.*)"', text, re.M)))
 
 
-def with_store(folder, config=CONFIG):
-    """A copy of a configuration, in `folder`, whose object store is the folder `store` there."""
+def with_store(folder, config=CONFIG, plugin=None):
+    """A copy of a configuration, in `folder`. Its object store is the group `plugin`, or else the folder `store` there."""
     store, path = os.path.join(folder, "store"), os.path.join(folder, f"store-{os.path.basename(config)}")
     os.makedirs(store, exist_ok=True)
+    plugin = plugin or f'objects_folder: {{ path = "{store}"; }};'
     with open(path, "w", encoding="utf-8") as file:
-        file.write(read(config).decode().replace("plugins: {", f'plugins: {{ objects_folder: {{ path = "{store}"; }};', 1))
+        file.write(read(config).decode().replace("plugins: {", "plugins: { " + plugin, 1))
     return path
 
 

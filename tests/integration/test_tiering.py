@@ -1,0 +1,351 @@
+#!/usr/bin/python3
+"""Tiered topics on one node, with a folder as the object store: reads, retention, deletion, damage and outages."""
+
+import glob
+import json
+import os
+import random
+import shutil
+import subprocess
+import sys
+import threading
+import time
+
+sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
+
+import grpc_client  # noqa: E402
+import harness  # noqa: E402
+import kafka_transactions  # noqa: E402
+import kafka_wire  # noqa: E402
+import record_batch  # noqa: E402
+from grpc_client import pb  # noqa: E402
+from record_batch import Record  # noqa: E402
+
+BATCH = 10  # records
+SMALL = ("segment.bytes=64k", "local.retention.bytes=1")
+
+
+def value_of(offset, size=1000):
+    return str(offset).encode().ljust(size)
+
+
+class Tiered(harness.TestCase):
+    def setUp(self):
+        super().setUp()
+        self.store = self.path("store")
+        self.first_ms = int(time.time() * 1000) - 3600000
+        self.end = 0
+
+    def start(self, *sets):
+        self.server = self.node(f"node{len(self.nodes)}", ["broker.remote_delete_delay_ms=200", *sets], config=harness.with_store(self.folder)).start()
+        self.client = self.enterContext(grpc_client.Client(self.server))
+
+    def restart(self, meanwhile=lambda: None):
+        self.assertEqual(self.server.stop(), 0)
+        meanwhile()
+        self.server.start()
+        self.client = self.enterContext(grpc_client.Client(self.server))
+
+    def ask(self, *args, **kwargs):
+        return self.cli(self.server, *args, options=["--json"], **kwargs).json
+
+    def fails(self, code, *args):
+        return self.error(self.cli(self.server, *args, status=1), code)
+
+    def create(self, *settings):
+        self.ask("create-topic", "t", *(f"--config={each}" for each in ("remote.storage.enable=true", *settings)))
+
+    def alter(self, *settings):
+        self.ask("alter-topic", "t", *(f"--config={each}" for each in settings))
+
+    def produce(self, count, size=1000):
+        """Each record has its offset as value, and a timestamp that follows from it."""
+        for first in range(self.end, self.end + count, BATCH):
+            records = [Record(value_of(i, size), timestamp=self.first_ms + i) for i in range(first, first + BATCH)]
+            row = self.client.produce("t", 0, records)
+            self.assertEqual((row.error.message, row.base_offset), ("", first))
+        self.end += count
+
+    def row(self, topic="t"):
+        return self.ask("describe-topic", topic)["partitions"][0]
+
+    def wait_row(self, what, condition):
+        harness.until(lambda: f"{what}: {self.row()}\n{self.server.log_text()}", lambda: condition(self.row()))
+
+    def upload(self, trimmed_above=None):
+        self.ask("upload", "t")
+        if trimmed_above is not None:
+            self.wait_row("local records are deleted", lambda row: row["local_start"] > trimmed_above)
+
+    def check_records(self, start=0, topic="t"):
+        out = self.cli(self.server, "consume", topic, "--from", "beginning", "--until-end").out
+        self.assertEqual(list(map(int, out.split())), list(range(start, self.end)))
+
+    def files(self, pattern="*.log", kind="logs"):
+        return sorted(glob.glob(os.path.join(self.store, kind, "*", "*", pattern)))
+
+    def fetch_error(self, offset):
+        row = harness.until("the fetch ends", lambda: (row := self.client.fetch("t", 0, offset, max_wait_ms=1000)).batches and row
+                            or row.HasField("error") and row)
+        return pb.ErrorCode.Name(row.error.code), row.error.message
+
+    def conditions(self):
+        return {each["condition"]: each["detail"] for each in json.loads(self.server.get("/ready")[1])["conditions"]}
+
+    def wait_swept(self):
+        """Until the store has only what the newest manifest names."""
+        def state():
+            [row] = self.ask("verify-remote", "t")["partitions"]
+            return [len(self.files("*", "manifests")), len(self.files()), len(self.files("*.index"))], [1, row["objects"], row["objects"]]
+        harness.until(lambda: f"the store is swept: {state()}", lambda: (found := state())[0] == found[1])
+
+
+class Reads(Tiered):
+    def test_closed_segments_are_uploaded_and_read_after_a_restart(self):
+        self.start()
+        self.create(*SMALL)
+        self.produce(1000)
+        self.wait_row("closed segments are uploaded and deleted", lambda row: row["local_start"] == 960)
+        self.produce(10)
+        self.restart()
+        self.check_records()
+        self.assertLessEqual(self.row()["remote_end"], 1000, "the active segment waits for remote.upload.ms")
+        self.assertEqual([self.client.list_offset("t", 0, ms).offset for ms in (-2, 1, self.first_ms + 15, self.first_ms + 995)], [0, 0, 15, 995])
+        self.assertIn('"0 ', self.cli(self.server, "dump", "--records", self.files()[0], "--json").out)
+        self.alter("remote.upload.ms=1s")
+        self.wait_row("the active segment is uploaded", lambda row: row["remote_end"] == 1010)
+        self.wait_swept()
+
+    def test_many_readers_share_a_small_cache(self):
+        self.start("broker.remote_cache_bytes=1M")
+        self.create("segment.bytes=4M", "local.retention.bytes=1")
+        self.produce(2500, 5000)
+        self.upload(2000)
+        readers = [harness.spawn([harness.CLI, "--server", self.server.server, "--json", "consume", "t", "--from", 200 * i, "--until-end", "--quiet"],
+                                 stdout=subprocess.PIPE) for i in range(8)]
+        cached, ended = [0], threading.Event()
+
+        def watch():
+            while not ended.wait(0.02):
+                cached.append(self.server.metric("streamit_remote_cache_bytes"))
+        watcher = threading.Thread(target=watch)
+        watcher.start()
+        counts = [json.loads(reader.communicate(timeout=harness.WAIT_S)[0])["records"] for reader in readers]
+        ended.set()
+        watcher.join()
+        self.assertEqual(counts, [2500 - 200 * i for i in range(8)])
+        self.assertLessEqual(max(cached), 1 << 20)
+
+    def test_aborted_transactions_stay_hidden(self):
+        self.start()
+        self.create("segment.bytes=16k", "local.retention.bytes=1")
+        wire = self.enterContext(kafka_wire.Connection(self.server.kafka))
+        short, long, late = (kafka_transactions.Producer(wire, name, True).start() for name in ("short", "long", "late"))
+        for i in range(20):  # one aborted transaction spans many objects
+            long.write("t", 0, value_of(-1, 3000))
+            short.write("t", 0, value_of(i, 3000))
+            short.end(i % 2 == 0)
+        self.assertEqual(self.row()["remote_end"], 0, "nothing of an open transaction is uploaded")
+        long.end(False)
+        long.wait_ended()
+        short.wait_ended()
+        stable = self.row()["log_end"]
+        late.write("t", 0, value_of(-2, 20000))
+        self.wait_row("the ended transactions are remote", lambda row: row["local_start"] == row["remote_end"] == stable)
+        self.restart()
+        wire, values, offset = self.enterContext(kafka_wire.Connection(self.server.kafka)), [], 0
+        while offset < stable:
+            topics = [{"topic": "t", "partitions": [{"fetch_offset": offset, "partition_max_bytes": 1}]}]
+            answer = kafka_transactions.settled(wire, "Fetch", 12, isolation_level=1, session_epoch=-1, max_wait_ms=1000, min_bytes=1, topics=topics)
+            row = answer["responses"][0]["partitions"][0]
+            self.assertEqual((row["error_code"], row["log_start_offset"]), (0, 0))
+            values += kafka_transactions.visible(row)
+            offset = max([offset] + [batch.next_offset for batch in kafka_wire.batches_of(row["records"])])
+        self.assertEqual(list(map(int, values)), list(range(0, 20, 2)))
+
+    def test_a_retry_of_an_uploaded_batch_is_not_stored_again(self):
+        """A topic in memory loses its local log at a restart, so the producer is known only from the manifest."""
+        self.start()
+        self.create("storage=storage_memory")
+        wire = self.enterContext(kafka_wire.Connection(self.server.kafka))
+        producer = kafka_transactions.settled(wire, "InitProducerId", 4, transactional_id=None, producer_id=-1, producer_epoch=-1)["producer_id"]
+        batches = [record_batch.encode([Record(value_of(i), timestamp=self.first_ms)], producer_id=producer, producer_epoch=0, base_sequence=i)
+                   for i in range(3)]
+
+        def offset_of(batch):
+            row = harness.until("it is decided", lambda: (row := self.client.produce("t", 0, batch)).error.code != pb.UNAVAILABLE and row)
+            return pb.ErrorCode.Name(row.error.code), row.base_offset
+        self.assertEqual(list(map(offset_of, batches[:2])), [("OK", 0), ("OK", 1)])
+        self.upload()
+        self.restart()
+        self.assertEqual(list(map(offset_of, batches[1:])), [("IDEMPOTENT_REPLAY", 1), ("OK", 2)])
+        self.end = 3
+        self.check_records()
+
+
+class Deletion(Tiered):
+    def test_retention_drops_whole_objects(self):
+        self.start()
+        self.create(*SMALL)
+        for _ in range(3):
+            self.produce(50)
+            self.upload()
+        self.alter("retention.bytes=60000")
+        self.wait_row("the first object is dropped", lambda row: row["log_start"] == 50)
+        self.check_records(50)
+        self.assertEqual(self.fetch_error(49)[0], "OFFSET_OUT_OF_RANGE")
+        self.alter("retention.ms=1m")
+        self.wait_row("all objects have expired", lambda row: (row["log_start"], row["remote_bytes"]) == (150, 0))
+        self.wait_swept()
+        self.assertEqual(self.files(), [])
+
+    def test_delete_records_below_and_above_the_remote_end(self):
+        self.start()
+        self.create("segment.bytes=1M")
+        self.produce(100)
+        self.upload()
+        self.produce(100)
+        for before, remote_end in ((35, 100), (155, 160)):  # the second one splits a batch that is not uploaded
+            self.ask("delete-records", "t", "--before", before)
+            self.assertEqual([self.row()[key] for key in ("log_start", "remote_end")], [before, remote_end])
+            self.check_records(before)
+        self.upload()
+        self.wait_swept()
+        self.ask("restore-topic", "t", "--as", "copy")
+        self.check_records(155, "copy")
+
+    def test_a_topic_that_is_deleted_during_an_outage_leaves_nothing(self):
+        self.start()
+        self.create(*SMALL)
+        self.produce(200)
+        self.upload()
+        foreign = os.path.join(self.store, "logs", "other." + "0" * 32, "0", "kept")
+        os.makedirs(os.path.dirname(foreign))
+        shutil.copy(self.files()[0], foreign)
+        os.rename(self.store, self.path("away"))
+        self.ask("delete-topic", "t")
+        self.restart(lambda: os.rename(self.path("away"), self.store))
+        self.server.wait_log("remote_objects_removed")
+        self.server.wait_metric("streamit_remote_topics_deleting", 0)
+        self.assertEqual(self.files("*") + self.files("*", "manifests"), [foreign])
+
+    def test_turning_tiering_off_and_on(self):
+        self.start()
+        self.assertIn("compact", self.fails("INVALID_ARGUMENT", "create-topic", "t", "--config=remote.storage.enable=true", "--config=cleanup.policy=compact"))
+        self.create(*SMALL)
+        self.fails("INVALID_ARGUMENT", "alter-topic", "t", "--config=cleanup.policy=compact")
+        self.produce(200)
+        self.upload(150)
+        self.assertIn("remote.log.delete.on.disable", self.fails("INVALID_ARGUMENT", "alter-topic", "t", "--config=remote.storage.enable=false"))
+        start, old = self.row()["local_start"], self.files()
+        self.alter("remote.storage.enable=false", "remote.log.delete.on.disable=true")
+        self.check_records(start)
+        self.alter("remote.storage.enable=true")
+        self.produce(200)
+        self.upload(350)
+        harness.until("the old objects are removed", lambda: not set(old) & set(self.files()))
+        self.check_records(start)
+
+
+class Faults(Tiered):
+    def test_another_folder_is_an_outage(self):
+        """The folder is an empty mount point, for example."""
+        self.start()
+        self.create(*SMALL)
+        self.produce(200)
+        self.upload(150)
+        self.restart(lambda: (os.rename(self.store, self.path("away")), os.mkdir(self.store)))
+        before = self.row()
+        self.produce(200)
+        harness.until("/ready shows it", lambda: {"object_store", "remote_upload"} <= set(self.conditions()))
+        self.assertIn(f"{self.store} is not the object store of this cluster", self.conditions()["object_store"])
+        self.assertEqual(self.fetch_error(0)[0], "UNAVAILABLE")
+        self.assertEqual(len(self.client.read("t", 0, 200)), 200)
+        self.assertLessEqual(self.row()["local_start"], before["remote_end"])
+        self.assertEqual((self.files("*"), self.server.metric("streamit_remote_damage_total")), ([], 0))
+        os.rename(self.path("away"), self.store)
+        self.wait_row("the uploads go on", lambda row: row["local_start"] > 300)
+        self.check_records()
+        harness.until("/ready shows nothing", lambda: not self.conditions())
+
+    def test_a_damaged_object_is_never_served(self):
+        self.start()
+        self.create(*SMALL)
+        for _ in range(5):
+            self.produce(50)
+            self.upload()
+        self.produce(100)
+        self.upload(250)
+        logs, indexes = self.files(), self.files("*.index")
+
+        def damage():
+            for path, position in ((logs[0], 20000), (logs[1], 7), (indexes[2], 10)):  # a value, a base offset, an index
+                with open(path, "r+b") as file:
+                    file.seek(position)
+                    file.write(b"\xa5")
+            os.remove(logs[3])
+        self.restart(damage)
+        starts = [int(os.path.basename(path).split("-")[0]) for path in logs]
+        for start, end in zip(starts[:4], starts[1:]):
+            code, message = self.fetch_error(start + 1)
+            self.assertEqual(code, "DATA_LOSS")
+            self.assertIn(f"t-0: offsets {start} to {end - 1} ", message)
+        self.assertIn("remote_data", self.conditions())
+        self.ask("delete-records", "t", "--before", starts[4])
+        self.check_records(starts[4])
+
+    def test_a_corrupted_batch_is_not_uploaded(self):
+        self.start()
+        self.create()
+        self.produce(100)
+        with open(self.server.segments("t", 0)[0], "r+b") as file:
+            file.seek(55000)
+            file.write(b"damage")
+        self.assertIn("offset 50", self.fails("DATA_LOSS", "upload", "t"))
+        self.server.wait_log("log_damaged")
+        self.assertEqual(self.files(), [])
+
+    def test_an_old_cluster_state_takes_the_newest_manifest(self):
+        self.start()
+        self.create(*SMALL)
+        self.produce(100)
+        self.upload()
+        metadata = os.path.join(self.server.data_dir, "metadata_local")
+        self.restart(lambda: shutil.copytree(metadata, self.path("backup")))
+        for _ in range(3):
+            self.produce(100)
+            self.upload()
+        self.upload(350)
+        self.restart(lambda: (shutil.rmtree(metadata), shutil.copytree(self.path("backup"), metadata)))
+        self.server.wait_log("remote_log_adopted")
+        self.wait_swept()
+        self.check_records()
+
+    def test_manifests_with_any_content_do_no_harm(self):
+        """Their checksums are right, so the decoder and everything behind it sees them."""
+        self.start()
+        self.create(*SMALL)
+        self.produce(200)
+        self.upload()
+        self.wait_swept()
+        [path], rng = self.files("*", "manifests"), random.Random(harness.seed())
+        intact, codes = harness.read(path), set()
+        self.server.stop()
+        self.start()
+        for i in range(1000 if harness.FULL else 60):
+            body = bytearray(intact[6:])
+            body[rng.randrange(len(body))] = rng.choice([0, 1, 127, rng.randrange(256)])
+            with open(path, "wb") as file:
+                file.write(intact[:2] + record_batch.crc32c(bytes(body)).to_bytes(4, "big") + body)
+            self.ask("list-remote")
+            restored = self.cli(self.server, "restore-topic", "t", "--as", f"copy{i}", status=None)
+            codes.add(restored.status)
+            if restored.status == 0:
+                self.client.fetch(f"copy{i}", 0, 100, max_wait_ms=100)
+                self.assertIn(self.cli(self.server, "verify-remote", f"copy{i}", "--records", status=None).status, (0, 1))
+        self.assertEqual(codes, {0, 1})
+        self.assertEqual(self.server.stop(), 0)
+
+
+if __name__ == "__main__":
+    harness.main()
