@@ -247,6 +247,17 @@ class InBrowser:
 
 @unittest.skipUnless(browser.PROGRAM, "no Chromium here: apt-get install chromium-headless-shell")
 class Page(InBrowser, harness.TestCase):
+    def test_a_tiered_topic(self):
+        node = self.node(config=harness.with_store(self.folder)).start()
+        self.cli(node, "create-topic", "old", "--config", "remote.storage.enable=true")
+        self.cli(node, "produce", "old", data=b"one\ntwo\n")
+        self.cli(node, "upload", "old")
+        self.cli(node, "restore-topic", "old", "--as", "t")  # its records are only in the store
+        page = self.page(node, "topic=t&tab=partitions")
+        page.wait(f"{rows('#tiers')}[0].slice(0, 3).join() === '0,2,2' && $('tiers').offsetParent && $('page').innerText.includes('in the object store')")
+        self.go(page, topic="t", text="tw")
+        self.assertEqual(self.shown(page, "Searched"), ["two"])
+
     def test_hostile_texts_are_texts(self):
         node = self.node().start()
         names = ["constructor", "__proto__", "..."]
