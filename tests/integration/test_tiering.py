@@ -257,7 +257,8 @@ class Faults(Tiered):
         self.restart(lambda: (os.rename(self.store, self.path("away")), os.mkdir(self.store)))
         before = self.row()
         self.produce(200)
-        harness.until("/ready shows it", lambda: {"object_store", "remote_upload"} <= set(self.conditions()))
+        self.visible(self.server, "the object store is down, or is not that of the cluster")
+        self.visible(self.server, "a tiered partition cannot upload")
         self.assertIn(f"{self.store} is not the object store of this cluster", self.conditions()["object_store"])
         self.assertEqual(self.fetch_error(0)[0], "UNAVAILABLE")
         self.assertEqual(len(self.client.read("t", 0, 200)), 200)
@@ -290,7 +291,7 @@ class Faults(Tiered):
             code, message = self.fetch_error(start + 1)
             self.assertEqual(code, "DATA_LOSS")
             self.assertIn(f"t-0: offsets {start} to {end - 1} ", message)
-        self.assertIn("remote_data", self.conditions())
+        self.visible(self.server, "an object in the store is missing or corrupted")
         self.ask("delete-records", "t", "--before", starts[4])
         self.check_records(starts[4])
 
