@@ -5,6 +5,9 @@
  * removes records that no client needs any more. All guess the
  * leader, and follow the leader hints in errors. Requests and responses have a network delay. A
  * client times out after a while, even if the node is still processing the request.
+ *
+ * In a tiered run, a rereader of each partition jumps back to old offsets, and at the end reads the
+ * whole log. One producer sometimes sends an acknowledged batch again, after it may have left the disks.
  */
 #include <stdio.h>
 #include <stdlib.h>
@@ -25,6 +28,10 @@ enum {
     FETCH_WAIT_MS = 300,
     DELETE_US_MAX = 1000000, /* delay between two deletions */
     FETCH_RECORDS_MAX = 4096,
+    REREAD_US_MAX = 400000, /* delay between two fetches of a rereader */
+    REREAD_BYTES = 100000,
+    REPEAT_US_MAX = 6000000, /* delay until an acknowledged batch is sent again */
+    TIER_US_MAX = 8000000,   /* delay until tiering is turned on */
     CREATE_S = 60
 };
 
@@ -52,11 +59,15 @@ struct client {
     /* consumers only, but a deleter has the leader epoch of its confirmation */
     int64_t watermark;
     int32_t last_epoch, leader_epoch;
+    bool last_pass; /* a rereader reads the whole log */
 };
+
+enum topic_operation { CREATE, TIER, UNTIER, DELETE };
 
 struct sim_clients {
     struct client admin, producers[PRODUCERS], consumers[CONSUMERS];
-    struct client deleters[SIM_PARTITIONS_MAX];
+    struct client deleters[SIM_PARTITIONS_MAX], rereaders[SIM_PARTITIONS_MAX];
+    enum topic_operation operation; /* of `admin` */
     struct {
         int32_t epoch;
         int64_t start;
@@ -89,8 +100,8 @@ struct call {
     union {
         struct {
             struct sti_topic_change args;
-            struct sti_config_entry entry;
-            const struct sti_config_entry *config[1];
+            enum topic_operation operation;
+            const struct sti_config_entry *config[2 + SIM_TIER_SETTINGS];
         } topic;
         struct sti_init_producer init;
         struct {
@@ -233,53 +244,107 @@ static void topic_done(struct sti_topic_change *args)
 static void topic_send(struct call *call)
 {
     struct sti_topic_change *args = &call->of.topic.args;
-    int rc = sim_broker->create_topic(call->node->broker, args, &call->err);
+    int rc = (call->of.topic.operation == CREATE ? sim_broker->create_topic
+              : call->of.topic.operation == DELETE
+                  ? sim_broker->delete_topic
+                  : sim_broker->alter_topic)(call->node->broker, args, &call->err);
     if (rc != STI_OK) {
         send_back(call, rc);
     }
 }
 
+/* @return the number of settings */
+static uint32_t topic_settings(const struct sim *sim, const struct sti_config_entry **config)
+{
+    static const struct sti_config_entry policies[] = {{.key = "flush.policy", .value = "onroll"},
+                                                       {.key = "flush.policy", .value = "interval"},
+                                                       {.key = "flush.policy", .value = "commit"}};
+    static const struct sti_config_entry small = {.key = "segment.bytes", .value = "16k"};
+    static const struct sti_config_entry off[] = {
+        {.key = "remote.storage.enable", .value = "false"},
+        {.key = "remote.log.delete.on.disable", .value = "true"}};
+    enum topic_operation operation = sim->clients->operation;
+    uint32_t count = 0;
+    if (operation == CREATE) {
+        config[count++] = &policies[sim->flush_policy];
+    }
+    if (operation == CREATE && sim->tiered) {
+        config[count++] = &small;
+    }
+    for (int i = 0;
+         sim->tiered && operation == (sim->tiered_later ? TIER : CREATE) && i < SIM_TIER_SETTINGS;
+         i++) {
+        config[count++] = &sim->tier_settings[i];
+    }
+    if (operation == UNTIER) {
+        config[count++] = &off[0];
+        config[count++] = &off[1];
+    }
+    return count;
+}
+
 static void topic_step(struct client *client)
 {
-    static const char *const policies[] = {"onroll", "interval", "commit"};
+    const struct sim *sim = client->sim;
     struct call *call = call_new(client, topic_send, 0);
-    call->of.topic.entry = (struct sti_config_entry){.key = "flush.policy",
-                                                     .value = policies[client->sim->flush_policy]};
-    call->of.topic.config[0] = &call->of.topic.entry;
-    call->of.topic.args = (struct sti_topic_change){.struct_size = sizeof call->of.topic.args,
-                                                    .partitions = client->sim->partition_count,
-                                                    .replication = client->sim->replication,
-                                                    .request = &call->request,
-                                                    .name = SIM_TOPIC,
-                                                    .config = call->of.topic.config,
-                                                    .config_count = 1,
-                                                    .timeout_ms = ACK_TIMEOUT_MS,
-                                                    .done = topic_done,
-                                                    .user = call};
+    bool creates = (call->of.topic.operation = sim->clients->operation) == CREATE;
+    uint32_t count = topic_settings(sim, call->of.topic.config);
+    call->of.topic.args =
+        (struct sti_topic_change){.struct_size = sizeof call->of.topic.args,
+                                  .partitions = creates ? sim->partition_count : -1,
+                                  .replication = creates ? sim->replication : -1,
+                                  .request = &call->request,
+                                  .name = SIM_TOPIC,
+                                  .config = call->of.topic.config,
+                                  .config_count = count,
+                                  .timeout_ms = ACK_TIMEOUT_MS,
+                                  .done = topic_done,
+                                  .user = call};
     client_send(client, call);
 }
 
 static void topic_answered(struct client *client, struct call *call)
 {
-    if (call->status == STI_OK || call->status == STI_E_ALREADY_EXISTS) {
+    if (call->status == STI_OK || call->status == STI_E_ALREADY_EXISTS ||
+        (call->status == STI_E_UNKNOWN_TOPIC && call->of.topic.operation == DELETE)) {
         client->done = true;
         return;
     }
     client_again(client, call);
 }
 
-void sim_create_topic(struct sim *sim)
+static void topic_start(struct sim *sim, enum topic_operation operation, uint64_t delay_us)
 {
-    sim->clients = sim_alloc(sizeof *sim->clients);
-    struct client *admin = &sim->clients->admin;
-    client_init(sim, admin, topic_step, topic_answered);
-    client_later(admin, 0);
+    sim->clients->operation = operation;
+    sim->clients->admin.done = false;
+    client_later(&sim->clients->admin, delay_us);
+}
+
+static void topic_change(struct sim *sim, enum topic_operation operation)
+{
+    const struct client *admin = &sim->clients->admin;
+    topic_start(sim, operation, 0);
     for (int i = 0; i < CREATE_S * 100 && !admin->done; i++) {
         virtual_host_run(sim->vh, 10000);
     }
     if (!admin->done) {
-        sim_fail(sim, "no topic could be created within %d s", CREATE_S);
+        sim_fail(sim, "the topic could not be created or changed within %d s", CREATE_S);
     }
+}
+
+void sim_create_topic(struct sim *sim)
+{
+    sim->clients = sim_alloc(sizeof *sim->clients);
+    client_init(sim, &sim->clients->admin, topic_step, topic_answered);
+    topic_change(sim, CREATE);
+    if (sim->tiered_later) {
+        topic_start(sim, TIER, sim_random(sim, TIER_US_MAX));
+    }
+}
+
+void sim_drop_remote_log(struct sim *sim)
+{
+    topic_change(sim, sim_chance(sim, 2) ? UNTIER : DELETE);
 }
 
 /* ---- producers ----------------------------------------------------------------------------- */
@@ -411,11 +476,16 @@ static void producer_answered(struct client *client, struct call *call)
             sim->clients->newest[client->partition].epoch = row->leader_epoch;
             sim->clients->newest[client->partition].start = row->base_offset;
         }
+        if (sim->tiered && client->number == 0 && !sim->clients->finish && sim_chance(sim, 4)) {
+            client_later(client, sim_random(sim, REPEAT_US_MAX));
+            return;
+        }
         client->offset = row->base_offset;
         client->first += client->count;
         client->sequence += (int32_t)client->count;
         client->count = 0;
-        client_later(client, 1 + sim_random(sim, THINK_US_MAX));
+        /* A tiered run has fewer outages, and must not take longer. */
+        client_later(client, 1 + sim_random(sim, (sim->tiered ? 3 : 1) * THINK_US_MAX));
         return;
     }
     /* A leader that does not know yet that it was replaced lacks the newer batches. */
@@ -494,7 +564,8 @@ static void fetch_send(struct call *call)
 static void consumer_step(struct client *client)
 {
     struct call *call = call_new(client, fetch_send, 0);
-    uint32_t bytes = 500 + (uint32_t)sim_random(client->sim, 20000);
+    uint32_t bytes =
+        client->last_pass ? REREAD_BYTES : 500 + (uint32_t)sim_random(client->sim, 20000);
     call->of.fetch.rows[0] = &call->of.fetch.row;
     call->deleted_end = client->sim->clients->deleters[client->partition].offset;
     call->deleted_epoch = client->sim->clients->deleters[client->partition].leader_epoch;
@@ -547,6 +618,10 @@ static void consumer_read(struct client *client, const struct call *call)
                  node_id, partition, (long long)row->next_offset, (long long)row->high_watermark);
     }
     for (uint32_t i = 0; i < call->record_count; i++) {
+        if (call->records[i].offset != client->offset + i) {
+            sim_fail(sim, "node %d skips offset %lld of partition %d", node_id,
+                     (long long)client->offset + i, partition);
+        }
         sim_history_record(sim, client->partition, call->records[i].offset, call->records[i].value,
                            "a read");
     }
@@ -573,6 +648,40 @@ static void consumer_answered(struct client *client, struct call *call)
         }
         client_again(client, call);
     }
+}
+
+/* ---- rereaders ----------------------------------------------------------------------------- */
+
+static void rereader_step(struct client *client)
+{
+    struct sim *sim = client->sim;
+    int64_t end = sim_history_end(sim, client->partition);
+    bool finish = sim->clients->finish;
+    if (!client->last_pass && (finish || sim_chance(sim, 4))) {
+        client->last_pass = finish;
+        client->offset = finish ? 0 : (int64_t)sim_random(sim, (uint64_t)end + 1);
+        client->last_epoch = -1;
+    }
+    client->done = client->last_pass && client->offset >= end;
+    if (!client->done) {
+        consumer_step(client);
+    }
+}
+
+static void rereader_answered(struct client *client, struct call *call)
+{
+    const struct sti_fetch_row *row = &call->of.fetch.row;
+    if (call->status == STI_OK) {
+        consumer_read(client, call);
+    } else if (call->status == STI_E_OFFSET_OUT_OF_RANGE && client->offset < row->log_start &&
+               row->log_start <= client->sim->deleted_ends[client->partition]) {
+        client->offset = row->log_start;
+        client->last_epoch = -1;
+    } else {
+        consumer_answered(client, call);
+        return;
+    }
+    client_later(client, client->last_pass ? 1 : sim_random(client->sim, REREAD_US_MAX));
 }
 
 /* ---- deleters ------------------------------------------------------------------------------ */
@@ -619,6 +728,9 @@ static void deleter_step(struct client *client)
     if (sim->seed % 2 == 0) { /* stop where the log of an old leader may diverge */
         int64_t stop = sim->clients->newest[client->partition].start + 1;
         before = stop < needed ? stop : needed;
+    }
+    if (before > sim->deleted_ends[client->partition]) {
+        sim->deleted_ends[client->partition] = before;
     }
     struct call *call = call_new(client, deletion_send, 0);
     call->of.deletion.rows[0] = &call->of.deletion.row;
@@ -678,6 +790,13 @@ void sim_clients_start(struct sim *sim)
         client->partition = p;
         client_later(client, sim_random(sim, DELETE_US_MAX));
     }
+    for (int32_t p = 0; sim->tiered && p < sim->partition_count; p++) {
+        struct client *client = &clients->rereaders[p];
+        client_init(sim, client, rereader_step, rereader_answered);
+        client->number = PRODUCERS + CONSUMERS + SIM_PARTITIONS_MAX + (uint32_t)p;
+        client->partition = p;
+        client_later(client, sim_random(sim, REREAD_US_MAX));
+    }
 }
 
 void sim_clients_undo_deletion(struct sim *sim, int32_t partition, int64_t start)
@@ -694,7 +813,10 @@ void sim_clients_finish(struct sim *sim)
 bool sim_clients_done(const struct sim *sim)
 {
     const struct sim_clients *clients = sim->clients;
-    bool done = true;
+    bool done = clients->admin.done;
+    for (int32_t p = 0; sim->tiered && p < sim->partition_count; p++) {
+        done = done && clients->rereaders[p].done;
+    }
     for (uint32_t i = 0; i < PRODUCERS; i++) {
         done = done && clients->producers[i].done;
     }

@@ -277,6 +277,7 @@ static int on_reset(struct sti_storage_partition *part, int64_t offset, struct s
     if (rc == STI_OK) {
         log->cuts++;
         log->synced_end = log->bad_from = log->bad = offset;
+        log->disk->sim->reached[SIM_RESETS] += sim_is_tiered(log->disk->sim, log->topic);
     }
     return rc;
 }
@@ -286,6 +287,7 @@ static int on_trim(struct sti_storage_partition *part, int64_t start, struct sti
 {
     struct log *log = log_of(part);
     take_time(log->disk, SYNC_US_MAX);
+    sim_tiers_trim(log->disk->sim, log->topic, log->partition, MEMORY, part, start);
     int rc = MEMORY->trim(part, start, err);
     if (rc == STI_OK && start > log->synced_end) {
         log->synced_end = written_end(log);
@@ -387,7 +389,13 @@ void sim_disk_damage(struct sim_disk *disk, int32_t partition)
         log->bad > log->bad_from) {
         return;
     }
-    int64_t offset = (int64_t)sim_random(disk->sim, (uint64_t)log->synced_end);
+    struct sti_storage_state state;
+    MEMORY->state(log->part, &state);
+    int64_t first = sim_is_tiered(disk->sim, topic) ? state.log_start : 0;
+    if (first >= log->synced_end) {
+        return;
+    }
+    int64_t offset = first + (int64_t)sim_random(disk->sim, (uint64_t)(log->synced_end - first));
     int rc = MEMORY->headers(log->part, offset, offset + 1, note_batch, log, &err);
     if (rc == STI_E_OFFSET_OUT_OF_RANGE) {
         return; /* the record was deleted */
@@ -541,6 +549,13 @@ static int files_discard(struct sti_storage_partition *part, struct sti_err *err
     return FILES->discard(part, err);
 }
 
+static int files_trim(struct sti_storage_partition *part, int64_t start, struct sti_err *err)
+{
+    const struct log *log = log_of(part);
+    sim_tiers_trim(files_sim, log->topic, log->partition, NULL, part, start);
+    return FILES->trim(part, start, err);
+}
+
 void sim_disk_files(struct sim_disk *disk, struct virtual_node *process, void *store)
 {
     static struct sti_storage files;
@@ -548,6 +563,7 @@ void sim_disk_files(struct sim_disk *disk, struct virtual_node *process, void *s
     files.open = files_open;
     files.close = files_close;
     files.discard = files_discard;
+    files.trim = files_trim;
     files_sim = disk->sim;
     disk->store = store;
     sim_disk_storage = &files;
@@ -689,6 +705,21 @@ static void copy_records(const struct log *from, struct log *to)
     }
 }
 
+/* Some copies lack the base of a tiered log, like a storage without blobs. */
+static void copy_base(const struct log *from, const struct log *to)
+{
+    static const char name[] = "remote-state";
+    struct sti_err err;
+    void *data = NULL;
+    size_t len;
+    if (MEMORY->blob_get(from->part, name, &data, &len, &err) == STI_OK &&
+        !sim_chance(from->disk->sim, 3) &&
+        MEMORY->blob_put(to->part, name, data, len, &err) != STI_OK) {
+        abort();
+    }
+    free(data);
+}
+
 struct sim_disk *sim_disk_copy(const struct sim_disk *disk)
 {
     static const struct sti_storage_events events = {.struct_size = sizeof events};
@@ -711,6 +742,7 @@ struct sim_disk *sim_disk_copy(const struct sim_disk *disk)
         struct log *to = log_new(copy, &id, part);
         to->settings = log->settings;
         copy_records(log, to);
+        copy_base(log, to);
         (void)MEMORY->close(part, &err);
     }
     return copy;

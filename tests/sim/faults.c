@@ -82,10 +82,12 @@ static bool any_power(const struct sim *sim)
     return sim->loses || (sim->transactions && sim->node_count == 1);
 }
 
-/* A transaction needs several partitions, so few succeed while outages are long and overlap. */
+/* A transaction or an upload needs many steps, so few succeed while outages are long and overlap. */
 static uint64_t down_us_max(const struct sim *sim)
 {
-    return any_power(sim) || (sim->transactions && !sim_chance(sim, 4)) ? SOON_US_MAX : DOWN_US_MAX;
+    bool brief = any_power(sim) ||
+                 (sim->transactions ? !sim_chance(sim, 4) : sim->tiered && sim_chance(sim, 2));
+    return brief ? SOON_US_MAX : DOWN_US_MAX;
 }
 
 static void end_down(struct lasting *fault)
@@ -271,7 +273,10 @@ static void on_next(struct sti_task *task)
     } else if (!fault->active) {
         strike_machine(sim, fault);
     }
-    uint64_t quiet_us = (sim->transactions && sim->node_count > 1 ? 3 : 1) * QUIET_US_MAX;
+    uint64_t quiet_us = (sim->transactions ? (sim->node_count > 1 ? 3u : 1u)
+                         : sim->tiered     ? 2u
+                                           : 1u) *
+                        QUIET_US_MAX;
     arm(sim, &faults->timer, sim_random(sim, sim_chance(sim, 3) ? SOON_US_MAX : quiet_us));
 }
 
@@ -281,7 +286,8 @@ static void on_logged(void *arg, int32_t node_id, const char *event)
     struct sim *sim = arg;
     struct sim_faults *faults = sim->faults;
     bool delicate = strcmp(event, "node_joined") == 0 || strcmp(event, "node_fenced") == 0 ||
-                    strcmp(event, "metadata_leader") == 0;
+                    strcmp(event, "metadata_leader") == 0 ||
+                    (sim->tiered && strcmp(event, "log_renewed") == 0);
     if (strcmp(event, "replica_differs") == 0) {
         sim_fail(sim, "node %d has a replica that differs from its leader", (int)node_id);
     }
@@ -304,6 +310,7 @@ void sim_faults_start(struct sim *sim)
         faults->machines[i].node = faults->cuts[i].node = &sim->nodes[i];
     }
     faults->timer.task.run = on_next;
+    sim_store_disturb(sim, true);
     virtual_host_watch(sim->vh, on_logged, sim);
     arm(sim, &faults->timer, sim_random(sim, QUIET_US_MAX));
 }
@@ -357,6 +364,7 @@ void sim_faults_heal(struct sim *sim)
     struct sim_faults *faults = sim->faults;
     sim_note(sim, "no more faults");
     faults->over = true;
+    sim_store_disturb(sim, false);
     for (int32_t i = 0; i < sim->node_count; i++) {
         struct lasting *of_node[] = {&faults->machines[i], &faults->cuts[i]};
         for (int k = 0; k < 2; k++) {

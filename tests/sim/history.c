@@ -164,7 +164,8 @@ static void check_log(struct sim *sim, int32_t partition, const struct copy *log
     struct sti_err err;
     struct sti_batch_header first = {.base_offset = 0};
     int64_t end = 0;
-    if (sim->deletions) { /* the history has the deleted records */
+    if (sim->deletions || sim->tiered) { /* the history has the deleted and the remote records */
+        first.base_offset = common_start(sim, partition);
         (void)sti_batch_header_decode(log->bytes, log->len, &first, &err);
     }
     for (; end < first.base_offset; end++) {

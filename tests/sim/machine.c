@@ -13,10 +13,6 @@
 
 enum { CACHE_MISS_ODDS = 8, BLOCK_LEN = 4096, DISK_BLOCKS = 1 << 26 };
 
-#define WRAP(result, name, ...)                                                                    \
-    extern result __wrap_##name(__VA_ARGS__);                                                      \
-    result __wrap_##name(__VA_ARGS__)
-
 static const struct sim *current;
 
 void sim_machine_init(const struct sim *sim)
@@ -24,7 +20,7 @@ void sim_machine_init(const struct sim *sim)
     current = sim;
 }
 
-WRAP(int, fstatvfs64, int fd, struct statvfs *out)
+SIM_WRAP(int, fstatvfs64, int fd, struct statvfs *out)
 {
     (void)fd;
     *out =
@@ -33,7 +29,7 @@ WRAP(int, fstatvfs64, int fd, struct statvfs *out)
 }
 
 /* The seed decides whether pages are in the cache. */
-WRAP(int, mincore, void *start, size_t len, unsigned char *resident)
+SIM_WRAP(int, mincore, void *start, size_t len, unsigned char *resident)
 {
     size_t page = (size_t)sysconf(_SC_PAGESIZE);
     (void)start;
@@ -41,7 +37,7 @@ WRAP(int, mincore, void *start, size_t len, unsigned char *resident)
     return 0;
 }
 
-WRAP(ssize_t, preadv64v2, int fd, const struct iovec *iov, int count, off_t pos, int flags)
+SIM_WRAP(ssize_t, preadv64v2, int fd, const struct iovec *iov, int count, off_t pos, int flags)
 {
     if ((flags & RWF_NOWAIT) != 0 && sim_chance(current, CACHE_MISS_ODDS)) {
         errno = EAGAIN;

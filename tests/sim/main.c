@@ -13,6 +13,7 @@
  *     --recover      continue with the old metadata of one machine
  *     --mixed        run two of the four scenarios above, with random faults and deletions
  *     --transactions producers of transactions, and a group that copies their records
+ *     --tiered       tier the topics in every seed, and not only in half of them
  *     --replay       run each seed twice, with different heap layouts; fail if the runs differ
  *     -v             log every event to stderr
  *     --mutant N     (sim_mutants) enable a known bug, and stop at the first seed that finds it
@@ -40,7 +41,7 @@ enum {
     REAL_S_MAX = 120       /* real time after which a seed counts as hung */
 };
 
-static bool deletions, classic, transactions;
+static bool deletions, classic, transactions, tiered;
 int sim_mutant;             /* see mutants.py */
 enum { EXIT_REPORTED = 3 }; /* the child has printed why its seed failed */
 
@@ -141,6 +142,12 @@ static void sim_init(struct sim *sim, uint64_t seed)
     (void)snprintf(sim->weather[3], sizeof sim->weather[3], "detect_ms=%u",
                    200 + (unsigned)sim_random(sim, 3000));
     sim_history_init(sim);
+    /* Other choices go by the lowest bits of the seed. */
+    sim->tiered =
+        tiered || (!gray && scenario != sim_faults_tombstones && !__builtin_parityll(seed));
+    if (sim->tiered) {
+        sim_tiers_init(sim);
+    }
     for (int32_t i = 0; i < sim->node_count; i++) {
         sim_node_init(sim, &sim->nodes[i], i + 1);
         addresses[i] = sim->nodes[i].address;
@@ -157,7 +164,8 @@ static const char *sim_problem(const struct sim *sim, bool tell)
                                                        : NULL;
     bool equal = sim_history_settled(sim, tell);
     problem = problem != NULL ? problem : sim_nodes_problem(sim);
-    return problem != NULL || equal ? problem : "the replicas still differ";
+    problem = problem != NULL || equal ? problem : "the replicas still differ";
+    return problem != NULL || !sim->tiered ? problem : sim_tiers_problem(sim, tell);
 }
 
 /* After the last fault, the cluster must recover without help. */
@@ -227,6 +235,16 @@ static int64_t run_records(struct sim *sim)
     return records;
 }
 
+static void reached_print(const struct sim *sim)
+{
+    static const char *const names[SIM_REACHED] = {"manifests", "pages",    "trims",    "resets",
+                                                   "reads",     "removals", "adoptions"};
+    for (int i = 0; sim->tiered && i < SIM_REACHED; i++) {
+        printf("%s %u %s", i == 0 ? "; tiered:" : ",", sim->reached[i], names[i]);
+    }
+    putchar('\n');
+}
+
 /* Simulate one seed. @return a hash of all events */
 static uint64_t sim_run(uint64_t seed)
 {
@@ -236,8 +254,12 @@ static uint64_t sim_run(uint64_t seed)
         sim_node_boot(&sim->nodes[i]);
     }
     int64_t count = transactions ? run_transactions(sim) : run_records(sim);
-    printf("seed %" PRIu64 " ok: %016" PRIx64 ", %lld %s\n", seed, virtual_host_hash(sim->vh),
+    if (sim->tiered) {
+        sim_tiers_check(sim);
+    }
+    printf("seed %" PRIu64 " ok: %016" PRIx64 ", %lld %s", seed, virtual_host_hash(sim->vh),
            (long long)count, transactions ? "commits" : "records");
+    reached_print(sim);
     test_dir_remove(sim->dir);
     return virtual_host_hash(sim->vh);
 }
@@ -288,7 +310,7 @@ static int usage(void)
 {
     fputs("usage: sim_cluster [--seed N | --seeds A-B] [--files] [--controllers] [--replay] "
           "[--members | --restore | --recover | --tombstones | --mixed] [--deletions] [--gray] "
-          "[--classic] [--transactions] [--mutant N] [-v]\n",
+          "[--classic] [--transactions] [--tiered] [--mutant N] [-v]\n",
           stderr);
     return 2;
 }
@@ -310,6 +332,8 @@ static bool set_mode(const char *option)
         classic = true;
     } else if (strcmp(option, "--transactions") == 0) {
         transactions = true;
+    } else if (strcmp(option, "--tiered") == 0) {
+        tiered = true;
     } else if (strcmp(option, "--gray") == 0) {
         gray = SIM_CLUSTER;
     } else if (SIM_CLUSTER && strcmp(option, "--restore") == 0) {

@@ -26,7 +26,7 @@ extern const struct sti_plugin sti_plugin_peer_sim, sti_plugin_storage_mmap,
 extern const struct sti_plugin sti_plugin_metadata_raft, sti_plugin_replication_isr;
 #endif
 
-enum { PART_COUNT = 6, SETS_MAX = 12, LATE_EPOCH = 32760 /* a producer soon needs a new ID */ };
+enum { PART_COUNT = 6, SETS_MAX = 16, LATE_EPOCH = 32760 /* a producer soon needs a new ID */ };
 
 struct part {
     const struct sti_plugin *plugin;
@@ -120,14 +120,17 @@ static void boot_run(struct sti_task *task)
                      err.msg);
         }
     }
+    if (node->sim->tiered) {
+        sim_tiers_started(node, boot->selves[PART_COUNT - 1]);
+    }
     virtual_node_state(boot->process, STI_NODE_READY);
     node->broker = boot->selves[PART_COUNT - 1];
     node->last_end = STI_END_UNCLEAN; /* until a clean stop; see enum sti_last_end */
     sim_note(node->sim, "node %d serves", (int)node->id);
 }
 
-/* Add the broker's options for --transactions. */
-static void set_for_transactions(const struct sim *sim, struct part *broker)
+/* Add the broker's options for tiering and for --transactions. */
+static void set_for_scenario(const struct sim *sim, struct part *broker)
 {
     static const char *const policies[] = {"flush_policy=onroll", "flush_policy=interval",
                                            "flush_policy=commit"};
@@ -135,10 +138,20 @@ static void set_for_transactions(const struct sim *sim, struct part *broker)
     while (*set != NULL) {
         set++;
     }
+    if (sim->tiered) {
+        *set++ = sim->delete_delay;
+        *set++ = "remote_cache_bytes=1m";
+        *set++ = sim->seed % 3 == 0 ? "remote_uploads_max=1" : "remote_uploads_max=4";
+    }
+    if (sim->tiered || sim->transactions) {
+        *set++ = "retention_clock_settle_ms=1000";
+    }
+    if (!sim->transactions) {
+        return;
+    }
     *set++ = policies[sim->flush_policy];
     *set++ = "compaction_memory_bytes=64k";
     *set++ = "retention_check_interval_ms=1000";
-    *set++ = "retention_clock_settle_ms=1000";
     *set++ = "leader_rebalance_interval_ms=2000"; /* deposes leaders that are running */
     *set = sim->tight ? "transactions_aborted_cached_max=4" : NULL;
 }
@@ -188,8 +201,9 @@ void sim_node_boot(struct sim_node *node)
          sim->compacts ? "compaction_interval_ms=100" : "compaction_interval_ms=15000",
          "opening_parallel=3", /* the default depends on the number of cores */
          node->id <= sim->controllers ? "controller_only=true" : NULL, NULL}};
-    if (sim->transactions) {
-        set_for_transactions(sim, &boot->parts[5]);
+    set_for_scenario(sim, &boot->parts[5]);
+    if (sim->tiered) {
+        sim_store_attach(sim, node->process);
     }
     sim_broker = (const struct sti_broker *)(const void *)sti_broker_plugin.provides[0];
     sim_note(sim, "node %d starts", (int)node->id);

@@ -265,7 +265,9 @@ static void allow_missed_deletions(struct sim *sim, const struct sim_node *survi
             longest = &sim->nodes[i] == survivor ||
                       (other.written_end < own.written_end && other.last_epoch <= own.last_epoch);
         }
-        if (longest) {
+        if (sim->tiered) { /* the log start is in the cluster state, which goes back */
+            sim_clients_undo_deletion(sim, p, 0);
+        } else if (longest) {
             sim_clients_undo_deletion(sim, p, own.log_start);
         }
     }
@@ -289,6 +291,7 @@ void sim_faults_recover(struct sim *sim)
         sim_node_replace_disk(lost);
     }
     allow_missed_deletions(sim, survivor);
+    sim_tiers_recover(sim);
     sim_node_boot(survivor);
     pass_time(sim);
     sim_faults_during_repair(sim);

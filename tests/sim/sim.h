@@ -7,6 +7,8 @@
 #ifndef STREAMIT_TESTS_SIM_H
 #define STREAMIT_TESTS_SIM_H
 
+#include <string.h>
+
 #include "streamit/broker.h"
 #include "streamit/peer_sim.h"
 #include "streamit/plugin.h"
@@ -18,8 +20,27 @@ enum {
     SIM_CONTROLLERS = 3, /* dedicated controllers among the nodes, with --controllers */
     SIM_PARTITIONS_MAX = 4,
     SIM_OFFSETS_PARTITIONS = 2,
-    SIM_ADDRESS_MAX = 32
+    SIM_ADDRESS_MAX = 32,
+    SIM_TIER_SETTINGS = 4
 };
+
+/* What a tiered run counts, to show which paths it has reached. */
+enum sim_reached {
+    SIM_COMMITS,
+    SIM_PAGES,
+    SIM_TRIMS,
+    SIM_RESETS,
+    SIM_REMOTE_READS,
+    SIM_REMOVALS,
+    SIM_ADOPTIONS,
+    SIM_REACHED
+};
+
+/* Define the function that the linker calls in place of `name` (--wrap). */
+#define SIM_WRAP(result, name, ...)                                                                \
+    extern result __real_##name(__VA_ARGS__);                                                      \
+    extern result __wrap_##name(__VA_ARGS__);                                                      \
+    result __wrap_##name(__VA_ARGS__)
 
 #define SIM_TOPIC "orders"
 /* More topics, with --transactions. */
@@ -61,6 +82,8 @@ struct sim {
     bool loses;          /* with them: unclean elections, and power failures that lose records */
     bool tight;          /* with them: small limits, and producer epochs that run out */
     bool files;          /* the logs are real files, which never lose data */
+    bool tiered;         /* there is an object store: see sim_is_tiered */
+    bool tiered_later;   /* with it: tiering is turned on while the clients run */
     char weather[4][48]; /* options of the simulated network */
     bool cuts_refuse;    /* a cut of the network refuses connections instead of dropping packets */
     void *network;       /* any instance of peer_sim, even one of a killed process */
@@ -73,7 +96,20 @@ struct sim {
     struct sim_group *group;
     struct tx_clients *tx_clients;
     struct tx_history *outcomes;
+    /* Only in a tiered run. */
+    struct sim_store *store;
+    struct sim_tiers *tiers;
+    struct sti_config_entry tier_settings[SIM_TIER_SETTINGS]; /* the last one turns tiering on */
+    const char *delete_delay;                                 /* an option of the brokers */
+    int64_t deleted_ends[SIM_PARTITIONS_MAX]; /* the highest offset of any deletion request */
+    uint32_t reached[SIM_REACHED];
 };
+
+/* True if this topic is tiered, or will be. */
+static inline bool sim_is_tiered(const struct sim *sim, const char *topic)
+{
+    return sim->tiered && (strcmp(topic, SIM_TOPIC) == 0 || strcmp(topic, SIM_RECENT) == 0);
+}
 
 /* The default min.insync.replicas of the topic. */
 static inline uint32_t sim_min_insync(const struct sim *sim)
@@ -118,6 +154,49 @@ struct sti_storage_partition *sim_disk_find(struct sim_disk *disk, int32_t parti
 struct sti_storage_partition *sim_disk_find_topic(struct sim_disk *disk, const char *topic,
                                                   int32_t partition);
 extern const struct sti_storage *sim_disk_storage;
+
+/* ---- store.c: the object store of a tiered run */
+
+/* A key that was put. It is never freed. */
+struct sim_object {
+    char *key;
+    uint8_t *data;
+    size_t len;
+    uint64_t put_us; /* when the put has started */
+    bool exists, flipped;
+    /* For tiers.c: the newest row of its partition, and the nonce of the last one that named it. */
+    const struct cat_remote *named_by;
+    uint64_t named_nonce;
+};
+
+void sim_store_init(struct sim *sim);
+/* Register the store with a process as the instance `objects`. */
+void sim_store_attach(struct sim *sim, struct virtual_node *process);
+/* Start or end the faults of the store, if there is one. At their end, late requests arrive. */
+void sim_store_disturb(struct sim *sim, bool disturbed);
+/* Return the object of a key, even if it does not exist now; NULL if the key was never put. */
+struct sim_object *sim_store_find(const struct sim *sim, const char *key);
+/* Return the objects that exist in a folder, and then NULL. The caller frees the array. */
+struct sim_object **sim_store_list(const struct sim *sim, const char *folder);
+
+/* ---- tiers.c: follows the remote logs, and checks them */
+
+/* Create the store, and choose the settings of a tiered run. */
+void sim_tiers_init(struct sim *sim);
+/* Give small pages to a broker that has started. */
+void sim_tiers_started(struct sim_node *node, void *broker);
+/* Check an object that is about to be removed. */
+void sim_tiers_removed(struct sim *sim, const struct sim_object *object);
+/* Check a log of any topic that is about to be trimmed. With `vt`, also check its batches. */
+void sim_tiers_trim(struct sim *sim, const char *topic, int32_t partition,
+                    const struct sti_storage *vt, struct sti_storage_partition *part,
+                    int64_t start);
+/* Accept that the cluster state goes back in time now. */
+void sim_tiers_recover(struct sim *sim);
+/* Say what is not uploaded or swept; with `tell`, log details. @return NULL if everything is */
+const char *sim_tiers_problem(const struct sim *sim, bool tell);
+/* Compare the replicas with the store. Some seeds then delete the remote log, which must vanish. */
+void sim_tiers_check(struct sim *sim);
 
 /* ---- machine.c */
 
@@ -174,6 +253,8 @@ bool sim_clients_done(const struct sim *sim);
 void sim_clients_check(struct sim *sim);
 /* Create the topic, and wait until it exists. */
 void sim_create_topic(struct sim *sim);
+/* Delete the topic or turn its tiering off, and wait for the answer. */
+void sim_drop_remote_log(struct sim *sim);
 
 /* ---- group.c: members of a consumer group */
 

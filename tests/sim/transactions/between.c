@@ -23,11 +23,6 @@ enum {
     TIMEOUT_MS = 2000
 };
 
-#define WRAP(result, name, ...)                                                                    \
-    extern result __real_##name(__VA_ARGS__);                                                      \
-    extern result __wrap_##name(__VA_ARGS__);                                                      \
-    result __wrap_##name(__VA_ARGS__)
-
 static const struct sim *disturbed;
 
 /* Delay the metadata of one node after the other, for less than a session. */
@@ -79,7 +74,7 @@ static void answer_leaves(struct brk_question *copy)
     arm(late->broker, &late->timer, ANSWER_US_MAX);
 }
 
-WRAP(void, brk_transactions_ask, struct broker *broker, struct brk_question *question)
+SIM_WRAP(void, brk_transactions_ask, struct broker *broker, struct brk_question *question)
 {
     if (disturbed != NULL && sim_chance(disturbed, LATE_ODDS)) {
         struct late_answer *late = sim_alloc(sizeof *late);
@@ -127,7 +122,7 @@ static void markers_leave(struct sti_task *task)
     }
 }
 
-WRAP(int, brk_query_call, struct broker *broker, int32_t node_id, struct sti_peer_call *call)
+SIM_WRAP(int, brk_query_call, struct broker *broker, int32_t node_id, struct sti_peer_call *call)
 {
     if (disturbed != NULL && strcmp(call->method, "markers") == 0 &&
         sim_chance(disturbed, LATE_ODDS)) {

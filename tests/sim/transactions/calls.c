@@ -53,7 +53,7 @@ struct tx_call {
         struct {
             struct sti_topic_change args;
             struct sti_config_entry entries[SETTINGS_MAX];
-            const struct sti_config_entry *config[SETTINGS_MAX];
+            const struct sti_config_entry *config[SETTINGS_MAX + SIM_TIER_SETTINGS];
         } topic;
         struct {
             struct sti_transaction_call args;
@@ -271,6 +271,9 @@ int tx_create_topic(struct tx_link *link, const char *topic, int32_t partitions,
         call->topic.entries[count] =
             (struct sti_config_entry){.key = config[0], .value = config[1]};
         call->topic.config[count] = &call->topic.entries[count];
+    }
+    for (int i = 0; sim_is_tiered(link->sim, topic) && i < SIM_TIER_SETTINGS; i++) {
+        call->topic.config[count++] = &link->sim->tier_settings[i];
     }
     call->topic.args = (struct sti_topic_change){.struct_size = sizeof call->topic.args,
                                                  .partitions = partitions,

@@ -39,7 +39,10 @@ struct client {
     struct sim *sim;
     unsigned number;
     struct tx_link link;
-    bool done;
+    bool done; /* for a reader: its last pass over a tiered log has begun */
+    /* readers only */
+    bool hurries;
+    int64_t read_end; /* of that pass */
     /* producers only */
     struct sti_transaction producer;
     int32_t sequences[TX_LOGS];
@@ -374,7 +377,13 @@ static void reader_run(struct client *c)
     struct sim *sim = c->sim;
     struct tx_fetched last = {.next.last_epoch = -1};
     struct tx_position at = last.next;
-    for (const struct tx_fetched *fetched;; tx_sleep(sim, THINK_US_MAX)) {
+    for (const struct tx_fetched *fetched;; tx_sleep(sim, c->hurries ? 1 : THINK_US_MAX)) {
+        /* The check of the replicas does not see the records that only the store has. */
+        if (sim->tx_clients->finish && !c->done &&
+            sim_is_tiered(sim, tx_partitions[c->number].topic)) {
+            c->done = true;
+            at = (struct tx_position){0, -1};
+        }
         if (tx_fetch(&c->link, (enum tx_log)c->number, at, &fetched) != STI_OK) {
             continue;
         }
@@ -387,7 +396,9 @@ static void reader_run(struct client *c)
                      (long long)last.last_stable, (long long)fetched->last_stable);
         }
         last = fetched->last_stable >= 0 ? *fetched : last;
+        c->hurries = c->done && fetched->next.offset > at.offset;
         at = fetched->next;
+        c->read_end = c->done ? at.offset : 0;
         if (misbehaves(c, REWIND_ODDS)) {
             at = (struct tx_position){(int64_t)sim_random(sim, (uint64_t)at.offset + 1), -1};
         }
@@ -489,6 +500,9 @@ const char *sim_transactions_problem(const struct sim *sim, bool tell)
     for (int32_t p = 0; p < TX_INPUTS; p++) {
         if (clients->copied[p] != tx_replicas_end(sim, (enum tx_log)(TX_ORDERS + p))) {
             return "the group has not copied all records";
+        }
+        if (sim->tiered && clients->readers[p].read_end != clients->copied[p]) {
+            return "a reader has not read all records from the store";
         }
     }
     return NULL;
