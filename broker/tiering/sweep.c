@@ -92,12 +92,14 @@ static void manifest_listed(struct sti_objects_call *call, const char *key, uint
     }
 }
 
-/* Report a range as damaged, unless it was deleted, or another node may have swept by a newer manifest. */
-static void damage_report(struct tier_sweep *sweep, int64_t from, int64_t to)
+/* Report a range as damaged, unless it was deleted, or another node may have swept by a newer manifest.
+ * @param is_list  a manifest or a page is lost: a later version replaces it if it comes first */
+static void damage_report(struct tier_sweep *sweep, int64_t from, int64_t to, bool is_list)
 {
     struct brk_remote_view now;
     if (brk_remote_view(sweep->part, false, &now) && now.generation == sweep->view.generation &&
-        now.leader_epoch == sweep->view.leader_epoch && to > now.row.start) {
+        now.leader_epoch == sweep->view.leader_epoch && to > now.row.start &&
+        (!is_list || from > now.row.start || now.row.nonce == sweep->view.row.nonce)) {
         tier_report_damage(&sweep->survey.io, sweep->part->topic, sweep->part->index,
                            MAX(from, now.row.start), to);
     }
@@ -108,7 +110,7 @@ static void surveyed(struct tier_io *io)
     struct tier_sweep *sweep = sweep_of(io);
     const struct tier_object *lost = sweep->survey.lost;
     if (lost != NULL) { /* an operator may want the older manifests and objects then */
-        damage_report(sweep, lost->start, lost->end);
+        damage_report(sweep, lost->start, lost->end, lost->page_objects > 0);
         io->status = STI_E_DATA_LOSS;
     }
     sweep->pos = 0;
@@ -136,7 +138,7 @@ static void manifest_loaded(struct tier_io *io)
 {
     struct tier_sweep *sweep = sweep_of(io);
     if (io->status == STI_E_DATA_LOSS) {
-        damage_report(sweep, sweep->view.row.start, sweep->view.row.end);
+        damage_report(sweep, sweep->view.row.start, sweep->view.row.end, true);
     }
     if (io->status != STI_OK) {
         sweep_end(io);
