@@ -434,7 +434,8 @@ static void version_plan(struct tier_io *io)
 
 /* ---- loading --------------------------------------------------------------------------------- */
 
-/* True if the local log has the last batch of a manifest, or begins behind it. */
+/* True if the local log has the last batch of a manifest, or begins behind it. That batch was below
+ * a high watermark once. The present one may be lower until the followers have a base again. */
 static bool log_continues(struct tier_change *change, const struct tier_manifest *manifest)
 {
     struct brk_partition *part = change->part;
@@ -447,7 +448,6 @@ static bool log_continues(struct tier_change *change, const struct tier_manifest
     brk_partition_read_end(part);
     /* The epochs of an old cluster state may have been used for other records. */
     return manifest->row.end >= change->view.row.end &&
-           manifest->row.end <= change->view.high_watermark &&
            (manifest->row.end == change->view.local_start ||
             (header.leader_epoch == manifest->row.last_epoch &&
              header.crc == manifest->message->state->last_crc));
