@@ -189,7 +189,10 @@ static bool load_failed(struct tier_entry *entry)
                       : range->end;
     /* A sweep removes the manifests and pages that later manifests do not name. */
     bool outdated = entry->kind <= TIER_PAGE && manifest_of(entry)->object.nonce != view.row.nonce;
-    if (io->status == STI_E_DATA_LOSS && tiered && !outdated && end > view.row.start) {
+    /* An old cluster state has such a row too. The change that loads the base finds out. */
+    bool unchecked = entry->kind == TIER_MANIFEST && view.wants_base;
+    if (io->status == STI_E_DATA_LOSS && tiered && !outdated && !unchecked &&
+        end > view.row.start) {
         tier_report_damage(io, part->topic, part->index, MAX(range->first, view.row.start), end);
     } else {
         (void)sti_err_wrap(&io->err, io->status, "%.80s-%d", part->topic, part->index);
