@@ -423,7 +423,7 @@ struct brk_partition {
 
     struct { /* Only a new generation or a reopen can lower these offsets. */
         _Atomic int64_t log_start, high_watermark, synced_end, written_end; /* of the local log */
-        _Atomic int64_t remote_start; /* of the remote log; -1: there is none */
+        _Atomic int64_t remote_start; /* of the remote log; -1: none; BRK_START_UNKNOWN */
         int64_t leader_start;         /* on a follower: the log start offset of the leader */
         /* The high watermark before the start, if the replica was not in sync then. It does not
          * prevent a truncation, because a power failure may have undone an earlier one. */

@@ -43,7 +43,9 @@ void brk_remote_update(struct brk_partition *part, const struct cat_topic *topic
         remote->unannounced = true;
         remote->generation = topic->remote_generation;
         remote->row = *row;
-        atomic_store(&part->offsets.remote_start, row->version > 0 ? row->start : -1);
+        atomic_store(&part->offsets.remote_start, row->version > 0  ? row->start
+                                                  : remote->enabled ? BRK_START_UNKNOWN
+                                                                    : -1);
     }
     pthread_mutex_unlock(&part->mu);
     if (changed) {
@@ -102,6 +104,15 @@ bool brk_remote_view(struct brk_partition *part, bool detach, struct brk_remote_
     memcpy(out->goals, remote->goals, sizeof out->goals);
     pthread_mutex_unlock(&part->mu);
     return tiered;
+}
+
+void brk_remote_absent(struct brk_partition *part, uint32_t generation)
+{
+    pthread_mutex_lock(&part->mu);
+    if (part->remote->generation == generation && !brk_has_remote(part)) {
+        atomic_store(&part->offsets.remote_start, -1);
+    }
+    pthread_mutex_unlock(&part->mu);
 }
 
 void brk_remote_loaded(struct brk_partition *part)

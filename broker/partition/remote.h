@@ -57,6 +57,23 @@ struct brk_base_offer {
     void (*done)(struct brk_base_offer *offer, bool taken); /* @thread strand */
 };
 
+enum { BRK_START_UNKNOWN = -2 };
+
+/* True until the leader has looked for a remote log that an old cluster state lacks. Any thread. */
+static inline bool brk_start_is_unknown(const struct brk_partition *part)
+{
+    return atomic_load(&part->offsets.remote_start) == BRK_START_UNKNOWN &&
+           atomic_load(&part->offsets.log_start) > 0;
+}
+
+/* Return the error for a client that needs such a log start. */
+static inline int brk_start_unknown_error(const struct brk_partition *part, struct sti_err *err)
+{
+    return sti_err_set(err, STI_E_UNAVAILABLE,
+                       "%.80s-%d looks for older records in the object store", part->topic,
+                       part->index);
+}
+
 /* ---- remote_base.c --------------------------------------------------------------------------- */
 
 /* Encode a message with a format version and a checksum (docs/FORMAT.md).
@@ -79,6 +96,8 @@ bool brk_remote_view(struct brk_partition *part, bool detach, struct brk_remote_
  * continue it starts a new log at its end.
  * @return false if the partition is closing; `done` then does not run */
 bool brk_base_offer(struct brk_base_offer *offer);
+/* Report that the store has no remote log to adopt: see brk_start_is_unknown. */
+void brk_remote_absent(struct brk_partition *part, uint32_t generation);
 /* Wake the fetches that wait for a load from the object store. */
 void brk_remote_loaded(struct brk_partition *part);
 /* Drop the goals in the set `goals`, and tell their clients why, until `until_us`. */

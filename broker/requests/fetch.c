@@ -43,6 +43,7 @@
  */
 #include <stdlib.h>
 
+#include "broker/partition/remote.h"
 #include "broker/requests/fetch.h"
 
 enum {
@@ -395,6 +396,10 @@ static void fetch_finish(struct brk_fetch *f)
 static void row_fail_out_of_range(struct brk_fetch_row *row, int64_t log_start, int64_t end)
 {
     struct sti_err err;
+    if (row->row->offset < log_start && brk_start_is_unknown(row->part)) {
+        row_fail(row, brk_start_unknown_error(row->part, &err), &err);
+        return;
+    }
     sti_err_set(&err, STI_E_OFFSET_OUT_OF_RANGE,
                 "%s-%d: offset %lld is outside the log, which starts at %lld and ends at %lld",
                 row->part->topic, row->part->index, (long long)row->row->offset,

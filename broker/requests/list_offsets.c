@@ -24,6 +24,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "broker/partition/remote.h"
 #include "broker/requests/await.h"
 #include "broker/tiering/tiering.h"
 #include "lib/base/ledger.h"
@@ -563,6 +564,8 @@ static void row_answer(struct brk_list_offsets *o, struct brk_partition *part,
             brk_partition_ref(part);
             o->part = part;
         }
+    } else if (row->timestamp_ms != STI_OFFSET_LATEST && brk_start_is_unknown(part)) {
+        row->status = brk_start_unknown_error(part, &row->err);
     } else if (is_search(row)) {
         search_begin(o, part, row, end);
     } else if (asks_for(row, STI_OFFSET_EPOCH_END)) {

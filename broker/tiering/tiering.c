@@ -89,6 +89,9 @@ static void change_collect(struct round *round, struct tier_log *log)
         log->term.quiet_high = -1;
         log->term.sweep_us = change->adopted ? 0 : log->term.sweep_us;
     }
+    if (change->checked && !change->adopted) {
+        brk_remote_absent(log->part, change->view.generation);
+    }
     log->failures = status == STI_OK ? 0 : MIN(log->failures + 1, RETRY_DOUBLINGS);
     log->retry_us = status == STI_OK ? 0 : round->now_us + ((uint64_t)RETRY_US << log->failures);
     free(log->failure);
@@ -157,7 +160,8 @@ static void change_consider(struct round *round, struct tier_log *log,
     uint32_t goals = leads ? goals_of(view) : 0;
     int64_t upload_end = leads && !view->wants_base ? upload_plan(round, log, view, &all) : -1;
     if (upload_end < 0 && !view->wants_base && (goals & 1u << BRK_GOAL_DELETE) == 0 &&
-        !(leads && tier_is_expired(view, &view->row, round->now_ms))) {
+        !(leads &&
+          (brk_start_is_unknown(log->part) || tier_is_expired(view, &view->row, round->now_ms)))) {
         free(log->failure); /* whatever has failed is no longer needed */
         log->failure = NULL;
         return;
