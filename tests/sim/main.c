@@ -147,6 +147,9 @@ static void sim_init(struct sim *sim, uint64_t seed)
         tiered || (!gray && scenario != sim_faults_tombstones && !__builtin_parityll(seed));
     if (sim->tiered) {
         sim_tiers_init(sim);
+        /* A recovered cluster that does not know that the topic is tiered needs `restore-topic`. */
+        sim->tiered_later = !transactions && scenario != sim_faults_recover &&
+                            scenario != sim_faults_mixed && sim_chance(sim, 4);
     }
     for (int32_t i = 0; i < sim->node_count; i++) {
         sim_node_init(sim, &sim->nodes[i], i + 1);

@@ -382,7 +382,6 @@ void sim_tiers_init(struct sim *sim)
                    1 + (unsigned)sim_random(sim, sim_chance(sim, 2) ? 500 : 6000));
     (void)snprintf(tiers->delay, sizeof tiers->delay, "remote_delete_delay_ms=%u",
                    10 + (unsigned)sim_random(sim, DELETE_DELAY_MS_MAX));
-    sim->tiered_later = !sim->transactions && sim_chance(sim, 4);
     sim->delete_delay = tiers->delay;
     sim->tier_settings[0] =
         (struct sti_config_entry){.key = "remote.upload.ms", .value = tiers->upload_ms};
