@@ -33,10 +33,16 @@ void brk_epochs_changed(struct brk_partition *part, int32_t last_epoch)
     part->epochs.table = NULL;
 }
 
+/* False also for a table from before the remote log was known, which may lack its epochs. */
+static bool has_table(const struct brk_partition *part)
+{
+    return part->epochs.table != NULL && (part->epochs.table->has_remote || !brk_has_remote(part));
+}
+
 bool brk_epochs_known(const struct brk_partition *part, int32_t epoch)
 {
     STI_ASSERT_LOCKED(&part->mu);
-    return epoch >= part->epochs.last || part->epochs.table != NULL;
+    return epoch >= part->epochs.last || has_table(part);
 }
 
 int64_t brk_epochs_end(const struct brk_partition *part, int32_t epoch, int32_t *found)
@@ -180,7 +186,7 @@ int brk_epochs_load(struct brk_partition *part, struct sti_storage_partition *st
         pthread_mutex_lock(&part->mu);
         uint32_t generation = part->offsets.generation;
         int32_t last_epoch = part->epochs.last;
-        bool known = part->epochs.table != NULL;
+        bool known = has_table(part);
         pthread_mutex_unlock(&part->mu);
         if (known) {
             return STI_OK;
@@ -194,8 +200,10 @@ int brk_epochs_load(struct brk_partition *part, struct sti_storage_partition *st
         if (rc == STI_OK) {
             rc = search_add_remote(&s, err);
         }
-        if (rc == STI_OK && part->epochs.table == NULL) {
+        if (rc == STI_OK && !has_table(part)) {
             if (generation == part->offsets.generation && state.last_epoch == part->epochs.last) {
+                s.epochs->has_remote = brk_has_remote(part);
+                free(part->epochs.table);
                 part->epochs.table = s.epochs;
                 s.epochs = NULL;
             } else {

@@ -8,6 +8,7 @@
 
 struct brk_epochs {
     uint32_t count;
+    bool has_remote;               /* it was loaded while the partition had a remote log */
     struct sti_epoch_entry rows[]; /* ascending; the last row is the epoch of the last batch */
 };
 
