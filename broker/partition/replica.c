@@ -67,7 +67,8 @@ static int read_prepare(struct brk_partition *part, struct sti_replica_read *op)
         atomic_store(&part->broker->partitions->checks_without_read, 0);
     }
     op->high_watermark = atomic_load(&part->offsets.high_watermark);
-    op->log_start = atomic_load(&part->offsets.log_start);
+    /* After a deletion, the start of a remote log is the higher one until the next trim. */
+    op->log_start = MAX(atomic_load(&part->offsets.log_start), brk_log_start(part));
     op->diverging_offset = op->diverging_epoch = -1;
     if (rc == STI_OK && part->health.records_lost) {
         rc = STI_E_UNAVAILABLE;
@@ -84,7 +85,9 @@ static int read_prepare(struct brk_partition *part, struct sti_replica_read *op)
                                       &op->diverging_epoch);
         if (brk_has_remote(part) && op->read.offset == brk_log_start(part)) {
             /* A log with other records before this offset would not continue the remote log. */
+            const struct cat_remote *row = &part->remote->row;
             op->diverging_offset = brk_epochs_end(part, op->last_epoch, &op->diverging_epoch);
+            diverges = row->end == op->read.offset && row->last_epoch != op->last_epoch;
         }
         diverges = diverges || (op->diverging_offset >= 0 && op->diverging_epoch != op->last_epoch);
     }
