@@ -391,6 +391,8 @@ static int version_begin(struct tier_change *change, struct sti_err *err)
     commit->row.epoch = view->leader_epoch;
     commit->row.time_ms = sti_now_ms(host);
     host->random(host->ctx, &commit->row.nonce, sizeof commit->row.nonce);
+    /* Only the last manifest of one version and epoch can be committed, so it must be the newest. */
+    commit->row.nonce = (uint64_t)change->attempt << 48 | commit->row.nonce >> 16;
     if (old == NULL) {
         return STI_OK;
     }

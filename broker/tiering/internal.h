@@ -61,7 +61,9 @@ static inline struct tier_object tier_name_of(const struct cat_remote *row)
 /* True if manifest `a` is newer than `b`. */
 static inline bool tier_is_newer(const struct tier_object *a, const struct tier_object *b)
 {
-    return a->version != b->version ? a->version > b->version : a->epoch > b->epoch;
+    return a->version != b->version ? a->version > b->version
+           : a->epoch != b->epoch   ? a->epoch > b->epoch
+                                    : a->nonce > b->nonce;
 }
 /* Decode the manifest or page `name`. Returns false if it is corrupted; *out is then empty. */
 bool tier_manifest_decode(enum tier_kind kind, const struct tier_object *name, const uint8_t *data,
@@ -313,6 +315,7 @@ struct tier_change {
     /* Inputs. */
     bool checked;           /* the manifests were listed in this leader epoch; also a result */
     int64_t upload_end;     /* upload closed segments up to here; -1: nothing */
+    uint16_t attempt;       /* grows with each change of this leader from the same version */
     bool uploads_all;       /* also the active segment */
     int64_t now_ms;         /* for retention by time; -1: the clock is not trusted */
     _Atomic uint32_t *slot; /* counts the job while it uses the store */

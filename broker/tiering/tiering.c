@@ -36,6 +36,8 @@ struct tier_log {
     struct tier_term {       /* valid for one generation and leader epoch */
         uint32_t generation;
         int32_t leader_epoch;
+        uint16_t attempt;    /* see struct tier_change */
+        uint64_t attempted;  /* the version from which the last change has started */
         bool checked;        /* see struct tier_change */
         int64_t quiet_high;  /* no segment was closed when the high watermark was this */
         uint64_t waiting_us; /* since when the oldest record has waited for its upload; 0: none */
@@ -180,12 +182,17 @@ static void change_consider(struct round *round, struct tier_log *log,
         (log->change = malloc(sizeof *log->change)) == NULL) {
         return;
     }
+    log->term.attempt = log->term.attempted == view->row.version
+                            ? (uint16_t)MIN(log->term.attempt + 1, UINT16_MAX)
+                            : 0;
+    log->term.attempted = view->row.version;
     /* A deletion comes alone: it may be the way around what makes the upload fail. */
     *log->change =
         (struct tier_change){.io.tiering = tiering,
                              .part = log->part,
                              .view = *view,
                              .checked = log->term.checked,
+                             .attempt = log->term.attempt,
                              .upload_end = (goals & 1u << BRK_GOAL_DELETE) != 0 ? -1 : upload_end,
                              .uploads_all = all,
                              .now_ms = round->now_ms,
