@@ -56,7 +56,9 @@ if(SIM_CLUSTER)
       broker/groups/assign.c broker/groups/offset_reset.c broker/journal/writer.c broker/journal/load.c
       broker/transactions/rules.c broker/transactions/shard.c broker/transactions/markers.c
       broker/partition/joins.c broker/partition/acks.c broker/partition/stable.c broker/partition/transaction_log.c
-      broker/partition/producer_state.c broker/compaction/filter.c)
+      broker/partition/producer_state.c broker/compaction/filter.c
+      broker/partition/remote.c broker/partition/remote_base.c broker/partition/epochs.c broker/catalog/remote_logs.c
+      broker/tiering/change.c broker/tiering/upload.c broker/tiering/sweep.c broker/tiering/tiering.c)
     string(REPLACE "/" "_" copy "${file}")
     set(copy "${CMAKE_CURRENT_BINARY_DIR}/${copy}")
     add_custom_command(OUTPUT "${copy}" DEPENDS mutants.py "${PROJECT_SOURCE_DIR}/${file}" VERBATIM
@@ -95,6 +97,14 @@ if(SIM_CLUSTER)
   endforeach()
   foreach(mutant RANGE 70 88)
     streamit_test(sim_mutant_${mutant} LABELS sim full TIMEOUT 1800 COMMAND sim_mutants --transactions --mutant ${mutant} --seeds 1-2000)
+    set_tests_properties(sim_mutant_${mutant} PROPERTIES FIXTURES_REQUIRED sim_mutants)
+  endforeach()
+  foreach(mutant RANGE 90 99)
+    set(mode)
+    if(mutant GREATER 97)
+      set(mode --transactions)
+    endif()
+    streamit_test(sim_mutant_${mutant} LABELS sim full TIMEOUT 1800 COMMAND sim_mutants --tiered ${mode} --mutant ${mutant} --seeds 1-2000)
     set_tests_properties(sim_mutant_${mutant} PROPERTIES FIXTURES_REQUIRED sim_mutants)
   endforeach()
   foreach(mutant RANGE 37 44)

@@ -39,6 +39,14 @@ STABLE = "broker/partition/stable.c"
 SPANS = "broker/partition/transaction_log.c"
 FILTER = "broker/compaction/filter.c"
 PRODUCERS = "broker/partition/producer_state.c"
+REMOTE = "broker/partition/remote.c"
+BASE = "broker/partition/remote_base.c"
+EPOCHS = "broker/partition/epochs.c"
+COMMITS = "broker/catalog/remote_logs.c"
+CHANGE = "broker/tiering/change.c"
+UPLOAD = "broker/tiering/upload.c"
+SWEEP = "broker/tiering/sweep.c"
+TIERING = "broker/tiering/tiering.c"
 
 # Number, file, text, replacement; the comment names the rule that is broken.
 MUTANTS = [
@@ -180,6 +188,28 @@ MUTANTS = [
     (87, ASSIGN, "(p->target->kafka ? p->staged : 0)", "(p->target->kafka || MUTANT(87) ? p->staged : 0)"),
     # A transaction that is open across a loss of records does not get the outcome of a later one.
     (88, JOINS, "*lost = first.leader_epoch <", "*lost = !MUTANT(88) && first.leader_epoch <"),
+    # The following need --tiered. No key is written twice.
+    (90, CHANGE, "commit->row.nonce = (uint64_t)change->attempt", "commit->row.nonce = MUTANT(90) ? commit->row.version : (uint64_t)change->attempt"),
+    # An upload ends at or below the high watermark.
+    (91, TIERING, "int64_t stable = brk_stable_offset_load(log->part);",
+     "int64_t stable = MUTANT(91) ? atomic_load(&log->part->offsets.written_end) : brk_stable_offset_load(log->part);"),
+    # Only the present leader commits.
+    (92, COMMITS, "if (row->epoch != topic->partitions[c->partition].leader_epoch ||",
+     "if ((row->epoch != topic->partitions[c->partition].leader_epoch && !MUTANT(92)) ||"),
+    # A replica trims only below the remote end.
+    (93, RETENTION, "return tiered_start(part, store, state, limit);", "return tiered_start(part, store, state, MUTANT(93) ? INT64_MAX : limit);"),
+    # And only if its log continues the remote one.
+    (94, BASE, "return header.leader_epoch == last_epoch ?", "return MUTANT(94) || header.leader_epoch == last_epoch ?"),
+    # The epochs of a replica begin with those of its base.
+    (95, EPOCHS, "if (base == NULL) {", "if (base == NULL || MUTANT(95)) {"),
+    # So do its producers.
+    (96, BASE, "if (full != NULL && full->producers.len > 0) {", "if (full != NULL && full->producers.len > 0 && !MUTANT(96)) {"),
+    # A sweep leaves the objects of later versions.
+    (97, SWEEP, "? object->version <= sweep->view.row.version", "? MUTANT(97) || object->version <= sweep->view.row.version"),
+    # The following also need --transactions. A leader whose log ends below the remote end starts a new one there.
+    (98, REMOTE, "return match == BRK_ENDS_EARLIER || match == BRK_DIFFERS ?", "return !MUTANT(98) && (match == BRK_ENDS_EARLIER || match == BRK_DIFFERS) ?"),
+    # An index lists the aborted transactions of its object.
+    (99, UPLOAD, "index.n_aborted = upload", "index.n_aborted = MUTANT(99) ? 0 : upload"),
 ]
 
 

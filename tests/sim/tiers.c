@@ -214,6 +214,27 @@ static void row_committed(struct sim *sim, struct remote *remote, const struct c
     manifest_check(sim, remote, folder);
 }
 
+/* Only the present leader commits, and only records that a clean election cannot lose. An adoption
+ * commits what an earlier leader has uploaded. */
+static void commit_check(const struct brk_partition *part, const struct cat_topic *topic)
+{
+    const struct cat_remote *row = &topic->remotes[part->index];
+    struct sim *sim = current;
+    /* A node that starts may have applied more commands since. */
+    if (sim->tiers->recovered_us != 0 || part->remote == NULL) {
+        return;
+    }
+    if (row->epoch != topic->partitions[part->index].leader_epoch) {
+        sim_fail(sim, "%s-%d: the old leader of epoch %d commits", topic->name, (int)part->index,
+                 (int)row->epoch);
+    }
+    if (part->role->leader_epoch == row->epoch && part->leads &&
+        atomic_load(&part->offsets.high_known) &&
+        row->end > atomic_load(&part->offsets.high_watermark)) {
+        sim_fail(sim, "%s-%d is uploaded beyond its high watermark", topic->name, (int)part->index);
+    }
+}
+
 SIM_WRAP(void, brk_remote_update, struct brk_partition *part, const struct cat_topic *topic)
 {
     if (topic->remotes != NULL && topic->remotes[part->index].version > 0) {
@@ -223,6 +244,7 @@ SIM_WRAP(void, brk_remote_update, struct brk_partition *part, const struct cat_t
         if (remote->nonces.len == 0 ||
             memmem(remote->nonces.data, remote->nonces.len, &nonce, sizeof nonce) == NULL) {
             buffer_put(&remote->nonces, &nonce, sizeof nonce);
+            commit_check(part, topic);
             row_committed(current, remote, topic, *known);
         }
         *known = nonce;
