@@ -213,8 +213,7 @@ struct tier_reader {
     struct list_node node;
     const struct brk_partition *part; /* only compared */
     int64_t from, next;               /* the offsets of its last read */
-    int64_t ahead_end;                /* blocks below this offset have been requested */
-    uint64_t ahead_bytes, window, used_us;
+    uint64_t window, used_us;
 };
 
 /* One use of the cache. */

@@ -71,29 +71,36 @@ static uint64_t piece_of(const struct tier_reader *reader)
     return MAX(reader == NULL ? 0 : reader->window / PIECES, (uint64_t)TIER_BLOCK_BYTES);
 }
 
-/* Request what follows `entry`, at which the reader is, up to its window. */
-static void read_ahead(struct tier_lookup *lookup, struct tier_reader *reader,
+/* The bytes of records that an entry of blocks has, or that an index describes. */
+static uint64_t bytes_of(const struct tier_entry *entry)
+{
+    const tier_index *index = entry->parent->io.index;
+    return entry->kind != TIER_BLOCKS ? entry->object.bytes
+                                      : tier_block_pos(index, entry->block + entry->block_count) -
+                                            tier_block_pos(index, entry->block);
+}
+
+/* Request what follows `entry`, at which the reader is, up to its window. What is there already
+ * counts as used, so it stays for a slow reader too. */
+static void read_ahead(struct tier_lookup *lookup, const struct tier_reader *reader,
                        const struct tier_entry *entry)
 {
-    if (reader->ahead_end <= entry->end) {
-        reader->ahead_end = entry->end;
-        reader->ahead_bytes = 0;
-    }
-    int64_t offset = reader->ahead_end, end = MIN(lookup->view.row.end, lookup->view.local_start);
-    uint64_t bytes = reader->ahead_bytes, piece = piece_of(reader);
+    int64_t end = MIN(lookup->view.row.end, lookup->view.local_start);
+    uint64_t bytes = entry->kind == TIER_BLOCKS ? 0 : bytes_of(entry), piece = piece_of(reader);
     lookup->ahead = true;
-    for (int i = 0; i < AHEAD_STEPS_MAX && offset < end && bytes + piece <= reader->window; i++) {
-        const struct tier_entry *next = blocks_get(lookup, offset, piece);
-        if (next == NULL || next->state == TIER_FAILED || next->kind < TIER_INDEX) {
+    for (int i = 0; i < AHEAD_STEPS_MAX && entry->end < end && bytes + piece <= reader->window;
+         i++) {
+        entry = blocks_get(lookup, entry->end, piece);
+        if (entry == NULL || entry->state == TIER_FAILED || entry->kind < TIER_INDEX) {
             return;
         }
-        /* The blocks of an index that is loading are requested by a later call. */
-        bool is_done = next->kind == TIER_BLOCKS && offset == reader->ahead_end;
-        bytes += next->kind == TIER_BLOCKS ? next->cost : next->object.bytes;
-        offset = next->end;
-        if (is_done) {
-            reader->ahead_end = offset;
-            reader->ahead_bytes = bytes;
+        bytes += bytes_of(entry); /* the blocks of a new index are requested by a later call */
+    }
+    /* A fast reader must not wait for the index of the next object. */
+    if (entry->kind == TIER_BLOCKS && entry->parent->end < end && piece > TIER_BLOCK_BYTES) {
+        struct tier_entry *next = tier_cache_find(lookup, entry->parent->end, TIER_INDEX);
+        if (next == NULL || (next->state == TIER_READY && next->kind < TIER_INDEX)) {
+            (void)tier_cache_load(lookup, next, entry->parent->end, 0);
         }
     }
 }
@@ -106,7 +113,6 @@ static void reader_advance(const struct tier_lookup *lookup, struct tier_reader 
     if (op->next_offset > reader->next) {
         reader->window = MIN(reader->window + 2 * op->bytes, (uint64_t)PIECES * TIER_PIECE_BYTES);
         reader->window = MIN(reader->window, share);
-        reader->ahead_bytes -= MIN(reader->ahead_bytes, op->bytes);
     }
     reader->from = op->offset;
     reader->next = op->next_offset;

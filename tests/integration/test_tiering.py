@@ -116,6 +116,17 @@ class Reads(Tiered):
         self.wait_row("the active segment is uploaded", lambda row: row["remote_end"] == 1010)
         self.wait_swept()
 
+    def test_the_blocks_that_follow_a_reader_are_fetched_ahead(self):
+        self.start()
+        self.create("segment.bytes=4M", "local.retention.bytes=1")
+        self.ask("bench", "produce", "t", "--count", 1000, "--size", 5000, "--batch-bytes", "64k")
+        self.upload(0)
+        offset = 0
+        while offset < 200:
+            offset = self.client.fetch("t", 0, offset, max_wait_ms=1000).next_offset
+        harness.until("twice as much is fetched as was read",
+                      lambda: self.server.metric("streamit_remote_downloaded_bytes_total") > 2 * self.server.metric("streamit_remote_read_bytes_total"))
+
     def test_many_readers_share_a_small_cache(self):
         self.start("broker.remote_cache_bytes=1M")
         self.create("segment.bytes=4M", "local.retention.bytes=1")
