@@ -464,9 +464,13 @@ static void open_finish(struct brk_partition *part, int state, const struct sti_
             brk_joins_post(part);
         }
     }
+    bool needs_base = brk_awaits_remote_end(part) || brk_base_is_missing(part);
     pthread_mutex_unlock(&part->mu);
     if (poisoned) {
         brk_reopen_schedule(part->broker);
+    }
+    if (needs_base) {
+        part->broker->partitions->callbacks->remote_changed(part, false);
     }
     brk_batches_complete(failed, reason->code, reason);
     brk_wake_fetches(part, BRK_WAKE_ALL);
