@@ -148,7 +148,7 @@ class Reads(Tiered):
         self.assertLessEqual(max(cached), 1 << 20)
 
     def test_aborted_transactions_stay_hidden(self):
-        self.start()
+        self.start("broker.retention_check_interval_ms=100")  # the last segment may close after its upload
         self.create("segment.bytes=16k", "local.retention.bytes=1")
         wire = self.enterContext(kafka_wire.Connection(self.server.kafka))
         short, long, late = (kafka_transactions.Producer(wire, name, True).start() for name in ("short", "long", "late"))
