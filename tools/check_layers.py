@@ -87,7 +87,7 @@ LIBRARIES = [
     (re.compile(r"^apr[_a-z]*\.h|^apr-1"), ("lib/base", "lib", "kernel", "plugins/*", "client", "cli", "daemon", "tests")),
     (re.compile(r"^grpc/"), ("plugins/*", "client", "bench", "tests")),  # bench: a bare server, as a limit
     (re.compile(r"^microhttpd\.h"), ("plugins/*",)),
-    (re.compile(r"^curl/|^expat\.h"), ("plugins/*",)),
+    (re.compile(r"^curl/|^expat\.h"), ("plugins/*", "bench")),
     (re.compile(r"^nghttp2/"), ("lib",)),
     (re.compile(r"^pcre2\.h"), ("broker",)),
     (re.compile(r"^raft\.h"), ("plugins/*",)),

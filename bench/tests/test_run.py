@@ -197,7 +197,7 @@ class Limits(unittest.TestCase):
                      ["raw_call", "localhost:1", "t"], ["raw_disk", "read"], ["raw_disk", "sync", ".", "1"], ["raw_zstd"],
                      ["raw_peer", "redis", "1", "2", "3"], ["raw_peer", "kafka", "1", "2", "3", "4"],
                      ["raw_kafka", "produce"], ["raw_paced", "relay", ".", "1", "1"], ["raw_sleep", "1"],
-                     ["raw_ack", ".", "1", "1", "udp"],
+                     ["raw_ack", ".", "1", "1", "udp"], ["raw_s3", "get", "url"], ["raw_s3", "put", "url", "0"],
                      ["raw_grpc", "1"], ["raw_produce", "udp", "1", "t", "1"], ["fill", "localhost:1", "1", "1", "remove"]):
             ended = subprocess.run([os.path.join(measure.harness.BUILD, "bench", args[0]), *args[1:]], capture_output=True,
                                    stdin=subprocess.DEVNULL, timeout=20, check=False)

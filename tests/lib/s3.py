@@ -64,6 +64,11 @@ class Server:
         self._front.kill()
         self._front.wait()
 
+    def run_when_idle(self):
+        """From now on, the process that serves S3 gets a core only if nothing else needs it."""
+        for thread in os.listdir(f"/proc/{self._front.pid}/task"):
+            os.sched_setscheduler(int(thread), os.SCHED_IDLE, os.sched_param(0))
+
     def stop(self):
         """End all processes. The objects are lost."""
         while self._processes:
