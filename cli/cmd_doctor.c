@@ -73,7 +73,8 @@ static const struct advice advice[] = {
     {"wrong_address", true, "Clients talk to the wrong node.",
      "Give each node an advertised_host and advertised_port of its own."},
     {"disk_full", true, "The node refuses records.",
-     "Enlarge the disk, or lower retention.ms or retention.bytes of large topics."},
+     "Enlarge the disk, or lower retention.ms or retention.bytes of large topics. Tiered topics "
+     "free their space as soon as they can upload."},
     {"below_min_insync", true, "These partitions refuse records that are sent with acks=quorum.",
      "First repair partitions without a leader, if any. Start the nodes that are down, or wait "
      "until their replicas have caught up."},
@@ -104,7 +105,8 @@ static const struct advice advice[] = {
     {"clock", true, "Times of records, retention by time and reads from a time are wrong.",
      "Synchronise the clocks of all nodes, for example with chrony."},
     {"disk_low", true, "The node slows down producers, and will refuse records soon.",
-     "Enlarge the disk, or lower retention.ms or retention.bytes of large topics."},
+     "Enlarge the disk, or lower retention.ms or retention.bytes of large topics. Tiered topics "
+     "free their space as soon as they can upload."},
     {"under_replicated", true, "Fewer copies exist than the topic asks for.",
      "First repair partitions without a leader, if any. "
      "Start the nodes that are down. If none is, look at the disk and the network of the slowest. "
@@ -195,7 +197,7 @@ static const struct advice advice[] = {
      "Turn swap off, set vm.swappiness=1, or give the machine more memory."},
     {"memory_maps", false, "Each open segment needs one.", "sysctl -w vm.max_map_count=262144"},
     {"disk_small", false,
-     "Retention deletes whole segments, of 1 GB by default. The disk may be full before.",
+     "Retention deletes whole segments, of 128 MiB by default. The disk may be full before.",
      "Use a larger disk, or smaller segments (segment.bytes)."},
     {"risk", false, "The node reports this as a risk.",
      "`streamit doctor --json` shows the name of the finding. Search for it in "

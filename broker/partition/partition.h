@@ -539,6 +539,8 @@ struct brk_partition {
         struct brk_offline *listed;     /* the entry in offline_list, or NULL */
         int offline_code;               /* the code of the reason, even if that allocation fails */
         int32_t reported_epoch; /* the partition epoch in which a failure was last reported */
+        uint64_t full_us;       /* when a full disk was last reported; 0: never */
+        uint8_t full_reports;   /* such reports in quick succession */
         uint64_t retry_us;      /* no reopen or repair starts before this time */
         int64_t unreadable;     /* if the log was opened with a corrupted end: the offsets from its
                                  * first corruption to that end; else 0 */

@@ -13,8 +13,8 @@
 
 #include "broker/partition/internal.h"
 
-/* The limits of a segment on a low disk: a share of the disk, and an age. */
-enum { HURRIED_SEGMENTS = 128, HURRIED_BYTES_MIN = 1 << 20, HURRIED_MS = 30000 };
+/* A segment takes a small share of its disk. On a low disk it is also closed soon. */
+enum { DISK_SEGMENTS = 128, SEGMENT_BYTES_MIN = 1 << 20, HURRIED_MS = 30000 };
 
 #define RENEWED                                                                                    \
     "this replica lacks records that the object store has: it starts with an empty log at the "    \
@@ -129,17 +129,20 @@ bool brk_storage_settings(struct brk_partition *part, struct sti_storage_setting
     topic_config_for_storage(&part->config.values, out);
     pthread_mutex_lock(&part->mu);
     struct brk_remote *remote = part->remote;
-    bool hurried = remote != NULL && remote->enabled && brk_disk_is_tight(part->disk);
+    bool tiered = remote != NULL && remote->enabled && part->disk != NULL;
+    bool hurried = tiered && brk_disk_is_tight(part->disk);
     bool changed = remote != NULL && remote->hurried != hurried;
     if (changed) {
         remote->hurried = hurried;
     }
     pthread_mutex_unlock(&part->mu);
-    if (hurried) { /* only closed segments are uploaded soon, and can be deleted */
-        int64_t bytes = (int64_t)(atomic_load(&part->disk->total_bytes) / HURRIED_SEGMENTS);
-        out->segment_bytes = MIN(out->segment_bytes, MAX(bytes, HURRIED_BYTES_MIN));
-        out->segment_ms = MIN(out->segment_ms, HURRIED_MS);
+    /* Only closed segments are uploaded soon, and can be deleted. */
+    int64_t disk_bytes = tiered ? (int64_t)atomic_load(&part->disk->total_bytes) : 0;
+    if (disk_bytes > 0) {
+        out->segment_bytes =
+            MIN(out->segment_bytes, MAX(disk_bytes / DISK_SEGMENTS, SEGMENT_BYTES_MIN));
     }
+    out->segment_ms = hurried ? MIN(out->segment_ms, HURRIED_MS) : out->segment_ms;
     return changed;
 }
 

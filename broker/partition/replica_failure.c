@@ -2,7 +2,9 @@
  *
  * A replica is faulty if it accepts no appends: its log is corrupted, a write or sync has failed,
  * or its disk is full while it leads. After a report the cluster elects another leader. If there is
- * none, this replica stays leader and serves what it can read.
+ * none, this replica stays leader and serves what it can read. If all disks are full, leadership
+ * comes back to it. So it reports a full disk again only after a pause that grows: retention and
+ * uploads, which free space, need a leader that stays.
  *
  * A replica is doubtful if its log is missing, or if complete records at its end are missing or
  * corrupted. It serves neither clients nor followers until it has reported that, and it leads again
@@ -23,7 +25,7 @@
 #include "broker/catalog/catalog.h"
 #include "broker/partition/internal.h"
 
-enum { IN_FLIGHT_MAX = 64 };
+enum { IN_FLIGHT_MAX = 64, FULL_PAUSE_US = 10000000, FULL_DOUBLINGS = 4 };
 
 struct report {
     struct sti_task task;
@@ -190,8 +192,16 @@ void brk_failure_report(struct brk_partition *part)
 
 void brk_replica_report_disk_full(struct brk_partition *part)
 {
+    uint64_t now_us = sti_now_us(part->broker->host);
     pthread_mutex_lock(&part->mu);
-    if (part->leads && part->health.reported_epoch != part->role->partition_epoch) {
+    uint64_t since_us = now_us - part->health.full_us;
+    bool is_first = part->health.full_us == 0 || since_us > (uint64_t)FULL_PAUSE_US
+                                                                << (FULL_DOUBLINGS + 1);
+    if (part->leads && part->health.reported_epoch != part->role->partition_epoch &&
+        (is_first || since_us >= (uint64_t)FULL_PAUSE_US << part->health.full_reports)) {
+        part->health.full_us = now_us;
+        part->health.full_reports =
+            is_first ? 0 : (uint8_t)MIN(part->health.full_reports + 1, FULL_DOUBLINGS);
         part->health.disk_full = true;
         brk_failure_report(part);
     }

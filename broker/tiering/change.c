@@ -293,7 +293,8 @@ static void upload_next(struct tier_io *io)
     }
     if (row->end < row->start) { /* a deletion has split this batch */
         tier_upload(change, row->start, upload_next);
-    } else if (row->end < change->upload_end && change->object_count < OBJECTS_MAX &&
+    } else if (row->end < change->upload_end &&
+               change->object_count < (brk_disk_is_tight(change->part->disk) ? 1 : OBJECTS_MAX) &&
                (change->uploads_all ||
                 tier_segment_is_closed(change->part, row->end, change->upload_end))) {
         tier_upload(change, change->upload_end, upload_next);
