@@ -148,15 +148,31 @@ bool brk_storage_settings(struct brk_partition *part, struct sti_storage_setting
 
 /* ---- a new leader ---------------------------------------------------------------------------- */
 
-/* Return the remote end if the log must start again there before it leads, else -1. */
+/* Return the remote end if the log must start again there before it leads, else -1.
+ *
+ * No checksum covers the epoch of a batch. A log is known to continue the remote one if it has later
+ * records from the epoch of the commit, or has taken that manifest as its base. Another epoch is
+ * then corruption, which must not cost the records that are not uploaded. */
 static int64_t leader_restart_offset(struct brk_partition *part,
                                      struct sti_storage_partition *store)
 {
+    const struct sti_storage *vt = sti_storage_of(&part->storage);
+    struct sti_storage_state state = {.struct_size = sizeof state};
     pthread_mutex_lock(&part->mu);
     struct cat_remote row = brk_has_remote(part) ? part->remote->row : (struct cat_remote){0};
+    const Streamit__Internal__RemoteState *base = brk_base(part);
+    bool has_base = base != NULL && base->nonce == row.nonce;
     pthread_mutex_unlock(&part->mu);
     enum brk_match match =
         row.version == 0 ? BRK_CONTINUES : brk_log_match(part, store, row.end, row.last_epoch);
+    vt->state(store, &state);
+    if (match == BRK_DIFFERS && state.written_end > row.end &&
+        (has_base || state.last_epoch >= row.epoch)) {
+        if (STI_IFACE_HAS(vt, inspect)) {
+            vt->inspect(store, row.end - 1);
+        }
+        return -1;
+    }
     return match == BRK_ENDS_EARLIER || match == BRK_DIFFERS ? row.end : -1;
 }
 
@@ -165,6 +181,7 @@ int brk_remote_open(struct brk_partition *part, struct sti_storage_partition *st
 {
     const struct sti_storage *vt = sti_storage_of(&part->storage);
     int rc = STI_OK;
+    brk_base_load(part, store);
     bool leads = part->leads && (state->flags & STI_STORAGE_STATE_DAMAGED) == 0;
     int64_t start = leads ? leader_restart_offset(part, store) : -1;
     if (start >= 0 && (rc = vt->reset(store, start, err)) == STI_OK) {
@@ -173,7 +190,6 @@ int brk_remote_open(struct brk_partition *part, struct sti_storage_partition *st
                 STI_F_INT("log_end", state->written_end), STI_F_INT("log_start", start));
         vt->state(store, state);
     }
-    brk_base_load(part, store);
     brk_base_check(part, store, state);
     return rc;
 }
@@ -222,7 +238,12 @@ static bool must_renew(const struct brk_partition *part, enum brk_match match, i
         return atomic_load(&part->offsets.high_watermark) <= end ||
                part->role->loss_epoch > part->epochs.last;
     }
-    return match == BRK_ENDS_EARLIER && end >= part->offsets.leader_start && cannot_catch_up(part);
+    /* A repair cannot fetch what the leader has deleted. */
+    bool is_beyond_repair = match == BRK_UNREADABLE && brk_is_damaged(part) && !part->electable &&
+                            part->role->leader >= 0 &&
+                            part->offsets.leader_start > atomic_load(&part->offsets.log_start);
+    return (match == BRK_ENDS_EARLIER || is_beyond_repair) && end >= part->offsets.leader_start &&
+           cannot_catch_up(part);
 }
 
 /* @return true if the state is the base now. @thread strand, with the log held */

@@ -317,6 +317,21 @@ class Faults(Tiered):
         self.server.wait_log("log_damaged")
         self.assertEqual(self.files(), [])
 
+    def test_a_wrong_epoch_at_the_remote_end_costs_no_later_records(self):
+        self.start()
+        self.create()
+        self.produce(10)
+        self.upload()
+        self.produce(20)
+
+        def damage():
+            with open(self.server.segments("t", 0)[0], "r+b") as file:
+                file.seek(15)
+                file.write(b"\x01")
+        self.restart(damage)
+        harness.until("the partition is open", lambda: self.server.events("recovery_done")[1:])
+        self.assertEqual(([record.offset for record in self.client.read("t", 0, 20)], self.server.events("log_renewed")), (list(range(20, 30)), []))
+
     def test_an_old_cluster_state_takes_the_newest_manifest(self):
         self.start()
         self.create(*SMALL)
