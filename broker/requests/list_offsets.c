@@ -685,9 +685,10 @@ static void fail_remaining_rows(struct brk_list_offsets *o, int status)
 {
     for (; o->next < o->call->row_count; o->next++) {
         struct sti_list_offsets_row *row = o->call->rows[o->next];
-        if (o->repeats) {
-            continue; /* each row has its result, or says how far it has come */
+        if (o->repeats && !o->in_row) {
+            continue; /* the row has its result, or says how far it has come */
         }
+        o->in_row = false;
         row_clear(row);
         row->status =
             sti_err_set(&row->err, status, "%.80s-%d: %s", row->topic, row->partition,
