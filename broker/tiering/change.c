@@ -69,6 +69,9 @@ static void offer_done(struct brk_base_offer *offer, bool taken)
 {
     struct tier_change *change = STI_CONTAINER_OF(offer, struct tier_change, offer);
     /* This only delays the next attempt; nothing is wrong with the store. */
+    sti_err_set(&change->io.err, STI_E_WOULD_BLOCK,
+                "%.80s-%d: its last uploaded batch is corrupted in the local log",
+                change->part->topic, change->part->index);
     tier_continue(&change->io, taken ? STI_OK : STI_E_WOULD_BLOCK, change_end);
 }
 
@@ -314,6 +317,11 @@ bool tier_is_expired(const struct brk_remote_view *view, const struct cat_remote
                                now_ms - row->first_timestamp > view->retention_ms));
 }
 
+static bool needs_page(const struct tier_change *change, const struct tier_object *object)
+{
+    return object->page_objects > 0 && object->end != change->lost_page_end;
+}
+
 static void objects_drop(struct tier_io *io);
 
 static void first_page_loaded(struct tier_io *io)
@@ -323,6 +331,8 @@ static void first_page_loaded(struct tier_io *io)
     if (io->status == STI_E_DATA_LOSS) {
         tier_report_damage(io, change->part->topic, change->part->index, row_of(change)->start,
                            manifest->objects[0].end);
+        change->lost_page_end = manifest->objects[0].end;
+        io->status = STI_OK;
     } else if (io->status == STI_OK) {
         memmove(manifest->objects, manifest->objects + 1,
                 --manifest->count * sizeof *manifest->objects);
@@ -334,7 +344,7 @@ static void first_page_loaded(struct tier_io *io)
 }
 
 /* Drop the objects below the log start, and those that have expired. A page that comes first is
- * replaced by its objects. */
+ * replaced by its objects. If it cannot be read, it stays, and expires like one object. */
 static void objects_drop(struct tier_io *io)
 {
     struct tier_change *change = change_of(io);
@@ -349,7 +359,7 @@ static void objects_drop(struct tier_io *io)
         row->first_bytes = object->bytes;
         row->first_timestamp = age_timestamp(object);
         if (object->end > row->start &&
-            (object->page_objects > 0 || !tier_is_expired(&change->view, row, change->now_ms))) {
+            (needs_page(change, object) || !tier_is_expired(&change->view, row, change->now_ms))) {
             break;
         }
         row->start = MAX(row->start, object->end);
@@ -360,7 +370,7 @@ static void objects_drop(struct tier_io *io)
         memmove(manifest->objects, manifest->objects + dropped,
                 manifest->count * sizeof *manifest->objects);
     }
-    if (manifest->count > 0 && manifest->objects[0].page_objects > 0) {
+    if (manifest->count > 0 && needs_page(change, &manifest->objects[0])) {
         tier_fetch(io, TIER_PAGE, tier_object_folder(manifest, &manifest->objects[0]),
                    change->part->index, &manifest->objects[0], first_page_loaded);
     } else {
@@ -542,11 +552,19 @@ static void manifests_listed(struct tier_io *io)
     }
 }
 
+/* The listing of a folder that is not mounted is empty, and has no error. */
+static void listing_confirm(struct tier_io *io)
+{
+    if (!has_failed(io)) {
+        tier_confirm(io, manifests_listed);
+    }
+}
+
 static void manifests_list(struct tier_io *io)
 {
     struct tier_change *change = change_of(io);
     tier_key(io->key, TIER_MANIFEST, change->folder, change->part->index, NULL);
-    tier_list(io, manifest_listed, manifests_listed);
+    tier_list(io, manifest_listed, listing_confirm);
 }
 
 void tier_change_start(struct tier_change *change)

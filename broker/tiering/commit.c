@@ -20,7 +20,8 @@ static int verdict_of(const struct cat_image *image, const struct cat_commit *co
     if (row->version == commit->row.version && row->nonce == commit->row.nonce) {
         return STI_OK;
     }
-    return row->version == commit->replaces &&
+    return row->version == commit->replaces && row->start <= commit->row.start &&
+                   row->end <= commit->row.end &&
                    topic->partitions[commit->partition].leader_epoch == commit->row.epoch
                ? STI_E_WOULD_BLOCK
                : STI_E_STALE_EPOCH;

@@ -128,6 +128,7 @@ static bool manifest_is_valid(const struct tier_manifest *manifest, const struct
     const Streamit__Internal__Manifest *m = manifest->message;
     const struct cat_remote *row = &manifest->row;
     return row->version == name->version && row->epoch == name->epoch && row->start >= 0 &&
+           (name->end == 0 || (row->start == name->start && row->end == name->end)) &&
            m->n_folders > 0 && m->partition >= 0 && m->partition < m->partition_count &&
            brk_remote_state_is_valid(m->state) && m->state->end == row->end &&
            (manifest->count == 0 ? row->start == row->end

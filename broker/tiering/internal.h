@@ -53,10 +53,14 @@ void tier_key(char key[TIER_KEY_SIZE], enum tier_kind kind, const char *folder, 
 /* The reverse of tier_key. Returns false for any key that it does not write. */
 bool tier_key_parse(const char *key, enum tier_kind *kind, char folder[CAT_FOLDER_SIZE],
                     int32_t *partition, struct tier_object *object);
-/* The part of a row that names its manifest. */
+/* The name of the manifest of a row, and the range that this manifest must have. */
 static inline struct tier_object tier_name_of(const struct cat_remote *row)
 {
-    return (struct tier_object){.version = row->version, .epoch = row->epoch, .nonce = row->nonce};
+    return (struct tier_object){.start = row->start,
+                                .end = row->end,
+                                .version = row->version,
+                                .epoch = row->epoch,
+                                .nonce = row->nonce};
 }
 /* True if manifest `a` is newer than `b`. */
 static inline bool tier_is_newer(const struct tier_object *a, const struct tier_object *b)
@@ -119,6 +123,7 @@ struct tier_io {
     size_t first_block, block_count, len;
     uint64_t marker_id;
     uint8_t tries, byte;
+    bool is_hurried; /* the deadline of a client has shortened the timeout */
     struct sti_slice slice;
     char key[TIER_KEY_SIZE], marker[32];
 };
@@ -252,9 +257,7 @@ struct tier_survey {
     /* Optional: gets each listed key that the manifest does not name. It must not block. */
     void (*unnamed)(struct tier_survey *survey, const char *key, const char *folder,
                     const struct tier_object *object);
-    /* The result: the first object that is missing, and ends above `start`; or NULL. */
-    const struct tier_object *lost;
-    int64_t start;
+    const struct tier_object *lost; /* the result: the first object that is missing, or NULL */
     /* The rest belongs to survey.c. */
     tier_step *done;
     uint32_t next;
@@ -326,6 +329,7 @@ struct tier_change {
     struct tier_object newest; /* of the listed manifests */
     bool listed_own, must_adopt;
     int64_t old_start, old_end; /* of the version before */
+    int64_t lost_page_end;      /* of a page that cannot be read; else 0 */
     struct tier_manifest manifest;
     struct tier_commit commit;
     struct buffer epochs, epoch_starts;

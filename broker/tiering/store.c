@@ -62,7 +62,7 @@ static void call_done(struct sti_objects_call *call, int status, const struct st
 {
     struct tier_io *io = STI_CONTAINER_OF(call, struct tier_io, call);
     struct brk_tiering *tiering = io->tiering;
-    bool failed = status == STI_E_UNAVAILABLE || status == STI_E_TIMED_OUT;
+    bool failed = status == STI_E_UNAVAILABLE || (status == STI_E_TIMED_OUT && !io->is_hurried);
     pthread_mutex_lock(&tiering->store.mu);
     list_remove(&io->node);
     tiering->store.ready = tiering->store.ready && !failed;
@@ -87,6 +87,7 @@ static void call_start(struct tier_io *io, enum operation operation, tier_step *
     int rc = io->request == NULL ? STI_OK : brk_request_status_at(io->request, now_us);
     if (rc == STI_OK) {
         uint64_t left_ms = (brk_deadline_us(io->request) - now_us) / 1000 + 1;
+        io->is_hurried = left_ms < io->call.timeout_ms;
         io->call.timeout_ms = (uint32_t)MIN(io->call.timeout_ms, left_ms);
     }
     io->call.struct_size = sizeof io->call;
@@ -207,8 +208,14 @@ void tier_confirm(struct tier_io *io, tier_step *next)
     io->marker_id = store_id(io->tiering);
     io->after_marker = next;
     marker_key(io->marker, sizeof io->marker, io->marker_id);
-    io->call = (struct sti_objects_call){
-        .timeout_ms = PROBE_MS, .key = io->marker, .buffer = &io->byte, .len = 1};
+    /* It may wait behind the loads of the cache, which must not make an upload fail. */
+    bool is_quick = io == &io->tiering->store.probe || io->request != NULL;
+    uint64_t cache_bytes = (uint64_t)MIN(io->tiering->conf->cache_bytes, TIER_OBJECT_BYTES);
+    io->call =
+        (struct sti_objects_call){.timeout_ms = is_quick ? PROBE_MS : timeout_of(cache_bytes),
+                                  .key = io->marker,
+                                  .buffer = &io->byte,
+                                  .len = 1};
     call_start(io, GET, marker_read);
 }
 

@@ -71,8 +71,7 @@ static void lost_find(struct tier_survey *survey)
         const struct tier_object *object = &manifest->objects[i];
         bool has_index = (survey->found[i] >> TIER_INDEX & 1u) != 0;
         bool has_blocks = (survey->found[i] >> TIER_BLOCKS & 1u) != 0;
-        if (object->page_objects == 0 && object->end > survey->start &&
-            !(has_index && has_blocks)) {
+        if (object->page_objects == 0 && !(has_index && has_blocks)) {
             survey->lost = object;
             survey->io.missing = true; /* or it has another size */
             tier_key(survey->io.key, has_blocks ? TIER_INDEX : TIER_BLOCKS,

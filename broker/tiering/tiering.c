@@ -11,6 +11,7 @@
 #include <stdlib.h>
 
 #include "broker/tiering/internal.h"
+#include "streamit/fault.h"
 
 enum {
     ACTIVE_TICK_US = 250000,
@@ -18,6 +19,7 @@ enum {
     SWEEPS_MAX = 4,
     RETRY_US = 250000,
     RETRY_DOUBLINGS = 6,
+    REFUSALS_MAX = 4,        /* of its base by a leader, before that counts as a failure */
     TIGHT_TRIM_US = 5000000, /* between two trims of an idle partition on a low disk */
     DELAYS_PER_HOUR = 6,     /* as multiples of the default remote_delete_delay_ms */
     DELAYS_PER_DAY = 144
@@ -83,8 +85,10 @@ static void change_collect(struct round *round, struct tier_log *log)
 {
     const struct tier_change *change = log->change;
     int status = change->io.status;
-    bool is_error = status != STI_OK && status != STI_E_WOULD_BLOCK &&
-                    status != STI_E_STALE_EPOCH && status != STI_E_CANCELLED;
+    bool is_error =
+        status == STI_E_WOULD_BLOCK
+            ? change->view.leads && log->failures >= REFUSALS_MAX
+            : status != STI_OK && status != STI_E_STALE_EPOCH && status != STI_E_CANCELLED;
     if (change->view.leader_epoch == log->term.leader_epoch &&
         change->view.generation == log->term.generation) {
         log->term.checked = change->checked;
@@ -177,7 +181,9 @@ static void change_consider(struct round *round, struct tier_log *log,
         }
     }
     _Atomic uint32_t *slot = upload_end >= 0 ? &tiering->uploads : &tiering->loads;
-    if (round->store != STI_OK || (round->now_us < log->retry_us && goals == 0) ||
+    /* A failure drops the goals, so one that is there now is new, and gets an attempt at once. */
+    bool pauses = round->now_us < log->retry_us && (goals == 0 || log->failure == NULL);
+    if (round->store != STI_OK || pauses ||
         atomic_load(slot) >= (upload_end >= 0 ? tiering->conf->uploads_max : LOADS_MAX) ||
         (log->change = malloc(sizeof *log->change)) == NULL) {
         return;
@@ -529,7 +535,7 @@ bool brk_tiering_init(struct broker *broker, const struct brk_tiering_conf *conf
     }
     tiering->broker = broker;
     tiering->conf = conf;
-    tiering->page_objects = TIER_PAGE_OBJECTS;
+    tiering->page_objects = STI_FAULT("tiering.small_pages") != 0 ? 2 : TIER_PAGE_OBJECTS;
     tiering->store.probe.tiering = tiering;
     pthread_mutex_init(&tiering->mu, NULL);
     pthread_mutex_init(&tiering->store.mu, NULL);

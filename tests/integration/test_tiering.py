@@ -36,8 +36,11 @@ class Tiered(harness.TestCase):
         self.first_ms = int(time.time() * 1000) - 3600000
         self.end = 0
 
-    def start(self, *sets):
-        self.server = self.node(f"node{len(self.nodes)}", ["broker.remote_delete_delay_ms=200", *sets], config=harness.with_store(self.folder)).start()
+    def start(self, *sets, fault=None):
+        self.server = self.node(f"node{len(self.nodes)}", ["broker.remote_delete_delay_ms=200", *sets], config=harness.with_store(self.folder))
+        if fault:
+            self.server.daemon, self.server.prefix = harness.FAULT_DAEMON, ["env", f"STREAMIT_FAULT={fault}"]
+        self.server.start()
         self.client = self.enterContext(grpc_client.Client(self.server))
 
     def restart(self, meanwhile=lambda: None):
@@ -305,6 +308,25 @@ class Faults(Tiered):
         self.visible(self.server, "an object in the store is missing or corrupted")
         self.ask("delete-records", "t", "--before", starts[4])
         self.check_records(starts[4])
+
+    def test_pages_are_restored_and_a_lost_one_stops_no_upload(self):
+        self.start(fault="tiering.small_pages:EIO")
+        self.create("segment.bytes=16k", "local.retention.bytes=1")
+        for _ in range(6):
+            self.produce(10)
+            self.upload()
+        self.wait_swept()
+        self.ask("restore-topic", "t", "--as", "copy")
+        self.check_records(topic="copy")
+        pages = self.files("*.page")
+        self.assertEqual([int(os.path.basename(path).split("-")[0]) for path in pages], [20, 40])
+        os.remove(pages[0])
+        self.ask("delete-records", "t", "--before", 20)
+        self.produce(10)
+        self.upload()
+        self.assertIn("offsets 20 to 39", self.fetch_error(20)[1])
+        self.ask("delete-records", "t", "--before", 40)
+        self.check_records(40)
 
     def test_a_corrupted_batch_is_not_uploaded(self):
         self.start()
