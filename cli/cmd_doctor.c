@@ -122,7 +122,8 @@ static const struct advice advice[] = {
      "`streamit upload --topic T` shows the error. See docs/guides/tiered-storage.md."},
     {"remote_data", true, "Consumers that reach these records get DATA_LOSS.",
      "`streamit verify-remote --topic T --records` names the offsets. Put the objects back from a "
-     "backup, or give the records up with `streamit delete-records`. See "
+     "backup, or give the records up with `streamit delete-records`. This is shown for an hour "
+     "after the last failed read. See "
      "docs/guides/tiered-storage.md."},
     {"condition", true, "The node reports that this needs attention.",
      "`streamit doctor --json` shows the name of the finding. Search for it in "

@@ -41,6 +41,7 @@ void brk_remote_update(struct brk_partition *part, const struct cat_topic *topic
         remote->enabled = topic->remotes != NULL;
         remote->attached |= attach;
         remote->unannounced = true;
+        remote->doubted = false;
         remote->generation = topic->remote_generation;
         remote->row = *row;
         atomic_store(&part->offsets.remote_start, row->version > 0  ? row->start
@@ -90,6 +91,7 @@ bool brk_remote_view(struct brk_partition *part, bool detach, struct brk_remote_
     remote->attached = remote->attached && (tiered || !detach);
     *out = (struct brk_remote_view){.online = part->state == BRK_PART_ONLINE,
                                     .leads = part->leads && !part->health.records_lost,
+                                    .doubted = remote->doubted,
                                     .wants_base = wants_base(part),
                                     .generation = remote->generation,
                                     .log_generation = part->offsets.generation,
@@ -111,6 +113,15 @@ void brk_remote_absent(struct brk_partition *part, uint32_t generation)
     pthread_mutex_lock(&part->mu);
     if (part->remote->generation == generation && !brk_has_remote(part)) {
         atomic_store(&part->offsets.remote_start, -1);
+    }
+    pthread_mutex_unlock(&part->mu);
+}
+
+void brk_remote_doubt(struct brk_partition *part, uint64_t nonce, bool missing)
+{
+    pthread_mutex_lock(&part->mu);
+    if (part->remote->row.nonce == nonce) {
+        part->remote->doubted = missing;
     }
     pthread_mutex_unlock(&part->mu);
 }

@@ -23,6 +23,7 @@ enum brk_goal { BRK_GOAL_UPLOAD = 0, BRK_GOAL_DELETE = 1, BRK_GOALS = 2 };
 struct brk_remote {
     bool enabled;        /* the topic is tiered now */
     bool attached;       /* broker/tiering has the partition in its list */
+    bool doubted;        /* a reader has not found the manifest of `row` */
     bool unannounced;    /* replication and fetches have not been told of the last change */
     uint32_t generation; /* see cat_topic.remote_generation */
     struct cat_remote row;
@@ -39,6 +40,7 @@ struct brk_remote {
 /* A partition as broker/tiering needs it, at one moment. */
 struct brk_remote_view {
     bool online, leads;
+    bool doubted;    /* see brk_remote_doubt */
     bool wants_base; /* the replica needs the state of the manifest in `row` */
     uint32_t generation, log_generation;
     int32_t leader_epoch;
@@ -98,6 +100,8 @@ bool brk_remote_view(struct brk_partition *part, bool detach, struct brk_remote_
 bool brk_base_offer(struct brk_base_offer *offer);
 /* Report that the store has no remote log to adopt: see brk_start_is_unknown. */
 void brk_remote_absent(struct brk_partition *part, uint32_t generation);
+/* Note whether the manifest `nonce` is missing. The leader then looks for a newer one. */
+void brk_remote_doubt(struct brk_partition *part, uint64_t nonce, bool missing);
 /* Wake the fetches that wait for a load from the object store. */
 void brk_remote_loaded(struct brk_partition *part);
 /* Drop the goals in the set `goals`, and tell their clients why, until `until_us`. */

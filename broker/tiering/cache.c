@@ -191,6 +191,9 @@ static bool load_failed(struct tier_entry *entry)
     bool outdated = entry->kind <= TIER_PAGE && manifest_of(entry)->object.nonce != view.row.nonce;
     /* An old cluster state has such a row too. The change that loads the base finds out. */
     bool unchecked = entry->kind == TIER_MANIFEST && view.wants_base;
+    if (io->status == STI_E_DATA_LOSS && entry->kind == TIER_MANIFEST && io->missing) {
+        brk_remote_doubt(part, entry->object.nonce, true);
+    }
     if (io->status == STI_E_DATA_LOSS && tiered && !outdated && !unchecked &&
         end > view.row.start) {
         tier_report_damage(io, part->topic, part->index, MAX(range->first, view.row.start), end);

@@ -422,9 +422,8 @@ static int version_begin(struct tier_change *change, struct sti_err *err)
 static int old_state_error(const struct tier_change *change, struct sti_err *err)
 {
     return sti_err_set(err, STI_E_PRECONDITION,
-                       "%.60s-%d: the cluster state is older than the object store, or the local "
-                       "log does not continue the remote one; nothing is uploaded: see \"An old "
-                       "cluster state\" in the guide to tiered storage",
+                       "%.30s-%d: its log does not continue the object store: see \"An old cluster "
+                       "state\" in docs/guides/tiered-storage.md",
                        change->part->topic, change->part->index);
 }
 
@@ -498,6 +497,7 @@ static void manifest_loaded(struct tier_io *io)
     if (has_failed(io)) {
         return;
     }
+    brk_remote_doubt(change->part, view->row.nonce, false);
     change->manifest = io->manifest;
     io->manifest = (struct tier_manifest){.count = 0};
     if (!view->leads || (view->wants_base && view->local_start <= view->row.end)) {

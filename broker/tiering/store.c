@@ -347,11 +347,12 @@ void tier_report_damage(struct tier_io *io, const char *topic, int32_t partition
     struct brk_tiering *tiering = io->tiering;
     const struct sti_host *host = tiering->broker->host;
     const char *name = strrchr(io->key, '/');
-    io->status = sti_err_set(&io->err, STI_E_DATA_LOSS,
-                             "%.80s-%d: offsets %" PRId64 " to %" PRId64
-                             " cannot be read from the object store: %.64s is %s",
-                             topic, partition, from, to - 1, name == NULL ? io->key : name + 1,
-                             io->missing ? "missing" : "corrupted");
+    io->status = sti_err_set(
+        &io->err, STI_E_DATA_LOSS,
+        "%.80s-%d: offsets %" PRId64 " to %" PRId64
+        " cannot be read from the object store: %s%.64s is %s",
+        topic, partition, from, to - 1, io->key[0] == 'm' ? "the manifest " : "",
+        name == NULL ? io->key : name + 1, io->missing ? "missing or incomplete" : "corrupted");
     sti_metric_add(tiering->metrics.damage, 1);
     sti_log(host, STI_LOG_ERROR, "remote_damage", io->err.msg, STI_F_STR("topic", topic),
             STI_F_INT("partition", partition), STI_F_INT("from_offset", from),

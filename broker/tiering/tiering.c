@@ -17,6 +17,7 @@ enum {
     ACTIVE_TICK_US = 250000,
     LOADS_MAX = 16, /* changes at a time that upload nothing */
     SWEEPS_MAX = 4,
+    LATE_MS = 1800000, /* an upload that is overdue by this much counts as failing */
     RETRY_US = 250000,
     RETRY_DOUBLINGS = 6,
     REFUSALS_MAX = 4,        /* of its base by a leader, before that counts as a failure */
@@ -41,6 +42,7 @@ struct tier_log {
         uint16_t attempt;    /* see struct tier_change */
         uint64_t attempted;  /* the version from which the last change has started */
         bool checked;        /* see struct tier_change */
+        bool has_looked;     /* at the records that it had when it began */
         int64_t quiet_high;  /* no segment was closed when the high watermark was this */
         uint64_t waiting_us; /* since when the oldest record has waited for its upload; 0: none */
         int64_t mark;        /* the records from this offset on are newer than mark_us; 0: none */
@@ -70,7 +72,8 @@ struct round {
     bool active;         /* something may be due soon */
     uint64_t bytes, lag_us;
     uint32_t failing;
-    const struct sti_err *failure; /* of one of those */
+    const struct sti_err *failure; /* of one of those, or NULL */
+    struct sti_err late;           /* names one whose uploads are late */
 };
 
 /* ---- changes --------------------------------------------------------------------------------- */
@@ -123,10 +126,25 @@ static int64_t uploaded_end(const struct brk_remote_view *view)
     return view->row.version > 0 ? view->row.end : view->local_start;
 }
 
+/* The age of the oldest record that is not uploaded, by its timestamp; 0 if that is not known. */
+static uint64_t oldest_age_us(const struct round *round, struct brk_partition *part, int64_t offset)
+{
+    struct sti_batch_header header = {.max_timestamp = -1};
+    struct sti_storage_partition *store = brk_partition_read_begin(part);
+    if (store != NULL) {
+        (void)brk_read_header(part, store, offset, &header, NULL);
+        brk_partition_read_end(part);
+    }
+    bool known =
+        header.max_timestamp >= STI_TIMESTAMP_MS_MIN && header.max_timestamp < round->now_ms;
+    return known ? (uint64_t)(round->now_ms - header.max_timestamp) * 1000u : 0;
+}
+
 /* Follow the time for which the oldest record of a leader has waited for its upload. */
-static void waiting_update(const struct round *round, struct tier_term *term,
+static void waiting_update(const struct round *round, struct tier_log *log,
                            const struct brk_remote_view *view)
 {
+    struct tier_term *term = &log->term;
     if (term->mark > 0 && uploaded_end(view) >= term->mark) {
         term->waiting_us = term->mark_us;
         term->mark = 0;
@@ -134,8 +152,13 @@ static void waiting_update(const struct round *round, struct tier_term *term,
     if (view->high_watermark <= uploaded_end(view)) {
         term->waiting_us = 0;
     } else if (term->waiting_us == 0) {
-        term->waiting_us = round->now_us;
+        /* Records from before this epoch have waited already. The subtraction may wrap. */
+        bool is_older = !term->has_looked && round->now_ms >= 0;
+        term->waiting_us =
+            round->now_us - (is_older ? oldest_age_us(round, log->part, uploaded_end(view)) : 0);
     }
+    term->has_looked = term->has_looked || term->waiting_us != 0 ||
+                       view->high_watermark >= atomic_load(&log->part->offsets.written_end);
 }
 
 /* Decide what a leader uploads now. @return the limit of the upload, or -1 if none is due */
@@ -166,8 +189,8 @@ static void change_consider(struct round *round, struct tier_log *log,
     uint32_t goals = leads ? goals_of(view) : 0;
     int64_t upload_end = leads && !view->wants_base ? upload_plan(round, log, view, &all) : -1;
     if (upload_end < 0 && !view->wants_base && (goals & 1u << BRK_GOAL_DELETE) == 0 &&
-        !(leads &&
-          (brk_start_is_unknown(log->part) || tier_is_expired(view, &view->row, round->now_ms)))) {
+        !(leads && (view->doubted || brk_start_is_unknown(log->part) ||
+                    tier_is_expired(view, &view->row, round->now_ms)))) {
         free(log->failure); /* whatever has failed is no longer needed */
         log->failure = NULL;
         return;
@@ -402,11 +425,11 @@ static void log_visit(struct round *round, struct tier_log *log)
     trim_consider(round, log, &view);
     bool leads = view.leads && view.online;
     if (leads) {
-        waiting_update(round, &log->term, &view);
+        waiting_update(round, log, &view);
         round->bytes += view.row.bytes;
-        round->lag_us = MAX(round->lag_us,
-                            log->term.waiting_us == 0 ? 0 : round->now_us - log->term.waiting_us);
     }
+    uint64_t lag_us = leads && log->term.waiting_us != 0 ? round->now_us - log->term.waiting_us : 0;
+    round->lag_us = MAX(round->lag_us, lag_us);
     uint32_t failing = round->failing;
     if (log->change == NULL) {
         change_consider(round, log, &view);
@@ -414,6 +437,11 @@ static void log_visit(struct round *round, struct tier_log *log)
     if (log->failure != NULL && round->failing == failing) {
         round->failing++;
         round->failure = log->failure;
+    } else if (round->failing == failing && lag_us / 1000 > (uint64_t)view.upload_ms + LATE_MS) {
+        round->failing++;
+        sti_err_set(&round->late, STI_E_TIMED_OUT,
+                    "%.60s-%d is late: the store is too slow, or a transaction is open",
+                    log->part->topic, log->part->index);
     }
     if (leads && log->sweep == NULL && view.row.version > 0 && !view.wants_base) {
         sweep_consider(round, log, &view);
@@ -429,12 +457,10 @@ static void round_report(const struct round *round)
     sti_metric_set(tiering->metrics.upload_lag, round->lag_us / TIER_SECOND_US);
     sti_metric_set(tiering->metrics.failing, round->failing);
     if (round->failing > 0 || tiering->upload_reported) {
-        (void)snprintf(
-            detail, sizeof detail,
-            "%u tiered partitions cannot use the object store; the oldest record that is "
-            "not uploaded has waited for %llu s: %s",
-            round->failing, (unsigned long long)(round->lag_us / TIER_SECOND_US),
-            round->failure == NULL ? "" : round->failure->msg);
+        (void)snprintf(detail, sizeof detail,
+                       "%u partitions cannot upload; a record waits for %llu s: %s", round->failing,
+                       (unsigned long long)(round->lag_us / TIER_SECOND_US),
+                       round->failure == NULL ? round->late.msg : round->failure->msg);
         host->health(host->ctx, "remote_upload",
                      round->failing > 0 ? STI_HEALTH_DEGRADED : STI_HEALTH_OK, detail);
         tiering->upload_reported = round->failing > 0;
@@ -596,7 +622,8 @@ static void metrics_register(struct brk_tiering *tiering)
         {&m->upload_lag, "streamit_remote_upload_lag_seconds",
          "How long the oldest record that is not uploaded has waited on this leader."},
         {&m->failing, "streamit_remote_partitions_failing",
-         "Tiered partitions whose last use of the object store has failed."},
+         "Tiered partitions whose last use of the object store has failed, or whose upload is over "
+         "30 minutes late."},
         {&m->removals, "streamit_remote_topics_deleting",
          "Deleted topics that may still have objects in the store."},
         {&m->store_up, "streamit_remote_store_up",

@@ -33,7 +33,7 @@ class Tiered(harness.TestCase):
     def setUp(self):
         super().setUp()
         self.store = self.path("store")
-        self.first_ms = int(time.time() * 1000) - 3600000
+        self.first_ms = int(time.time() * 1000) - 600000
         self.end = 0
 
     def start(self, *sets, fault=None):
@@ -129,6 +129,13 @@ class Reads(Tiered):
             offset = self.client.fetch("t", 0, offset, max_wait_ms=1000).next_offset
         harness.until("twice as much is fetched as was read",
                       lambda: self.server.metric("streamit_remote_downloaded_bytes_total") > 2 * self.server.metric("streamit_remote_read_bytes_total"))
+
+    def test_a_restart_does_not_put_off_an_upload(self):
+        self.start()
+        self.create("remote.upload.ms=5m")
+        self.produce(10)
+        self.restart()
+        self.wait_row("records from ten minutes ago are uploaded", lambda row: row["remote_end"] == 10)
 
     def test_many_readers_share_a_small_cache(self):
         self.start("broker.remote_cache_bytes=1M")
@@ -369,6 +376,24 @@ class Faults(Tiered):
         self.server.wait_log("remote_log_adopted")
         self.wait_swept()
         self.check_records()
+
+    def test_a_backup_of_the_data_folder_changes_nothing_in_the_store(self):
+        self.start()
+        self.create(*SMALL)
+        self.produce(200)
+        self.upload(150)
+        self.restart(lambda: shutil.copytree(self.server.data_dir, self.path("backup")))
+        self.produce(200)
+        self.upload()
+        self.wait_swept()
+        before = self.files("*") + self.files("*", "manifests")
+        self.restart(lambda: (shutil.rmtree(self.server.data_dir), shutil.copytree(self.path("backup"), self.server.data_dir)))
+        self.assertIn(self.fetch_error(0)[0], ("DATA_LOSS", "UNAVAILABLE"))
+        harness.until("/ready names the cause", lambda: '"An old cluster state" in docs/guides/tiered-storage.md' in self.conditions().get("remote_upload", ""))
+        self.assertEqual(self.files("*") + self.files("*", "manifests"), before)
+        self.ask("restore-topic", "t", "--as", "copy")
+        self.ask("delete-topic", "t")
+        self.check_records(topic="copy")
 
     def test_manifests_with_any_content_do_no_harm(self):
         """Their checksums are right, so the decoder and everything behind it sees them."""
