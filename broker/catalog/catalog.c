@@ -111,7 +111,8 @@ static int topic_add(struct cat_image *next, const Streamit__Internal__CreateTop
                               .defaults = next->defaults,
                               .name = c->name,
                               .owner = c->owner,
-                              .taken = c->taken};
+                              .taken = c->taken,
+                              .sources = c->sources};
     struct cat_remote *remotes = NULL;
     memcpy(draft.id, c->topic_id.data, sizeof draft.id);
     struct cat_partition *partitions =
@@ -119,6 +120,9 @@ static int topic_add(struct cat_image *next, const Streamit__Internal__CreateTop
     struct cat_setting *settings = draft_settings(&draft, c->settings, c->n_settings);
     bool ok = partitions != NULL && settings != NULL;
     int rc = ok ? cat_check_tiering(next, &draft, err) : STI_OK;
+    if (ok && rc == STI_OK) {
+        rc = cat_check_restore(next, c->sources, c->taken, err);
+    }
     if (ok && rc == STI_OK && (ok = cat_draft_remotes(next, &draft, 0, &remotes))) {
         for (size_t i = 0; remotes != NULL && i < c->n_remotes; i++) {
             remotes[i] = cat_remote_of(c->remotes[i]);
@@ -513,6 +517,7 @@ static int topic_write(const struct cat_topic *topic, const struct sti_metadata_
     m.remotes = cat_remote_rows(topic->remotes, m.n_remotes);
     m.remote_generation = topic->remote_generation;
     m.taken = (char *)(uintptr_t)topic->taken;
+    m.sources = (char *)(uintptr_t)topic->sources;
     bool ok = m.settings != NULL && m.partitions != NULL && m.remotes != NULL;
     for (size_t i = 0; ok && i < m.n_partitions; i++) {
         const struct cat_partition *from = &topic->partitions[i];
@@ -618,7 +623,8 @@ static int topic_restore(struct cat_image *image, const Streamit__Internal__Topi
                               .name = m->name,
                               .owner = m->owner,
                               .remote_generation = m->remote_generation,
-                              .taken = m->taken};
+                              .taken = m->taken,
+                              .sources = m->sources};
     struct cat_remote *remotes = calloc(m->n_remotes + 1, sizeof *remotes);
     for (size_t i = 0; remotes != NULL && i < m->n_remotes; i++) {
         remotes[i] = cat_remote_of(m->remotes[i]);

@@ -108,7 +108,7 @@ struct cat_create {
     const char *owner; /* NULL or "": none. It needs CAT_LEVEL_TOPIC_OWNERS */
     struct cat_limits limits;
     const struct cat_remote *remotes; /* NULL, or those of a restored topic */
-    const char *taken;                /* with `remotes`: see struct cat_topic */
+    const char *taken, *sources;      /* with `remotes`: see struct cat_topic */
 };
 
 /* Create a topic. */
@@ -280,8 +280,16 @@ void cat_remote_id(const struct cat_topic *topic, uint8_t id[16]);
 void cat_remote_folder(const struct cat_topic *topic, char folder[CAT_FOLDER_SIZE]);
 /* Copy the next folder of a list such as cat_topic.taken. Returns false at its end. */
 bool cat_folders_next(const char **list, char folder[CAT_FOLDER_SIZE]);
+/* True if such a list has the folder. */
+bool cat_folders_have(const char *list, const char *folder);
 /* True if the folder is in image->removals. */
 bool cat_is_being_removed(const struct cat_image *image, const char *folder);
+/* True if a topic writes to the folder, has taken it over, or reads from it. */
+bool cat_is_in_use(const struct cat_image *image, const char *folder);
+/* Check that a new topic may have these lists: see struct cat_topic.
+ * @return STI_OK, STI_E_PRECONDITION */
+int cat_check_restore(const struct cat_image *image, const char *sources, const char *taken,
+                      struct sti_err *err);
 /* Check the settings of a draft against the rules of tiering. Its `remotes` are the old ones.
  * @return STI_OK, STI_E_INVALID_ARGUMENT, STI_E_RESOURCE_EXHAUSTED */
 int cat_check_tiering(const struct cat_image *image, const struct cat_topic *draft,

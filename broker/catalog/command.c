@@ -161,6 +161,7 @@ uint8_t *cat_encode_create(const struct cat_create *create, size_t *len)
     topic.replicas = numbers(create->replicas);
     topic.limits = limits_message(&create->limits, &limits);
     topic.taken = (char *)(uintptr_t)(create->taken == NULL ? "" : create->taken);
+    topic.sources = (char *)(uintptr_t)(create->sources == NULL ? "" : create->sources);
     topic.n_remotes = create->remotes == NULL ? 0 : (size_t)create->partitions;
     topic.remotes = cat_remote_rows(create->remotes, topic.n_remotes);
     uint8_t *data =

@@ -23,6 +23,7 @@ static struct cat_topic *topic_copy(const struct cat_topic *from)
     size_t count = (size_t)from->partition_count, replica_count = 0;
     const char *owner = from->owner == NULL ? "" : from->owner;
     const char *taken = from->taken == NULL ? "" : from->taken;
+    const char *sources = from->sources == NULL ? "" : from->sources;
     size_t remote_count = from->remotes == NULL ? 0 : count;
     for (size_t i = 0; i < count; i++) {
         replica_count += from->partitions[i].replica_count;
@@ -30,7 +31,7 @@ static struct cat_topic *topic_copy(const struct cat_topic *from)
     size_t size = sizeof *from + count * sizeof *from->partitions +
                   replica_count * sizeof(int32_t) + from->setting_count * sizeof *from->settings +
                   remote_count * sizeof *from->remotes + strlen(from->name) + strlen(owner) +
-                  strlen(taken) + 3;
+                  strlen(taken) + strlen(sources) + 4;
     for (uint32_t i = 0; i < from->setting_count; i++) {
         size += strlen(from->settings[i].key) + strlen(from->settings[i].value) + 2;
     }
@@ -49,6 +50,7 @@ static struct cat_topic *topic_copy(const struct cat_topic *from)
     topic->name = text_copy(&text, from->name);
     topic->owner = text_copy(&text, owner);
     topic->taken = text_copy(&text, taken);
+    topic->sources = text_copy(&text, sources);
     if (from->remotes != NULL) {
         topic->remotes = memcpy(remotes, from->remotes, remote_count * sizeof *remotes);
     }

@@ -141,6 +141,7 @@ struct cat_topic {
     /* The folders of other remote logs that a restore has taken over; "" (NULL in a draft): none.
      * cat_folders_next reads the list. */
     const char *taken;
+    const char *sources; /* likewise, those that it reads; the first is the one that was restored */
 };
 
 struct cat_page {

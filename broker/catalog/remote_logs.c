@@ -2,7 +2,8 @@
  *
  * A topic is tiered while its own remote.storage.enable is true. It then has one row for each
  * partition, which only the leader of the current epoch can replace. When the topic is deleted, or
- * tiering is turned off, its folder in the store moves to image->removals until it is empty.
+ * tiering is turned off, its folder in the store moves to image->removals until it is empty. Nothing
+ * is removed from a folder while a restored topic reads it.
  */
 #include <stdio.h>
 #include <stdlib.h>
@@ -48,12 +49,60 @@ bool cat_is_being_removed(const struct cat_image *image, const char *folder)
     return false;
 }
 
+bool cat_folders_have(const char *list, const char *folder)
+{
+    char each[CAT_FOLDER_SIZE];
+    while (cat_folders_next(&list, each)) {
+        if (strcmp(each, folder) == 0) {
+            return true;
+        }
+    }
+    return false;
+}
+
+bool cat_is_in_use(const struct cat_image *image, const char *folder)
+{
+    struct cat_cursor at = {0};
+    const struct cat_topic *topic;
+    while ((topic = cat_next(image, &at)) != NULL) {
+        char own[CAT_FOLDER_SIZE] = "";
+        if (topic->remotes != NULL &&
+            strncmp(topic->name, folder, strnlen(topic->name, CAT_FOLDER_NAME_MAX)) == 0) {
+            cat_remote_folder(topic, own);
+        }
+        if (strcmp(own, folder) == 0 || cat_folders_have(topic->taken, folder) ||
+            cat_folders_have(topic->sources, folder)) {
+            return true;
+        }
+    }
+    return false;
+}
+
+int cat_check_restore(const struct cat_image *image, const char *sources, const char *taken,
+                      struct sti_err *err)
+{
+    char folder[CAT_FOLDER_SIZE];
+    if (cat_folders_next(&sources, folder) && cat_is_being_removed(image, folder)) {
+        return sti_err_set(err, STI_E_PRECONDITION,
+                           "%.150s was deleted, and its objects are being removed", folder);
+    }
+    while (cat_folders_next(&taken, folder)) {
+        if (cat_is_in_use(image, folder)) {
+            return sti_err_set(err, STI_E_PRECONDITION,
+                               "a topic of this cluster uses %.150s, so it cannot be taken over",
+                               folder);
+        }
+    }
+    return STI_OK;
+}
+
 /* ---- turning tiering on and off ------------------------------------------------------------- */
 
 static bool is_true(const struct cat_topic *topic, const char *key)
 {
-    const char *value = cat_setting(topic, key, NULL);
-    return value != NULL && strcmp(value, "true") == 0;
+    bool own = false;
+    const char *value = cat_setting(topic, key, &own);
+    return own && strcmp(value, "true") == 0;
 }
 
 int cat_check_tiering(const struct cat_image *image, const struct cat_topic *draft,
@@ -108,7 +157,7 @@ bool cat_remote_drop(struct cat_image *next, struct cat_topic *draft)
         ok = cat_is_being_removed(next, folder) || removal_add(next, folder);
     }
     draft->remotes = NULL;
-    draft->taken = "";
+    draft->taken = draft->sources = "";
     draft->remote_generation++;
     return ok;
 }

@@ -12,7 +12,7 @@
 #include "broker/tiering/internal.h"
 #include "broker/topics/topics.h"
 
-enum { SETTINGS_MAX = TOPIC_CONFIG_TOTAL, TAKEN_SIZE = 16 * CAT_FOLDER_SIZE };
+enum { SETTINGS_MAX = TOPIC_CONFIG_TOTAL, LIST_SIZE = 16 * CAT_FOLDER_SIZE };
 
 struct tier_restore {
     struct brk_restoration creation; /* must be first */
@@ -20,9 +20,10 @@ struct tier_restore {
     struct tier_found **found; /* the partitions of the chosen log that have manifests */
     uint32_t count;
     struct sti_err failure; /* of the creation, while the new manifests are removed */
-    char folder[CAT_FOLDER_SIZE], taken[TAKEN_SIZE];
+    char folder[CAT_FOLDER_SIZE], taken[LIST_SIZE], sources[LIST_SIZE];
     struct sti_config_entry entries[SETTINGS_MAX];
     const struct sti_config_entry *config[SETTINGS_MAX];
+    bool *has_objects; /* for each partition, behind `rows`; set if one of them has no manifest */
     struct cat_remote rows[];
 };
 
@@ -178,7 +179,12 @@ static void restore_visit(struct tier_call *job)
     }
     uint32_t next = 0;
     for (int32_t i = 0; i < topic.partition_count; i++) {
-        const struct sti_remote_partition empty = {.struct_size = sizeof empty, .partition = i};
+        struct sti_remote_partition empty = {.struct_size = sizeof empty, .partition = i};
+        if (restore->has_objects[i]) {
+            sti_err_set(&empty.err, STI_E_DATA_LOSS,
+                        "%.80s-%d has objects, but no manifest: it is restored without records",
+                        call->topic, i);
+        }
         bool has = next < restore->count && restore->found[next]->partition == i;
         call->visit_partition(call, has ? &restore->found[next++]->info : &empty);
     }
@@ -246,7 +252,8 @@ static void creation_fill(struct tier_call *job, int32_t partitions)
                  .config = restore->config,
                  .done = creation_done},
         .remotes = restore->rows,
-        .taken = restore->taken};
+        .taken = restore->taken,
+        .sources = restore->sources};
     config_add(restore, CAT_TIERED, "true");
     config_add(restore, "cleanup.policy", "delete");
     config_add(restore, "retention.ms", "-1");
@@ -275,30 +282,85 @@ static void creation_fill(struct tier_call *job, int32_t partitions)
     }
 }
 
-/* Check that the log may be restored, and note the folders that it takes over. */
+/* Add a folder to a list of LIST_SIZE bytes. Returns false if it does not fit. */
+static bool list_add(char *list, const char *folder)
+{
+    size_t len = strlen(list);
+    return cat_folders_have(list, folder) ||
+           (size_t)snprintf(list + len, LIST_SIZE - len, "%s ", folder) < LIST_SIZE - len;
+}
+
+/* Note the folders that the topic reads and takes over. Returns false if there are too many. */
+static bool folders_note(struct tier_restore *restore, bool takes)
+{
+    char folder[CAT_FOLDER_SIZE];
+    bool fits = list_add(restore->sources, restore->found[0]->folder) &&
+                (!takes || list_add(restore->taken, restore->found[0]->folder));
+    for (const char *list = newest_of(restore)->taken; takes && cat_folders_next(&list, folder);) {
+        fits = fits && list_add(restore->taken, folder);
+    }
+    for (uint32_t i = 0; i < restore->count; i++) {
+        const Streamit__Internal__Manifest *m = restore->found[i]->manifest.message;
+        for (size_t k = 0; k < m->n_folders; k++) {
+            fits = fits && list_add(restore->sources, m->folders[k]);
+        }
+    }
+    return fits;
+}
+
+/* Check that the log may be restored. */
 static int use_check(struct tier_call *job, const struct sti_remote_topic *topic,
                      struct sti_err *err)
 {
+    struct broker *broker = job->io.tiering->broker;
     struct tier_restore *restore = job->restore;
     bool takes = (job->call->flags & STI_REMOTE_TAKE_OVER) != 0;
-    if (topic->use == STI_REMOTE_DELETING || (takes && topic->use == STI_REMOTE_IN_USE)) {
-        return sti_err_set(err, STI_E_PRECONDITION,
-                           topic->use == STI_REMOTE_DELETING
-                               ? "%.150s was deleted, and its objects are being removed"
-                               : "a topic of this cluster uses %.150s, so it cannot be taken over",
-                           restore->found[0]->folder);
-    }
-    if (topic->partition_count > job->io.tiering->broker->topics->conf->partitions_per_topic_max) {
+    if (topic->partition_count > broker->topics->conf->partitions_per_topic_max) {
         return sti_err_set(err, STI_E_RESOURCE_EXHAUSTED,
                            "topic %.150s: %d partitions exceed broker.partitions_per_topic_max",
                            job->call->topic, topic->partition_count);
     }
-    if (takes && snprintf(restore->taken, TAKEN_SIZE, "%s %s", restore->found[0]->folder,
-                          newest_of(restore)->taken) >= TAKEN_SIZE) {
-        return sti_err_set(err, STI_E_RESOURCE_EXHAUSTED, "topic %.150s was taken over too often",
+    if (!folders_note(restore, takes)) {
+        return sti_err_set(err, STI_E_RESOURCE_EXHAUSTED, "topic %.150s was restored too often",
                            job->call->topic);
     }
-    return STI_OK;
+    for (uint32_t i = 0; takes && i < restore->count; i++) {
+        const struct tier_found *found = restore->found[i];
+        if (found->manifest.row.nonce != found->names[0].nonce) {
+            return sti_err_set(err, STI_E_DATA_LOSS,
+                               "%.170s; --take-over would delete the later records for good",
+                               found->info.err.msg);
+        }
+    }
+    const struct cat_image *image = cat_get(broker->catalog);
+    int rc = cat_check_restore(image, restore->sources, restore->taken, err);
+    cat_unref(image);
+    return rc;
+}
+
+static void object_listed(struct sti_objects_call *call, const char *key, uint64_t len)
+{
+    struct tier_call *job = STI_CONTAINER_OF(call, struct tier_call, io.call);
+    char folder[CAT_FOLDER_SIZE];
+    struct tier_object name;
+    enum tier_kind kind;
+    int32_t partition;
+    (void)len;
+    if (tier_key_parse(key, &kind, folder, &partition, &name) &&
+        partition < job->restore->creation.call.partitions) {
+        job->restore->has_objects[partition] = true;
+    }
+}
+
+static void creation_check(struct tier_io *io)
+{
+    struct tier_call *job = job_of(io);
+    if (io->status != STI_OK) {
+        tier_call_end(io);
+        return;
+    }
+    job->after = creation_checked;
+    brk_topic_restore(io->tiering->broker, &job->restore->creation);
 }
 
 static void manifests_chosen(struct tier_io *io)
@@ -310,7 +372,7 @@ static void manifests_chosen(struct tier_io *io)
         tier_describe(io->tiering->broker, job->restore->found, job->restore->count, name, &topic);
         io->status = use_check(job, &topic, &io->err);
     }
-    size_t rows_len = (size_t)topic.partition_count * sizeof(struct cat_remote);
+    size_t rows_len = (size_t)topic.partition_count * (sizeof(struct cat_remote) + sizeof(bool));
     struct tier_restore *grown =
         io->status == STI_OK ? realloc(job->restore, sizeof *grown + rows_len) : NULL;
     if (grown == NULL) {
@@ -322,8 +384,13 @@ static void manifests_chosen(struct tier_io *io)
     job->restore = grown;
     memset(grown->rows, 0, rows_len);
     creation_fill(job, topic.partition_count);
-    job->after = creation_checked;
-    brk_topic_restore(io->tiering->broker, &grown->creation);
+    grown->has_objects = (bool *)&grown->rows[topic.partition_count];
+    if (grown->count < (uint32_t)topic.partition_count) { /* their manifests may be lost */
+        tier_key(io->key, TIER_BLOCKS, grown->found[0]->folder, -1, NULL);
+        tier_list(io, object_listed, creation_check);
+    } else {
+        creation_check(io);
+    }
 }
 
 /* ---- choosing the manifests ------------------------------------------------------------------ */
@@ -355,6 +422,13 @@ static void candidate_take(struct tier_worker *worker)
                                                 .end = found->manifest.row.end,
                                                 .objects = objects,
                                                 .bytes = found->manifest.row.bytes};
+    if (worker->step > 1) {
+        sti_err_set(&found->info.err, STI_E_DATA_LOSS,
+                    "%.60s-%d ends at offset %lld, because its manifest of version %llu is "
+                    "corrupted or lacks objects",
+                    worker->job->call->topic, found->partition, (long long)found->info.end,
+                    (unsigned long long)found->names[0].version);
+    }
 }
 
 static void candidate_surveyed(struct tier_io *io)
@@ -372,7 +446,7 @@ static void candidate_surveyed(struct tier_io *io)
     if (found->manifest.message == NULL) { /* it is used if no manifest has all its objects */
         tier_report_damage(io, worker->job->call->topic, found->partition, lost->start, lost->end);
         candidate_take(worker);
-        found->info.err = io->err;
+        found->info.err = worker->step > 1 ? found->info.err : io->err;
     }
     tier_survey_clear(&worker->survey);
     candidate_next(worker);

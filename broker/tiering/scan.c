@@ -148,35 +148,16 @@ uint32_t tier_log_length(struct tier_found *const *found, uint32_t count)
     return length;
 }
 
-static enum sti_remote_use use_of(const struct cat_image *image, const char *folder)
-{
-    struct cat_cursor at = {0};
-    const struct cat_topic *topic;
-    char own[CAT_FOLDER_SIZE];
-    while ((topic = cat_next(image, &at)) != NULL) {
-        bool uses = false;
-        if (topic->remotes != NULL && strncmp(topic->name, folder, name_length(folder)) == 0) {
-            cat_remote_folder(topic, own);
-            uses = strcmp(own, folder) == 0;
-        }
-        for (const char *list = topic->taken; !uses && cat_folders_next(&list, own);) {
-            uses = strcmp(own, folder) == 0;
-        }
-        if (uses) {
-            return STI_REMOTE_IN_USE;
-        }
-    }
-    return cat_is_being_removed(image, folder) ? STI_REMOTE_DELETING : STI_REMOTE_UNKNOWN;
-}
-
 void tier_describe(struct broker *broker, struct tier_found *const *found, uint32_t count,
                    char name[CAT_FOLDER_SIZE], struct sti_remote_topic *out)
 {
     const char *folder = found[0]->folder;
     size_t length = name_length(folder);
     const struct cat_image *image = cat_get(broker->catalog);
-    *out = (struct sti_remote_topic){
-        .struct_size = sizeof *out, .use = (int32_t)use_of(image, folder), .name = name};
+    int32_t use = cat_is_in_use(image, folder)          ? STI_REMOTE_IN_USE
+                  : cat_is_being_removed(image, folder) ? STI_REMOTE_DELETING
+                                                        : STI_REMOTE_UNKNOWN;
+    *out = (struct sti_remote_topic){.struct_size = sizeof *out, .use = use, .name = name};
     cat_unref(image);
     (void)snprintf(name, CAT_FOLDER_SIZE, "%.*s", (int)length, folder);
     for (size_t i = 0; i < sizeof out->id; i++) {

@@ -57,23 +57,12 @@ static void remove_next(struct tier_io *io)
 
 /* ---- a partition ----------------------------------------------------------------------------- */
 
-static bool is_taken(const struct tier_sweep *sweep, const char *folder)
-{
-    char taken[CAT_FOLDER_SIZE];
-    for (const char *list = sweep->taken; cat_folders_next(&list, taken);) {
-        if (strcmp(taken, folder) == 0) {
-            return true;
-        }
-    }
-    return false;
-}
-
 static void object_unnamed(struct tier_survey *survey, const char *key, const char *folder,
                            const struct tier_object *object)
 {
     struct tier_sweep *sweep = sweep_of(&survey->io);
     if (strcmp(folder, sweep->folder) == 0 ? object->version <= sweep->view.row.version
-                                           : is_taken(sweep, folder)) {
+                                           : cat_folders_have(sweep->taken, folder)) {
         key_add(sweep, key);
     }
 }

@@ -350,8 +350,9 @@ static void removal_collect(struct round *round)
 }
 
 /* Start to remove the next deleted log that is due. */
-static void removal_consider(struct round *round, const struct cat_entries *removals)
+static void removal_consider(struct round *round, const struct cat_image *image)
 {
+    const struct cat_entries *removals = image->removals;
     struct brk_tiering *tiering = round->tiering;
     if (tiering->removals_seen != removals->version) {
         tiering->removals_seen = removals->version;
@@ -360,8 +361,10 @@ static void removal_consider(struct round *round, const struct cat_entries *remo
         }
     }
     LIST_FOR_EACH (emptied, &tiering->emptied, struct emptied, node) {
-        if (emptied->due_us <= round->now_us &&
-            (tiering->removal = calloc(1, sizeof *tiering->removal)) != NULL) {
+        if (emptied->due_us <= round->now_us && cat_is_in_use(image, emptied->folder)) {
+            emptied->due_us = round->now_us + round->delay_us;
+        } else if (emptied->due_us <= round->now_us &&
+                   (tiering->removal = calloc(1, sizeof *tiering->removal)) != NULL) {
             tiering->removal->survey.io.tiering = tiering;
             tiering->removal->forgets = emptied->was_empty;
             memcpy(tiering->removal->folder, emptied->folder, sizeof emptied->folder);
@@ -484,7 +487,7 @@ static bool removals_visit(struct round *round, const struct cat_image *image, b
         emptied_clear(tiering);
         tiering->removals_seen = 0;
     } else if (tiering->removal == NULL && round->store == STI_OK) {
-        removal_consider(round, image->removals);
+        removal_consider(round, image);
     }
     sti_metric_set(tiering->metrics.removals, count);
     return count > 0 || tiering->removal != NULL;

@@ -176,6 +176,7 @@ static int create_propose(struct broker *broker, struct sti_topic_change *call, 
         memcpy(id, from->id, sizeof id);
         create.remotes = from->remotes;
         create.taken = from->taken;
+        create.sources = from->sources;
     }
     uint8_t *command = cat_encode_create(&create, &len);
     const struct brk_bill bill = {owner, call->partitions};

@@ -133,7 +133,7 @@ struct brk_restoration {
     struct sti_topic_change call; /* name, counts, settings, STI_TOPIC_VALIDATE_ONLY and `done` */
     uint8_t id[16];               /* from brk_topic_id_new */
     const struct cat_remote *remotes;
-    const char *taken;
+    const char *taken, *sources;
 };
 /* Create such a topic. The caller has authorized it. The result arrives through call.done. */
 void brk_topic_restore(struct broker *broker, struct brk_restoration *restoration);

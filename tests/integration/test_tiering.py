@@ -268,6 +268,46 @@ class Deletion(Tiered):
         self.check_records(start)
 
 
+class Restore(Tiered):
+    def test_a_copy_keeps_the_objects_of_a_deleted_topic(self):
+        self.start()
+        self.create()
+        self.produce(50)
+        self.upload()
+        self.ask("restore-topic", "t", "--as", "copy")
+        self.ask("create-topic", "witness", "--config=remote.storage.enable=true")
+        self.cli(self.server, "produce", "witness", data=b"1")
+        self.ask("upload", "witness")
+        for name in "t", "witness":  # they are removed in this order
+            self.ask("delete-topic", name)
+        self.server.wait_log("remote_objects_removed")
+        self.server.wait_metric("streamit_remote_topics_deleting", 1)
+        self.check_records(topic="copy")
+        self.fails("PRECONDITION", "restore-topic", "t", "--take-over")
+        self.ask("delete-topic", "copy")
+        harness.until("the store is empty", lambda: not self.files("*") + self.files("*", "manifests"))
+
+    def test_a_damaged_manifest_is_reported_and_not_taken_over(self):
+        self.start("broker.remote_delete_delay_ms=1h")
+        self.create()
+        self.ask("alter-topic", "t", "--partitions", 2)
+        self.cli(self.server, "produce", "t", "--partition", 1, data=b"1")
+        for _ in range(2):
+            self.produce(50)
+            self.upload()
+        self.assertEqual(self.server.stop(), 0)
+        with open(glob.glob(self.path("store", "manifests", "*", "0", "0000000002-*"))[0], "r+b") as file:
+            file.write(b"damage")
+        shutil.rmtree(glob.glob(self.path("store", "manifests", "*", "1"))[0])
+        self.start()
+        self.assertIn("t-0 ends at offset 50", self.fails("DATA_LOSS", "restore-topic", "t", "--take-over"))
+        warnings = self.cli(self.server, "restore-topic", "t").err
+        self.assertIn("t-0 ends at offset 50", warnings)
+        self.assertIn("t-1 has objects, but no manifest", warnings)
+        self.end = 50
+        self.check_records()
+
+
 class Faults(Tiered):
     def test_another_folder_is_an_outage(self):
         """The folder is an empty mount point, for example."""
