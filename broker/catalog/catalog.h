@@ -278,6 +278,8 @@ enum { CAT_FOLDER_NAME_MAX = 200, CAT_FOLDER_SIZE = CAT_FOLDER_NAME_MAX + 34 };
 void cat_remote_id(const struct cat_topic *topic, uint8_t id[16]);
 /* Write the name of that log in the store, "TOPIC.ID". A long topic name is cut. */
 void cat_remote_folder(const struct cat_topic *topic, char folder[CAT_FOLDER_SIZE]);
+/* A checksum of the own settings and the partition count of a topic. */
+uint32_t cat_settings_crc(const struct cat_topic *topic);
 /* Copy the next folder of a list such as cat_topic.taken. Returns false at its end. */
 bool cat_folders_next(const char **list, char folder[CAT_FOLDER_SIZE]);
 /* True if such a list has the folder. */

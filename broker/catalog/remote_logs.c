@@ -9,6 +9,7 @@
 #include <stdlib.h>
 
 #include "broker/catalog/internal.h"
+#include "streamit/record_batch.h"
 
 enum { REMOVALS_MAX = 1000 /* beyond it, only an administrator can turn tiering on */ };
 
@@ -28,6 +29,16 @@ void cat_remote_folder(const struct cat_topic *topic, char folder[CAT_FOLDER_SIZ
     for (int i = 0; i < 16; i++) {
         len += snprintf(folder + len, 3, "%02x", id[i]);
     }
+}
+
+uint32_t cat_settings_crc(const struct cat_topic *topic)
+{
+    uint32_t crc = (uint32_t)topic->partition_count;
+    for (uint32_t i = 0; i < topic->setting_count; i++) {
+        crc = sti_crc32c(crc, topic->settings[i].key, strlen(topic->settings[i].key) + 1);
+        crc = sti_crc32c(crc, topic->settings[i].value, strlen(topic->settings[i].value) + 1);
+    }
+    return crc;
 }
 
 bool cat_folders_next(const char **list, char folder[CAT_FOLDER_SIZE])

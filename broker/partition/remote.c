@@ -22,6 +22,7 @@ enum { DISK_SEGMENTS = 128, SEGMENT_BYTES_MIN = 1 << 20, HURRIED_MS = 30000 };
 
 void brk_remote_update(struct brk_partition *part, const struct cat_topic *topic)
 {
+    uint32_t settings_crc = topic->remotes != NULL ? cat_settings_crc(topic) : 0;
     const struct cat_remote none = {0};
     const struct cat_remote *row = topic->remotes != NULL ? &topic->remotes[part->index] : &none;
     pthread_mutex_lock(&part->mu);
@@ -33,6 +34,9 @@ void brk_remote_update(struct brk_partition *part, const struct cat_topic *topic
     bool changed = remote != NULL && (remote->enabled != (topic->remotes != NULL) ||
                                       remote->generation != topic->remote_generation ||
                                       remote->row.version != row->version);
+    if (remote != NULL && topic->remotes != NULL) {
+        remote->settings_crc = settings_crc;
+    }
     bool attach = changed && topic->remotes != NULL && !remote->attached;
     if (changed) {
         if (remote->generation != topic->remote_generation) {
@@ -73,6 +77,14 @@ static bool wants_base(const struct brk_partition *part)
            (atomic_load(&part->offsets.written_end) >= row->end || cannot_catch_up(part));
 }
 
+/* True if a restore would find other settings than the topic has now. */
+static bool is_outdated(const struct brk_partition *part)
+{
+    const Streamit__Internal__RemoteState *base = brk_base(part);
+    return base != NULL && base->nonce == part->remote->row.nonce &&
+           base->settings_crc != part->remote->settings_crc;
+}
+
 static int64_t upload_ms(const struct topic_config *values)
 {
     int64_t ms = values->remote_upload_ms, local_ms = topic_config_local_ms(values);
@@ -92,6 +104,7 @@ bool brk_remote_view(struct brk_partition *part, bool detach, struct brk_remote_
     *out = (struct brk_remote_view){.online = part->state == BRK_PART_ONLINE,
                                     .leads = part->leads && !part->health.records_lost,
                                     .doubted = remote->doubted,
+                                    .outdated = is_outdated(part),
                                     .wants_base = wants_base(part),
                                     .generation = remote->generation,
                                     .log_generation = part->offsets.generation,
@@ -345,7 +358,7 @@ int brk_goal_set(struct brk_partition *part, enum brk_goal goal, int64_t *offset
     int64_t reached =
         goal == BRK_GOAL_UPLOAD && brk_has_remote(part) ? remote->row.end : brk_log_start(part);
     bool is_new = false;
-    if (reached >= *offset) {
+    if (reached >= *offset && (goal != BRK_GOAL_UPLOAD || !is_outdated(part))) {
         *offset = reached;
     } else if ((remote->failed_goals >> goal & 1u) != 0 &&
                sti_now_us(part->broker->host) < remote->failure_until_us) {

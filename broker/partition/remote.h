@@ -21,11 +21,12 @@ enum brk_goal { BRK_GOAL_UPLOAD = 0, BRK_GOAL_DELETE = 1, BRK_GOALS = 2 };
 
 /* Allocated when a partition is first tiered, and freed with it. @locks part->mu */
 struct brk_remote {
-    bool enabled;        /* the topic is tiered now */
-    bool attached;       /* broker/tiering has the partition in its list */
-    bool doubted;        /* a reader has not found the manifest of `row` */
-    bool unannounced;    /* replication and fetches have not been told of the last change */
-    uint32_t generation; /* see cat_topic.remote_generation */
+    bool enabled;          /* the topic is tiered now */
+    bool attached;         /* broker/tiering has the partition in its list */
+    bool doubted;          /* a reader has not found the manifest of `row` */
+    bool unannounced;      /* replication and fetches have not been told of the last change */
+    uint32_t generation;   /* see cat_topic.remote_generation */
+    uint32_t settings_crc; /* see cat_settings_crc */
     struct cat_remote row;
     /* NULL, or the base. Its producers are left out while `saved` is set. Strand writes. */
     Streamit__Internal__RemoteState *base;
@@ -41,6 +42,7 @@ struct brk_remote {
 struct brk_remote_view {
     bool online, leads;
     bool doubted;    /* see brk_remote_doubt */
+    bool outdated;   /* the manifest has older settings than the topic */
     bool wants_base; /* the replica needs the state of the manifest in `row` */
     uint32_t generation, log_generation;
     int32_t leader_epoch;

@@ -194,6 +194,7 @@ static uint8_t *manifest_encode(struct tier_change *change, const struct cat_top
     m.folders = old != NULL ? old->folders : &folder;
     m.taken = (char *)(uintptr_t)topic->taken;
     m.state = &change->state;
+    m.state->settings_crc = cat_settings_crc(topic);
     m.settings = cat_alloc_rows(topic->setting_count + 2u, sizeof **m.settings);
     for (uint32_t i = 0; m.settings != NULL && i < topic->setting_count + 2u; i++) {
         struct cat_setting setting =
@@ -301,7 +302,8 @@ static void upload_next(struct tier_io *io)
                (change->uploads_all ||
                 tier_segment_is_closed(change->part, row->end, change->upload_end))) {
         tier_upload(change, change->upload_end, upload_next);
-    } else if (change->adopted || row->start != change->old_start || row->end != change->old_end) {
+    } else if (change->adopted || change->view.outdated || row->start != change->old_start ||
+               row->end != change->old_end) {
         page_write(change);
     } else {
         change_end(io);

@@ -80,7 +80,9 @@ struct round {
 
 static uint32_t goals_of(const struct brk_remote_view *view)
 {
-    return (view->goals[BRK_GOAL_UPLOAD] > view->row.end ? 1u << BRK_GOAL_UPLOAD : 0) |
+    return (view->goals[BRK_GOAL_UPLOAD] > (view->outdated ? 0 : view->row.end)
+                ? 1u << BRK_GOAL_UPLOAD
+                : 0) |
            (view->goals[BRK_GOAL_DELETE] > view->row.start ? 1u << BRK_GOAL_DELETE : 0);
 }
 
@@ -189,7 +191,7 @@ static void change_consider(struct round *round, struct tier_log *log,
     uint32_t goals = leads ? goals_of(view) : 0;
     int64_t upload_end = leads && !view->wants_base ? upload_plan(round, log, view, &all) : -1;
     if (upload_end < 0 && !view->wants_base && (goals & 1u << BRK_GOAL_DELETE) == 0 &&
-        !(leads && (view->doubted || brk_start_is_unknown(log->part) ||
+        !(leads && (view->doubted || view->outdated || brk_start_is_unknown(log->part) ||
                     tier_is_expired(view, &view->row, round->now_ms)))) {
         free(log->failure); /* whatever has failed is no longer needed */
         log->failure = NULL;

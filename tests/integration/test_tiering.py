@@ -287,6 +287,18 @@ class Restore(Tiered):
         self.ask("delete-topic", "copy")
         harness.until("the store is empty", lambda: not self.files("*") + self.files("*", "manifests"))
 
+    def test_an_upload_includes_new_settings_and_partitions(self):
+        self.start()
+        self.create()
+        self.produce(50)
+        self.upload()
+        self.ask("alter-topic", "t", "--partitions", 3, "--config=retention.ms=86400000")
+        self.upload()
+        self.server.kill()
+        self.start()
+        restored = self.ask("restore-topic", "t")
+        self.assertEqual((len(restored["partitions"]), restored["old_settings"]["retention.ms"]), (3, "86400000"))
+
     def test_a_damaged_manifest_is_reported_and_not_taken_over(self):
         self.start("broker.remote_delete_delay_ms=1h")
         self.create()
