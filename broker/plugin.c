@@ -107,6 +107,30 @@ static void broker_destroy(void *self)
     free(broker);
 }
 
+static void caps_note(void *caps, const struct sti_binding *binding)
+{
+    *(uint64_t *)caps |= binding->vtable->caps;
+}
+
+/* A node of a cluster needs plugins that work with other nodes. */
+static int cluster_plugins_check(const struct sti_host *host, struct sti_err *err)
+{
+    uint64_t metadata = 0, replication = 0;
+    if (host->node->cluster_count == 0) {
+        return STI_OK;
+    }
+    host->each(host->ctx, STI_METADATA_ID, caps_note, &metadata);
+    host->each(host->ctx, STI_REPLICATION_ID, caps_note, &replication);
+    const char *lacks = (metadata & STI_METADATA_REPLICATED) == 0   ? "metadata_raft"
+                        : (replication & STI_REPLICATION_MANY) == 0 ? "replication_isr"
+                                                                    : NULL;
+    return lacks == NULL ? STI_OK
+                         : sti_err_set(err, STI_E_CONFIG,
+                                       "node.cluster is set, and a cluster needs a plugin such as "
+                                       "%s: add it, or remove node.cluster",
+                                       lacks);
+}
+
 static int broker_create(const struct sti_host *host, const void *options, void **self,
                          struct sti_err *err)
 {
@@ -155,6 +179,9 @@ static int broker_create(const struct sti_host *host, const void *options, void 
         rc =
             sti_err_set(err, STI_E_CONFIG,
                         "broker.coordinator_log_bytes_max must be at least 64M, or 0 for no limit");
+    }
+    if (rc == STI_OK) {
+        rc = cluster_plugins_check(host, err);
     }
     if (rc == STI_OK) {
         rc = brk_declared_check(host, &conf->defaults, &conf->topics, err);

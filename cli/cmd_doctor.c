@@ -72,6 +72,15 @@ static const struct advice advice[] = {
      "advertised_port of its transport."},
     {"wrong_address", true, "Clients talk to the wrong node.",
      "Give each node an advertised_host and advertised_port of its own."},
+    {"listeners_differ", true,
+     "Clients of this listener get no address of that node, and may fail with NOT_LEADER.",
+     "Give each transport instance the same name on all nodes. To swap its plugin, change only "
+     "`file`. See docs/guides/swapping-plugins.md."},
+    {"reload_failed", true, "The node uses its old options, and may not start again.",
+     "Correct the configuration, check it with `streamitd --config FILE --check`, and send "
+     "SIGHUP."},
+    {"restart_needed", true, "The node does not run as its configuration says.",
+     "Restart the node, or undo the changes and send SIGHUP."},
     {"disk_full", true, "The node refuses records.",
      "Enlarge the disk, or lower retention.ms or retention.bytes of large topics. Tiered topics "
      "free their space as soon as they can upload."},

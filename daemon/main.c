@@ -23,6 +23,7 @@
 #include "lib/base/secret.h"
 #include "lib/base/stdfds.h"
 #include "notify.h"
+#include "precheck.h"
 
 enum { EXIT_STOPPED = 0, EXIT_OTHER = 1, EXIT_REFUSED = 2 };
 
@@ -47,7 +48,7 @@ static void print_help(FILE *out)
           "  --first-steps          when the node is ready, print commands to try on stdout\n"
           "\n"
           "modes:\n"
-          "  --check                check the configuration and the plugins, and exit\n"
+          "  --check                exit with the error that a start would have, if any\n"
           "  --list-plugins         list file, version, ABI and interfaces of plugins\n"
           "    --json               print the list as a JSON array\n"
           "  --version, --help\n"
@@ -278,7 +279,8 @@ static int run_mode(const struct args *args, struct krn_log *log, const sigset_t
                                             .builtins = builtins,
                                             .log = log,
                                             .missed = deadline_missed,
-                                            .missed_arg = log};
+                                            .missed_arg = log,
+                                            .precheck = precheck};
     struct krn_node *node;
     struct sti_err err = {0};
     bool serves = !args->check && !args->list;

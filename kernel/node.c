@@ -22,7 +22,6 @@
 #include "lib/datadir/clean_shutdown.h"
 #include "lib/datadir/plugin_marker.h"
 #include "streamit/auth.h"
-#include "streamit/transport.h"
 
 /* ---- options of group `node` --------------------------------------------------------------- */
 
@@ -261,49 +260,6 @@ static int load_one(struct krn_node *node, struct krn_config *config, const char
     return sti_err_set(err, status, "%s  [%s]", cause.msg, where);
 }
 
-/* Check that the instance which an option names exists and provides the required interface. A
- * default is not checked, because a node without storage_mmap is valid. */
-static int check_named(struct krn_node *node, struct krn_config *config,
-                       const struct krn_instance *item, const struct sti_option *opt,
-                       struct sti_err *err)
-{
-    const char *name, *known = "";
-    const char *where = krn_config_where(config, node->pool, item->section, opt->key);
-    memcpy(&name, (const char *)item->conf + opt->offset, sizeof name);
-    if (name == NULL || where == NULL) {
-        return STI_OK;
-    }
-    for (size_t i = 0; i < node->registry.count; i++) {
-        const struct krn_instance *other = node->registry.items[i];
-        if (krn_registry_provides(other, opt->iface) == NULL) {
-            continue;
-        }
-        if (strcmp(other->name, name) == 0) {
-            return STI_OK;
-        }
-        known = apr_pstrcat(node->pool, known, *known == '\0' ? "" : ", ", other->name, NULL);
-    }
-    return sti_err_set(err, STI_E_CONFIG, "%s: no instance '%s' provides %s; this node has %s",
-                       where, name, opt->iface, *known == '\0' ? "none" : known);
-}
-
-static int check_names(struct krn_node *node, struct krn_config *config, struct sti_err *err)
-{
-    for (size_t i = 0; i < node->registry.count; i++) {
-        const struct krn_instance *item = node->registry.items[i];
-        const struct sti_option *const *opt = item->plugin.desc->options;
-        for (; opt != NULL && *opt != NULL; opt++) {
-            int status = (*opt)->iface == NULL || (*opt)->type != STI_OPT_STRING
-                             ? STI_OK
-                             : check_named(node, config, item, *opt, err);
-            if (status != STI_OK) {
-                return status;
-            }
-        }
-    }
-    return STI_OK;
-}
-
 static int load_all(struct krn_node *node, struct krn_config *config, struct sti_err *err)
 {
     size_t builtins = 0, count = krn_config_instance_count(config);
@@ -319,7 +275,11 @@ static int load_all(struct krn_node *node, struct krn_config *config, struct sti
     if (status == STI_OK) {
         status = krn_config_finish(config, err);
     }
-    return status == STI_OK ? check_names(node, config, err) : status;
+    for (size_t i = 0; i < node->registry.count && status == STI_OK; i++) {
+        struct krn_instance *item = node->registry.items[i];
+        status = krn_check_providers(node, config, item->pool, item, item->conf, err);
+    }
+    return status;
 }
 
 static int open_inner(struct krn_node *node, struct sti_err *err)
@@ -439,6 +399,9 @@ static int prepare(struct krn_node *node, struct sti_err *err)
         return sti_err_set(err, STI_E_NO_MEMORY, "kernel: out of memory");
     }
     krn_strand_init(s->urgent_executor, &s->urgent);
+    node->restart_changes =
+        krn_metrics_value(s->metrics, STI_METRIC_GAUGE, "streamit_restart_needed_changes", NULL,
+                          "Changes that the last reload has found, and that need a restart.");
     krn_executor_measure(
         s->executor,
         krn_metrics_histogram(s->metrics, "streamit_executor_wait_seconds", NULL,
@@ -454,41 +417,6 @@ static int prepare(struct krn_node *node, struct sti_err *err)
     return STI_OK;
 }
 
-/* Check that an administrator could log in, as the start of the last transport does. */
-static int check_logins(const struct krn_registry *registry, struct sti_err *err)
-{
-    const struct krn_instance *owner = NULL;
-    const struct sti_auth *auth = NULL;
-    uint32_t offers = 0, transports = 0, auths = 0;
-    for (size_t i = 0; i < registry->count; i++) {
-        const struct krn_instance *item = registry->items[i];
-        if (item->state != KRN_CREATED) {
-            continue;
-        }
-        const struct sti_transport *transport =
-            (const void *)krn_registry_provides(item, STI_TRANSPORT_ID);
-        if (transport != NULL && !STI_IFACE_HAS(transport, offers)) {
-            return STI_OK; /* only a start can tell */
-        }
-        if (transport != NULL) {
-            offers |= transport->offers(item->self);
-            transports++;
-        }
-        const struct sti_auth *found = (const void *)krn_registry_provides(item, STI_AUTH_ID);
-        if (found != NULL) {
-            auth = found;
-            owner = item;
-            auths++;
-        }
-    }
-    if (transports == 0 || auths != 1 || (auth->iface.caps & STI_AUTH_MANAGED) == 0 ||
-        !STI_IFACE_HAS(auth, reachable)) {
-        return STI_OK;
-    }
-    int status = auth->reachable(owner->self, offers, err);
-    return status == STI_OK ? status : sti_err_wrap(err, STI_E_CONFIG, "%s", owner->section);
-}
-
 int krn_node_check(struct krn_node *node, struct sti_err *err)
 {
     int status = prepare(node, err);
@@ -496,7 +424,7 @@ int krn_node_check(struct krn_node *node, struct sti_err *err)
         status = krn_lifecycle_create(&node->life, err);
     }
     if (status == STI_OK) {
-        status = check_logins(node->services.registry, err);
+        status = krn_check_start(node, err);
         krn_lifecycle_destroy(&node->life);
     }
     return status;
@@ -615,19 +543,6 @@ static void datadir_sync_join(struct krn_node *node)
     }
 }
 
-static int check_engines(struct krn_node *node, struct sti_err *err)
-{
-    size_t count = node->registry.count;
-    const struct plugin_marker **engines = apr_pcalloc(node->pool, (count + 1) * sizeof *engines);
-    for (size_t i = 0; i < count; i++) {
-        const struct krn_instance *item = node->registry.items[i];
-        struct plugin_marker *engine = apr_pcalloc(node->pool, sizeof *engine);
-        *engine = (struct plugin_marker){.instance = item->name, .engine = item->plugin.desc->name};
-        engines[i] = engine;
-    }
-    return plugin_marker_check(node->data_dir, engines, count, err);
-}
-
 /* Write the plugin marker into the folder of each instance. The node is already ready. If the write
  * fails, for example on a full disk, the next start tries again. */
 static void write_plugin_markers(struct krn_node *node)
@@ -656,7 +571,7 @@ static int start(struct krn_node *node, struct sti_err *err)
     }
     status = take_data_dir(node, err);
     if (status == STI_OK) {
-        status = check_engines(node, err);
+        status = krn_check_engines(node, err);
     }
     for (size_t i = 0; status == STI_OK && i < node->registry.count; i++) {
         if (krn_registry_provides(node->registry.items[i], STI_AUTH_ID) != NULL) {

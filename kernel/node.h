@@ -1,6 +1,6 @@
 /* node.h -- one node, as the daemon drives it.
  *
- *     open ---> check                    --check: create and destroy, nothing on disk is touched
+ *     open ---> check                    --check: create and destroy; nothing is written
  *          \--> list                     --list-plugins
  *           \-> start ---> reload* ---> stop
  *     free in every case
@@ -31,6 +31,9 @@ struct krn_node_args {
     /* The drain deadline has passed; called on a watchdog thread. Must end the process. */
     void (*missed)(void *arg, const char *instance, const char *phase);
     void *missed_arg;
+    /* Optional. Tell whether a start with the present files would be refused. A reload begins with
+     * this. @return STI_OK, or the reason */
+    int (*precheck)(const struct krn_node_args *args, struct sti_err *err);
 };
 
 /* The version of StreamIt, "0.1.0". */
@@ -43,7 +46,8 @@ extern const struct sti_option *const krn_node_options[];
 /* Read and check the configuration, load and check the plugins, and compute their start order. No
  * plugin is called. */
 int krn_node_open(const struct krn_node_args *args, struct krn_node **out, struct sti_err *err);
-/* Create all instances and destroy them again, to check their options. */
+/* Refuse what a start would refuse, as far as that is known without one. It creates all instances
+ * and destroys them again, and reads the data folder. */
 int krn_node_check(struct krn_node *node, struct sti_err *err);
 /* Print one line for each plugin, or a JSON array. */
 int krn_node_list(struct krn_node *node, FILE *out, bool json, struct sti_err *err);
@@ -51,7 +55,7 @@ int krn_node_list(struct krn_node *node, FILE *out, bool json, struct sti_err *e
  * nothing is running. */
 int krn_node_start(struct krn_node *node, struct sti_err *err);
 /* Read and check the whole file again, then give each instance its changed reloadable options. If
- * the file is refused, nothing changes. */
+ * the file is refused, nothing changes. Other changes are shown as the condition restart_needed. */
 int krn_node_reload(struct krn_node *node, struct sti_err *err);
 /* Drain, stop and destroy all instances, within node.drain_timeout_ms. After an error the process
  * must end, and krn_node_free frees nothing, because a plugin may still be running. */

@@ -73,7 +73,19 @@ struct krn_node {
     char last_end[CLEAN_SHUTDOWN_MAX]; /* the file `last-end` as this start found it */
     size_t last_end_len;
     struct krn_pulse pulse;
+    struct sti_metric *restart_changes;
 };
+
+/* check.c */
+/* Check the instances that `item` names or needs, given its options `conf`. A default that names a
+ * missing instance may be replaced in `conf`. @return STI_OK, STI_E_CONFIG */
+int krn_check_providers(const struct krn_node *node, struct krn_config *config, apr_pool_t *pool,
+                        const struct krn_instance *item, void *conf, struct sti_err *err);
+/* Compare the instances with the plugins that have written the data folder.
+ * @return as plugin_marker_check */
+int krn_check_engines(const struct krn_node *node, struct sti_err *err);
+/* Predict the errors of a start, after all instances were created. It changes nothing. */
+int krn_check_start(const struct krn_node *node, struct sti_err *err);
 
 /* log_levels.c */
 extern const char *const krn_level_words[]; /* by enum sti_log_level; NULL-terminated */

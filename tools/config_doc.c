@@ -351,6 +351,19 @@ static void section(struct doc *doc, const char *name, const char *text,
     markdown_section(doc->out, title, text, table);
 }
 
+/* False for the plugins that are comments in the reference, so that a node can start with it. */
+static bool is_standalone(const char *name)
+{
+    static const char *const others[] = {"auth_",         "objects_",        "peer_",
+                                         "metadata_raft", "replication_isr", "coordinator_range"};
+    for (size_t i = 0; i < sizeof others / sizeof others[0]; i++) {
+        if (strncmp(name, others[i], strlen(others[i])) == 0) {
+            return false;
+        }
+    }
+    return true;
+}
+
 static void plugin_section(void *arg, const char *file, const struct sti_plugin *desc)
 {
     char name[80], text[512];
@@ -366,8 +379,7 @@ static void plugin_section(void *arg, const char *file, const struct sti_plugin 
     }
     struct doc *doc = arg;
     bool api = strcmp(name, "transport_http2") == 0;
-    if (doc->reference &&
-        strncmp(name, "auth_", 5) == 0) { /* an auth plugin cannot start with its defaults */
+    if (doc->reference && !is_standalone(name)) {
         reference_group(doc->out, name, NULL, text, desc->options, "  # ");
         return;
     }

@@ -111,6 +111,16 @@ static struct cat_node *node_copy(const struct cat_node *from)
     return node;
 }
 
+const struct cat_listener *cat_node_listener(const struct cat_node *node, const char *name)
+{
+    for (uint32_t i = 0; i < node->listener_count; i++) {
+        if (strcmp(node->listeners[i].name, name) == 0) {
+            return &node->listeners[i];
+        }
+    }
+    return NULL;
+}
+
 const struct cat_node *cat_node(const struct cat_image *image, int32_t id)
 {
     for (uint32_t i = 0; image->nodes != NULL && i < image->nodes->count; i++) {

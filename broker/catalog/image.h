@@ -108,6 +108,9 @@ struct cat_node {
     const char *rack, *version;
 };
 
+/* Return the listener of a node that has this name, or NULL. */
+const struct cat_listener *cat_node_listener(const struct cat_node *node, const char *name);
+
 /* True if the node should lead only partitions that no other replica can lead. */
 static inline bool cat_node_avoids_leading(const struct cat_node *node)
 {

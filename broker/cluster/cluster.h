@@ -59,7 +59,7 @@ struct brk_producer_ids {
 struct brk_membership {
     struct brk_ticker ticker;
     /* Only the ticker uses the fields from here to known_count, once the node has started. */
-    bool note_written, joined, handed_over, cut_off;
+    bool note_written, joined, handed_over, cut_off, listeners_differ;
     bool was_open;      /* this node has served anonymous clients, and has not refused them since */
     uint64_t resign_us; /* the earliest time to resign as metadata leader again */
     bool power_lost;    /* power has failed since the last applied registration */

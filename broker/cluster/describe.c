@@ -16,13 +16,7 @@ enum { HOST_MAX = 256 /* the size of the buffer in sti_broker.find_node */ };
 const struct cat_listener *brk_listener_of(const struct cat_node *node,
                                            const struct sti_request *request)
 {
-    const char *name = request == NULL ? "" : request->listener;
-    for (uint32_t i = 0; i < node->listener_count; i++) {
-        if (strcmp(node->listeners[i].name, name) == 0) {
-            return &node->listeners[i];
-        }
-    }
-    return NULL;
+    return cat_node_listener(node, request == NULL ? "" : request->listener);
 }
 
 int brk_find_node(void *self, const struct sti_request *request, int32_t node_id, char *host,

@@ -486,6 +486,31 @@ static int32_t secured_node(struct brk_membership *m, const struct cat_image *im
     return m->was_open && majority ? -1 : secured;
 }
 
+/* Report a working broker that lacks a listener of this node. Clients of that listener are not told
+ * its address. */
+static void listeners_compare(struct broker *broker, const struct cat_image *image,
+                              const struct cat_node *own)
+{
+    struct brk_membership *m = &broker->cluster->membership;
+    char detail[192] = "";
+    for (uint32_t i = 0; i < image->nodes->count; i++) {
+        const struct cat_node *other = image->nodes->rows[i];
+        for (uint32_t k = 0; !other->fenced && !other->controller_only && k < own->listener_count;
+             k++) {
+            const char *name = own->listeners[k].name;
+            if (detail[0] == '\0' && cat_node_listener(other, name) == NULL) {
+                (void)snprintf(detail, sizeof detail, "node %d has no listener named %s", other->id,
+                               name);
+            }
+        }
+    }
+    if (detail[0] != '\0' || m->listeners_differ) {
+        m->listeners_differ = detail[0] != '\0';
+        broker->host->health(broker->host->ctx, "listeners_differ",
+                             m->listeners_differ ? STI_HEALTH_ADVICE : STI_HEALTH_OK, detail);
+    }
+}
+
 uint64_t brk_membership_run(void *ctx)
 {
     struct broker *broker = ctx;
@@ -519,6 +544,9 @@ uint64_t brk_membership_run(void *ctx)
     } else if (!leaving && current && finalize && command_begin(m, now)) {
         m->proposal.done = command_done;
         propose_level(broker, image->lowest_level);
+    }
+    if (current) {
+        listeners_compare(broker, image, node);
     }
     cat_unref(image);
     registered = registered && (m->joined || !finalize);

@@ -15,6 +15,7 @@ static struct fixture *first_of(uint32_t count)
 {
     struct fixture *fix = fix_new();
     fix->fm->vtable.iface.caps |= STI_METADATA_REPLICATED;
+    fix->fr->vtable.iface.caps |= STI_REPLICATION_MANY;
     fix->conf.cluster.session_timeout_ms = 600000;
     fix->node.incarnation = 100 + SELF;
     fix->node.cluster_count = count;

@@ -100,24 +100,24 @@ static const struct krn_slot auth_slots[] = {
 
 /* A row for an interface that has grown. `least` is the size of its vtable in version 0.1, so older
  * plugins still load. Later slots are optional. */
-#define ROW_SINCE(name, lower, least)                                                              \
+#define ROW_SINCE(name, lower, least, single)                                                      \
     {                                                                                              \
         STI_##name##_ID, STI_##name##_MAJOR, STI_##name##_MINOR, 1, (least), lower##_slots,        \
-            COUNT(lower##_slots)                                                                   \
+            COUNT(lower##_slots), (single)                                                         \
     }
-#define ROW(name, lower) ROW_SINCE(name, lower, sizeof(struct sti_##lower))
+#define ROW(name, lower, single) ROW_SINCE(name, lower, sizeof(struct sti_##lower), single)
 
 static const struct krn_interface interfaces[] = {
-    ROW_SINCE(STORAGE, storage, offsetof(struct sti_storage, space)),
-    ROW(BROKER, broker),
-    ROW(METADATA, metadata),
-    ROW(REPLICATION, replication),
-    ROW(PEER, peer),
-    ROW_SINCE(TRANSPORT, transport, offsetof(struct sti_transport, offers)),
-    ROW(METRICS, metrics),
-    ROW(ASSIGNMENT, assignment),
-    ROW_SINCE(AUTH, auth, offsetof(struct sti_auth, load)),
-    ROW(OBJECTS, objects),
+    ROW_SINCE(STORAGE, storage, offsetof(struct sti_storage, space), false),
+    ROW(BROKER, broker, false),
+    ROW(METADATA, metadata, true),
+    ROW(REPLICATION, replication, true),
+    ROW(PEER, peer, true),
+    ROW_SINCE(TRANSPORT, transport, offsetof(struct sti_transport, offers), false),
+    ROW(METRICS, metrics, false),
+    ROW(ASSIGNMENT, assignment, true),
+    ROW_SINCE(AUTH, auth, offsetof(struct sti_auth, load), false),
+    ROW(OBJECTS, objects, true),
 };
 
 const struct krn_interface *krn_interface_at(size_t index)

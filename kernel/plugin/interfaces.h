@@ -24,6 +24,7 @@ struct krn_interface {
     size_t size_min;       /* of the vtable at minor_min           */
     const struct krn_slot *slots;
     size_t slot_count;
+    bool single; /* a plugin that needs it uses one instance, so it must be able to choose */
 };
 
 /* Find an interface of the SDK by its id. @return NULL if there is none */

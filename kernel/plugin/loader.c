@@ -324,6 +324,7 @@ static int check_rights(apr_pool_t *pool, const char **path, struct sti_err *err
 static int map_library(struct krn_plugin *plugin, size_t *known, struct sti_err *err)
 {
     int mode = RTLD_NOW | RTLD_LOCAL | (STREAMIT_SANITIZED ? RTLD_NODELETE : 0);
+    (void)stat(plugin->path, &plugin->loaded);
     plugin->library = dlopen(plugin->path, mode);
     if (plugin->library == NULL) {
         return sti_err_set(err, STI_E_PLUGIN_REFUSED, "cannot be loaded: %s", dlerror());
@@ -389,6 +390,15 @@ int krn_loader_builtin(apr_pool_t *pool, const struct sti_plugin *desc, struct k
     *out = (struct krn_plugin){.desc = desc, .file = "built in", .path = ""};
     int status = krn_loader_check(pool, desc, sizeof *desc, &out->optional, err);
     return status == STI_OK ? STI_OK : refuse(out, status, err);
+}
+
+bool krn_loader_is_loaded(const struct krn_plugin *plugin, const char *path)
+{
+    const struct stat *then = &plugin->loaded;
+    struct stat now;
+    return stat(path, &now) == 0 && now.st_dev == then->st_dev && now.st_ino == then->st_ino &&
+           now.st_mtim.tv_sec == then->st_mtim.tv_sec &&
+           now.st_mtim.tv_nsec == then->st_mtim.tv_nsec;
 }
 
 void krn_loader_close(struct krn_plugin *plugin)

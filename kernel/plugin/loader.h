@@ -16,6 +16,8 @@
 #ifndef STREAMIT_KERNEL_PLUGIN_LOADER_H
 #define STREAMIT_KERNEL_PLUGIN_LOADER_H
 
+#include <sys/stat.h>
+
 #include <apr_pools.h>
 
 #include "streamit/plugin.h"
@@ -26,6 +28,7 @@ struct krn_plugin {
     const char *file;              /* last part of the name, for messages: "x.so"     */
     const char *path;              /* "" for a built-in                               */
     bool optional;
+    struct stat loaded; /* of the file, when it was mapped */
 };
 
 /* The default folder of plugin files: ../lib/streamit, relative to the program. */
@@ -37,6 +40,8 @@ int krn_loader_open(apr_pool_t *pool, const char *dir, const char *file, struct 
                     struct sti_err *err);
 int krn_loader_builtin(apr_pool_t *pool, const struct sti_plugin *desc, struct krn_plugin *out,
                        struct sti_err *err);
+/* True if `path` leads to the file that is mapped, and that file was not modified since. */
+bool krn_loader_is_loaded(const struct krn_plugin *plugin, const char *path);
 void krn_loader_close(struct krn_plugin *plugin);
 
 /* Check a descriptor without loading anything. `known` is the size of its symbol, in bytes. */

@@ -52,23 +52,34 @@ static const struct krn_instance *find(const struct krn_registry *registry, cons
     return found;
 }
 
-/* Say that two instances provide an interface, and which option of `who` chooses one of them. */
-static int refuse_several(const struct krn_instance *who, const char *iface, const char *first,
-                          const char *second, struct sti_err *err)
+const struct sti_option *krn_registry_chooser(const struct krn_instance *who, const char *iface)
 {
     const struct sti_plugin *desc = who->plugin.desc;
     for (size_t i = 0; desc != NULL && desc->options != NULL && desc->options[i] != NULL; i++) {
         const struct sti_option *opt = desc->options[i];
         if (opt->type == STI_OPT_STRING && opt->iface != NULL && strcmp(opt->iface, iface) == 0) {
-            return sti_err_set(err, STI_E_PRECONDITION,
-                               "both '%s' and '%s' provide %s: set %s.%s to one of these names, or "
-                               "remove the other instance",
-                               first, second, iface, who->section, opt->key);
+            return opt;
         }
     }
-    return sti_err_set(err, STI_E_PRECONDITION,
-                       "both '%s' and '%s' provide %s: remove one of these instances", first,
-                       second, iface);
+    return NULL;
+}
+
+int krn_registry_refuse_several(const struct krn_registry *registry, const struct krn_instance *who,
+                                const char *iface, int status, struct sti_err *err)
+{
+    const struct krn_instance *second, *first = find(registry, iface, NULL, &second);
+    const struct sti_option *opt = krn_registry_chooser(who, iface);
+    if (first == NULL || second == NULL) { /* one of them has failed meanwhile */
+        return sti_err_set(err, status, "several instances provide %s", iface);
+    }
+    if (opt != NULL) {
+        return sti_err_set(err, status,
+                           "both '%s' and '%s' provide %s: set %s.%s to one of these names, or "
+                           "remove the other instance",
+                           first->name, second->name, iface, who->section, opt->key);
+    }
+    return sti_err_set(err, status, "both '%s' and '%s' provide %s: remove one of these instances",
+                       first->name, second->name, iface);
 }
 
 int krn_registry_bind(const struct krn_registry *registry, const struct krn_instance *who,
@@ -88,7 +99,7 @@ int krn_registry_bind(const struct krn_registry *registry, const struct krn_inst
                            instance == NULL ? "" : "'", iface);
     }
     if (second != NULL) {
-        return refuse_several(who, iface, found->name, second->name, err);
+        return krn_registry_refuse_several(registry, who, iface, STI_E_PRECONDITION, err);
     }
     const struct sti_iface *vtable = krn_registry_provides(found, iface);
     if (vtable->major != major || vtable->minor < minor_min) {

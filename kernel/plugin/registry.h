@@ -59,6 +59,11 @@ static inline void krn_instance_set(struct krn_instance *instance, int state)
 /* The instance's vtable for an interface. @return NULL if it does not provide it */
 const struct sti_iface *krn_registry_provides(const struct krn_instance *instance,
                                               const char *iface);
+/* The option of `who` that names an instance for an interface, or NULL. */
+const struct sti_option *krn_registry_chooser(const struct krn_instance *who, const char *iface);
+/* Say that several instances provide an interface, and how `who` can choose one. @return `status` */
+int krn_registry_refuse_several(const struct krn_registry *registry, const struct krn_instance *who,
+                                const char *iface, int status, struct sti_err *err);
 /* Implements host->bind for the instance `who`. Any thread. */
 int krn_registry_bind(const struct krn_registry *registry, const struct krn_instance *who,
                       const char *iface, const char *instance, uint16_t major, uint16_t minor_min,

@@ -280,14 +280,14 @@ static struct krn_condition *find_condition(struct krn_services *s, const char *
     return NULL;
 }
 
-static void host_health(void *ctx, const char *condition, int level, const char *detail)
+void krn_host_health(struct krn_services *s, const char *instance, const char *condition, int level,
+                     const char *detail)
 {
-    struct krn_services *s = services_of(ctx);
     char name[sizeof s->conditions->name];
     (void)snprintf(name, sizeof name, "%s", condition == NULL ? "" : condition);
     bool full = false;
     pthread_mutex_lock(&s->mu);
-    struct krn_condition *c = find_condition(s, instance_of(ctx)->name, name);
+    struct krn_condition *c = find_condition(s, instance, name);
     if (level == STI_HEALTH_OK) {
         if (c != NULL) {
             *c = s->conditions[--s->condition_count];
@@ -298,7 +298,7 @@ static void host_health(void *ctx, const char *condition, int level, const char 
         }
         full = c == NULL;
         if (c != NULL) {
-            (void)snprintf(c->instance, sizeof c->instance, "%s", instance_of(ctx)->name);
+            (void)snprintf(c->instance, sizeof c->instance, "%s", instance);
             (void)snprintf(c->name, sizeof c->name, "%s", name);
             (void)escape_text(c->detail, sizeof c->detail, detail,
                               detail == NULL ? 0 : strlen(detail));
@@ -311,6 +311,11 @@ static void host_health(void *ctx, const char *condition, int level, const char 
                       "too many health conditions: this one is missing in the list",
                       STI_F_STR("condition", condition), STI_F_STR("detail", detail));
     }
+}
+
+static void host_health(void *ctx, const char *condition, int level, const char *detail)
+{
+    krn_host_health(services_of(ctx), instance_of(ctx)->name, condition, level, detail);
 }
 
 static bool is_local(const char *address)

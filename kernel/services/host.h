@@ -58,6 +58,9 @@ int krn_services_init(struct krn_services *services, struct sti_err *err);
 void krn_services_fini(struct krn_services *services);
 /* Implements host->random. `ctx` is not used. */
 void krn_host_random(void *ctx, void *buf, size_t len);
+/* Implements host->health. `instance` is "kernel" for the kernel's own conditions. */
+void krn_host_health(struct krn_services *s, const char *instance, const char *condition, int level,
+                     const char *detail);
 /* Fill the instance's table. */
 void krn_host_fill(struct krn_services *services, struct krn_instance *instance);
 /* Log one warning that names the listeners that lack authentication, and keep it as advice.

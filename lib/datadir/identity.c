@@ -355,6 +355,18 @@ static int read_or_make(const char *data_dir, int dir_fd, int32_t node_id, bool 
     return parse(data_dir, text, node_id, out, err);
 }
 
+int datadir_identity_check(const char *data_dir, int32_t node_id, struct sti_err *err)
+{
+    struct datadir_identity identity = {.dir_fd = -1, .lock_fd = -1};
+    int dir_fd = open(data_dir, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
+    if (dir_fd < 0) {
+        return sti_err_set(err, STI_E_IO, "data folder %s: %s", data_dir, strerror(errno));
+    }
+    int status = read_or_make(data_dir, dir_fd, node_id, false, &identity, err);
+    (void)close(dir_fd);
+    return status;
+}
+
 int datadir_identity_open(const char *data_dir, int32_t node_id, bool joins,
                           struct datadir_identity *out, struct sti_err *err)
 {

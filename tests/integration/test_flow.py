@@ -137,7 +137,7 @@ class Quotas(Flow):
                 error = self.put(client, 10, "slow")
             self.config('quotas: ( { client_id = "a"; principal = "b"; } );')
             node.process.send_signal(signal.SIGHUP)
-            self.assertIn("expected either client_id or principal", str(node.wait_log("reload_refused")))
+            self.assertIn("expected either client_id or principal", str(node.wait_log("reload_failed")))
         line = node.wait_log("quota_exceeded")
         self.assertEqual((line["quota"], line["client_id"], line["per_s"]), ("produce_bytes_per_s", "slow", 1000))
 

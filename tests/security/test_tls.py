@@ -486,7 +486,7 @@ class Reports(Case):
             shutil.copy(self.ca.node(2).key, pair.key)
             self.visible(node, "changed certificate files cannot be loaded")
             node.process.send_signal(signal.SIGHUP)
-            self.assertIn("does not match", node.wait_log("reload_refused")["error"])
+            self.assertIn("does not match", node.wait_log("reload_failed")["error"])
             self.assertTrue(self.serves(node, self.ca))
             self.ca.node()
             harness.until("the node is healthy again", lambda: "tls" not in node.get("/ready")[1])

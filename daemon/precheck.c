@@ -1,0 +1,124 @@
+/* precheck.c -- runs `streamitd --check` for a node that reloads its configuration.
+ *
+ * The check is a process of its own. So it loads the program and the plugin files that a restart
+ * would load, also after an upgrade, and a new plugin that crashes does not harm the node.
+ */
+#include "precheck.h"
+
+#include <errno.h>
+#include <fcntl.h>
+#include <limits.h>
+#include <poll.h>
+#include <signal.h>
+#include <spawn.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/wait.h>
+#include <unistd.h>
+
+#include "kernel/services/executor.h"
+
+enum { TIMEOUT_US = 10000000, OUTPUT_BYTES = 16 << 10 };
+
+#define ERROR_PREFIX "\nstreamitd: "
+
+/* Find the path of this program. The file there may be newer than the running one. */
+static void program_path(char path[PATH_MAX])
+{
+    static const char deleted[] = " (deleted)";
+    ssize_t len = readlink("/proc/self/exe", path, PATH_MAX - 1);
+    path[len < 0 ? 0 : len] = '\0';
+    char *mark = strstr(path, deleted);
+    if (mark != NULL && mark[sizeof deleted - 1] == '\0') {
+        *mark = '\0';
+    }
+}
+
+/* Start the check with `fd` as its output. @return 0 or an errno */
+static int check_start(const struct krn_node_args *args, int fd, pid_t *pid)
+{
+    char program[PATH_MAX];
+    posix_spawn_file_actions_t files;
+    const char **argv = (const char **)calloc(2 * args->set_count + 5, sizeof *argv), **at = argv;
+    if (argv == NULL || posix_spawn_file_actions_init(&files) != 0) {
+        free((void *)argv);
+        return ENOMEM;
+    }
+    program_path(program);
+    *at++ = program;
+    *at++ = "--check";
+    *at++ = "--config";
+    *at++ = args->config_path;
+    for (size_t i = 0; i < args->set_count; i++) {
+        *at++ = "--set";
+        *at++ = args->sets[i];
+    }
+    int cause = posix_spawn_file_actions_adddup2(&files, fd, STDOUT_FILENO);
+    cause = cause != 0 ? cause : posix_spawn_file_actions_adddup2(&files, fd, STDERR_FILENO);
+    cause =
+        cause != 0 ? cause : posix_spawn_file_actions_addclosefrom_np(&files, STDERR_FILENO + 1);
+    if (cause == 0) {
+        cause = posix_spawn(pid, program, &files, NULL, (char *const *)(uintptr_t)argv, environ);
+    }
+    (void)posix_spawn_file_actions_destroy(&files);
+    free((void *)argv);
+    return cause;
+}
+
+/* Read the output until its end, and keep the last part in `text`. Returns false at the timeout. */
+static bool output_read(int fd, char text[OUTPUT_BYTES])
+{
+    uint64_t due_us = krn_clock_us(STI_CLOCK_MONOTONIC) + TIMEOUT_US, now_us;
+    struct pollfd wanted = {.fd = fd, .events = POLLIN};
+    size_t len = strlen(text);
+    while ((now_us = krn_clock_us(STI_CLOCK_MONOTONIC)) < due_us) {
+        if (len == OUTPUT_BYTES - 1) {
+            len -= OUTPUT_BYTES / 2;
+            memmove(text, text + OUTPUT_BYTES / 2, len + 1);
+        }
+        if (poll(&wanted, 1, (int)((due_us - now_us) / 1000 + 1)) > 0) {
+            ssize_t got = read(fd, text + len, OUTPUT_BYTES - 1 - len);
+            if (got <= 0) {
+                return true;
+            }
+            len += (size_t)got;
+            text[len] = '\0';
+        }
+    }
+    return false;
+}
+
+int precheck(const struct krn_node_args *args, struct sti_err *err)
+{
+    char text[OUTPUT_BYTES] = "\n";
+    int fds[2] = {-1, -1}, status = 0;
+    pid_t pid = 0;
+    int cause = pipe2(fds, O_CLOEXEC) == 0 ? check_start(args, fds[1], &pid) : errno;
+    if (fds[1] >= 0) {
+        (void)close(fds[1]);
+    }
+    bool ended = cause == 0 && output_read(fds[0], text);
+    if (fds[0] >= 0) {
+        (void)close(fds[0]);
+    }
+    if (cause != 0) { /* a node that is short of resources must still be able to change quotas */
+        krn_log_event(args->log, STI_LOG_WARN, "reload_not_checked",
+                      "cannot run streamitd --check: a restart may refuse this configuration",
+                      STI_F_STR("error", strerror(cause)));
+        return STI_OK;
+    }
+    if (!ended) {
+        (void)kill(pid, SIGKILL);
+    }
+    (void)waitpid(pid, &status, 0);
+    const char *message = strstr(text, ERROR_PREFIX);
+    if (ended && status == 0) {
+        return STI_OK;
+    }
+    if (message != NULL) {
+        message += strlen(ERROR_PREFIX);
+        return sti_err_set(err, STI_E_CONFIG, "%.*s", (int)strcspn(message, "\n"), message);
+    }
+    return sti_err_set(err, STI_E_CONFIG, "streamitd --check %s: run it to find the cause",
+                       ended ? "has crashed" : "did not end within 10 s");
+}

@@ -1,0 +1,12 @@
+/* precheck.h -- runs `streamitd --check` for a node that reloads its configuration. */
+#ifndef STREAMIT_DAEMON_PRECHECK_H
+#define STREAMIT_DAEMON_PRECHECK_H
+
+#include "kernel/node.h"
+
+/* Implements `precheck` of struct krn_node_args. It blocks until the check has ended, for at most
+ * 10 s. If the check cannot be started, it logs that, and returns STI_OK.
+ * @return STI_OK, STI_E_CONFIG */
+int precheck(const struct krn_node_args *args, struct sti_err *err);
+
+#endif /* STREAMIT_DAEMON_PRECHECK_H */

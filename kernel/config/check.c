@@ -1,0 +1,251 @@
+/* check.c -- checks of a configuration as a whole: its instances against each other, and against
+ * the data folder.
+ *
+ * `streamitd --check` must refuse what a start would refuse, but it may run beside the node, or as
+ * another user. So it writes nothing, takes no lock, and skips what it may not read.
+ */
+#include <errno.h>
+#include <libgen.h>
+#include <string.h>
+#include <unistd.h>
+
+#include <apr_strings.h>
+
+#include "kernel/node_internal.h"
+#include "kernel/plugin/interfaces.h"
+#include "lib/datadir/plugin_marker.h"
+#include "streamit/auth.h"
+#include "streamit/metrics.h"
+#include "streamit/peer.h"
+#include "streamit/transport.h"
+
+static const char **string_of(const struct sti_option *opt, void *conf)
+{
+    return (const char **)(void *)((char *)conf + opt->offset);
+}
+
+/* ---- providers ----------------------------------------------------------------------------- */
+
+/* The instances that provide an interface. */
+struct providers {
+    size_t count;
+    const char *first, *names; /* `names` is a list for messages */
+    bool has_wanted;
+};
+
+static struct providers providers_of(const struct krn_node *node, apr_pool_t *pool,
+                                     const char *iface, const char *wanted)
+{
+    struct providers found = {.names = "none"};
+    for (size_t i = 0; i < node->registry.count; i++) {
+        const struct krn_instance *item = node->registry.items[i];
+        if (krn_registry_provides(item, iface) != NULL) {
+            found.first = found.count == 0 ? item->name : found.first;
+            found.names = found.count++ == 0
+                              ? item->name
+                              : apr_pstrcat(pool, found.names, ", ", item->name, NULL);
+            found.has_wanted |= wanted != NULL && strcmp(item->name, wanted) == 0;
+        }
+    }
+    return found;
+}
+
+/* Check an option that names an instance. A default that the node lacks gives way to the only
+ * provider, so that a node with storage_memory alone works. */
+static int check_named(const struct krn_node *node, struct krn_config *config, apr_pool_t *pool,
+                       const struct krn_instance *item, const struct sti_option *opt, void *conf,
+                       struct sti_err *err)
+{
+    const char **name = string_of(opt, conf);
+    const char *where = krn_config_where(config, pool, item->section, opt->key);
+    struct providers found = providers_of(node, pool, opt->iface, *name);
+    if (*name == NULL || found.has_wanted || (where == NULL && found.count == 0)) {
+        return STI_OK;
+    }
+    if (where != NULL) {
+        return sti_err_set(err, STI_E_CONFIG, "%s: no instance '%s' provides %s; this node has %s",
+                           where, *name, opt->iface, found.names);
+    }
+    if (found.count > 1) {
+        return sti_err_set(err, STI_E_CONFIG,
+                           "this node has no instance '%s': set %s.%s to one of %s", *name,
+                           item->section, opt->key, found.names);
+    }
+    *name = found.first;
+    return STI_OK;
+}
+
+/* Check that an instance can tell which provider of a needed interface it must bind. */
+static int check_choice(const struct krn_node *node, apr_pool_t *pool,
+                        const struct krn_instance *item, const char *iface, void *conf,
+                        struct sti_err *err)
+{
+    const struct krn_interface *known = krn_interface_find(iface);
+    const struct sti_option *opt = krn_registry_chooser(item, iface);
+    if (known == NULL || !known->single || (opt != NULL && *string_of(opt, conf) != NULL) ||
+        providers_of(node, pool, iface, NULL).count < 2) {
+        return STI_OK;
+    }
+    return krn_registry_refuse_several(&node->registry, item, iface, STI_E_CONFIG, err);
+}
+
+int krn_check_providers(const struct krn_node *node, struct krn_config *config, apr_pool_t *pool,
+                        const struct krn_instance *item, void *conf, struct sti_err *err)
+{
+    const struct sti_plugin *desc = item->plugin.desc;
+    int status = STI_OK;
+    for (size_t i = 0; status == STI_OK && desc->options != NULL && desc->options[i] != NULL; i++) {
+        if (desc->options[i]->iface != NULL && desc->options[i]->type == STI_OPT_STRING) {
+            status = check_named(node, config, pool, item, desc->options[i], conf, err);
+        }
+    }
+    for (size_t i = 0; status == STI_OK && desc->needs != NULL && desc->needs[i] != NULL; i++) {
+        status = check_choice(node, pool, item, desc->needs[i]->iface, conf, err);
+    }
+    return status;
+}
+
+/* ---- listeners ----------------------------------------------------------------------------- */
+
+/* Check that an administrator could log in, as the start of the last transport does. */
+static int check_logins(const struct krn_registry *registry, struct sti_err *err)
+{
+    const struct krn_instance *owner = NULL;
+    const struct sti_auth *auth = NULL;
+    uint32_t offers = 0, transports = 0, auths = 0;
+    for (size_t i = 0; i < registry->count; i++) {
+        const struct krn_instance *item = registry->items[i];
+        if (item->state != KRN_CREATED) {
+            continue;
+        }
+        const struct sti_transport *transport =
+            (const void *)krn_registry_provides(item, STI_TRANSPORT_ID);
+        if (transport != NULL && !STI_IFACE_HAS(transport, offers)) {
+            return STI_OK; /* only a start can tell */
+        }
+        if (transport != NULL) {
+            offers |= transport->offers(item->self);
+            transports++;
+        }
+        const struct sti_auth *found = (const void *)krn_registry_provides(item, STI_AUTH_ID);
+        if (found != NULL) {
+            auth = found;
+            owner = item;
+            auths++;
+        }
+    }
+    if (transports == 0 || auths != 1 || (auth->iface.caps & STI_AUTH_MANAGED) == 0 ||
+        !STI_IFACE_HAS(auth, reachable)) {
+        return STI_OK;
+    }
+    int status = auth->reachable(owner->self, offers, err);
+    return status == STI_OK ? status : sti_err_wrap(err, STI_E_CONFIG, "%s", owner->section);
+}
+
+/* Where an instance listens, by its options `port`, and `host` or `address`. Port 0: unknown. */
+struct place {
+    const char *host;
+    int64_t port;
+};
+
+static struct place place_of(const struct krn_instance *item)
+{
+    struct place place = {.host = NULL};
+    const struct sti_option *const *opt = item->plugin.desc->options;
+    bool listens =
+        !item->plugin.optional && (krn_registry_provides(item, STI_TRANSPORT_ID) != NULL ||
+                                   krn_registry_provides(item, STI_PEER_ID) != NULL ||
+                                   krn_registry_provides(item, STI_METRICS_ID) != NULL);
+    for (; listens && opt != NULL && *opt != NULL; opt++) {
+        const char *key = (*opt)->key;
+        if ((*opt)->type == STI_OPT_INT && strcmp(key, "port") == 0) {
+            memcpy(&place.port, (const char *)item->conf + (*opt)->offset, sizeof place.port);
+        } else if ((*opt)->type == STI_OPT_STRING &&
+                   (strcmp(key, "host") == 0 || strcmp(key, "address") == 0)) {
+            place.host = *string_of(*opt, item->conf);
+        }
+    }
+    return place.host != NULL ? place : (struct place){.host = ""};
+}
+
+static bool covers(const char *host, const char *other)
+{
+    return strcmp(host, other) == 0 || strcmp(host, "::") == 0 ||
+           (strcmp(host, "0.0.0.0") == 0 && strchr(other, ':') == NULL);
+}
+
+static int check_ports(const struct krn_registry *registry, struct sti_err *err)
+{
+    for (size_t i = 0; i < registry->count; i++) {
+        struct place one = place_of(registry->items[i]);
+        for (size_t k = 0; one.port != 0 && k < i; k++) {
+            struct place other = place_of(registry->items[k]);
+            if (one.port == other.port &&
+                (covers(one.host, other.host) || covers(other.host, one.host))) {
+                return sti_err_set(
+                    err, STI_E_CONFIG, "%s and %s both listen on port %lld: change one of them",
+                    registry->items[k]->section, registry->items[i]->section, (long long)one.port);
+            }
+        }
+    }
+    return STI_OK;
+}
+
+/* ---- the data folder ----------------------------------------------------------------------- */
+
+int krn_check_engines(const struct krn_node *node, struct sti_err *err)
+{
+    size_t count = node->registry.count;
+    const struct plugin_marker **engines = apr_pcalloc(node->pool, (count + 1) * sizeof *engines);
+    for (size_t i = 0; i < count; i++) {
+        const struct krn_instance *item = node->registry.items[i];
+        struct plugin_marker *engine = apr_pcalloc(node->pool, sizeof *engine);
+        *engine = (struct plugin_marker){.instance = item->name, .engine = item->plugin.desc->name};
+        engines[i] = engine;
+    }
+    return plugin_marker_check(node->data_dir, engines, count, err);
+}
+
+static int check_data_dir(const struct krn_node *node, struct sti_err *err)
+{
+    if (access(apr_pstrcat(node->pool, node->data_dir, "/.", NULL), R_OK) != 0) {
+        if (errno == EACCES) {
+            krn_log_event(node->args.log, STI_LOG_WARN, "data_dir_not_checked",
+                          "this user may not read the data folder, so it was not compared with "
+                          "the configuration",
+                          STI_F_STR("data_dir", node->data_dir));
+            return STI_OK;
+        }
+        return errno == ENOENT ? STI_OK
+                               : sti_err_set(err, STI_E_IO, "data folder %s: %s", node->data_dir,
+                                             strerror(errno));
+    }
+    int status = datadir_identity_check(node->data_dir, (int32_t)node->conf.node_id, err);
+    return status == STI_OK ? krn_check_engines(node, err) : status;
+}
+
+/* A node with an auth plugin does not start without its audit log. */
+static int check_audit_folder(const struct krn_node *node, struct sti_err *err)
+{
+    const char *path = node->conf.audit.path;
+    path = path[0] == '/' ? path : apr_pstrcat(node->pool, node->data_dir, "/", path, NULL);
+    const char *folder = dirname(apr_pstrdup(node->pool, path));
+    bool missing = providers_of(node, node->pool, STI_AUTH_ID, NULL).count > 0 &&
+                   strncmp(node->data_dir, folder, strlen(folder)) != 0 && /* a start creates it */
+                   access(folder, F_OK) != 0 && errno != EACCES;
+    return missing ? sti_err_set(err, STI_E_CONFIG, "node.audit_log: cannot open %s: %s", path,
+                                 strerror(errno))
+                   : STI_OK;
+}
+
+int krn_check_start(const struct krn_node *node, struct sti_err *err)
+{
+    int status = check_data_dir(node, err);
+    if (status == STI_OK) {
+        status = check_audit_folder(node, err);
+    }
+    if (status == STI_OK) {
+        status = check_ports(&node->registry, err);
+    }
+    return status == STI_OK ? check_logins(&node->registry, err) : status;
+}
