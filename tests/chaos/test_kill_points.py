@@ -38,7 +38,7 @@ TRIES = 6
 UNIT_ONLY = ("truncate.", "reset.", "replace.", "recover.before_unlink")
 # Topics that the configuration declares have a test of their own: test_declared.py.
 UNIT_ONLY += ("declared.",)
-# Of tiered topics: test_tiering.py in tests/cluster and tests/integration.
+# Of tiered topics: test_tiered_load.py and test_tiering.py.
 UNIT_ONLY += ("tiering.",)
 # Of metadata_raft: test_metadata_raft_journal.
 UNIT_ONLY += ("metadata.roll.",)

@@ -1,8 +1,8 @@
 # Several daemons that form a cluster.
 streamit_scripts(cluster compacted doctor failover formation gray visible LABELS integration cluster)
 streamit_scripts(cluster transactional_client LABELS integration cluster slow)
-streamit_test(cluster_tiering LABELS integration cluster COMMAND test_tiering.py Folder)
-streamit_test(cluster_tiering_memory LABELS integration cluster release slow COMMAND test_tiering.py Memory)
-streamit_test(cluster_tiering_radosgw LABELS integration cluster release slow COMMAND test_tiering.py Radosgw)
+streamit_test(cluster_tiering LABELS integration cluster COMMAND test_tiered_load.py Folder)
+streamit_test(cluster_tiering_small LABELS integration cluster release slow COMMAND test_tiered_load.py FullDisks Memory)
+streamit_test(cluster_tiering_radosgw LABELS integration cluster release slow COMMAND test_tiered_load.py Radosgw)
 streamit_scripts(cluster replicas LABELS integration cluster full)
 streamit_scripts(cluster known maintenance repair LABELS integration cluster full TIMEOUT 1200)

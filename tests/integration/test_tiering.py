@@ -23,6 +23,7 @@ from record_batch import Record  # noqa: E402
 
 BATCH = 10  # records
 SMALL = ("segment.bytes=64k", "local.retention.bytes=1")
+SOON = ("broker.remote_delete_delay_ms=200", "broker.retention_check_interval_ms=100")  # a segment may close after its upload
 
 
 def value_of(offset, size=1000):
@@ -37,7 +38,7 @@ class Tiered(harness.TestCase):
         self.end = 0
 
     def start(self, *sets, fault=None):
-        self.server = self.node(f"node{len(self.nodes)}", ["broker.remote_delete_delay_ms=200", *sets], config=harness.with_store(self.folder))
+        self.server = self.node(f"node{len(self.nodes)}", [*SOON, *sets], config=harness.with_store(self.folder))
         if fault:
             self.server.daemon, self.server.prefix = harness.FAULT_DAEMON, ["env", f"STREAMIT_FAULT={fault}"]
         self.server.start()
@@ -158,7 +159,7 @@ class Reads(Tiered):
         self.assertLessEqual(max(cached), 1 << 20)
 
     def test_aborted_transactions_stay_hidden(self):
-        self.start("broker.retention_check_interval_ms=100")  # the last segment may close after its upload
+        self.start()
         self.create("segment.bytes=16k", "local.retention.bytes=1")
         wire = self.enterContext(kafka_wire.Connection(self.server.kafka))
         short, long, late = (kafka_transactions.Producer(wire, name, True).start() for name in ("short", "long", "late"))
@@ -410,7 +411,7 @@ class Faults(Tiered):
                 file.seek(15)
                 file.write(b"\x01")
         self.restart(damage)
-        harness.until("the partition is open", lambda: self.server.events("recovery_done")[1:])
+        self.server.wait_log("log_damaged")
         self.assertEqual(([record.offset for record in self.client.read("t", 0, 20)], self.server.events("log_renewed")), (list(range(20, 30)), []))
 
     def test_an_old_cluster_state_takes_the_newest_manifest(self):

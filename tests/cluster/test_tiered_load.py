@@ -1,12 +1,14 @@
 #!/usr/bin/python3
 """A tiered topic on three nodes under load, while nodes and the object store fail; then a restore into a new cluster.
 
-`Folder` and `Memory` use objects_folder. `Radosgw` uses a real S3 server, behind a proxy that delays, cuts, changes and refuses requests.
+`Folder`, `FullDisks` and `Memory` use objects_folder. `Radosgw` uses a real S3 server, behind a proxy that delays, cuts, changes and refuses requests.
 """
 
 import os
+import subprocess
 import sys
 import tempfile
+import time
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
@@ -14,7 +16,7 @@ import harness  # noqa: E402
 import http_proxy  # noqa: E402
 import s3  # noqa: E402
 from cluster_load import LoadCase  # noqa: E402
-from kafka_load import KafkaLoad  # noqa: E402
+from kafka_load import KafkaLoad, idempotent_producer  # noqa: E402
 
 SETTINGS = ("remote.storage.enable=true", "segment.bytes=64k", "local.retention.bytes=1")
 STEPS = ("object", "index", "manifest", "commit", "remove")
@@ -122,6 +124,32 @@ class Folder(InFolder):
         self.finish()
 
 
+class FullDisks(InFolder):
+    def test_uploads_free_the_disks_while_a_producer_retries(self):
+        if not harness.own_mounts():
+            self.skipTest("this machine does not let us mount")
+        self.all = self.cluster(sets=["broker.disk_slowdown_ms=500"])
+        for node in self.nodes:
+            node.config = self.configured(node.config)
+            os.mkdir(node.data_dir)
+            subprocess.run(["mount", "-t", "tmpfs", "-o", "size=40m", "streamit-test", node.data_dir], check=True)
+            self.addCleanup(subprocess.run, ["umount", "--lazy", node.data_dir], check=True)
+        self.all.start().wait_voters()
+        self.cli(self.all.servers, "create-topic", "t", "--replication", 3, "--config=remote.storage.enable=true")
+        self.all.wait_in_sync("t")
+        self.store_down()
+        producer, errors = idempotent_producer(self.all), []
+        for i in range(6000):
+            producer.produce("t", str(i).encode().ljust(10000), on_delivery=lambda error, _: error and errors.append(error))
+        harness.until("a leader has found its disk full", lambda: any(node.events("replica_reported") for node in self.nodes))
+        since = time.monotonic()
+        producer.flush(3)
+        self.assertLessEqual(self.all.partitions("t")[0]["leader_epoch"], 3 + 3 * (time.monotonic() - since) // 10)
+        self.store_up()
+        self.assertEqual((producer.flush(harness.WAIT_S), errors), (0, []))
+        self.assertEqual([int(value) for _, _, value in self.read()], list(range(6000)))
+
+
 class Memory(InFolder):
     def test_each_restart_loses_the_local_log(self):
         self.begin("storage=storage_memory")
@@ -211,4 +239,4 @@ class Radosgw(Tiered):
 
 
 if __name__ == "__main__":
-    harness.main()
+    harness.main(mounts=True)
