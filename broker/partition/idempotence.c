@@ -104,6 +104,7 @@ void brk_producers_opened(struct brk_partition *part, const struct sti_storage_s
     STI_ASSERT_ON_STRAND(&part->strand);
     brk_producers_invalidate(part);
     part->producers.complete = state->written_end == state->log_start &&
+                               !brk_start_is_unknown(part) &&
                                (!brk_has_remote(part) || state->log_start <= brk_log_start(part));
     if (part->producers.complete) {
         transactions_publish(part, &(struct txlog){.account = NULL}, false);
@@ -256,7 +257,7 @@ static int load_state(struct brk_partition *part, struct sti_err *err)
         load_snapshot(&load, 1, &end);
     }
     int rc = STI_OK;
-    if (part->producers.saved_end < 0 && brk_has_remote(part)) {
+    if (part->producers.saved_end < 0 && (brk_has_remote(part) || brk_start_is_unknown(part))) {
         rc =
             brk_base_producers(part, producers, &load.limits, load.now_s, &load.producers_end, err);
     }

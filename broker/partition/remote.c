@@ -48,9 +48,7 @@ void brk_remote_update(struct brk_partition *part, const struct cat_topic *topic
         remote->doubted = false;
         remote->generation = topic->remote_generation;
         remote->row = *row;
-        atomic_store(&part->offsets.remote_start, row->version > 0  ? row->start
-                                                  : remote->enabled ? BRK_START_UNKNOWN
-                                                                    : -1);
+        atomic_store(&part->offsets.remote_start, row->version > 0 ? row->start : -1);
     }
     pthread_mutex_unlock(&part->mu);
     if (changed) {

@@ -63,7 +63,8 @@ struct brk_base_offer {
 
 enum { BRK_START_UNKNOWN = -2 };
 
-/* True until the leader has looked for a remote log that an old cluster state lacks. Any thread. */
+/* True if the replica has stored a base, but an old cluster state has no remote log. This ends when
+ * the leader has looked at the store. Any thread. */
 static inline bool brk_start_is_unknown(const struct brk_partition *part)
 {
     return atomic_load(&part->offsets.remote_start) == BRK_START_UNKNOWN &&

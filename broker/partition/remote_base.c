@@ -171,6 +171,19 @@ void brk_base_load(struct brk_partition *part, struct sti_storage_partition *sto
     if (brk_has_remote(part) && base_get(part, &saved) == NULL) {
         base_replace(part, blob_read(part, store), true);
     }
+    pthread_mutex_lock(&part->mu);
+    bool unused = part->remote != NULL && part->remote->enabled && !brk_has_remote(part);
+    pthread_mutex_unlock(&part->mu);
+    Streamit__Internal__RemoteState *stored = unused ? blob_read(part, store) : NULL;
+    if (stored != NULL &&
+        brk_log_match(part, store, stored->end, brk_state_epoch(stored)) == BRK_CONTINUES) {
+        pthread_mutex_lock(&part->mu);
+        if (stored->generation == part->remote->generation && !brk_has_remote(part)) {
+            atomic_store(&part->offsets.remote_start, BRK_START_UNKNOWN);
+        }
+        pthread_mutex_unlock(&part->mu);
+    }
+    streamit__internal__remote_state__free_unpacked(stored, NULL);
 }
 
 void brk_base_check(struct brk_partition *part, struct sti_storage_partition *store,
@@ -201,11 +214,12 @@ int brk_base_producers(struct brk_partition *part, struct producers *producers,
 {
     bool saved;
     const Streamit__Internal__RemoteState *base = base_get(part, &saved), *full = base;
+    saved = saved || brk_start_is_unknown(part); /* then only the blob has the base */
     Streamit__Internal__RemoteState *stored = saved ? blob_read(part, part->store) : NULL;
     struct producers_end to;
     int rc = STI_OK;
     if (saved) {
-        full = stored != NULL && stored->nonce == base->nonce ? stored : NULL;
+        full = stored != NULL && (base == NULL || stored->nonce == base->nonce) ? stored : NULL;
     }
     if (full != NULL && full->producers.len > 0) {
         rc = producers_load(producers, limits, full->producers.data, full->producers.len, now_s,

@@ -70,7 +70,9 @@ static int read_prepare(struct brk_partition *part, struct sti_replica_read *op)
     /* After a deletion, the start of a remote log is the higher one until the next trim. */
     op->log_start = MAX(atomic_load(&part->offsets.log_start), brk_log_start(part));
     op->diverging_offset = op->diverging_epoch = -1;
-    if (rc == STI_OK && part->health.records_lost) {
+    /* A follower must not start a new log without a base. */
+    bool waits = brk_start_is_unknown(part) && op->read.offset < op->log_start;
+    if (rc == STI_OK && (part->health.records_lost || waits)) {
         rc = STI_E_UNAVAILABLE;
     } else if (rc == STI_OK && op->last_epoch >= 0 && !brk_epochs_known(part, op->last_epoch)) {
         rc = STI_E_WOULD_BLOCK;

@@ -15,6 +15,9 @@ void brk_offsets_reload(struct brk_partition *part)
     part->offsets.former_high = MIN(part->offsets.former_high, state.written_end);
     atomic_store(&part->offsets.written_end, state.written_end);
     atomic_store(&part->offsets.synced_end, state.synced_end);
+    if (!brk_has_remote(part)) { /* the log may no longer continue a stored base */
+        atomic_store(&part->offsets.remote_start, -1);
+    }
     int64_t high = atomic_load(&part->offsets.high_watermark);
     high = MAX(high, state.log_start);
     atomic_store(&part->offsets.high_watermark, MIN(high, state.written_end));

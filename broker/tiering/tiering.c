@@ -100,7 +100,7 @@ static void change_collect(struct round *round, struct tier_log *log)
         log->term.quiet_high = -1;
         log->term.sweep_us = change->adopted ? 0 : log->term.sweep_us;
     }
-    if (change->checked && !change->adopted) {
+    if ((change->checked && !change->adopted) || status == STI_E_PRECONDITION) {
         brk_remote_absent(log->part, change->view.generation);
     }
     log->failures = status == STI_OK ? 0 : MIN(log->failures + 1, RETRY_DOUBLINGS);
@@ -190,9 +190,11 @@ static void change_consider(struct round *round, struct tier_log *log,
     bool leads = view->leads && view->online, all = false;
     uint32_t goals = leads ? goals_of(view) : 0;
     int64_t upload_end = leads && !view->wants_base ? upload_plan(round, log, view, &all) : -1;
+    /* An old cluster state may lack the remote log that has the first records. */
+    bool looks = view->doubted || brk_start_is_unknown(log->part) ||
+                 (view->row.version == 0 && view->local_start > 0 && !log->term.checked);
     if (upload_end < 0 && !view->wants_base && (goals & 1u << BRK_GOAL_DELETE) == 0 &&
-        !(leads && (view->doubted || view->outdated || brk_start_is_unknown(log->part) ||
-                    tier_is_expired(view, &view->row, round->now_ms)))) {
+        !(leads && (looks || view->outdated || tier_is_expired(view, &view->row, round->now_ms)))) {
         free(log->failure); /* whatever has failed is no longer needed */
         log->failure = NULL;
         return;
