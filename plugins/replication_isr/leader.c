@@ -464,6 +464,8 @@ void isr_lead(struct isr_partition *part, const struct sti_replication_role *rol
     bool start_moved = role->log_start > part->log_start;
     bool changed = newer || role->partition_epoch != part->partition_epoch;
     part->log_start = role->log_start;
+    /* The start goes back when the broker finds older records in the object store. */
+    part->confirmed_start = MIN(part->confirmed_start, part->log_start);
     part->partition_epoch = role->partition_epoch;
     if (newer) {
         for (struct isr_replica *r = part->replicas; r != NULL; r = r->next) {
