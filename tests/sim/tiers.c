@@ -195,7 +195,8 @@ static void row_committed(struct sim *sim, struct remote *remote, const struct c
              (int)remote->partition, (unsigned long long)row->version, (int)row->epoch,
              (long long)row->start, (long long)row->end);
     const struct sim_object *manifest = sim_store_find(sim, key);
-    if (manifest != NULL && manifest->put_us < sim->tiers->recovered_us) {
+    if (manifest != NULL && manifest->put_us < sim->tiers->recovered_us &&
+        row->version <= old->version) {
         return; /* the recovery has committed an entry that only its survivor had */
     }
     if (row->start > row->end ||
