@@ -198,16 +198,16 @@ MUTANTS = [
      "if ((row->epoch != topic->partitions[c->partition].leader_epoch && !MUTANT(92)) ||"),
     # A replica trims only below the remote end.
     (93, RETENTION, "return tiered_start(part, store, state, limit);", "return tiered_start(part, store, state, MUTANT(93) ? INT64_MAX : limit);"),
-    # And only if its log continues the remote one.
-    (94, BASE, "return header.leader_epoch == last_epoch ?", "return MUTANT(94) || header.leader_epoch == last_epoch ?"),
     # The epochs of a replica begin with those of its base.
-    (95, EPOCHS, "if (base == NULL) {", "if (base == NULL || MUTANT(95)) {"),
+    (94, EPOCHS, "if (base == NULL) {", "if (base == NULL || MUTANT(94)) {"),
     # So do its producers.
-    (96, BASE, "if (full != NULL && full->producers.len > 0) {", "if (full != NULL && full->producers.len > 0 && !MUTANT(96)) {"),
+    (95, BASE, "if (full != NULL && full->producers.len > 0) {", "if (full != NULL && full->producers.len > 0 && !MUTANT(95)) {"),
     # A sweep leaves the objects of later versions.
-    (97, SWEEP, "? object->version <= sweep->view.row.version", "? MUTANT(97) || object->version <= sweep->view.row.version"),
+    (96, SWEEP, "? object->version <= sweep->view.row.version", "? MUTANT(96) || object->version <= sweep->view.row.version"),
     # The following also need --transactions. A leader whose log ends below the remote end starts a new one there.
-    (98, REMOTE, "return match == BRK_ENDS_EARLIER || match == BRK_DIFFERS ?", "return !MUTANT(98) && (match == BRK_ENDS_EARLIER || match == BRK_DIFFERS) ?"),
+    (97, REMOTE, "return match == BRK_ENDS_EARLIER || match == BRK_DIFFERS ?", "return !MUTANT(97) && (match == BRK_ENDS_EARLIER || match == BRK_DIFFERS) ?"),
+    # A log with another epoch before the remote end does not continue the remote log.
+    (98, BASE, "return header.leader_epoch == last_epoch ?", "return MUTANT(98) || header.leader_epoch == last_epoch ?"),
     # An index lists the aborted transactions of its object.
     (99, UPLOAD, "index.n_aborted = upload", "index.n_aborted = MUTANT(99) ? 0 : upload"),
 ]
