@@ -3,7 +3,8 @@
 add_library(streamit_conform_suites STATIC storage/suite.c storage/support.c storage/calls.c storage/batches.c
   storage/log_rules.c storage/partition_rules.c storage/random_runs.c storage/crash.c storage/faults.c storage/threads.c
   metrics/metrics_suite.c peer/peer_suite.c peer/support.c peer/calls.c peer/failures.c peer/limits.c metadata/metadata_suite.c metadata/fsm.c
-  assignment/assignment_suite.c auth/auth_suite.c objects/objects_suite.c objects/support.c)
+  assignment/assignment_suite.c auth/auth_suite.c objects/objects_suite.c objects/support.c
+  replication/replication_suite.c replication/replicas.c replication/cluster.c replication/broker.c)
 pkg_check_modules(CONFORM_NETTLE REQUIRED IMPORTED_TARGET nettle) # for the client side of SCRAM
 target_link_libraries(streamit_conform_suites PRIVATE streamit_flags PUBLIC lib_base streamit_batch PkgConfig::CONFORM_NETTLE)
 
@@ -36,4 +37,7 @@ conformance_test(peer_grpc FULL ARGS --set host=127.0.0.1 --set port=0 QUICK_ARG
 conformance_test(metadata_local FULL ARGS --set snapshot_log_commands=500)
 conformance_test(metadata_raft FULL ARGS --set snapshot_log_entries=200 --with "${STREAMIT_PLUGIN_DIR}/peer_sim.so")
 conformance_test(objects_folder FULL LABELS threads ARGS --set path={dir} --outage path=/dev/null --outage path=/nonexistent/store)
+conformance_test(replication_none LABELS threads)
+conformance_test(replication_isr FULL LABELS threads
+  ARGS --set replica_lag_max_ms=200 --set fetch_wait_ms=20 --with "${STREAMIT_PLUGIN_DIR}/peer_sim.so")
 streamit_test(conformance_tool LABELS conformance COMMAND tests/test_conform.py)

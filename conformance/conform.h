@@ -64,7 +64,8 @@ struct cfm_suite {
 /* All suites, NULL-terminated. */
 extern const struct cfm_suite *const cfm_suites[];
 extern const struct cfm_suite cfm_storage_suite, cfm_metrics_suite, cfm_peer_suite,
-    cfm_metadata_suite, cfm_assignment_suite, cfm_auth_suite, cfm_objects_suite;
+    cfm_metadata_suite, cfm_assignment_suite, cfm_auth_suite, cfm_objects_suite,
+    cfm_replication_suite;
 
 /* Start a node in data_dir, and stop it. An error fails the case. No thread remains after cfm_stop,
  * so the case may fork. */

@@ -16,8 +16,9 @@
 enum { EXIT_USAGE = 2 };
 
 const struct cfm_suite *const cfm_suites[] = {
-    &cfm_storage_suite,    &cfm_metrics_suite, &cfm_peer_suite,    &cfm_metadata_suite,
-    &cfm_assignment_suite, &cfm_auth_suite,    &cfm_objects_suite, NULL};
+    &cfm_storage_suite,  &cfm_metrics_suite,     &cfm_peer_suite,
+    &cfm_metadata_suite, &cfm_assignment_suite,  &cfm_auth_suite,
+    &cfm_objects_suite,  &cfm_replication_suite, NULL};
 
 static void print_help(void)
 {

@@ -144,9 +144,7 @@ class Refusals(Case):
         self.assertIn("chmod go-w", self.refused(others))
 
     def test_interfaces_and_options(self):
-        untested = self.conform(os.path.join(PLUGINS, "replication_none.so"))
-        self.assertEqual(untested.returncode, 0)
-        self.assertIn("SKIP streamit.replication: there is no suite", untested.stdout)
+        self.assertIn("needs streamit.peer", self.refused(os.path.join(PLUGINS, "replication_isr.so")))
         self.assertIn("byts_max", self.refused(MEMORY, "--set", "byts_max=1M"))
         self.assertIn("bytes_max", self.refused(MEMORY, "--set", "bytes_max=1"))
 

@@ -20,7 +20,7 @@ endif()
 set(bugs none answer_lost_on_error answer_twice blob_not_replaced blob_put_in_two_steps close_loses_tail configure_ignored epoch_stays event_after_close gap_accepted headers_skip_batch list_visits_twice lock_across_done next_offset_short no_wait_waits opened_not_synced read_skips_batch recovery_cuts_more refusal_appends_part remove_by_name remove_keeps_data replace_keeps_old reset_keeps_start segment_too_long short_read slice_reused status_undocumented sync_answers_old_end synced_too_far time_one_batch_late topic_id_ignored trim_too_much truncate_leaves_batch would_block_always)
 
 function(streamit_mutant name bug engine)
-  if(engine MATCHES "^(peer|metadata|objects)_")
+  if(engine MATCHES "^(peer|metadata|objects|replication)_")
     add_library(mutant_${name} MODULE ${CMAKE_MATCH_1}_mutant.c)
   elseif(engine MATCHES "^coordinator_")
     add_library(mutant_${name} MODULE assignment_mutant.c)
@@ -74,5 +74,14 @@ streamit_mutant(none_objects none objects_folder)
 foreach(bug list_incomplete outage_as_not_found partial short_read)
   streamit_mutant(objects_${bug} objects_${bug} objects_folder)
 endforeach()
+
+# The same of streamit.replication, over replication_isr, and one over replication_none.
+streamit_mutant(none_replication none replication_isr)
+foreach(bug append_not_repeated batch_short call_after_close digest_lost empty_not_reported epoch_not_compared follower_not_told
+    generation_ignored incarnation_wrong index_ignored join_not_counted last_member_ignored min_insync_ignored new_leader_early proposed_once
+    removed_at_once slice_kept start_confirmed_early start_not_told sync_not_awaited synced_overcounted truncates_all)
+  streamit_mutant(replication_${bug} replication_${bug} replication_isr)
+endforeach()
+streamit_mutant(replication_replicas_ignored replication_replicas_ignored replication_none)
 
 streamit_test(conformance_mutants LABELS conformance release slow COMMAND test_mutants.py)

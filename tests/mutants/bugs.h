@@ -78,6 +78,30 @@ enum bug {
     BUG_objects_partial,             /* a put hangs, and a part of its object is visible */
     BUG_objects_short_read,          /* a get reads at most 1 MiB */
 
+    BUG_replication_append_not_repeated,   /* a follower stops after a failed append */
+    BUG_replication_batch_short,           /* the last byte of an append is missing */
+    BUG_replication_call_after_close,      /* a late `done` calls the broker */
+    BUG_replication_digest_lost,           /* fetch_part returns the checksum 0 */
+    BUG_replication_empty_not_reported,    /* an empty log gets no high watermark */
+    BUG_replication_epoch_not_compared,    /* only the lengths of two logs are compared */
+    BUG_replication_follower_not_told,     /* followers get no high watermark */
+    BUG_replication_generation_ignored,    /* the ends of an old generation count */
+    BUG_replication_incarnation_wrong,     /* change_isr has a wrong incarnation */
+    BUG_replication_index_ignored,         /* the partitions of a topic are mixed up */
+    BUG_replication_join_not_counted,      /* a proposed member counts only after `role` */
+    BUG_replication_last_member_ignored,   /* one in-sync replica does not count */
+    BUG_replication_min_insync_ignored,    /* min.insync.replicas is always 1 */
+    BUG_replication_new_leader_early,      /* a new leader reports its old watermark */
+    BUG_replication_proposed_once,         /* a change of the ISR is never repeated */
+    BUG_replication_removed_at_once,       /* a proposed removal counts as done */
+    BUG_replication_replicas_ignored,      /* several replicas are taken as one */
+    BUG_replication_slice_kept,            /* a slice of a read is never released */
+    BUG_replication_start_confirmed_early, /* replicated_start is the leader's own */
+    BUG_replication_start_not_told,        /* followers get no log start */
+    BUG_replication_sync_not_awaited,      /* durable_ends is ignored */
+    BUG_replication_synced_overcounted,    /* every replica is said to have synced */
+    BUG_replication_truncates_all,         /* a diverging log is emptied */
+
     BUG_metadata_command_lost, /* one command in 40 is not applied */
     BUG_metadata_done_early,   /* `done` runs before the command is committed, and again after it */
     BUG_metadata_note_kept,    /* the first note of a name stays for ever */

@@ -86,6 +86,29 @@ CAUGHT_BY = {
     "objects_outage_as_not_found": (["outage"], r"is NOT_FOUND, expected UNAVAILABLE", None),
     "objects_partial": (["whole"], r"(object has|is listed with) \d+ bytes, expected \d+", None),
     "objects_short_read": (["put_and_get"], r"byte \d+ of a get of \d+ bytes at 0 is wrong", None),
+    "replication_append_not_repeated": (["retries"], r"node 2 does not get the leader's log", 3),
+    "replication_batch_short": (["copies"], r"the records end inside a batch", None),
+    "replication_call_after_close": (["close"], r"was called after close had returned", None),
+    "replication_digest_lost": (["fetch_part"], r"digest is 0, expected", None),
+    "replication_empty_not_reported": (["open"], r"is not set in this generation", 3),
+    "replication_epoch_not_compared": (["diverged"], r"diverges from the leader's|lacks records|drops committed", None),
+    "replication_follower_not_told": (["copies"], r"high watermark of the follower", 3),
+    "replication_generation_ignored": (["generations"], r"is beyond the log", None),
+    "replication_incarnation_wrong": (["node_restart"], r"does not join the ISR", 3),
+    "replication_index_ignored": (["copies"], r"no leader has written|does not get the leader's log|lacks records", 3),
+    "replication_join_not_counted": (["pending_join"], r"lacks records below it", None),
+    "replication_last_member_ignored": (["slow_follower"], r"on node 3 lacks records below it", None),
+    "replication_min_insync_ignored": (["min_insync"], r"fewer than min.insync.replicas", None),
+    "replication_new_leader_early": (["new_leader"], r"first high watermark of a new leader", None),
+    "replication_proposed_once": (["pending_removal"], r"is not repeated", 3),
+    "replication_removed_at_once": (["pending_removal"], r"lacks records below it", None),
+    "replication_replicas_ignored": (["one_replica"], r"is OK, expected UNSUPPORTED", None),
+    "replication_slice_kept": (["copies"], r"references to slices of reads are still held", None),
+    "replication_start_confirmed_early": (["replicated_start"], r"replicated_start is \d+, but", None),
+    "replication_start_not_told": (["log_start"], r"the log of node 2 starts at 0", 3),
+    "replication_sync_not_awaited": (["synced_copies"], r"has not synced records below it", None),
+    "replication_synced_overcounted": (["written_end"], r"1 synced ones, but there are 1 and 0", None),
+    "replication_truncates_all": (["diverged"], r"drops committed records", None),
     "metadata_command_lost": (["order"], r"index \d+ is applied after \d+|ran before command \d+ was applied", None),
     "metadata_done_early": (["order"], r"`done` ran before command \d+ was applied|called twice", None),
     "metadata_note_kept": (["notes"], r"note a-note has another content", None),
@@ -106,6 +129,8 @@ JOURNALS = {
 def run(name, *args):
     if "objects" in name:
         args += ("--set", "path={dir}", "--outage", "path=/nonexistent/store")
+    if "replication" in name and name != "replication_replicas_ignored":
+        args += ("--set", "replica_lag_max_ms=200", "--with", os.path.join(BUILD, "lib", "streamit", "peer_sim.so"))
     with tempfile.TemporaryDirectory(prefix="streamit-mutants-") as folder:
         return subprocess.run([TOOL, os.path.join(MUTANTS, name + ".so"), "--seed", "1", "--dir", folder, *args],
                               capture_output=True, text=True, timeout=500, check=False)
@@ -119,7 +144,7 @@ class Mutants(unittest.TestCase):
         self.assertGreaterEqual(len(bugs), 10)
 
     def test_control(self):
-        for name in ("none", "none_memory", "none_peer", "none_metadata", "none_assignment", "none_objects"):
+        for name in ("none", "none_memory", "none_peer", "none_metadata", "none_assignment", "none_objects", "none_replication"):
             done = run(name)
             self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
             self.assertRegex(done.stdout, r"\n\d+ passed, 0 failed, \d+ skipped\n$")
