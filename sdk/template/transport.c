@@ -29,6 +29,7 @@
 #include "streamit/transport.h"
 
 #define DATAGRAM_MAX 65536
+#define BROKER_MINOR 12 /* the oldest version that has all calls of this file */
 
 struct conf {
     int64_t port;
@@ -44,6 +45,7 @@ struct listener {
     int32_t port;
     pthread_t thread;
     bool stopping;
+    char datagram[DATAGRAM_MAX]; /* used only by `thread` */
 };
 
 /* One produce call in flight. It owns all memory that is passed to the broker. */
@@ -167,12 +169,12 @@ static int send_record(struct call *call, const char *text, size_t len, struct s
 static void *serve(void *arg)
 {
     struct listener *listener = (struct listener *)arg;
-    static char text[DATAGRAM_MAX];
+    char *text = listener->datagram;
     while (!__atomic_load_n(&listener->stopping, __ATOMIC_ACQUIRE)) {
         struct sockaddr_in from;
         socklen_t from_len = sizeof from;
         struct sti_err err;
-        ssize_t len = recvfrom(listener->fd, text, sizeof text, 0, (struct sockaddr *)&from,
+        ssize_t len = recvfrom(listener->fd, text, DATAGRAM_MAX, 0, (struct sockaddr *)&from,
                                &from_len); /* waits at most 100 ms */
         struct call *call = len < 0 ? NULL : (struct call *)calloc(1, sizeof(struct call));
         if (call == NULL) {
@@ -225,35 +227,65 @@ static int open_socket(struct listener *listener)
     return 0;
 }
 
+/* The ways in which clients can authenticate (STI_OFFERS_*): this protocol has none. */
+static uint32_t offers(void *self)
+{
+    (void)self;
+    return 0;
+}
+
 static int start(void *self, struct sti_err *err)
 {
     struct listener *listener = (struct listener *)self;
     const struct sti_host *host = listener->host;
     char address[32];
-    int rc =
-        host->bind(host->ctx, STI_BROKER_ID, NULL, STI_BROKER_MAJOR, 4, &listener->broker, err);
+    int rc = host->bind(host->ctx, STI_BROKER_ID, NULL, STI_BROKER_MAJOR, BROKER_MINOR,
+                        &listener->broker, err);
+    const struct sti_broker *broker = sti_broker_of(&listener->broker);
+    rc = rc == STI_OK ? broker->offer(listener->broker.self, offers(self), err) : rc;
     rc = rc == STI_OK ? sti_batch_builder_new(&listener->builder, STI_CODEC_NONE, 0, err) : rc;
     if (rc != STI_OK) {
         return rc;
     }
     int error = open_socket(listener);
-    error = error == 0 ? pthread_create(&listener->thread, NULL, serve, listener) : error;
+    if (error == 0) { /* other nodes of a cluster send clients to this address */
+        rc = broker->listener(listener->broker.self, host->instance, "127.0.0.1", listener->port,
+                              err);
+    }
+    if (error == 0 && rc == STI_OK) {
+        error = pthread_create(&listener->thread, NULL, serve, listener);
+    }
     if (error != 0) {
+        rc = sti_err_set(err, error == EADDRINUSE ? STI_E_IN_USE : sti_errno_status(error),
+                         "%s: port %" PRId64 ": %s", host->instance, listener->conf->port,
+                         strerror(error));
+    }
+    if (rc != STI_OK) {
         (void)close(listener->fd);
         sti_batch_builder_free(listener->builder);
-        return sti_err_set(err, sti_errno_status(error), "%s: port %" PRId64 ": %s", host->instance,
-                           listener->conf->port, strerror(error));
+        return rc;
     }
     (void)snprintf(address, sizeof address, "127.0.0.1:%" PRId32, listener->port);
     host->announce(host->ctx, address);
     return STI_OK;
 }
 
+/* Read no more requests. The socket stays open for the responses to the calls in flight. */
+static int drain(void *self, uint32_t deadline_ms, struct sti_err *err)
+{
+    struct listener *listener = (struct listener *)self;
+    (void)deadline_ms;
+    (void)err;
+    if (!__atomic_exchange_n(&listener->stopping, true, __ATOMIC_ACQ_REL)) {
+        (void)pthread_join(listener->thread, NULL);
+    }
+    return STI_OK;
+}
+
 static int stop(void *self, uint32_t deadline_ms, struct sti_err *err)
 {
     struct listener *listener = (struct listener *)self;
-    __atomic_store_n(&listener->stopping, true, __ATOMIC_RELEASE);
-    (void)pthread_join(listener->thread, NULL);
+    (void)drain(self, deadline_ms, err);
     int rc = sti_work_wait(listener->work, deadline_ms, err);
     if (rc == STI_OK) {
         (void)close(listener->fd);
@@ -271,9 +303,11 @@ static void destroy(void *self)
 
 static int endpoint(void *self, struct sti_endpoint *out, struct sti_err *err)
 {
-    (void)err;
-    out->struct_size = sizeof *out;
-    out->port = ((struct listener *)self)->port;
+    const struct listener *listener = (const struct listener *)self;
+    if (listener->port == 0) {
+        return sti_err_set(err, STI_E_PRECONDITION, "%s has not started", listener->host->instance);
+    }
+    out->port = listener->port;
     out->host = "127.0.0.1";
     return STI_OK;
 }
@@ -298,20 +332,21 @@ static const struct sti_transport transport = {
               .id = STI_TRANSPORT_ID,
               .caps = 0},
     .endpoint = endpoint,
-    .offers = NULL,
+    .offers = offers,
 };
 static const struct sti_iface *const provides[] = {&transport.iface, NULL};
 
 /* This requirement makes the plugin start after the broker and stop before it. */
 static const struct sti_requirement need_broker = {.struct_size = sizeof(struct sti_requirement),
                                                    .major = STI_BROKER_MAJOR,
-                                                   .minor = 4,
+                                                   .minor = BROKER_MINOR,
                                                    .iface = STI_BROKER_ID};
 static const struct sti_requirement *const needs[] = {&need_broker, NULL};
 
 static const struct sti_lifecycle life = {.struct_size = sizeof(struct sti_lifecycle),
                                           .create = create,
                                           .start = start,
+                                          .drain = drain,
                                           .stop = stop,
                                           .destroy = destroy};
 
