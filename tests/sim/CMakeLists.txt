@@ -19,8 +19,19 @@ function(sim_program name)
     streamit_proto_internal streamit_test_host streamit_virtual_host)
   target_compile_definitions(${name} PRIVATE SIM_CLUSTER=${SIM_CLUSTER})
   set_target_properties(${name} PROPERTIES RUNTIME_OUTPUT_DIRECTORY "${STREAMIT_TEST_DIR}")
+  target_sources(${name} PRIVATE loaded.c)
 endfunction()
 sim_program(sim_cluster)
+
+# loaded.c redirects the same calls in a loaded plugin as the linker does in the program.
+get_target_property(wrapped streamit_virtual_host INTERFACE_LINK_OPTIONS)
+list(TRANSFORM wrapped REPLACE "^LINKER:--wrap=(.*)$" "X(\\1)")
+list(JOIN wrapped "" wrapped)
+set_source_files_properties(loaded.c PROPERTIES COMPILE_DEFINITIONS "WRAPPED_CALLS=${wrapped}")
+add_library(sim_blocking_plugin MODULE blocking_plugin.c)
+target_link_libraries(sim_blocking_plugin PRIVATE streamit_flags streamit_sdk Threads::Threads)
+set_target_properties(sim_blocking_plugin PROPERTIES PREFIX "" LIBRARY_OUTPUT_DIRECTORY "${STREAMIT_TEST_DIR}/plugins")
+streamit_test(sim_loaded LABELS sim slow release COMMAND test_loaded.py)
 
 # A seed takes some 0.1 s of a core.
 streamit_test(sim_cluster LABELS sim COMMAND sim_cluster --seeds 1-100)

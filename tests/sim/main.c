@@ -15,6 +15,7 @@
  *     --transactions producers of transactions, and a group that copies their records
  *     --tiered       tier the topics in every seed, and not only in half of them
  *     --replay       run each seed twice, with different heap layouts; fail if the runs differ
+ *     --replication FILE.so  run this plugin in place of replication_isr, with its default options
  *     -v             log every event to stderr
  *     --mutant N     (sim_mutants) enable a known bug, and stop at the first seed that finds it
  *
@@ -311,7 +312,8 @@ static bool run_apart(uint64_t seed, bool scattered, uint64_t *hash)
 
 static int usage(void)
 {
-    fputs("usage: sim_cluster [--seed N | --seeds A-B] [--files] [--controllers] [--replay] "
+    fputs("usage: sim_cluster [--seed N | --seeds A-B] [--replication FILE.so] "
+          "[--files] [--controllers] [--replay] "
           "[--members | --restore | --recover | --tombstones | --mixed] [--deletions] [--gray] "
           "[--classic] [--transactions] [--tiered] [--mutant N] [-v]\n",
           stderr);
@@ -367,6 +369,10 @@ int main(int argc, char **argv)
         }
         if (strcmp(argv[i], "--replay") == 0) {
             replay = true;
+            continue;
+        }
+        if (strcmp(argv[i], "--replication") == 0 && i + 1 < argc) {
+            sim_replication_load(argv[++i]);
             continue;
         }
         if (strcmp(argv[i], "--mutant") == 0) {

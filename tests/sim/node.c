@@ -190,7 +190,8 @@ void sim_node_boot(struct sim_node *node)
 #if SIM_CLUSTER
     if (!standalone) {
         boot->parts[2].plugin = &sti_plugin_metadata_raft;
-        boot->parts[3].plugin = &sti_plugin_replication_isr;
+        boot->parts[3].plugin =
+            sim_replication != NULL ? sim_replication : &sti_plugin_replication_isr;
     }
 #endif
     boot->parts[4] = (struct part){&sti_plugin_coordinator_sticky, "assignment", {NULL}};

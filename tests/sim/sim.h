@@ -240,6 +240,12 @@ void sim_network_limit(struct sim *sim, uint64_t bytes_per_second);
 void sim_node_replace_disk(struct sim_node *node);
 extern const struct sti_broker *sim_broker;
 
+/* ---- loaded.c: a replication plugin from a file */
+
+extern const struct sti_plugin *sim_replication; /* NULL: replication_isr */
+/* Set sim_replication. If the file is refused, print the reason and exit with status 2. */
+void sim_replication_load(const char *file);
+
 /* ---- client.c: producers and consumers */
 
 void sim_clients_start(struct sim *sim);
