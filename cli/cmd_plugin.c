@@ -110,18 +110,23 @@ static int make_plugin(const char *interface, const char *name, bool cpp, struct
                        " --with \"%s/streamit/peer_sim.so\" --set through=with1", lib);
     } else if (strcmp(interface, "objects") == 0) {
         (void)snprintf(conform, sizeof conform, " --set 'path={dir}' --outage path=missing");
+    } else if (strcmp(interface, "transport") == 0) {
+        (void)snprintf(conform, sizeof conform, " --set port=0 --request produce.request");
     }
     const struct word words[] = {
         {"myplugin", name},         {"@FOLDER@", folder},   {"@PREFIX@", prefix}, {"@LIBDIR@", lib},
         {"@INTERFACE@", interface}, {"@CONFORM@", conform}, {NULL, NULL}};
     const struct {
         const char *stem, *ending, *to;
-    } files[] = {{interface, ".c", source},
-                 {interface, ".cfg", "node.cfg"},
-                 {"Makefile", "", "Makefile"},
-                 {"test", ".sh", "test.sh"},
-                 {"about", ".md", "README.md"}};
-    for (size_t i = 0; i < sizeof files / sizeof *files && rc == STI_OK; i++) {
+    } files[] = {
+        {interface, ".c", source},
+        {interface, ".cfg", "node.cfg"},
+        {"Makefile", "", "Makefile"},
+        {"test", ".sh", "test.sh"},
+        {"about", ".md", "README.md"},
+        {"transport", ".request", "produce.request"}}; /* the last is only for a transport */
+    size_t count = sizeof files / sizeof *files - (strcmp(interface, "transport") == 0 ? 0 : 1);
+    for (size_t i = 0; i < count && rc == STI_OK; i++) {
         (void)snprintf(from, sizeof from, "%s/" STREAMIT_TEMPLATES "/%s%s", prefix, files[i].stem,
                        files[i].ending);
         (void)snprintf(to, sizeof to, "%s/%s", name, files[i].to);

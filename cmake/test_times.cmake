@@ -3,7 +3,7 @@
 # the order and need not be exact. Add a test that takes over 15 s.
 set(STREAMIT_TEST_TIMES
   "sim_cluster_slow             120 2"
-  "conformance_mutants           76 1"
+  "conformance_mutants          125 1"
   "test_storage_mmap_faults      65 1"
   "test_storage_mmap_crash       61 1"
   "chaos_io_errors               54 1"

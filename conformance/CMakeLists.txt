@@ -4,7 +4,8 @@ add_library(streamit_conform_suites STATIC storage/suite.c storage/support.c sto
   storage/log_rules.c storage/partition_rules.c storage/random_runs.c storage/crash.c storage/faults.c storage/threads.c
   metrics/metrics_suite.c peer/peer_suite.c peer/support.c peer/calls.c peer/failures.c peer/limits.c metadata/metadata_suite.c metadata/fsm.c
   assignment/assignment_suite.c auth/auth_suite.c objects/objects_suite.c objects/support.c
-  replication/replication_suite.c replication/replicas.c replication/cluster.c replication/broker.c)
+  replication/replication_suite.c replication/replicas.c replication/cluster.c replication/broker.c
+  transport/transport_suite.c transport/broker.c transport/clients.c)
 pkg_check_modules(CONFORM_NETTLE REQUIRED IMPORTED_TARGET nettle) # for the client side of SCRAM
 target_link_libraries(streamit_conform_suites PRIVATE streamit_flags PUBLIC lib_base streamit_batch PkgConfig::CONFORM_NETTLE)
 
@@ -37,7 +38,22 @@ conformance_test(peer_grpc FULL ARGS --set host=127.0.0.1 --set port=0 QUICK_ARG
 conformance_test(metadata_local FULL ARGS --set snapshot_log_commands=500)
 conformance_test(metadata_raft FULL ARGS --set snapshot_log_entries=200 --with "${STREAMIT_PLUGIN_DIR}/peer_sim.so")
 conformance_test(objects_folder FULL LABELS threads ARGS --set path={dir} --outage path=/dev/null --outage path=/nonexistent/store)
-conformance_test(replication_none LABELS threads)
-conformance_test(replication_isr FULL LABELS threads
+conformance_test(replication_none)
+conformance_test(replication_isr FULL
   ARGS --set replica_lag_max_ms=200 --set fetch_wait_ms=20 --with "${STREAMIT_PLUGIN_DIR}/peer_sim.so")
+
+# The transports get a produce request of their protocol. A test writes it, so that the build needs no Python packages.
+foreach(protocol kafka grpc)
+  streamit_test(conformance_request_${protocol} LABELS conformance
+    COMMAND tests/write_request.py ${protocol} "${CMAKE_CURRENT_BINARY_DIR}/${protocol}.request")
+  set_tests_properties(conformance_request_${protocol} PROPERTIES FIXTURES_SETUP ${protocol}_request)
+endforeach()
+function(transport_test plugin protocol)
+  conformance_test(${plugin} FULL LABELS ${ARGN} ARGS --set port=0 --request "${CMAKE_CURRENT_BINARY_DIR}/${protocol}.request")
+  set_tests_properties(conformance_${plugin} conformance_${plugin}_full PROPERTIES FIXTURES_REQUIRED ${protocol}_request)
+endfunction()
+transport_test(transport_kafka kafka)
+transport_test(transport_http2 grpc)
+transport_test(transport_grpc grpc slow)
+
 streamit_test(conformance_tool LABELS conformance COMMAND tests/test_conform.py)

@@ -26,8 +26,9 @@
 
 struct cfm_host;
 
-#define CFM_THREADS  8       /* threads of the node's executor */
-#define CFM_DIR_WORD "{dir}" /* as the value of --set, it stands for instance_dir */
+#define CFM_THREADS  8         /* threads of the node's executor */
+#define CFM_SUBJECT  "subject" /* instance name of the plugin under test */
+#define CFM_DIR_WORD "{dir}"   /* as the value of --set, it stands for instance_dir */
 
 /* The environment of a case. */
 struct cfm {
@@ -41,7 +42,23 @@ struct cfm {
     uint32_t answer_s;          /* timeout of a call, in seconds */
     uint32_t rounds;            /* factor for the length of a run: 1, or more with --full */
     const char *const *outages; /* the values of --outage, NULL-terminated; or NULL */
+    const uint8_t *request;     /* the content of the file of --request; or NULL */
+    size_t request_len;
     struct cfm_host *node;
+
+    /* A case may set these two for the next cfm_start or cfm_try_start. If the plugin refuses one
+     * of the options, the case is skipped. */
+    const char *const *sets; /* "key=value", NULL-terminated */
+    uint32_t stop_ms;        /* the deadline for drain and stop together; 0: 15 s */
+
+    struct sti_err start_err; /* why cfm_try_start has failed */
+};
+
+/* The broker of a suite whose plugin needs one. It starts before the plugin, and stops after it. */
+struct cfm_broker {
+    const struct sti_iface *const *provides; /* NULL-terminated; read at each start */
+    void (*drained)(void);                   /* runs on the main thread after the plugin's drain */
+    void (*stopped)(void);                   /* the same after its stop, and before its destroy */
 };
 
 struct cfm_case {
@@ -58,14 +75,15 @@ struct cfm_suite {
     uint16_t major, minor_min;
     const struct cfm_case *cases;
     size_t case_count;
-    const char *const *cap_names; /* names of the capability bits; NULL-terminated */
+    const char *const *cap_names;    /* names of the capability bits; NULL-terminated */
+    const struct cfm_broker *broker; /* NULL: the stand-in needs the plugin, and provides nothing */
 };
 
 /* All suites, NULL-terminated. */
 extern const struct cfm_suite *const cfm_suites[];
 extern const struct cfm_suite cfm_storage_suite, cfm_metrics_suite, cfm_peer_suite,
     cfm_metadata_suite, cfm_assignment_suite, cfm_auth_suite, cfm_objects_suite,
-    cfm_replication_suite;
+    cfm_replication_suite, cfm_transport_suite;
 
 /* Start a node in data_dir, and stop it. An error fails the case. No thread remains after cfm_stop,
  * so the case may fork. */
@@ -74,6 +92,9 @@ void cfm_stop(struct cfm *cfm);
 
 /* Like cfm_start, but an error is returned. @return STI_OK, or the status of the failed start */
 int cfm_try_start(struct cfm *cfm);
+
+/* The first address that the running plugin has announced; "" if there is none. */
+const char *cfm_address(const struct cfm *cfm);
 
 /* One of several nodes, for interfaces between nodes. It does not change struct cfm. */
 struct cfm_node {

@@ -23,6 +23,7 @@ struct cfm_host {
     struct krn_log *log;
     struct krn_node *node;
     const char **sets;
+    uint32_t stop_ms;
 };
 
 static const struct cfm_args *running;
@@ -32,7 +33,7 @@ static int log_fd = STDERR_FILENO;
 
 static struct sti_requirement need = {.struct_size = sizeof(struct sti_requirement)};
 static const struct sti_host *own_host;
-static struct sti_binding subject;
+static const struct cfm_broker *broker; /* NULL unless the suite has one */
 
 static int own_create(const struct sti_host *host, const void *conf, void **self,
                       struct sti_err *err)
@@ -47,8 +48,19 @@ static int own_create(const struct sti_host *host, const void *conf, void **self
 static int own_start(void *self, struct sti_err *err)
 {
     (void)self;
-    return own_host->bind(own_host->ctx, need.iface, CFM_SUBJECT, need.major, need.minor, &subject,
-                          err);
+    (void)err;
+    return STI_OK;
+}
+
+static int own_drain(void *self, uint32_t deadline_ms, struct sti_err *err)
+{
+    (void)self;
+    (void)deadline_ms;
+    (void)err;
+    if (broker != NULL) {
+        broker->drained();
+    }
+    return STI_OK;
 }
 
 static int own_stop(void *self, uint32_t deadline_ms, struct sti_err *err)
@@ -56,6 +68,9 @@ static int own_stop(void *self, uint32_t deadline_ms, struct sti_err *err)
     (void)self;
     (void)deadline_ms;
     (void)err;
+    if (broker != NULL) {
+        broker->stopped();
+    }
     return STI_OK;
 }
 
@@ -69,18 +84,18 @@ static const struct sti_requirement *const own_needs[] = {&need, NULL};
 static const struct sti_lifecycle own_life = {.struct_size = sizeof own_life,
                                               .create = own_create,
                                               .start = own_start,
+                                              .drain = own_drain,
                                               .stop = own_stop,
                                               .destroy = own_destroy};
-static const struct sti_plugin own_plugin = {.magic = STI_PLUGIN_MAGIC,
-                                             .struct_size = sizeof own_plugin,
-                                             .abi_major = STI_ABI_MAJOR,
-                                             .abi_minor = STI_ABI_MINOR,
-                                             .name = "conformance",
-                                             .version = "0.1.0",
-                                             .license = "Apache-2.0",
-                                             .summary = "Test broker of streamit-conform.",
-                                             .needs = own_needs,
-                                             .life = &own_life};
+static struct sti_plugin own_plugin = {.magic = STI_PLUGIN_MAGIC,
+                                       .struct_size = sizeof own_plugin,
+                                       .abi_major = STI_ABI_MAJOR,
+                                       .abi_minor = STI_ABI_MINOR,
+                                       .name = "conformance",
+                                       .version = "0.1.0",
+                                       .license = "Apache-2.0",
+                                       .summary = "Test broker of streamit-conform.",
+                                       .life = &own_life};
 
 /* ---- the node ------------------------------------------------------------------------------- */
 
@@ -97,7 +112,7 @@ static void print_quoted(FILE *out, const char *text)
     putc('"', out);
 }
 
-static int write_config(const char *path, const char *data_dir, int32_t node_id,
+static int write_config(const char *path, const char *data_dir, int32_t node_id, uint32_t stop_ms,
                         struct sti_err *err)
 {
     FILE *out = fopen(path, "we");
@@ -108,9 +123,9 @@ static int write_config(const char *path, const char *data_dir, int32_t node_id,
     print_quoted(out, data_dir);
     fprintf(
         out,
-        "; node_id = %d; executor_threads = %d; drain_timeout_ms = %d; };\nplugins: { " CFM_SUBJECT
+        "; node_id = %d; executor_threads = %d; drain_timeout_ms = %u; };\nplugins: { " CFM_SUBJECT
         ": { file = ",
-        (int)node_id, CFM_THREADS, DRAIN_MS);
+        (int)node_id, CFM_THREADS, stop_ms);
     print_quoted(out, running->file);
     fputs("; };", out);
     for (size_t i = 0; running->extras != NULL && running->extras[i] != NULL; i++) {
@@ -124,8 +139,8 @@ static int write_config(const char *path, const char *data_dir, int32_t node_id,
 
 static void on_missed(void *arg, const char *instance, const char *phase)
 {
-    (void)arg;
-    CFM_FAIL("%s of '%s' did not return within %d ms", phase, instance, DRAIN_MS);
+    const struct cfm_host *host = arg;
+    CFM_FAIL("%s of '%s' did not return within %u ms", phase, instance, host->stop_ms);
 }
 
 static bool names_dir(const char *set)
@@ -174,6 +189,7 @@ static int node_open(struct cfm_host *host, const char *dir, const char *data_di
     if (asprintf(&config, "%s/node-%d.cfg", dir, (int)node_id) < 0) {
         abort();
     }
+    host->stop_ms = host->stop_ms == 0 ? DRAIN_MS : host->stop_ms;
     host->log = krn_log_new(log_fd, KRN_LOG_TEXT, STI_LOG_DEBUG);
     host->sets = make_sets(dir, more, &set_count);
     if (host->log == NULL || host->sets == NULL) {
@@ -185,8 +201,9 @@ static int node_open(struct cfm_host *host, const char *dir, const char *data_di
                                       .set_count = set_count,
                                       .builtins = need.iface == NULL ? none : builtins,
                                       .log = host->log,
-                                      .missed = on_missed};
-    int rc = write_config(config, data_dir, node_id, err);
+                                      .missed = on_missed,
+                                      .missed_arg = host};
+    int rc = write_config(config, data_dir, node_id, host->stop_ms, err);
     if (rc == STI_OK) {
         rc = krn_node_open(&node_args, &host->node, err);
     }
@@ -209,13 +226,25 @@ void cfm_host_setup(const struct cfm_args *args, const struct cfm_suite *suite, 
     need.iface = suite->iface;
     need.major = suite->major;
     need.minor = suite->minor_min;
+    broker = suite->broker;
+    own_plugin.needs = broker == NULL ? own_needs : NULL;
+    own_plugin.provides = broker == NULL ? NULL : broker->provides;
 }
 
 static int node_start(struct cfm_host *host, const char *dir, const char *data_dir, int32_t node_id,
-                      const char *const *more, struct sti_err *err)
+                      const char *const *more, struct sti_binding *subject, struct sti_err *err)
 {
     int rc = node_open(host, dir, data_dir, node_id, more, err);
-    return rc == STI_OK ? krn_node_start(host->node, err) : rc;
+    rc = rc == STI_OK ? krn_node_start(host->node, err) : rc;
+    if (rc == STI_E_CONFIG && more != NULL) {
+        cfm_skip("the case needs an option of the plugin: %s", err->msg);
+    }
+    if (rc == STI_OK) {
+        int bound = own_host->bind(own_host->ctx, need.iface, CFM_SUBJECT, need.major, need.minor,
+                                   subject, err);
+        CFM_EXPECT(bound == STI_OK, "the instance does not start: %s", err->msg);
+    }
+    return rc;
 }
 
 static void must_start(int rc, const struct sti_err *err)
@@ -234,7 +263,8 @@ static void node_stop(struct cfm_host *host)
 static int start(struct cfm *cfm, struct sti_err *err)
 {
     static struct cfm_host host;
-    int rc = node_start(&host, cfm->dir, cfm->data_dir, 1, NULL, err);
+    host.stop_ms = cfm->stop_ms;
+    int rc = node_start(&host, cfm->dir, cfm->data_dir, 1, cfm->sets, &cfm->subject, err);
     if (rc != STI_OK) {
         node_free(&host);
         return rc;
@@ -246,7 +276,6 @@ static int start(struct cfm *cfm, struct sti_err *err)
     }
     cfm->node = &host;
     cfm->host = own_host;
-    cfm->subject = subject;
     return STI_OK;
 }
 
@@ -259,9 +288,12 @@ void cfm_start(struct cfm *cfm)
 
 int cfm_try_start(struct cfm *cfm)
 {
-    struct sti_err err = {0};
-    int rc = start(cfm, &err);
-    return cfm_answered("start", rc, &err);
+    return cfm_answered("start", start(cfm, &cfm->start_err), &cfm->start_err);
+}
+
+const char *cfm_address(const struct cfm *cfm)
+{
+    return krn_node_address(cfm->node->node, CFM_SUBJECT);
 }
 
 void cfm_stop(struct cfm *cfm)
@@ -300,10 +332,8 @@ void cfm_node_start(struct cfm *cfm, unsigned cluster, int32_t node_id, const ch
     }
     make_identity(data_dir, cluster, node_id);
     struct sti_err err = {0};
-    int rc = node_start(host, cfm->dir, data_dir, node_id, sets, &err);
-    if (rc == STI_E_CONFIG && sets != NULL) {
-        cfm_skip("the case needs an option of the plugin: %s", err.msg);
-    }
+    struct sti_binding subject = {0};
+    int rc = node_start(host, cfm->dir, data_dir, node_id, sets, &subject, &err);
     must_start(rc, &err);
     *out = (struct cfm_node){.host = own_host, .subject = subject, .node = host};
     free(data_dir);
@@ -345,6 +375,13 @@ void cfm_host_probe(const struct cfm_args *args, const char *dir, struct cfm_sub
     need.iface = NULL;
     log_fd = args->log ? STDERR_FILENO : open("/dev/null", O_WRONLY | O_CLOEXEC);
     int rc = krn_plugin_visit(args->file, describe, out, &err);
+    for (const struct cfm_suite *const *suite = cfm_suites; *suite != NULL; suite++) {
+        for (uint32_t i = 0; i < out->iface_count && (*suite)->broker != NULL; i++) {
+            if (strcmp(out->ifaces[i].id, (*suite)->iface) == 0) {
+                cfm_host_setup(args, *suite, log_fd); /* the plugin needs this broker to load */
+            }
+        }
+    }
     if (rc == STI_OK) {
         rc = node_open(&host, dir, dir, 1, NULL, &err);
     }

@@ -15,10 +15,11 @@
 
 enum { EXIT_USAGE = 2 };
 
-const struct cfm_suite *const cfm_suites[] = {
-    &cfm_storage_suite,  &cfm_metrics_suite,     &cfm_peer_suite,
-    &cfm_metadata_suite, &cfm_assignment_suite,  &cfm_auth_suite,
-    &cfm_objects_suite,  &cfm_replication_suite, NULL};
+const struct cfm_suite *const cfm_suites[] = {&cfm_storage_suite,    &cfm_metrics_suite,
+                                              &cfm_peer_suite,       &cfm_metadata_suite,
+                                              &cfm_assignment_suite, &cfm_auth_suite,
+                                              &cfm_objects_suite,    &cfm_replication_suite,
+                                              &cfm_transport_suite,  NULL};
 
 static void print_help(void)
 {
@@ -35,6 +36,7 @@ static void print_help(void)
         "                    an empty folder of the case\n"
         "  --outage KEY=VALUE\n"
         "                    an option with which an object store cannot be reached; repeatable\n"
+        "  --request FILE    for a transport: the bytes with which a new client produces a record\n"
         "  --with FILE.so    load another plugin that this one needs, with its defaults; "
         "repeatable\n"
         "  --seed N          seed of the random runs (default: random; it is printed)\n"
@@ -53,7 +55,9 @@ static void print_help(void)
         "\n"
         "exit status: 0 all passed, 1 a case failed, 2 wrong usage, or the plugin was refused.\n"
         "\n"
-        "example: streamit-conform ./storage_s3.so --set endpoint=http://localhost:9000 --seed 7\n",
+        "example: streamit-conform ./storage_s3.so --set endpoint=http://localhost:9000 --seed 7\n"
+        "         streamit-conform ./transport_mqtt.so --set port=0 --request publish.bin\n"
+        "         streamit-conform ./replication_chain.so --with ./peer_sim.so\n",
         stdout);
 }
 
@@ -96,7 +100,7 @@ static bool is_case(const char *name)
     return false;
 }
 
-enum { WITHS_MAX = 8, OUTAGES_MAX = 8 };
+enum { WITHS_MAX = 8, OUTAGES_MAX = 8, REQUEST_MAX = 16384 };
 enum {
     SET = 1,
     SEED,
@@ -111,11 +115,13 @@ enum {
     LIST,
     TIMEOUT,
     WITH,
-    OUTAGE
+    OUTAGE,
+    REQUEST
 };
 static const struct option options[] = {{"set", required_argument, NULL, SET},
                                         {"with", required_argument, NULL, WITH},
                                         {"outage", required_argument, NULL, OUTAGE},
+                                        {"request", required_argument, NULL, REQUEST},
                                         {"seed", required_argument, NULL, SEED},
                                         {"suite", required_argument, NULL, SUITE},
                                         {"case", required_argument, NULL, CASE},
@@ -143,6 +149,21 @@ static int take_outage(struct cfm_args *args)
     return -1;
 }
 
+/* @return -1 to continue, or an exit status */
+static int take_request(struct cfm_args *args)
+{
+    static uint8_t bytes[REQUEST_MAX + 1];
+    FILE *file = fopen(optarg, "re");
+    args->request = bytes;
+    args->request_len = file == NULL ? 0 : fread(bytes, 1, sizeof bytes, file);
+    if (file != NULL) {
+        (void)fclose(file);
+    }
+    return args->request_len > 0 && args->request_len <= REQUEST_MAX
+               ? -1
+               : usage("--request: expected a readable file of 1 to 16384 bytes, found ", optarg);
+}
+
 /* Parse an option that has a value. @return -1 to continue, or an exit status */
 static int take_value(struct cfm_args *args, int opt, const char **sets, const char **cases)
 {
@@ -165,6 +186,8 @@ static int take_value(struct cfm_args *args, int opt, const char **sets, const c
     }
     case OUTAGE:
         return take_outage(args);
+    case REQUEST:
+        return take_request(args);
     case SEED:
         return parse_number(optarg, &args->seed)
                    ? -1

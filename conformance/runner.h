@@ -6,16 +6,16 @@
 
 #include "conform.h"
 
-#define CFM_SUBJECT "subject" /* instance name of the plugin under test */
-
 struct cfm_args {
     const char *file; /* absolute path of the plugin under test */
     const char *const *sets;
     size_t set_count;
     const char *const *extras;  /* files of other plugins, NULL-terminated */
     const char *const *outages; /* options that break the store, NULL-terminated; or NULL */
-    const char *suite;          /* the suite to run; NULL: all suites that apply to the plugin */
-    const char *const *cases;   /* names of the cases to run; if there are none, all cases run */
+    const uint8_t *request;     /* the content of --request; or NULL */
+    size_t request_len;
+    const char *suite;        /* the suite to run; NULL: all suites that apply to the plugin */
+    const char *const *cases; /* names of the cases to run; if there are none, all cases run */
     size_t case_count;
     uint64_t seed;
     uint64_t repeat;    /* number of runs, each with the next seed */

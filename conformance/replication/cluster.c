@@ -436,7 +436,7 @@ static void node_start(int32_t node)
     known[node].incarnation = host->node->incarnation;
     if (node_count > 1) {
         if (host->bind(host->ctx, STI_PEER_ID, NULL, STI_PEER_MAJOR, 0, &peer, NULL) != STI_OK) {
-            cfm_skip("the nodes need addresses: add --with peer_sim.so");
+            cfm_skip("the nodes need addresses: load peer_sim.so with --with");
         }
         CFM_STATUS(sti_peer_of(&peer)->info(peer.self, &info, NULL), STI_OK);
         (void)snprintf(known[node].address, ADDRESS_SIZE, "%s", info.address);

@@ -140,7 +140,7 @@ static void case_one_replica(struct cfm *cfm)
 
 #define ONE(id, text)                                                                              \
     {                                                                                              \
-        .name = #id, .promise = text, .run = case_##id                                             \
+        .name = #id, .promise = (text), .run = case_##id                                           \
     }
 #define MANY(id, text)                                                                             \
     {                                                                                              \

@@ -127,7 +127,8 @@ class Refusals(Case):
         self.assertIn("--set", self.refused(MMAP, "--set", "nonsense"))
         self.assertIn("--seed", self.refused(MMAP, "--seed", "x"))
         self.assertIn("--repeat", self.refused(MMAP, "--repeat", "0"))
-        self.assertIn("no suite", self.refused(MMAP, "--suite", "transport"))
+        self.assertIn("no suite", self.refused(MMAP, "--suite", "disk"))
+        self.assertIn("--request", self.refused(MMAP, "--request", "/dev/null"))
         self.assertIn("no case", self.refused(MMAP, "--case", "storage.nothing"))
         self.assertIn("--help", self.refused(MMAP, "--frobnicate"))
 

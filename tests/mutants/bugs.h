@@ -102,6 +102,25 @@ enum bug {
     BUG_replication_synced_overcounted,    /* every replica is said to have synced */
     BUG_replication_truncates_all,         /* a diverging log is emptied */
 
+    BUG_transport_blocks,             /* a network thread waits for `done` */
+    BUG_transport_call_after_stop,    /* destroy calls the broker */
+    BUG_transport_connection_same,    /* all connections have one number */
+    BUG_transport_descriptor_kept,    /* each start leaks a descriptor */
+    BUG_transport_drain_cuts,         /* drain closes connections with calls */
+    BUG_transport_drain_ignored,      /* new requests are served after drain */
+    BUG_transport_not_announced,      /* the address is not announced */
+    BUG_transport_not_registered,     /* the broker does not get the endpoint */
+    BUG_transport_offer_ignored,      /* a refused offer does not fail the start */
+    BUG_transport_port_error_untyped, /* a taken port is reported as INTERNAL */
+    BUG_transport_principal_ignored,  /* every client is anonymous */
+    BUG_transport_refusal_ignored,    /* a refused call gets no response */
+    BUG_transport_request_reused,     /* a request changes before `done` */
+    BUG_transport_stop_early,         /* stop does not wait for calls in flight */
+    BUG_transport_stop_ignored,       /* stop does nothing */
+    BUG_transport_stop_late,          /* stop misses its deadline */
+    BUG_transport_thread_kept,        /* each start leaks a thread */
+    BUG_transport_time_missing,       /* received_us is 0 */
+
     BUG_metadata_command_lost, /* one command in 40 is not applied */
     BUG_metadata_done_early,   /* `done` runs before the command is committed, and again after it */
     BUG_metadata_note_kept,    /* the first note of a name stays for ever */

@@ -17,6 +17,7 @@ FULL = os.environ.get("STREAMIT_TEST_FULL") == "1"
 TOOL = os.path.join(BUILD, "bin", "streamit-conform")
 MUTANTS = os.path.join(BUILD, "tests", "mutants")
 BUGS_H = os.path.join(os.path.dirname(os.path.abspath(__file__)), "bugs.h")
+WRITE_REQUEST = os.path.join(os.path.dirname(BUGS_H), "..", "..", "conformance", "tests", "write_request.py")
 
 # The cases that must catch it, and what the reason must say. A bug that shows as a hang has a short limit.
 CAUGHT_BY = {
@@ -109,6 +110,24 @@ CAUGHT_BY = {
     "replication_sync_not_awaited": (["synced_copies"], r"has not synced records below it", None),
     "replication_synced_overcounted": (["written_end"], r"1 synced ones, but there are 1 and 0", None),
     "replication_truncates_all": (["diverged"], r"drops committed records", None),
+    "transport_blocks": (["slow_broker"], r"does not reach `produce` \(1 calls wait", 3),
+    "transport_call_after_stop": (["endpoint"], r"admit was called after stop", None),
+    "transport_connection_same": (["request"], r"the same `connection`", None),
+    "transport_descriptor_kept": (["released"], r"leaves descriptors open", 3),
+    "transport_drain_cuts": (["drain_finishes"], r"connection was closed", None),
+    "transport_drain_ignored": (["drain_refuses"], r"sent after drain has reached", None),
+    "transport_not_announced": (["endpoint"], r"announced no address", None),
+    "transport_not_registered": (["endpoint"], r"`listener` 0 times", None),
+    "transport_offer_ignored": (["offer"], r"is OK, expected CONFIG", None),
+    "transport_port_error_untyped": (["port_taken"], r"is INTERNAL, expected IN_USE", None),
+    "transport_principal_ignored": (["request"], r"the principal is not the one", None),
+    "transport_refusal_ignored": (["completions"], r"gets no response", 3),
+    "transport_request_reused": (["client_gone"], r"have changed before its `done`", None),
+    "transport_stop_early": (["stop_waits"], r"stop returned before the `done`", None),
+    "transport_stop_ignored": (["stop"], r"the port is still open", None),
+    "transport_stop_late": (["stop"], r"stop of 'subject' did not return", 6),
+    "transport_thread_kept": (["released"], r"leaves threads running", 3),
+    "transport_time_missing": (["request"], r"received_us", None),
     "metadata_command_lost": (["order"], r"index \d+ is applied after \d+|ran before command \d+ was applied", None),
     "metadata_done_early": (["order"], r"`done` ran before command \d+ was applied|called twice", None),
     "metadata_note_kept": (["notes"], r"note a-note has another content", None),
@@ -132,6 +151,9 @@ def run(name, *args):
     if "replication" in name and name != "replication_replicas_ignored":
         args += ("--set", "replica_lag_max_ms=200", "--with", os.path.join(BUILD, "lib", "streamit", "peer_sim.so"))
     with tempfile.TemporaryDirectory(prefix="streamit-mutants-") as folder:
+        if "transport" in name:
+            args += ("--set", "port=0", "--request", os.path.join(folder, "request"))
+            subprocess.run([sys.executable, WRITE_REQUEST, "kafka", args[-1]], timeout=60, check=True)
         return subprocess.run([TOOL, os.path.join(MUTANTS, name + ".so"), "--seed", "1", "--dir", folder, *args],
                               capture_output=True, text=True, timeout=500, check=False)
 
@@ -144,7 +166,8 @@ class Mutants(unittest.TestCase):
         self.assertGreaterEqual(len(bugs), 10)
 
     def test_control(self):
-        for name in ("none", "none_memory", "none_peer", "none_metadata", "none_assignment", "none_objects", "none_replication"):
+        for name in ("none", "none_memory", "none_peer", "none_metadata", "none_assignment", "none_objects", "none_replication",
+                     "none_transport"):
             done = run(name)
             self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
             self.assertRegex(done.stdout, r"\n\d+ passed, 0 failed, \d+ skipped\n$")

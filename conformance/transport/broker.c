@@ -1,0 +1,357 @@
+/* broker.c -- the broker that a transport meets in the suite. It checks each request.
+ *
+ * It has every slot, because a damaged request may reach any of them. Only `produce` succeeds.
+ */
+#include "transport_suite.h"
+
+#include <pthread.h>
+#include <stdio.h>
+#include <string.h>
+
+#include "lib/base/timespec.h"
+#include "streamit/broker_classic.h"
+#include "streamit/record_batch.h"
+
+#define PRINCIPAL "User:conform"
+
+struct tra_broker tra_broker;
+
+static pthread_mutex_t held_mu = PTHREAD_MUTEX_INITIALIZER;
+static uint32_t held_sums[TRA_HELD_MAX];
+static _Atomic bool has_stopped;
+static uint64_t started_us;
+
+static uint64_t now_us(void)
+{
+    struct timespec now = timespec_in_ms(CLOCK_MONOTONIC, 0);
+    return (uint64_t)now.tv_sec * 1000000u + (uint64_t)now.tv_nsec / 1000u;
+}
+
+static void check_running(const char *call)
+{
+    CFM_EXPECT(!atomic_load(&has_stopped), "%s was called after stop had returned", call);
+}
+
+static void check_request(const char *call, const struct sti_request *request)
+{
+    check_running(call);
+    CFM_EXPECT(request != NULL && request->struct_size > offsetof(struct sti_request, deadline_us),
+               "%s has no request, or one without struct_size", call);
+    CFM_EXPECT(request->client_id != NULL && request->trace_id != NULL && request->peer != NULL,
+               "%s: client_id, trace_id or peer of the request is NULL", call);
+    CFM_EXPECT(request->listener != NULL && strcmp(request->listener, CFM_SUBJECT) == 0,
+               "%s: `listener` of the request is not the name of the instance", call);
+    CFM_EXPECT(request->received_us >= started_us && request->received_us <= now_us(),
+               "%s: received_us of the request is not from the monotonic clock", call);
+}
+
+static int refuse(const char *call, const struct sti_request *request, struct sti_err *err)
+{
+    check_request(call, request);
+    return sti_err_set(err, STI_E_UNAVAILABLE, "the broker of the suite refuses %s", call);
+}
+
+/* ---- produce -------------------------------------------------------------------------------- */
+
+static uint32_t add_text(uint32_t sum, const char *text)
+{
+    return sti_crc32c(sum, text, strlen(text));
+}
+
+/* A checksum of what the transport must keep until `done`. */
+static uint32_t sum_of(const struct sti_produce *call)
+{
+    const struct sti_request *request = call->request;
+    uint32_t sum = add_text(add_text(0, request->principal), request->peer);
+    sum = add_text(add_text(sum, request->client_id), request->trace_id);
+    for (uint32_t i = 0; i < call->row_count; i++) {
+        const struct sti_produce_row *row = call->rows[i];
+        sum = add_text(sum, row->topic);
+        for (uint32_t j = 0; j < row->slice_count; j++) {
+            sum = sti_crc32c(sum, row->slices[j].data, row->slices[j].len);
+        }
+    }
+    return sum;
+}
+
+static void complete(struct sti_produce *call)
+{
+    for (uint32_t i = 0; i < call->row_count; i++) {
+        struct sti_produce_row *row = call->rows[i];
+        row->status = STI_OK;
+        row->base_offset = row->log_start = 0;
+        row->append_time_ms = row->leader_hint = -1;
+        row->replicas = row->replicas_synced = 1;
+        row->leader_epoch = 0;
+        row->retry_after_ms = 0;
+        row->bytes_needed = 0;
+        sti_err_clear(&row->err);
+    }
+    call->done(call);
+}
+
+static int on_produce(void *self, struct sti_produce *call, struct sti_err *err)
+{
+    int mode = atomic_load(&tra_broker.mode);
+    (void)self;
+    check_request("produce", call->request);
+    CFM_EXPECT(call->request->principal != NULL && strcmp(call->request->principal, PRINCIPAL) == 0,
+               "produce: the principal is not the one that `authenticate` has returned");
+    CFM_CHECK(call->done != NULL);
+    if (mode == TRA_HOLD) {
+        pthread_mutex_lock(&held_mu);
+        unsigned index = atomic_load(&tra_broker.held_count);
+        CFM_CHECK(index < TRA_HELD_MAX);
+        tra_broker.held[index] = call;
+        held_sums[index] = sum_of(call);
+        atomic_store(&tra_broker.held_count, index + 1);
+        pthread_mutex_unlock(&held_mu);
+    }
+    (void)atomic_fetch_add(&tra_broker.produced, 1);
+    if (mode == TRA_ANSWER) {
+        complete(call);
+    }
+    return mode == TRA_REFUSE ? refuse("produce", call->request, err) : STI_OK;
+}
+
+void tra_answer(unsigned index)
+{
+    pthread_mutex_lock(&held_mu);
+    struct sti_produce *call = tra_broker.held[index];
+    tra_broker.held[index] = NULL;
+    CFM_EXPECT(sum_of(call) == held_sums[index],
+               "the request or the records of a produce call have changed before its `done`");
+    pthread_mutex_unlock(&held_mu);
+    complete(call);
+}
+
+/* ---- the other calls that succeed ----------------------------------------------------------- */
+
+static int on_authenticate(void *self, const struct sti_credentials *credentials, char *principal,
+                           size_t principal_max, struct sti_err *err)
+{
+    (void)self;
+    (void)err;
+    check_running("authenticate");
+    CFM_CHECK(credentials->mechanism != NULL && credentials->peer != NULL);
+    CFM_CHECK(principal_max >= sizeof PRINCIPAL);
+    memcpy(principal, PRINCIPAL, sizeof PRINCIPAL);
+    return STI_OK;
+}
+
+static int on_admit(void *self, struct sti_admit *admit)
+{
+    (void)self;
+    (void)admit;
+    check_running("admit");
+    return STI_OK;
+}
+
+static int on_listener(void *self, const char *instance, const char *host, int32_t port,
+                       struct sti_err *err)
+{
+    (void)self;
+    (void)err;
+    CFM_EXPECT(strcmp(instance, CFM_SUBJECT) == 0,
+               "`listener` got another name than the instance's");
+    (void)snprintf(tra_broker.host, sizeof tra_broker.host, "%s", host);
+    tra_broker.port = port;
+    tra_broker.listener_calls++;
+    return STI_OK;
+}
+
+static int on_offer(void *self, uint32_t offers, struct sti_err *err)
+{
+    (void)self;
+    tra_broker.offers = offers;
+    tra_broker.offer_calls++;
+    return sti_err_set(err, tra_broker.offer_status, "no administrator can log in");
+}
+
+/* ---- the calls that are refused ------------------------------------------------------------- */
+
+/* NOLINTBEGIN(bugprone-macro-parentheses): the arguments are types */
+#define REFUSE(type)                                                                               \
+    static int refuse_##type(void *self, struct sti_##type *call, struct sti_err *err)             \
+    {                                                                                              \
+        (void)self;                                                                                \
+        return refuse("a call with struct sti_" #type, call->request, err);                        \
+    }
+
+/* For a call that visits. `...` are its parameters between the request and `visit`. */
+#define REFUSE_VISIT(slot, type, ...)                                                              \
+    static int refuse_##slot(void *self, const struct sti_request *request,                        \
+                             __VA_ARGS__ void (*visit)(void *arg, const struct type *item),        \
+                             void *arg, struct sti_err *err)                                       \
+    {                                                                                              \
+        (void)self;                                                                                \
+        (void)visit;                                                                               \
+        (void)arg;                                                                                 \
+        return refuse(#slot, request, err);                                                        \
+    }
+
+/* A cancellation is allowed only for a call that was accepted. */
+#define NEVER_BEGUN(type)                                                                          \
+    static void cancel_##type(void *self, struct sti_##type *call)                                 \
+    {                                                                                              \
+        (void)self;                                                                                \
+        (void)call;                                                                                \
+        CFM_FAIL("a refused call with struct sti_" #type " was cancelled");                        \
+    }
+/* NOLINTEND(bugprone-macro-parentheses) */
+
+/* clang-format off */
+REFUSE(fetch)
+REFUSE(list_offsets)
+REFUSE(topic_change)
+REFUSE(await)
+REFUSE(init_producer)
+REFUSE(cluster_change)
+REFUSE(group_poll)
+REFUSE(group_call)
+REFUSE(group_classic)
+REFUSE(login)
+REFUSE(access)
+REFUSE(topology)
+REFUSE(transaction_call)
+REFUSE(remote_call)
+REFUSE_VISIT(list_topics, sti_topic_info, )
+REFUSE_VISIT(describe_cluster, sti_cluster_info, )
+REFUSE_VISIT(describe_options, sti_topic_config, )
+REFUSE_VISIT(describe_topic, sti_topic_info, __attribute__((unused)) const char *name, )
+REFUSE_VISIT(describe_settings, sti_topic_config, __attribute__((unused)) const char *name, )
+NEVER_BEGUN(fetch)
+NEVER_BEGUN(group_poll)
+NEVER_BEGUN(group_classic)
+/* clang-format on */
+
+static int refuse_find_leader(void *self, const struct sti_request *request, const char *topic,
+                              int32_t partition, struct sti_node_info *out, struct sti_err *err)
+{
+    (void)self;
+    (void)topic;
+    (void)partition;
+    (void)out;
+    return refuse("find_leader", request, err);
+}
+
+static int refuse_authorize(void *self, const struct sti_request *request, int operation,
+                            int resource, const char *name, struct sti_err *err)
+{
+    (void)self;
+    (void)operation;
+    (void)resource;
+    (void)name;
+    return refuse("authorize", request, err);
+}
+
+/* NOLINTNEXTLINE(readability-non-const-parameter): the slot has this type */
+static int find_no_node(void *self, const struct sti_request *request, int32_t node_id, char *host,
+                        struct sti_node_info *out)
+{
+    (void)self;
+    (void)node_id;
+    (void)host;
+    (void)out;
+    check_request("find_node", request);
+    return STI_E_NOT_FOUND;
+}
+
+static int locate_nothing(void *self, struct sti_location *location)
+{
+    (void)self;
+    (void)location;
+    check_running("locate");
+    return STI_E_NOT_FOUND;
+}
+
+/* Without a watch, the other three calls for watches cannot be made. */
+static struct sti_watch *open_no_watch(void *self)
+{
+    (void)self;
+    check_running("watch_open");
+    return NULL;
+}
+
+/* ---- the instance --------------------------------------------------------------------------- */
+
+static const struct sti_broker broker = {.iface = {.struct_size = sizeof broker,
+                                                   .major = STI_BROKER_MAJOR,
+                                                   .minor = STI_BROKER_MINOR,
+                                                   .id = STI_BROKER_ID},
+                                         .produce = on_produce,
+                                         .admit = on_admit,
+                                         .authenticate = on_authenticate,
+                                         .listener = on_listener,
+                                         .offer = on_offer,
+                                         .fetch = refuse_fetch,
+                                         .fetch_cancel = cancel_fetch,
+                                         .list_offsets = refuse_list_offsets,
+                                         .create_topic = refuse_topic_change,
+                                         .alter_topic = refuse_topic_change,
+                                         .delete_topic = refuse_topic_change,
+                                         .list_topics = refuse_list_topics,
+                                         .describe_topic = refuse_describe_topic,
+                                         .find_leader = refuse_find_leader,
+                                         .await_topic = refuse_await,
+                                         .init_producer = refuse_init_producer,
+                                         .find_node = find_no_node,
+                                         .describe_cluster = refuse_describe_cluster,
+                                         .change_cluster = refuse_cluster_change,
+                                         .group_poll = refuse_group_poll,
+                                         .group_poll_cancel = cancel_group_poll,
+                                         .group_call = refuse_group_call,
+                                         .delete_records = refuse_list_offsets,
+                                         .authorize = refuse_authorize,
+                                         .login = refuse_login,
+                                         .access = refuse_access,
+                                         .metadata = refuse_topology,
+                                         .group_classic = refuse_group_classic,
+                                         .group_classic_cancel = cancel_group_classic,
+                                         .describe_settings = refuse_describe_settings,
+                                         .describe_options = refuse_describe_options,
+                                         .watch_open = open_no_watch,
+                                         .transaction = refuse_transaction_call,
+                                         .locate = locate_nothing,
+                                         .upload_records = refuse_list_offsets,
+                                         .remote = refuse_remote_call};
+
+static const struct sti_auth auth = {.iface = {.struct_size = sizeof auth,
+                                               .major = STI_AUTH_MAJOR,
+                                               .minor = STI_AUTH_MINOR,
+                                               .id = STI_AUTH_ID},
+                                     .authenticate = on_authenticate,
+                                     .authorize = refuse_authorize};
+
+static const struct sti_iface *provides[] = {&broker.iface, NULL, NULL};
+
+void tra_broker_reset(bool secured)
+{
+    provides[1] = secured ? &auth.iface : NULL;
+    memset(&tra_broker, 0, sizeof tra_broker);
+    atomic_store(&has_stopped, false);
+    started_us = now_us();
+}
+
+static void on_drained(void)
+{
+    if (tra_broker.drained != NULL) {
+        tra_broker.drained();
+    }
+}
+
+static void on_stopped(void)
+{
+    atomic_store(&has_stopped, true);
+    pthread_mutex_lock(&held_mu);
+    for (unsigned i = 0; i < atomic_load(&tra_broker.held_count); i++) {
+        CFM_EXPECT(tra_broker.held[i] == NULL, "stop returned before the `done` of a produce call");
+    }
+    pthread_mutex_unlock(&held_mu);
+    if (tra_broker.stopped != NULL) {
+        tra_broker.stopped();
+    }
+}
+
+const struct cfm_broker tra_stand_in = {
+    .provides = provides, .drained = on_drained, .stopped = on_stopped};
