@@ -1,5 +1,5 @@
 /* streamit/replication.h -- interface "streamit.replication": replicas of partitions, and the high
- * watermark. PROVISIONAL: it has no conformance suite yet.
+ * watermark.
  *
  * A replication plugin moves the high watermark. On a leader it tracks the written and synced ends
  * of the local log and of the followers. On a follower it fetches from the leader and appends. It

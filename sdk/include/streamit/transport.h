@@ -1,10 +1,11 @@
 /* streamit/transport.h -- interface "streamit.transport": the listeners for clients of one
- * protocol. PROVISIONAL: it has no conformance suite yet.
+ * protocol.
  *
  * A transport translates between a network protocol and calls of "streamit.broker". It needs the
  * broker, so it starts last. `start` returns when the transport accepts connections, and reports
- * each address with host->announce. `drain` stops accepting, answers waiting calls and lets calls
- * in flight finish. `stop` closes everything.
+ * each address with host->announce and the broker's `listener`. A port that is taken gives
+ * STI_E_IN_USE, and is named. `drain` stops accepting, answers waiting calls and lets calls in flight
+ * finish; no new request reaches the broker afterwards. `stop` closes everything.
  *
  * Duties. A transport fills one complete struct sti_request for each call. It limits connections,
  * frame sizes and bytes in flight; each limit has an option, a metric and a test. A malformed
