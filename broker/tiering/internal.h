@@ -173,6 +173,8 @@ void tier_report_damage(struct tier_io *io, const char *topic, int32_t partition
 /* Probe the store if it is not known to work. With `needed`, a first use writes its marker.
  * @return STI_OK if jobs may start; STI_E_WOULD_BLOCK; or the error of the last probe */
 int tier_store_check(struct brk_tiering *tiering, bool needed, struct sti_err *err);
+/* End the pause between two probes, because a client waits. */
+void tier_store_hurry(struct brk_tiering *tiering);
 /* Return the error of the last probe, or STI_OK. */
 int tier_store_failure(struct brk_tiering *tiering, struct sti_err *err);
 /* Cancel all requests, and refuse new ones. */

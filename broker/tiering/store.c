@@ -100,7 +100,7 @@ static void call_start(struct tier_io *io, enum operation operation, tier_step *
         rc = sti_err_set(&io->err, STI_E_CANCELLED, "this node is stopping");
     } else if (vt == NULL) {
         rc = sti_err_set(&io->err, STI_E_UNAVAILABLE,
-                         "node %d has no object store: add the objects plugin of the other nodes",
+                         "node %d has no object store: add the plugin objects_s3 or objects_folder",
                          tiering->broker->host->node->node_id);
     } else {
         rc = (operation == PUT    ? vt->put
@@ -456,6 +456,13 @@ static void marker_create(struct tier_io *io)
     store->candidate |= 1;
     marker_key(io->key, sizeof io->key, store->candidate);
     tier_put_data(io, (uint8_t *)strdup(text), strlen(text), marker_written);
+}
+
+void tier_store_hurry(struct brk_tiering *tiering)
+{
+    pthread_mutex_lock(&tiering->store.mu);
+    tiering->store.retry_us = 0;
+    pthread_mutex_unlock(&tiering->store.mu);
 }
 
 int tier_store_failure(struct brk_tiering *tiering, struct sti_err *err)

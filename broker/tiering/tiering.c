@@ -204,6 +204,7 @@ static void change_consider(struct round *round, struct tier_log *log,
         round->failing++;
         round->failure = &round->store_err;
         if (goals != 0) {
+            tier_store_hurry(tiering); /* the client's retry must not get an old error */
             brk_goals_fail(log->part, goals, &round->store_err, round->now_us + TIER_SECOND_US);
         }
     }
