@@ -324,7 +324,7 @@ static void print_restored(const struct cli *cli, const struct sti_admin_restore
             cli_line(stdout, "  %s", log->settings[i]);
         }
         printf("\nRetention %s switched off, so that it deletes no restored records.\n"
-               "This command brings the old retention back:\n",
+               "This command brings the old retention back, and deletes what is beyond it:\n",
                dry_run ? "would be" : "is");
         cli_line(stdout, "  %s", json_string_value(command));
     }
@@ -365,17 +365,18 @@ static int run_restore(struct cli *cli, int argc, char **argv)
         return status;
     }
     print_restored(cli, &args.restore, remote);
-    if (print_damage(remote, "warning")) {
-        fprintf(stderr, "warning: objects are missing; reads of their offsets fail\n");
-    }
+    bool dry_run = (args.restore.flags & STI_RESTORE_DRY_RUN) != 0;
+    bool damaged = print_damage(remote, dry_run ? "error" : "warning");
     sti_admin_remote_free(remote);
-    return CLI_OK;
+    return damaged && dry_run ? CLI_FAILED : CLI_OK;
 }
 
 /* ---- the commands ---------------------------------------------------------------------------- */
 
-#define TIERED    "Tiered storage"
-#define WAIT_HELP "Without --timeout-ms, the command waits as long as the object store needs.\n\n"
+#define TIERED "Tiered storage"
+#define WAIT_HELP                                                                                  \
+    "There is no time limit unless you give --timeout-ms. The command fails if the\n"              \
+    "object store cannot be reached.\n\n"
 
 const struct cli_command cli_upload = {
     "upload", TIERED, "upload the records of a topic to the object store now",
@@ -398,7 +399,8 @@ const struct cli_command cli_verify_remote = {
     "  --partition P         only this partition (default: all)\n"
     "  --records             also read all records, and check their checksums\n\n"
     "If objects are missing or corrupted, the command fails with DATA_LOSS, and names\n"
-    "the first damaged range of offsets in each partition.\n" WAIT_HELP "Example:\n"
+    "the first damaged range of offsets in each partition. Records that are not\n"
+    "uploaded yet are not checked: `streamit upload` uploads them.\n" WAIT_HELP "Example:\n"
     "  streamit verify-remote orders --records\n",
     run_verify};
 const struct cli_command cli_restore_topic = {
@@ -409,7 +411,8 @@ const struct cli_command cli_restore_topic = {
     "  --replication R       replicas of each partition (default: the server's)\n"
     "  --take-over           let the new topic delete the objects of the old one; use\n"
     "                        it only if the old cluster will never run again\n"
-    "  --dry-run             show the result, but change nothing\n\n"
+    "  --dry-run             show the result, but change nothing; it fails with\n"
+    "                        DATA_LOSS if records would be missing\n\n"
     "No records are copied. Records that were not uploaded, group offsets and users\n"
     "are not restored. Retention of the new topic is switched off; the command prints\n"
     "how to bring it back.\n" WAIT_HELP "Example:\n"

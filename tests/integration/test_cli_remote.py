@@ -112,6 +112,7 @@ class Remote(harness.TestCase):
         self.assertRegex(self.fails("DATA_LOSS", "verify-remote", "orders", "--records"), r"orders-0.*\b0\b.*\b(199|200)\b")
         os.remove(path)
         self.assertEqual([p["status"] for p in self.ask("verify-remote", "orders", status=1)["partitions"]], ["DATA_LOSS", "OK"])
+        self.fails("DATA_LOSS", "restore-topic", "orders", "--as", "rest", "--dry-run")
         self.assertRegex(self.run_cli("restore-topic", "orders", "--as", "rest").err, r"warning: DATA_LOSS: .*\b(199|200)\b")
         self.fails("DATA_LOSS", "consume", "rest", "--from", "beginning", "--until-end")
 
