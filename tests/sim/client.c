@@ -677,6 +677,10 @@ static void rereader_answered(struct client *client, struct call *call)
                row->log_start <= client->sim->deleted_ends[client->partition]) {
         client->offset = row->log_start;
         client->last_epoch = -1;
+    } else if (call->status == STI_E_OFFSET_OUT_OF_RANGE && client->offset >= row->log_start &&
+               client->offset > client->watermark) {
+        client_again(client, call); /* it has jumped beyond the end of a deposed leader */
+        return;
     } else {
         consumer_answered(client, call);
         return;
