@@ -356,7 +356,9 @@ int brk_goal_set(struct brk_partition *part, enum brk_goal goal, int64_t *offset
     int64_t reached =
         goal == BRK_GOAL_UPLOAD && brk_has_remote(part) ? remote->row.end : brk_log_start(part);
     bool is_new = false;
-    if (reached >= *offset && (goal != BRK_GOAL_UPLOAD || !is_outdated(part))) {
+    if (brk_start_is_unknown(part)) {
+        rc = brk_start_unknown_error(part, err);
+    } else if (reached >= *offset && (goal != BRK_GOAL_UPLOAD || !is_outdated(part))) {
         *offset = reached;
     } else if ((remote->failed_goals >> goal & 1u) != 0 &&
                sti_now_us(part->broker->host) < remote->failure_until_us) {
