@@ -69,6 +69,11 @@ bool brk_epochs_diverge(const struct brk_partition *part, int64_t offset, int32_
     if (last_epoch < 0 || offset <= brk_log_start(part)) {
         return false;
     }
+    /* A base that is newer than an old cluster state lacks the epochs of deleted records. */
+    const struct brk_epochs *epochs = part->epochs.table;
+    if (brk_has_remote(part) && has_table(part) && offset <= epochs->rows[0].start_offset) {
+        return false;
+    }
     *end = brk_epochs_end(part, last_epoch, epoch);
     return *end < offset;
 }
