@@ -23,7 +23,7 @@ enum brk_goal { BRK_GOAL_UPLOAD = 0, BRK_GOAL_DELETE = 1, BRK_GOALS = 2 };
 struct brk_remote {
     bool enabled;          /* the topic is tiered now */
     bool attached;         /* broker/tiering has the partition in its list */
-    bool doubted;          /* a reader has not found the manifest of `row` */
+    bool doubted;          /* the manifest of `row` was not found */
     bool unannounced;      /* replication and fetches have not been told of the last change */
     uint32_t generation;   /* see cat_topic.remote_generation */
     uint32_t settings_crc; /* see cat_settings_crc */

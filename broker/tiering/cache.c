@@ -189,9 +189,9 @@ static bool load_failed(struct tier_entry *entry)
                       : range->end;
     /* A sweep removes the manifests and pages that later manifests do not name. */
     bool outdated = entry->kind <= TIER_PAGE && manifest_of(entry)->object.nonce != view.row.nonce;
-    /* An old cluster state has such a row too. The change that loads the base finds out. */
-    bool unchecked = entry->kind == TIER_MANIFEST && view.wants_base;
-    if (io->status == STI_E_DATA_LOSS && entry->kind == TIER_MANIFEST && io->missing) {
+    /* A deposed leader and an old cluster state name swept manifests too. A change finds out. */
+    bool unchecked = io->status == STI_E_DATA_LOSS && entry->kind == TIER_MANIFEST && io->missing;
+    if (unchecked) {
         brk_remote_doubt(part, entry->object.nonce, true);
     }
     if (io->status == STI_E_DATA_LOSS && tiered && !outdated && !unchecked &&

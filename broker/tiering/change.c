@@ -491,7 +491,8 @@ static void manifest_loaded(struct tier_io *io)
     if (io->status == STI_E_DATA_LOSS) {
         change->checked = false;
         if (brk_remote_view(change->part, false, &now) && now.row.nonce == view->row.nonce &&
-            now.generation == view->generation && view->leads) {
+            now.generation == view->generation && view->leads &&
+            (change->has_listed || !io->missing)) { /* another leader may have swept it */
             tier_report_damage(io, change->part->topic, change->part->index, view->row.start,
                                view->row.end);
         }
@@ -541,6 +542,7 @@ static void manifests_listed(struct tier_io *io)
     if (has_failed(io)) {
         return;
     }
+    change->has_listed = true;
     /* A manifest that is one version ahead may be a change that was never committed. */
     change->must_adopt =
         change->newest.version > row->version + 1 ||

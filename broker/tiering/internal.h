@@ -329,7 +329,7 @@ struct tier_change {
     /* The rest belongs to the job. */
     char folder[CAT_FOLDER_SIZE];
     struct tier_object newest; /* of the listed manifests */
-    bool listed_own, must_adopt;
+    bool has_listed, listed_own, must_adopt;
     int64_t old_start, old_end; /* of the version before */
     int64_t lost_page_end;      /* of a page that cannot be read; else 0 */
     struct tier_manifest manifest;

@@ -126,7 +126,9 @@ static void manifests_list(struct tier_io *io)
 static void manifest_loaded(struct tier_io *io)
 {
     struct tier_sweep *sweep = sweep_of(io);
-    if (io->status == STI_E_DATA_LOSS) {
+    if (io->status == STI_E_DATA_LOSS && io->missing) {
+        brk_remote_doubt(sweep->part, sweep->view.row.nonce, true);
+    } else if (io->status == STI_E_DATA_LOSS) {
         damage_report(sweep, sweep->view.row.start, sweep->view.row.end, true);
     }
     if (io->status != STI_OK) {

@@ -96,6 +96,8 @@ class Remote(harness.TestCase):
         self.run_cli(*shlex.split(out.splitlines()[-1])[1:])
         config = self.ask("describe-topic", "back")["config"]
         self.assertEqual([config["retention.ms"]["value"], config["retention.bytes"]["value"]], ["86400000", "1000000"])
+        self.fails("PRECONDITION", "restore-topic", "orders", "--take-over")  # the copy reads these objects
+        self.run_cli("delete-topic", "back")
         self.assertEqual(self.ask("restore-topic", "orders", "--take-over")["topic_id"], self.ask("describe-topic", "orders")["topic_id"])
 
     def test_damage_and_a_store_that_is_down(self):

@@ -388,6 +388,19 @@ class Faults(Tiered):
         self.ask("delete-records", "t", "--before", 40)
         self.check_records(40)
 
+    def test_a_missing_manifest_is_reported_until_it_is_back(self):
+        self.start()
+        self.create(*SMALL)
+        self.produce(200)
+        self.upload(150)
+        self.wait_swept()
+        [path] = self.files("*", "manifests")
+        os.rename(path, self.path("away"))
+        self.assertEqual(self.fetch_error(0)[0], "UNAVAILABLE")
+        self.assertIn("the manifest " + os.path.basename(path), self.server.wait_log("remote_damage")["message"])
+        os.rename(self.path("away"), path)
+        self.check_records()
+
     def test_a_corrupted_batch_is_not_uploaded(self):
         self.start()
         self.create()
@@ -441,7 +454,7 @@ class Faults(Tiered):
         self.wait_swept()
         before = self.files("*") + self.files("*", "manifests")
         self.restart(lambda: (shutil.rmtree(self.server.data_dir), shutil.copytree(self.path("backup"), self.server.data_dir)))
-        self.assertIn(self.fetch_error(0)[0], ("DATA_LOSS", "UNAVAILABLE"))
+        self.assertEqual(self.fetch_error(0)[0], "UNAVAILABLE")
         harness.until("/ready names the cause", lambda: '"An old cluster state" in docs/guides/tiered-storage.md' in self.conditions().get("remote_upload", ""))
         self.assertEqual(self.files("*") + self.files("*", "manifests"), before)
         self.ask("restore-topic", "t", "--as", "copy")
