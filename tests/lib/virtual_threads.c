@@ -30,7 +30,7 @@
 #include <sanitizer/tsan_interface.h>
 #endif
 
-enum { STACK_LEN = 256 << 10 };
+enum { STACK_LEN = 256 << 10, HELD_MAX = 8 };
 
 static struct virtual_host *current;
 
@@ -62,15 +62,34 @@ static void after_switch(struct fiber *here)
     (void)here;
 }
 
+/* The plain mutexes that the running fiber has locked. All fibers have the same thread ID, so
+ * their owner is hidden while another fiber runs. Otherwise mutex_is_held would be true for it. */
+static struct held {
+    pthread_mutex_t *mutexes[HELD_MAX];
+    size_t count;
+} held;
+
+static void held_flip(void)
+{
+    for (size_t i = 0; i < held.count; i++) {
+        held.mutexes[i]->__data.__owner = -held.mutexes[i]->__data.__owner;
+    }
+}
+
 static void go_to(struct virtual_host *vh, struct fiber *to)
 {
     struct fiber *from = vh->fiber;
+    const struct held own = held;
+    held_flip();
+    held.count = 0;
     vh->fiber = to;
     before_switch(from, to);
     if (swapcontext(&from->context, &to->context) != 0) {
         abort();
     }
     after_switch(from);
+    held = own;
+    held_flip();
 }
 
 static void park(struct virtual_host *vh)
@@ -280,11 +299,19 @@ WRAP(int, pthread_mutex_lock, pthread_mutex_t *mu)
     while ((rc = pthread_mutex_trylock(mu)) == EBUSY) {
         (void)wait_for(mu, UINT64_MAX);
     }
+    if (rc == 0 && mu->__data.__kind == PTHREAD_MUTEX_NORMAL && held.count < HELD_MAX) {
+        held.mutexes[held.count++] = mu;
+    }
     return rc;
 }
 
 WRAP(int, pthread_mutex_unlock, pthread_mutex_t *mu)
 {
+    for (size_t i = 0; current != NULL && i < held.count; i++) {
+        if (held.mutexes[i] == mu) {
+            held.mutexes[i] = held.mutexes[--held.count];
+        }
+    }
     int rc = __real_pthread_mutex_unlock(mu);
     if (current != NULL) {
         wake(mu, false);
