@@ -202,10 +202,10 @@ int brk_epochs_load(struct brk_partition *part, struct sti_storage_partition *st
         }
         rc = search_all(&s, &state, err);
         pthread_mutex_lock(&part->mu);
-        if (rc == STI_OK) {
+        if (rc == STI_OK && s.epochs != NULL) {
             rc = search_add_remote(&s, err);
         }
-        if (rc == STI_OK && !has_table(part)) {
+        if (rc == STI_OK && s.epochs != NULL && !has_table(part)) {
             if (generation == part->offsets.generation && state.last_epoch == part->epochs.last) {
                 s.epochs->has_remote = brk_has_remote(part);
                 free(part->epochs.table);
