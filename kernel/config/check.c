@@ -83,7 +83,8 @@ static int check_choice(const struct krn_node *node, apr_pool_t *pool,
     const struct krn_interface *known = krn_interface_find(iface);
     const struct sti_option *opt = krn_registry_chooser(item, iface);
     if (known == NULL || !known->single || (opt != NULL && *string_of(opt, conf) != NULL) ||
-        providers_of(node, pool, iface, NULL).count < 2) {
+        providers_of(node, pool, iface, NULL).count < 2 ||
+        krn_registry_provides(item, iface) != NULL) { /* a wrapper chooses by itself */
         return STI_OK;
     }
     return krn_registry_refuse_several(&node->registry, item, iface, STI_E_CONFIG, err);

@@ -112,7 +112,7 @@ static const struct krn_interface interfaces[] = {
     ROW(BROKER, broker, false),
     ROW(METADATA, metadata, true),
     ROW(REPLICATION, replication, true),
-    ROW(PEER, peer, true),
+    ROW(PEER, peer, false), /* one may wrap another */
     ROW_SINCE(TRANSPORT, transport, offsetof(struct sti_transport, offers), false),
     ROW(METRICS, metrics, false),
     ROW(ASSIGNMENT, assignment, true),
