@@ -107,7 +107,9 @@ class Radosgw(AnyServer, driver.TestCase):
 
     def test_wrong_clock(self):
         library = glob.glob("/usr/lib/*/faketime/libfaketimeMT.so.1")[0]
-        self.all_fail(self.start({"LD_PRELOAD": library, "FAKETIME": "-2h", "FAKETIME_DONT_FAKE_MONOTONIC": "1"}), "the clocks of this node and the server")
+        # Without the last two settings, libfaketime ends each timed wait at once, and the stop can miss its deadline.
+        clock = {"LD_PRELOAD": library, "FAKETIME": "-2h", "FAKETIME_DONT_FAKE_MONOTONIC": "1", "FAKETIME_FORCE_MONOTONIC_FIX": "0"}
+        self.all_fail(self.start(clock), "the clocks of this node and the server")
 
     def test_bucket_in_the_host_name(self):
         store = self.start(endpoint=f"http://localhost:{self.server.port}", path_style=False)
