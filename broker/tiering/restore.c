@@ -328,7 +328,7 @@ static int use_check(struct tier_call *job, const struct sti_remote_topic *topic
         const struct tier_found *found = restore->found[i];
         if (found->manifest.row.nonce != found->names[0].nonce) {
             return sti_err_set(err, STI_E_DATA_LOSS,
-                               "%.170s; --take-over would delete the later records for good",
+                               "%.170s; --take-over would delete the later records permanently",
                                found->info.err.msg);
         }
     }

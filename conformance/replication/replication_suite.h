@@ -64,8 +64,8 @@ struct rep_replica {
     bool holds_syncs;  /* only rep_sync moves the synced end */
     bool deaf;         /* it gets no new state of the cluster */
     bool forgets;      /* it ignores the watermarks of its leader */
-    unsigned failures; /* so many reads, appends and truncations fail */
-    unsigned pauses;   /* so many reads with STI_REPLICA_MAY_WAIT are postponed */
+    unsigned failures; /* the number of reads, appends and truncations that will fail */
+    unsigned pauses;   /* the number of reads with STI_REPLICA_MAY_WAIT to postpone */
 };
 
 struct rep_partition {
